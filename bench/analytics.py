@@ -43,7 +43,11 @@ MIRRORS = {
     "tiers": ("mirror", "lake := 'lake', tiered := true"),
     "a lake": ("lake", "lake := 'lake'"),
 }
-TARGETS = {"memory": ("ram", "database := 'ram'"), "a file": MIRRORS["native tables"], "a lake": MIRRORS["a lake"]}
+TARGETS = {
+    "memory": ("ram", "database := 'ram'"),
+    "a file": MIRRORS["native tables"],
+    "a lake": MIRRORS["a lake"],
+}
 
 
 def timed(db, sql, runs=1):
@@ -58,7 +62,10 @@ def timed(db, sql, runs=1):
 
 def attach(duck, schema, options):
     """Returns the milliseconds of the initial load."""
-    return timed(duck, f"CALL maniac_attach('shop.maniac', schema := '{schema}', {options}); CALL maniac_wait('{schema}')")[0]
+    return timed(
+        duck,
+        f"CALL maniac_attach('shop.maniac', schema := '{schema}', {options}); CALL maniac_wait('{schema}')",
+    )[0]
 
 
 def report_queries(duck):
@@ -76,14 +83,19 @@ cached plain file. Times are medians of {SQLITE_RUNS} runs in SQLite and of {DUC
         for name, (sqlite_ms, expected) in in_sqlite.items():
             ms, rows = timed(duck, QUERIES[name], DUCKDB_RUNS)
             assert all(map(math.isclose, rows[0], expected[0])), (mirror, name, rows, expected)
-            print(f"| {mirror} | {name} | {sqlite_ms:,.0f} | {ms:.1f} | {sqlite_ms / ms:.1f}x |", flush=True)
+            print(
+                f"| {mirror} | {name} | {sqlite_ms:,.0f} | {ms:.1f} | {sqlite_ms / ms:.1f}x |",
+                flush=True,
+            )
         duck.execute(f"USE mirror.main; CALL maniac_detach('shop{number}')")
 
 
 def load_times(duck, database, options):
     """Returns the milliseconds of a copy through sqlite_scanner, and those of an initial load."""
     schema = f"{database}.loaded"
-    copies = "; ".join(f"CREATE TABLE {schema}.{table} AS FROM plain.{table}" for table in ("customers", "facts"))
+    copies = "; ".join(
+        f"CREATE TABLE {schema}.{table} AS FROM plain.{table}" for table in ("customers", "facts")
+    )
     copied, _ = timed(duck, f"CREATE SCHEMA {schema}; {copies}")
     duck.execute(f"DROP SCHEMA {schema} CASCADE; CHECKPOINT")
     loaded = attach(duck, "loaded", options)
@@ -100,13 +112,18 @@ Times are medians of {LOADS}.
 
 | initial load into | `sqlite_scanner`, ms | mirror, ms | speed |\n|---|--:|--:|--:|""")
     for name, target in TARGETS.items():
-        copied, loaded = map(statistics.median, zip(*(load_times(duck, *target) for _ in range(LOADS))))
+        copied, loaded = map(
+            statistics.median, zip(*(load_times(duck, *target) for _ in range(LOADS)))
+        )
         print(f"| {name} | {copied:,.0f} | {loaded:,.0f} | {copied / loaded:.2f}x |", flush=True)
 
 
 def main():
     os.chdir(sys.argv[2])
-    for db, checkpoint in (sqlite3.connect("shop.db"), "PRAGMA wal_checkpoint"), (open_store(), "SELECT maniac_checkpoint()"):
+    for db, checkpoint in (
+        (sqlite3.connect("shop.db"), "PRAGMA wal_checkpoint"),
+        (open_store(), "SELECT maniac_checkpoint()"),
+    ):
         db.executescript(f"PRAGMA journal_mode = WAL; {SCHEMA}; {checkpoint}")
         db.close()
     with duckdb.connect("mirror.duckdb", config={"allow_unsigned_extensions": "true"}) as duck:

@@ -41,7 +41,11 @@ WORKLOADS = [
     Workload("insert", INSERT, 20_000),
     Workload("insert", INSERT, 2_000, 1, "FULL"),
     Workload("insert", INSERT, 250, 16, "FULL"),
-    Workload("insert with two indexes", "INSERT INTO indexed(n, token) VALUES (?, hex(randomblob(16)))", 8_000),
+    Workload(
+        "insert with two indexes",
+        "INSERT INTO indexed(n, token) VALUES (?, hex(randomblob(16)))",
+        8_000,
+    ),
     Workload("random update", UPDATE, 15_000),
     Workload("random update", UPDATE, 2_500, 8),
     Workload("random update", UPDATE, 500, 8, "FULL"),
@@ -95,7 +99,10 @@ def measure(directory, name, workload):
     copy = shutil.copytree(directory / "start", directory / "round")
     os.sync()
     barrier, results = multiprocessing.Barrier(workload.processes), multiprocessing.SimpleQueue()
-    in_processes(write, [(copy / name, workload, seed, barrier, results) for seed in range(workload.processes)])
+    in_processes(
+        write,
+        [(copy / name, workload, seed, barrier, results) for seed in range(workload.processes)],
+    )
     starts, ends, processor, longest = zip(*(results.get() for _ in range(workload.processes)))
     shutil.rmtree(copy)
     return max(ends) - min(starts), sum(processor), max(longest)
@@ -112,9 +119,16 @@ def main(directory):
     )
     for workload in WORKLOADS:
         pairs = [[measure(directory, name, workload) for name in NAMES] for _ in range(ROUNDS)]
-        speed, by_processor = (statistics.median(plain[n] / store[n] for plain, store in pairs) for n in (0, 1))
-        longest = "; ".join(f"{statistics.median(pair[side][2] for pair in pairs) * 1000:.0f}" for side in (0, 1))
-        print(f"| {workload.title} | {workload.processes} | {workload.synchronous} | {speed:.2f} | {by_processor:.2f} | {longest} |", flush=True)
+        speed, by_processor = (
+            statistics.median(plain[n] / store[n] for plain, store in pairs) for n in (0, 1)
+        )
+        longest = "; ".join(
+            f"{statistics.median(pair[side][2] for pair in pairs) * 1000:.0f}" for side in (0, 1)
+        )
+        print(
+            f"| {workload.title} | {workload.processes} | {workload.synchronous} | {speed:.2f} | {by_processor:.2f} | {longest} |",
+            flush=True,
+        )
 
 
 if __name__ == "__main__":

@@ -26,7 +26,12 @@ CAPTURES = {
     "none": None,
     "Maniac": [MANIAC, "follow", "app.db"],
     "Maniac, with a folder as its bucket": [MANIAC, "follow", "app.db", "--remote", BUCKET],
-    "Litestream, with a folder as its bucket": [os.environ["MANIAC_LITESTREAM"], "replicate", "app.db", BUCKET],
+    "Litestream, with a folder as its bucket": [
+        os.environ["MANIAC_LITESTREAM"],
+        "replicate",
+        "app.db",
+        BUCKET,
+    ],
 }
 
 
@@ -41,8 +46,12 @@ def application(capture):
     """Keeps a new database open, while the command `capture` follows it."""
     DIRECTORY.mkdir()
     db = connect(timeout=5000)
-    db.executescript("PRAGMA journal_mode = WAL; CREATE TABLE t(id INTEGER PRIMARY KEY, n INT, note TEXT)")
-    process = capture and subprocess.Popen(capture, cwd=DIRECTORY, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
+    db.executescript(
+        "PRAGMA journal_mode = WAL; CREATE TABLE t(id INTEGER PRIMARY KEY, n INT, note TEXT)"
+    )
+    process = capture and subprocess.Popen(
+        capture, cwd=DIRECTORY, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL
+    )
     try:
         if process:
             time.sleep(1.5)
@@ -61,7 +70,10 @@ def write(synchronous, rate=None, timeout=0):
     db, times, busy, start = connect(synchronous, timeout), [], 0, time.perf_counter()
     while (now := time.perf_counter()) < start + SECONDS:
         try:
-            db.execute("INSERT INTO t(n, note) VALUES (?, 'a note of about forty characters in all')", [len(times)])
+            db.execute(
+                "INSERT INTO t(n, note) VALUES (?, 'a note of about forty characters in all')",
+                [len(times)],
+            )
             times.append(time.perf_counter() - now)
         except sqlite3.OperationalError:
             busy += 1
@@ -90,18 +102,30 @@ def report_costs():
         "|---|---|---|---|---|---|---|---|"
     )
     for synchronous in "FULL", "NORMAL":
-        rounds = [[costs(capture, synchronous) for capture in CAPTURES.values()] for _ in range(ROUNDS)]
+        rounds = [
+            [costs(capture, synchronous) for capture in CAPTURES.values()] for _ in range(ROUNDS)
+        ]
         for index, name in enumerate(CAPTURES):
-            p50, busy, rate, wal = (statistics.median(each[index][n] for each in rounds) for n in range(4))
-            latency, speed = (statistics.median(each[index][n] / each[0][n] for each in rounds) for n in (0, 2))
-            print(f"| {name} | {synchronous} | {p50:.0f} | {latency:.2f} | {busy:.0f} | {rate:,.0f} | {speed:.2f} | {wal:.1f} |")
+            p50, busy, rate, wal = (
+                statistics.median(each[index][n] for each in rounds) for n in range(4)
+            )
+            latency, speed = (
+                statistics.median(each[index][n] / each[0][n] for each in rounds) for n in (0, 2)
+            )
+            print(
+                f"| {name} | {synchronous} | {p50:.0f} | {latency:.2f} | {busy:.0f} | {rate:,.0f} | {speed:.2f} | {wal:.1f} |"
+            )
 
 
 def report_overlapping_writers():
-    print("\nThree processes commit without pause.\n\n| capture | commits a second | WAL of three, MB |\n|---|---|---|")
+    print(
+        "\nThree processes commit without pause.\n\n| capture | commits a second | WAL of three, MB |\n|---|---|---|"
+    )
     for name, capture in CAPTURES.items():
         with multiprocessing.Pool(3) as pool, application(capture):
-            commits = sum(len(times) for times, _ in pool.starmap(write, [("NORMAL", None, 5000)] * 3))
+            commits = sum(
+                len(times) for times, _ in pool.starmap(write, [("NORMAL", None, 5000)] * 3)
+            )
             print(f"| {name} | {commits / SECONDS:,.0f} | {wal_megabytes():.1f} |")
 
 

@@ -14,7 +14,10 @@ import subprocess
 import sys
 import time
 
-MANIAC, LITESTREAM = pathlib.Path(sys.argv[1]).resolve().parent / "bin/maniac", os.environ["MANIAC_LITESTREAM"]
+MANIAC, LITESTREAM = (
+    pathlib.Path(sys.argv[1]).resolve().parent / "bin/maniac",
+    os.environ["MANIAC_LITESTREAM"],
+)
 MEGABYTES = 1000 // int(os.environ.get("MANIAC_BENCH_SCALE", 1))
 READING = """json_object('sensor', lower(hex(randomblob(16))), 'type', 'temperature', 'degrees', random() % 4000,
     'charge', i % 100, 'software', '2.' || (i % 9), 'room', printf('hall %d, level %d', i % 37, i % 11),
@@ -27,7 +30,11 @@ Cost = collections.namedtuple("Cost", "seconds processor memory written peak_dis
 
 
 def megabytes(path):
-    return int((subprocess.run(["du", "-sk", path], capture_output=True).stdout or b"0").split()[0]) * 1024 / 1e6
+    return (
+        int((subprocess.run(["du", "-sk", path], capture_output=True).stdout or b"0").split()[0])
+        * 1024
+        / 1e6
+    )
 
 
 def measure(local, *command):
@@ -42,7 +49,13 @@ def measure(local, *command):
         time.sleep(0.01)
     seconds, (_, status, usage) = time.perf_counter() - start, ended
     assert status == 0, pathlib.Path("errors").read_text()
-    return Cost(seconds, usage.ru_utime + usage.ru_stime, memory, usage.ru_oublock * 512 / 1e6, max(disk, megabytes(local)))
+    return Cost(
+        seconds,
+        usage.ru_utime + usage.ru_stime,
+        memory,
+        usage.ru_oublock * 512 / 1e6,
+        max(disk, megabytes(local)),
+    )
 
 
 def figures(db, local, backup, restore, log=None):
@@ -82,20 +95,34 @@ def report(name, expression, rows):
             WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT {rows * MEGABYTES})
             INSERT INTO t SELECT i, 0, datetime(1.7e9 + i, 'unixepoch'), {expression} FROM n;
             CREATE INDEX by_time ON t(at); PRAGMA journal_mode = WAL; PRAGMA synchronous = NORMAL""")
-        backup, restore = [MANIAC, "follow", "app.db", "--once", "--remote", url], [MANIAC, "restore", url, "restored.db"]
+        backup, restore = (
+            [MANIAC, "follow", "app.db", "--once", "--remote", url],
+            [MANIAC, "restore", url, "restored.db"],
+        )
         ours = figures(db, "app.db.maniac", backup, restore, [MANIAC, "log", "app.db"])
-        backup, restore = [LITESTREAM, "replicate", "-once", "app.db", url], [LITESTREAM, "restore", "-o", "restored.db", url]
+        backup, restore = (
+            [LITESTREAM, "replicate", "-once", "app.db", url],
+            [LITESTREAM, "restore", "-o", "restored.db", url],
+        )
         theirs = figures(db, ".app.db-litestream", backup, restore)
-    print(f"\n| {megabytes('app.db'):,.0f} MB of {name} | Maniac | Litestream | ratio |\n|---|--:|--:|--:|")
+    print(
+        f"\n| {megabytes('app.db'):,.0f} MB of {name} | Maniac | Litestream | ratio |\n|---|--:|--:|--:|"
+    )
     for label, value in ours.items():
         digits = 2 if label.endswith(", s") else 0
-        peer = f"{theirs[label]:,.{digits}f} | {value / theirs[label]:.2f}x" if theirs.get(label) else " |"
+        peer = (
+            f"{theirs[label]:,.{digits}f} | {value / theirs[label]:.2f}x"
+            if theirs.get(label)
+            else " |"
+        )
         print(f"| {label} | {value:,.{digits}f} | {peer} |", flush=True)
     os.remove("app.db")
 
 
 if __name__ == "__main__":
     os.chdir(sys.argv[2])
-    print("## Backing up a large file\n\nThe ratios are costs, so less is better. Memory is the peak of anonymous memory.")
+    print(
+        "## Backing up a large file\n\nThe ratios are costs, so less is better. Memory is the peak of anonymous memory."
+    )
     for name, content in CONTENTS.items():
         report(name, *content)

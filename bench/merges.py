@@ -23,7 +23,9 @@ MERGES = [(100, 100), (10_000 // SCALE, 10_000 // SCALE), (0, MERGE_ROWS // 10)]
 
 
 def connect(name, parameters=""):
-    return sqlite3.connect(f"file:{DIRECTORY}/{name}.maniac?vfs=maniac{parameters}", uri=True, isolation_level=None)
+    return sqlite3.connect(
+        f"file:{DIRECTORY}/{name}.maniac?vfs=maniac{parameters}", uri=True, isolation_level=None
+    )
 
 
 def fill(db, rows):
@@ -34,7 +36,9 @@ def fill(db, rows):
 
 def change(db, column, count, rows):
     ids = json.dumps(random.sample(range(1, rows + 1), count))
-    db.execute(f"UPDATE t SET {column} = {column} + 1 WHERE id IN (SELECT value FROM json_each(?))", [ids])
+    db.execute(
+        f"UPDATE t SET {column} = {column} + 1 WHERE id IN (SELECT value FROM json_each(?))", [ids]
+    )
 
 
 def timed(db, sql, *parameters):
@@ -64,7 +68,9 @@ def merge_times(main, fork, commit, merge):
 
 def maniac_merges():
     main = connect("merges")
-    fork = lambda name: timed(main, "SELECT maniac_branch_create(?)", name) and connect("merges", f"&branch={name}")
+    fork = lambda name: (
+        timed(main, "SELECT maniac_branch_create(?)", name) and connect("merges", f"&branch={name}")
+    )
     return merge_times(main, fork, lambda db: None, "maniac_merge")
 
 
@@ -77,7 +83,9 @@ def doltlite_merges():
         timed(source, "SELECT dolt_checkout(?)", name)
         return source
 
-    return merge_times(main, fork, lambda db: timed(db, "SELECT dolt_commit('-A', '-m', 'change')"), "dolt_merge")
+    return merge_times(
+        main, fork, lambda db: timed(db, "SELECT dolt_commit('-A', '-m', 'change')"), "dolt_merge"
+    )
 
 
 def main():
@@ -85,10 +93,24 @@ def main():
     loader.enable_load_extension(True)
     loader.load_extension(EXTENSION)
     # DoltLite replaces the process's SQLite library.
-    environment = {**os.environ, "LD_PRELOAD": os.environ["MANIAC_DOLTLITE"] + "/doltlite/_lib/libdoltlite.so"}
-    peer = json.loads(subprocess.run([sys.executable, *sys.argv, "doltlite"], env=environment, stdout=subprocess.PIPE, check=True).stdout)
-    print(f"## Merges\n\nBoth branches change random rows of {MERGE_ROWS:,}, in different columns.\n")
-    print("| rows changed on main and on the source | Maniac, ms | DoltLite 0.51.3, ms | ratio |\n|---|---|---|---|")
+    environment = {
+        **os.environ,
+        "LD_PRELOAD": os.environ["MANIAC_DOLTLITE"] + "/doltlite/_lib/libdoltlite.so",
+    }
+    peer = json.loads(
+        subprocess.run(
+            [sys.executable, *sys.argv, "doltlite"],
+            env=environment,
+            stdout=subprocess.PIPE,
+            check=True,
+        ).stdout
+    )
+    print(
+        f"## Merges\n\nBoth branches change random rows of {MERGE_ROWS:,}, in different columns.\n"
+    )
+    print(
+        "| rows changed on main and on the source | Maniac, ms | DoltLite 0.51.3, ms | ratio |\n|---|---|---|---|"
+    )
     for (ours, theirs), own, other in zip(MERGES, maniac_merges(), peer):
         print(f"| {ours:,} and {theirs:,} | {own:.1f} | {other:.1f} | {own / other:.2f}x |")
 

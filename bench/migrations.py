@@ -40,7 +40,9 @@ def fill(name, rows):
         CREATE TABLE orders(id INTEGER PRIMARY KEY, customer INTEGER, amount REAL, note TEXT);
         WITH RECURSIVE s(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM s WHERE i < {rows})
         INSERT INTO orders SELECT i, abs(random() % 1000000), i % 1000 / 4.0, hex(randomblob(8)) FROM s;""")
-    db.execute("SELECT maniac_checkpoint()" if "maniac" in name else "PRAGMA wal_checkpoint(TRUNCATE)").fetchall()
+    db.execute(
+        "SELECT maniac_checkpoint()" if "maniac" in name else "PRAGMA wal_checkpoint(TRUNCATE)"
+    ).fetchall()
     db.close()
 
 
@@ -50,9 +52,13 @@ def write(name, rows, stop, results):
     while not stop.is_set():
         start = time.perf_counter()
         if len(durations) % 2:
-            db.execute("UPDATE orders SET amount = amount + 1 WHERE id = ?", [random.randrange(rows)])
+            db.execute(
+                "UPDATE orders SET amount = amount + 1 WHERE id = ?", [random.randrange(rows)]
+            )
         else:
-            db.execute("INSERT INTO orders(customer, amount) VALUES (?, 1)", [random.randrange(1000000)])
+            db.execute(
+                "INSERT INTO orders(customer, amount) VALUES (?, 1)", [random.randrange(1000000)]
+            )
         durations.append(time.perf_counter() - start)
         due = max(due + 1 / RATE, time.perf_counter())
         time.sleep(max(0, due - time.perf_counter()))
@@ -83,7 +89,10 @@ def measure(written, migrated, rows):
         filler.start()
         filler.join()
     os.sync()
-    writer, migrator = processes.Process(target=write, args=(written, rows, stop, durations)), processes.Process(target=migrate, args=(migrated, seconds))
+    writer, migrator = (
+        processes.Process(target=write, args=(written, rows, stop, durations)),
+        processes.Process(target=migrate, args=(migrated, seconds)),
+    )
     writer.start()
     time.sleep(1)
     migrator.start()
@@ -101,11 +110,17 @@ def measure(written, migrated, rows):
 
 
 def main():
-    print(f"## Online migration\n\nA table is rebuilt with a new index, beside a writer of {RATE} commits a second.\n")
-    print("| rows | engine | longest commit, ms | p99, ms | commits | migration, s | private memory, MB |\n|---|---|---|---|---|---|---|")
+    print(
+        f"## Online migration\n\nA table is rebuilt with a new index, beside a writer of {RATE} commits a second.\n"
+    )
+    print(
+        "| rows | engine | longest commit, ms | p99, ms | commits | migration, s | private memory, MB |\n|---|---|---|---|---|---|---|"
+    )
     for engine, names in NAMES.items():
         stall, p99, commits, seconds, memory = measure(*names, ROWS)
-        print(f"| {ROWS:,} | {engine} | {stall * 1000:,.0f} | {p99 * 1000:.1f} | {commits:,} | {seconds:.1f} | {memory:.0f} |")
+        print(
+            f"| {ROWS:,} | {engine} | {stall * 1000:,.0f} | {p99 * 1000:.1f} | {commits:,} | {seconds:.1f} | {memory:.0f} |"
+        )
 
 
 if __name__ == "__main__":

@@ -69,7 +69,9 @@ def sell(rate, seconds):
             time.sleep(early)
         customer, product = pick(1, 200_000), pick(1, 5000)
         db.execute("BEGIN IMMEDIATE")
-        order = db.execute("INSERT INTO orders(customer, clock) VALUES (?, ?)", (customer, time.monotonic())).lastrowid
+        order = db.execute(
+            "INSERT INTO orders(customer, clock) VALUES (?, ?)", (customer, time.monotonic())
+        ).lastrowid
         db.executemany("INSERT INTO lines(order_id, product) VALUES (?, ?)", [(order, product)] * 2)
         db.execute("UPDATE customers SET spent = spent + 1 WHERE id = ?", [customer])
         db.execute("UPDATE products SET stock = stock - 2 WHERE id = ?", [product])
@@ -86,10 +88,18 @@ def start_cluster(nodes):
             addresses.append(f"127.0.0.1:{free.getsockname()[1]}")
         settings = {"id": number, "listen": addresses[-1]}
         if number == 1:
-            node.submit(open_node, 1, f"{SCHEMA}; SELECT maniac_cluster_create('{json.dumps(settings)}')").result()
+            node.submit(
+                open_node, 1, f"{SCHEMA}; SELECT maniac_cluster_create('{json.dumps(settings)}')"
+            ).result()
         else:
-            node.submit(open_node, number, f"SELECT maniac_cluster_start('{json.dumps(settings | {'join': addresses[0]})}')").result()
-            nodes[0].submit(query, f"SELECT maniac_cluster_add({number}, '{addresses[-1]}')").result()
+            node.submit(
+                open_node,
+                number,
+                f"SELECT maniac_cluster_start('{json.dumps(settings | {'join': addresses[0]})}')",
+            ).result()
+            nodes[0].submit(
+                query, f"SELECT maniac_cluster_add({number}, '{addresses[-1]}')"
+            ).result()
     return f"maniac://{','.join(addresses)}/main?cache_dir={os.getcwd()}/cache"
 
 
@@ -115,7 +125,11 @@ def observe(seconds):
         lags.append(max(0, asked - max(newest, start)))
         durations.append(time.monotonic() - asked)
         time.sleep(0.1)
-    return statistics.quantiles(lags, n=100, method="inclusive"), statistics.median(durations), (background() - before) / seconds
+    return (
+        statistics.quantiles(lags, n=100, method="inclusive"),
+        statistics.median(durations),
+        (background() - before) / seconds,
+    )
 
 
 def digest():
@@ -126,16 +140,26 @@ def measure(mirror, source, limit, seconds):
     """Returns the cells of the measured columns."""
     with tempfile.TemporaryDirectory(dir=sys.argv[2]) as directory:
         os.chdir(directory)
-        with new_process() as leader, new_process() as second, new_process() as third, new_process() as analyst:
+        with (
+            new_process() as leader,
+            new_process() as second,
+            new_process() as third,
+            new_process() as analyst,
+        ):
             if source == "cluster":
                 url = start_cluster([leader, second, third])
             else:
                 url = "node1.maniac"
                 leader.submit(open_node, 1, f"PRAGMA synchronous = OFF; {SCHEMA}").result()
             analyst.submit(attach, mirror, url).result()
-            sold, observed = leader.submit(sell, limit or math.inf, seconds), analyst.submit(observe, seconds)
+            sold, observed = (
+                leader.submit(sell, limit or math.inf, seconds),
+                analyst.submit(observe, seconds),
+            )
             rate, (lags, duration, cores) = sold.result(), observed.result()
-            assert analyst.submit(digest).result() == leader.submit(query, DIGEST).result(), "the mirror differs"
+            assert analyst.submit(digest).result() == leader.submit(query, DIGEST).result(), (
+                "the mirror differs"
+            )
     return f"{rate:,.0f} | {lags[49] * 1e3:,.0f} | {lags[98] * 1e3:,.0f} | {duration * 1e3:.0f} | {cores:.2f}"
 
 
@@ -152,7 +176,10 @@ the age of that order when the query starts. The cores are DuckDB's, without the
     for mirror in MIRRORS:
         for source, limit, full_seconds in LOADS:
             seconds = max(3, full_seconds // SCALE)
-            print(f"| {mirror} | {source} | {limit or 'none'} | {seconds} | {measure(mirror, source, limit, seconds)} |", flush=True)
+            print(
+                f"| {mirror} | {source} | {limit or 'none'} | {seconds} | {measure(mirror, source, limit, seconds)} |",
+                flush=True,
+            )
 
 
 if __name__ == "__main__":

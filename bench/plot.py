@@ -16,12 +16,30 @@ SOURCES = {"cluster": "o-", "local store": "s--"}
 def draw(axes, percentile):
     for number, mirror in enumerate(MIRRORS):
         for source, style in SOURCES.items():
-            columns = (values("pipeline", column, f"{mirror}, {source}") for column in ("rate", f"lag {percentile}, ms"))
-            axes.plot(*zip(*sorted(zip(*columns))), style, color=f"C{number}", label=f"{mirror}, from a {source}")
+            columns = (
+                values("pipeline", column, f"{mirror}, {source}")
+                for column in ("rate", f"lag {percentile}, ms")
+            )
+            axes.plot(
+                *zip(*sorted(zip(*columns))),
+                style,
+                color=f"C{number}",
+                label=f"{mirror}, from a {source}",
+            )
     axes.axhline(GOAL_MS, color="gray", linestyle=":", label=f"{GOAL_MS} ms")
-    axes.set(title=percentile, xlabel="transactions a second", ylabel="lag, ms", xscale="log", yscale="log")
+    axes.set(
+        title=percentile,
+        xlabel="transactions a second",
+        ylabel="lag, ms",
+        xscale="log",
+        yscale="log",
+    )
     for axis in axes.xaxis, axes.yaxis:
-        axis.set(major_locator=LogLocator(subs=(1, 2, 5)), major_formatter="{x:,.0f}", minor_formatter=NullFormatter())
+        axis.set(
+            major_locator=LogLocator(subs=(1, 2, 5)),
+            major_formatter="{x:,.0f}",
+            minor_formatter=NullFormatter(),
+        )
     axes.label_outer()
 
 
@@ -30,7 +48,9 @@ def chart():
     for axes, percentile in zip(figure.subplots(1, 2, sharey=True), ("p50", "p99")):
         draw(axes, percentile)
     figure.suptitle(f"Lag against rate (commit {build('pipeline')})")
-    figure.legend(*axes.get_legend_handles_labels(), loc="outside lower center", ncols=4, fontsize="small")
+    figure.legend(
+        *axes.get_legend_handles_labels(), loc="outside lower center", ncols=4, fontsize="small"
+    )
     return figure
 
 

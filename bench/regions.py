@@ -38,10 +38,29 @@ class Etcd:
         self.network = network
         members = ",".join(f"{name}=http://{network.host(name)}:2380" for name in NAMES)
         for name in NAMES:
-            ports = {"listen-peer": 2380, "initial-advertise-peer": 2380, "listen-client": 2379, "advertise-client": 2379}
-            urls = [f"--{option}-urls=http://{network.host(name)}:{port}" for option, port in ports.items()]
-            command = [os.environ.get("MANIAC_ETCD", "etcd"), f"--name={name}", f"--initial-cluster={members}", *urls]
-            atexit.register(subprocess.Popen([*network.prefix(name), *command], stderr=subprocess.DEVNULL, env={"PATH": os.environ["PATH"]}).kill)
+            ports = {
+                "listen-peer": 2380,
+                "initial-advertise-peer": 2380,
+                "listen-client": 2379,
+                "advertise-client": 2379,
+            }
+            urls = [
+                f"--{option}-urls=http://{network.host(name)}:{port}"
+                for option, port in ports.items()
+            ]
+            command = [
+                os.environ.get("MANIAC_ETCD", "etcd"),
+                f"--name={name}",
+                f"--initial-cluster={members}",
+                *urls,
+            ]
+            atexit.register(
+                subprocess.Popen(
+                    [*network.prefix(name), *command],
+                    stderr=subprocess.DEVNULL,
+                    env={"PATH": os.environ["PATH"]},
+                ).kill
+            )
 
     def caller(self, name, path="kv/put", body=b'{"key": "aw==", "value": "dg=="}'):
         connection = http.client.HTTPConnection(self.network.host(name), 2379)
@@ -85,7 +104,11 @@ def write_during(work, writer, names):
             end = time.monotonic()
             done.set()
         commits = [pair for times in runs for pair in itertools.pairwise(times)]
-    return sum(at <= end for _, at in commits) / (end - start), max(at - before for before, at in commits), len(failures)
+    return (
+        sum(at <= end for _, at in commits) / (end - start),
+        max(at - before for before, at in commits),
+        len(failures),
+    )
 
 
 def main():
@@ -102,20 +125,38 @@ insert a row under SQLite's write lock, and those of etcd put a value without a 
 
 | writers | commits in a round trip | etcd | ratio | longest wait (ms) | failed |\n|---|--:|--:|--:|--:|--:|""")
     for load, counts in LOADS.items():
-        place = lambda leader: "".join(name * count for name, count in zip(sorted(NAMES, key=leader.__ne__), counts))
-        rate, wait, failed = write_during(lambda: time.sleep(SECONDS), inserter, place(cluster.leader()))
+        place = lambda leader: "".join(
+            name * count for name, count in zip(sorted(NAMES, key=leader.__ne__), counts)
+        )
+        rate, wait, failed = write_during(
+            lambda: time.sleep(SECONDS), inserter, place(cluster.leader())
+        )
         peer, *_ = write_during(lambda: time.sleep(SECONDS / 3), etcd.caller, place(etcd.leader()))
-        print(f"| {load} | {rate * ROUND_TRIP:.1f} | {peer * ROUND_TRIP:.1f} | {rate / peer:.2f}x | {wait * 1e3:,.0f} | {failed} |", flush=True)
+        print(
+            f"| {load} | {rate * ROUND_TRIP:.1f} | {peer * ROUND_TRIP:.1f} | {rate / peer:.2f}x | {wait * 1e3:,.0f} | {failed} |",
+            flush=True,
+        )
     print("\nThe leader's service stops three times, while one writer commits on another node.\n")
     print("| signal | round trip (ms) | longest waits (ms) | failed |\n|---|--:|--:|--:|")
-    for network.round_trip.value, (signal, stop) in itertools.product([ROUND_TRIP, 0], [("SIGTERM", cluster.stop), ("SIGKILL", cluster.kill)]):
+    for network.round_trip.value, (signal, stop) in itertools.product(
+        [ROUND_TRIP, 0], [("SIGTERM", cluster.stop), ("SIGKILL", cluster.kill)]
+    ):
         results = []
         for _ in range(3):
             leader = cluster.leader()
-            results.append(write_during(lambda: (time.sleep(3), stop(leader), time.sleep(1)), inserter, NAMES.replace(leader, "")[0]))
+            results.append(
+                write_during(
+                    lambda: (time.sleep(3), stop(leader), time.sleep(1)),
+                    inserter,
+                    NAMES.replace(leader, "")[0],
+                )
+            )
             cluster.start(leader).await_health()
         waits = "; ".join(f"{wait * 1e3:,.0f}" for _, wait, _ in results)
-        print(f"| {signal} | {network.round_trip.value * 1e3:.0f} | {waits} | {sum(result[2] for result in results)} |", flush=True)
+        print(
+            f"| {signal} | {network.round_trip.value * 1e3:.0f} | {waits} | {sum(result[2] for result in results)} |",
+            flush=True,
+        )
 
 
 if __name__ == "__main__":

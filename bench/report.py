@@ -35,10 +35,18 @@ def values(name, column, row=""):
     for table in re.findall(r"(?:^\|.*\n)+", result(name), re.MULTILINE):
         columns, _, *rows = map(cells, table.splitlines())
         if column in columns:
-            found += [each[columns.index(column)] for each in rows if re.search(row, f"{columns[0]}: {', '.join(each)}")]
+            found += [
+                each[columns.index(column)]
+                for each in rows
+                if re.search(row, f"{columns[0]}: {', '.join(each)}")
+            ]
     if not found:
         raise LookupError(f"{name}.md has no column {column!r} in a row that matches {row!r}")
-    return [float(number.replace(",", "")) for cell in found for number in re.findall(r"\d[\d,]*(?:\.\d+)?", cell)]
+    return [
+        float(number.replace(",", ""))
+        for cell in found
+        for number in re.findall(r"\d[\d,]*(?:\.\d+)?", cell)
+    ]
 
 
 def rounded(number, unit="x"):
@@ -49,13 +57,18 @@ def rounded(number, unit="x"):
 def span(name, column, row="", unit="x"):
     """Returns one value, or the range of several."""
     found = sorted(values(name, column, row))
-    return " to ".join(dict.fromkeys(rounded(number, unit) for number in found[:1] + found[-1:])) or MISSING
+    return (
+        " to ".join(dict.fromkeys(rounded(number, unit) for number in found[:1] + found[-1:]))
+        or MISSING
+    )
 
 
 def spread(name, column, row=""):
     """Returns three cells: the maximum, the median and the minimum."""
     found = values(name, column, row)
-    return " | ".join(rounded(pick(found)) if found else MISSING for pick in (max, statistics.median, min))
+    return " | ".join(
+        rounded(pick(found)) if found else MISSING for pick in (max, statistics.median, min)
+    )
 
 
 def quote(name, pattern):
@@ -98,7 +111,15 @@ def delay_goal(percentile, goal_ms):
 def speed_goal(query, goal):
     """Returns the cells of the goal and of each mirror."""
     speeds = (values("analytics", "speed", f"{mirror}, {query}") for mirror in MIRRORS)
-    return " | ".join([rounded(goal), *(judged(rounded(speed[0]), speed[0] >= goal) if speed else MISSING for speed in speeds)])
+    return " | ".join(
+        [
+            rounded(goal),
+            *(
+                judged(rounded(speed[0]), speed[0] >= goal) if speed else MISSING
+                for speed in speeds
+            ),
+        ]
+    )
 
 
 def build(name):
@@ -109,7 +130,9 @@ def builds():
     """Returns a row for each build that was measured, with links to its results."""
     links = {}
     for path in sorted(RESULTS.glob("*.md")):
-        links.setdefault(build(path.stem), []).append(f"[{path.stem}](../bench/results/{path.name})")
+        links.setdefault(build(path.stem), []).append(
+            f"[{path.stem}](../bench/results/{path.name})"
+        )
     return "\n".join(f"| {measured} | {', '.join(names)} |" for measured, names in links.items())
 
 

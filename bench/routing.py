@@ -62,15 +62,29 @@ MISLEADING = """SELECT id FROM orders WHERE note = 'none' LIMIT 1
 SELECT id FROM orders WHERE amount > 500.195 LIMIT 100
 SELECT count(*) FROM orders o JOIN customers c ON c.id = customer_id WHERE o.quantity > 99
 SELECT count(*) FROM customers c WHERE EXISTS (SELECT 1 FROM orders WHERE quantity = c.id % 9 + 1)""".splitlines()
-MEASURES = ["count(*)", "sum(amount)", "avg(quantity)", "sum(fee * quantity)", "max(amount), min(amount)", "count(DISTINCT product_id)"]
+MEASURES = [
+    "count(*)",
+    "sum(amount)",
+    "avg(quantity)",
+    "sum(fee * quantity)",
+    "max(amount), min(amount)",
+    "count(DISTINCT product_id)",
+]
 
 
 def workload(dice, count):
     for _ in range(count):
         size = int(10 * (ORDERS / 40) ** dice.random())
         first = dice.randrange(1, ORDERS - size)
-        start, end = (time.strftime("%Y-%m-%d %H:%M:%S", time.gmtime(1700000000 + n * 30)) for n in (first, first + size))
-        ranges = [f"o.id BETWEEN {first} AND {first + size}", f"created >= '{start}' AND created < '{end}'", f"customer_id < {size // 20 + 2}"]
+        start, end = (
+            time.strftime("%Y-%m-%d %H:%M:%S", time.gmtime(1700000000 + n * 30))
+            for n in (first, first + size)
+        )
+        ranges = [
+            f"o.id BETWEEN {first} AND {first + size}",
+            f"created >= '{start}' AND created < '{end}'",
+            f"customer_id < {size // 20 + 2}",
+        ]
         yield dice.choice(dice.choice([SMALL, SMALL, RANGES, RANGES, LARGE])).format(
             order=first, customer=dice.randrange(CUSTOMERS), digit=dice.randrange(1, 9), range=dice.choice(ranges),
             measure=dice.choice(MEASURES), key=dice.choice(["status", "quantity", "product_id", "strftime('%Y-%m', created)"]),
@@ -85,7 +99,9 @@ def timed(connection, sql, *parameters):
 
 
 def check_equal(sql, expected, found):
-    pairs = [pair for rows in zip(sorted(expected), sorted(found), strict=True) for pair in zip(*rows)]
+    pairs = [
+        pair for rows in zip(sorted(expected), sorted(found), strict=True) for pair in zip(*rows)
+    ]
     assert all(type(a) is type(b) and a == b for a, b in pairs), sql
 
 
@@ -95,13 +111,17 @@ def connect(analytics="external"):
 
 def timed_route(connection, sql):
     """Returns the milliseconds, the rows, and whether the mirror has answered."""
-    return *timed(connection, sql), timed(connection, "SELECT sql, route FROM maniac_route_log LIMIT 1")[1] == [(sql, "mirror")]
+    return *timed(connection, sql), timed(
+        connection, "SELECT sql, route FROM maniac_route_log LIMIT 1"
+    )[1] == [(sql, "mirror")]
 
 
 def misleading_times(sql):
     """Returns the better engine's milliseconds, and those of two runs on new connections."""
     runs = [timed(connect(), sql)[0] for _ in range(2)]
-    return min(timed(connect(), f"/*+ {engine} */ {sql}")[0] for engine in ("store", "mirror") * 2), *runs
+    return min(
+        timed(connect(), f"/*+ {engine} */ {sql}")[0] for engine in ("store", "mirror") * 2
+    ), *runs
 
 
 def penalties(name, pairs):
@@ -109,7 +129,10 @@ def penalties(name, pairs):
     if not pairs:
         return f"| {name} | 0 | | | 0 |"
     share_of_bound = lambda pair: pair[0] / (3 * pair[1] + 10)
-    (worst, better), median = max(pairs, key=share_of_bound), statistics.median(a / b for a, b in pairs)
+    (worst, better), median = (
+        max(pairs, key=share_of_bound),
+        statistics.median(a / b for a, b in pairs),
+    )
     above = sum(share_of_bound(pair) > 1 for pair in pairs)
     return f"| {name} | {len(pairs)} | {median:.2f}x | {worst / better:.2f}x ({worst:.1f} ms for {better:.1f} ms) | {above} |"
 
@@ -138,7 +161,10 @@ mirror.execute("USE shop")
 queries, rounds, routes = list(workload(random.Random(50), QUERIES)), [], []
 for keyword in ROUNDS:
     engines = [(plain, ""), (connect(), "/*+ mirror */"), (mirror, "")]
-    results = [[timed(connection, hint + sql.replace("SELECT", "SELEct", 1)) for sql in queries] for connection, hint in engines]
+    results = [
+        [timed(connection, hint + sql.replace("SELECT", "SELEct", 1)) for sql in queries]
+        for connection, hint in engines
+    ]
     router = connect()
     routes.append([timed_route(router, sql.replace("SELECT", keyword, 1)) for sql in queries])
     results.append([run[:2] for run in routes[-1]])
@@ -147,9 +173,13 @@ for keyword in ROUNDS:
     # Before SQLite 3.43, sums of reals through an index or a join cannot be routed.
     log = timed(engines[1][0], "SELECT route, reason FROM maniac_route_log")[1]
     refusals = [reason for route, reason in log if route != "mirror"]
-    assert len(log) == QUERIES and all("order of the rows" in reason for reason in refusals), refusals
+    assert len(log) == QUERIES and all("order of the rows" in reason for reason in refusals), (
+        refusals
+    )
     rounds.append([[elapsed for elapsed, _ in engine] for engine in results])
-store, hinted, direct, routed = ([statistics.median(times) for times in zip(*engine)] for engine in zip(*rounds))
+store, hinted, direct, routed = (
+    [statistics.median(times) for times in zip(*engine)] for engine in zip(*rounds)
+)
 best = list(map(min, store, hinted))
 refused = [route != "mirror" for route, _ in reversed(log)]
 wrong = [
@@ -162,9 +192,15 @@ better, first_runs, second_runs = zip(*map(misleading_times, MISLEADING))
 if "--details" in sys.argv:
     for *times, sql in sorted(zip(store, hinted, direct, routed, queries)):
         route = json.loads(timed(plain, "SELECT maniac_route(?)", sql)[1][0][0])
-        print(*(f"{ms:7.2f}" for ms in [route["store_ms"], route["mirror_ms"], *times]), sql, file=sys.stderr)
+        print(
+            *(f"{ms:7.2f}" for ms in [route["store_ms"], route["mirror_ms"], *times]),
+            sql,
+            file=sys.stderr,
+        )
 
-row = lambda name, times: f"| {name} | {sum(times):,.0f} ms | {statistics.median(times):.2f} ms | {sum(times) / sum(routed):.2f}x |"
+row = lambda name, times: (
+    f"| {name} | {sum(times):,.0f} ms | {statistics.median(times):.2f} ms | {sum(times) / sum(routed):.2f}x |"
+)
 worst_time, worst_store = max(zip(routed, store), key=lambda pair: pair[0] / pair[1])
 
 print(f"""## The query router

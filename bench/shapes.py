@@ -29,8 +29,14 @@ def text(dice, words):
 
 def events(dice, count):
     def event():
-        key, account = uuid.UUID(int=dice.getrandbits(128), version=4), f"acct-{dice.randrange(5000)}"
-        kind, at = dice.choice(WORDS[:20]), f"2026-03-{dice.randrange(1, 29):02} 10:{dice.randrange(60):02}:00"
+        key, account = (
+            uuid.UUID(int=dice.getrandbits(128), version=4),
+            f"acct-{dice.randrange(5000)}",
+        )
+        kind, at = (
+            dice.choice(WORDS[:20]),
+            f"2026-03-{dice.randrange(1, 29):02} 10:{dice.randrange(60):02}:00",
+        )
         return str(key), account, kind, at, json.dumps({"note": text(dice, 20)})
 
     return [event() for _ in range(count)]
@@ -134,11 +140,19 @@ def json_documents(connect, dice):
     """5,000 updates of a field in 10 KB of JSON"""
     db = connect()
     db.execute("CREATE TABLE docs(id INTEGER PRIMARY KEY, doc TEXT)")
-    documents = [json.dumps({"n": 1000, "text": text(dice, 1500)}, separators=(",", ":")) for _ in range(3000)]
-    in_one_transaction(db, "INSERT INTO docs(doc) VALUES (?)", [[document] for document in documents])
+    documents = [
+        json.dumps({"n": 1000, "text": text(dice, 1500)}, separators=(",", ":"))
+        for _ in range(3000)
+    ]
+    in_one_transaction(
+        db, "INSERT INTO docs(doc) VALUES (?)", [[document] for document in documents]
+    )
     yield
     for n in range(5000):
-        db.execute("UPDATE docs SET doc = json_set(doc, '$.n', ?) WHERE id = ?", [1001 + n, dice.randrange(1, 3001)])
+        db.execute(
+            "UPDATE docs SET doc = json_set(doc, '$.n', ?) WHERE id = ?",
+            [1001 + n, dice.randrange(1, 3001)],
+        )
     db.close()
 
 
@@ -195,7 +209,9 @@ def measure(workload, directory, is_store):
     """Returns the elapsed seconds, the processor seconds, and the megabytes on disk afterwards."""
 
     def connect():
-        uri = f"file:{directory}/shop.maniac?vfs=maniac" if is_store else f"file:{directory}/shop.db"
+        uri = (
+            f"file:{directory}/shop.maniac?vfs=maniac" if is_store else f"file:{directory}/shop.db"
+        )
         db = sqlite3.connect(uri, uri=True, isolation_level=None)
         db.execute("PRAGMA journal_mode = WAL")
         db.execute("PRAGMA synchronous = NORMAL")
@@ -211,7 +227,9 @@ def measure(workload, directory, is_store):
         db = connect()
         db.execute("SELECT maniac_checkpoint()").fetchall()
         db.close()
-    megabytes = sum(file.stat().st_blocks * 512 for file in directory.rglob("*") if file.is_file()) / 1e6
+    megabytes = (
+        sum(file.stat().st_blocks * 512 for file in directory.rglob("*") if file.is_file()) / 1e6
+    )
     shutil.rmtree(directory)
     return elapsed, processor, megabytes
 
@@ -230,14 +248,23 @@ def main(extension, directory):
     speeds, extra = [], 0
     for workload in WORKLOADS:
         print(f"shapes: {workload.__name__}", file=sys.stderr)
-        pairs = [[measure(workload, directory / "run", is_store) for is_store in (False, True)] for _ in range(ROUNDS)]
-        speed, by_processor = (statistics.median(plain[n] / store[n] for plain, store in pairs) for n in (0, 1))
+        pairs = [
+            [measure(workload, directory / "run", is_store) for is_store in (False, True)]
+            for _ in range(ROUNDS)
+        ]
+        speed, by_processor = (
+            statistics.median(plain[n] / store[n] for plain, store in pairs) for n in (0, 1)
+        )
         plain, store = (megabytes for _, _, megabytes in pairs[-1])
         speeds.append(speed)
         extra += store - plain
-        print(f"| {workload.__doc__} | {speed:.2f} | {by_processor:.2f} | {plain:.1f} | {store:.1f} |")
+        print(
+            f"| {workload.__doc__} | {speed:.2f} | {by_processor:.2f} | {plain:.1f} | {store:.1f} |"
+        )
     mean = statistics.geometric_mean(speeds)
-    print(f"\nThe geometric mean of the speeds is {mean:.2f}. In total, the stores take {extra:.0f} MB more than SQLite.")
+    print(
+        f"\nThe geometric mean of the speeds is {mean:.2f}. In total, the stores take {extra:.0f} MB more than SQLite."
+    )
 
 
 if __name__ == "__main__":

@@ -35,15 +35,33 @@ def output(*command, cwd=None):
 
 def download_source(directory):
     """Returns the text of speedtest1.c. The system's apt configuration is read, and not changed."""
-    archives = output("apt-get", "indextargets", "--format", "$(REPO_URI) $(RELEASE)", "Component: main", "Label: Debian")
-    (directory / "sources.list").write_text("".join(f"deb-src {line} main\n" for line in set(archives.splitlines())))
+    archives = output(
+        "apt-get",
+        "indextargets",
+        "--format",
+        "$(REPO_URI) $(RELEASE)",
+        "Component: main",
+        "Label: Debian",
+    )
+    (directory / "sources.list").write_text(
+        "".join(f"deb-src {line} main\n" for line in set(archives.splitlines()))
+    )
     (directory / "lists/partial").mkdir(parents=True)
-    paths = {"Etc::sourcelist": "sources.list", "Etc::sourceparts": "none", "State::lists": "lists", "Cache": "."}
+    paths = {
+        "Etc::sourcelist": "sources.list",
+        "Etc::sourceparts": "none",
+        "State::lists": "lists",
+        "Cache": ".",
+    }
     apt = ["apt-get", "-qq", *(f"-oDir::{name}={directory / path}" for name, path in paths.items())]
     output(*apt, "update")
     output(*apt, "source", "--download-only", "sqlite3", cwd=directory)
     with tarfile.open(next(directory.glob("sqlite3_*.orig.tar.*"))) as archive:
-        return next(archive.extractfile(file).read() for file in archive if file.name.endswith("/test/speedtest1.c"))
+        return next(
+            archive.extractfile(file).read()
+            for file in archive
+            if file.name.endswith("/test/speedtest1.c")
+        )
 
 
 def measure(directory, is_store):
@@ -54,13 +72,24 @@ def measure(directory, is_store):
     report = output(directory / "speedtest1", "--journal", "wal", "--verify", *database)
     shutil.rmtree(run)
     times = re.findall(r"^ *(?:\d+ - )?(.+?)\.+ +(\d+\.\d+)s$", report, re.MULTILINE)
-    return [(title, float(seconds)) for title, seconds in times], re.search("Verification Hash: (.*)", report)[1]
+    return [(title, float(seconds)) for title, seconds in times], re.search(
+        "Verification Hash: (.*)", report
+    )[1]
 
 
 def main(extension, directory):
     (directory / "speedtest1.c").write_bytes(download_source(directory))
     (directory / "loader.c").write_text(LOADER)
-    output("cc", "-O2", f'-DEXTENSION="{extension}"', "-ospeedtest1", "speedtest1.c", "loader.c", "-lsqlite3", cwd=directory)
+    output(
+        "cc",
+        "-O2",
+        f'-DEXTENSION="{extension}"',
+        "-ospeedtest1",
+        "speedtest1.c",
+        "loader.c",
+        "-lsqlite3",
+        cwd=directory,
+    )
     rounds = [[measure(directory, is_store) for is_store in (False, True)] for _ in range(ROUNDS)]
     if len({digest for pair in rounds for _, digest in pair}) != 1:
         sys.exit("speedtest1: the results on a store differ from SQLite's")
@@ -70,7 +99,9 @@ def main(extension, directory):
         "| test | SQLite, s | store, s | speed |\n|---|---|---|---|"
     )
     for index, (title, _) in enumerate(rounds[0][0][0]):
-        plain, store = (statistics.median(pair[side][0][index][1] for pair in rounds) for side in (0, 1))
+        plain, store = (
+            statistics.median(pair[side][0][index][1] for pair in rounds) for side in (0, 1)
+        )
         if plain >= MIN_SECONDS:
             print(f"| {title} | {plain:.3f} | {store:.3f} | {plain / store:.2f} |")
 

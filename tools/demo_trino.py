@@ -62,16 +62,24 @@ def load(duckdb):
     with contextlib.closing(connect()) as db:
         db.execute("BEGIN")
         for table, key in KEYS.items():
-            columns = [f"{name} {kind.replace('BIGINT', 'INTEGER')}" for name, kind, *_ in select(duckdb, f"FROM (DESCRIBE {table})")]
+            columns = [
+                f"{name} {kind.replace('BIGINT', 'INTEGER')}"
+                for name, kind, *_ in select(duckdb, f"FROM (DESCRIBE {table})")
+            ]
             db.execute(f"CREATE TABLE {table}({', '.join(columns)}, PRIMARY KEY ({key}))")
-            db.executemany(f"INSERT INTO {table} VALUES ({', '.join('?' * len(columns))})", select(duckdb, f"FROM {table}"))
-        db.execute("CREATE INDEX parts ON lineitem(l_partkey); CREATE INDEX customers ON orders(o_custkey); ANALYZE; COMMIT")
+            db.executemany(
+                f"INSERT INTO {table} VALUES ({', '.join('?' * len(columns))})",
+                select(duckdb, f"FROM {table}"),
+            )
+        db.execute(
+            "CREATE INDEX parts ON lineitem(l_partkey); CREATE INDEX customers ON orders(o_custkey); ANALYZE; COMMIT"
+        )
     return select(duckdb, "SELECT query_nr, query FROM tpch_queries()")
 
 
 def write(stop):
     dice, db = random.Random(os.environ.get("MANIAC_SEED", 1)), connect()
-    orders = [key for key, in db.execute("SELECT o_orderkey FROM orders")]
+    orders = [key for (key,) in db.execute("SELECT o_orderkey FROM orders")]
     new = max(orders)
     while not stop.wait(0.05):
         index, new = dice.randrange(len(orders)), new + 1
@@ -96,13 +104,20 @@ def for_sqlite(query):
     query = re.sub(r"CAST\(('[\d-]+') AS date\)", r"\1", query).replace("date '", "'")
     query = re.sub(r"extract\(year FROM (\w+)\)", r"CAST(strftime('%Y', \1) AS INTEGER)", query)
     query = re.sub(r"substring\((\w+) FROM 1 FOR 2\)", r"substr(\1, 1, 2)", query)
-    return re.sub(r"AS c_orders \(.*?\)", "", query.replace("count(o_orderkey)", "count(o_orderkey) AS c_count"), flags=re.DOTALL)
+    return re.sub(
+        r"AS c_orders \(.*?\)",
+        "",
+        query.replace("count(o_orderkey)", "count(o_orderkey) AS c_count"),
+        flags=re.DOTALL,
+    )
 
 
 def is_equal(trino, sqlite):
     """SQLite computes with floating-point numbers, and Trino rounds a quotient of decimals."""
     if isinstance(trino, (decimal.Decimal, float)) and sqlite is not None:
-        half_digit = 0.5 * 10 ** trino.as_tuple().exponent if isinstance(trino, decimal.Decimal) else 0
+        half_digit = (
+            0.5 * 10 ** trino.as_tuple().exponent if isinstance(trino, decimal.Decimal) else 0
+        )
         return abs(float(trino) - sqlite) <= half_digit + 1e-12 * math.fabs(sqlite)
     return trino == sqlite
 
@@ -118,11 +133,24 @@ def compare(trino, catalog, number, query):
         past.execute("PRAGMA case_sensitive_like = ON")
         expected = past.execute(for_sqlite(query)).fetchall()
     # Rows whose sums are equal may be ordered differently, so they are matched by their other columns.
-    exact = [index for index, value in enumerate(found[0] if found else ()) if isinstance(value, (int, str))]
-    found, expected = (sorted(rows, key=lambda row: [row[index] for index in exact]) for rows in (found, expected))
-    if len(found) != len(expected) or not all(all(map(is_equal, *rows)) for rows in zip(found, expected)):
-        sys.exit(f"Query {number} differs at version {version}.\nTrino:  {found}\nSQLite: {expected}")
-    print(f"  query {number:2}: {len(found):4} rows in {seconds:5.1f} s, equal to SQLite at version {version}", flush=True)
+    exact = [
+        index
+        for index, value in enumerate(found[0] if found else ())
+        if isinstance(value, (int, str))
+    ]
+    found, expected = (
+        sorted(rows, key=lambda row: [row[index] for index in exact]) for rows in (found, expected)
+    )
+    if len(found) != len(expected) or not all(
+        all(map(is_equal, *rows)) for rows in zip(found, expected)
+    ):
+        sys.exit(
+            f"Query {number} differs at version {version}.\nTrino:  {found}\nSQLite: {expected}"
+        )
+    print(
+        f"  query {number:2}: {len(found):4} rows in {seconds:5.1f} s, equal to SQLite at version {version}",
+        flush=True,
+    )
     return version
 
 
@@ -134,7 +162,9 @@ def main(stack):
     stack.callback(duckdb.close)
     print(f"Loading TPC-H at scale factor {SCALE_FACTOR} into SQLite.", flush=True)
     queries = load(duckdb)
-    duckdb.run(f"LOAD '{ROOT}/dist/maniac.duckdb_extension'; LOAD '{TOOLS}/ducklake.duckdb_extension';")
+    duckdb.run(
+        f"LOAD '{ROOT}/dist/maniac.duckdb_extension'; LOAD '{TOOLS}/ducklake.duckdb_extension';"
+    )
     for statement in (
         "ATTACH 'ducklake:lake.ducklake' AS lake (DATA_PATH 'lake_files');",
         "CALL maniac_attach('tpch.maniac', lake := 'lake', iceberg := true, maintenance_interval := '5 seconds');",
@@ -143,23 +173,42 @@ def main(stack):
         print(f"duckdb> {statement}", flush=True)
         printed = duckdb.run(statement)
     catalog = json.loads(printed)[0]["url"]
-    print(f"Starting Trino with a coordinator and two workers, on the catalog at {catalog}.", flush=True)
+    print(
+        f"Starting Trino with a coordinator and two workers, on the catalog at {catalog}.",
+        flush=True,
+    )
     trino = stack.enter_context(TrinoCluster(pathlib.Path("trino"), catalog, workers=2))
     stop = threading.Event()
     writer = threading.Thread(target=write, args=[stop])
     writer.start()
     stack.callback(writer.join)
     stack.callback(stop.set)
-    print("Querying while SQLite commits, and while the mirror publishes and compacts every 5 seconds.", flush=True)
-    versions = [compare(trino, catalog, *query) for query in queries * int(os.environ.get("MANIAC_ROUNDS", 1))]
-    tasks = dict(trino.query("SELECT node_id, count(*) FROM system.runtime.tasks WHERE physical_input_bytes > 0 GROUP BY 1"))
+    print(
+        "Querying while SQLite commits, and while the mirror publishes and compacts every 5 seconds.",
+        flush=True,
+    )
+    versions = [
+        compare(trino, catalog, *query)
+        for query in queries * int(os.environ.get("MANIAC_ROUNDS", 1))
+    ]
+    tasks = dict(
+        trino.query(
+            "SELECT node_id, count(*) FROM system.runtime.tasks WHERE physical_input_bytes > 0 GROUP BY 1"
+        )
+    )
     [(errors, last_error)] = select(duckdb, "SELECT errors, last_error FROM maniac_status()")
     assert not errors, last_error
     assert writer.is_alive() and len(set(versions)) > 1, "the data did not change"
     assert {"worker1", "worker2"} <= tasks.keys(), tasks
-    print(f"All {len(versions)} answers equal SQLite's, at {len(set(versions))} versions. Tasks that read files: {tasks}.")
+    print(
+        f"All {len(versions)} answers equal SQLite's, at {len(set(versions))} versions. Tasks that read files: {tasks}."
+    )
 
 
 if __name__ == "__main__":
-    with tempfile.TemporaryDirectory() as directory, contextlib.chdir(directory), contextlib.ExitStack() as resources:
+    with (
+        tempfile.TemporaryDirectory() as directory,
+        contextlib.chdir(directory),
+        contextlib.ExitStack() as resources,
+    ):
         main(resources)

@@ -28,7 +28,9 @@ def link(target, place):
 
 def extension(name):
     """The file of a DuckDB extension wheel; it holds one, under the version that it was built for."""
-    found = sorted(package_dir(f"duckdb_extension_{name}").glob(f"extensions/*/{name}.duckdb_extension"))
+    found = sorted(
+        package_dir(f"duckdb_extension_{name}").glob(f"extensions/*/{name}.duckdb_extension")
+    )
     if len(found) != 1:
         sys.exit(f"link_tools: expected one {name}.duckdb_extension, found {found}")
     return found[0]
@@ -38,7 +40,15 @@ def main():
     place = pathlib.Path(sys.argv[1]).absolute()
     place.mkdir(parents=True, exist_ok=True)
     link(package_dir("duckdb_cli") / "duckdb", place / "duckdb")
-    for name in ("ducklake", "quack", "sqlite_scanner", "postgres_scanner", "httpfs", "tpch", "tpcds"):
+    for name in (
+        "ducklake",
+        "quack",
+        "sqlite_scanner",
+        "postgres_scanner",
+        "httpfs",
+        "tpch",
+        "tpcds",
+    ):
         # Each level of the setup installs only some of these.
         if importlib.util.find_spec(f"duckdb_extension_{name}"):
             link(extension(name), place / f"{name}.duckdb_extension")

@@ -41,9 +41,15 @@ def stage(source):
             files += [linked for linked in dict.fromkeys(links(file)) if linked not in files]
             others += [file] * (file not in chapters)
     entry = lambda page: f"  - [{title(page)}]({page.relative_to(ROOT)})\n"
-    notes = [page for page in links(DESIGN / "README.md") if page.parent == DESIGN and page in others]
+    notes = [
+        page for page in links(DESIGN / "README.md") if page.parent == DESIGN and page in others
+    ]
     summary = LINK.sub(lambda link: "](" + os.path.normpath(f"docs/{link[1]}"), SUMMARY.read_text())
-    summary += "".join(map(entry, notes)) + "- [Further pages]()\n" + "".join(map(entry, sorted(set(others) - set(notes))))
+    summary += (
+        "".join(map(entry, notes))
+        + "- [Further pages]()\n"
+        + "".join(map(entry, sorted(set(others) - set(notes))))
+    )
     (source / "SUMMARY.md").write_text(summary)
 
 

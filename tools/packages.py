@@ -41,7 +41,11 @@ class Binaries:
     """A directory like dist/, and the names of its platform."""
 
     def __init__(self, target, directory):
-        self.directory, self.machine, self.abi = directory, target.split("-")[0], target.split("-")[-1]
+        self.directory, self.machine, self.abi = (
+            directory,
+            target.split("-")[0],
+            target.split("-")[-1],
+        )
         self.node_cpu, self.architecture = PROCESSORS[self.machine]
         self.system = {"gnu": "linux", "musl": "linux-musl", "darwin": "macos"}[self.abi]
         suffix = "dylib" if self.abi == "darwin" else "so"
@@ -53,8 +57,15 @@ class Binaries:
         if self.abi != "gnu":
             apple = {"aarch64": "macosx_11_0_arm64", "x86_64": "macosx_10_12_x86_64"}
             return apple[self.machine] if self.abi == "darwin" else f"musllinux_1_2_{self.machine}"
-        versions = run("readelf", "--version-info", *(self.directory / name for name in [*self.libraries, "bin/maniac"]))
-        major, minor = max((int(major), int(minor)) for major, minor in re.findall(rb"GLIBC_(\d+)\.(\d+)", versions))
+        versions = run(
+            "readelf",
+            "--version-info",
+            *(self.directory / name for name in [*self.libraries, "bin/maniac"]),
+        )
+        major, minor = max(
+            (int(major), int(minor))
+            for major, minor in re.findall(rb"GLIBC_(\d+)\.(\d+)", versions)
+        )
         return f"manylinux_{major}_{minor}_{self.machine}"
 
     def copy(self, directory, libraries):
@@ -79,7 +90,9 @@ def archive(directory, path):
 
 
 def wheel(binaries, staging, output):
-    project = shutil.copytree(CLIENTS / "python", staging / "python", ignore=shutil.ignore_patterns("__pycache__"))
+    project = shutil.copytree(
+        CLIENTS / "python", staging / "python", ignore=shutil.ignore_patterns("__pycache__")
+    )
     binaries.copy(project / "sqlite_maniac", binaries.extensions)
     add_licences(project)
     (project / "VERSION").write_text(VERSION)
@@ -92,7 +105,11 @@ def npm(binaries, staging, output):
     package = shutil.copytree(CLIENTS / "node", staging / "package")
     binaries.copy(package, binaries.extensions)
     add_licences(package)
-    manifest = {**json.loads((package / "package.json").read_text()), "version": VERSION, "cpu": [binaries.node_cpu]}
+    manifest = {
+        **json.loads((package / "package.json").read_text()),
+        "version": VERSION,
+        "cpu": [binaries.node_cpu],
+    }
     libc = {"gnu": "glibc", "musl": "musl"}.get(binaries.abi)
     manifest |= {"os": ["linux"], "libc": [libc]} if libc else {"os": ["darwin"]}
     (package / "package.json").write_text(json.dumps(manifest, indent=2) + "\n")
@@ -102,7 +119,10 @@ def npm(binaries, staging, output):
 def tarball(binaries, staging, output):
     directory = staging / f"maniac-{VERSION}-{binaries.system}-{binaries.machine}"
     binaries.copy(directory, binaries.libraries)
-    shared = [*CLIENTS.glob("cli/maniac.*"), *CLIENTS.parent.glob("shared/monitoring/monitor/config/*")]
+    shared = [
+        *CLIENTS.glob("cli/maniac.*"),
+        *CLIENTS.parent.glob("shared/monitoring/monitor/config/*"),
+    ]
     for folder, files in ("include", binaries.directory.glob("*.h")), ("share/maniac", shared):
         for file in files:
             (directory / folder).mkdir(parents=True, exist_ok=True)
@@ -129,8 +149,24 @@ def image(binaries, staging, output):
     add_licences(context / "licences")
     shutil.copy(binaries.directory / "bin/maniac-static", context / "maniac")
     shutil.copy(certifi.where(), context / "cacert.pem")
-    buildah = ["buildah", "--storage-driver", "vfs", "--root", staging / "storage", "--runroot", staging / "run"]
-    options = ["--quiet", "--isolation", "chroot", "--format", "docker", "--arch", binaries.architecture]
+    buildah = [
+        "buildah",
+        "--storage-driver",
+        "vfs",
+        "--root",
+        staging / "storage",
+        "--runroot",
+        staging / "run",
+    ]
+    options = [
+        "--quiet",
+        "--isolation",
+        "chroot",
+        "--format",
+        "docker",
+        "--arch",
+        binaries.architecture,
+    ]
     run(*buildah, "build", *options, "--file", CLIENTS / "cli/Dockerfile", "--tag", name, context)
     path = output / f"maniac-{VERSION}-image-{binaries.machine}.tar"
     run(*buildah, "push", "--quiet", name, f"docker-archive:{path}:{name}")
@@ -138,13 +174,28 @@ def image(binaries, staging, output):
 
 
 def signing_key():
-    key = pathlib.Path(os.environ.get("MANIAC_SIGNING_KEY") or pathlib.Path.home() / ".config/maniac/signing-key.pem")
+    key = pathlib.Path(
+        os.environ.get("MANIAC_SIGNING_KEY")
+        or pathlib.Path.home() / ".config/maniac/signing-key.pem"
+    )
     if key.resolve().is_relative_to(ROOT):
         sys.exit(f"packages: the signing key {key} must be outside the project")
     if not key.exists():
         key.parent.mkdir(parents=True, exist_ok=True)
-        run("openssl", "genpkey", "-quiet", "-algorithm", "RSA", "-pkeyopt", f"rsa_keygen_bits:{8 * SIGNATURE_BYTES}", "-out", key)
-        print(f"packages: created the signing key {key}. Keep it: users' DuckDB pins its public key.")
+        run(
+            "openssl",
+            "genpkey",
+            "-quiet",
+            "-algorithm",
+            "RSA",
+            "-pkeyopt",
+            f"rsa_keygen_bits:{8 * SIGNATURE_BYTES}",
+            "-out",
+            key,
+        )
+        print(
+            f"packages: created the signing key {key}. Keep it: users' DuckDB pins its public key."
+        )
     return key
 
 
@@ -153,7 +204,10 @@ def duckdb_repository(binaries, staging, output):
     key, repository = signing_key(), staging / f"maniac-{VERSION}-duckdb-repository"
     platform = f"{'osx' if binaries.abi == 'darwin' else 'linux'}_{binaries.architecture}"
     body = (binaries.directory / "maniac.duckdb_extension").read_bytes()[:-SIGNATURE_BYTES]
-    digests = (hashlib.sha256(body[at : at + SIGNED_CHUNK_BYTES]).digest() for at in range(0, len(body), SIGNED_CHUNK_BYTES))
+    digests = (
+        hashlib.sha256(body[at : at + SIGNED_CHUNK_BYTES]).digest()
+        for at in range(0, len(body), SIGNED_CHUNK_BYTES)
+    )
     signature = run("openssl", "dgst", "-sha256", "-sign", key, input=b"".join(digests))
     if len(signature) != SIGNATURE_BYTES:
         sys.exit(f"packages: {key} must be an RSA key of {8 * SIGNATURE_BYTES} bits")
@@ -163,7 +217,10 @@ def duckdb_repository(binaries, staging, output):
         (directory := repository / f"v{version}" / platform).mkdir(parents=True)
         os.link(signed, directory / signed.name)
     (repository / ".well-known").mkdir()
-    keys = {"version": 1, "signature_keys": [run("openssl", "pkey", "-in", key, "-pubout").decode()]}
+    keys = {
+        "version": 1,
+        "signature_keys": [run("openssl", "pkey", "-in", key, "-pubout").decode()],
+    }
     (repository / ".well-known/duckdb-extension-repo.json").write_text(json.dumps(keys) + "\n")
     archive(repository, output / f"{repository.name}-{platform}.tar.gz")
 
@@ -188,7 +245,10 @@ def build(binaries, output):
     for package in wheel, npm, tarball, *others:
         with tempfile.TemporaryDirectory() as staging:
             package(binaries, pathlib.Path(staging), output)
-    sums = [f"{hashlib.sha256(file.read_bytes()).hexdigest()}  {file.name}\n" for file in sorted(output.iterdir())]
+    sums = [
+        f"{hashlib.sha256(file.read_bytes()).hexdigest()}  {file.name}\n"
+        for file in sorted(output.iterdir())
+    ]
     (output / "SHA256SUMS").write_text("".join(sums))
 
 

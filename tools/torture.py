@@ -39,7 +39,10 @@ class Suite:
     tests: tuple = ()
 
     def environment(self, seed, scale):
-        values = {name: max(1, size // scale) if name == "STRIDE" else size * scale for name, size in self.sizes.items()}
+        values = {
+            name: max(1, size // scale) if name == "STRIDE" else size * scale
+            for name, size in self.sizes.items()
+        }
         return {f"MANIAC_{name}": str(value) for name, value in {**values, "SEED": seed}.items()}
 
 
@@ -49,7 +52,9 @@ def process_tests():
     return {
         f"{path.parent.name}::{path.stem}::{name}": "#[ignore" in attributes
         for path in ROOT.glob("sql-tests/tests/*/*.rs")
-        for attributes, name in re.findall(r"^#\[test\]\n((?:#.*\n)*)fn (\w+)", path.read_text(), re.MULTILINE)
+        for attributes, name in re.findall(
+            r"^#\[test\]\n((?:#.*\n)*)fn (\w+)", path.read_text(), re.MULTILINE
+        )
     }
 
 
@@ -65,9 +70,18 @@ def tests(crate, pattern, variables="", prepare=(), max_scale=64, **sizes):
     expression = pattern.replace("::", "::(smoke_)?")
     expression = rf"^\w+::({expression})" if crate == "sql-tests" else f"^({expression})"
     selection = f"package(/^maniac-({crate})$/) & test(/{expression}/)"
-    names = tuple(name for name in process_tests() if crate == "sql-tests" and re.match(expression, name))
+    names = tuple(
+        name for name in process_tests() if crate == "sql-tests" and re.match(expression, name)
+    )
     command = f"cd {workspace} && {variables} {NEXTEST} --test-threads 1 --run-ignored all -E '{selection}'"
-    return Suite(command, [build(workspace), *prepare], sizes, max_scale if sizes else 1, tuple(crate.split("|")), names)
+    return Suite(
+        command,
+        [build(workspace), *prepare],
+        sizes,
+        max_scale if sizes else 1,
+        tuple(crate.split("|")),
+        names,
+    )
 
 
 def sql(pattern, *arguments, **keywords):
@@ -97,13 +111,17 @@ COPY_ALL = (
 )
 
 SUITES = {
-    "properties": tests("sink|chunk|crypto|sqlite-format|store", "", "PROPTEST_RNG_SEED=$MANIAC_SEED"),
+    "properties": tests(
+        "sink|chunk|crypto|sqlite-format|store", "", "PROPTEST_RNG_SEED=$MANIAC_SEED"
+    ),
     "store_simulation": tests("store", "simulation::", CASES=300),
     "connection_simulation": tests("connection", "(model|simulation)::", CASES=300),
     "raft_simulation": tests("raft", "simulation::", CASES=40),
     "bulk": tests("store|remote", "bulk::every|simulation_tests::bulk", CASES=100),
     "interrupted": tests("store", "interrupted::", STRIDE=9),
-    "corrupt_bytes": tests("store", "recovery::a_(tail_torn|byte_flipped)|encryption::any_changed", "MANIAC_STRIDE=1"),
+    "corrupt_bytes": tests(
+        "store", "recovery::a_(tail_torn|byte_flipped)|encryption::any_changed", "MANIAC_STRIDE=1"
+    ),
     "fuzz": tests("fuzz", "", INPUTS=2000),
     "crash": tests("torture", "crash::", ROUNDS=50),
     "many_stores": tests("torture", "many_stores::", ROUNDS=100),
@@ -115,17 +133,32 @@ SUITES = {
     "cluster_soak": sql("cluster_services::the_pipeline_", max_scale=32, MINUTES=2),
     "faults": tests("torture", "faults::", STRIDE=4),
     "big": Suite(
-        f"'{TARGET}/debug/torture-worker' big $((MANIAC_GIGABYTES + 1))", [build(TORTURE)], {"GIGABYTES": 1}, 4
+        f"'{TARGET}/debug/torture-worker' big $((MANIAC_GIGABYTES + 1))",
+        [build(TORTURE)],
+        {"GIGABYTES": 1},
+        4,
     ),
     "capture": tests("oracle", "random::", CASES=60),
     "damage": tests("oracle", "damage::", CASES=1000),
     "apply": tests("oracle", "apply::", CASES=200),
     "merge_matrix": tests("oracle", "merge_matrix::", STRIDE=23),
-    "small_merge_matrices": tests("oracle", "merge_matrix::(fts|rtree|foreign_keys)", max_scale=2, STRIDE=3),
+    "small_merge_matrices": tests(
+        "oracle", "merge_matrix::(fts|rtree|foreign_keys)", max_scale=2, STRIDE=3
+    ),
     "faults_of_many_writers": tests("torture", "faults_of_many_writers::", ROUNDS=24),
     "faults_of_several": tests("torture", "faults_of_several::"),
-    "apsw": Suite(".venv/bin/python sql-tests/tests/languages/outside_suites.py apsw", ["tools/setup.sh suites"], {}, 1),
-    "django": Suite("${MANIAC_PYTHON:-/usr/bin/python3} sql-tests/tests/languages/outside_suites.py django", ["tools/setup.sh suites"], {}, 1),
+    "apsw": Suite(
+        ".venv/bin/python sql-tests/tests/languages/outside_suites.py apsw",
+        ["tools/setup.sh suites"],
+        {},
+        1,
+    ),
+    "django": Suite(
+        "${MANIAC_PYTHON:-/usr/bin/python3} sql-tests/tests/languages/outside_suites.py django",
+        ["tools/setup.sh suites"],
+        {},
+        1,
+    ),
     "kill_nine": sql("kill_nine::", ROUNDS=50),
     "schema_steps": sql("schema_steps::", max_scale=1, STEPS=60),
     "schema_merges": sql("schema_merges::", CASES=60),
@@ -147,7 +180,9 @@ SUITES = {
     "erasures": sql("erasing::an_erasure_keeps", "MANIAC_STRIDE=1"),
     "http": sql("monitoring::clients_"),
     "events": sql("events::(random_|kafka_resumes)", max_scale=4, STEPS=200),
-    "event_consumers": sql("events::real_", "", ["tools/setup.sh consumers"], max_scale=4, STEPS=200),
+    "event_consumers": sql(
+        "events::real_", "", ["tools/setup.sh consumers"], max_scale=4, STEPS=200
+    ),
     **{f"kafka_{version}": kafka(version) for version in (1, 2)},
     "routing": sql("routing::random_", max_scale=8, CASES=600),
     "ageing": sql("ageing::", max_scale=4, DAYS=48),
@@ -156,19 +191,30 @@ SUITES = {
     "iceberg": sql("iceberg::random_", max_scale=16, SCALE=2),
     "iceberg_catalogs": sql("iceberg::maintenance_"),
     "catalog_faults": sql("catalog_faults::random_", max_scale=16, SCALE=3),
-    "trino": Suite(".venv/bin/python tools/demo_trino.py", ["tools/setup.sh trino"], {"ROUNDS": 1}, 4),
+    "trino": Suite(
+        ".venv/bin/python tools/demo_trino.py", ["tools/setup.sh trino"], {"ROUNDS": 1}, 4
+    ),
     "trino_rules": Suite(f"{ICEBERG_RULES} trino", ["tools/setup.sh trino"], {}, 1),
     "spark_rules": Suite(f"{ICEBERG_RULES} spark", ["tools/setup.sh spark"], {}, 1),
     "buckets": sql(BUCKETS, CASES=3),
     "damaged_backups": sql("damaged_backups::each_"),
     "fuse": sql("capture_health::a_fuse_", "", ["tools/setup.sh fuse"]),
-    "deployments": sql("deployments::(random|abandoned)_", f"MANIAC_MINIO='{MINIO}/bin/minio'", [INSTALL_MINIO], 4, ROUNDS=1),
+    "deployments": sql(
+        "deployments::(random|abandoned)_",
+        f"MANIAC_MINIO='{MINIO}/bin/minio'",
+        [INSTALL_MINIO],
+        4,
+        ROUNDS=1,
+    ),
     "bucket_leaders": sql("bucket_leaders::a_new_leader_"),
     "bucket_removals": sql("bucket_maintenance::removing_", "MANIAC_STRIDE=1"),
     "bucket_kills": sql("bucket_kills::", STRIDE=41),
     # A second S3 server, so that no quirk of the first is mistaken for the protocol.
     "other_s3": sql(
-        f"{BUCKETS}|bucket_(kills|stalls)::", f"MANIAC_S3S_FS='{TARGET}/s3s-fs/bin/s3s-fs'", [S3S_FS], CASES=2
+        f"{BUCKETS}|bucket_(kills|stalls)::",
+        f"MANIAC_S3S_FS='{TARGET}/s3s-fs/bin/s3s-fs'",
+        [S3S_FS],
+        CASES=2,
     ),
     "other_servers": Suite("tools/bucket_servers.sh", ["tools/bucket_servers.sh install"], {}, 1),
     "all_features": sql("all_features::", max_scale=8, STEPS=60),
@@ -177,7 +223,9 @@ SUITES = {
     "translated_views": sql("translated_views::"),
     "mirror_histories": sql("mirror_histories::", LONG, CASES=1),
     # In this build, the mirror reloads every changed table instead of applying its changes.
-    "mirror_copies": sql("mirror_histories::", f"{LONG} MANIAC_DIST='{TARGET}/copy-all'", [COPY_ALL], CASES=1),
+    "mirror_copies": sql(
+        "mirror_histories::", f"{LONG} MANIAC_DIST='{TARGET}/copy-all'", [COPY_ALL], CASES=1
+    ),
     "mirror_kills": sql("mirror_kills::.*in_large", "MANIAC_ROUNDS=2", max_scale=32, ROWS=100_000),
     "stream_kills": sql("mirror_kills::.*(through_kills|batches)", max_scale=8, ROUNDS=6),
     "virtual_tables": sql("orms::mirrors_of_virtual", STEPS=100),
@@ -224,11 +272,18 @@ def run(name, suite, seed, scale):
     log, start = LOGS / f"{name}-{seed}.log", time.monotonic()
     with log.open("w") as output:
         environment = os.environ | suite.environment(seed, scale)
-        status = subprocess.call(suite.command, shell=True, cwd=ROOT, env=environment, stdout=output, stderr=output)
+        status = subprocess.call(
+            suite.command, shell=True, cwd=ROOT, env=environment, stdout=output, stderr=output
+        )
     duration = time.monotonic() - start
-    lines = [f"{'FAILED' if status else 'ok':7} {name:22} seed {seed:<10} scale {scale:<3} {duration:5.0f} s"]
+    lines = [
+        f"{'FAILED' if status else 'ok':7} {name:22} seed {seed:<10} scale {scale:<3} {duration:5.0f} s"
+    ]
     if status:
-        lines += [f"        output: {log}", f"        replay: make torture SUITES={name} SEED={seed} SCALE={scale}"]
+        lines += [
+            f"        output: {log}",
+            f"        replay: make torture SUITES={name} SEED={seed} SCALE={scale}",
+        ]
     else:
         log.unlink()
     print("\n".join(lines), flush=True)
@@ -247,13 +302,19 @@ def spend(suites, seconds, jobs):
                 scale = state.next_scale(suites[name], share, deadline - time.monotonic())
                 if scale and len(running) < jobs and name not in running.values():
                     state.last_scale = scale
-                    running[pool.submit(run, name, suites[name], random.randrange(1, 10**9), scale)] = name
+                    running[
+                        pool.submit(run, name, suites[name], random.randrange(1, 10**9), scale)
+                    ] = name
             if not running:
                 return progress
             for finished in futures.wait(running, return_when=futures.FIRST_COMPLETED).done:
                 state = progress[running.pop(finished)]
                 passed, state.last_duration = finished.result()
-                state.runs, state.used, state.failed = state.runs + 1, state.used + state.last_duration, not passed
+                state.runs, state.used, state.failed = (
+                    state.runs + 1,
+                    state.used + state.last_duration,
+                    not passed,
+                )
 
 
 def matching(word):
@@ -262,15 +323,21 @@ def matching(word):
     if manifest.exists():
         crate = re.findall(r'^name = "maniac-(.*)"', manifest.read_text(), re.MULTILINE)[:1]
         return [name for name, suite in SUITES.items() if crate and crate[0] in suite.crates]
-    return [name for name, suite in SUITES.items() if any(word in text for text in (name, *suite.tests))]
+    return [
+        name for name, suite in SUITES.items() if any(word in text for text in (name, *suite.tests))
+    ]
 
 
 def main():
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("suites", nargs="*")
-    parser.add_argument("--only", default="", help="folders of crates, or parts of the names of tests and suites")
+    parser.add_argument(
+        "--only", default="", help="folders of crates, or parts of the names of tests and suites"
+    )
     parser.add_argument("--minutes", type=float, required=True)
-    parser.add_argument("--jobs", type=int, default=len(os.sched_getaffinity(0)), help="suites that run at once")
+    parser.add_argument(
+        "--jobs", type=int, default=len(os.sched_getaffinity(0)), help="suites that run at once"
+    )
     parser.add_argument("--seed", type=int, help="run each suite once with this seed")
     parser.add_argument("--scale", type=int, default=1, help="the scale of the run with --seed")
     arguments = parser.parse_args()
@@ -292,7 +359,9 @@ def main():
         if subprocess.call(command, shell=True, cwd=ROOT):
             return 1
     if arguments.seed is not None:
-        return not all([run(name, suite, arguments.seed, arguments.scale)[0] for name, suite in suites.items()])
+        return not all(
+            [run(name, suite, arguments.seed, arguments.scale)[0] for name, suite in suites.items()]
+        )
 
     start = time.monotonic()
     progress = spend(suites, arguments.minutes * 60, arguments.jobs)
@@ -305,8 +374,14 @@ def main():
         verdict = "FAILED" if state.failed else "ok" if state.runs else "NOT RUN"
         print(f"{verdict:7} {name:22} {state.runs:3} runs {state.used:5.0f} s")
     if not all(state.runs for state in progress.values()):
-        print("The budget ended before every suite had run. Raise MINUTES, or select some with SUITES.")
-    print("make torture ran its suites in {} min {} s.".format(*divmod(int(time.monotonic() - start), 60)))
+        print(
+            "The budget ended before every suite had run. Raise MINUTES, or select some with SUITES."
+        )
+    print(
+        "make torture ran its suites in {} min {} s.".format(
+            *divmod(int(time.monotonic() - start), 60)
+        )
+    )
     return any(state.failed for state in progress.values())
 
 

@@ -21,7 +21,10 @@ class TrinoCluster:
     def __init__(self, directory, catalog_url, workers):
         self.directory, self.catalog_url, self.nodes = directory.resolve(), catalog_url, {}
         with contextlib.ExitStack() as stack:
-            sockets = [stack.enter_context(socket.create_server(("127.0.0.1", 0))) for _ in range(workers + 1)]
+            sockets = [
+                stack.enter_context(socket.create_server(("127.0.0.1", 0)))
+                for _ in range(workers + 1)
+            ]
             self.ports = [listener.getsockname()[1] for listener in sockets]
         self.url = f"http://127.0.0.1:{self.ports[0]}"
 
@@ -63,9 +66,17 @@ class TrinoCluster:
         folder = self.directory / name
         (folder / "etc/catalog").mkdir(parents=True)
         for file, values in ("config", settings), ("catalog/ice", catalog):
-            (folder / f"etc/{file}.properties").write_text("".join(f"{key}={value}\n" for key, value in values.items()))
+            (folder / f"etc/{file}.properties").write_text(
+                "".join(f"{key}={value}\n" for key, value in values.items())
+            )
         options = "-Xmx1g -XX:+UseG1GC -XX:TieredStopAtLevel=1 -Djdk.attach.allowAttachSelf=true -Dconfig=etc/config.properties"
-        command = [HOME / "bin/java", *options.split(), "-cp", HOME / "opt/trino-server/lib/*", "io.trino.server.TrinoServer"]
+        command = [
+            HOME / "bin/java",
+            *options.split(),
+            "-cp",
+            HOME / "opt/trino-server/lib/*",
+            "io.trino.server.TrinoServer",
+        ]
         with open(folder / "log", "w") as log:
             self.nodes[name] = subprocess.Popen(command, cwd=folder, stdout=log, stderr=log)
 
@@ -73,7 +84,9 @@ class TrinoCluster:
         deadline = time.monotonic() + START_SECONDS
         log = lambda name: (self.directory / name / "log").read_text()
         active = "SELECT count(*) FROM system.runtime.nodes WHERE state = 'active'"
-        while not all("SERVER STARTED" in log(name) for name in self.nodes) or self.query(active) != [(len(self.nodes),)]:
+        while not all("SERVER STARTED" in log(name) for name in self.nodes) or self.query(
+            active
+        ) != [(len(self.nodes),)]:
             for name, process in self.nodes.items():
                 if process.poll() is not None or time.monotonic() > deadline:
                     raise RuntimeError(f"Trino's {name} did not start:\n{log(name)[-2000:]}")
@@ -82,7 +95,10 @@ class TrinoCluster:
     def query(self, sql):
         """Returns the rows of a statement (https://trino.io/docs/434/develop/client-protocol.html)."""
         headers = {"X-Trino-User": "maniac", "X-Trino-Client-Capabilities": "PARAMETRIC_DATETIME"}
-        request, rows = urllib.request.Request(f"{self.url}/v1/statement", sql.encode(), headers), []
+        request, rows = (
+            urllib.request.Request(f"{self.url}/v1/statement", sql.encode(), headers),
+            [],
+        )
         while True:
             with urllib.request.urlopen(request, timeout=START_SECONDS) as response:
                 page = json.load(response)
@@ -97,5 +113,14 @@ class TrinoCluster:
 def parse(column, value):
     """Decodes a value. Times and timestamps remain text, without a fraction of zero."""
     drop_zeros = lambda text: text.removesuffix(".000000")
-    parsers = {"decimal": decimal.Decimal, "varbinary": base64.b64decode, "time": drop_zeros, "timestamp": drop_zeros}
-    return value if value is None else parsers.get(column["typeSignature"]["rawType"], lambda same: same)(value)
+    parsers = {
+        "decimal": decimal.Decimal,
+        "varbinary": base64.b64decode,
+        "time": drop_zeros,
+        "timestamp": drop_zeros,
+    }
+    return (
+        value
+        if value is None
+        else parsers.get(column["typeSignature"]["rawType"], lambda same: same)(value)
+    )

@@ -16,7 +16,9 @@ with sqlite_maniac.connect("shop.maniac", branch="sale") as sale:
 analytics = duckdb.connect(config={"allow_unsigned_extensions": "true"})
 sqlite_maniac.load_duckdb(analytics)
 for branch in "main", "sale":
-    analytics.execute(f"CALL maniac_attach('shop.maniac', branch := '{branch}', schema := 'on_{branch}')")
+    analytics.execute(
+        f"CALL maniac_attach('shop.maniac', branch := '{branch}', schema := 'on_{branch}')"
+    )
     print(branch, *analytics.sql(f"SELECT median(cents) FROM on_{branch}.products").fetchone())
 
 shop.execute("SELECT maniac_merge('sale')").fetchall()

@@ -3,5 +3,8 @@
 fn main() {
     const SOURCE: &str = "src/allocation.cpp";
     println!("cargo::rerun-if-changed={SOURCE}");
-    cc::Build::new().cpp(true).file(SOURCE).compile("maniac_room");
+    cc::Build::new()
+        .cpp(true)
+        .file(SOURCE)
+        .compile("maniac_room");
 }

@@ -48,17 +48,26 @@ const LAMBDA_SETTING: &str = "lambda_syntax = 'ENABLE_SINGLE_ARROW'";
 
 fn start(mut sessions: Vec<Session>, handles: Arc<HandleRegistry>) -> Result<()> {
     maniac_logging::init();
-    let version = sessions.first().map_or(Ok(None), |session| session.value("SELECT system.main.version()"))?;
-    let lambdas = version.is_some_and(|version| version.starts_with("v1.")).then_some(LAMBDA_SETTING);
+    let version = sessions.first().map_or(Ok(None), |session| {
+        session.value("SELECT system.main.version()")
+    })?;
+    let lambdas = version
+        .is_some_and(|version| version.starts_with("v1."))
+        .then_some(LAMBDA_SETTING);
     // This cannot wait for a session's first use, when `lock_configuration` may forbid it.
     for setting in FIXED_SETTINGS.into_iter().chain(lambdas) {
         let statement = sql!("SET SESSION {setting}");
         // An unknown setting is tried only once, because DuckDB searches for similar names.
-        if let Err(error) = sessions.iter().try_for_each(|session| session.run(&statement).map(drop)) {
+        if let Err(error) = sessions
+            .iter()
+            .try_for_each(|session| session.run(&statement).map(drop))
+        {
             tracing::debug!(setting, kind = ?error.kind(), "cannot apply a session setting");
         }
     }
-    let registrar = sessions.pop().ok_or_else(|| Error::input("no connection to register functions with"))?;
+    let registrar = sessions
+        .pop()
+        .ok_or_else(|| Error::input("no connection to register functions with"))?;
     crate::shutdown::on_load(&registrar)?;
     let instance = Instance::start(sessions, handles)?;
     functions::register_all(&registrar, &instance)?;

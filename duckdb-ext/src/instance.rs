@@ -69,9 +69,14 @@ impl Context for Instance {
 
 impl Instance {
     /// Takes ownership of the extension's connections, and starts the reaper thread.
-    pub fn start(mut sessions: Vec<Session>, handles: Arc<HandleRegistry>) -> Result<Arc<Instance>> {
+    pub fn start(
+        mut sessions: Vec<Session>,
+        handles: Arc<HandleRegistry>,
+    ) -> Result<Arc<Instance>> {
         let own = sessions.len() + 1;
-        let reaper = sessions.pop().ok_or_else(|| Error::input("no connection is left for the reaper"))?;
+        let reaper = sessions
+            .pop()
+            .ok_or_else(|| Error::input("no connection is left for the reaper"))?;
         let instance = Arc::new(Instance {
             sessions: Arc::new(Sessions::new(sessions)),
             mirrors: Mutex::default(),
@@ -94,12 +99,22 @@ impl Instance {
         if let Some(mirror) = mirrors.get(&name.to_lowercase()) {
             return Ok(mirror.clone());
         }
-        let mut known: Vec<&str> = mirrors.values().map(|mirror| mirror.name.as_str()).take(MIRROR_LIMIT).collect();
+        let mut known: Vec<&str> = mirrors
+            .values()
+            .map(|mirror| mirror.name.as_str())
+            .take(MIRROR_LIMIT)
+            .collect();
         known.extend((mirrors.len() > MIRROR_LIMIT).then_some("..."));
-        let known = if known.is_empty() { "none".to_string() } else { known.join(", ") };
+        let known = if known.is_empty() {
+            "none".to_string()
+        } else {
+            known.join(", ")
+        };
         Err(Error::with_kind(
             Kind::NotFound,
-            format!("no mirror named {name} is attached (attached: {known}): CALL maniac_attach first"),
+            format!(
+                "no mirror named {name} is attached (attached: {known}): CALL maniac_attach first"
+            ),
         ))
     }
 
@@ -124,7 +139,10 @@ impl Instance {
         self.route_servers.stop(mirror);
         let mut mirrors = self.mirrors.lock();
         let key = mirror.name.to_lowercase();
-        if mirrors.get(&key).is_some_and(|known| Arc::ptr_eq(known, mirror)) {
+        if mirrors
+            .get(&key)
+            .is_some_and(|known| Arc::ptr_eq(known, mirror))
+        {
             mirrors.remove(&key);
         }
     }
@@ -154,7 +172,9 @@ impl Instance {
     /// Stops a set of tenants and its mirrors, and releases their names.
     pub fn detach_tenant_set(&self, set: &Arc<TenantSet>) {
         set.stop();
-        self.tenant_sets.lock().retain(|_, known| !Arc::ptr_eq(known, set));
+        self.tenant_sets
+            .lock()
+            .retain(|_, known| !Arc::ptr_eq(known, set));
     }
 
     /// Keeps a scanned store open for `KEEP_OPEN`, because reopening it must rebuild the page
@@ -165,7 +185,10 @@ impl Instance {
 
     /// Closes the store that was kept open, if it has been idle for `min_idle`.
     pub fn close_idle(&self, min_idle: Duration) {
-        let idle = self.last_read.lock().take_if(|(last, _)| last.elapsed() >= min_idle);
+        let idle = self
+            .last_read
+            .lock()
+            .take_if(|(last, _)| last.elapsed() >= min_idle);
         // Close the files after releasing the lock.
         drop(idle);
     }
@@ -180,7 +203,9 @@ impl Instance {
         // The threads of a set may be waiting for a lease, so they stop before the pool does.
         self.workers.release();
         self.route_servers.stop_all();
-        self.tenant_sets().iter().for_each(|set| self.detach_tenant_set(set));
+        self.tenant_sets()
+            .iter()
+            .for_each(|set| self.detach_tenant_set(set));
         // Refuse new leases.
         self.sessions.suspend();
         self.workers.release();
@@ -202,16 +227,29 @@ fn check_name(
     sets: &BTreeMap<String, Arc<TenantSet>>,
     name: &str,
 ) -> Result<()> {
-    let (name, what) = match (mirrors.get(&name.to_lowercase()), sets.get(&name.to_lowercase())) {
-        (Some(other), _) => {
-            (&*other.name, format!("a mirror named {} is attached already (of {})", other.name, other.location))
-        }
-        (_, Some(set)) => {
-            (set.name(), format!("a set of tenants named {} is attached already, with other arguments", set.name()))
-        }
+    let (name, what) = match (
+        mirrors.get(&name.to_lowercase()),
+        sets.get(&name.to_lowercase()),
+    ) {
+        (Some(other), _) => (
+            &*other.name,
+            format!(
+                "a mirror named {} is attached already (of {})",
+                other.name, other.location
+            ),
+        ),
+        (_, Some(set)) => (
+            set.name(),
+            format!(
+                "a set of tenants named {} is attached already, with other arguments",
+                set.name()
+            ),
+        ),
         (None, None) => return Ok(()),
     };
-    let advice = format!("detach it with CALL maniac_detach('{name}'), or choose another name with schema := '...'");
+    let advice = format!(
+        "detach it with CALL maniac_detach('{name}'), or choose another name with schema := '...'"
+    );
     Err(Error::with_kind(Kind::Exists, format!("{what}: {advice}")))
 }
 
@@ -221,7 +259,10 @@ fn is_alone(poll: &Result<Option<String>>, own: usize) -> bool {
         Ok(Some(count)) => count.parse().is_ok_and(|count: usize| count <= own),
         // An invalidated database must be released so that the user can reopen it. Other failures,
         // such as running out of memory, are transient.
-        Err(Error::Database { cause: Some(DatabaseCause::Invalidated), .. }) => true,
+        Err(Error::Database {
+            cause: Some(DatabaseCause::Invalidated),
+            ..
+        }) => true,
         Ok(None) | Err(_) => false,
     }
 }
@@ -234,7 +275,9 @@ fn reap(session: Session, instance: &Weak<Instance>, own: usize) {
     let mut count: Option<Prepared<'_>> = None;
     loop {
         thread::sleep(REAPER_PERIOD);
-        let Some(instance) = instance.upgrade() else { return };
+        let Some(instance) = instance.upgrade() else {
+            return;
+        };
         polls = polls.wrapping_add(1);
         instance.close_idle(KEEP_OPEN);
         let is_thorough = polls.is_multiple_of(REAPER_QUIET_EVERY);
@@ -246,11 +289,15 @@ fn reap(session: Session, instance: &Weak<Instance>, own: usize) {
         };
         // The application may hold the instance open without any connection. A query is then
         // needed only now and then, to notice that the database has been invalidated.
-        let is_held = session.instance_references().is_some_and(|count| count > own);
+        let is_held = session
+            .instance_references()
+            .is_some_and(|count| count > own);
         let connections = match &count {
             _ if is_held && !is_thorough && alone == 0 => Ok(None),
             Some(count) => count.value(),
-            None => session.prepared(CONNECTION_COUNT).and_then(|prepared| count.insert(prepared).value()),
+            None => session
+                .prepared(CONNECTION_COUNT)
+                .and_then(|prepared| count.insert(prepared).value()),
         };
         drop(quiet);
         instance.workers.release_overdue();
@@ -293,12 +340,16 @@ mod tests {
     #[test]
     fn a_failed_poll_does_not_release_the_instance() {
         let failed = |message: &str| Err(maniac_duckdb_host::database_error(message, ""));
-        let fatal = "FATAL Error: Failed: database has been invalidated because of a previous fatal error.";
+        let fatal =
+            "FATAL Error: Failed: database has been invalidated because of a previous fatal error.";
         for (poll, alone) in [
             (Ok(Some("7".to_string())), true),
             (Ok(Some("8".to_string())), false),
             (Ok(None), false),
-            (failed("Out of Memory Error: failed to allocate data of size 4.0 KiB"), false),
+            (
+                failed("Out of Memory Error: failed to allocate data of size 4.0 KiB"),
+                false,
+            ),
             (failed(fatal), true),
         ] {
             assert_eq!(is_alone(&poll, 7), alone, "{poll:?}");

@@ -36,7 +36,8 @@ impl Servers {
             )),
             None => {
                 let server = Server::start(&options, handler);
-                let server = server.map_err(|error| Error::with_kind(error.kind, error.to_string()))?;
+                let server =
+                    server.map_err(|error| Error::with_kind(error.kind, error.to_string()))?;
                 let url = server.url().to_owned();
                 running.insert(function, (options, server));
                 Ok(url)
@@ -72,7 +73,9 @@ impl RouteServers {
 
     /// Stops the mirror's server, if it has one, and cancels its queries.
     pub fn stop(&self, mirror: &Arc<Mirror>) {
-        self.0.lock().retain(|(served, _)| !Arc::ptr_eq(served, mirror));
+        self.0
+            .lock()
+            .retain(|(served, _)| !Arc::ptr_eq(served, mirror));
     }
 
     pub fn stop_all(&self) {

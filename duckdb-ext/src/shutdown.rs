@@ -9,7 +9,8 @@ const DISABLE: &str = "PRAGMA disable_checkpoint_on_shutdown";
 /// Disables the checkpoint in DuckDB 2.0, where `lock_configuration` would forbid that later.
 /// Fails if the configuration is locked already.
 pub fn on_load(session: &Session) -> Result<()> {
-    let Some(on_detach) = session.value("SELECT value FROM duckdb_settings() WHERE name = 'checkpoint_on_detach'")?
+    let Some(on_detach) =
+        session.value("SELECT value FROM duckdb_settings() WHERE name = 'checkpoint_on_detach'")?
     else {
         return Ok(());
     };

@@ -39,19 +39,34 @@ fn main() -> ExitCode {
     let mut arguments = Arguments::from_args();
     // Two processes per test and more: a few at once keep a small machine responsive enough for the
     // watchdogs.
-    arguments.test_threads.get_or_insert(std::thread::available_parallelism().map_or(2, |cores| cores.get().min(4)));
+    arguments
+        .test_threads
+        .get_or_insert(std::thread::available_parallelism().map_or(2, |cores| cores.get().min(4)));
     let folder = Path::new(env!("CARGO_MANIFEST_DIR"));
     let files = slt_files(folder);
-    assert!(!files.is_empty(), "no .slt files under {}", folder.display());
+    assert!(
+        !files.is_empty(),
+        "no .slt files under {}",
+        folder.display()
+    );
     let tools = Tools::find();
     let mut trials = Vec::new();
-    let (stride, seed) = (number("MANIAC_STRIDE", 12) as usize, number("MANIAC_SEED", 0) as usize);
+    let (stride, seed) = (
+        number("MANIAC_STRIDE", 12) as usize,
+        number("MANIAC_SEED", 0) as usize,
+    );
     for (turn, (config, only)) in CONFIGS.iter().enumerate() {
-        let wanted = |file: &&PathBuf| only.is_empty() || only.iter().any(|name| file.starts_with(folder.join(name)));
+        let wanted = |file: &&PathBuf| {
+            only.is_empty() || only.iter().any(|name| file.starts_with(folder.join(name)))
+        };
         let is_due = |(index, file): &(usize, &PathBuf)| {
-            let is_of_catalogs =
-                config.lake != Lake::S3 && OF_CATALOGS.iter().any(|name| file.file_stem() == Some(name.as_ref()));
-            config.lake == Lake::File || is_of_catalogs || (index + turn + seed).is_multiple_of(stride)
+            let is_of_catalogs = config.lake != Lake::S3
+                && OF_CATALOGS
+                    .iter()
+                    .any(|name| file.file_stem() == Some(name.as_ref()));
+            config.lake == Lake::File
+                || is_of_catalogs
+                || (index + turn + seed).is_multiple_of(stride)
         };
         let due = files.iter().filter(wanted).enumerate().filter(is_due);
         trials.extend(due.map(|(_, file)| trial(config, folder, file, &tools)));
@@ -60,20 +75,37 @@ fn main() -> ExitCode {
 }
 
 fn trial(config: &'static Config, folder: &Path, file: &Path, tools: &Tools) -> Trial {
-    let name = file.strip_prefix(folder).expect("found under it").with_extension("").display().to_string();
-    let name = if config.name == "default" { name } else { format!("{}/{name}", config.name) };
+    let name = file
+        .strip_prefix(folder)
+        .expect("found under it")
+        .with_extension("")
+        .display()
+        .to_string();
+    let name = if config.name == "default" {
+        name
+    } else {
+        format!("{}/{name}", config.name)
+    };
     let (file, tools) = (file.to_path_buf(), tools.clone());
-    Trial::test(name, move || run_file(&file, &tools, config).map_err(Into::into))
+    Trial::test(name, move || {
+        run_file(&file, &tools, config).map_err(Into::into)
+    })
 }
 
 /// One folder per feature, the files of a feature in it.
 fn slt_files(folder: &Path) -> Vec<PathBuf> {
     let list = |folder: &Path| -> Vec<PathBuf> {
-        let entries = std::fs::read_dir(folder).unwrap_or_else(|error| panic!("{}: {error}", folder.display()));
-        entries.map(|entry| entry.expect("readable folder").path()).collect()
+        let entries = std::fs::read_dir(folder)
+            .unwrap_or_else(|error| panic!("{}: {error}", folder.display()));
+        entries
+            .map(|entry| entry.expect("readable folder").path())
+            .collect()
     };
-    let mut files: Vec<PathBuf> =
-        list(folder).iter().filter(|path| path.is_dir()).flat_map(|path| list(path)).collect();
+    let mut files: Vec<PathBuf> = list(folder)
+        .iter()
+        .filter(|path| path.is_dir())
+        .flat_map(|path| list(path))
+        .collect();
     files.retain(|path| path.extension().is_some_and(|extension| extension == "slt"));
     files.sort();
     files

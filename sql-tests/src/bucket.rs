@@ -30,9 +30,16 @@ impl Bucket {
     /// Tests of one program need prefixes of their own.
     pub fn new(prefix: &str) -> Bucket {
         let (server, bucket) = lakes::s3().unwrap();
-        let (proxy, home) = (Proxy::before(server, 1).unwrap(), tempfile::tempdir().unwrap());
+        let (proxy, home) = (
+            Proxy::before(server, 1).unwrap(),
+            tempfile::tempdir().unwrap(),
+        );
         write_profile(home.path(), &proxy.address).unwrap();
-        Bucket { url: format!("s3://{bucket}/{prefix}"), proxy, home }
+        Bucket {
+            url: format!("s3://{bucket}/{prefix}"),
+            proxy,
+            home,
+        }
     }
 
     /// Where the machine's processes work.
@@ -43,19 +50,25 @@ impl Bucket {
     /// A `sqlite3` that has a store open, with more parameters after `&`.
     pub fn open(&self, store: &str, more: &str) -> Session {
         let mut session = Session::new(Kind::Sqlite, &Tools::find(), self.home());
-        session.open(&format!("file:{store}?vfs=maniac{more}")).unwrap();
+        session
+            .open(&format!("file:{store}?vfs=maniac{more}"))
+            .unwrap();
         session
     }
 
     /// The statement that has a store copied here.
     pub fn connect(&self) -> String {
-        format!(r#"SELECT maniac_remote('{}', '{{"upload_interval": "20ms"}}')"#, self.url)
+        format!(
+            r#"SELECT maniac_remote('{}', '{{"upload_interval": "20ms"}}')"#,
+            self.url
+        )
     }
 
     /// Restores the newest version, and opens it.
     #[track_caller]
     pub fn restore(&self, store: &str, more: &str) -> Session {
-        self.open(":memory:", "").text(&format!("SELECT maniac_restore('{}', '{store}')", self.url));
+        self.open(":memory:", "")
+            .text(&format!("SELECT maniac_restore('{}', '{store}')", self.url));
         self.open(store, more)
     }
 
@@ -63,14 +76,22 @@ impl Bucket {
     pub fn boto3(&self, script: &str) -> String {
         let server = lakes::s3().unwrap().0;
         let mut python = Command::new(python());
-        python
-            .args(["-c", &format!("import boto3\ns3 = boto3.client('s3', endpoint_url='http://{server}')\n{script}")]);
+        python.args([
+            "-c",
+            &format!(
+                "import boto3\ns3 = boto3.client('s3', endpoint_url='http://{server}')\n{script}"
+            ),
+        ]);
         let output = python
             .env("HOME", self.home())
             .env("PYTHONPATH", workspace_root().join(".venv/hosts/s3"))
             .output()
             .unwrap();
-        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+        assert!(
+            output.status.success(),
+            "{}",
+            String::from_utf8_lossy(&output.stderr)
+        );
         String::from_utf8_lossy(&output.stdout).trim().to_owned()
     }
 }

@@ -24,7 +24,10 @@ pub const STEADY: &str = r#", "election_timeout": "20 seconds""#;
 pub fn pauses(what: &str) -> impl FnMut() + '_ {
     let start = Instant::now();
     move || {
-        assert!(start.elapsed() < Duration::from_secs(180), "{what} never came");
+        assert!(
+            start.elapsed() < Duration::from_secs(180),
+            "{what} never came"
+        );
         sleep(PAUSE);
     }
 }
@@ -60,8 +63,15 @@ impl Node {
     pub fn with(tools: &Tools, directory: &Path, id: usize, parameters: &str) -> Node {
         let port = Port::reserve().unwrap();
         let mut session = Session::new(Kind::Sqlite, tools, directory);
-        session.open(&format!("file:{id}.maniac?vfs=maniac{parameters}")).unwrap();
-        Node { session, id, address: port.address.to_string(), _port: port }
+        session
+            .open(&format!("file:{id}.maniac?vfs=maniac{parameters}"))
+            .unwrap();
+        Node {
+            session,
+            id,
+            address: port.address.to_string(),
+            _port: port,
+        }
     }
 
     pub fn start(&mut self, join: Option<&str>) {
@@ -71,7 +81,9 @@ impl Node {
     /// Starts the node, or founds a cluster if it has none. `more` settings, each after a comma.
     pub fn try_start(&mut self, join: Option<&str>, more: &str) -> Result<i64, String> {
         match self.call("maniac_cluster_start", join, more) {
-            Err(error) if error.contains("maniac_cluster_create") => self.call("maniac_cluster_create", join, more),
+            Err(error) if error.contains("maniac_cluster_create") => {
+                self.call("maniac_cluster_create", join, more)
+            }
             started => started,
         }
     }
@@ -79,7 +91,10 @@ impl Node {
     /// Calls a function with the node's settings.
     pub fn call(&mut self, function: &str, join: Option<&str>, more: &str) -> Result<i64, String> {
         let join = join.map_or_else(String::new, |address| format!(", \"join\": \"{address}\""));
-        let config = format!("{{\"id\": {}, \"listen\": \"{}\"{join}{more}}}", self.id, self.address);
+        let config = format!(
+            "{{\"id\": {}, \"listen\": \"{}\"{join}{more}}}",
+            self.id, self.address
+        );
         number(&mut self.session, &format!("SELECT {function}('{config}')"))
     }
 
@@ -88,12 +103,18 @@ impl Node {
     pub fn insert(&mut self, key: usize) {
         let mut pause = pauses("a commit");
         loop {
-            match self.session.run(&format!("INSERT INTO t VALUES ({key}, 'from {}')", self.id)) {
+            match self
+                .session
+                .run(&format!("INSERT INTO t VALUES ({key}, 'from {}')", self.id))
+            {
                 Ok(_) => return,
                 Err(error) if error.to_string().contains("UNIQUE") => return,
                 Err(error) => {
                     let known = ["locked", "disk I/O error"];
-                    assert!(known.iter().any(|known| error.to_string().contains(known)), "{error}");
+                    assert!(
+                        known.iter().any(|known| error.to_string().contains(known)),
+                        "{error}"
+                    );
                     pause();
                 }
             }
@@ -102,11 +123,18 @@ impl Node {
 
     /// Sends the process a signal, such as `STOP`.
     pub fn signal(&self, name: &str) {
-        assert!(crate::process::signal(name, self.session.process_id().unwrap()));
+        assert!(crate::process::signal(
+            name,
+            self.session.process_id().unwrap()
+        ));
     }
 
     pub fn leads(&mut self) -> bool {
-        number(&mut self.session, "SELECT count(*) FROM maniac_cluster WHERE is_local AND role = 'leader'").unwrap()
+        number(
+            &mut self.session,
+            "SELECT count(*) FROM maniac_cluster WHERE is_local AND role = 'leader'",
+        )
+        .unwrap()
             == 1
     }
 }
@@ -118,7 +146,10 @@ pub fn unite(nodes: &mut [Node], more: &str) {
     leader(std::slice::from_mut(first));
     for other in others {
         other.try_start(Some(&first.address), more).unwrap();
-        let add = format!("SELECT maniac_cluster_add({}, '{}')", other.id, other.address);
+        let add = format!(
+            "SELECT maniac_cluster_add({}, '{}')",
+            other.id, other.address
+        );
         first.session.run(&add).unwrap();
     }
 }
@@ -126,8 +157,13 @@ pub fn unite(nodes: &mut [Node], more: &str) {
 /// A cluster of so many nodes with an empty table `t`, and with what `sql` does before there is
 /// one.
 pub fn cluster_of(count: usize, directory: &Path, sql: &str, more: &str) -> Vec<Node> {
-    let mut nodes: Vec<Node> = (1..=count).map(|id| Node::new(&Tools::find(), directory, id)).collect();
-    nodes[0].session.run(&format!("CREATE TABLE t(k INTEGER PRIMARY KEY, x); {sql}")).unwrap();
+    let mut nodes: Vec<Node> = (1..=count)
+        .map(|id| Node::new(&Tools::find(), directory, id))
+        .collect();
+    nodes[0]
+        .session
+        .run(&format!("CREATE TABLE t(k INTEGER PRIMARY KEY, x); {sql}"))
+        .unwrap();
     unite(&mut nodes, more);
     nodes
 }
@@ -147,7 +183,10 @@ pub fn leader(nodes: &mut [Node]) -> usize {
 pub fn log_start(directory: &Path, node: &Node) -> u64 {
     let segments = std::fs::read_dir(directory.join(format!("{}.maniac/log", node.id))).unwrap();
     let first = |path: &Path| u64::from_str_radix(path.file_stem()?.to_str()?, 16).ok();
-    segments.filter_map(|segment| first(&segment.unwrap().path())).min().unwrap()
+    segments
+        .filter_map(|segment| first(&segment.unwrap().path()))
+        .min()
+        .unwrap()
 }
 
 /// Does something while a node writes without pause, and adds the keys that it has written.
@@ -167,7 +206,9 @@ pub fn under_load(writer: &mut Node, keys: &mut BTreeSet<usize>, run: impl FnOnc
 
 /// Waits until all nodes have what any of them has, and compares it.
 pub fn agree(nodes: &mut [Node], keys: &BTreeSet<usize>) {
-    let heads = nodes.iter_mut().map(|node| number(&mut node.session, "SELECT maniac_head()").unwrap());
+    let heads = nodes
+        .iter_mut()
+        .map(|node| number(&mut node.session, "SELECT maniac_head()").unwrap());
     let head = heads.max().expect("there are nodes");
     let everything = "SELECT group_concat(k || x, ',') FROM (SELECT * FROM t ORDER BY k)";
     let (mut all, mut pause) = (Vec::new(), pauses("agreement"));
@@ -175,7 +216,12 @@ pub fn agree(nodes: &mut [Node], keys: &BTreeSet<usize>) {
         while number(&mut node.session, "SELECT maniac_head()").unwrap() < head {
             pause();
         }
-        assert_eq!(number(&mut node.session, "SELECT count(*) FROM t").unwrap(), keys.len() as i64, "node {}", node.id);
+        assert_eq!(
+            number(&mut node.session, "SELECT count(*) FROM t").unwrap(),
+            keys.len() as i64,
+            "node {}",
+            node.id
+        );
         all.push(node.session.run(everything).unwrap());
     }
     assert!(all.iter().all(|one| *one == all[0]));
@@ -201,6 +247,14 @@ sign old ca IP:127.0.0.1 -1
 
 /// Makes these certificates, each in a file `.pem` with its key beside it.
 pub fn certificates(directory: &Path) {
-    let made = Command::new("sh").args(["-ec", CERTIFICATES]).current_dir(directory).output().unwrap();
-    assert!(made.status.success(), "{}", String::from_utf8_lossy(&made.stderr));
+    let made = Command::new("sh")
+        .args(["-ec", CERTIFICATES])
+        .current_dir(directory)
+        .output()
+        .unwrap();
+    assert!(
+        made.status.success(),
+        "{}",
+        String::from_utf8_lossy(&made.stderr)
+    );
 }

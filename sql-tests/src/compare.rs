@@ -19,29 +19,57 @@ const SHOWN: usize = 5;
 
 /// Compares one table. `target` is the DuckDB name, quoted where it must be: `shop.items`,
 /// `lake.shop."odd name"`.
-pub fn table(sqlite: &mut Session, source: &str, duckdb: &mut Session, target: &str) -> Result<(), Failure> {
+pub fn table(
+    sqlite: &mut Session,
+    source: &str,
+    duckdb: &mut Session,
+    target: &str,
+) -> Result<(), Failure> {
     let mut columns = sqlite_columns(sqlite, source)?;
     let mirrored = duckdb_columns(duckdb, target)?;
-    if mirrored.first().is_some_and(|column| column.name == ROWID) && !columns.iter().any(|name| name == ROWID) {
+    if mirrored.first().is_some_and(|column| column.name == ROWID)
+        && !columns.iter().any(|name| name == ROWID)
+    {
         columns.insert(0, ROWID.into());
     }
     let mirrored_names: Vec<&str> = mirrored.iter().map(|column| column.name.as_str()).collect();
     if columns != mirrored_names {
-        return Err(different(format!("{source} has columns {columns:?}, {target} has {mirrored_names:?}")));
+        return Err(different(format!(
+            "{source} has columns {columns:?}, {target} has {mirrored_names:?}"
+        )));
     }
-    let kinds: Vec<ColumnKind> = mirrored.iter().map(|column| ColumnKind::of(&column.declared)).collect();
+    let kinds: Vec<ColumnKind> = mirrored
+        .iter()
+        .map(|column| ColumnKind::of(&column.declared))
+        .collect();
 
     let mut balance: HashMap<Vec<String>, i64> = HashMap::new();
-    let selected = columns.iter().map(|name| quote(name)).collect::<Vec<_>>().join(", ");
+    let selected = columns
+        .iter()
+        .map(|name| quote(name))
+        .collect::<Vec<_>>()
+        .join(", ");
     let left = sqlite.run(&format!("SELECT {selected} FROM {}", quote(source)))?;
     for row in &left {
-        let key = row.iter().zip(&kinds).map(|(value, kind)| kind.sqlite_text(value)).collect();
+        let key = row
+            .iter()
+            .zip(&kinds)
+            .map(|(value, kind)| kind.sqlite_text(value))
+            .collect();
         *balance.entry(key).or_default() += 1;
     }
-    let selected = mirrored.iter().zip(&kinds).map(|(column, kind)| kind.select(&column.name)).collect::<Vec<_>>();
+    let selected = mirrored
+        .iter()
+        .zip(&kinds)
+        .map(|(column, kind)| kind.select(&column.name))
+        .collect::<Vec<_>>();
     let right = duckdb.run(&format!("SELECT {} FROM {target}", selected.join(", ")))?;
     for row in &right {
-        let key = row.iter().zip(&kinds).map(|(value, kind)| kind.duckdb_text(value)).collect::<Result<_, _>>()?;
+        let key = row
+            .iter()
+            .zip(&kinds)
+            .map(|(value, kind)| kind.duckdb_text(value))
+            .collect::<Result<_, _>>()?;
         *balance.entry(key).or_default() -= 1;
     }
     balance.retain(|_, count| *count != 0);
@@ -49,12 +77,23 @@ pub fn table(sqlite: &mut Session, source: &str, duckdb: &mut Session, target: &
         return Ok(());
     }
     let side = |sign: i64| {
-        let mut rows: Vec<&Vec<String>> =
-            balance.iter().filter(|(_, count)| count.signum() == sign).map(|(row, _)| row).collect();
+        let mut rows: Vec<&Vec<String>> = balance
+            .iter()
+            .filter(|(_, count)| count.signum() == sign)
+            .map(|(row, _)| row)
+            .collect();
         rows.sort();
-        let shown: String = rows.iter().take(SHOWN).map(|row| format!("\n    {}", row.join(" | "))).collect();
+        let shown: String = rows
+            .iter()
+            .take(SHOWN)
+            .map(|row| format!("\n    {}", row.join(" | ")))
+            .collect();
         let more = rows.len().saturating_sub(SHOWN);
-        if more > 0 { format!("{shown}\n    and {more} more") } else { shown }
+        if more > 0 {
+            format!("{shown}\n    and {more} more")
+        } else {
+            shown
+        }
     };
     Err(different(format!(
         "{source} ({} rows) and {target} ({} rows) differ\n  only in SQLite:{}\n  only in DuckDB:{}",
@@ -72,7 +111,11 @@ pub fn all(sqlite: &mut Session, duckdb: &mut Session, schema: &str) -> Result<u
     let listed = sqlite.run(
         "SELECT name FROM pragma_table_list WHERE schema = 'main' AND type = 'table' AND name NOT LIKE 'sqlite\\_%' ESCAPE '\\' ORDER BY name",
     )?;
-    let names: Vec<String> = listed.into_iter().flatten().map(|name| plain(&name)).collect();
+    let names: Vec<String> = listed
+        .into_iter()
+        .flatten()
+        .map(|name| plain(&name))
+        .collect();
     let (catalog, schema_name) = match schema.split_once('.') {
         Some((catalog, schema)) => (format!("'{catalog}'"), schema),
         None => ("current_database()".into(), schema),
@@ -83,11 +126,17 @@ pub fn all(sqlite: &mut Session, duckdb: &mut Session, schema: &str) -> Result<u
     ))?;
     // A branch's table may be a view over another mirror's.
     let is_table = |row: &Vec<Value>| plain(&row[1]) == "true" || names.contains(&plain(&row[0]));
-    let mut mirrored: Vec<String> = listed.iter().filter(|row| is_table(row)).map(|row| plain(&row[0])).collect();
+    let mut mirrored: Vec<String> = listed
+        .iter()
+        .filter(|row| is_table(row))
+        .map(|row| plain(&row[0]))
+        .collect();
     mirrored.retain(|name| !name.starts_with(STATE_PREFIX));
     mirrored.sort();
     if names != mirrored {
-        return Err(different(format!("SQLite has tables {names:?}, {schema} has {mirrored:?}")));
+        return Err(different(format!(
+            "SQLite has tables {names:?}, {schema} has {mirrored:?}"
+        )));
     }
     for name in &names {
         table(sqlite, name, duckdb, &format!("{schema}.{}", quote(name)))?;
@@ -104,16 +153,30 @@ fn sqlite_columns(session: &mut Session, table: &str) -> Result<Vec<String>, Fai
     let literal = table.replace('\'', "''");
     // Hidden columns of virtual tables (1) and virtual generated ones (2) are not stored; generated
     // ones that are (3) are data like any other.
-    let rows = session.run(&format!("SELECT name FROM pragma_table_xinfo('{literal}') WHERE hidden IN (0, 3)"))?;
+    let rows = session.run(&format!(
+        "SELECT name FROM pragma_table_xinfo('{literal}') WHERE hidden IN (0, 3)"
+    ))?;
     if rows.is_empty() {
         return Err(different(format!("SQLite has no table {table}")));
     }
-    Ok(rows.into_iter().flatten().map(|name| plain(&name)).collect())
+    Ok(rows
+        .into_iter()
+        .flatten()
+        .map(|name| plain(&name))
+        .collect())
 }
 
 fn duckdb_columns(session: &mut Session, table: &str) -> Result<Vec<Mirrored>, Failure> {
-    let rows = session.run(&format!("SELECT column_name, column_type FROM (DESCRIBE {table})"))?;
-    Ok(rows.iter().map(|row| Mirrored { name: plain(&row[0]), declared: plain(&row[1]) }).collect())
+    let rows = session.run(&format!(
+        "SELECT column_name, column_type FROM (DESCRIBE {table})"
+    ))?;
+    Ok(rows
+        .iter()
+        .map(|row| Mirrored {
+            name: plain(&row[0]),
+            declared: plain(&row[1]),
+        })
+        .collect())
 }
 
 /// What SQLite value a DuckDB column may hold, and how both are brought to one text.
@@ -136,9 +199,8 @@ enum ColumnKind {
 impl ColumnKind {
     fn of(declared: &str) -> Self {
         match declared.split('(').next().unwrap_or(declared) {
-            "TINYINT" | "SMALLINT" | "INTEGER" | "BIGINT" | "UTINYINT" | "USMALLINT" | "UINTEGER" | "UBIGINT" => {
-                Self::Integer
-            }
+            "TINYINT" | "SMALLINT" | "INTEGER" | "BIGINT" | "UTINYINT" | "USMALLINT"
+            | "UINTEGER" | "UBIGINT" => Self::Integer,
             "HUGEINT" => Self::Huge,
             "BOOLEAN" => Self::Boolean,
             "DOUBLE" | "FLOAT" => Self::Double,
@@ -165,8 +227,11 @@ impl ColumnKind {
     }
 
     fn duckdb_text(self, value: &Value) -> Result<String, Failure> {
-        let Value::Text(text) = value else { return Ok("NULL".into()) };
-        let unreadable = || Failure::Usage(format!("DuckDB printed {text:?} for a {self:?} column"));
+        let Value::Text(text) = value else {
+            return Ok("NULL".into());
+        };
+        let unreadable =
+            || Failure::Usage(format!("DuckDB printed {text:?} for a {self:?} column"));
         Ok(match self {
             Self::Integer => format!("I:{text}"),
             Self::Boolean => format!("I:{}", i32::from(text == "true")),
@@ -183,13 +248,16 @@ impl ColumnKind {
             (_, Value::Null) => "NULL".into(),
             // A NUMERIC column stores 5.0 as 5; in a DOUBLE column that is the same number, if it
             // is exact.
-            (Self::Double, Value::Integer(digits)) => match digits.parse::<i64>().map(|number| (number, number as f64))
-            {
-                Ok((number, float)) if float as i64 == number => real(float),
-                _ => format!("I:{digits}"),
-            },
+            (Self::Double, Value::Integer(digits)) => {
+                match digits.parse::<i64>().map(|number| (number, number as f64)) {
+                    Ok((number, float)) if float as i64 == number => real(float),
+                    _ => format!("I:{digits}"),
+                }
+            }
             (Self::Decimal | Self::Huge, Value::Integer(digits)) => format!("D:{digits}"),
-            (Self::Decimal | Self::Huge, Value::Real(number)) => format!("D:{}", trim_zeroes(&shown_decimal(*number))),
+            (Self::Decimal | Self::Huge, Value::Real(number)) => {
+                format!("D:{}", trim_zeroes(&shown_decimal(*number)))
+            }
             (Self::Moment, Value::Text(text)) => format!("M:{}", moment(text)),
             (_, Value::Integer(digits)) => format!("I:{digits}"),
             (_, Value::Real(number)) => real(*number),
@@ -206,18 +274,32 @@ fn real(number: f64) -> String {
 }
 
 fn blob(bytes: &[u8]) -> String {
-    format!("X:{}", bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>())
+    format!(
+        "X:{}",
+        bytes
+            .iter()
+            .map(|byte| format!("{byte:02x}"))
+            .collect::<String>()
+    )
 }
 
 fn trim_zeroes(number: &str) -> &str {
-    if number.contains('.') { number.trim_end_matches('0').trim_end_matches('.') } else { number }
+    if number.contains('.') {
+        number.trim_end_matches('0').trim_end_matches('.')
+    } else {
+        number
+    }
 }
 
 fn moment(text: &str) -> String {
     let text = text.replace('T', " ");
     let text = text.trim_end_matches('Z');
     let text = text.strip_suffix("+00").unwrap_or(text);
-    let text = if text.contains('.') { trim_zeroes(text) } else { text };
+    let text = if text.contains('.') {
+        trim_zeroes(text)
+    } else {
+        text
+    };
     // A day without a time is its midnight in a TIMESTAMP column.
     text.strip_suffix(" 00:00:00").unwrap_or(text).to_string()
 }
@@ -254,8 +336,16 @@ mod tests {
             (ColumnKind::Decimal, Value::Real(0.1 + 0.2), "0.300"),
             (ColumnKind::Huge, Value::Real(1e19), "10000000000000000000"),
             (ColumnKind::Blob, Value::Blob(vec![0, 255]), "00FF"),
-            (ColumnKind::Moment, Value::Text("2013-01-02T03:04:05Z".into()), "2013-01-02 03:04:05"),
-            (ColumnKind::Moment, Value::Text("2013-01-02".into()), "2013-01-02 00:00:00"),
+            (
+                ColumnKind::Moment,
+                Value::Text("2013-01-02T03:04:05Z".into()),
+                "2013-01-02 03:04:05",
+            ),
+            (
+                ColumnKind::Moment,
+                Value::Text("2013-01-02".into()),
+                "2013-01-02 00:00:00",
+            ),
             (ColumnKind::Text, Value::Text("it's".into()), "it's"),
         ];
         for (kind, sqlite, duckdb) in cases {
@@ -270,7 +360,11 @@ mod tests {
             (ColumnKind::Text, Value::Integer("5".into()), "5"),
             (ColumnKind::Integer, Value::Text("5".into()), "5"),
             (ColumnKind::Blob, Value::Text("a".into()), "61"),
-            (ColumnKind::Double, Value::Integer("9007199254740993".into()), "9007199254740992.0"),
+            (
+                ColumnKind::Double,
+                Value::Integer("9007199254740993".into()),
+                "9007199254740992.0",
+            ),
             (ColumnKind::Double, Value::Real(0.1), "0.10000000000000002"),
             (ColumnKind::Double, Value::Real(-0.0), "0.0"),
         ];

@@ -39,8 +39,11 @@ impl Dice {
 
 /// What a variable of the environment says, such as `MANIAC_CASES`.
 pub fn number(name: &str, default: u64) -> u64 {
-    std::env::var(name)
-        .map_or(default, |given| given.parse().unwrap_or_else(|_| panic!("{name} is no number: {given}")))
+    std::env::var(name).map_or(default, |given| {
+        given
+            .parse()
+            .unwrap_or_else(|_| panic!("{name} is no number: {given}"))
+    })
 }
 
 /// Returns true if `make torture` runs this test.
@@ -50,8 +53,13 @@ pub(crate) fn is_torture() -> bool {
 
 /// Returns the first `count` configurations of a sweep, or all of them in `make torture`. The test
 /// needs a suite in `tools/torture.py`.
-pub fn sample<T>(count: usize, configurations: impl IntoIterator<Item = T>) -> impl Iterator<Item = T> {
-    configurations.into_iter().take(if is_torture() { usize::MAX } else { count })
+pub fn sample<T>(
+    count: usize,
+    configurations: impl IntoIterator<Item = T>,
+) -> impl Iterator<Item = T> {
+    configurations
+        .into_iter()
+        .take(if is_torture() { usize::MAX } else { count })
 }
 
 /// Returns every `MANIAC_STRIDE`th positive number. `offset` and `MANIAC_SEED` select the first.

@@ -49,5 +49,10 @@ impl Expect for Session {
 
 fn try_text(session: &mut Session, sql: &str) -> Result<String, String> {
     let rows = session.run(sql).map_err(|error| error.to_string())?;
-    Ok(rows.iter().flatten().map(ToString::to_string).collect::<Vec<_>>().join("|"))
+    Ok(rows
+        .iter()
+        .flatten()
+        .map(ToString::to_string)
+        .collect::<Vec<_>>()
+        .join("|"))
 }

@@ -29,12 +29,22 @@ enum Fault {
     Repeated,
 }
 
-const FAULTS: [Fault; 6] =
-    [Fault::Closed, Fault::Refused, Fault::AnswerCut, Fault::RequestCut, Fault::Delayed, Fault::Repeated];
+const FAULTS: [Fault; 6] = [
+    Fault::Closed,
+    Fault::Refused,
+    Fault::AnswerCut,
+    Fault::RequestCut,
+    Fault::Delayed,
+    Fault::Repeated,
+];
 
 /// Transient errors that a server returns under load or during credential rotation.
-const REFUSALS: [(u16, &str); 4] =
-    [(500, "InternalError"), (503, "SlowDown"), (403, "AccessDenied"), (412, "PreconditionFailed")];
+const REFUSALS: [(u16, &str); 4] = [
+    (500, "InternalError"),
+    (503, "SlowDown"),
+    (403, "AccessDenied"),
+    (412, "PreconditionFailed"),
+];
 
 /// Each refusal has it, as those of S3 have the token that a request came with.
 pub const REPEATED_SECRET: &str = "hunter2hunter2";
@@ -71,17 +81,33 @@ impl Trap {
     /// Notes a piece that begins a request, holds it back while it is stalled, and says whether it
     /// is forbidden.
     fn forbids(&self, piece: &[u8]) -> bool {
-        let line = String::from_utf8_lossy(piece.split(|byte| *byte == b'\r').next().unwrap_or_default());
-        let Some(request) = line.strip_suffix(" HTTP/1.1") else { return false };
+        let line = String::from_utf8_lossy(
+            piece
+                .split(|byte| *byte == b'\r')
+                .next()
+                .unwrap_or_default(),
+        );
+        let Some(request) = line.strip_suffix(" HTTP/1.1") else {
+            return false;
+        };
         self.requests.lock().unwrap().push(request.to_owned());
         while self.stalls(request) {
             thread::sleep(Duration::from_millis(10));
         }
-        self.forbidden.lock().unwrap().is_some_and(|word| request.to_lowercase().contains(word))
+        self.forbidden
+            .lock()
+            .unwrap()
+            .is_some_and(|word| request.to_lowercase().contains(word))
     }
 
     fn stalls(&self, request: &str) -> bool {
-        match self.stalled.lock().unwrap().as_mut().filter(|(word, _)| request.contains(word)) {
+        match self
+            .stalled
+            .lock()
+            .unwrap()
+            .as_mut()
+            .filter(|(word, _)| request.contains(word))
+        {
             None => false,
             Some((_, 0)) => true,
             Some((_, passing)) => {
@@ -105,7 +131,10 @@ impl Proxy {
     pub fn before(server: &str, seed: u64) -> io::Result<Proxy> {
         let listener = TcpListener::bind(("127.0.0.1", 0))?;
         let address = listener.local_addr()?.to_string();
-        let (percent, ended) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicBool::new(false)));
+        let (percent, ended) = (
+            Arc::new(AtomicU64::new(0)),
+            Arc::new(AtomicBool::new(false)),
+        );
         let (failing, over, server) = (percent.clone(), ended.clone(), server.to_owned());
         let trap = Arc::<Trap>::default();
         let set = trap.clone();
@@ -127,11 +156,17 @@ impl Proxy {
                 };
                 // Among the headers, or far into an object.
                 let within = *dice.pick(&[2000, 2000, 4 << 20]);
-                let (server, trap, cut) = (server.clone(), set.clone(), dice.below(within) as usize);
+                let (server, trap, cut) =
+                    (server.clone(), set.clone(), dice.below(within) as usize);
                 thread::spawn(move || pass(client, &server, fault, cut, &trap));
             }
         });
-        Ok(Proxy { address, percent, ended, trap })
+        Ok(Proxy {
+            address,
+            percent,
+            ended,
+            trap,
+        })
     }
 
     /// Injects faults into a share of the new connections. The first one always gets a fault.
@@ -143,7 +178,10 @@ impl Proxy {
     #[track_caller]
     pub fn end_faults(&self) {
         self.fail(0);
-        assert!(self.trap.has_failed.load(Ordering::Acquire), "the proxy injected no fault");
+        assert!(
+            self.trap.has_failed.load(Ordering::Acquire),
+            "the proxy injected no fault"
+        );
     }
 
     /// Starts or ends an outage, which also closes kept-alive connections when they are next used.
@@ -202,7 +240,13 @@ impl Drop for Proxy {
 }
 
 /// Errors end the connection, which is what they are for here.
-fn pass(mut client: TcpStream, address: &str, fault: Fault, cut: usize, trap: &Arc<Trap>) -> io::Result<()> {
+fn pass(
+    mut client: TcpStream,
+    address: &str,
+    fault: Fault,
+    cut: usize,
+    trap: &Arc<Trap>,
+) -> io::Result<()> {
     match fault {
         Fault::Closed => return client.shutdown(Shutdown::Both),
         Fault::Refused => {
@@ -214,12 +258,21 @@ fn pass(mut client: TcpStream, address: &str, fault: Fault, cut: usize, trap: &A
     }
     let server = TcpStream::connect(address)?;
     let most = |cuts: bool| if cuts { cut } else { usize::MAX };
-    let (request, answer) = (most(matches!(fault, Fault::RequestCut)), most(matches!(fault, Fault::AnswerCut)));
+    let (request, answer) = (
+        most(matches!(fault, Fault::RequestCut)),
+        most(matches!(fault, Fault::AnswerCut)),
+    );
     let (from, to) = (client.try_clone()?, server.try_clone()?);
     let set = trap.clone();
     let there = thread::spawn(move || {
         let mut heard = Vec::new();
-        copy(from, to, request, &set, matches!(fault, Fault::Repeated).then_some(&mut heard));
+        copy(
+            from,
+            to,
+            request,
+            &set,
+            matches!(fault, Fault::Repeated).then_some(&mut heard),
+        );
         heard
     });
     copy(server, client, answer, trap, None);
@@ -233,8 +286,10 @@ fn pass(mut client: TcpStream, address: &str, fault: Fault, cut: usize, trap: &A
 
 fn refuse(mut client: TcpStream, (status, code): (u16, &str)) -> io::Result<()> {
     let body = format!("<Error><Code>{code}</Code><Token-0>{REPEATED_SECRET}</Token-0></Error>");
-    let answer =
-        format!("HTTP/1.1 {status} {code}\r\nConnection: close\r\nContent-Length: {}\r\n\r\n{body}", body.len());
+    let answer = format!(
+        "HTTP/1.1 {status} {code}\r\nConnection: close\r\nContent-Length: {}\r\n\r\n{body}",
+        body.len()
+    );
     client.write_all(answer.as_bytes())?;
     client.shutdown(Shutdown::Write)?;
     // A connection that is closed with something unread is reset, and the answer lost.
@@ -242,26 +297,44 @@ fn refuse(mut client: TcpStream, (status, code): (u16, &str)) -> io::Result<()> 
 }
 
 /// Copies at most so many bytes, also to `kept`, and closes both.
-fn copy(mut from: TcpStream, mut to: TcpStream, mut most: usize, trap: &Trap, mut kept: Option<&mut Vec<u8>>) {
+fn copy(
+    mut from: TcpStream,
+    mut to: TcpStream,
+    mut most: usize,
+    trap: &Trap,
+    mut kept: Option<&mut Vec<u8>>,
+) {
     let mut buffer = vec![0; 64 << 10];
     while let Ok(read) = from.read(&mut buffer)
         && !trap.is_closed.load(Ordering::Acquire)
     {
         let passed = read.min(most);
         if trap.forbids(&buffer[..read]) {
-            let _ = from.try_clone().and_then(|client| refuse(client, REFUSALS[2]));
+            let _ = from
+                .try_clone()
+                .and_then(|client| refuse(client, REFUSALS[2]));
             break;
         }
-        if let Some(header) = trap.hidden_header.lock().unwrap().map(|name| format!("\n{name}:"))
-            && let Some(at) = buffer[..read].windows(header.len()).position(|bytes| bytes == header.as_bytes())
+        if let Some(header) = trap
+            .hidden_header
+            .lock()
+            .unwrap()
+            .map(|name| format!("\n{name}:"))
+            && let Some(at) = buffer[..read]
+                .windows(header.len())
+                .position(|bytes| bytes == header.as_bytes())
         {
             buffer[at + 1] = b'x';
         }
-        if let Some(micros) = (read as u64 * 1_000_000).checked_div(trap.rate.load(Ordering::Acquire)) {
+        if let Some(micros) =
+            (read as u64 * 1_000_000).checked_div(trap.rate.load(Ordering::Acquire))
+        {
             thread::sleep(Duration::from_micros(micros));
         }
-        kept.iter_mut().for_each(|kept| kept.extend_from_slice(&buffer[..passed]));
-        if read == 0 || trap.springs() || to.write_all(&buffer[..passed]).is_err() || passed < read {
+        kept.iter_mut()
+            .for_each(|kept| kept.extend_from_slice(&buffer[..passed]));
+        if read == 0 || trap.springs() || to.write_all(&buffer[..passed]).is_err() || passed < read
+        {
             break;
         }
         most -= passed;

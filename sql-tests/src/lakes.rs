@@ -48,7 +48,10 @@ impl Lake {
     /// again.
     pub fn attach(self, tools: &Tools, name: u32) -> Result<String, String> {
         let load = |extension: &str| format!("LOAD '{}'", tools.duckdb_tool(extension).display());
-        let (ducklake, data) = (format!("LOAD '{}'", tools.ducklake.display()), "DATA_PATH 'lake_files'");
+        let (ducklake, data) = (
+            format!("LOAD '{}'", tools.ducklake.display()),
+            "DATA_PATH 'lake_files'",
+        );
         Ok(match self {
             Lake::File => format!("{ducklake}; ATTACH 'ducklake:lake.ducklake' AS lake ({data})"),
             Lake::Sqlite => format!(
@@ -59,15 +62,17 @@ impl Lake {
             Lake::Postgres => {
                 let directory = &started(&POSTGRES, start_postgres)?.address;
                 let database = format!("lake{name}");
-                psql(directory, &format!("SELECT 1 FROM pg_database WHERE datname = '{database}'")).and_then(
-                    |there| {
-                        if there.trim() == "1" {
-                            Ok(there)
-                        } else {
-                            psql(directory, &format!("CREATE DATABASE {database}"))
-                        }
-                    },
-                )?;
+                psql(
+                    directory,
+                    &format!("SELECT 1 FROM pg_database WHERE datname = '{database}'"),
+                )
+                .and_then(|there| {
+                    if there.trim() == "1" {
+                        Ok(there)
+                    } else {
+                        psql(directory, &format!("CREATE DATABASE {database}"))
+                    }
+                })?;
                 format!(
                     "{ducklake}; {}; ATTACH 'ducklake:postgres:dbname={database} host={directory} user=postgres' AS lake \
                      ({data})",
@@ -102,13 +107,21 @@ fn started(
     start: fn() -> io::Result<Server>,
 ) -> Result<&'static Server, String> {
     let started = server.get_or_init(|| start().map_err(|error| error.to_string()));
-    started.as_ref().map_err(|error| format!("a server for the tests did not start: {error}"))
+    started
+        .as_ref()
+        .map_err(|error| format!("a server for the tests did not start: {error}"))
 }
 
 /// Runs `shell` and ends it when this process ends. `$1` and so on are the arguments.
 fn guarded(shell: &str, arguments: &[&str]) -> io::Result<Child> {
-    let script = format!("{shell} & server=$!; read -r _; kill $server; wait $server; eval \"$after\"");
-    Command::new("sh").args(["-c", &script, "sh"]).args(arguments).stdin(Stdio::piped()).stdout(Stdio::null()).spawn()
+    let script =
+        format!("{shell} & server=$!; read -r _; kill $server; wait $server; eval \"$after\"");
+    Command::new("sh")
+        .args(["-c", &script, "sh"])
+        .args(arguments)
+        .stdin(Stdio::piped())
+        .stdout(Stdio::null())
+        .spawn()
 }
 
 /// Tries until it works.
@@ -125,25 +138,36 @@ fn eventually<T>(mut attempt: impl FnMut() -> Result<T, String>) -> io::Result<T
 
 /// PostgreSQL refuses to run as root; then it runs as the user that its package makes.
 fn as_postgres() -> &'static str {
-    if rustix::process::geteuid().is_root() { "setpriv --reuid=postgres --regid=postgres --clear-groups" } else { "" }
+    if rustix::process::geteuid().is_root() {
+        "setpriv --reuid=postgres --regid=postgres --clear-groups"
+    } else {
+        ""
+    }
 }
 
 /// Debian's directory for the server's programs, of the newest version there is.
 fn postgres_programs() -> io::Result<PathBuf> {
     let install_dir = Path::new("/usr/lib/postgresql");
     let mut versions: Vec<PathBuf> = std::fs::read_dir(install_dir)
-        .map_err(|error| io::Error::new(error.kind(), format!("{}: {error}", install_dir.display())))?
+        .map_err(|error| {
+            io::Error::new(error.kind(), format!("{}: {error}", install_dir.display()))
+        })?
         .map(|item| item.map(|item| item.path().join("bin")))
         .collect::<io::Result<_>>()?;
     versions.retain(|programs| programs.join("postgres").exists());
     versions.sort();
-    versions.pop().ok_or_else(|| io::Error::other("no PostgreSQL server is installed: run make setup"))
+    versions
+        .pop()
+        .ok_or_else(|| io::Error::other("no PostgreSQL server is installed: run make setup"))
 }
 
 fn start_postgres() -> io::Result<Server> {
     let programs = postgres_programs()?;
     // Not under the workspace: another user has to get there, and a socket's path must be short.
-    let directory = tempfile::Builder::new().prefix("maniac-pg-").tempdir()?.keep();
+    let directory = tempfile::Builder::new()
+        .prefix("maniac-pg-")
+        .tempdir()?
+        .keep();
     let directory = directory.to_string_lossy().into_owned();
     let user = as_postgres();
     let shell = format!(
@@ -153,13 +177,18 @@ fn start_postgres() -> io::Result<Server> {
     );
     let child = guarded(&shell, &[&programs.to_string_lossy(), &directory])?;
     eventually(|| psql(&directory, "SELECT 1"))?;
-    Ok(Server { _child: child, address: directory })
+    Ok(Server {
+        _child: child,
+        address: directory,
+    })
 }
 
 fn psql(directory: &str, sql: &str) -> Result<String, String> {
     let programs = postgres_programs().map_err(|error| error.to_string())?;
     let output = Command::new(programs.join("psql"))
-        .args(["-h", directory, "-U", "postgres", "-d", "postgres", "-tAc", sql])
+        .args([
+            "-h", directory, "-U", "postgres", "-d", "postgres", "-tAc", sql,
+        ])
         .output()
         .map_err(|error| error.to_string())?;
     match output.status.success() {
@@ -180,27 +209,37 @@ fn start_s3() -> io::Result<Server> {
     let child = guarded(shell, &[&root.to_string_lossy(), &port.to_string()])?;
     let address = format!("127.0.0.1:{port}");
     eventually(|| make_bucket(&address).map_err(|error| error.to_string()))?;
-    Ok(Server { _child: child, address })
+    Ok(Server {
+        _child: child,
+        address,
+    })
 }
 
 /// The server of the crate `s3s-fs`, which also checks signatures.
 fn start_s3s_fs(program: &str, port: u16) -> io::Result<Server> {
-    let directory = tempfile::Builder::new().prefix("maniac-s3-").tempdir()?.keep();
+    let directory = tempfile::Builder::new()
+        .prefix("maniac-s3-")
+        .tempdir()?
+        .keep();
     std::fs::create_dir(directory.join(BUCKET))?;
-    let shell =
-        "after='rm -rf \"$2\"'; \"$1\" --host 127.0.0.1 --port \"$3\" --access-key test --secret-key test \"$2\"";
-    let child = guarded(shell, &[program, &directory.to_string_lossy(), &port.to_string()])?;
+    let shell = "after='rm -rf \"$2\"'; \"$1\" --host 127.0.0.1 --port \"$3\" --access-key test --secret-key test \"$2\"";
+    let child = guarded(
+        shell,
+        &[program, &directory.to_string_lossy(), &port.to_string()],
+    )?;
     let address = format!("127.0.0.1:{port}");
     eventually(|| TcpStream::connect(&address).map_err(|error| error.to_string()))?;
-    Ok(Server { _child: child, address })
+    Ok(Server {
+        _child: child,
+        address,
+    })
 }
 
 fn make_bucket(address: &str) -> io::Result<()> {
     let mut stream = TcpStream::connect(address)?;
     stream.set_read_timeout(Some(TIMEOUT))?;
     // The server doesn't check who asks, but recognizes by this header that S3 is meant.
-    let authorization =
-        "AWS4-HMAC-SHA256 Credential=test/20260101/us-east-1/s3/aws4_request, SignedHeaders=host, Signature=0";
+    let authorization = "AWS4-HMAC-SHA256 Credential=test/20260101/us-east-1/s3/aws4_request, SignedHeaders=host, Signature=0";
     write!(
         stream,
         "PUT /{BUCKET} HTTP/1.0\r\nHost: {address}\r\nAuthorization: {authorization}\r\nContent-Length: 0\r\n\r\n"
@@ -208,5 +247,11 @@ fn make_bucket(address: &str) -> io::Result<()> {
     let mut answer = String::new();
     stream.read_to_string(&mut answer)?;
     let status = answer.lines().next().unwrap_or_default();
-    if status.contains(" 200 ") { Ok(()) } else { Err(io::Error::other(format!("the bucket was not made: {status}"))) }
+    if status.contains(" 200 ") {
+        Ok(())
+    } else {
+        Err(io::Error::other(format!(
+            "the bucket was not made: {status}"
+        )))
+    }
 }

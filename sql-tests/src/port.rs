@@ -21,6 +21,9 @@ impl Port {
         rustix::io::ioctl_fioclex(&socket)?;
         sockopt::set_socket_reuseaddr(&socket, true)?;
         bind(&socket, &SocketAddr::from((Ipv4Addr::LOCALHOST, 0)))?;
-        Ok(Port { address: getsockname(&socket)?.try_into()?, _bound: socket })
+        Ok(Port {
+            address: getsockname(&socket)?.try_into()?,
+            _bound: socket,
+        })
     }
 }

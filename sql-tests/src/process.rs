@@ -26,10 +26,18 @@ pub struct Output {
 pub enum Lost {
     #[error("{program} gave no answer within {} s and was killed\nstdout so far: {}\nstderr so far: {}",
         limit.as_secs(), output.stdout.trim_end(), output.stderr.trim_end())]
-    Hung { program: String, limit: Duration, output: Output },
+    Hung {
+        program: String,
+        limit: Duration,
+        output: Output,
+    },
     #[error("{program} ended ({status}) before it answered\nstdout: {}\nstderr: {}",
         output.stdout.trim_end(), output.stderr.trim_end())]
-    Ended { program: String, status: ExitStatus, output: Output },
+    Ended {
+        program: String,
+        status: ExitStatus,
+        output: Output,
+    },
     #[error("{program}: {error}")]
     Io { program: String, error: io::Error },
 }
@@ -68,15 +76,32 @@ impl Process {
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())
             .spawn()
-            .map_err(|error| io::Error::new(error.kind(), format!("cannot start {}: {error}", program.display())))?;
+            .map_err(|error| {
+                io::Error::new(
+                    error.kind(),
+                    format!("cannot start {}: {error}", program.display()),
+                )
+            })?;
         let stdin = child.stdin.take().expect("stdin was piped");
         let stdout = child.stdout.take().expect("stdout was piped");
         let stderr = child.stderr.take().expect("stderr was piped");
         for pipe in [stdin.as_fd(), stdout.as_fd(), stderr.as_fd()] {
             rustix::io::ioctl_fionbio(pipe, true)?;
         }
-        let program = program.file_name().unwrap_or(program.as_os_str()).to_string_lossy().into_owned();
-        Ok(Self { program, child, stdin: Some(stdin), stdout, stderr, out: Vec::new(), err: Vec::new() })
+        let program = program
+            .file_name()
+            .unwrap_or(program.as_os_str())
+            .to_string_lossy()
+            .into_owned();
+        Ok(Self {
+            program,
+            child,
+            stdin: Some(stdin),
+            stdout,
+            stderr,
+            out: Vec::new(),
+            err: Vec::new(),
+        })
     }
 
     pub fn id(&self) -> u32 {
@@ -95,7 +120,10 @@ impl Process {
         let end = self.pump(input.as_bytes(), Some(marker.as_bytes()), limit)?;
         let stdout = self.out.drain(..end).collect::<Vec<u8>>();
         self.out.drain(..marker.len());
-        Ok(Output { stdout: text(&stdout), stderr: text(&std::mem::take(&mut self.err)) })
+        Ok(Output {
+            stdout: text(&stdout),
+            stderr: text(&std::mem::take(&mut self.err)),
+        })
     }
 
     /// SIGKILL, and waits until the process is gone. Returns its unread output.
@@ -119,23 +147,40 @@ impl Process {
             }
             if Instant::now() >= deadline {
                 let output = self.kill();
-                return Err(Lost::Hung { program: self.program.clone(), limit, output });
+                return Err(Lost::Hung {
+                    program: self.program.clone(),
+                    limit,
+                    output,
+                });
             }
-            self.wait_readable(Duration::from_millis(5)).map_err(|error| self.io(error))?;
+            self.wait_readable(Duration::from_millis(5))
+                .map_err(|error| self.io(error))?;
         }
     }
 
     /// Serves the pipes until all of `input` is written and, if there is one, `marker` has arrived.
     /// Returns the marker's offset in `out` (0 without a marker).
-    fn pump(&mut self, mut input: &[u8], marker: Option<&[u8]>, limit: Duration) -> Result<usize, Lost> {
+    fn pump(
+        &mut self,
+        mut input: &[u8],
+        marker: Option<&[u8]>,
+        limit: Duration,
+    ) -> Result<usize, Lost> {
         let deadline = Instant::now() + limit;
         // Searching only what is new keeps a long answer linear.
         let mut searched = 0;
         loop {
-            let out_open = read_into(&mut self.stdout, &mut self.out).map_err(|error| self.io(error))?;
+            let out_open =
+                read_into(&mut self.stdout, &mut self.out).map_err(|error| self.io(error))?;
             // Standard error last: see the module's comment.
-            let arrived = marker.map_or(Some(0), |marker| find(&self.out[searched..], marker).map(|at| searched + at));
-            searched = marker.map_or(0, |marker| (self.out.len() + 1).saturating_sub(marker.len()).max(searched));
+            let arrived = marker.map_or(Some(0), |marker| {
+                find(&self.out[searched..], marker).map(|at| searched + at)
+            });
+            searched = marker.map_or(0, |marker| {
+                (self.out.len() + 1)
+                    .saturating_sub(marker.len())
+                    .max(searched)
+            });
             read_into(&mut self.stderr, &mut self.err).map_err(|error| self.io(error))?;
             if let (true, Some(at)) = (input.is_empty(), arrived) {
                 return Ok(at);
@@ -143,21 +188,32 @@ impl Process {
             if !out_open {
                 let status = self.child.wait().map_err(|error| self.io(error))?;
                 self.drain();
-                return Err(Lost::Ended { program: self.program.clone(), status, output: self.take_output() });
+                return Err(Lost::Ended {
+                    program: self.program.clone(),
+                    status,
+                    output: self.take_output(),
+                });
             }
             if Instant::now() >= deadline {
                 let output = self.kill();
-                return Err(Lost::Hung { program: self.program.clone(), limit, output });
+                return Err(Lost::Hung {
+                    program: self.program.clone(),
+                    limit,
+                    output,
+                });
             }
             input = self.write_some(input)?;
             if !input.is_empty() || marker.is_some() {
-                self.wait_ready(!input.is_empty(), deadline).map_err(|error| self.io(error))?;
+                self.wait_ready(!input.is_empty(), deadline)
+                    .map_err(|error| self.io(error))?;
             }
         }
     }
 
     fn write_some<'a>(&mut self, input: &'a [u8]) -> Result<&'a [u8], Lost> {
-        let Some(stdin) = self.stdin.as_mut().filter(|_| !input.is_empty()) else { return Ok(input) };
+        let Some(stdin) = self.stdin.as_mut().filter(|_| !input.is_empty()) else {
+            return Ok(input);
+        };
         match stdin.write(input) {
             Ok(written) => Ok(&input[written..]),
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => Ok(input),
@@ -169,7 +225,10 @@ impl Process {
 
     fn wait_ready(&self, writing: bool, deadline: Instant) -> io::Result<()> {
         let left = deadline.saturating_duration_since(Instant::now());
-        let mut interest = vec![(self.stdout.as_fd(), PollFlags::IN), (self.stderr.as_fd(), PollFlags::IN)];
+        let mut interest = vec![
+            (self.stdout.as_fd(), PollFlags::IN),
+            (self.stderr.as_fd(), PollFlags::IN),
+        ];
         if let (true, Some(stdin)) = (writing, &self.stdin) {
             interest.push((stdin.as_fd(), PollFlags::OUT));
         }
@@ -191,11 +250,17 @@ impl Process {
     }
 
     fn take_output(&mut self) -> Output {
-        Output { stdout: text(&std::mem::take(&mut self.out)), stderr: text(&std::mem::take(&mut self.err)) }
+        Output {
+            stdout: text(&std::mem::take(&mut self.out)),
+            stderr: text(&std::mem::take(&mut self.err)),
+        }
     }
 
     fn io(&self, error: io::Error) -> Lost {
-        Lost::Io { program: self.program.clone(), error }
+        Lost::Io {
+            program: self.program.clone(),
+            error,
+        }
     }
 }
 
@@ -221,8 +286,14 @@ fn read_into(pipe: &mut impl Read, into: &mut Vec<u8>) -> io::Result<bool> {
 }
 
 fn wait_for(interest: &[(BorrowedFd<'_>, PollFlags)], limit: Duration) -> io::Result<()> {
-    let mut fds: Vec<PollFd<'_>> = interest.iter().map(|(fd, flags)| PollFd::from_borrowed_fd(*fd, *flags)).collect();
-    let limit = Timespec { tv_sec: limit.as_secs() as i64, tv_nsec: i64::from(limit.subsec_nanos()) };
+    let mut fds: Vec<PollFd<'_>> = interest
+        .iter()
+        .map(|(fd, flags)| PollFd::from_borrowed_fd(*fd, *flags))
+        .collect();
+    let limit = Timespec {
+        tv_sec: limit.as_secs() as i64,
+        tv_nsec: i64::from(limit.subsec_nanos()),
+    };
     match poll(&mut fds, Some(&limit)) {
         Ok(_) | Err(Errno::INTR) => Ok(()),
         Err(error) => Err(error.into()),
@@ -230,7 +301,9 @@ fn wait_for(interest: &[(BorrowedFd<'_>, PollFlags)], limit: Duration) -> io::Re
 }
 
 fn find(haystack: &[u8], needle: &[u8]) -> Option<usize> {
-    haystack.windows(needle.len()).position(|window| window == needle)
+    haystack
+        .windows(needle.len())
+        .position(|window| window == needle)
 }
 
 fn text(bytes: &[u8]) -> String {
@@ -240,5 +313,9 @@ fn text(bytes: &[u8]) -> String {
 /// Sends a signal, such as `STOP`, and returns false if the process has ended.
 pub fn signal(name: &str, process: u32) -> bool {
     let mut kill = Command::new("sh");
-    kill.args(["-c", &format!("kill -s {name} {process}")]).output().expect("sh starts").status.success()
+    kill.args(["-c", &format!("kill -s {name} {process}")])
+        .output()
+        .expect("sh starts")
+        .status
+        .success()
 }

@@ -78,15 +78,22 @@ impl Host {
                    SELECT i, 'row ' || i FROM n",
             )
             .expect("the store is filled");
-        Host { tools, writer, directory }
+        Host {
+            tools,
+            writer,
+            directory,
+        }
     }
 
     /// Sends the writer a stream that outlasts what is started meanwhile.
     pub fn streaming() -> Host {
         let mut host = Host::new();
-        let commits: String =
-            (0..3000).map(|n| format!("UPDATE t SET v = 'v{n}' WHERE id = {};", n % 1000 + 1)).collect();
-        host.writer.send(&format!("PRAGMA synchronous = OFF; {commits}")).expect("the writer takes its commits");
+        let commits: String = (0..3000)
+            .map(|n| format!("UPDATE t SET v = 'v{n}' WHERE id = {};", n % 1000 + 1))
+            .collect();
+        host.writer
+            .send(&format!("PRAGMA synchronous = OFF; {commits}"))
+            .expect("the writer takes its commits");
         host
     }
 
@@ -111,8 +118,15 @@ impl Host {
 #[track_caller]
 /// Asserts that a script ended well and printed that.
 pub fn prints(output: &Output, expected: &str) {
-    let (stdout, stderr) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
-    assert!(output.status.success(), "{}: {stdout}{stderr}", output.status);
+    let (stdout, stderr) = (
+        String::from_utf8_lossy(&output.stdout),
+        String::from_utf8_lossy(&output.stderr),
+    );
+    assert!(
+        output.status.success(),
+        "{}: {stdout}{stderr}",
+        output.status
+    );
     assert_eq!((stdout.trim(), stderr.trim()), (expected, ""));
 }
 

@@ -33,11 +33,33 @@ pub struct Config {
 }
 
 impl Config {
-    pub const DEFAULT: Self = Self { name: "default", store_options: "", labels: &[], stock: false, lake: Lake::File };
-    pub const STOCK: Self = Self { name: "stock", stock: true, ..Self::DEFAULT };
-    pub const SQLITE_CATALOG: Self = Self { name: "sqlite-catalog", lake: Lake::Sqlite, ..Self::DEFAULT };
-    pub const POSTGRES_CATALOG: Self = Self { name: "postgres-catalog", lake: Lake::Postgres, ..Self::DEFAULT };
-    pub const S3_DATA: Self = Self { name: "s3-data", lake: Lake::S3, ..Self::DEFAULT };
+    pub const DEFAULT: Self = Self {
+        name: "default",
+        store_options: "",
+        labels: &[],
+        stock: false,
+        lake: Lake::File,
+    };
+    pub const STOCK: Self = Self {
+        name: "stock",
+        stock: true,
+        ..Self::DEFAULT
+    };
+    pub const SQLITE_CATALOG: Self = Self {
+        name: "sqlite-catalog",
+        lake: Lake::Sqlite,
+        ..Self::DEFAULT
+    };
+    pub const POSTGRES_CATALOG: Self = Self {
+        name: "postgres-catalog",
+        lake: Lake::Postgres,
+        ..Self::DEFAULT
+    };
+    pub const S3_DATA: Self = Self {
+        name: "s3-data",
+        lake: Lake::S3,
+        ..Self::DEFAULT
+    };
 }
 
 /// Runs a file in a fresh temporary directory. The error says where and what; `MANIAC_SLT_KEEP=1`
@@ -49,16 +71,27 @@ pub fn run_file(path: &Path, tools: &Tools, config: &Config) -> Result<(), Strin
 
 /// Like [`run_file`], for a script that is at hand as text.
 pub fn run_text(script: &str, tools: &Tools, config: &Config) -> Result<(), String> {
-    let records = sqllogictest::parse_with_name::<Column>(script, "script").map_err(|error| error.to_string())?;
+    let records = sqllogictest::parse_with_name::<Column>(script, "script")
+        .map_err(|error| error.to_string())?;
     run_records(records, tools, config)
 }
 
 fn run_records(records: Vec<Record<Column>>, tools: &Tools, config: &Config) -> Result<(), String> {
-    let scratch = tempfile::Builder::new().prefix("maniac-slt-").tempdir().map_err(|error| error.to_string())?;
+    let scratch = tempfile::Builder::new()
+        .prefix("maniac-slt-")
+        .tempdir()
+        .map_err(|error| error.to_string())?;
     let lake = config.lake.attach(tools, Lake::next())?;
     let mut script = Script::new(tools, config, scratch.path(), lake);
-    let ports = (0..3).map(|_| Port::reserve()).collect::<Result<Vec<_>, _>>().map_err(|error| error.to_string())?;
-    script.variables.extend((1..).zip(&ports).map(|(n, port)| (format!("ADDRESS{n}"), port.address.to_string())));
+    let ports = (0..3)
+        .map(|_| Port::reserve())
+        .collect::<Result<Vec<_>, _>>()
+        .map_err(|error| error.to_string())?;
+    script.variables.extend(
+        (1..)
+            .zip(&ports)
+            .map(|(n, port)| (format!("ADDRESS{n}"), port.address.to_string())),
+    );
     let outcome = script.run(records);
     match outcome {
         Err(error) if std::env::var_os("MANIAC_SLT_KEEP").is_some() => {
@@ -83,8 +116,14 @@ impl Script {
             ("LAKE", lake),
         ];
         Self {
-            sessions: Arc::new(Mutex::new(Sessions::new(tools.clone(), directory.to_path_buf(), config.stock))),
-            variables: variables.map(|(name, value)| (name.to_string(), value)).into(),
+            sessions: Arc::new(Mutex::new(Sessions::new(
+                tools.clone(),
+                directory.to_path_buf(),
+                config.stock,
+            ))),
+            variables: variables
+                .map(|(name, value)| (name.to_string(), value))
+                .into(),
             config: *config,
         }
     }
@@ -94,16 +133,26 @@ impl Script {
         let naming = Arc::new(Mutex::new(String::new()));
         let (asked, sessions) = (naming.clone(), self.sessions.clone());
         let mut runner = Runner::new(move || {
-            let handle = Handle { name: lock(&asked).clone(), sessions: sessions.clone() };
+            let handle = Handle {
+                name: lock(&asked).clone(),
+                sessions: sessions.clone(),
+            };
             async move { Ok(handle) }
         });
         runner.with_column_validator(|actual, expected| {
             // No rows, no columns to look at: the command lines print nothing then.
             actual.is_empty()
                 || (actual.len() == expected.len()
-                    && actual.iter().zip(expected).all(|(actual, expected)| actual.satisfies(expected)))
+                    && actual
+                        .iter()
+                        .zip(expected)
+                        .all(|(actual, expected)| actual.satisfies(expected)))
         });
-        self.config.labels.iter().chain([&self.config.name]).for_each(|label| runner.add_label(label));
+        self.config
+            .labels
+            .iter()
+            .chain([&self.config.name])
+            .for_each(|label| runner.add_label(label));
 
         for record in records {
             if matches!(record, Record::Halt { .. }) {
@@ -116,7 +165,10 @@ impl Script {
             };
             let outcome = runner.run(record);
             if let Some(fatal) = lock(&self.sessions).fatal.take() {
-                let location = outcome.err().map(|error| format!("\nat {}", error.location())).unwrap_or_default();
+                let location = outcome
+                    .err()
+                    .map(|error| format!("\nat {}", error.location()))
+                    .unwrap_or_default();
                 return Err(format!("{fatal}{location}"));
             }
             let output = outcome.map_err(|error| error.display(false).to_string())?;
@@ -124,20 +176,53 @@ impl Script {
                 self.variables.extend(variables.into_iter().zip(values));
             }
         }
-        lock(&self.sessions).exit_all().map_err(|error| error.to_string())
+        lock(&self.sessions)
+            .exit_all()
+            .map_err(|error| error.to_string())
     }
 
     /// Puts variables in, and notes the connection's name.
-    fn prepare(&self, mut record: Record<Column>, naming: &Mutex<String>) -> Result<Record<Column>, String> {
-        if let Record::Query { expected: QueryExpect::Results { results, .. }, .. } = &mut record {
+    fn prepare(
+        &self,
+        mut record: Record<Column>,
+        naming: &Mutex<String>,
+    ) -> Result<Record<Column>, String> {
+        if let Record::Query {
+            expected: QueryExpect::Results { results, .. },
+            ..
+        } = &mut record
+        {
             // What is no variable is left as it stands: it may be what the query gives.
-            results.iter_mut().for_each(|line| *line = self.substitute(line).unwrap_or_else(|_| std::mem::take(line)));
+            results.iter_mut().for_each(|line| {
+                *line = self
+                    .substitute(line)
+                    .unwrap_or_else(|_| std::mem::take(line))
+            });
         }
         let (text, connection, conditions) = match &mut record {
-            Record::Statement { sql, connection, conditions, .. }
-            | Record::Query { sql, connection, conditions, .. }
-            | Record::Let { sql, connection, conditions, .. } => (sql, Some(connection), conditions),
-            Record::System { command, conditions, .. } => (command, None, conditions),
+            Record::Statement {
+                sql,
+                connection,
+                conditions,
+                ..
+            }
+            | Record::Query {
+                sql,
+                connection,
+                conditions,
+                ..
+            }
+            | Record::Let {
+                sql,
+                connection,
+                conditions,
+                ..
+            } => (sql, Some(connection), conditions),
+            Record::System {
+                command,
+                conditions,
+                ..
+            } => (command, None, conditions),
             _ => return Ok(record),
         };
         match self.substitute(text) {
@@ -160,15 +245,24 @@ impl Script {
         let mut done = String::new();
         let mut rest = text;
         while let Some((before, after)) = rest.split_once("${") {
-            let (name, remainder) = after.split_once('}').ok_or_else(|| format!("no closing brace in {text:?}"))?;
-            let value = self.variables.get(name).ok_or_else(|| format!("no variable ${{{name}}} in {text:?}"))?;
+            let (name, remainder) = after
+                .split_once('}')
+                .ok_or_else(|| format!("no closing brace in {text:?}"))?;
+            let value = self
+                .variables
+                .get(name)
+                .ok_or_else(|| format!("no variable ${{{name}}} in {text:?}"))?;
             done += before;
             done += value;
             rest = remainder;
         }
         done += rest;
         // A plain file's URI keeps its `file:` and its name.
-        let option = if self.config.stock { String::new() } else { format!("vfs=maniac{}", self.config.store_options) };
+        let option = if self.config.stock {
+            String::new()
+        } else {
+            format!("vfs=maniac{}", self.config.store_options)
+        };
         Ok(done.replace("vfs=maniac", &option))
     }
 }
@@ -186,12 +280,17 @@ impl DB for Handle {
     fn run(&mut self, sql: &str) -> Result<DBOutput<Column>, Failure> {
         let rows = lock(&self.sessions).run(&self.name, sql)?;
         let types = Column::of(&rows);
-        let rows = rows.into_iter().map(|row| row.iter().map(ToString::to_string).collect()).collect();
+        let rows = rows
+            .into_iter()
+            .map(|row| row.iter().map(ToString::to_string).collect())
+            .collect();
         Ok(DBOutput::Rows { types, rows })
     }
 }
 
 /// Everything here runs on one thread; a panic elsewhere in the test has already failed it.
 fn lock<T>(shared: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
-    shared.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
+    shared
+        .lock()
+        .unwrap_or_else(std::sync::PoisonError::into_inner)
 }

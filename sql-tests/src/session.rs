@@ -122,7 +122,9 @@ impl Session {
     /// printed.
     pub fn run(&mut self, sql: &str) -> Result<Vec<Vec<Value>>, Failure> {
         if self.pending {
-            return Err(Failure::Usage("a sent statement is still unanswered: receive it first".into()));
+            return Err(Failure::Usage(
+                "a sent statement is still unanswered: receive it first".into(),
+            ));
         }
         let output = self.exchange(&complete(sql))?;
         self.rows(&output)
@@ -140,7 +142,9 @@ impl Session {
     /// Waits for the statement that [`Session::send`] started.
     pub fn receive(&mut self) -> Result<Vec<Vec<Value>>, Failure> {
         if !std::mem::take(&mut self.pending) {
-            return Err(Failure::Usage("nothing was sent that could be received".into()));
+            return Err(Failure::Usage(
+                "nothing was sent that could be received".into(),
+            ));
         }
         let output = self.exchange("")?;
         self.rows(&output)
@@ -166,7 +170,10 @@ impl Session {
 
     /// SIGKILL.
     pub fn kill(&mut self) -> Result<(), Failure> {
-        let mut process = self.process.take().ok_or_else(|| Failure::Usage("no process to kill".into()))?;
+        let mut process = self
+            .process
+            .take()
+            .ok_or_else(|| Failure::Usage("no process to kill".into()))?;
         process.kill();
         self.pending = false;
         Ok(())
@@ -175,21 +182,29 @@ impl Session {
     /// Ends the process the way a user does, by end of input, and insists that it ends well.
     /// Nothing happens when none runs.
     pub fn exit(&mut self) -> Result<(), Failure> {
-        let Some(mut process) = self.process.take() else { return Ok(()) };
+        let Some(mut process) = self.process.take() else {
+            return Ok(());
+        };
         self.pending = false;
         let (status, output) = process.finish(self.timeout)?;
         // Both programs exit with 1 after any failed statement, so that says nothing; a signal says
         // much.
         if ended_badly(status) || !output.stderr.trim().is_empty() {
             let program = format!("{:?} at its end", self.kind);
-            return Err(Lost::Ended { program, status, output }.into());
+            return Err(Lost::Ended {
+                program,
+                status,
+                output,
+            }
+            .into());
         }
         Ok(())
     }
 
     fn rows(&self, output: &Output) -> Result<Vec<Vec<Value>>, Failure> {
         refuse_errors(output)?;
-        parse_rows(&output.stdout, self.kind.dialect()).map_err(|error| Failure::Refused(error.to_string()))
+        parse_rows(&output.stdout, self.kind.dialect())
+            .map_err(|error| Failure::Refused(error.to_string()))
     }
 
     fn exchange(&mut self, input: &str) -> Result<Output, Failure> {
@@ -197,7 +212,9 @@ impl Session {
         let marker = format!("@@answered {}@@", self.sent);
         let input = format!("{input}.print \"{marker}\"\n");
         let timeout = self.timeout;
-        let outcome = self.process()?.exchange(&input, &format!("{marker}\n"), timeout);
+        let outcome = self
+            .process()?
+            .exchange(&input, &format!("{marker}\n"), timeout);
         if outcome.is_err() {
             self.process = None;
         }
@@ -213,7 +230,11 @@ impl Session {
 
     fn start(&mut self) -> Result<(), Failure> {
         let (program, arguments, setup) = match self.kind.dialect() {
-            Dialect::Sqlite => (&self.tools.sqlite3, vec!["-batch", "-init", "/dev/null"], self.sqlite_setup()),
+            Dialect::Sqlite => (
+                &self.tools.sqlite3,
+                vec!["-batch", "-init", "/dev/null"],
+                self.sqlite_setup(),
+            ),
             Dialect::Duckdb => {
                 let mut arguments = vec!["-batch", "-unsigned", "-init", "/dev/null"];
                 arguments.extend(self.opened.as_deref());
@@ -265,13 +286,21 @@ fn dot_open(what: &str) -> String {
 /// A dot-command ends with its line; SQL ends with a semicolon, which a test file may leave out.
 fn complete(sql: &str) -> String {
     let sql = sql.trim();
-    if sql.starts_with('.') || sql.ends_with(';') { format!("{sql}\n") } else { format!("{sql};\n") }
+    if sql.starts_with('.') || sql.ends_with(';') {
+        format!("{sql}\n")
+    } else {
+        format!("{sql};\n")
+    }
 }
 
 /// Neither program writes to standard error unless something is wrong.
 fn refuse_errors(output: &Output) -> Result<(), Failure> {
     let message = output.stderr.trim();
-    if message.is_empty() { Ok(()) } else { Err(Failure::Refused(message.into())) }
+    if message.is_empty() {
+        Ok(())
+    } else {
+        Err(Failure::Refused(message.into()))
+    }
 }
 
 fn ended_badly(status: ExitStatus) -> bool {

@@ -26,7 +26,14 @@ pub(crate) struct Sessions {
 
 impl Sessions {
     pub fn new(tools: Tools, directory: PathBuf, stock: bool) -> Self {
-        Self { tools, directory, by_name: BTreeMap::new(), stock, has_killed: false, fatal: None }
+        Self {
+            tools,
+            directory,
+            by_name: BTreeMap::new(),
+            stock,
+            has_killed: false,
+            fatal: None,
+        }
     }
 
     /// Runs a statement or a step on the session of that name, made when it is first named.
@@ -36,7 +43,8 @@ impl Sessions {
             None => self.named(name).and_then(|session| session.run(text)),
         };
         if let Err(error @ (Failure::Lost(_) | Failure::Usage(_))) = &outcome {
-            self.fatal.get_or_insert(format!("connection {name}: {error}"));
+            self.fatal
+                .get_or_insert(format!("connection {name}: {error}"));
         }
         outcome
     }
@@ -62,7 +70,9 @@ impl Sessions {
             ("kill", "") => {
                 session.kill()?;
                 self.has_killed = true;
-                self.by_name.values_mut().for_each(|session| session.set_variable(COMPARE_AT_ATTACH, "off"));
+                self.by_name
+                    .values_mut()
+                    .for_each(|session| session.set_variable(COMPARE_AT_ATTACH, "off"));
             }
             ("exit", "") => session.exit()?,
             ("send", sql) if !sql.is_empty() => session.send(sql)?,
@@ -86,11 +96,15 @@ impl Sessions {
         // Both are needed at once: one leaves the map for the while.
         let mut sqlite = self.by_name.remove(source).expect("it was just named");
         let outcome = match self.named(name) {
-            Ok(duckdb) if is(&sqlite, Dialect::Sqlite) && is(duckdb, Dialect::Duckdb) => match table {
-                "*" => compare::all(&mut sqlite, duckdb, target).map(|_| ()),
-                table => compare::table(&mut sqlite, table, duckdb, target),
-            },
-            Ok(_) => Err(Failure::Usage("\\compare runs on a duckdb connection and names a sqlite one".into())),
+            Ok(duckdb) if is(&sqlite, Dialect::Sqlite) && is(duckdb, Dialect::Duckdb) => {
+                match table {
+                    "*" => compare::all(&mut sqlite, duckdb, target).map(|_| ()),
+                    table => compare::table(&mut sqlite, table, duckdb, target),
+                }
+            }
+            Ok(_) => Err(Failure::Usage(
+                "\\compare runs on a duckdb connection and names a sqlite one".into(),
+            )),
             Err(error) => Err(error),
         };
         self.by_name.insert(source.into(), sqlite);
@@ -104,9 +118,16 @@ impl Sessions {
                     "{name}: a connection is named sqlite:x, duckdb:x, plain-sqlite:x or plain-duckdb:x"
                 ))
             })?;
-            let kind = if self.stock && kind == Kind::Sqlite { Kind::PlainSqlite } else { kind };
+            let kind = if self.stock && kind == Kind::Sqlite {
+                Kind::PlainSqlite
+            } else {
+                kind
+            };
             let mut session = Session::new(kind, &self.tools, &self.directory);
-            session.set_variable(COMPARE_AT_ATTACH, if self.has_killed { "off" } else { "on" });
+            session.set_variable(
+                COMPARE_AT_ATTACH,
+                if self.has_killed { "off" } else { "on" },
+            );
             self.by_name.insert(name.into(), session);
         }
         Ok(self.by_name.get_mut(name).expect("it was just made"))

@@ -21,12 +21,18 @@ pub struct Tools {
 impl Tools {
     pub fn find() -> Self {
         let root = workspace_root();
-        let locate =
-            |variable: &str, default: PathBuf| std::env::var_os(variable).map(PathBuf::from).unwrap_or(default);
+        let locate = |variable: &str, default: PathBuf| {
+            std::env::var_os(variable)
+                .map(PathBuf::from)
+                .unwrap_or(default)
+        };
         Self {
             sqlite3: locate("MANIAC_SQLITE3", PathBuf::from("sqlite3")),
             duckdb: locate("MANIAC_DUCKDB", root.join(".venv/tools/duckdb")),
-            ducklake: locate("MANIAC_DUCKLAKE", root.join(".venv/tools/ducklake.duckdb_extension")),
+            ducklake: locate(
+                "MANIAC_DUCKLAKE",
+                root.join(".venv/tools/ducklake.duckdb_extension"),
+            ),
             dist: locate("MANIAC_DIST", root.join("dist")),
         }
     }
@@ -48,7 +54,10 @@ impl Tools {
 
 /// The checkout that this crate was built in.
 pub fn workspace_root() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("sql-tests/ lies in the workspace").to_path_buf()
+    Path::new(env!("CARGO_MANIFEST_DIR"))
+        .parent()
+        .expect("sql-tests/ lies in the workspace")
+        .to_path_buf()
 }
 
 /// A Python whose sqlite3 module can load extensions, which some are built without. `MANIAC_PYTHON`
@@ -59,8 +68,16 @@ pub fn python() -> PathBuf {
     }
     let able = |python: &&str| {
         let test = "import sqlite3; sqlite3.connect(':memory:').enable_load_extension(True)";
-        Command::new(python).args(["-c", test]).stderr(Stdio::null()).status().is_ok_and(|status| status.success())
+        Command::new(python)
+            .args(["-c", test])
+            .stderr(Stdio::null())
+            .status()
+            .is_ok_and(|status| status.success())
     };
-    let found = ["python3", "/usr/bin/python3", "/usr/local/bin/python3"].into_iter().find(able);
-    found.expect("a Python whose sqlite3 module can load extensions; MANIAC_PYTHON names one").into()
+    let found = ["python3", "/usr/bin/python3", "/usr/local/bin/python3"]
+        .into_iter()
+        .find(able);
+    found
+        .expect("a Python whose sqlite3 module can load extensions; MANIAC_PYTHON names one")
+        .into()
 }

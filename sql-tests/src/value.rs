@@ -57,7 +57,9 @@ impl Column {
         let width = rows.first().map_or(0, Vec::len);
         (0..width)
             .map(|column| {
-                let mut letters = rows.iter().filter_map(|row| row.get(column).and_then(Value::letter));
+                let mut letters = rows
+                    .iter()
+                    .filter_map(|row| row.get(column).and_then(Value::letter));
                 match letters.next() {
                     None => Self::Any,
                     Some(first) if letters.all(|letter| letter == first) => Self::Of(first),
@@ -105,7 +107,9 @@ impl fmt::Display for Value {
 pub fn shown_decimal(number: f64) -> String {
     // No other decimal of so few digits is as near to the same double, so that it is the shortest
     // text of that one.
-    format!("{number:.14e}").parse::<f64>().map_or_else(|_| number.to_string(), |shown| shown.to_string())
+    format!("{number:.14e}")
+        .parse::<f64>()
+        .map_or_else(|_| number.to_string(), |shown| shown.to_string())
 }
 
 /// How numbers are to be read: both print integers alike, but a number with decimals is a REAL in
@@ -131,7 +135,8 @@ pub fn parse_rows(printed: &str, dialect: Dialect) -> Result<Vec<Vec<Value>>, Un
     while !rest.is_empty() {
         let mut row = Vec::new();
         loop {
-            let (value, after) = parse_value(rest, dialect).ok_or_else(|| Unreadable { near: head(rest) })?;
+            let (value, after) =
+                parse_value(rest, dialect).ok_or_else(|| Unreadable { near: head(rest) })?;
             row.push(value);
             rest = after;
             match rest.as_bytes().first() {
@@ -169,12 +174,16 @@ fn parse_value(text: &str, dialect: Dialect) -> Option<(Value, &str)> {
         "NULL" => Value::Null,
         "true" => Value::Boolean(true),
         "false" => Value::Boolean(false),
-        _ if !digits.is_empty() && digits.bytes().all(|byte| byte.is_ascii_digit()) => Value::Integer(word.into()),
+        _ if !digits.is_empty() && digits.bytes().all(|byte| byte.is_ascii_digit()) => {
+            Value::Integer(word.into())
+        }
         // `Inf` and `-Inf`, `inf`, `nan`, fractions and exponents. DuckDB prints DECIMAL and DOUBLE
         // alike; a test that wants to know asks typeof().
         _ => match (word.parse::<f64>(), dialect) {
             (Ok(value), Dialect::Sqlite) => Value::Real(value),
-            (Ok(value), Dialect::Duckdb) if format!("{value:?}") == word || !value.is_finite() => Value::Real(value),
+            (Ok(value), Dialect::Duckdb) if format!("{value:?}") == word || !value.is_finite() => {
+                Value::Real(value)
+            }
             (Ok(value), Dialect::Duckdb) if word.contains(['e', 'E']) => Value::Real(value),
             (Ok(_), Dialect::Duckdb) => Value::Decimal(word.into()),
             (Err(_), _) => return None,
@@ -204,7 +213,10 @@ pub(crate) fn parse_hex(hex: &str) -> Option<Vec<u8>> {
     if !hex.len().is_multiple_of(2) {
         return None;
     }
-    (0..hex.len()).step_by(2).map(|at| u8::from_str_radix(hex.get(at..at + 2)?, 16).ok()).collect()
+    (0..hex.len())
+        .step_by(2)
+        .map(|at| u8::from_str_radix(hex.get(at..at + 2)?, 16).ok())
+        .collect()
 }
 
 #[cfg(test)]
@@ -213,7 +225,10 @@ mod tests {
 
     #[test]
     fn rows_with_every_kind_of_value() {
-        let rows = parse_rows("1,-2,0.10000000000000000555,Inf,X'00ab','it''s',NULL\n'a\nb','',X''\n", Dialect::Sqlite);
+        let rows = parse_rows(
+            "1,-2,0.10000000000000000555,Inf,X'00ab','it''s',NULL\n'a\nb','',X''\n",
+            Dialect::Sqlite,
+        );
         let text = |text: &str| Value::Text(text.into());
         assert_eq!(
             rows.unwrap(),
@@ -234,14 +249,27 @@ mod tests {
 
     #[test]
     fn duckdb_numbers() {
-        let rows = parse_rows("1.50,1.5,3.0,1e+300,true,170141183460469231731\n", Dialect::Duckdb).unwrap();
-        assert_eq!(Column::of(&rows).iter().map(sqllogictest::ColumnType::to_char).collect::<String>(), "DRRRBI");
+        let rows = parse_rows(
+            "1.50,1.5,3.0,1e+300,true,170141183460469231731\n",
+            Dialect::Duckdb,
+        )
+        .unwrap();
+        assert_eq!(
+            Column::of(&rows)
+                .iter()
+                .map(sqllogictest::ColumnType::to_char)
+                .collect::<String>(),
+            "DRRRBI"
+        );
     }
 
     #[test]
     fn a_column_of_two_types_is_mixed_and_nulls_have_none() {
         let rows = parse_rows("1,NULL,NULL\n'x',NULL,2\n", Dialect::Sqlite).unwrap();
-        assert_eq!(Column::of(&rows), vec![Column::Mixed, Column::Any, Column::Of('I')]);
+        assert_eq!(
+            Column::of(&rows),
+            vec![Column::Mixed, Column::Any, Column::Of('I')]
+        );
         assert!(!Column::Mixed.satisfies(&Column::Of('I')));
         assert!(Column::Mixed.satisfies(&Column::Any));
     }

@@ -20,10 +20,17 @@ def web_client():
     """Returns a free address, the headers of requests, and a function that sends one."""
     with socket.create_server(("127.0.0.1", 0)) as probe:
         address = "127.0.0.1:%d" % probe.getsockname()[1]
-    headers, opener = {"Content-Type": "application/json"}, urllib.request.build_opener(urllib.request.ProxyHandler({}))
+    headers, opener = (
+        {"Content-Type": "application/json"},
+        urllib.request.build_opener(urllib.request.ProxyHandler({})),
+    )
 
     def request(method, path, **body):
-        with opener.open(urllib.request.Request(f"http://{address}/api/{path}", json.dumps(body).encode(), headers, method=method)) as answer:
+        with opener.open(
+            urllib.request.Request(
+                f"http://{address}/api/{path}", json.dumps(body).encode(), headers, method=method
+            )
+        ) as answer:
             return json.loads(answer.read() or "null")
 
     return address, headers, request
@@ -33,12 +40,24 @@ def web_client():
 def pocketbase():
     """Its database is data.db, in WAL mode."""
     program = ROOT / ".venv/hosts/pocketbase/bin/pocketbase"
-    subprocess.run([program, "superuser", "upsert", "ada@example.com", "a long password", "--dir=."], check=True, capture_output=True)
+    subprocess.run(
+        [program, "superuser", "upsert", "ada@example.com", "a long password", "--dir=."],
+        check=True,
+        capture_output=True,
+    )
     address, headers, request = web_client()
-    server = subprocess.Popen([program, "serve", f"--http={address}", "--dir=.", "--automigrate=false"], stdout=subprocess.PIPE)
+    server = subprocess.Popen(
+        [program, "serve", f"--http={address}", "--dir=.", "--automigrate=false"],
+        stdout=subprocess.PIPE,
+    )
     try:
         assert b"Server started" in server.stdout.readline()
-        headers["Authorization"] = request("POST", "collections/_superusers/auth-with-password", identity="ada@example.com", password="a long password")["token"]
+        headers["Authorization"] = request(
+            "POST",
+            "collections/_superusers/auth-with-password",
+            identity="ada@example.com",
+            password="a long password",
+        )["token"]
         yield server, request
     finally:
         server.kill()
@@ -57,11 +76,26 @@ def gitea():
         [oauth2]\nENABLED = false
         [cron.update_checker]\nENABLED = false"""
     pathlib.Path("app.ini").write_text("\n".join(map(str.strip, settings.splitlines())))
-    program = [os.environ.get("MANIAC_GITEA", ROOT / ".venv/hosts/gitea/bin/gitea"), "-w", os.getcwd(), "-c", os.path.abspath("app.ini")]
-    run = lambda arguments: subprocess.run([*program, *arguments.split()], check=True, stdout=subprocess.PIPE, text=True).stdout
+    program = [
+        os.environ.get("MANIAC_GITEA", ROOT / ".venv/hosts/gitea/bin/gitea"),
+        "-w",
+        os.getcwd(),
+        "-c",
+        os.path.abspath("app.ini"),
+    ]
+    run = lambda arguments: (
+        subprocess.run(
+            [*program, *arguments.split()], check=True, stdout=subprocess.PIPE, text=True
+        ).stdout
+    )
     run("migrate")
-    run("admin user create --admin --username ada --random-password --email ada@example.com --must-change-password=false")
-    headers["Authorization"] = "token " + run("admin user generate-access-token --username ada --scopes all --raw").split()[-1]
+    run(
+        "admin user create --admin --username ada --random-password --email ada@example.com --must-change-password=false"
+    )
+    headers["Authorization"] = (
+        "token "
+        + run("admin user generate-access-token --username ada --scopes all --raw").split()[-1]
+    )
 
     def is_listening():
         with socket.socket() as probe:

@@ -31,9 +31,16 @@ def numbers(count):
 
 def dump(db):
     """Returns the schema, the settings and the rows with their types, but without hidden rowids."""
-    schema = sorted(rows(db, "SELECT type, name, ifnull(sql, '') FROM sqlite_schema WHERE name NOT LIKE 'sqlite_stat%'"))
+    schema = sorted(
+        rows(
+            db,
+            "SELECT type, name, ifnull(sql, '') FROM sqlite_schema WHERE name NOT LIKE 'sqlite_stat%'",
+        )
+    )
     tables = [name for kind, name, sql in schema if kind == "table" and "VIRTUAL TABLE" not in sql]
-    content = {name: collections.Counter(map(repr, rows(db, f'SELECT * FROM "{name}"'))) for name in tables}
+    content = {
+        name: collections.Counter(map(repr, rows(db, f'SELECT * FROM "{name}"'))) for name in tables
+    }
     return {"schema": schema, "user_version": value(db, "PRAGMA user_version"), **content}
 
 

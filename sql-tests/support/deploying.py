@@ -23,7 +23,10 @@ from polling import eventually
 HOME, MINIO, NUMBERS = pathlib.Path.cwd(), os.environ.get("MANIAC_MINIO"), itertools.count()
 URL = "s3://backups/app" if MINIO else f"file://{HOME}/backups/app"
 #: It commits at its start and at each signal, and prints each value that it has committed.
-APPLICATION = [sys.executable, "-uSc", """
+APPLICATION = [
+    sys.executable,
+    "-uSc",
+    """
 import os, signal, sqlite3
 signals = {signal.SIGTERM, signal.SIGUSR1}
 signal.pthread_sigmask(signal.SIG_BLOCK, signals)
@@ -36,7 +39,8 @@ commit()
 while signal.sigwait(signals) != signal.SIGTERM:
     commit()
 commit()
-"""]
+""",
+]
 
 
 def spawn(command, **arguments):
@@ -49,10 +53,29 @@ def start_minio():
     with socket.create_server(("127.0.0.1", 0)) as probe:
         port = probe.getsockname()[1]
     secret, endpoint = os.urandom(8).hex(), f"http://127.0.0.1:{port}"
-    os.environ.update(MINIO_ROOT_USER="test", MINIO_ROOT_PASSWORD=secret, MINIO_BROWSER="off", MINIO_UPDATE="off")
-    os.environ.update(AWS_ACCESS_KEY_ID="test", AWS_SECRET_ACCESS_KEY=secret, AWS_REGION="us-east-1", AWS_ENDPOINT_URL=endpoint)
+    os.environ.update(
+        MINIO_ROOT_USER="test", MINIO_ROOT_PASSWORD=secret, MINIO_BROWSER="off", MINIO_UPDATE="off"
+    )
+    os.environ.update(
+        AWS_ACCESS_KEY_ID="test",
+        AWS_SECRET_ACCESS_KEY=secret,
+        AWS_REGION="us-east-1",
+        AWS_ENDPOINT_URL=endpoint,
+    )
     os.makedirs("minio/backups")
-    spawn([MINIO, "server", "--quiet", "--certs-dir", "certs", "--address", f"127.0.0.1:{port}", "minio"], stdout=subprocess.DEVNULL)
+    spawn(
+        [
+            MINIO,
+            "server",
+            "--quiet",
+            "--certs-dir",
+            "certs",
+            "--address",
+            f"127.0.0.1:{port}",
+            "minio",
+        ],
+        stdout=subprocess.DEVNULL,
+    )
     eventually(lambda: urllib.request.urlopen(f"{endpoint}/minio/health/cluster"), retried=OSError)
     return port
 
@@ -82,9 +105,15 @@ class Disk:
             threading.Thread(target=self.relay, args=[listener.accept()[0]], daemon=True).start()
 
     def relay(self, client):
-        with contextlib.suppress(OSError), client, socket.create_connection(("127.0.0.1", SERVER_PORT)) as server:
+        with (
+            contextlib.suppress(OSError),
+            client,
+            socket.create_connection(("127.0.0.1", SERVER_PORT)) as server,
+        ):
             peers = {client: server, server: client}
-            while (data := (source := select.select(peers, [], [])[0][0]).recv(1 << 16)) and self.is_online:
+            while (
+                data := (source := select.select(peers, [], [])[0][0]).recv(1 << 16)
+            ) and self.is_online:
                 peers[source].sendall(data)
 
 
@@ -96,9 +125,25 @@ class Instance:
         self.output, self.errors = HOME / f"{number}.out", HOME / f"{number}.log"
         options = json.dumps({"lease_timeout": lease, "upload_interval": "50 ms"})
         child = ["--", *APPLICATION] if verb == "run" else []
-        command = command or [MANIAC, verb, "app.db", "--remote", self.disk.url, "--options", options, *flags, *child]
+        command = command or [
+            MANIAC,
+            verb,
+            "app.db",
+            "--remote",
+            self.disk.url,
+            "--options",
+            options,
+            *flags,
+            *child,
+        ]
         with self.output.open("w") as output, self.errors.open("w") as errors:
-            self.process = spawn(command, cwd=self.disk.path, env=os.environ | self.disk.environment, stdout=output, stderr=errors)
+            self.process = spawn(
+                command,
+                cwd=self.disk.path,
+                env=os.environ | self.disk.environment,
+                stdout=output,
+                stderr=errors,
+            )
 
     def commits(self):
         return set(self.output.read_text().split())
@@ -115,7 +160,11 @@ class Instance:
         return self.until(self.commits).logs("following")
 
     def exits(self, code):
-        assert self.process.wait(120) == code, (self.errors, self.process.returncode, self.errors.read_text())
+        assert self.process.wait(120) == code, (
+            self.errors,
+            self.process.returncode,
+            self.errors.read_text(),
+        )
         return self
 
     def signal(self, number):
@@ -128,7 +177,7 @@ def restored(url=URL, *arguments):
     with tempfile.TemporaryDirectory(dir=HOME) as directory:
         maniac("restore", url, f"{directory}/app.db", *arguments)
         with contextlib.closing(connect(f"{directory}/app.db")) as db:
-            return {value for value, in db.execute("SELECT v FROM t")}
+            return {value for (value,) in db.execute("SELECT v FROM t")}
 
 
 def histories(kind="diverged"):

@@ -12,6 +12,10 @@ def open_paths(process="self", writable=False):
         with contextlib.suppress(FileNotFoundError):
             path = os.readlink(descriptor)
             # The second read detects a number that has been reused for another file.
-            if not writable or descriptor.lstat().st_mode & 0o200 and os.readlink(descriptor) == path:
+            if (
+                not writable
+                or descriptor.lstat().st_mode & 0o200
+                and os.readlink(descriptor) == path
+            ):
                 paths.append(path)
     return paths

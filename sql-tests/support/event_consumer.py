@@ -33,7 +33,9 @@ def of_lines(text):
 
 def of_sql(db, *arguments, **options):
     options = {"format": "stored"} | options
-    sql = f"SELECT topic, key, value, position FROM maniac_events({', '.join('?' * len(arguments))})"
+    sql = (
+        f"SELECT topic, key, value, position FROM maniac_events({', '.join('?' * len(arguments))})"
+    )
     sql += " WHERE " + " AND ".join(f"{name} = ?" for name in options)
     return [event(*row) for row in db.execute(sql, [*arguments, *options.values()])]
 
@@ -42,28 +44,45 @@ def typed(value, column):
     """Returns a JSON value as SQLite's type name and a value that compares exactly."""
     if isinstance(value, dict):
         [(kind, text)] = value.items()
-        decode = {"text": str.encode, "real": lambda text: repr(float(text))}.get(kind, base64.b64decode)
+        decode = {"text": str.encode, "real": lambda text: repr(float(text))}.get(
+            kind, base64.b64decode
+        )
         return kind.removesuffix("_base64"), decode(text)
     if isinstance(value, str):
-        return ("blob", base64.b64decode(value)) if "BLOB" in column["typeName"].upper() else ("text", value.encode())
-    return {int: ("integer", value), float: ("real", repr(value)), type(None): ("null", None)}[type(value)]
+        return (
+            ("blob", base64.b64decode(value))
+            if "BLOB" in column["typeName"].upper()
+            else ("text", value.encode())
+        )
+    return {int: ("integer", value), float: ("real", repr(value)), type(None): ("null", None)}[
+        type(value)
+    ]
 
 
 def topic_of(name, table):
-    escaped = "".join(chr(byte) if bytes([byte]).isalnum() or byte == 95 else f"-{byte:02X}" for byte in table.encode())
+    escaped = "".join(
+        chr(byte) if bytes([byte]).isalnum() or byte == 95 else f"-{byte:02X}"
+        for byte in table.encode()
+    )
     return f"{name}.main.{escaped or '-'}"
 
 
 class Table:
     def __init__(self, definition):
-        self.columns, self.key, self.rows = definition["columns"], definition["primaryKeyColumnNames"], {}
+        self.columns, self.key, self.rows = (
+            definition["columns"],
+            definition["primaryKeyColumnNames"],
+            {},
+        )
 
     def alter(self, definition):
         assert definition["primaryKeyColumnNames"] == self.key
         for key, row in self.rows.items():
             by_rowid = {name: row[name] for name in json.loads(key) if name not in self.key}
             self.rows[key] = by_rowid | {
-                column["name"]: column["defaultValue"] if column["previousName"] is None else row[column["previousName"]]
+                column["name"]: column["defaultValue"]
+                if column["previousName"] is None
+                else row[column["previousName"]]
                 for column in definition["columns"]
             }
         self.columns = definition["columns"]
@@ -72,14 +91,24 @@ class Table:
         """Checks that the event fits the rows, so that a gap or a repetition fails at once."""
         if op == "t":
             return self.rows.clear()
-        assert (before is None, after is None) == (op in "rc", op == "d") and json.dumps(before) != json.dumps(after)
-        assert all(json.dumps((after or before)[name]) == json.dumps(value) for name, value in key.items())
-        assert json.dumps(self.rows.pop(json.dumps(key), None)) == json.dumps(before), (key, op, before)
+        assert (before is None, after is None) == (op in "rc", op == "d") and json.dumps(
+            before
+        ) != json.dumps(after)
+        assert all(
+            json.dumps((after or before)[name]) == json.dumps(value) for name, value in key.items()
+        )
+        assert json.dumps(self.rows.pop(json.dumps(key), None)) == json.dumps(before), (
+            key,
+            op,
+            before,
+        )
         if after:
             self.rows[json.dumps(key)] = after
 
     def contents(self):
-        return collections.Counter(tuple(typed(row[c["name"]], c) for c in self.columns) for row in self.rows.values())
+        return collections.Counter(
+            tuple(typed(row[c["name"]], c) for c in self.columns) for row in self.rows.values()
+        )
 
 
 def tables_of(db):
@@ -88,7 +117,9 @@ def tables_of(db):
     for _, name, kind, *_ in db.execute("PRAGMA main.table_list").fetchall():
         if kind != "table" or name.startswith("sqlite_"):
             continue
-        info = db.execute("SELECT name, pk FROM pragma_table_xinfo(?) WHERE NOT hidden", [name]).fetchall()
+        info = db.execute(
+            "SELECT name, pk FROM pragma_table_xinfo(?) WHERE NOT hidden", [name]
+        ).fetchall()
         names = ([] if any(pk for _, pk in info) else ["_rowid_"]) + [column for column, _ in info]
         quoted = ['"' + column.replace('"', '""') + '"' for column in names]
         select = ", ".join(f"typeof({column}), {column}" for column in quoted)
@@ -96,7 +127,10 @@ def tables_of(db):
         rows = db.execute(f'SELECT {select} FROM "{name}" NOT INDEXED').fetchall()
         db.text_factory = str
         exact = lambda kind, value: (kind.decode(), repr(value) if kind == b"real" else value)
-        tables[name] = names, collections.Counter(tuple(map(exact, row[::2], row[1::2])) for row in rows)
+        tables[name] = (
+            names,
+            collections.Counter(tuple(map(exact, row[::2], row[1::2])) for row in rows),
+        )
     return tables
 
 
@@ -109,14 +143,19 @@ class Consumer:
         self.seen = collections.Counter()
 
     def contents(self):
-        return {name: ([c["name"] for c in table.columns], table.contents()) for name, table in self.tables.items()}
+        return {
+            name: ([c["name"] for c in table.columns], table.contents())
+            for name, table in self.tables.items()
+        }
 
     def consume(self, events):
         for topic, key, value, position in events:
             version = int(position.split(":")[2])
             deleted, self.deleted = self.deleted, None
             if deleted or value is None:
-                assert (value, deleted) == (None, (topic, key)), "a tombstone follows each delete, and nothing else"
+                assert (value, deleted) == (None, (topic, key)), (
+                    "a tombstone follows each delete, and nothing else"
+                )
             elif topic == f"{self.name}.heartbeat":
                 assert self.open is None and version > self.version
                 self.finish(version)
@@ -134,8 +173,15 @@ class Consumer:
     def boundary(self, version, value):
         assert value["id"] == str(version)
         if value["status"] == "END":
-            counts = {entry["data_collection"]: entry["event_count"] for entry in value["data_collections"]}
-            assert (self.open, value["event_count"], counts) == (version, self.counts.total(), dict(self.counts))
+            counts = {
+                entry["data_collection"]: entry["event_count"]
+                for entry in value["data_collections"]
+            }
+            assert (self.open, value["event_count"], counts) == (
+                version,
+                self.counts.total(),
+                dict(self.counts),
+            )
             return self.finish(version)
         if value["snapshot"]:
             self.tables.clear()
@@ -153,14 +199,19 @@ class Consumer:
         elif change["type"] == "ALTER":
             self.tables[change["id"]].alter(change["table"])
         else:
-            assert not self.tables.pop(change["id"]).rows, "the rows of a dropped table are deleted first"
+            assert not self.tables.pop(change["id"]).rows, (
+                "the rows of a dropped table are deleted first"
+            )
 
     def change(self, topic, key, value):
         table, op = value["source"]["table"], value["op"]
         assert topic == topic_of(self.name, table)
         self.seen[op] += 1
         self.counts[f"main.{table}"] += 1
-        order = {"total_order": self.counts.total(), "data_collection_order": self.counts[f"main.{table}"]}
+        order = {
+            "total_order": self.counts.total(),
+            "data_collection_order": self.counts[f"main.{table}"],
+        }
         assert value["transaction"] == {"id": str(self.open)} | order
         self.tables[table].apply(key, op, value["before"], value["after"])
         self.deleted = (topic, key) if op == "d" else None
@@ -188,8 +239,22 @@ class Nats:
     def __enter__(self):
         program, log = os.environ.get("MANIAC_NATS_SERVER", "nats-server"), pathlib.Path("nats.log")
         log.write_text("")
-        command = [program, "-js", "-sd", "nats", "-a", "127.0.0.1", "-p", str(self.port), "-l", log, *self.options]
-        self.process = subprocess.Popen(command, env=os.environ | {"PATH": os.environ["PATH"] + ":/usr/sbin"})
+        command = [
+            program,
+            "-js",
+            "-sd",
+            "nats",
+            "-a",
+            "127.0.0.1",
+            "-p",
+            str(self.port),
+            "-l",
+            log,
+            *self.options,
+        ]
+        self.process = subprocess.Popen(
+            command, env=os.environ | {"PATH": os.environ["PATH"] + ":/usr/sbin"}
+        )
         eventually(lambda: "Server is ready" in log.read_text() or self.process.poll() is not None)
         assert self.process.poll() is None, log.read_text()
         return self
@@ -213,15 +278,25 @@ class Nats:
 
     def read(self, name):
         async def read(jetstream):
-            streams = [info for info in await jetstream.streams_info() if name in info.config.subjects]
+            streams = [
+                info for info in await jetstream.streams_info() if name in info.config.subjects
+            ]
             if not streams or not (count := streams[0].state.messages):
                 return []
-            subscription, messages = await jetstream.pull_subscribe("", stream=streams[0].config.name), []
+            subscription, messages = (
+                await jetstream.pull_subscribe("", stream=streams[0].config.name),
+                [],
+            )
             while len(messages) < count:
-                for message in await subscription.fetch(min(500, count - len(messages)), timeout=60):
+                for message in await subscription.fetch(
+                    min(500, count - len(messages)), timeout=60
+                ):
                     messages.append(message)
                     await message.ack()
-            return [event(m.subject, m.headers["Maniac-Key"], m.data, m.headers["Maniac-Position"]) for m in messages]
+            return [
+                event(m.subject, m.headers["Maniac-Key"], m.data, m.headers["Maniac-Position"])
+                for m in messages
+            ]
 
         return self.call(read)
 
@@ -252,22 +327,32 @@ class MockProxy:
 
     def accept(self):
         while True:
-            threading.Thread(target=self.forward, args=[self.listener.accept()[0]], daemon=True).start()
+            threading.Thread(
+                target=self.forward, args=[self.listener.accept()[0]], daemon=True
+            ).start()
 
     def forward(self, client):
         def frame(file):
             length = file.read(4)
             return length + file.read(int.from_bytes(length, "big"))
 
-        own, brokers = (b"127.0.0.1" + struct.pack(">i", port) for port in (self.port, self.broker_port))
-        with client, socket.create_connection(("127.0.0.1", self.broker_port)) as broker, contextlib.suppress(OSError):
+        own, brokers = (
+            b"127.0.0.1" + struct.pack(">i", port) for port in (self.port, self.broker_port)
+        )
+        with (
+            client,
+            socket.create_connection(("127.0.0.1", self.broker_port)) as broker,
+            contextlib.suppress(OSError),
+        ):
             requests, responses = client.makefile("rb"), broker.makefile("rb")
             while len(request := frame(requests)) >= 12:
                 length, key, version, number = struct.unpack_from(">ihhi", request)
                 if len(request) < 4 + length:
                     return
                 if key == self.API_VERSIONS and version > 2:
-                    client.sendall(struct.pack(">iihihhh", 16, number, self.UNSUPPORTED_VERSION, 1, key, 0, 2))
+                    client.sendall(
+                        struct.pack(">iihihhh", 16, number, self.UNSUPPORTED_VERSION, 1, key, 0, 2)
+                    )
                     continue
                 if key == self.METADATA and version >= 11:
                     # The mock lacks CreateTopics, so this sets AllowAutoTopicCreation.
@@ -276,7 +361,11 @@ class MockProxy:
                 response = frame(responses)
                 if key == self.FETCH:
                     response = with_marker_checksums(response)
-                client.sendall(response.replace(brokers, own) if key in (self.METADATA, self.FIND_COORDINATOR) else response)
+                client.sendall(
+                    response.replace(brokers, own)
+                    if key in (self.METADATA, self.FIND_COORDINATOR)
+                    else response
+                )
 
 
 class Kafka:
@@ -286,10 +375,16 @@ class Kafka:
     def __enter__(self):
         import confluent_kafka
 
-        self.servers, command, self.process = os.environ.get("MANIAC_KAFKA"), os.environ.get("MANIAC_KAFKA_CLUSTER"), None
+        self.servers, command, self.process = (
+            os.environ.get("MANIAC_KAFKA"),
+            os.environ.get("MANIAC_KAFKA_CLUSTER"),
+            None,
+        )
         self.is_mock = not self.servers and not command
         if command:
-            self.process = subprocess.Popen(shlex.split(command), stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
+            self.process = subprocess.Popen(
+                shlex.split(command), stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
+            )
             self.servers = self.process.stdout.readline().strip()
         elif self.is_mock:
             self.mock = confluent_kafka.Producer({"test.mock.num.brokers": 1, "log_level": 0})
@@ -305,11 +400,23 @@ class Kafka:
     def messages(self, name):
         import confluent_kafka as kafka
 
-        settings = {"bootstrap.servers": self.servers, "group.id": "test", "enable.auto.commit": False}
-        consumer = kafka.Consumer(settings | {"enable.partition.eof": True, "check.crcs": True, "fetch.wait.max.ms": 10})
-        topics = [topic for topic in consumer.list_topics(timeout=60).topics.values() if topic.topic.split(".")[0] == name]
+        settings = {
+            "bootstrap.servers": self.servers,
+            "group.id": "test",
+            "enable.auto.commit": False,
+        }
+        consumer = kafka.Consumer(
+            settings | {"enable.partition.eof": True, "check.crcs": True, "fetch.wait.max.ms": 10}
+        )
+        topics = [
+            topic
+            for topic in consumer.list_topics(timeout=60).topics.values()
+            if topic.topic.split(".")[0] == name
+        ]
         unread = {(topic.topic, partition) for topic in topics for partition in topic.partitions}
-        consumer.assign([kafka.TopicPartition(*partition, kafka.OFFSET_BEGINNING) for partition in unread])
+        consumer.assign(
+            [kafka.TopicPartition(*partition, kafka.OFFSET_BEGINNING) for partition in unread]
+        )
         messages = []
         while unread:
             message = consumer.poll(60)
@@ -332,11 +439,19 @@ class Kafka:
         for message in self.messages(name):
             if message.topic() != f"{name}.offsets":
                 position = dict(message.headers())["Maniac-Position"].decode()
-                partitions[message.topic(), message.partition()].append(event(message.topic(), message.key(), message.value(), position))
-                assert homes.setdefault((message.topic(), message.key()), message.partition()) == message.partition()
+                partitions[message.topic(), message.partition()].append(
+                    event(message.topic(), message.key(), message.value(), position)
+                )
+                assert (
+                    homes.setdefault((message.topic(), message.key()), message.partition())
+                    == message.partition()
+                )
         if self.is_mock:
             # The mock delivers aborted transactions too, so the events of a killed publisher repeat.
-            partitions = {name: list({e.position: e for e in events}.values()) for name, events in partitions.items()}
+            partitions = {
+                name: list({e.position: e for e in events}.values())
+                for name, events in partitions.items()
+            }
         for events in partitions.values():
             assert events == sorted(events, key=order), "a partition is out of order"
         return sorted((event for events in partitions.values() for event in events), key=order)

@@ -33,7 +33,10 @@ class Cluster:
 
     def __init__(self, network=None, settings=""):
         self.network, self.settings, self.processes = network, settings, {}
-        self.addresses = {name: f"{network.host(name)}:5001" if network else f"127.0.0.1:{reserve_port()}" for name in NAMES}
+        self.addresses = {
+            name: f"{network.host(name)}:5001" if network else f"127.0.0.1:{reserve_port()}"
+            for name in NAMES
+        }
         self.dashboards = {name: reserve_port() for name in (*NAMES, "lake")}
         for name in self.dashboards:
             os.mkdir(name)
@@ -52,15 +55,29 @@ class Cluster:
     def start(self, names=NAMES):
         for name in names:
             text = (EXAMPLE / ("node.toml" if name in self.addresses else "lake.toml")).read_text()
-            changes = {f"10.77.0.{host}:5001": address for host, address in enumerate(self.addresses.values(), 11)}
-            changes |= {"port = 9100": f"port = {self.dashboards[name]}", "# remote =": f"{self.settings}\n#"}
-            for old, new in (changes | {"/var/lib/maniac": os.path.abspath(name), "/etc/maniac": os.getcwd()}).items():
+            changes = {
+                f"10.77.0.{host}:5001": address
+                for host, address in enumerate(self.addresses.values(), 11)
+            }
+            changes |= {
+                "port = 9100": f"port = {self.dashboards[name]}",
+                "# remote =": f"{self.settings}\n#",
+            }
+            for old, new in (
+                changes | {"/var/lib/maniac": os.path.abspath(name), "/etc/maniac": os.getcwd()}
+            ).items():
                 text = text.replace(old, new)
             pathlib.Path(f"{name}.toml").write_text(text)
             prefix = self.network.prefix(name) if self.network and name in self.addresses else []
             with open(f"{name}.log", "a") as log:
-                environment = {**os.environ, "MANIAC_NODE": name, "MANIAC_DUCKDB": str(TOOLS / "duckdb")}
-                self.processes[name] = subprocess.Popen([*prefix, MANIAC, "serve", f"{name}.toml"], env=environment, stderr=log)
+                environment = {
+                    **os.environ,
+                    "MANIAC_NODE": name,
+                    "MANIAC_DUCKDB": str(TOOLS / "duckdb"),
+                }
+                self.processes[name] = subprocess.Popen(
+                    [*prefix, MANIAC, "serve", f"{name}.toml"], env=environment, stderr=log
+                )
         return self
 
     def stop(self, names=NAMES):
@@ -88,13 +105,21 @@ class Cluster:
 
     def leader(self, names=NAMES):
         leads = "SELECT 1 FROM maniac_cluster WHERE is_local AND role = 'leader'"
-        return eventually(lambda: next((name for name in names if query(name, leads)), None), retried=sqlite3.Error)
+        return eventually(
+            lambda: next((name for name in names if query(name, leads)), None),
+            retried=sqlite3.Error,
+        )
 
     def await_health(self):
         """Waits until all three members are healthy voters."""
         voters = "SELECT count(*), sum(role != 'learner') FROM maniac_cluster"
         for name in NAMES:
-            eventually(lambda: query(name, voters) == [(3, 3)] and not problem(name), 300, 0.3, sqlite3.Error)
+            eventually(
+                lambda: query(name, voters) == [(3, 3)] and not problem(name),
+                300,
+                0.3,
+                sqlite3.Error,
+            )
         return self
 
     def compare_lake(self, sql):

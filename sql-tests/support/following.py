@@ -18,7 +18,14 @@ MANIAC = DIST / "bin/maniac"
 STORE = "app.db.maniac"
 #: `make test-macos` sets this for a build that has the code paths of macOS.
 IS_PORTABLE = "MANIAC_PORTABLE" in os.environ
-WITHOUT_INOTIFY = ["unshare", "-r", "sh", "-c", 'echo 0 >/proc/sys/user/max_inotify_instances && exec "$@"', "-"]
+WITHOUT_INOTIFY = [
+    "unshare",
+    "-r",
+    "sh",
+    "-c",
+    'echo 0 >/proc/sys/user/max_inotify_instances && exec "$@"',
+    "-",
+]
 
 _loader = sqlite3.connect(":memory:")
 _loader.enable_load_extension(True)
@@ -55,7 +62,9 @@ def catch_up():
 def kinds(after=0):
     catch_up()
     with contextlib.closing(store()) as db:
-        return [kind for kind, in db.execute("SELECT kind FROM maniac_log WHERE version > ?", [after])]
+        return [
+            kind for (kind,) in db.execute("SELECT kind FROM maniac_log WHERE version > ?", [after])
+        ]
 
 
 def contents(db):
@@ -84,7 +93,9 @@ def fails(call, *texts):
 
 def maniac(*arguments, code=0, stdin=None):
     """Runs the command, checks its exit code, and returns its output, or its errors if it has none."""
-    done = subprocess.run([MANIAC, *map(str, arguments)], input=stdin, capture_output=True, text=True)
+    done = subprocess.run(
+        [MANIAC, *map(str, arguments)], input=stdin, capture_output=True, text=True
+    )
     assert done.returncode == code, (arguments, done.returncode, done.stdout, done.stderr)
     return done.stdout or done.stderr
 
@@ -97,9 +108,15 @@ class Service:
     """A `maniac` process that runs until the end of a with block, and must then exit cleanly."""
 
     def __init__(self, *arguments, prefix=()):
-        self.process = subprocess.Popen([*prefix, MANIAC, *(arguments or ["follow", "app.db"])], stderr=subprocess.PIPE, text=True)
+        self.process = subprocess.Popen(
+            [*prefix, MANIAC, *(arguments or ["follow", "app.db"])],
+            stderr=subprocess.PIPE,
+            text=True,
+        )
         self.first_line = self.process.stderr.readline()
-        assert self.first_line.startswith("maniac: info:") or prefix or arguments[:1] == ("serve",), self.first_line
+        assert (
+            self.first_line.startswith("maniac: info:") or prefix or arguments[:1] == ("serve",)
+        ), self.first_line
 
     def __enter__(self):
         return self
@@ -127,7 +144,17 @@ class Service:
 def duckdb(script, *arguments):
     """Starts DuckDB with the extension, and returns a function that runs SQL and returns CSV lines."""
     shell = subprocess.Popen(
-        [ROOT / ".venv/tools/duckdb", "-batch", "-unsigned", "-bail", "-init", "/dev/null", "-csv", "-noheader", *arguments],
+        [
+            ROOT / ".venv/tools/duckdb",
+            "-batch",
+            "-unsigned",
+            "-bail",
+            "-init",
+            "/dev/null",
+            "-csv",
+            "-noheader",
+            *arguments,
+        ],
         stdin=subprocess.PIPE,
         stdout=subprocess.PIPE,
         text=True,

@@ -17,16 +17,23 @@ import apsw
 
 ROOT = pathlib.Path(__file__).resolve().parent.parent.parent
 DIST = pathlib.Path(sys.argv[1]).parent
-sys.path[:0] = [str(ROOT / folder) for folder in (".venv/hosts/iceberg", ".venv/hosts/sail", ".venv/hosts/1.5.5", "tools")]
+sys.path[:0] = [
+    str(ROOT / folder)
+    for folder in (".venv/hosts/iceberg", ".venv/hosts/sail", ".venv/hosts/1.5.5", "tools")
+]
 warnings.filterwarnings("ignore", module="pyspark")
 
 from pyiceberg.catalog.rest import RestCatalog
 
 DUCKLAKE = f"LOAD '{ROOT}/.venv/tools/ducklake.duckdb_extension'"
 #: The statements that attach the lake. MANIAC_LAKE selects another catalog, or a bucket.
-LAKE = os.environ.get("MANIAC_LAKE", f"{DUCKLAKE}; ATTACH 'ducklake:lake.ducklake' AS lake (DATA_PATH 'lake files')")
+LAKE = os.environ.get(
+    "MANIAC_LAKE", f"{DUCKLAKE}; ATTACH 'ducklake:lake.ducklake' AS lake (DATA_PATH 'lake files')"
+)
 S3 = {"s3.access-key-id": "test", "s3.secret-access-key": "test", "s3.region": "us-east-1"}
-PROPERTIES = {**S3, "s3.endpoint": "http://" + os.environ["MANIAC_S3"]} if "MANIAC_S3" in os.environ else {}
+PROPERTIES = (
+    {**S3, "s3.endpoint": "http://" + os.environ["MANIAC_S3"]} if "MANIAC_S3" in os.environ else {}
+)
 
 _loader = apsw.Connection(":memory:")
 _loader.enable_load_extension(True)
@@ -83,7 +90,9 @@ class PyIceberg:
         return self.catalog.load_table((mirror, table))
 
     def read(self, mirror, table, where="true"):
-        return tuples(self.table(mirror, table).scan(row_filter=where.replace("DATE ", "")).to_arrow())
+        return tuples(
+            self.table(mirror, table).scan(row_filter=where.replace("DATE ", "")).to_arrow()
+        )
 
 
 class Sail:
@@ -97,10 +106,14 @@ class Sail:
 
         self.server = SparkConnectServer("127.0.0.1", 0)
         self.server.start()
-        self.session = SparkSession.builder.remote(f"sc://127.0.0.1:{self.server.listening_address[1]}").getOrCreate()
+        self.session = SparkSession.builder.remote(
+            f"sc://127.0.0.1:{self.server.listening_address[1]}"
+        ).getOrCreate()
 
     def read(self, mirror, table, where="true"):
-        return tuples(self.session.sql(f"SELECT * FROM ice.`{mirror}`.`{table}` WHERE {where}").toArrow())
+        return tuples(
+            self.session.sql(f"SELECT * FROM ice.`{mirror}`.`{table}` WHERE {where}").toArrow()
+        )
 
 
 class Spark:
@@ -112,10 +125,16 @@ class Spark:
         home = ROOT / ".venv/hosts/spark"
         sys.path[sys.path.index(str(ROOT / ".venv/hosts/sail"))] = str(home)
         java = min(pathlib.Path("/usr/lib/jvm").glob("*17*/bin/java")).parent.parent
-        os.environ.update(JAVA_HOME=str(java), SPARK_HOME=str(home / "pyspark"), SPARK_LOCAL_IP="127.0.0.1")
+        os.environ.update(
+            JAVA_HOME=str(java), SPARK_HOME=str(home / "pyspark"), SPARK_LOCAL_IP="127.0.0.1"
+        )
         from pyspark.sql import SparkSession
 
-        jars = [jar for folder in (home, home / "older") for jar in folder.glob("*/jars/iceberg-spark-runtime-3.5_2.12-*")]
+        jars = [
+            jar
+            for folder in (home, home / "older")
+            for jar in folder.glob("*/jars/iceberg-spark-runtime-3.5_2.12-*")
+        ]
         settings = {
             "spark.driver.extraClassPath": ":".join(map(str, jars)),
             "spark.driver.extraJavaOptions": "-XX:TieredStopAtLevel=1 -XX:+UseSerialGC",
@@ -133,11 +152,18 @@ class Spark:
         self.session = SparkSession.builder.master("local[1]").config(map=settings).getOrCreate()
 
     def load(self, mirror, table, metadata=None):
-        return self.session.table(f"ice.`{mirror}`.`{table}`" + (f".{metadata}" if metadata else ""))
+        return self.session.table(
+            f"ice.`{mirror}`.`{table}`" + (f".{metadata}" if metadata else "")
+        )
 
     def read(self, mirror, table, where="true"):
-        found = self.load(mirror, table).where(where.replace("TIMESTAMP ", "TIMESTAMP_NTZ ")).collect()
-        return [[bytes(value) if isinstance(value, bytearray) else value for value in row] for row in found]
+        found = (
+            self.load(mirror, table).where(where.replace("TIMESTAMP ", "TIMESTAMP_NTZ ")).collect()
+        )
+        return [
+            [bytes(value) if isinstance(value, bytearray) else value for value in row]
+            for row in found
+        ]
 
 
 class SparkOnDirectories(Spark):
@@ -148,7 +174,9 @@ class SparkOnDirectories(Spark):
 
     def load(self, mirror, table, metadata=None):
         directory = self.pyiceberg.table(mirror, table).location()
-        return self.session.read.format("iceberg").load(directory + (f"#{metadata}" if metadata else ""))
+        return self.session.read.format("iceberg").load(
+            directory + (f"#{metadata}" if metadata else "")
+        )
 
 
 class Trino:
@@ -169,8 +197,12 @@ def comparable(value):
 
 
 def assert_rows(found, expected, context):
-    found, expected = (collections.Counter(tuple(map(comparable, row)) for row in all) for all in (found, expected))
-    assert found == expected, f"{context}: {list(found - expected)[:3]} instead of {list(expected - found)[:3]}"
+    found, expected = (
+        collections.Counter(tuple(map(comparable, row)) for row in all) for all in (found, expected)
+    )
+    assert found == expected, (
+        f"{context}: {list(found - expected)[:3]} instead of {list(expected - found)[:3]}"
+    )
 
 
 def version_of(snapshot):
@@ -182,10 +214,15 @@ def assert_snapshot(table, name, snapshot, store="shop"):
     arrow = table.scan(snapshot_id=snapshot.snapshot_id).to_arrow()
     with contextlib.closing(open_store(store, f"&at={version_of(snapshot)}")) as past:
         stored = rows(past, f'SELECT * FROM "{name}"')
-        assert arrow.column_names == [column for column, in rows(past, "SELECT name FROM pragma_table_info(?)", name)], (name, arrow.column_names)
+        assert arrow.column_names == [
+            column for (column,) in rows(past, "SELECT name FROM pragma_table_info(?)", name)
+        ], (name, arrow.column_names)
         # A column that has been widened to text shows its numbers as text.
         is_text = ["string" in str(field.type) for field in arrow.schema]
-        expected = [[str(v) if text and v is not None else v for v, text in zip(row, is_text)] for row in stored]
+        expected = [
+            [str(v) if text and v is not None else v for v, text in zip(row, is_text)]
+            for row in stored
+        ]
     assert_rows(tuples(arrow), expected, f"{name} at version {version_of(snapshot)}")
 
 
@@ -198,8 +235,14 @@ def assert_snapshots(table, name, store="shop"):
 def entries(table):
     """Returns the data files and the delete files of the current snapshot."""
     manifests = table.current_snapshot().manifests(table.io)
-    files = [entry.data_file for manifest in manifests for entry in manifest.fetch_manifest_entry(table.io)]
-    return [file for file in files if file.content == 0], [file for file in files if file.content == 1]
+    files = [
+        entry.data_file
+        for manifest in manifests
+        for entry in manifest.fetch_manifest_entry(table.io)
+    ]
+    return [file for file in files if file.content == 0], [
+        file for file in files if file.content == 1
+    ]
 
 
 def copies(table):
@@ -210,6 +253,11 @@ def copies(table):
 def assert_no_garbage(run):
     """Checks that after a full cleanup the publisher's files are exactly those that are pinned."""
     [(path,)] = run("SELECT data_path FROM ducklake_settings('lake')")
-    stored = {file.removeprefix(path) for file, in run(f"FROM glob('{path}*.iceberg/**')")}
-    pinned = {file for file, in run("SELECT path FROM __ducklake_metadata_lake.maniac_iceberg_files WHERE is_own = 1")}
+    stored = {file.removeprefix(path) for (file,) in run(f"FROM glob('{path}*.iceberg/**')")}
+    pinned = {
+        file
+        for (file,) in run(
+            "SELECT path FROM __ducklake_metadata_lake.maniac_iceberg_files WHERE is_own = 1"
+        )
+    }
     assert stored == pinned, (stored - pinned, pinned - stored)

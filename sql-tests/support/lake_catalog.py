@@ -70,7 +70,9 @@ class Postgres:
     def _run(self, program, *arguments):
         path = max(glob.glob(f"/usr/lib/postgresql/*/bin/{program}"), default=program)
         user = "postgres" if os.getuid() == 0 else None
-        done = subprocess.run([path, *arguments], user=user, cwd=self.home, capture_output=True, text=True)
+        done = subprocess.run(
+            [path, *arguments], user=user, cwd=self.home, capture_output=True, text=True
+        )
         assert done.returncode == 0, done.stderr
         return done.stdout.strip()
 
@@ -78,7 +80,9 @@ class Postgres:
         return self._run(program, "-h127.0.0.1", f"-p{self.port}", "-Upostgres", *arguments)
 
     def _start(self):
-        self._run("pg_ctl", "start", "-Ddata", "-llog", "-o", f"-F -h 127.0.0.1 -p {self.port} -k ''")
+        self._run(
+            "pg_ctl", "start", "-Ddata", "-llog", "-o", f"-F -h 127.0.0.1 -p {self.port} -k ''"
+        )
 
     def _stop(self):
         self._run("pg_ctl", "stop", "-mi", "-Ddata")
@@ -119,14 +123,22 @@ class Proxy:
 
     def _accept(self):
         while True:
-            threading.Thread(target=self._serve, args=[self._listener.accept()[0]], daemon=True).start()
+            threading.Thread(
+                target=self._serve, args=[self._listener.accept()[0]], daemon=True
+            ).start()
 
     def _serve(self, client):
-        with client, contextlib.suppress(OSError), socket.create_connection(("127.0.0.1", self.server.port)) as server:
+        with (
+            client,
+            contextlib.suppress(OSError),
+            socket.create_connection(("127.0.0.1", self.server.port)) as server,
+        ):
             for end in client, server:
                 end.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             faults = []
-            answers = threading.Thread(target=self._relay_answers, args=[server, client, faults], daemon=True)
+            answers = threading.Thread(
+                target=self._relay_answers, args=[server, client, faults], daemon=True
+            )
             answers.start()
             with contextlib.suppress(OSError):
                 self._relay_requests(client, server, faults)
@@ -166,10 +178,29 @@ class DuckDB:
     """A DuckDB process with the lake attached as `lake`. Calling it runs SQL, and returns tuples."""
 
     def __init__(self, catalog, options="DATA_PATH 'files'", maniac=True, database=":memory:"):
-        command = [TOOLS / "duckdb", "-unsigned", "-init", "/dev/null", "-jsonlines", "-cmd", ".bail off", database]
-        self.process = subprocess.Popen(command, stdin=-1, stdout=-1, stderr=subprocess.STDOUT, text=True, env={"MANIAC_LOG": "off", **os.environ})
+        command = [
+            TOOLS / "duckdb",
+            "-unsigned",
+            "-init",
+            "/dev/null",
+            "-jsonlines",
+            "-cmd",
+            ".bail off",
+            database,
+        ]
+        self.process = subprocess.Popen(
+            command,
+            stdin=-1,
+            stdout=-1,
+            stderr=subprocess.STDOUT,
+            text=True,
+            env={"MANIAC_LOG": "off", **os.environ},
+        )
         atexit.register(self.kill)
-        for extension in [TOOLS / ("sqlite_scanner" if catalog.startswith("sqlite:") else "postgres_scanner"), TOOLS / "ducklake"] + [DIST / "maniac"] * maniac:
+        for extension in [
+            TOOLS / ("sqlite_scanner" if catalog.startswith("sqlite:") else "postgres_scanner"),
+            TOOLS / "ducklake",
+        ] + [DIST / "maniac"] * maniac:
             self(f"LOAD '{extension}.duckdb_extension'")
         self(f"ATTACH 'ducklake:{catalog}' AS lake ({options})")
 
@@ -178,11 +209,16 @@ class DuckDB:
         lines = []
         while (line := self.process.stdout.readline()) != "@@\n":
             if not line:
-                raise EOFError(f"DuckDB has ended with {self.process.wait()} at: {sql}\n{''.join(lines)}")
+                raise EOFError(
+                    f"DuckDB has ended with {self.process.wait()} at: {sql}\n{''.join(lines)}"
+                )
             lines += [line] if line.strip() else []
         if not all(line.startswith("{") for line in lines):
             raise SqlError(f"{''.join(lines)}(in: {sql})")
-        return [json.loads(line, object_pairs_hook=lambda pairs: tuple(v for _, v in pairs)) for line in lines]
+        return [
+            json.loads(line, object_pairs_hook=lambda pairs: tuple(v for _, v in pairs))
+            for line in lines
+        ]
 
     def kill(self):
         self.process.kill()

@@ -21,7 +21,9 @@ Reply = collections.namedtuple("Reply", "status text headers")
 
 def shop(name="shop"):
     db = connect(f"{name}.maniac?vfs=maniac")
-    db.executescript("CREATE TABLE t(id INTEGER PRIMARY KEY, n INTEGER, v TEXT); INSERT INTO t VALUES (1, 1, 'one')")
+    db.executescript(
+        "CREATE TABLE t(id INTEGER PRIMARY KEY, n INTEGER, v TEXT); INSERT INTO t VALUES (1, 1, 'one')"
+    )
     return db
 
 
@@ -43,7 +45,9 @@ def dashboard(run, arguments=""):
 def request(url, method="GET", headers=()):
     parts = urllib.parse.urlsplit(url)
     if parts.scheme == "https":
-        connection = http.client.HTTPSConnection(parts.netloc, timeout=120, context=ssl.create_default_context(cafile="cert.pem"))
+        connection = http.client.HTTPSConnection(
+            parts.netloc, timeout=120, context=ssl.create_default_context(cafile="cert.pem")
+        )
     else:
         connection = http.client.HTTPConnection(parts.netloc, timeout=120)
     with contextlib.closing(connection):

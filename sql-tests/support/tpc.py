@@ -6,9 +6,16 @@ import os
 import subprocess
 import tempfile
 
-TPCH_KEYS = {"region": "r_regionkey", "nation": "n_nationkey", "supplier": "s_suppkey", "customer": "c_custkey",
-             "part": "p_partkey", "partsupp": "ps_partkey, ps_suppkey", "orders": "o_orderkey",
-             "lineitem": "l_orderkey, l_linenumber"}
+TPCH_KEYS = {
+    "region": "r_regionkey",
+    "nation": "n_nationkey",
+    "supplier": "s_suppkey",
+    "customer": "c_custkey",
+    "part": "p_partkey",
+    "partsupp": "ps_partkey, ps_suppkey",
+    "orders": "o_orderkey",
+    "lineitem": "l_orderkey, l_linenumber",
+}
 
 
 def generate(db, benchmark, scale):
@@ -21,11 +28,22 @@ def generate(db, benchmark, scale):
             COPY (FROM {benchmark}_queries()) TO '{directory}/queries.json' (ARRAY);
             COPY (SELECT table_name, list(column_name || ' ' || data_type ORDER BY column_index) AS columns
                   FROM duckdb_columns() WHERE NOT internal GROUP BY 1) TO '{directory}/tables.json' (ARRAY)"""
-        subprocess.run([f"{tools}/duckdb", "-unsigned", "-c", script], check=True, stdout=subprocess.DEVNULL)
+        subprocess.run(
+            [f"{tools}/duckdb", "-unsigned", "-c", script], check=True, stdout=subprocess.DEVNULL
+        )
         for table in json.load(open(f"{directory}/tables.json")):
-            name, columns = table["table_name"], [column.replace("BIGINT", "INTEGER") for column in table["columns"]]
+            name, columns = (
+                table["table_name"],
+                [column.replace("BIGINT", "INTEGER") for column in table["columns"]],
+            )
             key = [f"PRIMARY KEY ({TPCH_KEYS[name]})"] if benchmark == "tpch" else []
             db.execute(f"CREATE TABLE {name}({', '.join(columns + key)})")
-            rows = ([value or None for value in row] for row in csv.reader(open(f"{directory}/{name}.csv")))
+            rows = (
+                [value or None for value in row]
+                for row in csv.reader(open(f"{directory}/{name}.csv"))
+            )
             db.executemany(f"INSERT INTO {name} VALUES ({', '.join('?' * len(columns))})", rows)
-        return {query["query_nr"]: query["query"] for query in json.load(open(f"{directory}/queries.json"))}
+        return {
+            query["query_nr"]: query["query"]
+            for query in json.load(open(f"{directory}/queries.json"))
+        }

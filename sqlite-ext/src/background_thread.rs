@@ -41,7 +41,10 @@ pub struct BackgroundThread {
 }
 
 impl BackgroundThread {
-    pub fn spawn(name: &str, run: impl FnOnce(&Control) + Send + 'static) -> VfsResult<BackgroundThread> {
+    pub fn spawn(
+        name: &str,
+        run: impl FnOnce(&Control) + Send + 'static,
+    ) -> VfsResult<BackgroundThread> {
         host_mutexes::hold_during_forks();
         let control = Arc::<Control>::default();
         let shared = control.clone();
@@ -51,13 +54,18 @@ impl BackgroundThread {
             }
         });
         let thread = thread.map_err(|error| VfsError::new(Kind::Unavailable, error.to_string()))?;
-        Ok(BackgroundThread { control, thread: Some(thread) })
+        Ok(BackgroundThread {
+            control,
+            thread: Some(thread),
+        })
     }
 }
 
 impl Drop for BackgroundThread {
     fn drop(&mut self) {
-        let Some(thread) = self.thread.take() else { return };
+        let Some(thread) = self.thread.take() else {
+            return;
+        };
         *self.control.is_stopping.lock() = true;
         self.control.stopped.notify_all();
         drop(thread.join());

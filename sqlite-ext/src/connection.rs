@@ -20,7 +20,10 @@ use crate::vfs::{self, PROCESS, session_of};
 
 /// Runs `call` with the connection's store: `main` if that is a store, or else the first attached
 /// one. `call` must run no statement on the connection.
-pub fn with_session<T>(db: &Connection, call: impl FnOnce(&mut Session) -> VfsResult<T>) -> VfsResult<T> {
+pub fn with_session<T>(
+    db: &Connection,
+    call: impl FnOnce(&mut Session) -> VfsResult<T>,
+) -> VfsResult<T> {
     // SAFETY: a `Connection` is not shared between threads, and no statement runs inside `call`, so
     // there is no other reference to the session.
     let session = unsafe { session_of(file_of(db, &schema_of(db)?)) }.ok_or_else(no_store)?;
@@ -38,8 +41,13 @@ pub fn schema_of(db: &Connection) -> VfsResult<String> {
         return Ok("main".into());
     }
     let mut query = db.prepare("SELECT name FROM main.pragma_database_list")?;
-    let names: Vec<String> = query.query_map((), |row| row.get(0))?.collect::<Result<_, _>>()?;
-    names.into_iter().find(|name| is_store(name)).ok_or_else(no_store)
+    let names: Vec<String> = query
+        .query_map((), |row| row.get(0))?
+        .collect::<Result<_, _>>()?;
+    names
+        .into_iter()
+        .find(|name| is_store(name))
+        .ok_or_else(no_store)
 }
 
 fn no_store() -> VfsError {
@@ -49,10 +57,17 @@ fn no_store() -> VfsError {
 /// Returns the file of a database, or null if there is none.
 fn file_of(db: &Connection, schema: &str) -> *mut ffi::sqlite3_file {
     let mut file: *mut ffi::sqlite3_file = null_mut();
-    let Ok(schema) = CString::new(schema) else { return file };
+    let Ok(schema) = CString::new(schema) else {
+        return file;
+    };
     // SAFETY: the connection is open. This control writes one pointer if it succeeds.
     unsafe {
-        ffi::sqlite3_file_control(db.handle(), schema.as_ptr(), ffi::SQLITE_FCNTL_FILE_POINTER, (&raw mut file).cast())
+        ffi::sqlite3_file_control(
+            db.handle(),
+            schema.as_ptr(),
+            ffi::SQLITE_FCNTL_FILE_POINTER,
+            (&raw mut file).cast(),
+        )
     };
     file
 }
@@ -68,7 +83,11 @@ pub fn branch_of(db: &Connection, function: &str) -> VfsResult<Branch> {
         if !db.is_autocommit() || database.has_write_transaction() {
             return refuse("is a transaction of its own, and cannot run inside another one");
         }
-        Ok(Branch { vfs: &StoreVfs, store: database.store().clone(), id: database.branch() })
+        Ok(Branch {
+            vfs: &StoreVfs,
+            store: database.store().clone(),
+            id: database.branch(),
+        })
     })
 }
 
@@ -78,7 +97,14 @@ pub fn router_of(db: &Connection) -> VfsResult<Router<'_>> {
     with_session(db, |session| {
         let is_writing = session.database.has_write_transaction();
         let is_at_fixed_version = session.database.is_at_fixed_version;
-        Ok(Router { db, vfs: &StoreVfs, state: session.router()?, is_attached, is_writing, is_at_fixed_version })
+        Ok(Router {
+            db,
+            vfs: &StoreVfs,
+            state: session.router()?,
+            is_attached,
+            is_writing,
+            is_at_fixed_version,
+        })
     })
 }
 
@@ -94,7 +120,11 @@ impl Vfs for StoreVfs {
         Ok(with_session(db, |session| session.database.snapshot())?)
     }
 
-    fn set_merged(&self, db: &Connection, merged: Option<(BranchId, Version)>) -> Result<(), HostError> {
+    fn set_merged(
+        &self,
+        db: &Connection,
+        merged: Option<(BranchId, Version)>,
+    ) -> Result<(), HostError> {
         Ok(with_session(db, |session| {
             session.database.connection.set_merged(merged);
             Ok(())
@@ -112,8 +142,13 @@ impl Vfs for StoreVfs {
         // SAFETY: the connection is open. Empty SQL creates no statement to finalize.
         unsafe {
             vfs::is_interrupted(db.handle())
-                || ffi::sqlite3_prepare_v2(db.handle(), c" ".as_ptr(), -1, &mut statement, null_mut())
-                    == ffi::SQLITE_INTERRUPT
+                || ffi::sqlite3_prepare_v2(
+                    db.handle(),
+                    c" ".as_ptr(),
+                    -1,
+                    &mut statement,
+                    null_mut(),
+                ) == ffi::SQLITE_INTERRUPT
         }
     }
 }

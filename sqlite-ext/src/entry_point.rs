@@ -12,7 +12,11 @@ use rusqlite::{Connection, ffi};
 use crate::last_error::Registration;
 use crate::{functions, tables, vfs};
 
-type EntryPoint = unsafe extern "C" fn(*mut ffi::sqlite3, *mut *mut c_char, *mut ffi::sqlite3_api_routines) -> c_int;
+type EntryPoint = unsafe extern "C" fn(
+    *mut ffi::sqlite3,
+    *mut *mut c_char,
+    *mut ffi::sqlite3_api_routines,
+) -> c_int;
 
 /// The SQLite library that loaded the extension. Its function table is kept in statics, so there
 /// can be only one.
@@ -29,22 +33,36 @@ pub unsafe extern "C" fn sqlite3_maniac_init(
     let outcome = catch_unwind(AssertUnwindSafe(|| {
         // SAFETY: every SQLite's function table begins with the same functions, this one among
         // them.
-        if let Some(message) = unsafe { (*api).libversion_number }.and_then(|version| too_old(unsafe { version() })) {
+        if let Some(message) =
+            unsafe { (*api).libversion_number }.and_then(|version| too_old(unsafe { version() }))
+        {
             // SAFETY: `error` is null or takes a string of this host's allocator.
             unsafe { set_error(error, api, &message) };
             return ffi::SQLITE_ERROR;
         }
         // SAFETY: SQLite hands over its own function table, which lives as long as the library.
-        let host = unsafe { (*api).malloc }.map_or(std::ptr::null_mut(), |function| function as *mut c_void);
+        let host = unsafe { (*api).malloc }
+            .map_or(std::ptr::null_mut(), |function| function as *mut c_void);
         // SAFETY: as above.
         if let Some(version) = unsafe { (*api).libversion_number } {
             // SAFETY: the version was read from this function table.
             unsafe { vfs::find_is_interrupted(api, version()) };
         }
-        let earlier = HOST.compare_exchange(std::ptr::null_mut(), host, Ordering::AcqRel, Ordering::Acquire);
+        let earlier = HOST.compare_exchange(
+            std::ptr::null_mut(),
+            host,
+            Ordering::AcqRel,
+            Ordering::Acquire,
+        );
         if earlier.is_err_and(|earlier| earlier != host) {
             // SAFETY: `error` is null or takes a string of this host's allocator.
-            unsafe { set_error(error, api, c"maniac is in use by another copy of SQLite in this process") };
+            unsafe {
+                set_error(
+                    error,
+                    api,
+                    c"maniac is in use by another copy of SQLite in this process",
+                )
+            };
             return ffi::SQLITE_ERROR;
         }
         // SAFETY: the arguments are SQLite's own.
@@ -55,10 +73,21 @@ pub unsafe extern "C" fn sqlite3_maniac_init(
 
 /// Returns an error message if the host is too old to have all functions that the extension calls.
 fn too_old(version: c_int) -> Option<CString> {
-    let dotted = |number: c_int| format!("{}.{}.{}", number / 1_000_000, number / 1000 % 1000, number % 1000);
+    let dotted = |number: c_int| {
+        format!(
+            "{}.{}.{}",
+            number / 1_000_000,
+            number / 1000 % 1000,
+            number % 1000
+        )
+    };
     let needed = ffi::SQLITE_VERSION_NUMBER;
     (version < needed).then(|| {
-        let message = format!("maniac needs SQLite {} or newer, and this is {}", dotted(needed), dotted(version));
+        let message = format!(
+            "maniac needs SQLite {} or newer, and this is {}",
+            dotted(needed),
+            dotted(version)
+        );
         CString::new(message).expect("text without a zero")
     })
 }
@@ -82,7 +111,11 @@ pub unsafe extern "C" fn auto_init(
     }
 }
 
-unsafe fn set_error(error: *mut *mut c_char, api: *mut ffi::sqlite3_api_routines, text: &std::ffi::CStr) {
+unsafe fn set_error(
+    error: *mut *mut c_char,
+    api: *mut ffi::sqlite3_api_routines,
+    text: &std::ffi::CStr,
+) {
     // SAFETY: guaranteed by the caller.
     unsafe {
         if let (false, Some(format)) = (error.is_null(), (*api).mprintf) {
@@ -105,9 +138,16 @@ fn set_up(connection: Connection) -> rusqlite::Result<bool> {
     // entry point, as its documentation says; the list takes each function once.
     let code = unsafe {
         let entry_point = auto_init as EntryPoint;
-        ffi::sqlite3_auto_extension(Some(std::mem::transmute::<EntryPoint, unsafe extern "C" fn()>(entry_point)))
+        ffi::sqlite3_auto_extension(Some(std::mem::transmute::<
+            EntryPoint,
+            unsafe extern "C" fn(),
+        >(entry_point)))
     };
-    if code == ffi::SQLITE_OK { Ok(true) } else { Err(rusqlite::Error::SqliteFailure(ffi::Error::new(code), None)) }
+    if code == ffi::SQLITE_OK {
+        Ok(true)
+    } else {
+        Err(rusqlite::Error::SqliteFailure(ffi::Error::new(code), None))
+    }
 }
 
 #[cfg(test)]
@@ -117,7 +157,10 @@ mod tests {
     #[test]
     fn an_old_host_gets_the_required_version() {
         let message = too_old(3_033_000).expect("3.33.0 is too old");
-        assert_eq!(message.to_str(), Ok("maniac needs SQLite 3.34.1 or newer, and this is 3.33.0"));
+        assert_eq!(
+            message.to_str(),
+            Ok("maniac needs SQLite 3.34.1 or newer, and this is 3.33.0")
+        );
         assert_eq!(too_old(3_034_001), None);
         assert_eq!(too_old(3_054_001), None);
     }

@@ -33,7 +33,11 @@ pub type VfsResult<T> = Result<T, VfsError>;
 impl VfsError {
     /// Returns an error with the result code that `docs/reference/errors.md` lists for `kind`.
     pub fn new(kind: Kind, message: impl Display) -> VfsError {
-        VfsError { kind, code: kind.codes().sqlite.1, message: message.to_string() }
+        VfsError {
+            kind,
+            code: kind.codes().sqlite.1,
+            message: message.to_string(),
+        }
     }
 
     /// Returns an error that the caller can fix by changing the call.
@@ -43,7 +47,10 @@ impl VfsError {
 
     /// Prepends what was being done to the message.
     pub fn context(self, context: impl Display) -> VfsError {
-        VfsError { message: format!("{context}: {}", self.message), ..self }
+        VfsError {
+            message: format!("{context}: {}", self.message),
+            ..self
+        }
     }
 
     /// Adds the remedy if an undo has failed because this SQLite lacks an extension.
@@ -56,7 +63,11 @@ impl VfsError {
 
     /// Replaces the generic `SQLITE_ERROR` with `SQLITE_CANTOPEN`.
     pub fn on_opening(self) -> VfsError {
-        let code = if self.code == ffi::SQLITE_ERROR { ffi::SQLITE_CANTOPEN } else { self.code };
+        let code = if self.code == ffi::SQLITE_ERROR {
+            ffi::SQLITE_CANTOPEN
+        } else {
+            self.code
+        };
         VfsError { code, ..self }
     }
 
@@ -73,7 +84,12 @@ impl VfsError {
 
 /// Runs a call that SQLite has made, and converts a panic to an error instead of aborting the host.
 pub fn catch_panic<T>(call: impl FnOnce() -> VfsResult<T>) -> VfsResult<T> {
-    let panicked = |_| Err(VfsError::new(Kind::Internal, "a panic was contained; this is a bug in Maniac"));
+    let panicked = |_| {
+        Err(VfsError::new(
+            Kind::Internal,
+            "a panic was contained; this is a bug in Maniac",
+        ))
+    };
     std::panic::catch_unwind(std::panic::AssertUnwindSafe(call)).unwrap_or_else(panicked)
 }
 
@@ -81,8 +97,10 @@ impl From<StoreError> for VfsError {
     fn from(error: StoreError) -> VfsError {
         let mut converted = VfsError::new(error.kind(), &error);
         if let StoreError::PlainFile { path } = &error {
-            converted.message +=
-                &format!("; to use it together with a store, ATTACH 'file:{}?vfs=unix'", path.display());
+            converted.message += &format!(
+                "; to use it together with a store, ATTACH 'file:{}?vfs=unix'",
+                path.display()
+            );
         }
         converted
     }
@@ -107,12 +125,21 @@ macro_rules! convert_with_kind {
     )*};
 }
 
-convert_with_kind!(FollowError, HistoryError, MergeError, MigrateError, SyncError);
+convert_with_kind!(
+    FollowError,
+    HistoryError,
+    MergeError,
+    MigrateError,
+    SyncError
+);
 
 /// Converts the error of a statement that the extension ran.
 impl From<rusqlite::Error> for VfsError {
     fn from(error: rusqlite::Error) -> VfsError {
-        VfsError { code: ffi::SQLITE_ERROR, ..HostError::from(error).into() }
+        VfsError {
+            code: ffi::SQLITE_ERROR,
+            ..HostError::from(error).into()
+        }
     }
 }
 
@@ -124,7 +151,10 @@ impl From<HostError> for VfsError {
 
 impl From<VfsError> for HostError {
     fn from(error: VfsError) -> HostError {
-        HostError { kind: error.kind, message: error.message }
+        HostError {
+            kind: error.kind,
+            message: error.message,
+        }
     }
 }
 
@@ -149,7 +179,8 @@ impl From<RemoteError> for VfsError {
 /// Writes a line to standard error. `eprintln!` takes a lock, which a forked child could inherit.
 pub fn print(line: &str) {
     // Without a standard error, the line cannot be shown anywhere.
-    let _ = duplicate_stderr().and_then(|mut stderr| stderr.write_all(format!("{line}\n").as_bytes()));
+    let _ =
+        duplicate_stderr().and_then(|mut stderr| stderr.write_all(format!("{line}\n").as_bytes()));
 }
 
 /// Writes a warning to SQLite's error log.

@@ -21,7 +21,8 @@ pub struct Freshness(Instant);
 impl Freshness {
     /// Starts a capture, and waits until the store has the file's content.
     pub fn follow(store: &Arc<Store>, file: &Path) -> VfsResult<(FileCapture, Freshness)> {
-        let capture = FileCapture::start(store, file, false).map_err(|error| not_current(store, &error))?;
+        let capture =
+            FileCapture::start(store, file, false).map_err(|error| not_current(store, &error))?;
         Freshness::catch_up(store, &capture).map(|freshness| (capture, freshness))
     }
 
@@ -35,7 +36,9 @@ impl Freshness {
 
     fn catch_up(store: &Store, capture: &FileCapture) -> VfsResult<Freshness> {
         let start = Instant::now();
-        capture.catch_up(TIMEOUT, &mut |_, _| true).map_err(|error| not_current(store, &error))?;
+        capture
+            .catch_up(TIMEOUT, &mut |_, _| true)
+            .map_err(|error| not_current(store, &error))?;
         Ok(Freshness(start))
     }
 }
@@ -43,5 +46,8 @@ impl Freshness {
 /// The kind is never `Busy`, for which SQLite would repeat the whole wait.
 fn not_current(store: &Store, error: &FollowError) -> VfsError {
     let store = store.path().display();
-    VfsError::new(Kind::Unavailable, format!("the store is not current: {error}. To use it as it is, open {store}"))
+    VfsError::new(
+        Kind::Unavailable,
+        format!("the store is not current: {error}. To use it as it is, open {store}"),
+    )
 }

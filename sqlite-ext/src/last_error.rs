@@ -36,7 +36,8 @@ struct Failure {
 }
 
 /// The slots of open connections, by handle address, which is all that a VFS knows of a connection.
-static CONNECTIONS: ProcessLocal<Mutex<BTreeMap<usize, ErrorSlot>>> = ProcessLocal::new(Mutex::default);
+static CONNECTIONS: ProcessLocal<Mutex<BTreeMap<usize, ErrorSlot>>> =
+    ProcessLocal::new(Mutex::default);
 
 thread_local! {
     /// The slot for errors without a known connection.
@@ -55,7 +56,11 @@ impl ErrorSlot {
     /// `connection` is null or points to a connection handle.
     pub unsafe fn of(connection: *mut *mut ffi::sqlite3) -> ErrorSlot {
         // SAFETY: guaranteed by the caller.
-        let handle = if connection.is_null() { 0 } else { unsafe { (*connection).addr() } };
+        let handle = if connection.is_null() {
+            0
+        } else {
+            unsafe { (*connection).addr() }
+        };
         let slot = CONNECTIONS.lock().get(&handle).cloned();
         slot.unwrap_or_else(ErrorSlot::of_thread)
     }
@@ -63,7 +68,13 @@ impl ErrorSlot {
     /// Records an error, and returns its message.
     pub fn record(&self, error: VfsError) -> String {
         let message = error.labelled();
-        *self.0.lock() = Failures { last: Some(Failure { at: Instant::now(), message: message.clone() }), busy: None };
+        *self.0.lock() = Failures {
+            last: Some(Failure {
+                at: Instant::now(),
+                message: message.clone(),
+            }),
+            busy: None,
+        };
         message
     }
 
@@ -82,9 +93,16 @@ impl ErrorSlot {
 pub fn report(error: VfsError, error_slot: &ErrorSlot) -> c_int {
     let code = error.code;
     if error.is_busy() {
-        error_slot.0.lock().busy = Some(Failure { at: Instant::now(), message: error.labelled() });
+        error_slot.0.lock().busy = Some(Failure {
+            at: Instant::now(),
+            message: error.labelled(),
+        });
     } else {
-        tracing::debug!(code, kind = error.kind.codes().name, "file operation failed");
+        tracing::debug!(
+            code,
+            kind = error.kind.codes().name,
+            "file operation failed"
+        );
         log(code, &error_slot.record(error));
     }
     code
@@ -98,8 +116,13 @@ pub struct Registration {
 
 impl Registration {
     pub fn new(connection: *mut ffi::sqlite3) -> Registration {
-        let registration = Registration { handle: connection.addr(), error_slot: ErrorSlot::default() };
-        CONNECTIONS.lock().insert(registration.handle, registration.error_slot.clone());
+        let registration = Registration {
+            handle: connection.addr(),
+            error_slot: ErrorSlot::default(),
+        };
+        CONNECTIONS
+            .lock()
+            .insert(registration.handle, registration.error_slot.clone());
         registration
     }
 }
@@ -107,8 +130,13 @@ impl Registration {
 /// Returns the message of the last failure of the connection or of this thread.
 pub fn message(connection: ConnectionId) -> Option<String> {
     let own = CONNECTIONS.lock().get(&connection.0).cloned();
-    let failures = own.and_then(|own| own.get()).into_iter().chain(ErrorSlot::of_thread().get());
-    failures.max_by_key(|failure| failure.at).map(|failure| failure.message)
+    let failures = own
+        .and_then(|own| own.get())
+        .into_iter()
+        .chain(ErrorSlot::of_thread().get());
+    failures
+        .max_by_key(|failure| failure.at)
+        .map(|failure| failure.message)
 }
 
 pub fn id_of(connection: &rusqlite::Connection) -> ConnectionId {
@@ -118,13 +146,26 @@ pub fn id_of(connection: &rusqlite::Connection) -> ConnectionId {
 
 /// Runs the extension's own SQL, and replaces SQLite's I/O and read-only errors with the VFS's
 /// message. In a cluster, that message says whether the commit is in doubt and how to resolve it.
-pub fn with_vfs_message<T>(connection: ConnectionId, run: impl FnOnce() -> rusqlite::Result<T>) -> rusqlite::Result<T> {
+pub fn with_vfs_message<T>(
+    connection: ConnectionId,
+    run: impl FnOnce() -> rusqlite::Result<T>,
+) -> rusqlite::Result<T> {
     let began = Instant::now();
     run().map_err(|error| {
-        let error_slot = CONNECTIONS.lock().get(&connection.0).cloned().unwrap_or_else(ErrorSlot::of_thread);
-        match (error, error_slot.get().filter(|failure| failure.at >= began)) {
+        let error_slot = CONNECTIONS
+            .lock()
+            .get(&connection.0)
+            .cloned()
+            .unwrap_or_else(ErrorSlot::of_thread);
+        match (
+            error,
+            error_slot.get().filter(|failure| failure.at >= began),
+        ) {
             (rusqlite::Error::SqliteFailure(code, _), Some(Failure { message, .. }))
-                if matches!(code.code, ffi::ErrorCode::SystemIoFailure | ffi::ErrorCode::ReadOnly) =>
+                if matches!(
+                    code.code,
+                    ffi::ErrorCode::SystemIoFailure | ffi::ErrorCode::ReadOnly
+                ) =>
             {
                 rusqlite::Error::SqliteFailure(code, Some(message))
             }
@@ -135,18 +176,26 @@ pub fn with_vfs_message<T>(connection: ConnectionId, run: impl FnOnce() -> rusql
 
 /// Runs `call` while preventing the connection from being freed. Returns `None` if it is closed or
 /// unknown.
-pub fn while_open<T>(connection: *mut ffi::sqlite3, call: impl FnOnce(*mut ffi::sqlite3) -> T) -> Option<T> {
+pub fn while_open<T>(
+    connection: *mut ffi::sqlite3,
+    call: impl FnOnce(*mut ffi::sqlite3) -> T,
+) -> Option<T> {
     // SQLite destroys a connection's functions before freeing it. That drops the `Registration`,
     // which needs this lock.
     let connections = CONNECTIONS.lock();
-    connections.contains_key(&connection.addr()).then(|| call(connection))
+    connections
+        .contains_key(&connection.addr())
+        .then(|| call(connection))
 }
 
 impl Drop for Registration {
     fn drop(&mut self) {
         let mut connections = CONNECTIONS.lock();
         // Loading the extension again on the same connection replaces the slot.
-        if connections.get(&self.handle).is_some_and(|error_slot| Arc::ptr_eq(&error_slot.0, &self.error_slot.0)) {
+        if connections
+            .get(&self.handle)
+            .is_some_and(|error_slot| Arc::ptr_eq(&error_slot.0, &self.error_slot.0))
+        {
             connections.remove(&self.handle);
         }
     }
@@ -160,9 +209,18 @@ mod tests {
     fn a_closed_connection_is_not_used() {
         let connection = std::ptr::without_provenance_mut(8);
         let registration = Registration::new(connection);
-        assert_eq!(while_open(connection, |connection| connection.addr()), Some(8));
+        assert_eq!(
+            while_open(connection, |connection| connection.addr()),
+            Some(8)
+        );
         drop(registration);
-        assert_eq!(while_open(connection, |_| panic!("it is closed")), None::<()>);
-        assert_eq!(while_open(std::ptr::null_mut(), |_| panic!("there is none")), None::<()>);
+        assert_eq!(
+            while_open(connection, |_| panic!("it is closed")),
+            None::<()>
+        );
+        assert_eq!(
+            while_open(std::ptr::null_mut(), |_| panic!("there is none")),
+            None::<()>
+        );
     }
 }

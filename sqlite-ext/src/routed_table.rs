@@ -18,7 +18,9 @@ use maniac_sqlite_format::quote_identifier;
 use rusqlite::fallible_streaming_iterator::FallibleStreamingIterator;
 use rusqlite::functions::FunctionFlags;
 use rusqlite::types::ToSqlOutput;
-use rusqlite::vtab::{Context, Filters, IndexInfo, Module, VTab, VTabConfig, VTabConnection, VTabCursor};
+use rusqlite::vtab::{
+    Context, Filters, IndexInfo, Module, VTab, VTabConfig, VTabConnection, VTabCursor,
+};
 use rusqlite::{Connection, Error, Result, Rows, Statement, ffi};
 
 use crate::connection::{router_of, with_session};
@@ -29,7 +31,8 @@ const ARGUMENTS: usize = 3;
 /// Returns the name of the table whose columns `c0`, `c1` and so on have these declared types.
 pub fn for_types(db: &Connection, types: Vec<String>) -> VfsResult<String> {
     static COUNT: AtomicU64 = AtomicU64::new(0);
-    if let Some(name) = with_session(db, |session| Ok(session.routed_tables.get(&types).cloned()))? {
+    if let Some(name) = with_session(db, |session| Ok(session.routed_tables.get(&types).cloned()))?
+    {
         return Ok(name);
     }
     // A function cannot be registered again while a statement runs.
@@ -39,14 +42,21 @@ pub fn for_types(db: &Connection, types: Vec<String>) -> VfsResult<String> {
             -1,
             FunctionFlags::SQLITE_DIRECTONLY | FunctionFlags::SQLITE_UTF8,
             |context| {
-                Ok((1..context.len())
-                    .fold(context.get(0)?, |packed, index| cell_of(context.get_raw(index)).pack(packed)))
+                Ok((1..context.len()).fold(context.get(0)?, |packed, index| {
+                    cell_of(context.get_raw(index)).pack(packed)
+                }))
             },
         )?;
     }
     let name = format!("_maniac_routed_{}", COUNT.fetch_add(1, Ordering::Relaxed));
-    db.create_module(name.as_str(), const { &Module::<Table>::eponymous_only_module() }, Some(types.clone()))?;
-    with_session(db, |session| Ok(session.routed_tables.insert(types, name.clone())))?;
+    db.create_module(
+        name.as_str(),
+        const { &Module::<Table>::eponymous_only_module() },
+        Some(types.clone()),
+    )?;
+    with_session(db, |session| {
+        Ok(session.routed_tables.insert(types, name.clone()))
+    })?;
     Ok(name)
 }
 
@@ -74,19 +84,37 @@ unsafe impl<'t> VTab<'t> for Table {
         db.config(VTabConfig::DirectOnly)?;
         let types = types.map_or(&[][..], Vec::as_slice);
         let column = |(index, name): (usize, &String)| {
-            format!(", c{index} {}", if name.is_empty() { String::new() } else { quote_identifier(name) })
+            format!(
+                ", c{index} {}",
+                if name.is_empty() {
+                    String::new()
+                } else {
+                    quote_identifier(name)
+                }
+            )
         };
         let columns: String = types.iter().enumerate().map(column).collect();
-        let declaration =
-            CString::new(format!("CREATE TABLE x(sql HIDDEN, signature HIDDEN, parameters HIDDEN{columns})"))?;
+        let declaration = CString::new(format!(
+            "CREATE TABLE x(sql HIDDEN, signature HIDDEN, parameters HIDDEN{columns})"
+        ))?;
         // SAFETY: the connection outlives its tables, and this wrapper does not close it.
         let db = unsafe { Connection::from_handle(db.handle()) }?;
-        Ok((declaration.into(), Table { base: ffi::sqlite3_vtab::default(), db, columns: types.len() }))
+        Ok((
+            declaration.into(),
+            Table {
+                base: ffi::sqlite3_vtab::default(),
+                db,
+                columns: types.len(),
+            },
+        ))
     }
 
     fn best_index(&self, info: &mut IndexInfo) -> Result<bool> {
         for column in 0..ARGUMENTS as c_int {
-            let Some(index) = info.constraints().position(|given| given.column() == column && given.is_usable()) else {
+            let Some(index) = info
+                .constraints()
+                .position(|given| given.column() == column && given.is_usable())
+            else {
                 return Ok(false);
             };
             let mut usage = info.constraint_usage(index);
@@ -191,11 +219,24 @@ struct Cursor<'t> {
 }
 
 impl<'t> Cursor<'t> {
-    fn execute(&self, sql: String, mut statement: Statement<'t>, arguments: &Filters<'_>) -> VfsResult<Execution<'t>> {
+    fn execute(
+        &self,
+        sql: String,
+        mut statement: Statement<'t>,
+        arguments: &Filters<'_>,
+    ) -> VfsResult<Execution<'t>> {
         let (start, text) = (Instant::now(), StatementText::new(&sql));
-        if signature(&statement) != arguments.get::<i64>(1)? || statement.column_count() != self.columns {
-            let error = VfsError::new(Kind::Stale, "the columns of a routed query have changed: prepare it again");
-            return Err(VfsError { code: ffi::SQLITE_ERROR, ..error });
+        if signature(&statement) != arguments.get::<i64>(1)?
+            || statement.column_count() != self.columns
+        {
+            let error = VfsError::new(
+                Kind::Stale,
+                "the columns of a routed query have changed: prepare it again",
+            );
+            return Err(VfsError {
+                code: ffi::SQLITE_ERROR,
+                ..error
+            });
         }
         let parameters = Cell::unpack(&arguments.get::<Vec<u8>>(2)?).ok_or_else(not_rewritten)?;
         let router = router_of(self.db)?;
@@ -207,11 +248,21 @@ impl<'t> Cursor<'t> {
                     "the mirror has returned other columns: add the hint /*+ store */",
                 ));
             }
-            decision.record(&router, sql, start.elapsed(), Some(start.elapsed().saturating_sub(answer.waited)));
+            decision.record(
+                &router,
+                sql,
+                start.elapsed(),
+                Some(start.elapsed().saturating_sub(answer.waited)),
+            );
             return Ok(Execution::Mirror(answer.cells));
         }
         bind(&mut statement, &parameters)?;
-        Ok(Execution::Store(Box::new(StoreRun::new(router, statement, (decision, sql), start.elapsed()))))
+        Ok(Execution::Store(Box::new(StoreRun::new(
+            router,
+            statement,
+            (decision, sql),
+            start.elapsed(),
+        ))))
     }
 }
 
@@ -227,15 +278,24 @@ unsafe impl VTabCursor for Cursor<'_> {
             false => Error::SqliteFailure(ffi::Error::new(error.code), Some(error.labelled())),
         };
         let sql: String = arguments.get(0)?;
-        StatementText::new(&sql).store_rule().map_or(Ok(()), |_| Err(failure(not_rewritten())))?;
+        StatementText::new(&sql)
+            .store_rule()
+            .map_or(Ok(()), |_| Err(failure(not_rewritten())))?;
         let statement = self.db.prepare(&sql)?;
-        (self.execution, self.row) = (catch_panic(|| self.execute(sql, statement, arguments)).map_err(failure)?, 0);
+        (self.execution, self.row) = (
+            catch_panic(|| self.execute(sql, statement, arguments)).map_err(failure)?,
+            0,
+        );
         self.next()
     }
 
     fn next(&mut self) -> Result<()> {
         self.row += 1;
-        if let Execution::Store(run) = &mut self.execution { run.step() } else { Ok(()) }
+        if let Execution::Store(run) = &mut self.execution {
+            run.step()
+        } else {
+            Ok(())
+        }
     }
 
     fn eof(&self) -> bool {
@@ -246,10 +306,17 @@ unsafe impl VTabCursor for Cursor<'_> {
     }
 
     fn column(&self, context: &mut Context, index: c_int) -> Result<()> {
-        let value = (index as usize).checked_sub(ARGUMENTS).and_then(|column| match &self.execution {
-            Execution::Mirror(cells) => cells.get((self.row - 1) * self.columns + column).map(output_of),
-            Execution::Store(run) => run.row()?.get_ref(column).ok().map(ToSqlOutput::Borrowed),
-        });
+        let value =
+            (index as usize)
+                .checked_sub(ARGUMENTS)
+                .and_then(|column| match &self.execution {
+                    Execution::Mirror(cells) => cells
+                        .get((self.row - 1) * self.columns + column)
+                        .map(output_of),
+                    Execution::Store(run) => {
+                        run.row()?.get_ref(column).ok().map(ToSqlOutput::Borrowed)
+                    }
+                });
         context.set_result(&value)
     }
 

@@ -35,12 +35,24 @@ pub struct Session {
 impl Session {
     pub fn open(request: &Request) -> VfsResult<Session> {
         let store = Database::open_store(request)?;
-        let following = request.follow.as_deref().map(|file| Freshness::follow(&store, file)).transpose()?;
+        let following = request
+            .follow
+            .as_deref()
+            .map(|file| Freshness::follow(&store, file))
+            .transpose()?;
         let database = Database::open(store, request)?;
         let sees_file = database.branch() == BranchId::MAIN && !database.is_at_fixed_version;
         let (capture, freshness) = following.filter(|_| sees_file).unzip();
         let (conflicts, routed_tables) = Default::default();
-        Ok(Session { database, conflicts, capture, freshness, background_sync: None, routed_tables, router: None })
+        Ok(Session {
+            database,
+            conflicts,
+            capture,
+            freshness,
+            background_sync: None,
+            routed_tables,
+            router: None,
+        })
     }
 
     /// Raises the lock level. A new transaction first waits for the capture of `follow=`.
@@ -56,12 +68,21 @@ impl Session {
     /// Returns the router's state. It is created at first use, and again if the store is replaced.
     pub fn router(&mut self) -> VfsResult<Arc<Mutex<RouterState>>> {
         let store = self.database.store();
-        if let Some((_, state)) = self.router.as_ref().filter(|(known, _)| known.as_ptr() == Arc::as_ptr(store)) {
+        if let Some((_, state)) = self
+            .router
+            .as_ref()
+            .filter(|(known, _)| known.as_ptr() == Arc::as_ptr(store))
+        {
             return Ok(state.clone());
         }
-        let unavailable = |error| VfsError::new(Kind::Unavailable, error).context(store.path().display());
+        let unavailable =
+            |error| VfsError::new(Kind::Unavailable, error).context(store.path().display());
         let state = RouterState::new(store, self.database.branch()).map_err(unavailable)?;
-        Ok(self.router.insert((Arc::downgrade(store), Arc::new(Mutex::new(state)))).1.clone())
+        Ok(self
+            .router
+            .insert((Arc::downgrade(store), Arc::new(Mutex::new(state))))
+            .1
+            .clone())
     }
 
     /// Stops the threads first, so that the final upload includes their commits.

@@ -23,18 +23,33 @@ fn check(is_undo: bool, setup: &str, cases: &[Case<'_>]) {
     for (first, second, query, outcomes) in cases {
         for (words, expected) in *outcomes {
             let folder = TempDir::new().unwrap();
-            let (db, main) =
-                open(&folder, "s", "main", &format!("{ORDERS}; {setup}; SELECT maniac_branch_create('b')"));
+            let (db, main) = open(
+                &folder,
+                "s",
+                "main",
+                &format!("{ORDERS}; {setup}; SELECT maniac_branch_create('b')"),
+            );
             let start = main.head().unwrap().version();
             db.execute_batch(first).expect(first);
             let range = format!("{start}..{}", main.head().unwrap().version());
-            open(&folder, "s", if is_undo { "main" } else { "b" }, &format!("PRAGMA foreign_keys = ON; {second}"));
+            open(
+                &folder,
+                "s",
+                if is_undo { "main" } else { "b" },
+                &format!("PRAGMA foreign_keys = ON; {second}"),
+            );
             let run = |words: &str| match is_undo {
-                true => Undo::parse(&main, &serde_json::json!({"revert": range, "on_conflict": words}).to_string())?
-                    .apply_to_branch(&db, &main),
+                true => Undo::parse(
+                    &main,
+                    &serde_json::json!({"revert": range, "on_conflict": words}).to_string(),
+                )?
+                .apply_to_branch(&db, &main),
                 false => maniac_merge::merge(&db, &main, "b", &options(words)),
             };
-            let (head, writer) = (main.head().unwrap().version(), open(&folder, "s", "main", "").0);
+            let (head, writer) = (
+                main.head().unwrap().version(),
+                open(&folder, "s", "main", "").0,
+            );
             writer.execute_batch("BEGIN IMMEDIATE").unwrap();
             let previewed = describe(run(&format!("{words}, dry run")));
             drop(writer);
@@ -43,10 +58,15 @@ fn check(is_undo: bool, setup: &str, cases: &[Case<'_>]) {
             assert_eq!(previewed, result, "{first}; {second}; {words}");
             let found = result.map(|_| rows(&db, query));
             let is_expected = match (&found, expected.strip_prefix('!')) {
-                (Err(refusal), Some(part)) => refusal.contains(part) && main.head().unwrap().version() == head,
+                (Err(refusal), Some(part)) => {
+                    refusal.contains(part) && main.head().unwrap().version() == head
+                }
                 _ => found.as_deref() == Ok(expected),
             };
-            failures.extend((!is_expected).then(|| format!("{first}; {second}; {words}: {found:?}, not {expected}")));
+            failures.extend(
+                (!is_expected)
+                    .then(|| format!("{first}; {second}; {words}: {found:?}, not {expected}")),
+            );
         }
     }
     assert!(failures.is_empty(), "{}", failures.join("\n"));
@@ -55,7 +75,11 @@ fn check(is_undo: bool, setup: &str, cases: &[Case<'_>]) {
 fn describe(merged: Result<Merged, MergeError>) -> Result<String, String> {
     let applied = merged.map_err(|error| error.to_string())?.applied;
     let text = format!("{} rows, {:?}", applied.rows, applied.conflicts);
-    if applied.rolled_back { Err(text) } else { Ok(text) }
+    if applied.rolled_back {
+        Err(text)
+    } else {
+        Ok(text)
+    }
 }
 
 #[test]
@@ -133,7 +157,9 @@ fn schema_needs_a_value_for_each_required_column() {
 }
 
 fn sale(name: &str, item: &str) -> String {
-    format!("INSERT INTO t VALUES (NULL, '{name}', 1); INSERT INTO c VALUES ('{item}', last_insert_rowid())")
+    format!(
+        "INSERT INTO t VALUES (NULL, '{name}', 1); INSERT INTO c VALUES ('{item}', last_insert_rowid())"
+    )
 }
 
 #[test]
@@ -201,7 +227,8 @@ fn check_unites_rows_only_by_a_rule() {
 /// Every written value is distinct, and each child has the label of its parent.
 #[test]
 fn each_edit_is_in_the_result_or_in_the_conflicts() {
-    let number = |name, default: u64| std::env::var(name).map_or(default, |text| text.parse().unwrap());
+    let number =
+        |name, default: u64| std::env::var(name).map_or(default, |text| text.parse().unwrap());
     let (first, mut listed) = (number("MANIAC_SEED", 1).wrapping_mul(1000), 0);
     for seed in first..first + number("MANIAC_CASES", 60) {
         listed += random_merge(seed);
@@ -223,54 +250,101 @@ fn random_merge(seed: u64) -> usize {
          INSERT INTO c(label, p, owner) SELECT '<c' || id || '>', id, trim(label, '<>') FROM p; SELECT maniac_branch_create('b')",
 ["CASCADE", "SET NULL", "NO ACTION"][below(3) as usize]);
     let folder = TempDir::new().unwrap();
-    let ((db, main), (other, _)) = (open(&folder, "s", "main", &setup), open(&folder, "s", "b", ""));
-    let values = |db: &Connection| rows(db, "SELECT label, x, y FROM p UNION ALL SELECT label, x, y FROM c");
+    let ((db, main), (other, _)) = (
+        open(&folder, "s", "main", &setup),
+        open(&folder, "s", "b", ""),
+    );
+    let values = |db: &Connection| {
+        rows(
+            db,
+            "SELECT label, x, y FROM p UNION ALL SELECT label, x, y FROM c",
+        )
+    };
     let (base, upgrades, mut script) = (values(&db), below(2) == 0, String::new());
     for (side, db) in [&db, &other].into_iter().enumerate() {
         let upgrade_at = below(8);
         for step in 0..8 {
-            let (new, table, id) = (format!("'<{side}v{step}>'"), ["p", "c"][below(2) as usize], 1 + below(4));
+            let (new, table, id) = (
+                format!("'<{side}v{step}>'"),
+                ["p", "c"][below(2) as usize],
+                1 + below(4),
+            );
             let sql = match below(6) {
                 _ if upgrades && step == upgrade_at => {
                     "BEGIN; UPDATE p SET x = x || '!'; PRAGMA user_version = 1; COMMIT".into()
                 }
                 0 => format!("INSERT INTO p(label, number) VALUES ({new}, {})", below(3)),
                 1 => {
-                    format!("INSERT INTO c(label, p, owner) SELECT {new}, id, trim(label, '<>') FROM p WHERE id = {id}")
+                    format!(
+                        "INSERT INTO c(label, p, owner) SELECT {new}, id, trim(label, '<>') FROM p WHERE id = {id}"
+                    )
                 }
                 2 => format!("DELETE FROM {table} WHERE id = {id}"),
-                _ => format!("UPDATE {table} SET {} = {new} WHERE id = {id}", ["x", "y"][below(2) as usize]),
+                _ => format!(
+                    "UPDATE {table} SET {} = {new} WHERE id = {id}",
+                    ["x", "y"][below(2) as usize]
+                ),
             };
             script.extend(
-                db.execute_batch(&format!("PRAGMA foreign_keys = ON; {sql}")).map(|()| format!("{side}: {sql}\n")),
+                db.execute_batch(&format!("PRAGMA foreign_keys = ON; {sql}"))
+                    .map(|()| format!("{side}: {sql}\n")),
             );
         }
     }
-    let (sides, words) =
-        ([values(&db), values(&other)], ["ours", "theirs", "ours, renumber", "theirs, renumber"][below(4) as usize]);
-    let applied = maniac_merge::merge(&db, &main, "b", &options(words)).unwrap().applied;
+    let (sides, words) = (
+        [values(&db), values(&other)],
+        ["ours", "theirs", "ours, renumber", "theirs, renumber"][below(4) as usize],
+    );
+    let applied = maniac_merge::merge(&db, &main, "b", &options(words))
+        .unwrap()
+        .applied;
     let (result, conflicts) = (values(&db), format!("{:?}", applied.conflicts));
     let context = format!("seed {seed}, {words}\n{script}{result}\n{conflicts}");
     assert!(!applied.rolled_back, "{context}");
     assert_eq!(
-        rows(&db, "SELECT c.label FROM c JOIN p ON c.p = p.id WHERE owner <> trim(p.label, '<>')"),
+        rows(
+            &db,
+            "SELECT c.label FROM c JOIN p ON c.p = p.id WHERE owner <> trim(p.label, '<>')"
+        ),
         "",
         "{context}"
     );
     let marks = |text: &str| {
-        Vec::from_iter(text.split_inclusive('>').filter_map(|part| Some(part[part.find('<')?..].to_owned())))
+        Vec::from_iter(
+            text.split_inclusive('>')
+                .filter_map(|part| Some(part[part.find('<')?..].to_owned())),
+        )
     };
-    for deleted in
-        marks(&base).iter().filter(|mark| result.contains(*mark) && !sides.iter().all(|side| side.contains(*mark)))
+    for deleted in marks(&base)
+        .iter()
+        .filter(|mark| result.contains(*mark) && !sides.iter().all(|side| side.contains(*mark)))
     {
-        let (table, id) =
-            (&deleted[1..2], rows(&db, &format!("SELECT id FROM {} WHERE label = '{deleted}'", &deleted[1..2])));
-        let is_listed = |conflict: &Conflict| conflict.table == table && conflict.key == format!(r#"{{"id":{id}}}"#);
-        assert!(applied.conflicts.iter().any(is_listed) || conflicts.contains(deleted), "{deleted} is back: {context}");
+        let (table, id) = (
+            &deleted[1..2],
+            rows(
+                &db,
+                &format!(
+                    "SELECT id FROM {} WHERE label = '{deleted}'",
+                    &deleted[1..2]
+                ),
+            ),
+        );
+        let is_listed = |conflict: &Conflict| {
+            conflict.table == table && conflict.key == format!(r#"{{"id":{id}}}"#)
+        };
+        assert!(
+            applied.conflicts.iter().any(is_listed) || conflicts.contains(deleted),
+            "{deleted} is back: {context}"
+        );
     }
     let lost = Vec::from_iter(
-        marks(&sides.concat()).into_iter().filter(|mark| !base.contains(mark) && !result.contains(mark)),
+        marks(&sides.concat())
+            .into_iter()
+            .filter(|mark| !base.contains(mark) && !result.contains(mark)),
     );
-    assert!(lost.iter().all(|mark| conflicts.contains(mark)), "{lost:?}: {context}");
+    assert!(
+        lost.iter().all(|mark| conflicts.contains(mark)),
+        "{lost:?}: {context}"
+    );
     lost.len()
 }

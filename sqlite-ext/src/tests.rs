@@ -11,15 +11,24 @@ use tempfile::TempDir;
 use crate::connection::branch_of;
 use crate::entry_point::auto_init;
 
-const BASE: &str = "CREATE TABLE t(id INTEGER PRIMARY KEY, a); INSERT INTO t VALUES (1, 'a'), (2, 'b');
+const BASE: &str =
+    "CREATE TABLE t(id INTEGER PRIMARY KEY, a); INSERT INTO t VALUES (1, 'a'), (2, 'b');
                     CREATE TABLE k(code); CREATE TABLE c(t REFERENCES t, code REFERENCES k(code))";
 const ALL: &str = "SELECT * FROM main.t ORDER BY 1";
-const OBSERVER: Observer<'_> = Observer { should_continue: &|| true, report: &|_, _| () };
+const OBSERVER: Observer<'_> = Observer {
+    should_continue: &|| true,
+    report: &|_, _| (),
+};
 
 pub fn open(folder: &TempDir, store: &str, branch: &str, script: &str) -> (Connection, Branch) {
     load(auto_init);
-    let db = Connection::open(format!("file:{}/{store}?vfs=maniac&branch={branch}", folder.path().display())).unwrap();
-    db.execute_batch(&format!("PRAGMA synchronous = OFF; {script}")).expect(script);
+    let db = Connection::open(format!(
+        "file:{}/{store}?vfs=maniac&branch={branch}",
+        folder.path().display()
+    ))
+    .unwrap();
+    db.execute_batch(&format!("PRAGMA synchronous = OFF; {script}"))
+        .expect(script);
     let branch = branch_of(&db, "the test").unwrap();
     (db, branch)
 }
@@ -27,7 +36,9 @@ pub fn open(folder: &TempDir, store: &str, branch: &str, script: &str) -> (Conne
 /// Returns the rows of `t`, followed by the conflicts.
 fn outcome(db: &Connection, merged: Result<Merged, MergeError>) -> String {
     let conflicts = merged.unwrap().applied.conflicts.into_iter();
-    conflicts.fold(rows(db, ALL), |text, one| format!("{text}; {} {}", one.kind.name(), one.resolution.name()))
+    conflicts.fold(rows(db, ALL), |text, one| {
+        format!("{text}; {} {}", one.kind.name(), one.resolution.name())
+    })
 }
 
 pub fn options(words: &str) -> Options {
@@ -39,14 +50,54 @@ const MERGES: &[(&str, &str, &str, &str)] = &[
     ("", "DELETE FROM t WHERE id = 1", "abort", "2,b"),
     ("", "DELETE FROM t", "dry run", "1,a 2,b"),
     ("DELETE FROM t WHERE id = 1", "", "abort", "2,b"),
-    ("UPDATE t SET a = 'x'", "INSERT INTO t VALUES (3, 'c')", "abort", "1,x 2,x 3,c"),
-    ("UPDATE t SET a = 'x'", "UPDATE t SET a = 'x'", "abort", "1,x 2,x"),
-    ("UPDATE t SET a = 'x'", "DELETE FROM t WHERE id = 1", "abort", "1,x 2,x; both changed aborted"),
-    ("UPDATE t SET a = 'x'", "DELETE FROM t WHERE id = 1", "ours", "1,x 2,x; both changed omitted"),
-    ("UPDATE t SET a = 'x'", "DELETE FROM t WHERE id = 1", "theirs", "2,x; both changed replaced"),
-    ("INSERT INTO t(a) VALUES ('x')", "INSERT INTO t(a) VALUES ('y')", "renumber", "1,a 2,b 3,y 4,x"),
-    ("UPDATE t SET a = 'x'", "ALTER TABLE t ADD b DEFAULT 7", "abort", "1,x,7 2,x,7"),
-    ("UPDATE t SET a = 'x'", "CREATE UNIQUE INDEX i ON t(a)", "abort", "1,x 2,x; schema aborted"),
+    (
+        "UPDATE t SET a = 'x'",
+        "INSERT INTO t VALUES (3, 'c')",
+        "abort",
+        "1,x 2,x 3,c",
+    ),
+    (
+        "UPDATE t SET a = 'x'",
+        "UPDATE t SET a = 'x'",
+        "abort",
+        "1,x 2,x",
+    ),
+    (
+        "UPDATE t SET a = 'x'",
+        "DELETE FROM t WHERE id = 1",
+        "abort",
+        "1,x 2,x; both changed aborted",
+    ),
+    (
+        "UPDATE t SET a = 'x'",
+        "DELETE FROM t WHERE id = 1",
+        "ours",
+        "1,x 2,x; both changed omitted",
+    ),
+    (
+        "UPDATE t SET a = 'x'",
+        "DELETE FROM t WHERE id = 1",
+        "theirs",
+        "2,x; both changed replaced",
+    ),
+    (
+        "INSERT INTO t(a) VALUES ('x')",
+        "INSERT INTO t(a) VALUES ('y')",
+        "renumber",
+        "1,a 2,b 3,y 4,x",
+    ),
+    (
+        "UPDATE t SET a = 'x'",
+        "ALTER TABLE t ADD b DEFAULT 7",
+        "abort",
+        "1,x,7 2,x,7",
+    ),
+    (
+        "UPDATE t SET a = 'x'",
+        "CREATE UNIQUE INDEX i ON t(a)",
+        "abort",
+        "1,x 2,x; schema aborted",
+    ),
     (
         "UPDATE t SET a = 'x'; CREATE TEMP TABLE t(z)",
         "ALTER TABLE t ADD b DEFAULT 7; CREATE INDEX i ON t(b)",
@@ -60,16 +111,30 @@ const MERGES: &[(&str, &str, &str, &str)] = &[
         "abort",
         "2,b; foreign key aborted",
     ),
-    ("DELETE FROM t WHERE id = 1; PRAGMA foreign_keys = ON", "INSERT INTO c(t) VALUES (2)", "abort", "2,b"),
+    (
+        "DELETE FROM t WHERE id = 1; PRAGMA foreign_keys = ON",
+        "INSERT INTO c(t) VALUES (2)",
+        "abort",
+        "2,b",
+    ),
 ];
 
 #[test]
 fn merges() {
     for (ours, theirs, words, expected) in MERGES {
         let folder = TempDir::new().unwrap();
-        let (db, main) = open(&folder, "s", "main", &format!("{BASE}; SELECT maniac_branch_create('b'); {ours}"));
+        let (db, main) = open(
+            &folder,
+            "s",
+            "main",
+            &format!("{BASE}; SELECT maniac_branch_create('b'); {ours}"),
+        );
         open(&folder, "s", "b", theirs);
-        assert_eq!(outcome(&db, maniac_merge::merge(&db, &main, "b", &options(words))), *expected, "{ours}; {theirs}");
+        assert_eq!(
+            outcome(&db, maniac_merge::merge(&db, &main, "b", &options(words))),
+            *expected,
+            "{ours}; {theirs}"
+        );
     }
 }
 
@@ -78,18 +143,44 @@ fn pulls_give_the_results_of_merges_and_record_what_they_resolve() {
     for (ours, theirs, words, expected) in MERGES {
         let folder = TempDir::new().unwrap();
         let path = folder.path().display();
-        let clone = format!("SELECT maniac_push('{path}/origin'); SELECT maniac_clone('{path}/origin', '{path}/ours')");
-        open(&folder, "theirs", "main", &format!("{BASE}; {clone}; {theirs}; SELECT maniac_push()"));
+        let clone = format!(
+            "SELECT maniac_push('{path}/origin'); SELECT maniac_clone('{path}/origin', '{path}/ours')"
+        );
+        open(
+            &folder,
+            "theirs",
+            "main",
+            &format!("{BASE}; {clone}; {theirs}; SELECT maniac_push()"),
+        );
         let (db, main) = open(&folder, "ours", "main", ours);
         let location = Location::of(&main.store).unwrap();
-        let origin = Origin::open(main.vfs.process(), &main.store, location, &|| true, &|_, _| ()).unwrap();
+        let origin = Origin::open(
+            main.vfs.process(),
+            &main.store,
+            location,
+            &|| true,
+            &|_, _| (),
+        )
+        .unwrap();
         let mut pulled = maniac_merge::pull(&db, &main, &origin, &options(words));
         if theirs.starts_with("ALTER") || theirs.starts_with("CREATE") {
-            assert!(matches!(pulled, Err(MergeError::UpgradeFirst { .. })), "{theirs}");
-            pulled = maniac_merge::pull(&db, &main, &origin, &options(&format!("{words}, merge schemas")));
+            assert!(
+                matches!(pulled, Err(MergeError::UpgradeFirst { .. })),
+                "{theirs}"
+            );
+            pulled = maniac_merge::pull(
+                &db,
+                &main,
+                &origin,
+                &options(&format!("{words}, merge schemas")),
+            );
         }
         assert_eq!(outcome(&db, pulled), *expected, "{ours}; {theirs}");
-        assert_eq!(db.prepare("SELECT * FROM maniac_resolved_conflicts").is_ok(), ["ours", "theirs"].contains(words));
+        assert_eq!(
+            db.prepare("SELECT * FROM maniac_resolved_conflicts")
+                .is_ok(),
+            ["ours", "theirs"].contains(words)
+        );
     }
 }
 
@@ -124,17 +215,27 @@ fn a_migration_equals_its_script_at_the_cutover() {
 #[test]
 fn a_write_can_hold_a_cutover_or_make_it_fail() {
     for (script, writes, expected) in [
-        ("CREATE UNIQUE INDEX i ON t(a)", "INSERT INTO t VALUES (3, 'a')", r#"is held: the row {"id":3} of t"#),
+        (
+            "CREATE UNIQUE INDEX i ON t(a)",
+            "INSERT INTO t VALUES (3, 'a')",
+            r#"is held: the row {"id":3} of t"#,
+        ),
         (
             "ALTER TABLE k ADD t REFERENCES t; UPDATE k SET t = code",
             "INSERT INTO k VALUES (9)",
             "refers to no row of t",
         ),
-        ("ALTER TABLE t ADD b", "DROP TABLE c", "has failed, and its source is unchanged: the schema"),
+        (
+            "ALTER TABLE t ADD b",
+            "DROP TABLE c",
+            "has failed, and its source is unchanged: the schema",
+        ),
     ] {
         migrate(script, writes, |db, main| {
             let before = rows(db, ALL);
-            let message = Migration::cut_over(main, "m", OBSERVER).unwrap_err().to_string();
+            let message = Migration::cut_over(main, "m", OBSERVER)
+                .unwrap_err()
+                .to_string();
             assert!(message.contains(expected), "{message}");
             assert_eq!(rows(db, ALL), before);
         });
@@ -143,7 +244,10 @@ fn a_write_can_hold_a_cutover_or_make_it_fail() {
 
 #[test]
 fn a_rollback_loses_no_write() {
-    for (later, lost, expected) in [("UPDATE t SET a = 'x'", 0, "1,x 2,x"), ("UPDATE t SET b = id", 1, "1,a,1 2,b,2")] {
+    for (later, lost, expected) in [
+        ("UPDATE t SET a = 'x'", 0, "1,x 2,x"),
+        ("UPDATE t SET b = id", 1, "1,a,1 2,b,2"),
+    ] {
         migrate("ALTER TABLE t ADD b DEFAULT 1", "", |db, main| {
             Migration::cut_over(main, "m", OBSERVER).unwrap();
             db.execute_batch(later).unwrap();
@@ -163,7 +267,17 @@ fn a_held_snapshot_opens_after_its_version_is_pruned() {
     let snapshot = main.head().unwrap();
     db.execute_batch("DELETE FROM t").unwrap();
     rows(&db, "SELECT maniac_retain(0), maniac_gc()");
-    let uri = format!("file:{}/s?vfs=maniac&at={}", folder.path().display(), snapshot.version());
+    let uri = format!(
+        "file:{}/s?vfs=maniac&at={}",
+        folder.path().display(),
+        snapshot.version()
+    );
     assert!(Connection::open(uri).is_err(), "the version is pruned");
-    assert_eq!(rows(&maniac_sqlite_host::private_connection::to_snapshot(&snapshot).unwrap(), ALL), "1,a 2,b");
+    assert_eq!(
+        rows(
+            &maniac_sqlite_host::private_connection::to_snapshot(&snapshot).unwrap(),
+            ALL
+        ),
+        "1,a 2,b"
+    );
 }

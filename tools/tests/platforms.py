@@ -41,7 +41,10 @@ class Platform(test_packages.Environment):
                 {second} {options} fsck app.db
                 {second} {options} restore {bucket} restored.db
                 {second} {options} export app.db.maniac exported.db""")
-            dumps = {self.sh(f"sqlite3 {number}/{name}.db .sha3sum") for name in ("app", "restored", "exported")}
+            dumps = {
+                self.sh(f"sqlite3 {number}/{name}.db .sha3sum")
+                for name in ("app", "restored", "exported")
+            }
             self.assertEqual(len(dumps), 1)
 
 
@@ -81,7 +84,9 @@ class Arm(Platform):
             "MANIAC_DIST": self.dist,
             "MANIAC_DUCKDB": self.duckdb,
             "MANIAC_SQLITE3": self.emulated("arm/sqlite3", HOSTS / "arm/root/usr/bin/sqlite3"),
-            "MANIAC_DUCKLAKE": next(HOSTS.glob("arm/duckdb_extension_ducklake/extensions/*/ducklake.duckdb_extension")),
+            "MANIAC_DUCKLAKE": next(
+                HOSTS.glob("arm/duckdb_extension_ducklake/extensions/*/ducklake.duckdb_extension")
+            ),
         }
         tests = r"test(/::pages::smoke_(sqlite|lakes)$/) | test(/^(store|branches|encryption|vfs)\/[^\/]*$/)"
         tests += r" | test(/^(mirror\/(materialized_views|driver_values)|lake\/tables)$/)"
@@ -98,13 +103,18 @@ class Musl(Platform):
         self.add_to_path(command.parent)
         self.check_command()
         self.check_interchange(command)
-        self.assertIn("only the packages for glibc", self.sh("maniac query 3/app.db 'FROM t'", code=1))
+        self.assertIn(
+            "only the packages for glibc", self.sh("maniac query 3/app.db 'FROM t'", code=1)
+        )
 
     def test_the_wheel_and_the_npm_package(self):
         """No Python or Node for Debian's musl is at hand, so the command loads their extension."""
         wheel, package = next(self.packages.glob("*-musllinux_1_2_*.whl")), self.unpack("*.tgz")
         self.assertEqual(json.loads((package / "package.json").read_text())["libc"], ["musl"])
-        self.assertTrue(zipfile.ZipFile(wheel).read("sqlite_maniac/lib/maniac.so") == (package / "lib/maniac.so").read_bytes())
+        self.assertTrue(
+            zipfile.ZipFile(wheel).read("sqlite_maniac/lib/maniac.so")
+            == (package / "lib/maniac.so").read_bytes()
+        )
         self.add_to_path(package / "bin")
         self.check_command()
 
@@ -112,18 +122,32 @@ class Musl(Platform):
         command = self.unpack("*-static-*.tar.gz") / "maniac"
         self.assertNotIn("INTERP", self.sh(f"readelf --program-headers {command}"))
         self.check_interchange(command)
-        self.assertIn("linked statically", self.sh(f"{command} sql 3/app.db --load other.so 'SELECT 1'", code=1))
-        self.assertIn("only the packages for glibc", self.sh(f"{command} query 3/app.db 'FROM t'", code=1))
+        self.assertIn(
+            "linked statically",
+            self.sh(f"{command} sql 3/app.db --load other.so 'SELECT 1'", code=1),
+        )
+        self.assertIn(
+            "only the packages for glibc", self.sh(f"{command} query 3/app.db 'FROM t'", code=1)
+        )
 
     def check_run(self, root, user, directory, command):
         """Runs an application twice. The second time, its database comes from the bucket."""
         # The application is a second static program with SQLite, which writes the plain file.
         application = f"{command} sql scratch.maniac --create \"ATTACH 'file:app.db?vfs=unix' AS app; CREATE TABLE IF NOT EXISTS app.t(x);"
         application += " INSERT INTO t VALUES (7); SELECT 'rows=' || count(*) FROM t\""
-        identity = f"--setuid {user} --setgid {user}" if os.geteuid() == 0 else f"--map-user {user} --map-group {user}"
+        identity = (
+            f"--setuid {user} --setgid {user}"
+            if os.geteuid() == 0
+            else f"--map-user {user} --map-group {user}"
+        )
         enter = f"unshare --pid --fork --root '{root}' --wd {directory} {identity}"
         for rows in 1, 2:
-            self.assertIn(f"rows={rows}", self.sh(f"{enter} {command} run app.db --remote file://{directory}/bucket -- {application}"))
+            self.assertIn(
+                f"rows={rows}",
+                self.sh(
+                    f"{enter} {command} run app.db --remote file://{directory}/bucket -- {application}"
+                ),
+            )
             self.assertEqual((root / directory[1:] / "app.db").stat().st_uid, os.geteuid() or user)
             self.sh(f"rm -r '{root}{directory}'/app.db*")
 
@@ -141,7 +165,9 @@ class Musl(Platform):
                     files.extractall(self.home / "root", numeric_owner=True)
         user = int(config["User"].split(":")[0])
         self.assertNotEqual(user, 0)
-        self.assertIn("BEGIN CERTIFICATE", (self.home / "root/etc/ssl/certs/ca-certificates.crt").read_text())
+        self.assertIn(
+            "BEGIN CERTIFICATE", (self.home / "root/etc/ssl/certs/ca-certificates.crt").read_text()
+        )
         self.check_run(self.home / "root", user, config["WorkingDir"], *config["Entrypoint"])
 
 

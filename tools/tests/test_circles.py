@@ -28,7 +28,9 @@ def imports(text):
     for public, tree in USE.findall(text):
         while "{" in tree:
             # `a::{b, c}` becomes `a::b,a::c`, the innermost braces first.
-            tree = BRACES.sub(lambda braces: ",".join(braces[1] + leaf for leaf in leaves(braces[2])), tree)
+            tree = BRACES.sub(
+                lambda braces: ",".join(braces[1] + leaf for leaf in leaves(braces[2])), tree
+            )
         for leaf in leaves(tree):
             path, _, name = leaf.partition(" as ")
             path = tuple(path.removesuffix("::self").split("::"))
@@ -101,12 +103,18 @@ def find_cycles(needs):
     cycles = set()
     for module, reached in reachable.items():
         cycles.add(frozenset(other for other in reached if module in reachable[other]))
-    return sorted(sorted("/".join(module) or "lib" for module in cycle) for cycle in cycles if cycle)
+    return sorted(
+        sorted("/".join(module) or "lib" for module in cycle) for cycle in cycles if cycle
+    )
 
 
 class Circles(unittest.TestCase):
     def test_no_crate_has_any(self):
-        roots = [f"{folder}/src/{name}.rs" for folder in ("*", "[!.]*/*", "shared/*/*") for name in ("lib", "main")]
+        roots = [
+            f"{folder}/src/{name}.rs"
+            for folder in ("*", "[!.]*/*", "shared/*/*")
+            for name in ("lib", "main")
+        ]
         crates = [root.parent for pattern in roots for root in ROOT.glob(pattern)]
         self.assertIn(ROOT / "clients/cli/src", crates)
         for source in crates:

@@ -22,7 +22,9 @@ class Footer(unittest.TestCase):
         self.assertEqual(len(made), 534)
         self.assertEqual(made[:22], b"\x00\x93\x04\x10duckdb_signature\x80\x04")
         fields = [made[at : at + 32].rstrip(b"\x00") for at in range(22, 278, 32)]
-        self.assertEqual(fields, [b"", b"", b"", b"C_STRUCT", b"v0.1.0", b"v1.2.0", b"linux_amd64", b"4"])
+        self.assertEqual(
+            fields, [b"", b"", b"", b"C_STRUCT", b"v0.1.0", b"v1.2.0", b"linux_amd64", b"4"]
+        )
         self.assertEqual(made[278:], b"\x00" * 256)
 
     def test_lengths_in_the_section_header_are_true(self):

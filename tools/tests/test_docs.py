@@ -8,11 +8,34 @@ import unittest
 ROOT = pathlib.Path(__file__).resolve().parents[2]
 LONGEST_LINE = 100
 LONGEST_DESIGN_NOTE = 200
-SOURCE_SUFFIXES = {"", ".c", ".cpp", ".h", ".js", ".proto", ".py", ".rs", ".sh", ".slt", ".sql", ".toml", ".ts", ".yml"}
+SOURCE_SUFFIXES = {
+    "",
+    ".c",
+    ".cpp",
+    ".h",
+    ".js",
+    ".proto",
+    ".py",
+    ".rs",
+    ".sh",
+    ".slt",
+    ".sql",
+    ".toml",
+    ".ts",
+    ".yml",
+}
 # Written by bench/run.sh.
 GENERATED = ROOT / "bench" / "results"
 # The pages that people read first. Their tables and links must fit in a line too.
-STRICT = [ROOT / name for name in ("README.md", "docs/guides/sqlite.md", "docs/guides/duckdb.md", "docs/guides/lakes.md")]
+STRICT = [
+    ROOT / name
+    for name in (
+        "README.md",
+        "docs/guides/sqlite.md",
+        "docs/guides/duckdb.md",
+        "docs/guides/lakes.md",
+    )
+]
 
 
 def pages():
@@ -68,8 +91,16 @@ def sources():
     """The files of code and configuration, without the output of builds and tools."""
     for folder, children, names in os.walk(ROOT):
         built = {"target", "dist", "node_modules"}
-        children[:] = [name for name in children if name in (".ci", ".github") or name[0] != "." and name not in built]
-        yield from (pathlib.Path(folder, name) for name in names if pathlib.Path(name).suffix in SOURCE_SUFFIXES)
+        children[:] = [
+            name
+            for name in children
+            if name in (".ci", ".github") or name[0] != "." and name not in built
+        ]
+        yield from (
+            pathlib.Path(folder, name)
+            for name in names
+            if pathlib.Path(name).suffix in SOURCE_SUFFIXES
+        )
 
 
 def dead_citations(text):
@@ -104,12 +135,21 @@ class Docs(unittest.TestCase):
         self.assertEqual([missing for page in pages() for missing in missing_sources(page)], [])
 
     def test_sources_cite_pages_that_exist(self):
-        dead = {path: list(dead_citations(path.read_text(errors="replace"))) for path in sources() if path.is_file()}
+        dead = {
+            path: list(dead_citations(path.read_text(errors="replace")))
+            for path in sources()
+            if path.is_file()
+        }
         self.assertIn(ROOT / "duckdb-ext/src/lib.rs", dead)
         self.assertEqual({path: cited for path, cited in dead.items() if cited}, {})
 
     def test_dead_citations_are_found(self):
-        for page, is_dead in ("format.md", False), ("design/testing.md#tiers", False), ("format.md#x", True), ("x.md", True):
+        for page, is_dead in (
+            ("format.md", False),
+            ("design/testing.md#tiers", False),
+            ("format.md#x", True),
+            ("x.md", True),
+        ):
             self.assertEqual(any(dead_citations(f"See docs/{page}.")), is_dead, page)
 
     def test_the_tests_of_features_exist(self):
@@ -125,18 +165,24 @@ class Docs(unittest.TestCase):
         notes = [page for page in pages() if page.match("docs/design/[a-z]*.md")]
         self.assertGreater(len(notes), 0)
         lengths = {page.name: len(page.read_text().splitlines()) for page in notes}
-        self.assertEqual({name: lines for name, lines in lengths.items() if lines > LONGEST_DESIGN_NOTE}, {})
+        self.assertEqual(
+            {name: lines for name, lines in lengths.items() if lines > LONGEST_DESIGN_NOTE}, {}
+        )
 
     def test_every_design_note_is_in_the_index(self):
         folder = ROOT / "docs" / "design"
         index = (folder / "README.md").read_text()
-        self.assertEqual([note.name for note in folder.glob("[a-z]*.md") if f"({note.name})" not in index], [])
+        self.assertEqual(
+            [note.name for note in folder.glob("[a-z]*.md") if f"({note.name})" not in index], []
+        )
 
     def test_every_page_is_in_the_manual(self):
         summary = (ROOT / "docs" / "SUMMARY.md").read_text()
         manual = ROOT / "docs"
         folders = [manual, manual / "guides", manual / "reference"]
-        chapters = [page.relative_to(manual) for folder in folders for page in folder.glob("[a-z]*.md")]
+        chapters = [
+            page.relative_to(manual) for folder in folders for page in folder.glob("[a-z]*.md")
+        ]
         self.assertEqual([page for page in chapters if f"({page})" not in summary], [])
 
 

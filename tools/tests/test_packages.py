@@ -27,8 +27,14 @@ release_only = unittest.skipUnless(IS_RELEASE, "make test-dist runs it")
 def setUpModule():
     global PACKAGES, PYTHON
     able = "import sqlite3; sqlite3.Connection.load_extension"
-    candidates = filter(None, [os.environ.get("MANIAC_PYTHON"), sys.executable, shutil.which("/usr/bin/python3")])
-    PYTHON = next(python for python in candidates if not subprocess.run([python, "-c", able], capture_output=True).returncode)
+    candidates = filter(
+        None, [os.environ.get("MANIAC_PYTHON"), sys.executable, shutil.which("/usr/bin/python3")]
+    )
+    PYTHON = next(
+        python
+        for python in candidates
+        if not subprocess.run([python, "-c", able], capture_output=True).returncode
+    )
     if IS_RELEASE:
         PACKAGES = pathlib.Path(os.environ["MANIAC_PACKAGES"]).resolve()
         return
@@ -42,13 +48,19 @@ def setUpModule():
 
 def blocks(page):
     """Returns the label and the text of each code block of a page in docs/."""
-    return re.findall(r"^```(.*)\n((?s:.*?))^```$", (ROOT / "docs" / page).read_text(), re.MULTILINE)
+    return re.findall(
+        r"^```(.*)\n((?s:.*?))^```$", (ROOT / "docs" / page).read_text(), re.MULTILINE
+    )
 
 
 def examples(page, label):
     """Returns the blocks with a label, each with the output that follows it."""
     found = blocks(page)
-    pairs = [(text, after[1]) for (name, text), after in zip(found, found[1:]) if name == label and after[0] == "text"]
+    pairs = [
+        (text, after[1])
+        for (name, text), after in zip(found, found[1:])
+        if name == label and after[0] == "text"
+    ]
     assert pairs, f"{page} has no example {label}"
     return pairs
 
@@ -63,7 +75,14 @@ class Environment(unittest.TestCase):
 
     def sh(self, script, code=0, **variables):
         variables = {**self.variables, **{name: str(value) for name, value in variables.items()}}
-        done = subprocess.run(["sh", "-ec", script], cwd=self.home, env=variables, capture_output=True, text=True, timeout=900)
+        done = subprocess.run(
+            ["sh", "-ec", script],
+            cwd=self.home,
+            env=variables,
+            capture_output=True,
+            text=True,
+            timeout=900,
+        )
         self.assertEqual(done.returncode, code, done.stdout + done.stderr)
         return done.stdout + done.stderr
 
@@ -79,7 +98,9 @@ class Environment(unittest.TestCase):
 
     def python(self, program, *hosts, code=0, python="python"):
         self.write("program.py", program)
-        return self.sh(f"{python} program.py", code, PYTHONPATH=":".join(str(HOSTS / host) for host in hosts))
+        return self.sh(
+            f"{python} program.py", code, PYTHONPATH=":".join(str(HOSTS / host) for host in hosts)
+        )
 
     def add_to_path(self, directory):
         self.variables["PATH"] = f"{directory}:{self.variables['PATH']}"
@@ -101,16 +122,22 @@ class Wheel(Environment):
     def setUp(self):
         super().setUp()
         pip = f"'{sys.executable}' -m pip --python venv/bin/python"
-        self.sh(f"'{PYTHON}' -m venv --without-pip venv; {pip} install -q --no-index '{next(PACKAGES.glob('*.whl'))}'")
+        self.sh(
+            f"'{PYTHON}' -m venv --without-pip venv; {pip} install -q --no-index '{next(PACKAGES.glob('*.whl'))}'"
+        )
         self.add_to_path(self.home / "venv/bin")
 
     def test_the_examples(self):
         self.check_command()
-        for program, shown in examples("guides/languages.md", "python run") + examples("guides/routing.md", "python run"):
+        for program, shown in examples("guides/languages.md", "python run") + examples(
+            "guides/routing.md", "python run"
+        ):
             self.assertEqual(self.python(program, "1.5.5", "orms"), shown)
         self.write_files("guides/languages.md")
         for options in "", "-n 2":
-            self.assertIn("2 passed", self.sh(f"python -m pytest {options}", PYTHONPATH=HOSTS / "pytest"))
+            self.assertIn(
+                "2 passed", self.sh(f"python -m pytest {options}", PYTHONPATH=HOSTS / "pytest")
+            )
         self.assertNotIn("test-", self.sh("maniac branch shop.maniac"))
 
     def test_the_runnable_examples(self):
@@ -118,7 +145,10 @@ class Wheel(Environment):
         self.assertTrue(programs)
         for program in programs:
             expected = re.sub(r"(?m)^# ", "", program.read_text().split("# Output:\n")[1])
-            self.sh(f"mkdir {program.stem}; cd {program.stem}; '{program}' > output", PYTHONPATH=HOSTS / "1.5.5")
+            self.sh(
+                f"mkdir {program.stem}; cd {program.stem}; '{program}' > output",
+                PYTHONPATH=HOSTS / "1.5.5",
+            )
             self.assertEqual((self.home / program.stem / "output").read_text(), expected, program)
 
     @release_only
@@ -133,9 +163,15 @@ class Wheel(Environment):
 
     def test_errors_name_the_reason(self):
         for program, reason in [
-            ("m.connect('s.maniac').close(); m.connect('s.maniac', branch='none')", 'OperationalError: maniac: not found: no branch "none"'),
+            (
+                "m.connect('s.maniac').close(); m.connect('s.maniac', branch='none')",
+                'OperationalError: maniac: not found: no branch "none"',
+            ),
             ("m.load(object())", "cannot load extensions. Use the Python of your distribution"),
-            ("import duckdb; m.load_duckdb(duckdb.connect())", "config={'allow_unsigned_extensions': 'true'}"),
+            (
+                "import duckdb; m.load_duckdb(duckdb.connect())",
+                "config={'allow_unsigned_extensions': 'true'}",
+            ),
         ]:
             output = self.python(f"import sqlite_maniac as m; {program}", "1.5.5", code=1)
             self.assertIn(reason, output.splitlines()[-1])
@@ -169,9 +205,17 @@ class Users{0}({1}):
         self.assertEqual(connection.cursor().execute("PRAGMA maniac_read").fetchone(), ("linearizable",))
 """
         imports = "from django.contrib.auth.models import User\nfrom django.db import connection\nfrom django.test import *\n"
-        self.write("site1/tests.py", imports + "".join(case.format(*pair) for pair in enumerate(["TestCase", "TransactionTestCase"] * 2)))
+        self.write(
+            "site1/tests.py",
+            imports
+            + "".join(
+                case.format(*pair) for pair in enumerate(["TestCase", "TransactionTestCase"] * 2)
+            ),
+        )
         self.sh("python manage.py migrate")
-        self.assertEqual(self.sh("echo 'SELECT maniac_branch();' | python manage.py dbshell"), "main\n")
+        self.assertEqual(
+            self.sh("echo 'SELECT maniac_branch();' | python manage.py dbshell"), "main\n"
+        )
         for options in "--keepdb", "--noinput --parallel 2":
             self.assertIn("Ran 4 tests", self.sh(f"python manage.py test {options}"))
         self.assertEqual([store.name for store in self.home.glob("*.maniac")], ["db.maniac"])
@@ -183,7 +227,10 @@ class Users{0}({1}):
         self.add_to_path(HOSTS / "dbt/bin")
         self.variables.update(PYTHONPATH=str(HOSTS / "dbt"), DO_NOT_TRACK="1")
         total = "import duckdb; print(duckdb.connect('analytics.duckdb').sql('SELECT sum(revenue) FROM revenue').fetchall())"
-        for change, expected in ("sqlite3 < app.sql", 55.5), ("sqlite3 app.db 'DELETE FROM orders WHERE id = 1'", 35.5):
+        for change, expected in (
+            ("sqlite3 < app.sql", 55.5),
+            ("sqlite3 app.db 'DELETE FROM orders WHERE id = 1'", 35.5),
+        ):
             self.sh(f"{change}\n{dict(found)['sh dbt']}")
             self.assertEqual(self.python(total, "dbt"), f"[({expected},)]\n")
 
@@ -194,12 +241,19 @@ class Users{0}({1}):
         self.write("app.sql", blocks("guides/recipes.md")[0][1])
         self.sh("cat app.sql live/tables.sql | sqlite3 -bail")
         self.add_to_path(HOSTS / "dbt/bin")
-        self.variables.update(PYTHONPATH=str(HOSTS / "dbt"), DO_NOT_TRACK="1", DBT_PROFILES_DIR=str(self.home))
+        self.variables.update(
+            PYTHONPATH=str(HOSTS / "dbt"), DO_NOT_TRACK="1", DBT_PROFILES_DIR=str(self.home)
+        )
         build = f"cd live\n{dict(blocks('guides/recipes.md'))['sh dbt']}"
         self.sh(build.replace("dbt build", "dbt deps\ndbt build --threads 4"))
-        self.assertIn("would remove rows", self.sh(build.replace("dbt build", "dbt run --empty -s stg_payments"), code=1))
+        self.assertIn(
+            "would remove rows",
+            self.sh(build.replace("dbt build", "dbt run --empty -s stg_payments"), code=1),
+        )
         # The models follow a change without dbt.
-        self.sh("sqlite3 app.db \"INSERT INTO orders VALUES (3, 'ada', 4); INSERT INTO payments VALUES (4, 3, 'cash', 400)\"")
+        self.sh(
+            "sqlite3 app.db \"INSERT INTO orders VALUES (3, 'ada', 4); INSERT INTO payments VALUES (4, 3, 'cash', 400)\""
+        )
         read = """import duckdb, sqlite_maniac
 db = duckdb.connect('live/analytics.duckdb', config={'allow_unsigned_extensions': 'true'})
 db.execute(f"LOAD '{sqlite_maniac.duckdb_path()}'; CALL maniac_attach('app.db'); CALL maniac_wait('app')")
@@ -208,9 +262,13 @@ print(db.sql("SELECT list(view ORDER BY view) FROM maniac_views() WHERE class = 
         expected = "[('ada', 2, {}), ('edsger', 0, None), ('grace', 1, 35.5)]\n['main__fees', 'main__typical_order']\n"
         self.assertEqual(self.python(read, "dbt"), expected.format(24.0))
         # A model that others read gets a new input. The project's tests require fresh rows.
-        self.write("live/models/card_payments.sql", "SELECT * FROM app.payments WHERE method = 'card'")
+        self.write(
+            "live/models/card_payments.sql", "SELECT * FROM app.payments WHERE method = 'card'"
+        )
         model = self.home / "live/models/staging/stg_payments.sql"
-        model.write_text(model.read_text().replace("source('app', 'payments')", "ref('card_payments')"))
+        model.write_text(
+            model.read_text().replace("source('app', 'payments')", "ref('card_payments')")
+        )
         self.sh("sqlite3 app.db 'UPDATE payments SET cents = 1600 WHERE id = 1'")
         self.sh(build)
         self.assertEqual(self.python(read, "dbt"), expected.format(16.0))
@@ -220,19 +278,31 @@ class Npm(Environment):
     def test_the_examples(self):
         self.add_to_path(NODE / "bin")
         npm = f"node '{NODE}/lib/node_modules/npm/bin/npm-cli.js'"
-        self.sh(f"echo {{}} > package.json; {npm} install --offline --no-audit --no-fund '{next(PACKAGES.glob('*.tgz'))}'")
+        self.sh(
+            f"echo {{}} > package.json; {npm} install --offline --no-audit --no-fund '{next(PACKAGES.glob('*.tgz'))}'"
+        )
         self.add_to_path(self.home / "node_modules/.bin")
         self.check_command()
-        modules, ((program, shown),) = self.home / "node_modules", examples("guides/languages.md", "js run")
+        modules, ((program, shown),) = (
+            self.home / "node_modules",
+            examples("guides/languages.md", "js run"),
+        )
         (modules / "@duckdb").mkdir()
         (modules / "better-sqlite3").symlink_to(HOSTS / "node/node_modules/better-sqlite3")
-        builtin = program.replace("require('better-sqlite3')", "require('node:sqlite').DatabaseSync")
+        builtin = program.replace(
+            "require('better-sqlite3')", "require('node:sqlite').DatabaseSync"
+        )
         for text, duckdb in (program, "duckdb1"), (builtin, "duckdb2"):
             (modules / "@duckdb/node-api").symlink_to(HOSTS / "node/node_modules" / duckdb)
             self.write("tour.js", text)
             self.assertEqual(self.sh("node --no-warnings tour.js"), shown)
-            self.write("fail.js", text.split("\n\n")[0] + "\nmaniac.connect(Database, 'till.maniac', { at: 'none' })")
-            self.assertIn("Error: maniac: not found: ", self.sh("node --no-warnings fail.js", code=1))
+            self.write(
+                "fail.js",
+                text.split("\n\n")[0] + "\nmaniac.connect(Database, 'till.maniac', { at: 'none' })",
+            )
+            self.assertIn(
+                "Error: maniac: not found: ", self.sh("node --no-warnings fail.js", code=1)
+            )
             self.sh("rm -r till.maniac node_modules/@duckdb/node-api")
 
 
@@ -246,12 +316,18 @@ class Archives(Environment):
         self.add_to_path(self.home / "links")
         self.check_command()
         self.sh(f"maniac serve --check '{directory}/share/maniac/maniac.toml'")
-        version = self.sh(f"sqlite3 -cmd '.load {directory}/lib/maniac' :memory: 'SELECT maniac_version()'")
+        version = self.sh(
+            f"sqlite3 -cmd '.load {directory}/lib/maniac' :memory: 'SELECT maniac_version()'"
+        )
         self.assertEqual(version, packages.VERSION + "\n")
 
     def test_the_duckdb_repository(self):
         repository = self.unpack("*-duckdb-repository-*.tar.gz")
-        signed, unsigned = (text.replace("/opt", str(self.home)) for label, text in blocks("guides/install.md") if label == "sql")
+        signed, unsigned = (
+            text.replace("/opt", str(self.home))
+            for label, text in blocks("guides/install.md")
+            if label == "sql"
+        )
         self.sh("sqlite3 app.db 'CREATE TABLE t(n INTEGER PRIMARY KEY); INSERT INTO t VALUES (7)'")
 
         def install(version, sql, config, code=0):
@@ -259,7 +335,9 @@ class Archives(Environment):
             program = f"import duckdb; print(duckdb.connect(config={config}).execute({query!r}).fetchall())"
             return self.python(program, version, code=code, python=f"'{sys.executable}'")
 
-        self.assertEqual(install("1.5.5", unsigned, {"allow_unsigned_extensions": "true"}), "[(7,)]\n")
+        self.assertEqual(
+            install("1.5.5", unsigned, {"allow_unsigned_extensions": "true"}), "[(7,)]\n"
+        )
         self.assertEqual(install("2.0.1", signed, {}), "[(7,)]\n")
         shutil.rmtree(self.home / ".duckdb")
         extension = next(repository.glob("v2.0.1/*/*.gz"))
@@ -270,7 +348,9 @@ class Archives(Environment):
 
     @release_only
     def test_the_binaries_need_glibc_2_28_at_most(self):
-        self.assertLessEqual(int(re.search(r"manylinux_2_(\d+)_", next(PACKAGES.glob("*.whl")).name)[1]), 28)
+        self.assertLessEqual(
+            int(re.search(r"manylinux_2_(\d+)_", next(PACKAGES.glob("*.whl")).name)[1]), 28
+        )
 
     def test_only_a_development_build_has_the_test_switch(self):
         extension = self.unpack("maniac-*-linux-*.tar.gz") / "lib/maniac.duckdb_extension"
@@ -279,10 +359,22 @@ class Archives(Environment):
     @release_only
     def test_the_crate(self):
         crate, libraries = self.unpack("*.crate"), self.unpack("maniac-*-linux-*.tar.gz") / "lib"
-        duckdb = next(HOSTS.glob("node/node_modules/duckdb2/node_modules/@duckdb/node-bindings-linux-*/libduckdb.so")).parent
-        variables = {"MANIAC_LIB_DIR": libraries, "DUCKDB_LIB_DIR": duckdb, "LD_LIBRARY_PATH": duckdb, "CARGO_PROFILE_DEV_DEBUG": "false"}
+        duckdb = next(
+            HOSTS.glob(
+                "node/node_modules/duckdb2/node_modules/@duckdb/node-bindings-linux-*/libduckdb.so"
+            )
+        ).parent
+        variables = {
+            "MANIAC_LIB_DIR": libraries,
+            "DUCKDB_LIB_DIR": duckdb,
+            "LD_LIBRARY_PATH": duckdb,
+            "CARGO_PROFILE_DEV_DEBUG": "false",
+        }
         self.variables = dict(os.environ)
-        output = self.sh(f"cd '{crate}'; cargo test --locked --features duckdb --target-dir '{ROOT}/target/crate'", **variables)
+        output = self.sh(
+            f"cd '{crate}'; cargo test --locked --features duckdb --target-dir '{ROOT}/target/crate'",
+            **variables,
+        )
         self.assertIn("a_replica_follows_a_store ... ok", output)
 
 

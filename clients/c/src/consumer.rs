@@ -13,7 +13,10 @@ use crate::cursor::Cursor;
 
 /// A failure of a [`Consumer`].
 #[derive(Debug, thiserror::Error)]
-#[allow(missing_docs, reason = "the messages describe the variants and their fields")]
+#[allow(
+    missing_docs,
+    reason = "the messages describe the variants and their fields"
+)]
 pub enum ConsumerError {
     #[error(transparent)]
     Store(#[from] StoreError),
@@ -32,7 +35,9 @@ impl ConsumerError {
             ConsumerError::Store(error) => error.kind(),
             ConsumerError::History(error) => error.kind(),
             // `InvalidData` means that the path names a file other than a cursor.
-            ConsumerError::Cursor { source, .. } if source.kind() == io::ErrorKind::InvalidData => Kind::Input,
+            ConsumerError::Cursor { source, .. } if source.kind() == io::ErrorKind::InvalidData => {
+                Kind::Input
+            }
             ConsumerError::Cursor { source, .. } => Kind::of_io(source),
             ConsumerError::Misuse(_) => Kind::Input,
         }
@@ -53,19 +58,39 @@ impl Consumer {
     ///
     /// # Errors
     /// Fails if the store, branch or version does not exist, or the cursor file is invalid.
-    pub fn open(path: &Path, branch: &str, cursor: Option<&Path>, from: Version) -> Result<Consumer, ConsumerError> {
-        let store = Store::open(path, OpenOptions { create: false, ..OpenOptions::default() })?;
+    pub fn open(
+        path: &Path,
+        branch: &str,
+        cursor: Option<&Path>,
+        from: Version,
+    ) -> Result<Consumer, ConsumerError> {
+        let store = Store::open(
+            path,
+            OpenOptions {
+                create: false,
+                ..OpenOptions::default()
+            },
+        )?;
         let branch = store.refs().branch(branch)?.id;
         let cursor = cursor.map(|path| {
-            let cursor =
-                Cursor::open(path).map_err(|source| ConsumerError::Cursor { path: path.to_owned(), source })?;
+            let cursor = Cursor::open(path).map_err(|source| ConsumerError::Cursor {
+                path: path.to_owned(),
+                source,
+            })?;
             Ok::<_, ConsumerError>((path.to_owned(), cursor))
         });
         let cursor = cursor.transpose()?;
-        let after = cursor.as_ref().map_or(from, |(_, cursor)| cursor.version().max(from));
+        let after = cursor
+            .as_ref()
+            .map_or(from, |(_, cursor)| cursor.version().max(from));
         // A version after the head must belong to another store, and is rejected.
         store.refs().resolve(branch, VersionRef::Version(after))?;
-        Ok(Consumer { reader: Stream::new(&store, branch).catch_up(after)?, store, cursor, rows: None })
+        Ok(Consumer {
+            reader: Stream::new(&store, branch).catch_up(after)?,
+            store,
+            cursor,
+            rows: None,
+        })
     }
 
     /// Returns the head of the branch.
@@ -84,7 +109,9 @@ impl Consumer {
     /// Fails if the transaction cannot be read or is no longer retained.
     pub fn next_transaction(&mut self) -> Result<Option<Entry>, ConsumerError> {
         self.rows = None;
-        let Some((entry, rows)) = self.reader.poll()? else { return Ok(None) };
+        let Some((entry, rows)) = self.reader.poll()? else {
+            return Ok(None);
+        };
         self.rows = Some((entry.version, rows));
         Ok(Some(entry))
     }
@@ -94,9 +121,13 @@ impl Consumer {
     /// # Errors
     /// Fails if the changeset is corrupt.
     pub fn next_row(&mut self) -> Result<Option<TableRow>, ConsumerError> {
-        let Some((version, rows)) = &mut self.rows else { return Ok(None) };
+        let Some((version, rows)) = &mut self.rows else {
+            return Ok(None);
+        };
         let version = *version;
-        rows.next().transpose().map_err(|source| HistoryError::Changeset { version, source }.into())
+        rows.next()
+            .transpose()
+            .map_err(|source| HistoryError::Changeset { version, source }.into())
     }
 
     /// Waits for an undelivered transaction. Returns false on timeout.
@@ -114,13 +145,21 @@ impl Consumer {
     pub fn acknowledge(&mut self, version: Version) -> Result<(), ConsumerError> {
         let delivered = self.reader.last_version();
         if version > delivered {
-            let message = format!("version {version} cannot be acknowledged: {delivered} was delivered last");
+            let message =
+                format!("version {version} cannot be acknowledged: {delivered} was delivered last");
             return Err(ConsumerError::Misuse(message));
         }
         let Some((path, cursor)) = &mut self.cursor else {
-            return Err(ConsumerError::Misuse("this consumer was opened without a cursor file".into()));
+            return Err(ConsumerError::Misuse(
+                "this consumer was opened without a cursor file".into(),
+            ));
         };
-        cursor.advance(version).map_err(|source| ConsumerError::Cursor { path: path.clone(), source })
+        cursor
+            .advance(version)
+            .map_err(|source| ConsumerError::Cursor {
+                path: path.clone(),
+                source,
+            })
     }
 }
 
@@ -132,7 +171,9 @@ mod tests {
     fn errors_say_what_can_be_done() {
         let directory = tempfile::tempdir().unwrap();
         let kind = |path: &Path, branch: &str, cursor: Option<&Path>, from: u64| {
-            Consumer::open(path, branch, cursor, Version(from)).err().map(|error| error.kind())
+            Consumer::open(path, branch, cursor, Version(from))
+                .err()
+                .map(|error| error.kind())
         };
         let store = directory.path().join("s.maniac");
         assert_eq!(kind(&store, "main", None, 0), Some(Kind::NotFound));
@@ -140,7 +181,16 @@ mod tests {
         std::fs::write(store.join("other"), "no store").unwrap();
         assert_eq!(kind(&store, "main", None, 0), Some(Kind::NotFound));
         std::fs::remove_file(store.join("other")).unwrap();
-        drop(Store::open(&store, OpenOptions { create: true, ..OpenOptions::default() }).unwrap());
+        drop(
+            Store::open(
+                &store,
+                OpenOptions {
+                    create: true,
+                    ..OpenOptions::default()
+                },
+            )
+            .unwrap(),
+        );
         assert_eq!(kind(&store, "main", None, 0), None);
         assert_eq!(kind(&store, "nowhere", None, 0), Some(Kind::NotFound));
         assert_eq!(kind(&store, "main", None, 9), Some(Kind::NotFound));
@@ -148,6 +198,9 @@ mod tests {
         std::fs::write(&cursor, "seven").unwrap();
         assert_eq!(kind(&store, "main", Some(&cursor), 0), Some(Kind::Input));
         let mut consumer = Consumer::open(&store, "main", None, Version(0)).unwrap();
-        assert_eq!(consumer.acknowledge(Version(1)).unwrap_err().kind(), Kind::Input);
+        assert_eq!(
+            consumer.acknowledge(Version(1)).unwrap_err().kind(),
+            Kind::Input
+        );
     }
 }

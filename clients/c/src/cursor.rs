@@ -17,16 +17,17 @@ impl Cursor {
     /// Reads the file. A missing file means version 0.
     pub fn open(path: &Path) -> io::Result<Cursor> {
         let version = match fs::read_to_string(path) {
-            Ok(text) => text
-                .trim()
-                .parse()
-                .map(Version)
-                .map_err(|_| io::Error::new(io::ErrorKind::InvalidData, "it holds no version number"))?,
+            Ok(text) => text.trim().parse().map(Version).map_err(|_| {
+                io::Error::new(io::ErrorKind::InvalidData, "it holds no version number")
+            })?,
             Err(error) if error.kind() == io::ErrorKind::NotFound => Version(0),
             Err(error) => return Err(error),
         };
         // A daemon changes its working directory after it has opened its files.
-        Ok(Cursor { path: std::path::absolute(path)?, version })
+        Ok(Cursor {
+            path: std::path::absolute(path)?,
+            version,
+        })
     }
 
     pub fn version(&self) -> Version {
@@ -44,7 +45,10 @@ impl Cursor {
         writeln!(file, "{version}")?;
         file.sync_all()?;
         fs::rename(&temporary, &self.path)?;
-        let folder = self.path.parent().filter(|folder| !folder.as_os_str().is_empty());
+        let folder = self
+            .path
+            .parent()
+            .filter(|folder| !folder.as_os_str().is_empty());
         File::open(folder.unwrap_or(Path::new(".")))?.sync_all()?;
         self.version = version;
         Ok(())
@@ -70,7 +74,10 @@ mod tests {
     #[test]
     fn does_not_follow_the_working_directory() {
         let cursor = Cursor::open(Path::new("no such cursor")).unwrap();
-        assert_eq!(cursor.path, std::env::current_dir().unwrap().join("no such cursor"));
+        assert_eq!(
+            cursor.path,
+            std::env::current_dir().unwrap().join("no such cursor")
+        );
     }
 
     #[test]
@@ -78,6 +85,9 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("cursor");
         fs::write(&path, "seven").unwrap();
-        assert_eq!(Cursor::open(&path).err().unwrap().kind(), io::ErrorKind::InvalidData);
+        assert_eq!(
+            Cursor::open(&path).err().unwrap().kind(),
+            io::ErrorKind::InvalidData
+        );
     }
 }

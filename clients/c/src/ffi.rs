@@ -102,7 +102,12 @@ pub struct Consumer {
 impl Consumer {
     /// Returns the next unreadable table of the current transaction, with the reason.
     fn next_unreadable(&mut self) -> Option<(String, String)> {
-        let mut named = self.entry.as_ref()?.unreadable.iter().filter(|unreadable| unreadable.table.is_some());
+        let mut named = self
+            .entry
+            .as_ref()?
+            .unreadable
+            .iter()
+            .filter(|unreadable| unreadable.table.is_some());
         let unreadable = named.nth(self.reported)?;
         self.reported += 1;
         Some((unreadable.table.clone()?, unreadable_reason(unreadable)))
@@ -116,7 +121,10 @@ thread_local! {
 fn c_text(text: impl Into<Vec<u8>>) -> CString {
     let mut bytes: Vec<u8> = text.into();
     // A C string cannot contain NUL, so it is replaced by a space. JSON never contains one.
-    bytes.iter_mut().filter(|byte| **byte == 0).for_each(|byte| *byte = b' ');
+    bytes
+        .iter_mut()
+        .filter(|byte| **byte == 0)
+        .for_each(|byte| *byte = b' ');
     CString::new(bytes).unwrap_or_default()
 }
 
@@ -151,7 +159,10 @@ fn enter(call: impl FnOnce() -> Result<maniac_status, ConsumerError>) -> maniac_
     match catch_unwind(AssertUnwindSafe(call)) {
         Ok(Ok(status)) => status,
         Ok(Err(error)) => failed(status_of(error.kind()), &error.to_string()),
-        Err(_) => failed(maniac_status::MANIAC_INTERNAL, "the call panicked; this is a bug in Maniac"),
+        Err(_) => failed(
+            maniac_status::MANIAC_INTERNAL,
+            "the call panicked; this is a bug in Maniac",
+        ),
     }
 }
 
@@ -191,9 +202,13 @@ pub unsafe extern "C" fn maniac_open(
     enter(|| {
         // SAFETY: guaranteed by the caller.
         let (path, branch, cursor) = unsafe { (text(path), text(branch), text(cursor_file)) };
-        let (Some(path), false) = (path, out.is_null()) else { return misuse("the path or the result is NULL") };
+        let (Some(path), false) = (path, out.is_null()) else {
+            return misuse("the path or the result is NULL");
+        };
         let as_path = |text: &'_ CStr| path_from_bytes(text.to_bytes()).to_owned();
-        let Ok(branch) = branch.unwrap_or(c"main").to_str() else { return misuse("the branch's name is not UTF-8") };
+        let Ok(branch) = branch.unwrap_or(c"main").to_str() else {
+            return misuse("the branch's name is not UTF-8");
+        };
         let cursor = cursor.map(as_path);
         maniac_logging::init();
         let inner = Inner::open(&as_path(path), branch, cursor.as_deref(), Version(from))?;
@@ -242,10 +257,16 @@ pub unsafe extern "C" fn maniac_next_transaction(
         if out.is_null() {
             return misuse("the result is NULL");
         }
-        let Some(entry) = consumer.inner.next_transaction()? else { return Ok(maniac_status::MANIAC_DONE) };
+        let Some(entry) = consumer.inner.next_transaction()? else {
+            return Ok(maniac_status::MANIAC_DONE);
+        };
         let entry = consumer.entry.insert(entry);
         consumer.reported = 0;
-        let reasons: Vec<&str> = entry.unreadable.iter().map(|unreadable| unreadable.reason.as_str()).collect();
+        let reasons: Vec<&str> = entry
+            .unreadable
+            .iter()
+            .map(|unreadable| unreadable.reason.as_str())
+            .collect();
         consumer.unreadable = (!reasons.is_empty()).then(|| c_text(reasons.join("; ")));
         let transaction = maniac_transaction {
             version: entry.version.0,
@@ -254,7 +275,10 @@ pub unsafe extern "C" fn maniac_next_transaction(
             changeset_len: entry.changeset.len(),
             schema: entry.schema.as_ptr(),
             schema_len: entry.schema.len(),
-            unreadable: consumer.unreadable.as_ref().map_or(ptr::null(), |text| text.as_ptr()),
+            unreadable: consumer
+                .unreadable
+                .as_ref()
+                .map_or(ptr::null(), |text| text.as_ptr()),
         };
         // SAFETY: `out` is not null, and the caller guarantees that it is valid.
         unsafe { *out = consumer.transaction.insert(transaction) };
@@ -267,7 +291,10 @@ pub unsafe extern "C" fn maniac_next_transaction(
 /// # Safety
 /// As for maniac_next_transaction.
 #[unsafe(no_mangle)]
-pub unsafe extern "C" fn maniac_next_change(consumer: *mut Consumer, out: *mut *const maniac_change) -> maniac_status {
+pub unsafe extern "C" fn maniac_next_change(
+    consumer: *mut Consumer,
+    out: *mut *const maniac_change,
+) -> maniac_status {
     enter(|| {
         // SAFETY: guaranteed by the caller.
         let consumer = unsafe { self::consumer(consumer)? };
@@ -275,21 +302,45 @@ pub unsafe extern "C" fn maniac_next_change(consumer: *mut Consumer, out: *mut *
             return misuse("the result is NULL");
         }
         let (op, texts) = match consumer.next_unreadable() {
-            Some((table, reason)) => (maniac_op::MANIAC_UNREADABLE, [Some(table), None, None, Some(reason), None]),
+            Some((table, reason)) => (
+                maniac_op::MANIAC_UNREADABLE,
+                [Some(table), None, None, Some(reason), None],
+            ),
             None => {
-                let Some(row) = consumer.inner.next_row()? else { return Ok(maniac_status::MANIAC_DONE) };
+                let Some(row) = consumer.inner.next_row()? else {
+                    return Ok(maniac_status::MANIAC_DONE);
+                };
                 let op = match row.op.name() {
                     "DELETE" => maniac_op::MANIAC_DELETE,
                     "INSERT" => maniac_op::MANIAC_INSERT,
                     _ => maniac_op::MANIAC_UPDATE,
                 };
-                (op, [Some(row.table), Some(row.key), row.old, row.new, row.shadow_of])
+                (
+                    op,
+                    [
+                        Some(row.table),
+                        Some(row.key),
+                        row.old,
+                        row.new,
+                        row.shadow_of,
+                    ],
+                )
             }
         };
         consumer.texts = texts.map(|text| text.map(c_text));
-        let at = |n: usize| consumer.texts[n].as_ref().map_or(ptr::null(), |text| text.as_ptr());
-        let change =
-            maniac_change { op, table: at(0), key: at(1), old_values: at(2), new_values: at(3), shadow_of: at(4) };
+        let at = |n: usize| {
+            consumer.texts[n]
+                .as_ref()
+                .map_or(ptr::null(), |text| text.as_ptr())
+        };
+        let change = maniac_change {
+            op,
+            table: at(0),
+            key: at(1),
+            old_values: at(2),
+            new_values: at(3),
+            shadow_of: at(4),
+        };
         // SAFETY: `out` is not null, and the caller guarantees that it is valid.
         unsafe { *out = consumer.change.insert(change) };
         Ok(maniac_status::MANIAC_OK)
@@ -307,7 +358,11 @@ pub unsafe extern "C" fn maniac_wait(consumer: *mut Consumer, timeout_ms: i64) -
         let timeout = u64::try_from(timeout_ms).ok().map(Duration::from_millis);
         // SAFETY: guaranteed by the caller.
         let more = unsafe { self::consumer(consumer)? }.inner.wait(timeout)?;
-        Ok(if more { maniac_status::MANIAC_OK } else { maniac_status::MANIAC_TIMEOUT })
+        Ok(if more {
+            maniac_status::MANIAC_OK
+        } else {
+            maniac_status::MANIAC_TIMEOUT
+        })
     })
 }
 
@@ -318,10 +373,15 @@ pub unsafe extern "C" fn maniac_wait(consumer: *mut Consumer, timeout_ms: i64) -
 /// # Safety
 /// The consumer is open and used by this thread alone.
 #[unsafe(no_mangle)]
-pub unsafe extern "C" fn maniac_acknowledge(consumer: *mut Consumer, version: u64) -> maniac_status {
+pub unsafe extern "C" fn maniac_acknowledge(
+    consumer: *mut Consumer,
+    version: u64,
+) -> maniac_status {
     enter(|| {
         // SAFETY: guaranteed by the caller.
-        unsafe { self::consumer(consumer)? }.inner.acknowledge(Version(version))?;
+        unsafe { self::consumer(consumer)? }
+            .inner
+            .acknowledge(Version(version))?;
         Ok(maniac_status::MANIAC_OK)
     })
 }

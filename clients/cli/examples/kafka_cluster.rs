@@ -10,7 +10,10 @@ use std::io;
 use krafka::testing::FakeBroker;
 
 fn main() -> Result<(), Box<dyn Error>> {
-    let version = std::env::args().nth(1).ok_or("usage: kafka_cluster TRANSACTION_VERSION")?.parse()?;
+    let version = std::env::args()
+        .nth(1)
+        .ok_or("usage: kafka_cluster TRANSACTION_VERSION")?
+        .parse()?;
     let runtime = tokio::runtime::Runtime::new()?;
     let cluster = runtime.block_on(FakeBroker::start_cluster(3))?;
     cluster.set_transaction_version(version);

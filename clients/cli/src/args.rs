@@ -20,7 +20,9 @@ Exit codes:
   5 busy (try again), 130 interrupted";
 
 fn examples(lines: &[&str]) -> String {
-    lines.iter().fold("Examples:".to_owned(), |text, line| text + "\n  maniac " + line)
+    lines.iter().fold("Examples:".to_owned(), |text, line| {
+        text + "\n  maniac " + line
+    })
 }
 
 /// History, branches and backups for SQLite
@@ -480,15 +482,24 @@ impl Renames {
 }
 
 fn assignment(text: &str) -> Result<(String, String), &'static str> {
-    text.split_once('=').map(|(name, value)| (name.into(), value.into())).ok_or("it has no equals sign")
+    text.split_once('=')
+        .map(|(name, value)| (name.into(), value.into()))
+        .ok_or("it has no equals sign")
 }
 
 impl Policy {
     /// Returns the `on_conflict` argument of an SQL function, with the words whose flags are set.
     pub fn with(&self, flags: &[(bool, &str)]) -> String {
-        let text =
-            self.rules.iter().fold(self.on_conflict.clone(), |text, (target, rule)| format!("{text}, {target}={rule}"));
-        flags.iter().filter(|(is_set, _)| *is_set).fold(text, |text, (_, word)| text + ", " + word)
+        let text = self
+            .rules
+            .iter()
+            .fold(self.on_conflict.clone(), |text, (target, rule)| {
+                format!("{text}, {target}={rule}")
+            });
+        flags
+            .iter()
+            .filter(|(is_set, _)| *is_set)
+            .fold(text, |text, (_, word)| text + ", " + word)
     }
 }
 
@@ -634,7 +645,13 @@ pub struct Restore {
 impl Restore {
     /// Returns the arguments that restore a bucket's newest version.
     pub fn newest(source: String, target: PathBuf, options: Option<JsonObject>) -> Restore {
-        Restore { source, target, at: None, if_missing: false, options }
+        Restore {
+            source,
+            target,
+            at: None,
+            if_missing: false,
+            options,
+        }
     }
 }
 

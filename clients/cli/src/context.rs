@@ -10,7 +10,9 @@ use maniac_disk::Disk;
 use maniac_disk::os::{Os, access_for_copy};
 use serde_json::Value;
 use sqlite_maniac::rusqlite::types::ValueRef;
-use sqlite_maniac::rusqlite::{self, Connection, ErrorCode, InterruptHandle, Params, Row, Statement};
+use sqlite_maniac::rusqlite::{
+    self, Connection, ErrorCode, InterruptHandle, Params, Row, Statement,
+};
 use sqlite_maniac::{Branch, Database, store_of};
 
 use crate::args::{JsonObject, Selection};
@@ -40,12 +42,25 @@ pub fn source_name(path: &Path) -> Result<SourceName<'_>> {
 /// Returns the file that a dangling link will name once it is created, and any other path unchanged.
 pub fn link_target(path: PathBuf) -> PathBuf {
     const MAX_LINKS: usize = 40;
-    let next = |link: &PathBuf| Some(link.with_file_name("").join(link.read_link().ok().filter(|_| !link.exists())?));
-    std::iter::successors(Some(path), next).take(MAX_LINKS).last().expect("the path itself")
+    let next = |link: &PathBuf| {
+        Some(
+            link.with_file_name("")
+                .join(link.read_link().ok().filter(|_| !link.exists())?),
+        )
+    };
+    std::iter::successors(Some(path), next)
+        .take(MAX_LINKS)
+        .last()
+        .expect("the path itself")
 }
 
 pub fn utf8(path: &Path) -> Result<&str> {
-    path.to_str().ok_or_else(|| Failure::new(Kind::Input, format!("the path {} is not UTF-8", path.display())))
+    path.to_str().ok_or_else(|| {
+        Failure::new(
+            Kind::Input,
+            format!("the path {} is not UTF-8", path.display()),
+        )
+    })
 }
 
 /// Reads a key file. A missing one is not `NotFound`, which a restore reserves for an empty bucket.
@@ -55,7 +70,13 @@ pub fn read_key(path: &Path) -> Result<Vec<u8>> {
         Ok(key) => return Ok(key),
         Err(error) => format!("cannot be read: {error}"),
     };
-    Err(Failure::new(Kind::Input, format!("the key file {} {reason}. Check that it is mounted", path.display())))
+    Err(Failure::new(
+        Kind::Input,
+        format!(
+            "the key file {} {reason}. Check that it is mounted",
+            path.display()
+        ),
+    ))
 }
 
 impl Context {
@@ -65,7 +86,10 @@ impl Context {
 
     /// Returns the context of a service, whose own key takes precedence.
     pub fn with_key(&self, keyfile: Option<&PathBuf>) -> Context {
-        Context { keyfile: keyfile.or(self.keyfile.as_ref()).cloned(), ..*self }
+        Context {
+            keyfile: keyfile.or(self.keyfile.as_ref()).cloned(),
+            ..*self
+        }
     }
 
     /// Opens `main` of the store in a directory for writing.
@@ -84,11 +108,16 @@ impl Context {
         match store_of(path)? {
             Some(store) => Ok(self.database(&store)),
             None if path.is_file() => {
-                let message = format!("{shown} has no store beside it: create one with `maniac follow {shown}`");
+                let message = format!(
+                    "{shown} has no store beside it: create one with `maniac follow {shown}`"
+                );
                 Err(Failure::new(Kind::NotFound, message))
             }
             None if path.exists() || source_name(path)?.kind.is_remote() => Ok(self.database(path)),
-            None => Err(Failure::new(Kind::NotFound, format!("there is no store or file {shown}"))),
+            None => Err(Failure::new(
+                Kind::NotFound,
+                format!("there is no store or file {shown}"),
+            )),
         }
     }
 
@@ -97,12 +126,22 @@ impl Context {
         let database = self.locate(path)?;
         if path.is_file() {
             let advice = |error: Failure| Failure {
-                message: format!("{}. To use the store as it is, name {}", error.message, database.path().display()),
+                message: format!(
+                    "{}. To use the store as it is, name {}",
+                    error.message,
+                    database.path().display()
+                ),
                 ..error
             };
             let session = Session::new(database.branch("main")?);
-            if session.records("SELECT 1 FROM maniac_capture", [])?.is_empty() {
-                return Err(advice(Failure::new(Kind::Input, format!("{} is no longer followed", path.display()))));
+            if session
+                .records("SELECT 1 FROM maniac_capture", [])?
+                .is_empty()
+            {
+                return Err(advice(Failure::new(
+                    Kind::Input,
+                    format!("{} is no longer followed", path.display()),
+                )));
             }
             session.follow(path).map_err(advice)?;
         }
@@ -112,13 +151,18 @@ impl Context {
     /// Opens the store for following `file`. A new store is as private as the file.
     pub fn create_for(&self, file: &Path, directory: &Path) -> Result<Session> {
         let access = access_for_copy(file, directory).map_err(at_path(file))?;
-        Os.create_directory_for(directory, access).map_err(at_path(directory))?;
+        Os.create_directory_for(directory, access)
+            .map_err(at_path(directory))?;
         Ok(Session::new(self.database(directory).create()?))
     }
 
     /// Opens a branch for writing.
     pub fn write(&self, path: &Path, branch: Option<&str>) -> Result<Session> {
-        Session::new(self.locate_current(path)?.branch(branch.unwrap_or("main"))?).with_schema()
+        Session::new(
+            self.locate_current(path)?
+                .branch(branch.unwrap_or("main"))?,
+        )
+        .with_schema()
     }
 
     /// Opens a branch. It is read-only at an earlier version, and at a URL.
@@ -147,12 +191,19 @@ impl Session {
 
     /// Wraps a connection whose main database is not a store.
     pub fn of(connection: Connection) -> Session {
-        Session { connection, _interrupt: None }.watched()
+        Session {
+            connection,
+            _interrupt: None,
+        }
+        .watched()
     }
 
     /// Makes the stop of this thread interrupt the statements.
     fn watched(self) -> Session {
-        Session { _interrupt: Some(Stop::current().watch(&self.connection)), ..self }
+        Session {
+            _interrupt: Some(Stop::current().watch(&self.connection)),
+            ..self
+        }
     }
 
     /// Returns a connection for short statements. Nothing of it remains after it is closed.
@@ -163,12 +214,16 @@ impl Session {
     fn ignoring_schema(connection: Connection) -> Session {
         // If this fails, the next statement reports the schema's error.
         let _ = connection.pragma_update(None, "writable_schema", true);
-        Session { connection, _interrupt: None }
+        Session {
+            connection,
+            _interrupt: None,
+        }
     }
 
     /// Makes statements fail if any part of the schema cannot be parsed.
     pub fn with_schema(self) -> Result<Session> {
-        self.connection.pragma_update(None, "writable_schema", "reset")?;
+        self.connection
+            .pragma_update(None, "writable_schema", "reset")?;
         Ok(self)
     }
 
@@ -188,14 +243,24 @@ impl Session {
     }
 
     /// Returns a connection from which a store can be copied, even if the store is read-only.
-    pub fn for_copying(database: &Database, Selection { branch, at }: &Selection) -> Result<Session> {
+    pub fn for_copying(
+        database: &Database,
+        Selection { branch, at }: &Selection,
+    ) -> Result<Session> {
         sqlite_maniac::load()?;
         let session = Session::ignoring_schema(Connection::open_in_memory()?).watched();
         // SQLite attaches only a database that has the text encoding of the main one.
         let source = Session::uninterruptible(database.read(branch.as_deref(), at.as_deref())?);
-        session.connection.pragma_update(None, "encoding", source.value("PRAGMA encoding", [])?.as_str())?;
+        session.connection.pragma_update(
+            None,
+            "encoding",
+            source.value("PRAGMA encoding", [])?.as_str(),
+        )?;
         let uri = database.uri(branch.as_deref(), at.as_deref()) + "&mode=ro";
-        session.connection.execute("ATTACH ? AS source", [uri]).map_err(|error| session.explain(error))?;
+        session
+            .connection
+            .execute("ATTACH ? AS source", [uri])
+            .map_err(|error| session.explain(error))?;
         Ok(session)
     }
 
@@ -210,8 +275,12 @@ impl Session {
             error.sqlite_error_code(),
             Some(CannotOpen | DatabaseBusy | DiskFull | ReadOnly | SystemIoFailure)
         );
-        let reason = is_of_store
-            .then(|| self.connection.query_row("SELECT maniac_last_error()", [], |row| row.get::<_, String>(0)));
+        let reason = is_of_store.then(|| {
+            self.connection
+                .query_row("SELECT maniac_last_error()", [], |row| {
+                    row.get::<_, String>(0)
+                })
+        });
         let reason = reason.and_then(|reason| match reason {
             // SQLite reads the schema for any SELECT, so the reason is out of reach too.
             Err(error) if error.sqlite_error_code() == Some(SystemIoFailure) => Some(Failure::new(
@@ -220,7 +289,10 @@ impl Session {
             )),
             reason => Failure::from_label(&reason.ok()?),
         });
-        signals::check().err().or(reason).unwrap_or_else(|| error.into())
+        signals::check()
+            .err()
+            .or(reason)
+            .unwrap_or_else(|| error.into())
     }
 
     /// Returns the first value of a query.
@@ -233,7 +305,10 @@ impl Session {
 
     /// Returns the version that the connection sees.
     pub fn head(&self) -> Result<i64> {
-        Ok(self.value("SELECT maniac_head()", [])?.as_i64().unwrap_or(0))
+        Ok(self
+            .value("SELECT maniac_head()", [])?
+            .as_i64()
+            .unwrap_or(0))
     }
 
     /// Follows a file until the session ends. Returns the version that has its current content.
@@ -249,14 +324,19 @@ impl Session {
     /// Waits until the bucket has all commits, and returns its version. Fails if uploads keep failing.
     pub fn wait_for_upload(&self) -> Result<Value> {
         const MAX_FAILED_WAITS: u32 = 3;
-        const FAILURES: &str = "SELECT CASE WHEN last_error IS NOT NULL THEN failures END FROM maniac_remote";
+        const FAILURES: &str =
+            "SELECT CASE WHEN last_error IS NOT NULL THEN failures END FROM maniac_remote";
         let (mut failed_waits, mut failures) = (0, Value::Null);
         loop {
             match self.value("SELECT maniac_wait_remote(NULL, '10 seconds')", []) {
                 Err(failure) if failure.is(Kind::Busy) => {
                     // The error remains during a long retry, so only a new failure counts.
                     let before = std::mem::replace(&mut failures, self.value(FAILURES, [])?);
-                    failed_waits = if failures.is_null() { 0 } else { failed_waits + u32::from(failures != before) };
+                    failed_waits = if failures.is_null() {
+                        0
+                    } else {
+                        failed_waits + u32::from(failures != before)
+                    };
                     if failed_waits == MAX_FAILED_WAITS {
                         return Err(failure);
                     }
@@ -270,8 +350,11 @@ impl Session {
     /// created the store, and reports why it stayed empty.
     pub fn discard_if_empty(self, directory: &Path) {
         // After a signal, the statement may be interrupted.
-        let head = (0..10)
-            .find_map(|_| self.connection.query_row("SELECT maniac_head()", [], |row| row.get::<_, i64>(0)).ok());
+        let head = (0..10).find_map(|_| {
+            self.connection
+                .query_row("SELECT maniac_head()", [], |row| row.get::<_, i64>(0))
+                .ok()
+        });
         drop(self);
         if head == Some(0) {
             let _ = fs::remove_dir_all(directory);
@@ -280,21 +363,37 @@ impl Session {
 
     /// Returns all rows of a query.
     pub fn records(&self, sql: &str, parameters: impl Params) -> Result<Vec<JsonObject>> {
-        let mut statement = self.connection.prepare(sql).map_err(|error| self.explain(error))?;
+        let mut statement = self
+            .connection
+            .prepare(sql)
+            .map_err(|error| self.explain(error))?;
         let columns = names(&statement);
         let rows = statement.query_map(parameters, |row| Ok(object(&columns, values(row))))?;
-        rows.map(|row| row.map_err(|error| self.explain(error))).collect()
+        rows.map(|row| row.map_err(|error| self.explain(error)))
+            .collect()
     }
 
     /// Prints the rows of one of Maniac's tables. In JSON, its JSON columns are nested.
     pub fn print(&self, output: Output, sql: &str, parameters: impl Params) -> Result {
-        let mut statement = self.connection.prepare(sql).map_err(|error| self.explain(error))?;
+        let mut statement = self
+            .connection
+            .prepare(sql)
+            .map_err(|error| self.explain(error))?;
         let columns = names(&statement);
         let nest = |(name, value): (&String, Value)| {
-            if output.json && JSON_COLUMNS.contains(&name.as_str()) { parsed(value) } else { value }
+            if output.json && JSON_COLUMNS.contains(&name.as_str()) {
+                parsed(value)
+            } else {
+                value
+            }
         };
-        let rows = statement.query_map(parameters, |row| Ok(columns.iter().zip(values(row)).map(nest).collect()))?;
-        output.rows(&columns, rows.map(|row| row.map_err(|error| self.explain(error))))
+        let rows = statement.query_map(parameters, |row| {
+            Ok(columns.iter().zip(values(row)).map(nest).collect())
+        })?;
+        output.rows(
+            &columns,
+            rows.map(|row| row.map_err(|error| self.explain(error))),
+        )
     }
 
     /// Prints a query whose rows are the lines of an SQL script.
@@ -303,7 +402,11 @@ impl Session {
             return self.print(output, sql, parameters);
         }
         let mut out = BufWriter::new(stdout().lock());
-        for line in self.connection.prepare(sql)?.query_map(parameters, |row| row.get::<_, String>(0))? {
+        for line in self
+            .connection
+            .prepare(sql)?
+            .query_map(parameters, |row| row.get::<_, String>(0))?
+        {
             writeln!(out, "{}", line.map_err(|error| self.explain(error))?)?;
         }
         Ok(out.flush()?)
@@ -313,9 +416,14 @@ impl Session {
     pub fn run(&self, output: Output, mut statement: Statement<'_>) -> Result {
         signals::check()?;
         let columns = names(&statement);
-        let mut rows =
-            statement.query_map([], |row| Ok(values(row)))?.map(|row| row.map_err(|error| self.explain(error)));
-        if columns.is_empty() { rows.try_for_each(|row| row.map(drop)) } else { output.rows(&columns, rows) }
+        let mut rows = statement
+            .query_map([], |row| Ok(values(row)))?
+            .map(|row| row.map_err(|error| self.explain(error)));
+        if columns.is_empty() {
+            rows.try_for_each(|row| row.map(drop))
+        } else {
+            output.rows(&columns, rows)
+        }
     }
 }
 
@@ -324,11 +432,16 @@ fn names(statement: &Statement<'_>) -> Vec<String> {
 }
 
 fn values(row: &Row<'_>) -> Vec<Value> {
-    (0..row.as_ref().column_count()).map(|index| to_json(row.get_ref_unwrap(index))).collect()
+    (0..row.as_ref().column_count())
+        .map(|index| to_json(row.get_ref_unwrap(index)))
+        .collect()
 }
 
 fn parsed(value: Value) -> Value {
-    value.as_str().and_then(|text| serde_json::from_str(text).ok()).unwrap_or(value)
+    value
+        .as_str()
+        .and_then(|text| serde_json::from_str(text).ok())
+        .unwrap_or(value)
 }
 
 /// Spells a value as Maniac's own tables do.
@@ -358,5 +471,9 @@ pub fn committed_version(session: &Session, source: &str) -> Result<Value> {
          choose a later version, or wait for the first backup to finish"
     );
     let version = session.head()?;
-    if version == 0 { Err(Failure::new(Kind::NotFound, message)) } else { Ok(version.into()) }
+    if version == 0 {
+        Err(Failure::new(Kind::NotFound, message))
+    } else {
+        Ok(version.into())
+    }
 }

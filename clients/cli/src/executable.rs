@@ -17,6 +17,12 @@ pub fn own_command() -> Command {
 
 /// An upgrade may have replaced the file. Without /proc, the name that has started it must do.
 pub fn own_program() -> OsString {
-    let found = env::current_exe().into_iter().chain(["/proc/self/exe".into()]).find(|path| path.exists());
-    found.map(OsString::from).or_else(|| env::args_os().next()).unwrap_or_default()
+    let found = env::current_exe()
+        .into_iter()
+        .chain(["/proc/self/exe".into()])
+        .find(|path| path.exists());
+    found
+        .map(OsString::from)
+        .or_else(|| env::args_os().next())
+        .unwrap_or_default()
 }

@@ -35,8 +35,13 @@ pub fn load_everywhere(db: &Connection, libraries: &[PathBuf]) -> Result {
     ) -> c_int {
         // SAFETY: SQLite passes an open connection, which this wrapper does not close.
         let db = unsafe { Connection::from_handle(db) };
-        let is_loaded = db.is_ok_and(|db| load(&db, LIBRARIES.get().map_or(&[], Vec::as_slice)).is_ok());
-        if is_loaded { ffi::SQLITE_OK } else { ffi::SQLITE_ERROR }
+        let is_loaded =
+            db.is_ok_and(|db| load(&db, LIBRARIES.get().map_or(&[], Vec::as_slice)).is_ok());
+        if is_loaded {
+            ffi::SQLITE_OK
+        } else {
+            ffi::SQLITE_ERROR
+        }
     }
     load(db, libraries)?;
     if !libraries.is_empty() && LIBRARIES.set(libraries.to_vec()).is_ok() {
@@ -73,7 +78,11 @@ impl IndexGuard {
         }
         // A statement that has compiled although the schema is unreadable uses no table.
         let indexes = match foreign_indexes(db) {
-            Err(error) if error.sqlite_error_code() == Some(rusqlite::ErrorCode::DatabaseCorrupt) => return Ok(()),
+            Err(error)
+                if error.sqlite_error_code() == Some(rusqlite::ErrorCode::DatabaseCorrupt) =>
+            {
+                return Ok(());
+            }
             indexes => indexes?,
         };
         self.is_clear = indexes.is_empty();
@@ -81,10 +90,13 @@ impl IndexGuard {
             return Ok(());
         }
         let mut program = db.prepare(&format!("EXPLAIN {}", skip_comments(&sql)))?;
-        for step in program.query_map([], |row| Ok((row.get::<_, String>(1)?, (row.get(4)?, row.get(3)?))))? {
+        for step in program.query_map([], |row| {
+            Ok((row.get::<_, String>(1)?, (row.get(4)?, row.get(3)?)))
+        })? {
             let (opcode, tree) = step?;
             if matches!(opcode.as_str(), "OpenRead" | "ReopenIdx")
-                && let Some(ForeignIndex { name, reason, .. }) = indexes.iter().find(|index| index.tree == tree)
+                && let Some(ForeignIndex { name, reason, .. }) =
+                    indexes.iter().find(|index| index.tree == tree)
             {
                 let message = format!(
                     "the statement would read the index {name}, which this SQLite cannot evaluate ({reason}). Write \
@@ -99,27 +111,42 @@ impl IndexGuard {
 
 fn skip_comments(mut sql: &str) -> &str {
     loop {
-        sql = sql.trim_start_matches(|letter: char| letter.is_whitespace() || matches!(letter, ';' | '\u{feff}'));
+        sql = sql.trim_start_matches(|letter: char| {
+            letter.is_whitespace() || matches!(letter, ';' | '\u{feff}')
+        });
         let comment = |(start, end)| sql.strip_prefix(start)?.split_once(end);
-        let Some((_, rest)) = [("--", "\n"), ("/*", "*/")].into_iter().find_map(comment) else { return sql };
+        let Some((_, rest)) = [("--", "\n"), ("/*", "*/")].into_iter().find_map(comment) else {
+            return sql;
+        };
         sql = rest;
     }
 }
 
 fn first_word(sql: &str) -> &str {
-    skip_comments(sql).split(|letter: char| !letter.is_ascii_alphabetic()).next().unwrap_or_default()
+    skip_comments(sql)
+        .split(|letter: char| !letter.is_ascii_alphabetic())
+        .next()
+        .unwrap_or_default()
 }
 
 fn foreign_indexes(db: &Connection) -> rusqlite::Result<Vec<ForeignIndex>> {
     let pairs = |sql: &str| -> rusqlite::Result<Vec<(i64, String)>> {
         let quoted = |name: String| format!("\"{}\"", name.replace('"', "\"\""));
-        db.prepare(sql)?.query_map([], |row| Ok((row.get(0)?, quoted(row.get(1)?))))?.collect()
+        db.prepare(sql)?
+            .query_map([], |row| Ok((row.get(0)?, quoted(row.get(1)?))))?
+            .collect()
     };
     let mut found = Vec::new();
     for (number, schema) in pairs("PRAGMA database_list")? {
-        for (root, name) in pairs(&format!("SELECT rootpage, name FROM {schema}.sqlite_schema WHERE type = 'index'"))? {
+        for (root, name) in pairs(&format!(
+            "SELECT rootpage, name FROM {schema}.sqlite_schema WHERE type = 'index'"
+        ))? {
             if let Err(error) = db.prepare(&format!("REINDEX {schema}.{name}")) {
-                found.push(ForeignIndex { tree: (number, root), name, reason: Failure::from(error).message });
+                found.push(ForeignIndex {
+                    tree: (number, root),
+                    name,
+                    reason: Failure::from(error).message,
+                });
             }
         }
     }

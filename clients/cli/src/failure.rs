@@ -52,7 +52,11 @@ impl FailureKind {
 /// Parses the name by which the monitor or another process has recorded a kind.
 impl From<String> for FailureKind {
     fn from(name: String) -> FailureKind {
-        let mut kinds = CODES.iter().map(|codes| codes.kind.into()).chain([Self::Conflict, Self::Problem, Self::Usage]);
+        let mut kinds = CODES.iter().map(|codes| codes.kind.into()).chain([
+            Self::Conflict,
+            Self::Problem,
+            Self::Usage,
+        ]);
         kinds.find(|kind| kind.name() == name).unwrap_or(Self::Sql)
     }
 }
@@ -79,7 +83,10 @@ pub type Result<T = ()> = std::result::Result<T, Failure>;
 
 impl Failure {
     pub fn new(kind: impl Into<FailureKind>, message: impl Display) -> Failure {
-        Failure { kind: kind.into(), message: message.to_string() }
+        Failure {
+            kind: kind.into(),
+            message: message.to_string(),
+        }
     }
 
     pub fn is(&self, kind: Kind) -> bool {
@@ -95,7 +102,10 @@ impl Failure {
     pub fn report(&self, json: bool) -> ExitCode {
         match json {
             _ if self.kind == FailureKind::BrokenPipe => {}
-            true => eprintln!("{}", json!({"error": {"kind": self.kind.name(), "message": self.message}})),
+            true => eprintln!(
+                "{}",
+                json!({"error": {"kind": self.kind.name(), "message": self.message}})
+            ),
             false => eprintln!("maniac: {self}"),
         }
         ExitCode::from(self.kind.exit_code())
@@ -129,7 +139,8 @@ impl From<sqlite_maniac::Error> for Failure {
     fn from(error: sqlite_maniac::Error) -> Failure {
         match error {
             sqlite_maniac::Error::Sqlite(error) => error.into(),
-            error => Failure::from_label(&error.to_string()).unwrap_or_else(|| Failure::new(Kind::Unavailable, error)),
+            error => Failure::from_label(&error.to_string())
+                .unwrap_or_else(|| Failure::new(Kind::Unavailable, error)),
         }
     }
 }

@@ -29,7 +29,12 @@ pub enum ToParent {
     /// Returns the worker's assignment.
     Assignment,
     /// Returns the result of `_maniac_remote_lease`.
-    Lease { url: String, options: Option<String>, store: PathBuf, action: String },
+    Lease {
+        url: String,
+        options: Option<String>,
+        store: PathBuf,
+        action: String,
+    },
     /// Asks for the application's start, and returns after it.
     Prepared { is_offline: bool },
     /// Reports the outcome with which the worker is about to exit.
@@ -40,7 +45,10 @@ pub enum ToParent {
 #[derive(Deserialize, Serialize)]
 pub enum ToWorker {
     /// Returns the status, the media type and the body of the dashboard's response.
-    Http { target: String, is_authenticated: bool },
+    Http {
+        target: String,
+        is_authenticated: bool,
+    },
     /// Fails if a successor would miss commits.
     CheckHandover,
     /// Makes the worker upload the last commits and exit.
@@ -72,19 +80,32 @@ impl Link {
         on_close: impl FnOnce() + Send + 'static,
     ) -> Result<Arc<Link>> {
         let (input, answer) = (BufReader::new(stream.try_clone()?), Arc::new(answer));
-        let link = Arc::new(Link { output: stream.into(), callers: Some(HashMap::new()).into(), next_id: 0.into() });
+        let link = Arc::new(Link {
+            output: stream.into(),
+            callers: Some(HashMap::new()).into(),
+            next_id: 0.into(),
+        });
         let result = link.clone();
         threads::spawn("maniac-link", move || {
-            for message in input.lines().map_while(|line| serde_json::from_str(&line.ok()?).ok()) {
+            for message in input
+                .lines()
+                .map_while(|line| serde_json::from_str(&line.ok()?).ok())
+            {
                 match message {
                     Message::Call(id, call) => {
                         let (replier, answer) = (link.clone(), answer.clone());
-                        if let Err(error) = threads::spawn("maniac-call", move || replier.reply(id, answer(call))) {
+                        if let Err(error) =
+                            threads::spawn("maniac-call", move || replier.reply(id, answer(call)))
+                        {
                             link.reply(id, Err(error.into()));
                         }
                     }
                     Message::Reply(id, reply) => {
-                        if let Some(caller) = link.callers().as_mut().and_then(|callers| callers.remove(&id)) {
+                        if let Some(caller) = link
+                            .callers()
+                            .as_mut()
+                            .and_then(|callers| callers.remove(&id))
+                        {
                             // This fails if the caller has stopped waiting.
                             let _ = caller.send(reply);
                         }
@@ -99,14 +120,23 @@ impl Link {
 
     /// Waits for the reply, the timeout or this thread's stop. A failed call may still take effect.
     pub fn call<T: DeserializeOwned>(&self, call: impl Serialize, timeout: Duration) -> Result<T> {
-        let (id, (sender, replies)) = (self.next_id.fetch_add(1, Ordering::Relaxed), mpsc::channel());
-        let (start, silence) = (Instant::now(), || Failure::new(Kind::Unavailable, "the worker does not answer"));
-        self.callers().as_mut().ok_or_else(silence)?.insert(id, sender);
+        let (id, (sender, replies)) = (
+            self.next_id.fetch_add(1, Ordering::Relaxed),
+            mpsc::channel(),
+        );
+        let (start, silence) = (Instant::now(), || {
+            Failure::new(Kind::Unavailable, "the worker does not answer")
+        });
+        self.callers()
+            .as_mut()
+            .ok_or_else(silence)?
+            .insert(id, sender);
         self.send(&Message::Call(id, call));
         loop {
             match replies.recv_timeout(STOP_INTERVAL) {
                 Ok(reply) => {
-                    return serde_json::from_value(reply?).map_err(|error| Failure::new(Kind::Internal, error));
+                    return serde_json::from_value(reply?)
+                        .map_err(|error| Failure::new(Kind::Internal, error));
                 }
                 Err(RecvTimeoutError::Timeout) if start.elapsed() < timeout => signals::check()?,
                 Err(_) => return Err(silence()),
@@ -116,7 +146,10 @@ impl Link {
 
     /// Makes a call, and ignores its reply.
     pub fn notify(&self, call: impl Serialize) {
-        self.send(&Message::Call(self.next_id.fetch_add(1, Ordering::Relaxed), call));
+        self.send(&Message::Call(
+            self.next_id.fetch_add(1, Ordering::Relaxed),
+            call,
+        ));
     }
 
     fn reply(&self, id: u64, reply: Result<Value>) {
@@ -125,7 +158,10 @@ impl Link {
 
     fn send(&self, message: &Message<impl Serialize>) {
         let mut output = self.output.lock().unwrap_or_else(PoisonError::into_inner);
-        if output.write_all(format!("{}\n", json!(message)).as_bytes()).is_err() {
+        if output
+            .write_all(format!("{}\n", json!(message)).as_bytes())
+            .is_err()
+        {
             // This ends the readers on both sides, and so all calls.
             let _ = output.shutdown(std::net::Shutdown::Both);
         }

@@ -27,21 +27,32 @@ use std::process::ExitCode;
 use clap::{CommandFactory, Parser};
 
 use crate::args::{Args, Command};
-use crate::commands::{cluster, diff, erase, history, log, maintenance, merge, migrate, restore, sync, transfer};
+use crate::commands::{
+    cluster, diff, erase, history, log, maintenance, merge, migrate, restore, sync, transfer,
+};
 use crate::context::Context;
 use crate::database::rebuild;
 use crate::failure::{Failure, FailureKind, Result};
 use crate::output::Output;
 
 fn main() -> ExitCode {
-    let Args { json, keyfile, command } = match Args::try_parse() {
+    let Args {
+        json,
+        keyfile,
+        command,
+    } = match Args::try_parse() {
         Ok(args) => args,
-        Err(error) if error.use_stderr() && std::env::args_os().any(|argument| argument == "--json") => {
+        Err(error)
+            if error.use_stderr() && std::env::args_os().any(|argument| argument == "--json") =>
+        {
             return Failure::new(FailureKind::Usage, error).report(true);
         }
         Err(error) => error.exit(),
     };
-    let context = Context { output: Output { json }, keyfile };
+    let context = Context {
+        output: Output { json },
+        keyfile,
+    };
     load_without_default_log();
     match signals::install().and_then(|()| run(&context, command)) {
         Ok(code) => code,
@@ -51,9 +62,15 @@ fn main() -> ExitCode {
 
 /// The command reports errors itself, so the extension's default log would repeat them, and would
 /// break the output of `--json`. Child processes keep their default.
-#[allow(unsafe_code, clippy::disallowed_methods, reason = "the command owns its process")]
+#[allow(
+    unsafe_code,
+    clippy::disallowed_methods,
+    reason = "the command owns its process"
+)]
 fn load_without_default_log() {
-    if ["MANIAC_LOG", "MANIAC_LOG_FILE"].iter().all(|name| std::env::var_os(name).is_none_or(|value| value.is_empty()))
+    if ["MANIAC_LOG", "MANIAC_LOG_FILE"]
+        .iter()
+        .all(|name| std::env::var_os(name).is_none_or(|value| value.is_empty()))
     {
         // SAFETY: the process has one thread, and loading the extension starts none.
         unsafe {

@@ -34,7 +34,10 @@ pub struct DashboardConfig {
 impl DashboardConfig {
     /// Makes relative paths start at `directory`.
     pub fn resolve(&mut self, directory: &Path) {
-        for path in [&mut self.token_file, &mut self.tls_cert, &mut self.tls_key].into_iter().flatten() {
+        for path in [&mut self.token_file, &mut self.tls_cert, &mut self.tls_key]
+            .into_iter()
+            .flatten()
+        {
             *path = directory.join(&*path);
         }
     }
@@ -47,13 +50,30 @@ impl DashboardConfig {
     ) -> Result<Server> {
         let server = Server::start(&self.options(), respond)
             .map_err(|error| Failure::new(error.kind, format!("[dashboard]: {error}")))?;
-        log(context, "info", "dashboard", &format!("listening at {}", server.url()));
+        log(
+            context,
+            "info",
+            "dashboard",
+            &format!("listening at {}", server.url()),
+        );
         Ok(server)
     }
 
     pub fn options(&self) -> ListenOptions {
-        let DashboardConfig { address, port, token_file, tls_cert, tls_key } = self.clone();
-        ListenOptions { address, port: port.unwrap_or(DEFAULT_PORT), token_file, tls_cert, tls_key }
+        let DashboardConfig {
+            address,
+            port,
+            token_file,
+            tls_cert,
+            tls_key,
+        } = self.clone();
+        ListenOptions {
+            address,
+            port: port.unwrap_or(DEFAULT_PORT),
+            token_file,
+            tls_cert,
+            tls_key,
+        }
     }
 }
 
@@ -87,17 +107,32 @@ impl StoreReader for SessionTables<'_> {
             Query::Cluster => all("maniac_cluster"),
             Query::Migrations => all("maniac_migrations"),
             Query::Branches => all("maniac_branches"),
-            Query::Log { branch, after, up_to } => {
+            Query::Log {
+                branch,
+                after,
+                up_to,
+            } => {
                 let sql = "SELECT * FROM maniac_log(?) WHERE version > ? AND version <= ?";
                 self.session.records(sql, (branch, after, up_to))
             }
-            Query::RowHistory { branch, table, key, after, limit } => self.session.records(
+            Query::RowHistory {
+                branch,
+                table,
+                key,
+                after,
+                limit,
+            } => self.session.records(
                 "SELECT * FROM maniac_row_history(?, ?, ?) WHERE version > ? LIMIT ?",
                 (table, key, branch, after, limit),
             ),
-            Query::Changes { branch, version, limit } => {
-                self.session.records("SELECT * FROM maniac_changes(?1 - 1, ?1, ?2) LIMIT ?3", (version, branch, limit))
-            }
+            Query::Changes {
+                branch,
+                version,
+                limit,
+            } => self.session.records(
+                "SELECT * FROM maniac_changes(?1 - 1, ?1, ?2) LIMIT ?3",
+                (version, branch, limit),
+            ),
         };
         Ok(records?.into_iter().map(Value::Object).collect())
     }
@@ -113,7 +148,11 @@ pub struct ServedStore {
 
 impl ServedStore {
     pub fn new(database: Database, is_node: bool) -> ServedStore {
-        let store = ServedStore { database, is_node, failure: Arc::default() };
+        let store = ServedStore {
+            database,
+            is_node,
+            failure: Arc::default(),
+        };
         store.set_failure(Some(Failure::new(Kind::Busy, "the service is starting")));
         store
     }
@@ -136,9 +175,21 @@ impl StoreReader for RequestReader {
 
     fn rows(&self, query: &Query<'_>) -> Rows {
         let database = &self.store.database;
-        let open = || Ok(Session::uninterruptible(database.read(None, None).map_err(Failure::from)?));
-        let session = self.session.get_or_init(open).as_ref().map_err(Clone::clone)?;
-        SessionTables { session, directory: database.path() }.rows(query)
+        let open = || {
+            Ok(Session::uninterruptible(
+                database.read(None, None).map_err(Failure::from)?,
+            ))
+        };
+        let session = self
+            .session
+            .get_or_init(open)
+            .as_ref()
+            .map_err(Clone::clone)?;
+        SessionTables {
+            session,
+            directory: database.path(),
+        }
+        .rows(query)
     }
 
     fn is_node(&self) -> bool {
@@ -146,7 +197,11 @@ impl StoreReader for RequestReader {
     }
 
     fn startup_failure(&self) -> Option<maniac_monitor::Failure> {
-        self.store.failure.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.store
+            .failure
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .clone()
     }
 }
 
@@ -154,15 +209,25 @@ impl StoreReader for RequestReader {
 pub fn location(directory: &Path) -> String {
     // The result also names a service, so it must not change if the working directory is deleted.
     static START: LazyLock<PathBuf> = LazyLock::new(|| std::env::current_dir().unwrap_or_default());
-    if let Some(url) = directory.to_str().filter(|text| crate::context::is_url(text)) {
+    if let Some(url) = directory
+        .to_str()
+        .filter(|text| crate::context::is_url(text))
+    {
         return url.to_owned();
     }
-    std::path::absolute(START.join(directory)).as_deref().unwrap_or(directory).display().to_string()
+    std::path::absolute(START.join(directory))
+        .as_deref()
+        .unwrap_or(directory)
+        .display()
+        .to_string()
 }
 
 impl Observer for ServedStore {
     fn stores(&self) -> Vec<Box<dyn StoreReader>> {
-        vec![Box::new(RequestReader { store: self.clone(), session: OnceCell::new() })]
+        vec![Box::new(RequestReader {
+            store: self.clone(),
+            session: OnceCell::new(),
+        })]
     }
 }
 
@@ -176,15 +241,25 @@ impl Observers {
     }
 
     fn collect<T>(&self, read: fn(&dyn Observer) -> Vec<T>) -> Vec<T> {
-        let observers = self.0.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        observers.iter().flat_map(|observer| read(&**observer)).collect()
+        let observers = self
+            .0
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .clone();
+        observers
+            .iter()
+            .flat_map(|observer| read(&**observer))
+            .collect()
     }
 }
 
 impl Observer for Observers {
     fn stores(&self) -> Vec<Box<dyn StoreReader>> {
         let mut seen = HashSet::new();
-        self.collect(Observer::stores).into_iter().filter(|store| seen.insert(store.location())).collect()
+        self.collect(Observer::stores)
+            .into_iter()
+            .filter(|store| seen.insert(store.location()))
+            .collect()
     }
 
     fn mirrors(&self) -> Vec<Value> {
@@ -210,7 +285,10 @@ impl Observer for Observers {
 
 impl From<Failure> for maniac_monitor::Failure {
     fn from(Failure { kind, message }: Failure) -> maniac_monitor::Failure {
-        maniac_monitor::Failure { kind: kind.name().to_owned(), message }
+        maniac_monitor::Failure {
+            kind: kind.name().to_owned(),
+            message,
+        }
     }
 }
 
@@ -219,12 +297,17 @@ pub fn describe(session: &Session, directory: &Path) -> Result<StoreStatus> {
     let status = StoreStatus::read(&SessionTables { session, directory });
     signals::check()?;
     match &status.failure {
-        Some(failure) if status.store.is_null() => Err(Failure::new(failure.kind.clone(), &failure.message)),
+        Some(failure) if status.store.is_null() => {
+            Err(Failure::new(failure.kind.clone(), &failure.message))
+        }
         _ => Ok(status),
     }
 }
 
 /// Returns the messages of a store's current errors.
 pub fn problems(status: &StoreStatus) -> Vec<String> {
-    store_problems(status).into_iter().map(|problem| problem.summary).collect()
+    store_problems(status)
+        .into_iter()
+        .map(|problem| problem.summary)
+        .collect()
 }

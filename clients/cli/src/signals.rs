@@ -29,7 +29,11 @@ pub fn install() -> Result {
     threads::spawn("maniac-stop", stop::interrupt_connections)?;
     threads::spawn("maniac-signal", move || {
         for number in &mut signals {
-            let handler = HANDLERS.lock().unwrap_or_else(PoisonError::into_inner).get(&number).cloned();
+            let handler = HANDLERS
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner)
+                .get(&number)
+                .cloned();
             handler.map_or_else(stop_process, |handler| handler(number));
         }
     })?;
@@ -49,15 +53,25 @@ fn stop_process() {
 pub fn handle(numbers: &[i32], handler: impl Fn(i32) + Send + Sync + 'static) -> Result {
     let handler: Handler = Arc::new(handler);
     for &number in numbers {
-        HANDLERS.lock().unwrap_or_else(PoisonError::into_inner).insert(number, handler.clone());
-        RECEIVER.get().expect("main has installed the receiver").add_signal(number)?;
+        HANDLERS
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .insert(number, handler.clone());
+        RECEIVER
+            .get()
+            .expect("main has installed the receiver")
+            .add_signal(number)?;
     }
     Ok(())
 }
 
 /// Fails once this thread's stop has been requested.
 pub fn check() -> Result {
-    if Stop::current().is_requested() { Err(Failure::new(Kind::Interrupted, "stopped by a signal")) } else { Ok(()) }
+    if Stop::current().is_requested() {
+        Err(Failure::new(Kind::Interrupted, "stopped by a signal"))
+    } else {
+        Ok(())
+    }
 }
 
 /// Sleeps, and fails as soon as this thread's stop is requested.

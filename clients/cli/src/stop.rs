@@ -41,7 +41,10 @@ impl Stop {
 
     /// Returns a token that is also requested whenever this one is.
     pub fn child(&self) -> Stop {
-        Stop { is_requested: Arc::default(), parent: Some(Arc::new(self.clone())) }
+        Stop {
+            is_requested: Arc::default(),
+            parent: Some(Arc::new(self.clone())),
+        }
     }
 
     /// Runs `work` with this token as the thread's current one.
@@ -53,7 +56,11 @@ impl Stop {
     }
 
     /// Runs `work` with a child of this token, which is requested after the timeout.
-    pub fn with_timeout<T>(&self, timeout: Duration, work: impl FnOnce() -> T) -> std::io::Result<T> {
+    pub fn with_timeout<T>(
+        &self,
+        timeout: Duration,
+        work: impl FnOnce() -> T,
+    ) -> std::io::Result<T> {
         let stop = self.child();
         let timer = stop.clone();
         threads::spawn("maniac-timeout", move || {
@@ -72,7 +79,11 @@ impl Stop {
     }
 
     pub fn is_requested(&self) -> bool {
-        self.is_requested.load(Ordering::Acquire) || self.parent.as_ref().is_some_and(|parent| parent.is_requested())
+        self.is_requested.load(Ordering::Acquire)
+            || self
+                .parent
+                .as_ref()
+                .is_some_and(|parent| parent.is_requested())
     }
 
     /// Sleeps for `duration`, or until the stop is requested.
@@ -82,7 +93,8 @@ impl Stop {
 
     /// Makes a request interrupt the connection's statements, until the result is dropped.
     pub fn watch(&self, connection: &Connection) -> Arc<InterruptHandle> {
-        let (handle, mut connections) = (Arc::new(connection.get_interrupt_handle()), connections());
+        let (handle, mut connections) =
+            (Arc::new(connection.get_interrupt_handle()), connections());
         connections.retain(|(handle, _)| handle.strong_count() > 0);
         connections.push((Arc::downgrade(&handle), self.clone()));
         if self.is_requested() {
@@ -102,11 +114,17 @@ pub fn interrupt_connections() {
     let mut connections = connections();
     loop {
         let mut pause = Duration::MAX;
-        for handle in connections.iter().filter(|(_, stop)| stop.is_requested()).filter_map(|(weak, _)| weak.upgrade())
+        for handle in connections
+            .iter()
+            .filter(|(_, stop)| stop.is_requested())
+            .filter_map(|(weak, _)| weak.upgrade())
         {
             handle.interrupt();
             pause = INTERRUPT_INTERVAL;
         }
-        connections = REQUESTED.wait_timeout(connections, pause).unwrap_or_else(PoisonError::into_inner).0;
+        connections = REQUESTED
+            .wait_timeout(connections, pause)
+            .unwrap_or_else(PoisonError::into_inner)
+            .0;
     }
 }

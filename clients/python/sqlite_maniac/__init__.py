@@ -23,7 +23,16 @@ from typing import Any, Literal, Union
 from . import _mirrors
 from ._routing import RoutedConnection, with_routing
 
-__all__ = ["Change", "changes", "connect", "duckdb_path", "load", "load_duckdb", "loadable_path", "uri"]
+__all__ = [
+    "Change",
+    "changes",
+    "connect",
+    "duckdb_path",
+    "load",
+    "load_duckdb",
+    "loadable_path",
+    "uri",
+]
 
 StrPath = Union[str, "os.PathLike[str]"]
 #: A version number, a tag, or a time. A time without a zone is in UTC.
@@ -42,7 +51,9 @@ def duckdb_path() -> str:
     """Returns the path of the DuckDB extension. Raises `FileNotFoundError` in a wheel for musl."""
     path = _LIB / "maniac.duckdb_extension"
     if not path.exists():
-        raise FileNotFoundError(f"{path} is missing: the wheel for musl has no DuckDB extension. Run mirrors on glibc")
+        raise FileNotFoundError(
+            f"{path} is missing: the wheel for musl has no DuckDB extension. Run mirrors on glibc"
+        )
     return str(path)
 
 
@@ -70,7 +81,9 @@ def load_duckdb(connection: Any) -> None:
 
     Raises `ValueError` unless the database was opened with `allow_unsigned_extensions`.
     """
-    if not connection.execute("SELECT current_setting('allow_unsigned_extensions')").fetchall()[0][0]:
+    if not connection.execute("SELECT current_setting('allow_unsigned_extensions')").fetchall()[0][
+        0
+    ]:
         raise ValueError(
             "DuckDB loads only extensions that its makers have signed. Open the database with "
             "duckdb.connect(path, config={'allow_unsigned_extensions': 'true'})."
@@ -118,11 +131,22 @@ def uri(
 ) -> str:
     """Returns the URI of a store, for `ATTACH` or another driver. The arguments are those of `connect`."""
     version = at.isoformat() if isinstance(at, datetime.datetime) else at
-    given = {"vfs": "maniac", "quiet": 1, "branch": branch, "at": version, "keyfile": keyfile, "mode": mode}
+    given = {
+        "vfs": "maniac",
+        "quiet": 1,
+        "branch": branch,
+        "at": version,
+        "keyfile": keyfile,
+        "mode": mode,
+    }
     store = _store_of(path)
-    if store != os.fspath(path) and (os.path.isfile(path) or os.path.exists(os.path.join(store, "SOURCE"))):
+    if store != os.fspath(path) and (
+        os.path.isfile(path) or os.path.exists(os.path.join(store, "SOURCE"))
+    ):
         given["follow"] = os.fsencode(os.path.abspath(path))
-    query = urllib.parse.urlencode({k: v for k, v in given.items() if v is not None}, quote_via=urllib.parse.quote)
+    query = urllib.parse.urlencode(
+        {k: v for k, v in given.items() if v is not None}, quote_via=urllib.parse.quote
+    )
     return f"file:{urllib.parse.quote(os.fsencode(store), safe='')}?{query}"
 
 
@@ -150,7 +174,9 @@ def connect(
     """
     _choose_factory(path, analytics, options)
     with _opening():
-        connection = sqlite3.connect(uri(path, branch=branch, at=at, keyfile=keyfile, mode=mode), uri=True, **options)
+        connection = sqlite3.connect(
+            uri(path, branch=branch, at=at, keyfile=keyfile, mode=mode), uri=True, **options
+        )
     return _with_mirror(connection, path, analytics, at, keyfile)
 
 
@@ -161,14 +187,20 @@ def _choose_factory(path: StrPath, analytics: Any, options: dict[str, Any]) -> N
     if analytics and "://" in os.fspath(path):
         raise ValueError(f"analytics needs a local store: restore {path} first")
     if analytics:
-        options["factory"] = with_routing(options.get("factory", sqlite3.Connection), RoutedConnection)
+        options["factory"] = with_routing(
+            options.get("factory", sqlite3.Connection), RoutedConnection
+        )
 
 
-def _with_mirror(connection: Any, path: StrPath, analytics: Any, at: Version | None, keyfile: StrPath | None) -> Any:
+def _with_mirror(
+    connection: Any, path: StrPath, analytics: Any, at: Version | None, keyfile: StrPath | None
+) -> Any:
     """Starts a mirror if `analytics` asks for one. It would be of no use for an earlier version."""
     if analytics and analytics != "external" and at is None:
         try:
-            connection._lease = _mirrors.acquire(connection, _store_of(path), keyfile and os.fspath(keyfile), duckdb_path())
+            connection._lease = _mirrors.acquire(
+                connection, _store_of(path), keyfile and os.fspath(keyfile), duckdb_path()
+            )
         except BaseException:
             connection.close()
             raise
@@ -189,7 +221,9 @@ class Change:
     new: dict[str, Any] | None
 
 
-def changes(connection: sqlite3.Connection, after: int | None = None, *, follow: bool = False) -> Iterator[Change]:
+def changes(
+    connection: sqlite3.Connection, after: int | None = None, *, follow: bool = False
+) -> Iterator[Change]:
     """Yields the changed rows of the connection's branch in commit order.
 
     They start after the version `after`, or else with the oldest retained one. With `follow`, the
@@ -204,7 +238,15 @@ def changes(connection: sqlite3.Connection, after: int | None = None, *, follow:
             query = "SELECT version, time, table_name, op, key, old, new FROM maniac_changes(?, ?)"
             for version, when, table, op, *values in cursor.execute(query, [after, head]):
                 key, old, new = (None if text is None else json.loads(text) for text in values)
-                yield Change(version, datetime.datetime.fromisoformat(when.replace("Z", "+00:00")), table, op, key, old, new)
+                yield Change(
+                    version,
+                    datetime.datetime.fromisoformat(when.replace("Z", "+00:00")),
+                    table,
+                    op,
+                    key,
+                    old,
+                    new,
+                )
             after = head
         if not follow:
             return

@@ -32,7 +32,9 @@ _mirrors: dict[tuple[str, str], _Mirror] = {}
 _inherited: list[_Mirror] = []
 
 
-def acquire(connection: sqlite3.Connection, store: str, keyfile: str | None, extension: str) -> Lease:
+def acquire(
+    connection: sqlite3.Connection, store: str, keyfile: str | None, extension: str
+) -> Lease:
     """Starts a mirror of the connection's branch, unless one is up in any process."""
     with _lock:
         query = "SELECT maniac_route('SELECT 1'), maniac_branch()"
@@ -41,7 +43,9 @@ def acquire(connection: sqlite3.Connection, store: str, keyfile: str | None, ext
         if json.loads(route)["tier"] is None:
             # An earlier mirror under this key belongs to a store or a branch that was replaced.
             _mirrors[key] = _Mirror(_attach(*key, keyfile, extension))
-            threading.Thread(target=_expire, args=[key, id(_mirrors[key])], name="maniac mirror", daemon=True).start()
+            threading.Thread(
+                target=_expire, args=[key, id(_mirrors[key])], name="maniac mirror", daemon=True
+            ).start()
         if key in _mirrors:
             _mirrors[key].leases.add(lease)
             _mirrors[key].was_used = True
@@ -60,7 +64,9 @@ def _attach(store: str, branch: str, keyfile: str | None, extension: str) -> Any
     database = duckdb.connect(config={"allow_unsigned_extensions": "true", "temp_directory": ""})
     try:
         database.execute("SET enable_progress_bar = false").load_extension(extension)
-        call = "CALL maniac_attach(?, branch := ?, keyfile := ?, schema := 'routed', routing := true)"
+        call = (
+            "CALL maniac_attach(?, branch := ?, keyfile := ?, schema := 'routed', routing := true)"
+        )
         database.execute(call, [store, branch, keyfile]).fetchall()
     except duckdb.Error as error:
         database.close()

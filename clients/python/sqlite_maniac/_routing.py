@@ -44,11 +44,16 @@ class RoutedConnection(sqlite3.Connection):
         """Notes peewee's functions for the router, because their names do not identify them."""
         super().create_function(name, narg, func, **options)
         self._known_functions.discard(f"peewee.{name.lower()}")
-        if (getattr(func, "__module__", None), getattr(func, "__name__", None)) == ("peewee", f"_sqlite_{name}"):
+        if (getattr(func, "__module__", None), getattr(func, "__name__", None)) == (
+            "peewee",
+            f"_sqlite_{name}",
+        ):
             self._known_functions.add(f"peewee.{name}")
 
     def cursor(self, factory: Any = RoutedCursor) -> Any:
-        return _cursor(self, with_routing(factory, RoutedCursor) if isinstance(factory, type) else factory)
+        return _cursor(
+            self, with_routing(factory, RoutedCursor) if isinstance(factory, type) else factory
+        )
 
     def execute(self, sql: str, parameters: Any = (), /) -> Any:
         cursor = _cursor(self, RoutedCursor)

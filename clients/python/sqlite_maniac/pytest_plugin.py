@@ -34,14 +34,20 @@ class Branch:
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    parser.addini("maniac_store", "the store whose main branch each test starts from, relative to the root directory")
+    parser.addini(
+        "maniac_store",
+        "the store whose main branch each test starts from, relative to the root directory",
+    )
 
 
 @pytest.fixture(scope="session")
 def maniac_store(pytestconfig: pytest.Config) -> pathlib.Path:
     """The store of the option `maniac_store`. Override this fixture to build a store."""
     if not (path := pytestconfig.getini("maniac_store")):
-        pytest.fail("Set maniac_store in pytest's configuration, or define a fixture maniac_store.", pytrace=False)
+        pytest.fail(
+            "Set maniac_store in pytest's configuration, or define a fixture maniac_store.",
+            pytrace=False,
+        )
     return pytestconfig.rootpath / path
 
 
@@ -64,7 +70,9 @@ def maniac_db(maniac_branch: Branch) -> Iterator[sqlite3.Connection]:
 
 
 def _drop(main: sqlite3.Connection, name: str) -> None:
-    for (child,) in main.execute("SELECT name FROM maniac_branches WHERE parent = ?", [name]).fetchall():
+    for (child,) in main.execute(
+        "SELECT name FROM maniac_branches WHERE parent = ?", [name]
+    ).fetchall():
         _drop(main, child)
     for (tag,) in main.execute("SELECT name FROM maniac_tags WHERE branch = ?", [name]).fetchall():
         main.execute("SELECT maniac_untag(?)", [tag]).fetchall()

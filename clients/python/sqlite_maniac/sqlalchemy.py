@@ -16,7 +16,13 @@ import sqlite_maniac
 
 _STORE_OPTIONS = ("branch", "at", "keyfile", "mode")
 _OWN_OPTIONS = (*_STORE_OPTIONS, "analytics", "online_migrations")
-_DRIVER_OPTIONS = ("timeout", "isolation_level", "detect_types", "check_same_thread", "cached_statements")
+_DRIVER_OPTIONS = (
+    "timeout",
+    "isolation_level",
+    "detect_types",
+    "check_same_thread",
+    "cached_statements",
+)
 
 
 class ManiacDialect(SQLiteDialect_pysqlite):
@@ -29,9 +35,13 @@ class ManiacDialect(SQLiteDialect_pysqlite):
 
     def create_connect_args(self, url: URL) -> Any:
         if url.database in (None, "", ":memory:"):
-            raise ArgumentError("A store is a directory: use a URL such as sqlite+maniac:///shop.maniac")
+            raise ArgumentError(
+                "A store is a directory: use a URL such as sqlite+maniac:///shop.maniac"
+            )
         if unknown := set(url.query).difference(_OWN_OPTIONS, _DRIVER_OPTIONS):
-            raise ArgumentError(f"Unknown options {sorted(unknown)}; use {', '.join(_OWN_OPTIONS + _DRIVER_OPTIONS)}")
+            raise ArgumentError(
+                f"Unknown options {sorted(unknown)}; use {', '.join(_OWN_OPTIONS + _DRIVER_OPTIONS)}"
+            )
         self.online_migrations = asbool(url.query.get("online_migrations", False))
         # An application may share the URL, and run where Alembic is not installed.
         if self.online_migrations and importlib.util.find_spec("alembic"):
@@ -43,9 +53,14 @@ class ManiacDialect(SQLiteDialect_pysqlite):
             try:
                 options["analytics"] = analytics if analytics == "external" else asbool(analytics)
             except ValueError:
-                raise ArgumentError(f"analytics must be true, false or external, not {analytics!r}") from None
+                raise ArgumentError(
+                    f"analytics must be true, false or external, not {analytics!r}"
+                ) from None
         path = url.database if "://" in url.database else os.path.abspath(url.database)
-        return [path], {**options, **{name: url.query[name] for name in _STORE_OPTIONS if name in url.query}}
+        return [path], {
+            **options,
+            **{name: url.query[name] for name in _STORE_OPTIONS if name in url.query},
+        }
 
     def connect(self, *arguments: Any, **options: Any) -> sqlite3.Connection:
         return sqlite_maniac.connect(*arguments, **options)

@@ -19,7 +19,9 @@ pub struct DatabaseManager {
 impl DatabaseManager {
     /// Uses an existing directory.
     pub fn new(directory: impl Into<PathBuf>) -> DatabaseManager {
-        DatabaseManager { directory: directory.into() }
+        DatabaseManager {
+            directory: directory.into(),
+        }
     }
 
     /// Returns the store with this name, without checking that it exists.
@@ -48,7 +50,10 @@ impl Database {
     /// Refers to the store in a directory, or to the store beside a plain file that has been
     /// followed. A connection to such a file sees its later commits, or its statements fail.
     pub fn new(path: impl Into<PathBuf>) -> Database {
-        Database { path: path.into(), keyfile: None }
+        Database {
+            path: path.into(),
+            keyfile: None,
+        }
     }
 
     /// Sets the file with the key that opens the store, or encrypts a new one. Without it,
@@ -67,14 +72,20 @@ impl Database {
     /// # Errors
     /// `Open` with the reason, such as a wrong key or a missing parent directory.
     pub fn create(&self) -> Result<Branch> {
-        self.connect(self.uri(None, None), OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_CREATE)
+        self.connect(
+            self.uri(None, None),
+            OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_CREATE,
+        )
     }
 
     /// Like `create`, but a new store waits for its cluster. It serves the command.
     #[doc(hidden)]
     pub fn create_joining(&self) -> Result<Branch> {
         let uri = self.uri(None, None) + "&_maniac_joining=1";
-        self.connect(uri, OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_CREATE)
+        self.connect(
+            uri,
+            OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_CREATE,
+        )
     }
 
     /// Opens a branch for reading and writing.
@@ -82,7 +93,10 @@ impl Database {
     /// # Errors
     /// `Open` with the reason, such as a missing store or branch.
     pub fn branch(&self, name: &str) -> Result<Branch> {
-        self.connect(self.uri(Some(name), None), OpenFlags::SQLITE_OPEN_READ_WRITE)
+        self.connect(
+            self.uri(Some(name), None),
+            OpenFlags::SQLITE_OPEN_READ_WRITE,
+        )
     }
 
     /// Opens a branch read-only. The arguments are those of [`Database::uri`].
@@ -99,11 +113,21 @@ impl Database {
         const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'.').remove(b'-').remove(b'_');
         let encode = |text: &OsStr| percent_encode(text.as_encoded_bytes(), ESCAPED).to_string();
         let keyfile = self.keyfile.as_deref().map(Path::as_os_str);
-        let beside = self.path.is_file().then(|| store_of(&self.path).ok()?).flatten();
+        let beside = self
+            .path
+            .is_file()
+            .then(|| store_of(&self.path).ok()?)
+            .flatten();
         let follow = beside.as_ref().map(|_| self.path.as_os_str());
-        let parameters =
-            [("branch", branch.map(OsStr::new)), ("at", at.map(OsStr::new)), ("keyfile", keyfile), ("follow", follow)];
-        let query = parameters.into_iter().filter_map(|(name, value)| Some(format!("&{name}={}", encode(value?))));
+        let parameters = [
+            ("branch", branch.map(OsStr::new)),
+            ("at", at.map(OsStr::new)),
+            ("keyfile", keyfile),
+            ("follow", follow),
+        ];
+        let query = parameters
+            .into_iter()
+            .filter_map(|(name, value)| Some(format!("&{name}={}", encode(value?))));
         format!(
             "file:{}?vfs=maniac&quiet=1{}",
             encode(beside.as_ref().unwrap_or(&self.path).as_ref()),
@@ -113,11 +137,20 @@ impl Database {
 
     fn connect(&self, uri: String, mode: OpenFlags) -> Result<Branch> {
         load()?;
-        match Connection::open_with_flags(uri, mode | OpenFlags::SQLITE_OPEN_URI | OpenFlags::SQLITE_OPEN_NO_MUTEX) {
-            Ok(connection) => Ok(Branch { database: self.clone(), connection }),
+        match Connection::open_with_flags(
+            uri,
+            mode | OpenFlags::SQLITE_OPEN_URI | OpenFlags::SQLITE_OPEN_NO_MUTEX,
+        ) {
+            Ok(connection) => Ok(Branch {
+                database: self.clone(),
+                connection,
+            }),
             Err(error) => {
-                let reason: Option<String> =
-                    Connection::open_in_memory()?.query_row("SELECT maniac_last_error()", [], |row| row.get(0))?;
+                let reason: Option<String> = Connection::open_in_memory()?.query_row(
+                    "SELECT maniac_last_error()",
+                    [],
+                    |row| row.get(0),
+                )?;
                 Err(reason.map_or(Error::Sqlite(error), Error::Open))
             }
         }
@@ -191,7 +224,11 @@ impl Branch {
             OnConflict::Ours => "ours",
             OnConflict::Theirs => "theirs",
         };
-        self.query_row("SELECT maniac_merge(?, ?)", (source.name()?, on_conflict), |_| Ok(()))?;
+        self.query_row(
+            "SELECT maniac_merge(?, ?)",
+            (source.name()?, on_conflict),
+            |_| Ok(()),
+        )?;
         self.head()
     }
 
@@ -203,16 +240,26 @@ impl Branch {
     /// Records the commits of a plain SQLite file in `main` until this connection closes. Returns
     /// the head once the store has the file's current content.
     pub fn follow(&self, file: &Path) -> Result<i64> {
-        let file = file.to_str().ok_or_else(|| rusqlite::Error::InvalidPath(file.to_owned()))?;
+        let file = file
+            .to_str()
+            .ok_or_else(|| rusqlite::Error::InvalidPath(file.to_owned()))?;
         self.version_from("SELECT maniac_follow(?)", &[&file])
     }
 
     /// Returns the rows that have changed after a version, in commit order.
     pub fn changes(&self, after: i64) -> Result<Vec<Change>> {
-        let mut statement = self.prepare("SELECT version, table_name, op, key, old, new FROM maniac_changes(?)")?;
+        let mut statement =
+            self.prepare("SELECT version, table_name, op, key, old, new FROM maniac_changes(?)")?;
         let changes = statement.query_map([after], |row| {
             let (version, table, op, key, old, new) = row.try_into()?;
-            Ok(Change { version, table, op, key, old, new })
+            Ok(Change {
+                version,
+                table,
+                op,
+                key,
+                old,
+                new,
+            })
         })?;
         Ok(changes.collect::<rusqlite::Result<_>>()?)
     }

@@ -24,6 +24,13 @@ impl Error {
     /// Returns `None` if the error does not come from Maniac.
     pub fn kind(&self) -> Option<String> {
         let message = self.to_string();
-        Some(message.split_once("maniac: ")?.1.split_once(": ")?.0.to_owned())
+        Some(
+            message
+                .split_once("maniac: ")?
+                .1
+                .split_once(": ")?
+                .0
+                .to_owned(),
+        )
     }
 }

@@ -31,6 +31,8 @@ pub use duckdb;
 pub use error::{Error, Result};
 pub use library::{default_store, duckdb_extension, load, store_of};
 #[cfg(feature = "duckdb")]
-pub use replica::{DucklakeReplica, QueryResult, ReplicaConfig, ReplicationStatus, SchemaEvolution};
+pub use replica::{
+    DucklakeReplica, QueryResult, ReplicaConfig, ReplicationStatus, SchemaEvolution,
+};
 pub use router::Routed;
 pub use rusqlite;

@@ -67,7 +67,10 @@ fn loader() -> Result<&'static Mutex<Connection>> {
 #[cfg(not(feature = "static"))]
 #[allow(unsafe_code)]
 fn connect_with_extension() -> Result<Connection> {
-    let (connection, path) = (Connection::open_in_memory()?, find(&format!("maniac{}", env::consts::DLL_SUFFIX))?);
+    let (connection, path) = (
+        Connection::open_in_memory()?,
+        find(&format!("maniac{}", env::consts::DLL_SUFFIX))?,
+    );
     // SAFETY: the library is Maniac's, and the connection runs no SQL while it may load one.
     unsafe {
         let _guard = rusqlite::LoadExtensionGuard::new(&connection)?;
@@ -84,7 +87,11 @@ fn connect_with_extension() -> Result<Connection> {
     use rusqlite::ffi::{sqlite3, sqlite3_api_routines};
 
     unsafe extern "C" {
-        fn sqlite3_maniac_auto_init(_: *mut sqlite3, _: *mut *mut c_char, _: *const sqlite3_api_routines) -> c_int;
+        fn sqlite3_maniac_auto_init(
+            _: *mut sqlite3,
+            _: *mut *mut c_char,
+            _: *const sqlite3_api_routines,
+        ) -> c_int;
     }
     // SAFETY: the function is an entry point that opens no connection itself.
     unsafe { rusqlite::auto_extension::register_auto_extension(sqlite3_maniac_auto_init)? };
@@ -104,11 +111,13 @@ pub fn store_of(file: &Path) -> Result<Option<PathBuf>> {
 /// # Errors
 /// As for [`load`].
 pub fn default_store(file: &Path) -> Result<PathBuf> {
-    query_path("SELECT CAST(_maniac_store_of(?, 'new') AS BLOB)", file).map(Option::unwrap_or_default)
+    query_path("SELECT CAST(_maniac_store_of(?, 'new') AS BLOB)", file)
+        .map(Option::unwrap_or_default)
 }
 
 fn query_path(sql: &str, file: &Path) -> Result<Option<PathBuf>> {
     let connection = loader()?.lock().unwrap_or_else(PoisonError::into_inner);
-    let bytes: Option<Vec<u8>> = connection.query_row(sql, [file.as_os_str().as_encoded_bytes()], |row| row.get(0))?;
+    let bytes: Option<Vec<u8>> =
+        connection.query_row(sql, [file.as_os_str().as_encoded_bytes()], |row| row.get(0))?;
     Ok(bytes.map(|bytes| OsString::from_vec(bytes).into()))
 }

@@ -76,11 +76,19 @@ impl DucklakeReplica {
     /// after the initial load.
     pub fn connect(source: &str, config: &ReplicaConfig) -> Result<DucklakeReplica> {
         let flags = Config::default().allow_unsigned_extensions()?;
-        let connection = Connection::open_with_flags(config.database.as_deref().unwrap_or(":memory:".as_ref()), flags)?;
-        let (extension, mirror) = (literal(&duckdb_extension()?.to_string_lossy()), literal(&config.schema));
+        let connection = Connection::open_with_flags(
+            config.database.as_deref().unwrap_or(":memory:".as_ref()),
+            flags,
+        )?;
+        let (extension, mirror) = (
+            literal(&duckdb_extension()?.to_string_lossy()),
+            literal(&config.schema),
+        );
         connection.execute_batch(&format!("LOAD {extension}; {}", config.setup))?;
         let (source, options) = (literal(source), further(&config.options));
-        connection.execute_batch(&format!("CALL maniac_attach({source}, schema := {mirror}{options})"))?;
+        connection.execute_batch(&format!(
+            "CALL maniac_attach({source}, schema := {mirror}{options})"
+        ))?;
         Ok(DucklakeReplica { connection, mirror })
     }
 
@@ -91,10 +99,18 @@ impl DucklakeReplica {
 
     /// Returns the mirror's state and lag.
     pub fn status(&self) -> Result<ReplicationStatus> {
-        let sql =
-            format!("SELECT state, applied_version, lag_ms, last_error FROM maniac_status(mirror := {})", self.mirror);
-        let (state, applied_version, lag_ms, last_error) = self.connection.query_row(&sql, [], |row| row.try_into())?;
-        Ok(ReplicationStatus { state, applied_version, lag_ms, last_error })
+        let sql = format!(
+            "SELECT state, applied_version, lag_ms, last_error FROM maniac_status(mirror := {})",
+            self.mirror
+        );
+        let (state, applied_version, lag_ms, last_error) =
+            self.connection.query_row(&sql, [], |row| row.try_into())?;
+        Ok(ReplicationStatus {
+            state,
+            applied_version,
+            lag_ms,
+            last_error,
+        })
     }
 
     /// Waits until queries see everything that was committed before the call.
@@ -105,15 +121,25 @@ impl DucklakeReplica {
     /// Runs a query. The mirror's tables are in its schema.
     pub fn query(&self, sql: &str) -> Result<QueryResult> {
         let mut statement = self.connection.prepare(sql)?;
-        let rows =
-            statement.query_map([], |row| (0..row.as_ref().column_count()).map(|index| row.get(index)).collect())?;
+        let rows = statement.query_map([], |row| {
+            (0..row.as_ref().column_count())
+                .map(|index| row.get(index))
+                .collect()
+        })?;
         let rows = rows.collect::<duckdb::Result<_>>()?;
-        Ok(QueryResult { columns: statement.column_names(), rows })
+        Ok(QueryResult {
+            columns: statement.column_names(),
+            rows,
+        })
     }
 
     /// Runs a query on the tables as they were at a version. It names them without their schema.
     pub fn query_at_version(&self, sql: &str, version: u64) -> Result<QueryResult> {
-        self.query(&format!("FROM maniac_query_at({}, {}, at := {version})", self.mirror, literal(sql)))
+        self.query(&format!(
+            "FROM maniac_query_at({}, {}, at := {version})",
+            self.mirror,
+            literal(sql)
+        ))
     }
 
     /// Stops applying transactions.
@@ -129,11 +155,20 @@ impl DucklakeReplica {
     /// Starts a change in the background. Queries see the old form until the new one is complete,
     /// which `maniac_evolve_status` reports.
     pub fn evolve_schema(&self, evolution: &SchemaEvolution) -> Result<()> {
-        self.call("maniac_evolve", &format!(", {}{}", literal(&evolution.table), further(&evolution.options)))
+        self.call(
+            "maniac_evolve",
+            &format!(
+                ", {}{}",
+                literal(&evolution.table),
+                further(&evolution.options)
+            ),
+        )
     }
 
     fn call(&self, function: &str, arguments: &str) -> Result<()> {
-        Ok(self.connection.execute_batch(&format!("CALL {function}({}{arguments})", self.mirror))?)
+        Ok(self
+            .connection
+            .execute_batch(&format!("CALL {function}({}{arguments})", self.mirror))?)
     }
 }
 

@@ -21,8 +21,9 @@ pub trait Routed {
 
 impl Routed for Connection {
     fn prepare_routed(&self, sql: &str) -> Result<Statement<'_>> {
-        let rewritten: Option<String> =
-            self.prepare_cached("SELECT maniac_route_sql(?)")?.query_row([sql], |row| row.get(0))?;
+        let rewritten: Option<String> = self
+            .prepare_cached("SELECT maniac_route_sql(?)")?
+            .query_row([sql], |row| row.get(0))?;
         self.prepare(rewritten.as_deref().unwrap_or(sql))
     }
 }

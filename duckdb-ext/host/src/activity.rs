@@ -37,8 +37,16 @@ pub struct ActivityGuard(Arc<Activity>);
 impl Activity {
     /// # Safety
     /// `connection` stays open until `end` is called.
-    pub(super) unsafe fn begin(self: &Arc<Self>, label: &str, connection: ffi::duckdb_connection) -> ActivityGuard {
-        *self.running.lock() = Some(Running { label: label.into(), since: Instant::now(), connection });
+    pub(super) unsafe fn begin(
+        self: &Arc<Self>,
+        label: &str,
+        connection: ffi::duckdb_connection,
+    ) -> ActivityGuard {
+        *self.running.lock() = Some(Running {
+            label: label.into(),
+            since: Instant::now(),
+            connection,
+        });
         ActivityGuard(self.clone())
     }
 
@@ -48,7 +56,10 @@ impl Activity {
 
     /// Returns the label and the duration of the current activity.
     pub fn current(&self) -> Option<(String, Duration)> {
-        self.running.lock().as_ref().map(|running| (running.label.clone(), running.since.elapsed()))
+        self.running
+            .lock()
+            .as_ref()
+            .map(|running| (running.label.clone(), running.since.elapsed()))
     }
 
     /// Records that the session is not waiting now. Each new statement does so.
@@ -65,14 +76,24 @@ impl Activity {
     /// Returns the time since the last progress, if a working session should have made more.
     pub fn overdue(&self) -> Option<Duration> {
         let is_bulk = Arc::strong_count(&self.bulk) > 1 || self.running.lock().is_some();
-        let max = if is_bulk { MAX_BULK_STATEMENT_TIME } else { MAX_STATEMENT_TIME };
-        self.last_progress.lock().map(|last| last.elapsed()).filter(|time| *time > max)
+        let max = if is_bulk {
+            MAX_BULK_STATEMENT_TIME
+        } else {
+            MAX_STATEMENT_TIME
+        };
+        self.last_progress
+            .lock()
+            .map(|last| last.elapsed())
+            .filter(|time| *time > max)
     }
 
     /// Interrupts the running statement if `test` accepts the activity's label and duration.
     pub fn interrupt_if(&self, test: impl FnOnce(&str, Duration) -> bool) {
-        if let Some(running) =
-            self.running.lock().as_ref().filter(|running| test(&running.label, running.since.elapsed()))
+        if let Some(running) = self
+            .running
+            .lock()
+            .as_ref()
+            .filter(|running| test(&running.label, running.since.elapsed()))
         {
             // SAFETY: the lock delays `end`, so the connection is open.
             unsafe { ffi::duckdb_interrupt(running.connection) };

@@ -22,7 +22,11 @@ unsafe extern "C" {
         bytes: *const c_char,
         length: u64,
     ) -> *const c_char;
-    fn maniac_reserve_list(reserve: Reserve, vector: ffi::duckdb_vector, values: u64) -> *const c_char;
+    fn maniac_reserve_list(
+        reserve: Reserve,
+        vector: ffi::duckdb_vector,
+        values: u64,
+    ) -> *const c_char;
 }
 
 /// The host's raw function pointers. The functions in `ffi` are Rust wrappers.
@@ -47,7 +51,15 @@ fn calls() -> (Assign, Reserve) {
 /// The vector is alive and of strings, and the row within its capacity.
 pub(super) unsafe fn assign_string(vector: ffi::duckdb_vector, row: usize, bytes: &[u8]) {
     // SAFETY: guaranteed by the caller; DuckDB copies the bytes.
-    unsafe { check(maniac_assign_string(calls().0, vector, row as u64, bytes.as_ptr().cast(), bytes.len() as u64)) }
+    unsafe {
+        check(maniac_assign_string(
+            calls().0,
+            vector,
+            row as u64,
+            bytes.as_ptr().cast(),
+            bytes.len() as u64,
+        ))
+    }
 }
 
 /// Reserves capacity for `values` values in the child of a list vector.
@@ -69,7 +81,10 @@ unsafe fn check(thrown: *const c_char) {
     let thrown = unsafe { CStr::from_ptr(thrown) }.to_string_lossy();
     // DuckDB's exceptions describe themselves in JSON.
     let failure = serde_json::from_str(&thrown).unwrap_or(Json::Null);
-    let message = match (failure["exception_type"].as_str(), failure["exception_message"].as_str()) {
+    let message = match (
+        failure["exception_type"].as_str(),
+        failure["exception_message"].as_str(),
+    ) {
         (Some(kind), Some(message)) => format!("{kind} Error: {message}"),
         _ => thrown.into_owned(),
     };

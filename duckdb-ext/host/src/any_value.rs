@@ -20,13 +20,21 @@ pub(super) unsafe fn values_of(value: ffi::duckdb_value) -> Vec<(String, Value)>
             _ if ffi::duckdb_is_null_value(value) => vec![(String::new(), Value::Null)],
             ffi::DUCKDB_TYPE_DUCKDB_TYPE_STRUCT => {
                 let child = |index| {
-                    let name = take_text(ffi::duckdb_struct_type_child_name(logical, index)).unwrap_or_default();
+                    let name = take_text(ffi::duckdb_struct_type_child_name(logical, index))
+                        .unwrap_or_default();
                     (name, owned(ffi::duckdb_get_struct_child(value, index)))
                 };
-                (0..ffi::duckdb_struct_type_child_count(logical)).map(child).collect()
+                (0..ffi::duckdb_struct_type_child_count(logical))
+                    .map(child)
+                    .collect()
             }
             ffi::DUCKDB_TYPE_DUCKDB_TYPE_LIST => {
-                let child = |index| (String::new(), owned(ffi::duckdb_get_list_child(value, index)));
+                let child = |index| {
+                    (
+                        String::new(),
+                        owned(ffi::duckdb_get_list_child(value, index)),
+                    )
+                };
                 (0..ffi::duckdb_get_list_size(value)).map(child).collect()
             }
             _ => vec![(String::new(), simple(value))],
@@ -39,7 +47,11 @@ pub(super) unsafe fn values_of(value: ffi::duckdb_value) -> Vec<(String, Value)>
 unsafe fn owned(mut value: ffi::duckdb_value) -> Value {
     // SAFETY: guaranteed by the caller.
     unsafe {
-        let copy = if value.is_null() { Value::Null } else { simple(value) };
+        let copy = if value.is_null() {
+            Value::Null
+        } else {
+            simple(value)
+        };
         ffi::duckdb_destroy_value(&mut value);
         copy
     }
@@ -70,7 +82,10 @@ unsafe fn simple(value: ffi::duckdb_value) -> Value {
             | ffi::DUCKDB_TYPE_DUCKDB_TYPE_UBIGINT
             | ffi::DUCKDB_TYPE_DUCKDB_TYPE_HUGEINT
             | ffi::DUCKDB_TYPE_DUCKDB_TYPE_UHUGEINT => {
-                match take_text(ffi::duckdb_get_varchar(value)).unwrap_or_default().parse() {
+                match take_text(ffi::duckdb_get_varchar(value))
+                    .unwrap_or_default()
+                    .parse()
+                {
                     Ok(whole) => Value::Integer(whole),
                     Err(_) => Value::Real(ffi::duckdb_get_double(value)),
                 }
@@ -79,12 +94,18 @@ unsafe fn simple(value: ffi::duckdb_value) -> Value {
                 let blob = ffi::duckdb_get_blob(value);
                 let bytes = match blob.data.is_null() {
                     true => Vec::new(),
-                    false => std::slice::from_raw_parts(blob.data.cast::<u8>(), blob.size as usize).to_vec(),
+                    false => std::slice::from_raw_parts(blob.data.cast::<u8>(), blob.size as usize)
+                        .to_vec(),
                 };
                 ffi::duckdb_free(blob.data);
                 Value::Blob(bytes.into())
             }
-            _ => Value::Text(take_text(ffi::duckdb_get_varchar(value)).unwrap_or_default().into_bytes().into()),
+            _ => Value::Text(
+                take_text(ffi::duckdb_get_varchar(value))
+                    .unwrap_or_default()
+                    .into_bytes()
+                    .into(),
+            ),
         }
     }
 }

@@ -28,16 +28,30 @@ impl BackgroundStatement {
     ///
     /// # Errors
     /// Fails if the thread cannot be started.
-    pub fn start(session: Lease, statements: Vec<Sql>, cleanup: Sql) -> Result<BackgroundStatement> {
+    pub fn start(
+        session: Lease,
+        statements: Vec<Sql>,
+        cleanup: Sql,
+    ) -> Result<BackgroundStatement> {
         let (in_use, released): (Sender<()>, Receiver<()>) = mpsc::channel();
         let (outcome, is_cancelled) = (Arc::new(OnceLock::new()), Arc::new(AtomicBool::new(false)));
         let (result, flag) = (outcome.clone(), is_cancelled.clone());
         let work = move || {
             if let Some(_busy) = busy() {
                 let must_stop = || flag.load(Ordering::Acquire) || busy().is_none();
-                let run = |statement: &Sql| session.run_cancellable(statement, &must_stop).map(drop);
-                let ran = threads::catch(|| statements.iter().try_for_each(run).and_then(|()| session.run("COMMIT")));
-                let error = ran.map_err(Error::source).flatten().inspect_err(|_| drop(session.run("ROLLBACK"))).err();
+                let run =
+                    |statement: &Sql| session.run_cancellable(statement, &must_stop).map(drop);
+                let ran = threads::catch(|| {
+                    statements
+                        .iter()
+                        .try_for_each(run)
+                        .and_then(|()| session.run("COMMIT"))
+                });
+                let error = ran
+                    .map_err(Error::source)
+                    .flatten()
+                    .inspect_err(|_| drop(session.run("ROLLBACK")))
+                    .err();
                 result.get_or_init(|| Mutex::new(error));
             }
             released.iter().for_each(drop);
@@ -50,7 +64,12 @@ impl BackgroundStatement {
             }
         };
         let thread = threads::spawn("maniac refresh", work).map_err(Error::source)?;
-        Ok(BackgroundStatement { outcome, is_cancelled, in_use: Some(in_use), thread: Some(thread) })
+        Ok(BackgroundStatement {
+            outcome,
+            is_cancelled,
+            in_use: Some(in_use),
+            thread: Some(thread),
+        })
     }
 
     /// Returns true once the statement has committed or failed.

@@ -15,7 +15,11 @@ pub type TextRow = Vec<Option<String>>;
 pub struct CatalogCache(Arc<Mutex<HashMap<String, Arc<[TextRow]>>>>);
 
 impl CatalogCache {
-    pub(crate) fn get_or_run(&self, sql: &str, run: impl FnOnce() -> Result<Vec<TextRow>>) -> Result<Arc<[TextRow]>> {
+    pub(crate) fn get_or_run(
+        &self,
+        sql: &str,
+        run: impl FnOnce() -> Result<Vec<TextRow>>,
+    ) -> Result<Arc<[TextRow]>> {
         if let Some(rows) = self.0.lock().get(sql) {
             return Ok(rows.clone());
         }

@@ -31,11 +31,17 @@ impl TableWriter {
     ///
     /// # Errors
     /// Fails if the table is missing or has an unsupported column type.
-    pub fn open(session: &Session, catalog: &str, schema: &str, table: &str) -> Result<TableWriter> {
+    pub fn open(
+        session: &Session,
+        catalog: &str,
+        schema: &str,
+        table: &str,
+    ) -> Result<TableWriter> {
         let name = format!("append to {catalog}.{schema}.{table}");
         let fail = |message: &str| database_error(message, &name);
         let c_string = |text: &str| CString::new(text).map_err(|_| fail("a name holds a NUL byte"));
-        let (c_catalog, c_schema, c_table) = (c_string(catalog)?, c_string(schema)?, c_string(table)?);
+        let (c_catalog, c_schema, c_table) =
+            (c_string(catalog)?, c_string(schema)?, c_string(table)?);
         let mut writer = TableWriter {
             appender: Appender(ptr::null_mut()),
             chunk: DataChunk(ptr::null_mut()),
@@ -60,15 +66,17 @@ impl TableWriter {
                 return Err(writer.error());
             }
             let columns = ffi::duckdb_appender_column_count(writer.appender.0);
-            let mut types: Vec<_> =
-                (0..columns).map(|column| ffi::duckdb_appender_column_type(writer.appender.0, column)).collect();
-            let storages: Option<Vec<Storage>> = types.iter().map(|logical| storage_of(*logical)).collect();
+            let mut types: Vec<_> = (0..columns)
+                .map(|column| ffi::duckdb_appender_column_type(writer.appender.0, column))
+                .collect();
+            let storages: Option<Vec<Storage>> =
+                types.iter().map(|logical| storage_of(*logical)).collect();
             writer.chunk.0 = ffi::duckdb_create_data_chunk(types.as_mut_ptr(), columns);
             for logical in &mut types {
                 ffi::duckdb_destroy_logical_type(logical);
             }
-            writer.storages =
-                storages.ok_or_else(|| fail("the table has a column of a type that a mirror never has"))?;
+            writer.storages = storages
+                .ok_or_else(|| fail("the table has a column of a type that a mirror never has"))?;
             writer.capacity = ffi::duckdb_vector_size() as usize;
             writer.refresh_vectors();
         }
@@ -82,10 +90,15 @@ impl TableWriter {
     pub fn push<'a>(&mut self, cells: impl IntoIterator<Item = Cell<'a>>) -> Result<()> {
         let mut column = 0;
         for cell in cells {
-            let Some(vector) = self.vectors.get_mut(column) else { return Err(self.arity(column + 1)) };
+            let Some(vector) = self.vectors.get_mut(column) else {
+                return Err(self.arity(column + 1));
+            };
             // SAFETY: `filled` is below the chunk's capacity, and the chunk is alive.
             if !unsafe { vector.write(self.filled, &cell) } {
-                let message = format!("column {column} stores {:?}, and was given {cell:?}", vector.storage());
+                let message = format!(
+                    "column {column} stores {:?}, and was given {cell:?}",
+                    vector.storage()
+                );
                 return Err(database_error(&message, &self.name));
             }
             column += 1;
@@ -123,7 +136,9 @@ impl TableWriter {
         // buffers.
         unsafe {
             ffi::duckdb_data_chunk_set_size(self.chunk.0, filled as u64);
-            if ffi::duckdb_append_data_chunk(self.appender.0, self.chunk.0) != ffi::duckdb_state_DuckDBSuccess {
+            if ffi::duckdb_append_data_chunk(self.appender.0, self.chunk.0)
+                != ffi::duckdb_state_DuckDBSuccess
+            {
                 return Err(self.error());
             }
             ffi::duckdb_data_chunk_reset(self.chunk.0);
@@ -146,7 +161,10 @@ impl TableWriter {
     }
 
     fn arity(&self, given: usize) -> Error {
-        let message = format!("the table has {} columns, and a row of {given} was given", self.storages.len());
+        let message = format!(
+            "the table has {} columns, and a row of {given} was given",
+            self.storages.len()
+        );
         database_error(&message, &self.name)
     }
 

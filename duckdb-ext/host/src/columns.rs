@@ -30,13 +30,30 @@ pub fn columns(
     // SAFETY: the session's connection is open, the names end with NUL, and the appender has each
     // column. The guards destroy the handles that DuckDB creates, even if a call fails.
     unsafe {
-        check(ffi::duckdb_table_description_create_ext(session.raw(), catalog, schema, table, &mut description.0))?;
-        check(ffi::duckdb_appender_create_ext(session.raw(), catalog, schema, table, &mut appender.0))?;
+        check(ffi::duckdb_table_description_create_ext(
+            session.raw(),
+            catalog,
+            schema,
+            table,
+            &mut description.0,
+        ))?;
+        check(ffi::duckdb_appender_create_ext(
+            session.raw(),
+            catalog,
+            schema,
+            table,
+            &mut appender.0,
+        ))?;
         let column = |index| {
-            let name = take_text(ffi::duckdb_table_description_get_column_name(description.0, index))?;
+            let name = take_text(ffi::duckdb_table_description_get_column_name(
+                description.0,
+                index,
+            ))?;
             let logical = LogicalType(ffi::duckdb_appender_column_type(appender.0, index));
             Some((name, column_type_of(logical.0)))
         };
-        (0..ffi::duckdb_appender_column_count(appender.0)).map(column).collect()
+        (0..ffi::duckdb_appender_column_count(appender.0))
+            .map(column)
+            .collect()
     }
 }

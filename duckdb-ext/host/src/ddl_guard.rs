@@ -22,7 +22,10 @@ pub(crate) struct GuardSlot<S> {
 
 impl<S> GuardSlot<S> {
     pub fn new() -> GuardSlot<S> {
-        GuardSlot { guard: RefCell::new(None), is_aborted: Cell::new(false) }
+        GuardSlot {
+            guard: RefCell::new(None),
+            is_aborted: Cell::new(false),
+        }
     }
 
     /// Replaces the guard. Fails if the previous one has aborted its transaction.
@@ -50,7 +53,9 @@ impl<S> GuardSlot<S> {
     /// Calls `run`, which executes `sql`.
     pub fn around<T>(&self, session: &S, sql: &str, run: impl FnOnce() -> Result<T>) -> Result<T> {
         self.check(sql)?;
-        let Some(mut guard) = self.guard.borrow_mut().take_if(|_| is_ddl(sql)) else { return run() };
+        let Some(mut guard) = self.guard.borrow_mut().take_if(|_| is_ddl(sql)) else {
+            return run();
+        };
         let guarded = || {
             self.is_aborted.set(!guard.before(session)?);
             let value = self.check(sql).and_then(|()| run())?;
@@ -67,7 +72,9 @@ impl<S> GuardSlot<S> {
 fn is_ddl(sql: &str) -> bool {
     let mut words = sql.split_whitespace();
     matches!(words.next(), Some("CREATE" | "ALTER" | "DROP" | "COMMENT"))
-        && !words.take(4).any(|word| matches!(word, "TEMP" | "TEMPORARY") || word.starts_with("temp."))
+        && !words
+            .take(4)
+            .any(|word| matches!(word, "TEMP" | "TEMPORARY") || word.starts_with("temp."))
 }
 
 #[cfg(test)]
@@ -88,18 +95,35 @@ mod tests {
 
     #[test]
     fn after_a_failed_check_only_a_rollback_runs() {
-        let statements = ["CREATE OR REPLACE TEMP TABLE t", "ALTER TABLE t", "INSERT", "COMMIT", "ROLLBACK"];
-        for (before, after, expected) in [(true, true, "01234"), (true, false, "014"), (false, true, "04")] {
+        let statements = [
+            "CREATE OR REPLACE TEMP TABLE t",
+            "ALTER TABLE t",
+            "INSERT",
+            "COMMIT",
+            "ROLLBACK",
+        ];
+        for (before, after, expected) in [
+            (true, true, "01234"),
+            (true, false, "014"),
+            (false, true, "04"),
+        ] {
             let (slot, mut executed) = (GuardSlot::new(), String::new());
-            slot.replace(Some(Box::new(Verdicts(before, after)))).unwrap();
+            slot.replace(Some(Box::new(Verdicts(before, after))))
+                .unwrap();
             for (sql, digit) in statements.into_iter().zip('0'..) {
                 let run = || {
                     executed.push(digit);
                     Ok(())
                 };
-                assert_eq!(slot.around(&(), sql, run).is_ok(), before && after || "04".contains(digit));
+                assert_eq!(
+                    slot.around(&(), sql, run).is_ok(),
+                    before && after || "04".contains(digit)
+                );
             }
-            assert_eq!((executed.as_str(), slot.replace(None).is_ok()), (expected, before && after));
+            assert_eq!(
+                (executed.as_str(), slot.replace(None).is_ok()),
+                (expected, before && after)
+            );
             assert!(slot.check("BEGIN").is_ok());
         }
     }

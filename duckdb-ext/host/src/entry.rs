@@ -38,11 +38,15 @@ pub unsafe fn load(
     start: Start,
 ) -> bool {
     // SAFETY: the loader passes valid pointers that live until its call returns.
-    let outcome = catch_unwind(AssertUnwindSafe(|| unsafe { try_load(info, access, connections, start) }));
+    let outcome = catch_unwind(AssertUnwindSafe(|| unsafe {
+        try_load(info, access, connections, start)
+    }));
     let message = match outcome {
         Ok(Ok(())) => return true,
         Ok(Err(message)) => message,
-        Err(_) => "maniac: the extension panicked while it was loaded; this is a defect".to_string(),
+        Err(_) => {
+            "maniac: the extension panicked while it was loaded; this is a defect".to_string()
+        }
     };
     let text = CString::new(message.replace('\0', " ")).unwrap_or_default();
     // SAFETY: as above; DuckDB copies the message.
@@ -67,19 +71,31 @@ unsafe fn try_load(
     // asked for. The version is read through that part alone before anything else of the table is
     // touched.
     unsafe {
-        let get_api = (*access).get_api.ok_or("maniac: this DuckDB offers no C extension API")?;
-        let get_database = (*access).get_database.ok_or("maniac: this DuckDB offers no C extension API")?;
+        let get_api = (*access)
+            .get_api
+            .ok_or("maniac: this DuckDB offers no C extension API")?;
+        let get_database = (*access)
+            .get_database
+            .ok_or("maniac: this DuckDB offers no C extension API")?;
         let api = get_api(info, API_VERSION.as_ptr()) as *const ffi::duckdb_ext_api_v1;
         if api.is_null() {
             // The host has set the error itself.
-            return Err("maniac: this DuckDB does not offer version v1.2.0 of the C extension API".to_string());
+            return Err(
+                "maniac: this DuckDB does not offer version v1.2.0 of the C extension API"
+                    .to_string(),
+            );
         }
-        let version = (*api).duckdb_library_version.ok_or("maniac: this DuckDB does not tell its version")?;
+        let version = (*api)
+            .duckdb_library_version
+            .ok_or("maniac: this DuckDB does not tell its version")?;
         let version = CStr::from_ptr(version()).to_string_lossy().into_owned();
         check_host(&version)?;
         ffi::duckdb_rs_extension_api_init(info, access, "v1.2.0").map_err(str::to_string)?;
-        allocation::learn((*api).duckdb_vector_assign_string_element_len, (*api).duckdb_list_vector_reserve)
-            .ok_or("maniac: this DuckDB lacks a part of the C extension API")?;
+        allocation::learn(
+            (*api).duckdb_vector_assign_string_element_len,
+            (*api).duckdb_list_vector_reserve,
+        )
+        .ok_or("maniac: this DuckDB lacks a part of the C extension API")?;
 
         let database = *get_database(info);
         let handles = Arc::new(HandleRegistry::default());
@@ -88,10 +104,14 @@ unsafe fn try_load(
             (ffi::duckdb_connect(database, &mut connection) == ffi::duckdb_state_DuckDBSuccess)
                 .then(|| Session::adopt(connection, handles.clone()))
         };
-        let (references, sessions) =
-            References::locate(database, connections, || (0..connections).map(connect).collect::<Option<Vec<_>>>());
-        let mut sessions = sessions.ok_or("maniac: DuckDB refused a connection to the extension")?;
-        sessions.iter_mut().for_each(|session| session.references = references);
+        let (references, sessions) = References::locate(database, connections, || {
+            (0..connections).map(connect).collect::<Option<Vec<_>>>()
+        });
+        let mut sessions =
+            sessions.ok_or("maniac: DuckDB refused a connection to the extension")?;
+        sessions
+            .iter_mut()
+            .for_each(|session| session.references = references);
         exit::watch();
         python::watch();
         start(sessions, handles).map_err(|error| format!("maniac: {error}"))
@@ -100,8 +120,13 @@ unsafe fn try_load(
 
 /// Rejects a DuckDB that is too old. Development builds, whose version is a hash, are accepted.
 fn check_host(version: &str) -> std::result::Result<(), String> {
-    let mut numbers = version.trim_start_matches('v').split(['.', '-']).map(str::parse::<u32>);
-    let (Some(Ok(major)), Some(Ok(minor))) = (numbers.next(), numbers.next()) else { return Ok(()) };
+    let mut numbers = version
+        .trim_start_matches('v')
+        .split(['.', '-'])
+        .map(str::parse::<u32>);
+    let (Some(Ok(major)), Some(Ok(minor))) = (numbers.next(), numbers.next()) else {
+        return Ok(());
+    };
     if (major, minor) >= OLDEST_HOST {
         return Ok(());
     }
@@ -123,7 +148,14 @@ mod tests {
 
     #[test]
     fn new_and_unversioned_hosts_are_accepted() {
-        for version in ["v1.5.0", "v1.5.5", "1.10.0", "v2.0.0", "v1.5.6-dev12", "b390a7c376"] {
+        for version in [
+            "v1.5.0",
+            "v1.5.5",
+            "1.10.0",
+            "v2.0.0",
+            "v1.5.6-dev12",
+            "b390a7c376",
+        ] {
             assert_eq!(check_host(version), Ok(()), "{version}");
         }
     }

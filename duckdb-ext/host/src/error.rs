@@ -9,53 +9,90 @@ use maniac_model::error::{DatabaseCause, Error, ErrorClass};
 /// DuckDB and its extensions enters here, and loses its passwords and keys.
 pub fn database_error(message: &str, statement: &str) -> Error {
     // The statement may have failed in one of our own functions, which has labelled the message.
-    let own = message.split_once(" Error: ").and_then(|(prefix, detail)| Some((prefix, Kind::split_label(detail)?)));
+    let own = message
+        .split_once(" Error: ")
+        .and_then(|(prefix, detail)| Some((prefix, Kind::split_label(detail)?)));
     let (class, message) = match own {
-        Some((prefix, (kind, detail))) => (ErrorClass::Extension(kind), format!("{prefix} Error: {detail}")),
+        Some((prefix, (kind, detail))) => (
+            ErrorClass::Extension(kind),
+            format!("{prefix} Error: {detail}"),
+        ),
         None => (class(message), message.to_string()),
     };
-    Error::Database { class, cause: cause(&message), message: redact(&message), statement: redact(statement) }
+    Error::Database {
+        class,
+        cause: cause(&message),
+        message: redact(&message),
+        statement: redact(statement),
+    }
 }
 
 /// Returns the error for the extension's own misuse of DuckDB.
 pub(crate) fn internal_error(message: String, statement: &str) -> Error {
-    Error::Database { class: ErrorClass::Internal, cause: None, message, statement: statement.to_string() }
+    Error::Database {
+        class: ErrorClass::Internal,
+        cause: None,
+        message,
+        statement: statement.to_string(),
+    }
 }
 
 /// Returns true if a message says that DuckDB has reached its memory limit.
 pub fn is_out_of_memory(message: &str) -> bool {
     // The message of an appender lacks the class.
     let of_appender = |detail: &str| {
-        ["could not allocate", "failed to allocate", "failed to pin"].iter().any(|start| detail.starts_with(start))
+        ["could not allocate", "failed to allocate", "failed to pin"]
+            .iter()
+            .any(|start| detail.starts_with(start))
     };
-    message.starts_with("Out of Memory Error") || message.strip_prefix("Failed to append: ").is_some_and(of_appender)
+    message.starts_with("Out of Memory Error")
+        || message
+            .strip_prefix("Failed to append: ")
+            .is_some_and(of_appender)
 }
 
 /// Returns an error's message for a client. It omits DuckDB's quotation of the statement, which may
 /// contain a secret, and the class that DuckDB gives to the failures of our own functions.
 pub fn without_statement(error: &Error) -> String {
-    let Error::Database { message, .. } = error else { return error.to_string() };
+    let Error::Database { message, .. } = error else {
+        return error.to_string();
+    };
     let message = message.split("\nLINE ").next().unwrap_or_default();
-    message.trim().trim_start_matches("Invalid Input Error: ").into()
+    message
+        .trim()
+        .trim_start_matches("Invalid Input Error: ")
+        .into()
 }
 
 /// Returns the first paragraph of DuckDB's message on one line, without the class.
 pub fn without_class(error: &Error) -> String {
-    let Error::Database { message, .. } = error else { return error.to_string() };
-    detail(message).lines().take_while(|line| !line.trim().is_empty()).collect::<Vec<_>>().join(" ")
+    let Error::Database { message, .. } = error else {
+        return error.to_string();
+    };
+    detail(message)
+        .lines()
+        .take_while(|line| !line.trim().is_empty())
+        .collect::<Vec<_>>()
+        .join(" ")
 }
 
 /// Returns the database and the schema that DuckLake has put in place of `<{METADATA_CATALOG}>`,
 /// from the error that quotes this text as an invalid time.
 pub fn quoted_catalog(error: &Error) -> Option<(String, String)> {
-    let quoted = error.to_string().split_once("\"<\"")?.1.replace("\"\"", "\0");
+    let quoted = error
+        .to_string()
+        .split_once("\"<\"")?
+        .1
+        .replace("\"\"", "\0");
     let mut parts = quoted.split('"').map(|part| part.replace('\0', "\""));
     let [database, dot, schema, end] = [parts.next()?, parts.next()?, parts.next()?, parts.next()?];
     (dot == "." && end == ">").then_some((database, schema))
 }
 
 fn detail(message: &str) -> &str {
-    message.split_once("Error: ").map_or(message, |(_, detail)| detail)
+    message
+        .split_once("Error: ")
+        .map_or(message, |(_, detail)| detail)
 }
 
 fn class(message: &str) -> ErrorClass {
@@ -81,7 +118,9 @@ const LOST_COMMITS: [&str; 5] = [
 
 fn cause(message: &str) -> Option<DatabaseCause> {
     let has = |phrase| message.contains(phrase);
-    let column = detail(message).strip_prefix("Referenced column \"").and_then(|rest| rest.split_once("\" not found"));
+    let column = detail(message)
+        .strip_prefix("Referenced column \"")
+        .and_then(|rest| rest.split_once("\" not found"));
     // The first three messages quote arbitrary text: a statement, an earlier error, and a key.
     Some(if let Some((column, _)) = column {
         DatabaseCause::MissingColumn(column.to_string())
@@ -109,17 +148,27 @@ mod tests {
     #[test]
     fn an_error_of_our_own_function_keeps_its_kind() {
         let error = database_error("Invalid Input Error: maniac: corrupt: page 7", "");
-        assert_eq!((error.kind(), error.summary().as_str()), (Kind::Corrupt, "Invalid Input Error: page 7"));
+        assert_eq!(
+            (error.kind(), error.summary().as_str()),
+            (Kind::Corrupt, "Invalid Input Error: page 7")
+        );
     }
 
     #[test]
     fn only_the_prefix_decides_the_class() {
-        for message in
-            ["IO Error: x", "HTTP Error: 503", "INTERRUPT Error: Interrupted!", "TransactionContext Error: Conflict"]
-        {
+        for message in [
+            "IO Error: x",
+            "HTTP Error: 503",
+            "INTERRUPT Error: Interrupted!",
+            "TransactionContext Error: Conflict",
+        ] {
             assert!(database_error(message, "").is_transient(), "{message}");
         }
-        for message in ["Out of Memory Error: x", "Conversion Error: 'IO Error' is no INT", ""] {
+        for message in [
+            "Out of Memory Error: x",
+            "Conversion Error: 'IO Error' is no INT",
+            "",
+        ] {
             assert!(!database_error(message, "").is_transient(), "{message}");
         }
     }
@@ -127,18 +176,28 @@ mod tests {
     #[test]
     fn quoted_names_are_parsed() {
         let parse = |message| quoted_catalog(&database_error(message, ""));
-        assert_eq!(parse(r#"format: "<"a.b"."c ""d""">", expected"#), Some(("a.b".into(), "c \"d\"".into())));
+        assert_eq!(
+            parse(r#"format: "<"a.b"."c ""d""">", expected"#),
+            Some(("a.b".into(), "c \"d\"".into()))
+        );
         assert_eq!(parse(r#"format: "<{METADATA_CATALOG}>", expected"#), None);
     }
 
     #[test]
     fn messages_lose_their_statement_and_their_class() {
         for (message, for_client, plain) in [
-            ("Binder Error: a\nb\n\nLINE 1: SELECT c", "Binder Error: a\nb", "a b"),
+            (
+                "Binder Error: a\nb\n\nLINE 1: SELECT c",
+                "Binder Error: a\nb",
+                "a b",
+            ),
             ("Invalid Input Error: maniac: input: a", "a", "a"),
         ] {
             let error = database_error(message, "SELECT c");
-            assert_eq!((without_statement(&error), without_class(&error)), (for_client.into(), plain.into()));
+            assert_eq!(
+                (without_statement(&error), without_class(&error)),
+                (for_client.into(), plain.into())
+            );
         }
     }
 
@@ -154,15 +213,33 @@ mod tests {
                 "FATAL Error: database has been invalidated. Original error: violates primary key constraint",
                 Invalidated,
             ),
-            ("TransactionContext Error: Cannot CHECKPOINT: there are other write transactions", CheckpointBlocked),
-            ("Invalid Input Error: the configuration has been locked", ConfigurationLocked),
-            ("Exceeded the maximum retry count of 0 set: Duplicate key \"snapshot_id: 6\"", SnapshotTaken),
-            ("Catalog Error: Table with name t does not exist!", MissingObject),
-            ("Binder Error: Referenced column \"a b\" not found in FROM clause!", MissingColumn("a b".into())),
+            (
+                "TransactionContext Error: Cannot CHECKPOINT: there are other write transactions",
+                CheckpointBlocked,
+            ),
+            (
+                "Invalid Input Error: the configuration has been locked",
+                ConfigurationLocked,
+            ),
+            (
+                "Exceeded the maximum retry count of 0 set: Duplicate key \"snapshot_id: 6\"",
+                SnapshotTaken,
+            ),
+            (
+                "Catalog Error: Table with name t does not exist!",
+                MissingObject,
+            ),
+            (
+                "Binder Error: Referenced column \"a b\" not found in FROM clause!",
+                MissingColumn("a b".into()),
+            ),
         ] {
             assert_eq!(cause(message), Some(expected), "{message}");
         }
-        assert_eq!(cause("Exceeded the maximum retry count of 0 set: server closed the connection"), None);
+        assert_eq!(
+            cause("Exceeded the maximum retry count of 0 set: server closed the connection"),
+            None
+        );
         assert_eq!(cause("Parser Error: syntax error"), None);
     }
 }

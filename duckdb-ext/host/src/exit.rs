@@ -56,7 +56,10 @@ pub fn busy() -> Option<Busy> {
         return None;
     }
     BUSY.with(|busy| busy.set(busy.get() + 1));
-    Some(Busy { _gate: gate, _thread: PhantomData })
+    Some(Busy {
+        _gate: gate,
+        _thread: PhantomData,
+    })
 }
 
 /// Drops a value whose destructor calls DuckDB, or leaks it if the process is exiting.

@@ -42,8 +42,14 @@ pub trait RowFilter: Send + Sync {
 ///
 /// # Errors
 /// Fails if DuckDB rejects it.
-pub fn register_filter(session: &Session, function: &'static FilterFunction<dyn NumberSet>) -> Result<()> {
-    let body = Registered { function, handles: session.handles().clone() };
+pub fn register_filter(
+    session: &Session,
+    function: &'static FilterFunction<dyn NumberSet>,
+) -> Result<()> {
+    let body = Registered {
+        function,
+        handles: session.handles().clone(),
+    };
     // SAFETY: the body expects these types.
     unsafe { register_scalar(session, function.name, (&[BigInt; 2], Boolean), body) }
 }
@@ -52,10 +58,23 @@ pub fn register_filter(session: &Session, function: &'static FilterFunction<dyn 
 ///
 /// # Errors
 /// Fails if DuckDB rejects it.
-pub fn register_row_filter(session: &Session, function: &'static FilterFunction<dyn RowFilter>) -> Result<()> {
-    let body = Registered { function, handles: session.handles().clone() };
+pub fn register_row_filter(
+    session: &Session,
+    function: &'static FilterFunction<dyn RowFilter>,
+) -> Result<()> {
+    let body = Registered {
+        function,
+        handles: session.handles().clone(),
+    };
     // SAFETY: the body expects these types.
-    unsafe { register_scalar(session, function.name, (&[BigInt, Blob, BigInt], Boolean), body) }
+    unsafe {
+        register_scalar(
+            session,
+            function.name,
+            (&[BigInt, Blob, BigInt], Boolean),
+            body,
+        )
+    }
 }
 
 struct Registered<F: ?Sized + 'static> {
@@ -66,7 +85,8 @@ struct Registered<F: ?Sized + 'static> {
 impl<F: ?Sized> Registered<F> {
     fn resolve(&self, handle: i64) -> Result<Arc<F>> {
         let FilterFunction { name, filter } = self.function;
-        filter(&self.handles, handle).ok_or_else(|| Error::input(format!("{name} is an internal function")))
+        filter(&self.handles, handle)
+            .ok_or_else(|| Error::input(format!("{name} is an internal function")))
     }
 }
 
@@ -86,7 +106,10 @@ unsafe fn cleared<'a>(output: ffi::duckdb_vector, rows: usize) -> &'a mut [bool]
 impl Scalar for Registered<dyn NumberSet> {
     unsafe fn compute(&self, arguments: &Arguments, output: ffi::duckdb_vector) -> Result<()> {
         // SAFETY: the arguments are two BIGINTs. DuckDB ignores the result for a NULL.
-        unsafe { self.resolve(arguments.integers(1)[0])?.mark(arguments.integers(0), cleared(output, arguments.rows)) };
+        unsafe {
+            self.resolve(arguments.integers(1)[0])?
+                .mark(arguments.integers(0), cleared(output, arguments.rows))
+        };
         Ok(())
     }
 }
@@ -95,10 +118,23 @@ impl Scalar for Registered<dyn RowFilter> {
     unsafe fn compute(&self, arguments: &Arguments, output: ffi::duckdb_vector) -> Result<()> {
         // SAFETY: the arguments are a BIGINT, a BLOB and a BIGINT. A NULL BLOB is not read.
         unsafe {
-            let (filter, blobs) = (self.resolve(arguments.integers(2)[0])?, arguments.strings(1));
-            let key = |row: usize| if arguments.is_valid(1, row) { bytes_of(blobs.add(row)) } else { &[] };
+            let (filter, blobs) = (
+                self.resolve(arguments.integers(2)[0])?,
+                arguments.strings(1),
+            );
+            let key = |row: usize| {
+                if arguments.is_valid(1, row) {
+                    bytes_of(blobs.add(row))
+                } else {
+                    &[]
+                }
+            };
             let keys: Vec<&[u8]> = (0..arguments.rows).map(key).collect();
-            filter.mark(arguments.integers(0), &keys, cleared(output, arguments.rows));
+            filter.mark(
+                arguments.integers(0),
+                &keys,
+                cleared(output, arguments.rows),
+            );
         }
         Ok(())
     }

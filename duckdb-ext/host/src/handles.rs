@@ -40,14 +40,20 @@ impl Handle {
         value: Arc<dyn Any + Send + Sync>,
     ) -> Handle {
         // Only the caller uses `numbers`, so no other thread can take a free one meanwhile.
-        let number =
-            numbers.iter().copied().find(|number| !handles.entries.contains_key(number)).unwrap_or_else(|| {
+        let number = numbers
+            .iter()
+            .copied()
+            .find(|number| !handles.entries.contains_key(number))
+            .unwrap_or_else(|| {
                 let new = handles.last.fetch_add(1, Ordering::Relaxed) + 1;
                 numbers.push(new);
                 new
             });
         handles.entries.insert(number, value);
-        Handle { number, handles: handles.clone() }
+        Handle {
+            number,
+            handles: handles.clone(),
+        }
     }
 }
 
@@ -63,12 +69,18 @@ mod tests {
 
     #[test]
     fn handle_is_valid_in_its_registry_until_dropped() {
-        let (here, elsewhere) = (Arc::new(HandleRegistry::default()), Arc::new(HandleRegistry::default()));
+        let (here, elsewhere) = (
+            Arc::new(HandleRegistry::default()),
+            Arc::new(HandleRegistry::default()),
+        );
         let handle = Handle::new(&here, Arc::new(7_i32));
         let other = Handle::new(&elsewhere, Arc::new("seven"));
         assert_eq!(here.get::<i32>(handle.number).as_deref(), Some(&7));
         assert!(here.get::<&str>(handle.number).is_none());
-        assert_eq!(elsewhere.get::<&str>(other.number).as_deref(), Some(&"seven"));
+        assert_eq!(
+            elsewhere.get::<&str>(other.number).as_deref(),
+            Some(&"seven")
+        );
         assert!(elsewhere.get::<i32>(handle.number).is_none());
         let number = handle.number;
         drop(handle);
@@ -86,7 +98,10 @@ mod tests {
         drop(first);
         assert_ne!(Handle::new(&handles, Arc::new(0)).number, number);
         let third = register(3);
-        assert_eq!((third.number, handles.get::<i32>(number).as_deref()), (number, Some(&3)));
+        assert_eq!(
+            (third.number, handles.get::<i32>(number).as_deref()),
+            (number, Some(&3))
+        );
         assert_eq!(handles.get::<i32>(second.number).as_deref(), Some(&2));
     }
 }

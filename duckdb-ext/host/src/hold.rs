@@ -29,19 +29,29 @@ struct Waiting {
 
 impl Barrier {
     fn new(until: Instant) -> Barrier {
-        Barrier { until, waiting: Mutex::default(), changed: Condvar::new() }
+        Barrier {
+            until,
+            waiting: Mutex::default(),
+            changed: Condvar::new(),
+        }
     }
 
     fn await_arrivals(&self, workers: usize, timeout: Duration) {
         let mut waiting = self.waiting.lock();
-        self.changed.wait_while_for(&mut waiting, |waiting| waiting.arrived < workers, timeout);
+        self.changed
+            .wait_while_for(&mut waiting, |waiting| waiting.arrived < workers, timeout);
     }
 
     pub(super) fn wait(&self) {
         let mut waiting = self.waiting.lock();
         waiting.arrived += 1;
         self.changed.notify_all();
-        while !waiting.released && !self.changed.wait_until(&mut waiting, self.until).timed_out() {}
+        while !waiting.released
+            && !self
+                .changed
+                .wait_until(&mut waiting, self.until)
+                .timed_out()
+        {}
     }
 
     fn release(&self) {
@@ -64,14 +74,29 @@ impl Hold {
     ///
     /// # Errors
     /// Fails if DuckDB cannot start the parking query.
-    pub fn begin(session: Box<dyn Deref<Target = Session> + Send>, timeout: Duration, limit: Duration) -> Result<Hold> {
+    pub fn begin(
+        session: Box<dyn Deref<Target = Session> + Send>,
+        timeout: Duration,
+        limit: Duration,
+    ) -> Result<Hold> {
         let threads = session.value("SELECT current_setting('threads')::VARCHAR")?;
-        let workers = threads.and_then(|threads| threads.parse::<usize>().ok()).unwrap_or(1).saturating_sub(1);
+        let workers = threads
+            .and_then(|threads| threads.parse::<usize>().ok())
+            .unwrap_or(1)
+            .saturating_sub(1);
         let barrier = Arc::new(Barrier::new(Instant::now() + limit));
         let handle = session.register(barrier.clone());
-        let pending = session.start(&sql!("SELECT count(*) FROM _maniac_hold({})", handle.number))?;
+        let pending = session.start(&sql!(
+            "SELECT count(*) FROM _maniac_hold({})",
+            handle.number
+        ))?;
         barrier.await_arrivals(workers, timeout);
-        Ok(Hold { barrier, pending: Some(pending), _handle: handle, _session: session })
+        Ok(Hold {
+            barrier,
+            pending: Some(pending),
+            _handle: handle,
+            _session: session,
+        })
     }
 
     /// Returns the time until the workers resume by themselves.
@@ -84,7 +109,11 @@ impl Drop for Hold {
     fn drop(&mut self) {
         self.barrier.release();
         // The query must end before its connection returns to the pool. Its result is irrelevant.
-        drop(self.pending.take().map(|pending| pending.finish("_maniac_hold")));
+        drop(
+            self.pending
+                .take()
+                .map(|pending| pending.finish("_maniac_hold")),
+        );
     }
 }
 

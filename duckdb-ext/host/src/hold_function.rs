@@ -12,7 +12,9 @@ use maniac_model::schema::ColumnType;
 /// # Errors
 /// Fails if the argument is not the handle of a barrier.
 pub fn bind_hold(handles: &HandleRegistry, args: &Args) -> Result<ScanPlan> {
-    let barrier = args.integer_at(0).and_then(|number| handles.get::<Barrier>(number));
+    let barrier = args
+        .integer_at(0)
+        .and_then(|number| handles.get::<Barrier>(number));
     let barrier = barrier.ok_or_else(|| Error::input("_maniac_hold is an internal function"))?;
     let producer = move || -> Producer {
         let barrier = barrier.clone();
@@ -23,5 +25,8 @@ pub fn bind_hold(handles: &HandleRegistry, args: &Args) -> Result<ScanPlan> {
     };
     // DuckDB caps the number at its thread count.
     let start = move |_: &[usize]| Ok(Scan::new(i32::MAX as usize, producer.clone()));
-    Ok(ScanPlan { columns: vec![("nothing".to_string(), ColumnType::Boolean)], start: Box::new(start) })
+    Ok(ScanPlan {
+        columns: vec![("nothing".to_string(), ColumnType::Boolean)],
+        start: Box::new(start),
+    })
 }

@@ -62,8 +62,11 @@ impl References {
             return (None, connect());
         }
         // The handle points to an object that holds a shared pointer to the instance.
-        let control_block = pointer_at(database as usize).and_then(|object| pointer_at(object.wrapping_add(WORD)));
-        let address = control_block.map(|block| block.wrapping_add(WORD)).filter(|address| address % WORD == 0);
+        let control_block =
+            pointer_at(database as usize).and_then(|object| pointer_at(object.wrapping_add(WORD)));
+        let address = control_block
+            .map(|block| block.wrapping_add(WORD))
+            .filter(|address| address % WORD == 0);
         let count = || peek(address?).map(|bytes| u32::from_ne_bytes(bytes) as usize);
         let (before, connected, after) = (count(), connect(), count());
         let is_confirmed = before.is_some_and(|before| after == Some(before + connections));

@@ -56,10 +56,14 @@ pub use chunk::TableWriter;
 pub use columns::columns;
 pub use ddl_guard::DdlGuard;
 pub use entry::load;
-pub use error::{database_error, is_out_of_memory, quoted_catalog, without_class, without_statement};
+pub use error::{
+    database_error, is_out_of_memory, quoted_catalog, without_class, without_statement,
+};
 pub use executor::Executor;
 pub use exit::{Busy, busy, drop_unless_exiting};
-pub use filter_function::{FilterFunction, NumberSet, RowFilter, register_filter, register_row_filter};
+pub use filter_function::{
+    FilterFunction, NumberSet, RowFilter, register_filter, register_row_filter,
+};
 pub use handles::{Handle, HandleRegistry};
 pub use hold_function::bind_hold;
 pub use internals::Caller;
@@ -72,6 +76,8 @@ pub use row_function::{ArgumentRow, register_row_function};
 pub use scan_function::{Columns, Producer, Scan, ScanFunction, ScanPlan, register_scan};
 pub use session::{Prepared, Session};
 pub use syntax_tree::{SyntaxError, parse_queries, print_query};
-pub use table_function::{Args, DynamicFunction, Field, Function, Kind, Parameter, Rows, parse_seconds, register};
+pub use table_function::{
+    Args, DynamicFunction, Field, Function, Kind, Parameter, Rows, parse_seconds, register,
+};
 pub use text_function::{Texts, register_texts};
 pub use vector_function::register_vector;

@@ -21,8 +21,16 @@ type Reduce = fn(&mut [i128]) -> std::result::Result<f64, &'static str>;
 pub fn register_list_function(session: &Session, name: &str, body: Reduce) -> Result<()> {
     // SAFETY: the guard owns the new type. The body reads and writes the same types.
     unsafe {
-        let list = LogicalType(ffi::duckdb_create_list_type(logical_type_of(ColumnType::HugeInt).0));
-        create(name, &[list], logical_type_of(ColumnType::Double), ListFunction(body)).register(session, name)
+        let list = LogicalType(ffi::duckdb_create_list_type(
+            logical_type_of(ColumnType::HugeInt).0,
+        ));
+        create(
+            name,
+            &[list],
+            logical_type_of(ColumnType::Double),
+            ListFunction(body),
+        )
+        .register(session, name)
     }
 }
 
@@ -32,7 +40,8 @@ impl Scalar for ListFunction {
     unsafe fn compute(&self, arguments: &Arguments, output: ffi::duckdb_vector) -> Result<()> {
         // SAFETY: the child of a flat list is flat, and has the slots that a valid entry names.
         unsafe {
-            let entries = ffi::duckdb_vector_get_data(arguments.vector(0)).cast::<ffi::duckdb_list_entry>();
+            let entries =
+                ffi::duckdb_vector_get_data(arguments.vector(0)).cast::<ffi::duckdb_list_entry>();
             let child = ffi::duckdb_list_vector_get_child(arguments.vector(0));
             let slots = ffi::duckdb_vector_get_data(child).cast::<ffi::duckdb_hugeint>();
             let (mask, mut items) = (ffi::duckdb_vector_get_validity(child), Vec::new());

@@ -49,9 +49,20 @@ pub fn register_lookup<C: Context>(
         let name = c_string(function.name);
         let mut set = ffi::duckdb_create_scalar_function_set(name.as_ptr());
         for point in POINT_TYPES {
-            let parameters = [logical_type(Kind::Text), LogicalType(ffi::duckdb_create_logical_type(point))];
-            let body = Registered { function, context: context.clone() };
-            let scalar = create(function.name, &parameters, logical_type(Kind::Integer), body);
+            let parameters = [
+                logical_type(Kind::Text),
+                LogicalType(ffi::duckdb_create_logical_type(point)),
+            ];
+            let body = Registered {
+                function,
+                context: context.clone(),
+            };
+            let scalar = create(
+                function.name,
+                &parameters,
+                logical_type(Kind::Integer),
+                body,
+            );
             ffi::duckdb_scalar_function_set_volatile(scalar.0);
             ffi::duckdb_add_scalar_function_to_set(set, scalar.0);
         }
@@ -65,9 +76,12 @@ impl<C: Context> Scalar for Registered<LookupFunction<C>, C> {
     unsafe fn compute(&self, arguments: &Arguments, output: ffi::duckdb_vector) -> Result<()> {
         // SAFETY: the arguments are a VARCHAR and one of `POINT_TYPES`, and NULLs are not read.
         unsafe {
-            let kind = ffi::duckdb_get_type_id(LogicalType(ffi::duckdb_vector_get_column_type(arguments.vector(1))).0);
+            let kind = ffi::duckdb_get_type_id(
+                LogicalType(ffi::duckdb_vector_get_column_type(arguments.vector(1))).0,
+            );
             let find = |row: usize| {
-                let text = |index| String::from_utf8_lossy(bytes_of(arguments.strings(index).add(row)));
+                let text =
+                    |index| String::from_utf8_lossy(bytes_of(arguments.strings(index).add(row)));
                 let point = match kind {
                     ffi::DUCKDB_TYPE_DUCKDB_TYPE_VARCHAR => text(1).into_owned(),
                     ffi::DUCKDB_TYPE_DUCKDB_TYPE_BIGINT => arguments.integers(1)[row].to_string(),
@@ -77,7 +91,8 @@ impl<C: Context> Scalar for Registered<LookupFunction<C>, C> {
                 (self.function.find)(&self.context, &text(0), &point)
             };
             for row in 0..arguments.rows {
-                let found = (arguments.is_valid(0, row) && arguments.is_valid(1, row)).then(|| find(row));
+                let found =
+                    (arguments.is_valid(0, row) && arguments.is_valid(1, row)).then(|| find(row));
                 write_number(output, row, found.transpose()?);
             }
         }

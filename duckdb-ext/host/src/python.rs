@@ -35,8 +35,12 @@ unsafe impl Sync for MethodDef {}
 
 const METH_NOARGS: c_int = 4;
 
-static METHOD: MethodDef =
-    MethodDef { name: c"maniac_stop".as_ptr(), method: at_end, flags: METH_NOARGS, doc: ptr::null() };
+static METHOD: MethodDef = MethodDef {
+    name: c"maniac_stop".as_ptr(),
+    method: at_end,
+    flags: METH_NOARGS,
+    doc: ptr::null(),
+};
 
 /// Registers the callback once, if the process embeds Python. On failure, the exit hooks still
 /// apply.
@@ -56,19 +60,23 @@ pub fn watch() {
 unsafe fn register() -> Option<()> {
     // SAFETY: each symbol is cast to the signature that Python documents for it.
     unsafe {
-        let is_initialized: unsafe extern "C" fn() -> c_int = mem::transmute(find_symbol(c"Py_IsInitialized")?);
+        let is_initialized: unsafe extern "C" fn() -> c_int =
+            mem::transmute(find_symbol(c"Py_IsInitialized")?);
         if is_initialized() == 0 {
             return None;
         }
-        let ensure: unsafe extern "C" fn() -> c_int = mem::transmute(find_symbol(c"PyGILState_Ensure")?);
-        let release: unsafe extern "C" fn(c_int) = mem::transmute(find_symbol(c"PyGILState_Release")?);
+        let ensure: unsafe extern "C" fn() -> c_int =
+            mem::transmute(find_symbol(c"PyGILState_Ensure")?);
+        let release: unsafe extern "C" fn(c_int) =
+            mem::transmute(find_symbol(c"PyGILState_Release")?);
         let new_function: unsafe extern "C" fn(*const MethodDef, Object, Object) -> Object =
             mem::transmute(find_symbol(c"PyCFunction_NewEx")?);
         let import: unsafe extern "C" fn(*const c_char) -> Object =
             mem::transmute(find_symbol(c"PyImport_ImportModule")?);
         let attribute: unsafe extern "C" fn(Object, *const c_char) -> Object =
             mem::transmute(find_symbol(c"PyObject_GetAttrString")?);
-        let call: unsafe extern "C" fn(Object, Object) -> Object = mem::transmute(find_symbol(c"PyObject_CallOneArg")?);
+        let call: unsafe extern "C" fn(Object, Object) -> Object =
+            mem::transmute(find_symbol(c"PyObject_CallOneArg")?);
         let give_back: unsafe extern "C" fn(Object) = mem::transmute(find_symbol(c"Py_DecRef")?);
         let clear_error: unsafe extern "C" fn() = mem::transmute(find_symbol(c"PyErr_Clear")?);
 
@@ -97,9 +105,13 @@ unsafe extern "C" fn at_end(_: Object, _: Object) -> Object {
     // continues. The null return, which sets no Python error, is unreachable: a process that calls
     // this has these symbols.
     unsafe {
-        let Some((save, restore, build)) = find_symbol(c"PyEval_SaveThread")
-            .and_then(|save| Some((save, find_symbol(c"PyEval_RestoreThread")?, find_symbol(c"PyBool_FromLong")?)))
-        else {
+        let Some((save, restore, build)) = find_symbol(c"PyEval_SaveThread").and_then(|save| {
+            Some((
+                save,
+                find_symbol(c"PyEval_RestoreThread")?,
+                find_symbol(c"PyBool_FromLong")?,
+            ))
+        }) else {
             return ptr::null_mut();
         };
         let save: unsafe extern "C" fn() -> *mut c_void = mem::transmute(save);

@@ -18,7 +18,9 @@ use super::exit::watch;
 use super::owned::{DataChunk, LogicalType};
 use super::result_columns::columns_of;
 use super::session::ResultGuard;
-use super::table_function::{Args, DynamicFunction, Registered, c_string, contain, destroy, register_with};
+use super::table_function::{
+    Args, DynamicFunction, Registered, c_string, contain, destroy, register_with,
+};
 use super::vector_copy::copy_vector;
 use maniac_model::error::{Error, Result};
 use maniac_model::schema::Names;
@@ -65,7 +67,11 @@ impl Session {
         let mut result = self.start(sql)?.finish(sql)?;
         // SAFETY: the result is alive.
         let columns = unsafe { columns_of(result.raw()) };
-        Ok(QueryResult { result, columns, is_final: false })
+        Ok(QueryResult {
+            result,
+            columns,
+            is_final: false,
+        })
     }
 }
 
@@ -77,7 +83,9 @@ impl QueryResult {
 
     /// Replaces a substring in the column names, which DuckDB may derive from expressions.
     pub fn rename(&mut self, from: &str, to: &str) {
-        self.columns.iter_mut().for_each(|(name, _)| *name = name.replace(from, to));
+        self.columns
+            .iter_mut()
+            .for_each(|(name, _)| *name = name.replace(from, to));
     }
 }
 
@@ -98,14 +106,23 @@ pub fn register_query<C: Context>(
     function: &'static QueryFunction<C>,
     context: &Arc<C>,
 ) -> Result<()> {
-    let registered = Registered { function, context: context.clone() };
+    let registered = Registered {
+        function,
+        context: context.clone(),
+    };
     // SAFETY: the callback types match this registration.
     unsafe {
-        register_with(session, function.name, function.parameters, registered, |table_function| {
-            ffi::duckdb_table_function_set_bind(table_function, Some(bind::<C>));
-            ffi::duckdb_table_function_set_init(table_function, Some(init));
-            ffi::duckdb_table_function_set_function(table_function, Some(produce));
-        })
+        register_with(
+            session,
+            function.name,
+            function.parameters,
+            registered,
+            |table_function| {
+                ffi::duckdb_table_function_set_bind(table_function, Some(bind::<C>));
+                ffi::duckdb_table_function_set_init(table_function, Some(init));
+                ffi::duckdb_table_function_set_function(table_function, Some(produce));
+            },
+        )
     }
 }
 
@@ -116,7 +133,8 @@ unsafe extern "C" fn bind<C: Context>(info: ffi::duckdb_bind_info) {
     // names.
     unsafe {
         contain(info, ffi::duckdb_bind_set_error, || {
-            let registered = &*ffi::duckdb_bind_get_extra_info(info).cast::<Registered<QueryFunction<C>, C>>();
+            let registered =
+                &*ffi::duckdb_bind_get_extra_info(info).cast::<Registered<QueryFunction<C>, C>>();
             let args = Args::take(info, registered.function.parameters);
             let query = (registered.function.bind)(&registered.context, &args)?;
             let mut answer = query.execute(Fetch::Columns)?;
@@ -125,12 +143,24 @@ unsafe extern "C" fn bind<C: Context>(info: ffi::duckdb_bind_info) {
             let mut names = Names::default();
             for (column, (name, _)) in (0..).zip(&answer.columns) {
                 let logical = LogicalType(ffi::duckdb_column_logical_type(result, column));
-                ffi::duckdb_bind_add_result_column(info, c_string(&names.claim(name)).as_ptr(), logical.0);
+                ffi::duckdb_bind_add_result_column(
+                    info,
+                    c_string(&names.claim(name)).as_ptr(),
+                    logical.0,
+                );
             }
             let columns = answer.columns.clone();
             let answer = Mutex::new(answer.is_final.then_some(answer));
-            let bound = Bound { query, columns, answer };
-            ffi::duckdb_bind_set_bind_data(info, Box::into_raw(Box::new(bound)).cast(), Some(destroy::<Bound>));
+            let bound = Bound {
+                query,
+                columns,
+                answer,
+            };
+            ffi::duckdb_bind_set_bind_data(
+                info,
+                Box::into_raw(Box::new(bound)).cast(),
+                Some(destroy::<Bound>),
+            );
             Ok(())
         });
     }
@@ -183,7 +213,8 @@ unsafe extern "C" fn produce(info: ffi::duckdb_function_info, output: ffi::duckd
                 !copy_vector(vector(chunk), vector(output), rows as usize)
             });
             if let Some(column) = unknown {
-                let name = CStr::from_ptr(ffi::duckdb_column_name(result, column)).to_string_lossy();
+                let name =
+                    CStr::from_ptr(ffi::duckdb_column_name(result, column)).to_string_lossy();
                 return Err(Error::input(format!(
                     "column {name} of the query has a type that can't be handed on: cast it, to VARCHAR for example"
                 )));

@@ -26,10 +26,18 @@ impl Scalar for RangeCheck {
         // SAFETY: all three vectors have a DOUBLE for each row, and a mask has a bit for each.
         unsafe {
             let data = |vector| ffi::duckdb_vector_get_data(vector).cast::<f64>();
-            let (values, limit) =
-                (std::slice::from_raw_parts(data(arguments.vector(0)), rows), *data(arguments.vector(1)));
-            if !values.iter().enumerate().all(|(row, value)| value.abs() < limit || !arguments.is_valid(0, row)) {
-                return Err(Error::input("a number is too large to compute with as SQLite does"));
+            let (values, limit) = (
+                std::slice::from_raw_parts(data(arguments.vector(0)), rows),
+                *data(arguments.vector(1)),
+            );
+            if !values
+                .iter()
+                .enumerate()
+                .all(|(row, value)| value.abs() < limit || !arguments.is_valid(0, row))
+            {
+                return Err(Error::input(
+                    "a number is too large to compute with as SQLite does",
+                ));
             }
             data(output).copy_from(values.as_ptr(), rows);
             let mask = ffi::duckdb_vector_get_validity(arguments.vector(0));

@@ -17,8 +17,13 @@ pub(super) unsafe fn columns_of(result: *mut ffi::duckdb_result) -> Vec<(String,
     // `describe_type`.
     unsafe {
         let column = |index| {
-            let name = CStr::from_ptr(ffi::duckdb_column_name(result, index)).to_string_lossy().into_owned();
-            (name, describe_type(ffi::duckdb_column_logical_type(result, index)))
+            let name = CStr::from_ptr(ffi::duckdb_column_name(result, index))
+                .to_string_lossy()
+                .into_owned();
+            (
+                name,
+                describe_type(ffi::duckdb_column_logical_type(result, index)),
+            )
         };
         (0..ffi::duckdb_column_count(result)).map(column).collect()
     }
@@ -34,13 +39,21 @@ unsafe fn describe_type(mut logical: ffi::duckdb_logical_type) -> String {
         let id = ffi::duckdb_get_type_id(logical);
         let parts: Vec<String> = match id {
             ffi::DUCKDB_TYPE_DUCKDB_TYPE_DECIMAL => {
-                vec![format!("{},{}", ffi::duckdb_decimal_width(logical), ffi::duckdb_decimal_scale(logical))]
+                vec![format!(
+                    "{},{}",
+                    ffi::duckdb_decimal_width(logical),
+                    ffi::duckdb_decimal_scale(logical)
+                )]
             }
             ffi::DUCKDB_TYPE_DUCKDB_TYPE_ENUM => {
                 let values = 0..u64::from(ffi::duckdb_enum_dictionary_size(logical));
-                values.map(|index| taken(ffi::duckdb_enum_dictionary_value(logical, index))).collect()
+                values
+                    .map(|index| taken(ffi::duckdb_enum_dictionary_value(logical, index)))
+                    .collect()
             }
-            ffi::DUCKDB_TYPE_DUCKDB_TYPE_LIST => vec![describe_type(ffi::duckdb_list_type_child_type(logical))],
+            ffi::DUCKDB_TYPE_DUCKDB_TYPE_LIST => {
+                vec![describe_type(ffi::duckdb_list_type_child_type(logical))]
+            }
             ffi::DUCKDB_TYPE_DUCKDB_TYPE_MAP => {
                 vec![
                     describe_type(ffi::duckdb_map_type_key_type(logical)),
@@ -49,18 +62,29 @@ unsafe fn describe_type(mut logical: ffi::duckdb_logical_type) -> String {
             }
             ffi::DUCKDB_TYPE_DUCKDB_TYPE_ARRAY => {
                 let size = ffi::duckdb_array_type_array_size(logical).to_string();
-                vec![size, describe_type(ffi::duckdb_array_type_child_type(logical))]
+                vec![
+                    size,
+                    describe_type(ffi::duckdb_array_type_child_type(logical)),
+                ]
             }
-            ffi::DUCKDB_TYPE_DUCKDB_TYPE_STRUCT => (0..ffi::duckdb_struct_type_child_count(logical))
-                .flat_map(|index| {
-                    let name = taken(ffi::duckdb_struct_type_child_name(logical, index));
-                    [name, describe_type(ffi::duckdb_struct_type_child_type(logical, index))]
-                })
-                .collect(),
+            ffi::DUCKDB_TYPE_DUCKDB_TYPE_STRUCT => {
+                (0..ffi::duckdb_struct_type_child_count(logical))
+                    .flat_map(|index| {
+                        let name = taken(ffi::duckdb_struct_type_child_name(logical, index));
+                        [
+                            name,
+                            describe_type(ffi::duckdb_struct_type_child_type(logical, index)),
+                        ]
+                    })
+                    .collect()
+            }
             ffi::DUCKDB_TYPE_DUCKDB_TYPE_UNION => (0..ffi::duckdb_union_type_member_count(logical))
                 .flat_map(|index| {
                     let name = taken(ffi::duckdb_union_type_member_name(logical, index));
-                    [name, describe_type(ffi::duckdb_union_type_member_type(logical, index))]
+                    [
+                        name,
+                        describe_type(ffi::duckdb_union_type_member_type(logical, index)),
+                    ]
                 })
                 .collect(),
             _ => Vec::new(),

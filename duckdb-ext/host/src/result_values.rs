@@ -29,9 +29,15 @@ pub fn query_values(session: &Session, sql: &Sql, max_bytes: usize) -> Result<Ve
             }
             read_chunk(result.raw(), chunk.0, &mut values)?;
         }
-        bytes += values[start..].iter().map(|value| size_of::<Value>() + value.bytes()).sum::<usize>();
+        bytes += values[start..]
+            .iter()
+            .map(|value| size_of::<Value>() + value.bytes())
+            .sum::<usize>();
     }
-    Err(Error::input(format!("its result is larger than {} MiB", max_bytes >> 20)))
+    Err(Error::input(format!(
+        "its result is larger than {} MiB",
+        max_bytes >> 20
+    )))
 }
 
 /// # Safety
@@ -43,8 +49,10 @@ unsafe fn read_chunk(
 ) -> Result<()> {
     // SAFETY: only the valid rows of each vector are read, as its column's type.
     unsafe {
-        let (rows, columns) =
-            (ffi::duckdb_data_chunk_get_size(chunk) as usize, ffi::duckdb_column_count(result) as usize);
+        let (rows, columns) = (
+            ffi::duckdb_data_chunk_get_size(chunk) as usize,
+            ffi::duckdb_column_count(result) as usize,
+        );
         let start = values.len();
         values.resize(start + rows * columns, Value::Null);
         for column in 0..columns {
@@ -52,15 +60,33 @@ unsafe fn read_chunk(
                 ffi::duckdb_data_chunk_get_vector(chunk, column as u64),
                 ffi::duckdb_column_type(result, column as u64),
             );
-            let (data, mask) = (ffi::duckdb_vector_get_data(vector), ffi::duckdb_vector_get_validity(vector));
-            for row in (0..rows).filter(|row| mask.is_null() || ffi::duckdb_validity_row_is_valid(mask, *row as u64)) {
-                let bytes = || bytes_of(data.cast::<ffi::duckdb_string_t>().add(row)).to_vec().into();
+            let (data, mask) = (
+                ffi::duckdb_vector_get_data(vector),
+                ffi::duckdb_vector_get_validity(vector),
+            );
+            for row in (0..rows).filter(|row| {
+                mask.is_null() || ffi::duckdb_validity_row_is_valid(mask, *row as u64)
+            }) {
+                let bytes = || {
+                    bytes_of(data.cast::<ffi::duckdb_string_t>().add(row))
+                        .to_vec()
+                        .into()
+                };
                 values[start + row * columns + column] = match kind {
-                    ffi::DUCKDB_TYPE_DUCKDB_TYPE_BIGINT => Value::Integer(*data.cast::<i64>().add(row)),
-                    ffi::DUCKDB_TYPE_DUCKDB_TYPE_DOUBLE => Value::Real(*data.cast::<f64>().add(row)),
+                    ffi::DUCKDB_TYPE_DUCKDB_TYPE_BIGINT => {
+                        Value::Integer(*data.cast::<i64>().add(row))
+                    }
+                    ffi::DUCKDB_TYPE_DUCKDB_TYPE_DOUBLE => {
+                        Value::Real(*data.cast::<f64>().add(row))
+                    }
                     ffi::DUCKDB_TYPE_DUCKDB_TYPE_VARCHAR => Value::Text(bytes()),
                     ffi::DUCKDB_TYPE_DUCKDB_TYPE_BLOB => Value::Blob(bytes()),
-                    _ => return Err(internal_error(format!("column {column} has the unexpected type {kind}"), "")),
+                    _ => {
+                        return Err(internal_error(
+                            format!("column {column} has the unexpected type {kind}"),
+                            "",
+                        ));
+                    }
                 };
             }
         }

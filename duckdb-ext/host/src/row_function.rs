@@ -85,7 +85,10 @@ impl Output for i128 {
 
     #[inline]
     unsafe fn write(self, _: ffi::duckdb_vector, data: *mut std::ffi::c_void, row: usize) {
-        let wide = ffi::duckdb_hugeint { lower: self as u64, upper: (self >> 64) as i64 };
+        let wide = ffi::duckdb_hugeint {
+            lower: self as u64,
+            upper: (self >> 64) as i64,
+        };
         // SAFETY: guaranteed by the caller.
         unsafe { data.cast::<ffi::duckdb_hugeint>().add(row).write(wide) }
     }
@@ -109,10 +112,20 @@ pub fn register_row_function<const N: usize, T: Output>(
     session: &Session,
     name: &str,
     parameters: [ColumnType; N],
-    body: impl Fn(&ArgumentRow<N>) -> std::result::Result<Option<T>, &'static str> + Send + Sync + 'static,
+    body: impl Fn(&ArgumentRow<N>) -> std::result::Result<Option<T>, &'static str>
+    + Send
+    + Sync
+    + 'static,
 ) -> Result<()> {
     // SAFETY: the body reads and writes the same types.
-    unsafe { register_scalar(session, name, (&parameters, T::TYPE), RowFunction { parameters, body }) }
+    unsafe {
+        register_scalar(
+            session,
+            name,
+            (&parameters, T::TYPE),
+            RowFunction { parameters, body },
+        )
+    }
 }
 
 struct RowFunction<const N: usize, F> {
@@ -129,12 +142,22 @@ where
         unsafe {
             let vectors: [_; N] = std::array::from_fn(|index| arguments.vector(index as u64));
             let masks = vectors.map(|vector| ffi::duckdb_vector_get_validity(vector));
-            let columns =
-                std::array::from_fn(|index| (self.parameters[index], ffi::duckdb_vector_get_data(vectors[index])));
+            let columns = std::array::from_fn(|index| {
+                (
+                    self.parameters[index],
+                    ffi::duckdb_vector_get_data(vectors[index]),
+                )
+            });
             let data = ffi::duckdb_vector_get_data(output);
             for row in 0..arguments.rows {
-                let is_valid = masks.iter().all(|mask| mask.is_null() || *mask.add(row / 64) >> (row % 64) & 1 == 1);
-                let result = if is_valid { (self.body)(&ArgumentRow { columns, row }) } else { Ok(None) };
+                let is_valid = masks
+                    .iter()
+                    .all(|mask| mask.is_null() || *mask.add(row / 64) >> (row % 64) & 1 == 1);
+                let result = if is_valid {
+                    (self.body)(&ArgumentRow { columns, row })
+                } else {
+                    Ok(None)
+                };
                 match result {
                     Ok(Some(value)) => value.write(output, data, row),
                     Ok(None) => write_number::<()>(output, row, None),

@@ -41,7 +41,12 @@ impl Arguments {
     /// Argument `index` is a BIGINT or a timestamp.
     pub unsafe fn integers(&self, index: u64) -> &[i64] {
         // SAFETY: a flat vector has a slot for each row.
-        unsafe { std::slice::from_raw_parts(ffi::duckdb_vector_get_data(self.vector(index)).cast(), self.rows) }
+        unsafe {
+            std::slice::from_raw_parts(
+                ffi::duckdb_vector_get_data(self.vector(index)).cast(),
+                self.rows,
+            )
+        }
     }
 
     /// Returns false for a NULL.
@@ -74,10 +79,16 @@ pub(super) unsafe fn write_number<T>(output: ffi::duckdb_vector, row: usize, val
     // SAFETY: the caller guarantees the type and the slot.
     unsafe {
         match value {
-            Some(value) => ffi::duckdb_vector_get_data(output).cast::<T>().add(row).write(value),
+            Some(value) => ffi::duckdb_vector_get_data(output)
+                .cast::<T>()
+                .add(row)
+                .write(value),
             None => {
                 ffi::duckdb_vector_ensure_validity_writable(output);
-                ffi::duckdb_validity_set_row_invalid(ffi::duckdb_vector_get_validity(output), row as u64);
+                ffi::duckdb_validity_set_row_invalid(
+                    ffi::duckdb_vector_get_validity(output),
+                    row as u64,
+                );
             }
         }
     }
@@ -97,9 +108,15 @@ pub(super) unsafe fn create<T: Scalar>(
     unsafe {
         let scalar = ffi::duckdb_create_scalar_function();
         ffi::duckdb_scalar_function_set_name(scalar, c_string(name).as_ptr());
-        parameters.iter().for_each(|parameter| ffi::duckdb_scalar_function_add_parameter(scalar, parameter.0));
+        parameters
+            .iter()
+            .for_each(|parameter| ffi::duckdb_scalar_function_add_parameter(scalar, parameter.0));
         ffi::duckdb_scalar_function_set_return_type(scalar, result.0);
-        ffi::duckdb_scalar_function_set_extra_info(scalar, Box::into_raw(Box::new(body)).cast(), Some(destroy::<T>));
+        ffi::duckdb_scalar_function_set_extra_info(
+            scalar,
+            Box::into_raw(Box::new(body)).cast(),
+            Some(destroy::<T>),
+        );
         ffi::duckdb_scalar_function_set_function(scalar, Some(call::<T>));
         ScalarFunction(scalar)
     }
@@ -141,6 +158,9 @@ pub(super) unsafe fn register_scalar(
 impl ScalarFunction {
     pub(super) fn register(self, session: &Session, name: &str) -> Result<()> {
         // SAFETY: the session's connection is open, and DuckDB copies the function.
-        check_registered(unsafe { ffi::duckdb_register_scalar_function(session.raw(), self.0) }, name)
+        check_registered(
+            unsafe { ffi::duckdb_register_scalar_function(session.raw(), self.0) },
+            name,
+        )
     }
 }

@@ -17,7 +17,9 @@ use super::caller::Context;
 use super::error::internal_error;
 use super::exit::watch;
 use super::owned::LogicalType;
-use super::table_function::{Args, DynamicFunction, Registered, c_string, contain, destroy, register_with};
+use super::table_function::{
+    Args, DynamicFunction, Registered, c_string, contain, destroy, register_with,
+};
 use super::vector::{ColumnVector, ShortTexts, Storage, logical_type_of, storage_of};
 use maniac_model::error::{Error, Result};
 use maniac_model::schema::{Cell, ColumnType, Fitted, Store};
@@ -45,7 +47,10 @@ impl Scan {
     /// Creates a scan for at most `threads` threads, each of which calls `producer` once. Each row
     /// must come from exactly one of the producers.
     pub fn new(threads: usize, producer: impl Fn() -> Producer + Send + Sync + 'static) -> Scan {
-        Scan { threads, producer: Box::new(producer) }
+        Scan {
+            threads,
+            producer: Box::new(producer),
+        }
     }
 }
 
@@ -76,7 +81,11 @@ impl Columns {
     /// Returns the slot for a column and row.
     #[inline(always)]
     pub fn at(&mut self, index: usize, row: usize) -> CellWriter<'_> {
-        CellWriter { columns: self, index, row }
+        CellWriter {
+            columns: self,
+            index,
+            row,
+        }
     }
 
     /// Stores a cell.
@@ -87,9 +96,15 @@ impl Columns {
     pub fn put(&mut self, index: usize, row: usize, cell: &Cell<'_>) -> Result<()> {
         // SAFETY: `produce` makes the columns from a live chunk, and `row` is below the limit it
         // gives.
-        let written =
-            self.0.get_mut(index).is_some_and(|(limit, column)| row < *limit && unsafe { column.write(row, cell) });
-        if written { Ok(()) } else { Err(invalid_cell(index, row, &format!("{cell:?}"))) }
+        let written = self
+            .0
+            .get_mut(index)
+            .is_some_and(|(limit, column)| row < *limit && unsafe { column.write(row, cell) });
+        if written {
+            Ok(())
+        } else {
+            Err(invalid_cell(index, row, &format!("{cell:?}")))
+        }
     }
 
     /// Stores NULL.
@@ -120,8 +135,14 @@ impl Columns {
     ///
     /// # Errors
     /// Fails like `put`.
-    pub fn short_texts(&mut self, index: usize, first: usize, rows: usize) -> Result<ShortTexts<'_>> {
-        self.elements(index, first, rows, Storage::Text).map(ShortTexts)
+    pub fn short_texts(
+        &mut self,
+        index: usize,
+        first: usize,
+        rows: usize,
+    ) -> Result<ShortTexts<'_>> {
+        self.elements(index, first, rows, Storage::Text)
+            .map(ShortTexts)
     }
 
     /// Stores strings that are too long to be inline. `joined` is their concatenation, and `rows`
@@ -129,19 +150,36 @@ impl Columns {
     ///
     /// # Errors
     /// Fails like `put`, or if the lengths are inconsistent.
-    pub fn put_joined(&mut self, index: usize, rows: &[(usize, usize)], joined: &[u8]) -> Result<()> {
-        let Some((limit, column)) = self.0.get_mut(index) else { return Err(invalid_cell(index, 0, "texts")) };
+    pub fn put_joined(
+        &mut self,
+        index: usize,
+        rows: &[(usize, usize)],
+        joined: &[u8],
+    ) -> Result<()> {
+        let Some((limit, column)) = self.0.get_mut(index) else {
+            return Err(invalid_cell(index, 0, "texts"));
+        };
         if rows.iter().any(|(row, _)| row >= limit) {
             return Err(invalid_cell(index, *limit, "a text"));
         }
         // SAFETY: the column is of a live chunk, and the rows are below its capacity.
         match unsafe { column.write_joined(rows, joined) } {
             true => Ok(()),
-            false => Err(invalid_cell(index, 0, "texts that are short, or not what their lengths say")),
+            false => Err(invalid_cell(
+                index,
+                0,
+                "texts that are short, or not what their lengths say",
+            )),
         }
     }
 
-    fn elements<T>(&mut self, index: usize, first: usize, rows: usize, storage: Storage) -> Result<&mut [T]> {
+    fn elements<T>(
+        &mut self,
+        index: usize,
+        first: usize,
+        rows: usize,
+        storage: Storage,
+    ) -> Result<&mut [T]> {
         let fits = |limit: usize| first.checked_add(rows).is_some_and(|end| end <= limit);
         match self.0.get_mut(index) {
             // SAFETY: the column is of a live chunk, its storage is that of `T` by the callers
@@ -149,7 +187,11 @@ impl Columns {
             Some((limit, column)) if fits(*limit) && column.storage() == storage => unsafe {
                 Ok(column.elements(first, rows))
             },
-            _ => Err(invalid_cell(index, first, &format!("{rows} values stored as {storage:?}"))),
+            _ => Err(invalid_cell(
+                index,
+                first,
+                &format!("{rows} values stored as {storage:?}"),
+            )),
         }
     }
 }
@@ -157,7 +199,10 @@ impl Columns {
 /// Returns the internal error for a write that does not match the output vectors.
 #[cold]
 fn invalid_cell(index: usize, row: usize, what: &str) -> Error {
-    internal_error(format!("column {index} of a scan was given {what} in row {row}"), "scan")
+    internal_error(
+        format!("column {index} of a scan was given {what} in row {row}"),
+        "scan",
+    )
 }
 
 struct Running {
@@ -175,16 +220,25 @@ pub fn register_scan<C: Context>(
     function: &'static ScanFunction<C>,
     context: &Arc<C>,
 ) -> Result<()> {
-    let registered = Registered { function, context: context.clone() };
+    let registered = Registered {
+        function,
+        context: context.clone(),
+    };
     // SAFETY: the callback types match this registration.
     unsafe {
-        register_with(session, function.name, function.parameters, registered, |table_function| {
-            ffi::duckdb_table_function_set_bind(table_function, Some(bind::<C>));
-            ffi::duckdb_table_function_set_init(table_function, Some(init));
-            ffi::duckdb_table_function_set_local_init(table_function, Some(local_init));
-            ffi::duckdb_table_function_set_function(table_function, Some(produce));
-            ffi::duckdb_table_function_supports_projection_pushdown(table_function, true);
-        })
+        register_with(
+            session,
+            function.name,
+            function.parameters,
+            registered,
+            |table_function| {
+                ffi::duckdb_table_function_set_bind(table_function, Some(bind::<C>));
+                ffi::duckdb_table_function_set_init(table_function, Some(init));
+                ffi::duckdb_table_function_set_local_init(table_function, Some(local_init));
+                ffi::duckdb_table_function_set_function(table_function, Some(produce));
+                ffi::duckdb_table_function_supports_projection_pushdown(table_function, true);
+            },
+        )
     }
 }
 
@@ -193,13 +247,22 @@ unsafe extern "C" fn bind<C: Context>(info: ffi::duckdb_bind_info) {
     // registration; bind data and result columns are handed over as the API asks.
     unsafe {
         contain(info, ffi::duckdb_bind_set_error, || {
-            let registered = &*ffi::duckdb_bind_get_extra_info(info).cast::<Registered<ScanFunction<C>, C>>();
+            let registered =
+                &*ffi::duckdb_bind_get_extra_info(info).cast::<Registered<ScanFunction<C>, C>>();
             let args = Args::take(info, registered.function.parameters);
             let plan = (registered.function.bind)(&registered.context, &args)?;
             for (name, column) in &plan.columns {
-                ffi::duckdb_bind_add_result_column(info, c_string(name).as_ptr(), logical_type_of(*column).0);
+                ffi::duckdb_bind_add_result_column(
+                    info,
+                    c_string(name).as_ptr(),
+                    logical_type_of(*column).0,
+                );
             }
-            ffi::duckdb_bind_set_bind_data(info, Box::into_raw(Box::new(plan)).cast(), Some(destroy::<ScanPlan>));
+            ffi::duckdb_bind_set_bind_data(
+                info,
+                Box::into_raw(Box::new(plan)).cast(),
+                Some(destroy::<ScanPlan>),
+            );
             Ok(())
         });
     }
@@ -212,14 +275,27 @@ unsafe extern "C" fn init(info: ffi::duckdb_init_info) {
         contain(info, ffi::duckdb_init_set_error, || {
             let plan = &*ffi::duckdb_init_get_bind_data(info).cast::<ScanPlan>();
             let asked: Vec<usize> = (0..ffi::duckdb_init_get_column_count(info))
-                .map(|at| usize::try_from(ffi::duckdb_init_get_column_index(info, at)).unwrap_or(usize::MAX))
+                .map(|at| {
+                    usize::try_from(ffi::duckdb_init_get_column_index(info, at))
+                        .unwrap_or(usize::MAX)
+                })
                 .collect();
-            let known: Vec<bool> = asked.iter().map(|index| *index < plan.columns.len()).collect();
-            let wanted: Vec<usize> = asked.into_iter().filter(|index| *index < plan.columns.len()).collect();
+            let known: Vec<bool> = asked
+                .iter()
+                .map(|index| *index < plan.columns.len())
+                .collect();
+            let wanted: Vec<usize> = asked
+                .into_iter()
+                .filter(|index| *index < plan.columns.len())
+                .collect();
             let scan = (plan.start)(&wanted)?;
             ffi::duckdb_init_set_max_threads(info, scan.threads.max(1) as u64);
             let running = Box::new(Running { scan, known });
-            ffi::duckdb_init_set_init_data(info, Box::into_raw(running).cast(), Some(destroy::<Running>));
+            ffi::duckdb_init_set_init_data(
+                info,
+                Box::into_raw(running).cast(),
+                Some(destroy::<Running>),
+            );
             Ok(())
         });
     }
@@ -229,7 +305,9 @@ unsafe extern "C" fn local_init(info: ffi::duckdb_init_info) {
     // The global state is not accessible here, so the producer is created on first use.
     let local: Box<Local> = Box::default();
     // SAFETY: DuckDB owns the state from here on and frees it with the given destructor.
-    unsafe { ffi::duckdb_init_set_init_data(info, Box::into_raw(local).cast(), Some(destroy::<Local>)) };
+    unsafe {
+        ffi::duckdb_init_set_init_data(info, Box::into_raw(local).cast(), Some(destroy::<Local>))
+    };
 }
 
 unsafe extern "C" fn produce(info: ffi::duckdb_function_info, output: ffi::duckdb_data_chunk) {
@@ -246,10 +324,17 @@ unsafe extern "C" fn produce(info: ffi::duckdb_function_info, output: ffi::duckd
             let producer = local.get_or_insert_with(&running.scan.producer);
             let limit = ffi::duckdb_vector_size() as usize;
             let mut columns = Vec::with_capacity(running.known.len());
-            for (at, _) in running.known.iter().enumerate().filter(|(_, known)| **known) {
+            for (at, _) in running
+                .known
+                .iter()
+                .enumerate()
+                .filter(|(_, known)| **known)
+            {
                 let vector = ffi::duckdb_data_chunk_get_vector(output, at as u64);
                 let storage = storage_of(LogicalType(ffi::duckdb_vector_get_column_type(vector)).0);
-                let storage = storage.ok_or_else(|| Error::input("a scan has a column of a type that it never has"))?;
+                let storage = storage.ok_or_else(|| {
+                    Error::input("a scan has a column of a type that it never has")
+                })?;
                 let mut column = ColumnVector::new(vector, storage);
                 // An unwritten string slot would otherwise hold an invalid pointer.
                 column.clear_texts(limit);

@@ -70,7 +70,10 @@ impl Session {
     ///
     /// # Safety
     /// `connection` is open and has no other owner. The session closes it.
-    pub unsafe fn adopt(connection: ffi::duckdb_connection, handles: Arc<HandleRegistry>) -> Session {
+    pub unsafe fn adopt(
+        connection: ffi::duckdb_connection,
+        handles: Arc<HandleRegistry>,
+    ) -> Session {
         Session {
             connection,
             is_leaked: Cell::new(false),
@@ -87,7 +90,8 @@ impl Session {
     /// Returns how many connections and handles keep the database instance alive, if that is known.
     pub fn instance_references(&self) -> Option<usize> {
         // SAFETY: the session's connection is open.
-        self.references.map(|references| unsafe { references.count() })
+        self.references
+            .map(|references| unsafe { references.count() })
     }
 
     /// Returns the object through which other threads observe and interrupt this session.
@@ -151,7 +155,11 @@ impl Session {
     ///
     /// # Errors
     /// Returns DuckDB's error, which is an interrupt error after a cancellation.
-    pub fn run_cancellable(&self, sql: impl AsSql, is_cancelled: &(dyn Fn() -> bool + Sync)) -> Result<u64> {
+    pub fn run_cancellable(
+        &self,
+        sql: impl AsSql,
+        is_cancelled: &(dyn Fn() -> bool + Sync),
+    ) -> Result<u64> {
         const POLL_INTERVAL: Duration = Duration::from_millis(2);
         let activity = Arc::<Activity>::default();
         // SAFETY: the guard ends the activity before this method returns.
@@ -184,7 +192,11 @@ impl Session {
             Some(kept) => kept,
             None => (sql.to_string(), (self.prepare(sql)?, 0)),
         };
-        let pending = Pending { query: statement.start(sql)?, _statement: None, connection: Some(self.connection) };
+        let pending = Pending {
+            query: statement.start(sql)?,
+            _statement: None,
+            connection: Some(self.connection),
+        };
         let changed = pending.finish(sql)?.rows_changed();
         if self.plans.borrow().len() == PLANS {
             self.forget_plans();
@@ -228,7 +240,11 @@ impl Session {
     ///
     /// # Errors
     /// Fails like `query`, or with the error of `visit`.
-    pub fn for_each_row(&self, sql: impl AsSql, visit: &mut dyn FnMut(TextRow) -> Result<()>) -> Result<()> {
+    pub fn for_each_row(
+        &self,
+        sql: impl AsSql,
+        visit: &mut dyn FnMut(TextRow) -> Result<()>,
+    ) -> Result<()> {
         self.execute(sql)?.for_each_row(sql.as_sql(), visit)
     }
 
@@ -245,7 +261,10 @@ impl Session {
     /// # Errors
     /// Returns DuckDB's error.
     pub fn count(&self, from: &Sql) -> Result<u64> {
-        self.value(&sql!("SELECT count(*)::VARCHAR FROM {from}"))?.unwrap_or_default().parse().map_err(Error::source)
+        self.value(&sql!("SELECT count(*)::VARCHAR FROM {from}"))?
+            .unwrap_or_default()
+            .parse()
+            .map_err(Error::source)
     }
 
     /// Like `query`, for facts that attaching another mirror does not change. The result comes from
@@ -265,7 +284,8 @@ impl Session {
     /// # Errors
     /// Fails like `query`.
     pub fn catalog_value(&self, sql: impl AsSql) -> Result<Option<String>> {
-        self.catalog_query(sql).map(|rows| only_value(rows.to_vec()))
+        self.catalog_query(sql)
+            .map(|rows| only_value(rows.to_vec()))
     }
 
     /// Runs `work` in a transaction, which commits if it succeeds and is rolled back otherwise.
@@ -298,7 +318,11 @@ impl Session {
     /// # Errors
     /// Returns DuckDB's error.
     pub fn prepared(&self, sql: &'static str) -> Result<Prepared<'_>> {
-        Ok(Prepared { statement: self.prepare(sql)?, sql, session: PhantomData })
+        Ok(Prepared {
+            statement: self.prepare(sql)?,
+            sql,
+            session: PhantomData,
+        })
     }
 
     /// Binds a statement without running it.
@@ -311,7 +335,8 @@ impl Session {
     }
 
     fn execute(&self, sql: impl AsSql) -> Result<ResultGuard> {
-        self.guard.around(self, sql.as_sql(), || self.start(sql)?.finish(sql.as_sql()))
+        self.guard
+            .around(self, sql.as_sql(), || self.start(sql)?.finish(sql.as_sql()))
     }
 
     /// Starts a statement. DuckDB's workers may begin to run it at once.
@@ -320,14 +345,22 @@ impl Session {
         self.start_with(sql, || self.prepare(sql))
     }
 
-    fn start_with(&self, sql: &str, prepare: impl FnOnce() -> Result<Statement>) -> Result<Pending> {
+    fn start_with(
+        &self,
+        sql: &str,
+        prepare: impl FnOnce() -> Result<Statement>,
+    ) -> Result<Pending> {
         let ends_work = sql == ROLLBACK;
         if !ends_work {
             refuse_at_exit(sql)?;
         }
         let statement = prepare()?;
         let connection = (!ends_work).then_some(self.connection);
-        Ok(Pending { query: statement.start(sql)?, _statement: Some(statement), connection })
+        Ok(Pending {
+            query: statement.start(sql)?,
+            _statement: Some(statement),
+            connection,
+        })
     }
 
     fn prepare(&self, sql: &str) -> Result<Statement> {
@@ -338,7 +371,8 @@ impl Session {
         // SAFETY: the connection is open and the text ends with NUL. Dropping `statement` destroys
         // the prepared statement, which DuckDB allocates even if the call fails.
         unsafe {
-            if ffi::duckdb_prepare(self.connection, text.as_ptr(), &mut statement.0) != ffi::duckdb_state_DuckDBSuccess
+            if ffi::duckdb_prepare(self.connection, text.as_ptr(), &mut statement.0)
+                != ffi::duckdb_state_DuckDBSuccess
             {
                 return Err(failed(sql, &reason(ffi::duckdb_prepare_error(statement.0))));
             }
@@ -360,17 +394,28 @@ impl Prepared<'_> {
     /// # Errors
     /// Fails like [`Session::query`].
     pub fn value(&self) -> Result<Option<String>> {
-        let pending = Pending { query: self.statement.start(self.sql)?, _statement: None, connection: None };
+        let pending = Pending {
+            query: self.statement.start(self.sql)?,
+            _statement: None,
+            connection: None,
+        };
         pending.finish(self.sql)?.rows(self.sql).map(only_value)
     }
 }
 
 fn refuse_at_exit(sql: &str) -> Result<()> {
-    if exit::is_awaited() { Err(failed(sql, "the process is ending")) } else { Ok(()) }
+    if exit::is_awaited() {
+        Err(failed(sql, "the process is ending"))
+    } else {
+        Ok(())
+    }
 }
 
 fn only_value(rows: Vec<TextRow>) -> Option<String> {
-    rows.into_iter().next().and_then(|row| row.into_iter().next()).flatten()
+    rows.into_iter()
+        .next()
+        .and_then(|row| row.into_iter().next())
+        .flatten()
 }
 
 impl Statement {
@@ -379,7 +424,8 @@ impl Statement {
         // SAFETY: the statement is valid. Dropping `query` destroys the pending result, which
         // DuckDB allocates even if the call fails.
         unsafe {
-            if ffi::duckdb_pending_prepared(self.0, &mut query.0) != ffi::duckdb_state_DuckDBSuccess {
+            if ffi::duckdb_pending_prepared(self.0, &mut query.0) != ffi::duckdb_state_DuckDBSuccess
+            {
                 return Err(failed(sql, &reason(ffi::duckdb_pending_error(query.0))));
             }
         }
@@ -397,7 +443,9 @@ pub(super) unsafe fn reason(message: *const c_char) -> String {
     match message.is_null() {
         true => "DuckDB gave no reason".to_string(),
         // SAFETY: guaranteed by the caller.
-        false => unsafe { CStr::from_ptr(message) }.to_string_lossy().into_owned(),
+        false => unsafe { CStr::from_ptr(message) }
+            .to_string_lossy()
+            .into_owned(),
     }
 }
 
@@ -440,7 +488,10 @@ impl Pending {
                 }
                 let state = ffi::duckdb_pending_execute_task(self.query.0);
                 if state == ffi::duckdb_pending_state_DUCKDB_PENDING_ERROR {
-                    return Err(failed(sql, &reason(ffi::duckdb_pending_error(self.query.0))));
+                    return Err(failed(
+                        sql,
+                        &reason(ffi::duckdb_pending_error(self.query.0)),
+                    ));
                 }
                 if ffi::duckdb_pending_execution_is_finished(state) {
                     break;
@@ -455,8 +506,13 @@ impl Pending {
                 }
             }
             let mut result = ResultGuard(mem::zeroed());
-            if ffi::duckdb_execute_pending(self.query.0, &mut result.0) != ffi::duckdb_state_DuckDBSuccess {
-                return Err(failed(sql, &reason(ffi::duckdb_result_error(&mut result.0))));
+            if ffi::duckdb_execute_pending(self.query.0, &mut result.0)
+                != ffi::duckdb_state_DuckDBSuccess
+            {
+                return Err(failed(
+                    sql,
+                    &reason(ffi::duckdb_result_error(&mut result.0)),
+                ));
             }
             Ok(result)
         }
@@ -486,13 +542,19 @@ impl ResultGuard {
         Ok(rows)
     }
 
-    fn for_each_row(mut self, sql: &str, visit: &mut dyn FnMut(TextRow) -> Result<()>) -> Result<()> {
+    fn for_each_row(
+        mut self,
+        sql: &str,
+        visit: &mut dyn FnMut(TextRow) -> Result<()>,
+    ) -> Result<()> {
         // SAFETY: the result is valid; chunks and vectors are read within their sizes and before
         // the chunk is destroyed; the type check makes the vector's elements `duckdb_string_t`.
         unsafe {
             let columns = ffi::duckdb_column_count(&mut self.0);
             for column in 0..columns {
-                if ffi::duckdb_column_type(&mut self.0, column) != ffi::DUCKDB_TYPE_DUCKDB_TYPE_VARCHAR {
+                if ffi::duckdb_column_type(&mut self.0, column)
+                    != ffi::DUCKDB_TYPE_DUCKDB_TYPE_VARCHAR
+                {
                     let message = format!("column {column} of an internal query is not VARCHAR");
                     return Err(internal_error(message, &shorten(sql)));
                 }
@@ -503,14 +565,19 @@ impl ResultGuard {
                     return Ok(());
                 }
                 let size = ffi::duckdb_data_chunk_get_size(chunk);
-                let mut rows: Vec<TextRow> = (0..size).map(|_| Vec::with_capacity(columns as usize)).collect();
+                let mut rows: Vec<TextRow> = (0..size)
+                    .map(|_| Vec::with_capacity(columns as usize))
+                    .collect();
                 for column in 0..columns {
                     let vector = ffi::duckdb_data_chunk_get_vector(chunk, column);
                     let data = ffi::duckdb_vector_get_data(vector).cast::<ffi::duckdb_string_t>();
                     let validity = ffi::duckdb_vector_get_validity(vector);
                     for row in 0..size {
-                        let valid = validity.is_null() || ffi::duckdb_validity_row_is_valid(validity, row);
-                        let text = valid.then(|| String::from_utf8_lossy(bytes_of(data.add(row as usize))).into());
+                        let valid =
+                            validity.is_null() || ffi::duckdb_validity_row_is_valid(validity, row);
+                        let text = valid.then(|| {
+                            String::from_utf8_lossy(bytes_of(data.add(row as usize))).into()
+                        });
                         rows[row as usize].push(text);
                     }
                 }

@@ -97,7 +97,8 @@ impl Sessions {
     /// Fails if the pool is closed or exhausted.
     pub fn lease(self: &Arc<Self>) -> Result<Lease> {
         let mut idle = self.idle.lock();
-        self.state_changed.wait_while(&mut idle, |idle| matches!(idle, Idle::Suspended(_)));
+        self.state_changed
+            .wait_while(&mut idle, |idle| matches!(idle, Idle::Suspended(_)));
         self.take_from(&mut idle)
     }
 
@@ -114,7 +115,10 @@ impl Sessions {
             ));
         };
         match sessions.pop() {
-            Some(session) => Ok(Lease { session: Some(session), sessions: Arc::downgrade(self) }),
+            Some(session) => Ok(Lease {
+                session: Some(session),
+                sessions: Arc::downgrade(self),
+            }),
             None => Err(Error::input(format!(
                 "all of maniac's connections are in use (there can be {MIRROR_LIMIT} mirrors in one DuckDB): detach a \
                  mirror with maniac_detach first"
@@ -131,13 +135,20 @@ impl Sessions {
     /// Returns the lock that a mirror holds while it waits to checkpoint `database`. The other
     /// mirrors wait for it between batches.
     pub fn checkpoints(&self, database: &str) -> Arc<Mutex<Checkpoints>> {
-        self.checkpoints.entry(database.to_string()).or_default().clone()
+        self.checkpoints
+            .entry(database.to_string())
+            .or_default()
+            .clone()
     }
 
     /// Returns the guard to hold during a mirror's transaction, or `None` if the process is
     /// exiting.
     pub fn work(&self) -> Option<TransactionGuard<'_>> {
-        let work = TransactionGuard { _busy: busy()?, _quiet: self.quiet.read(), open: &self.open };
+        let work = TransactionGuard {
+            _busy: busy()?,
+            _quiet: self.quiet.read(),
+            open: &self.open,
+        };
         self.open.fetch_add(1, Ordering::AcqRel);
         Some(work)
     }
@@ -195,15 +206,24 @@ impl Lease {
     /// Like `with_writers_paused`, but lets the mirrors continue if none has ever been in a lake.
     /// A pause waits for the longest transaction, and blocks all other mirrors meanwhile.
     pub fn with_lakes_paused<T>(&self, look: impl FnOnce(&Session) -> T) -> T {
-        let Some(sessions) = self.sessions.upgrade() else { return look(self) };
+        let Some(sessions) = self.sessions.upgrade() else {
+            return look(self);
+        };
         // The first mirror in a lake pauses the writers before it begins, and so waits for this.
         let native_only = Some(sessions.quiet.read()).filter(|_| sessions.lakes.is_empty());
-        if native_only.is_some() { look(self) } else { self.with_writers_paused(look) }
+        if native_only.is_some() {
+            look(self)
+        } else {
+            self.with_writers_paused(look)
+        }
     }
 
     /// Moves the connection to a new lease. This one must not be used until it is replaced.
     pub fn take(&mut self) -> Lease {
-        let mut taken = Lease { session: self.session.take(), sessions: self.sessions.clone() };
+        let mut taken = Lease {
+            session: self.session.take(),
+            sessions: self.sessions.clone(),
+        };
         taken.set_activity(Arc::default());
         taken
     }
@@ -237,7 +257,9 @@ impl Lease {
     /// # Errors
     /// Fails if no connection is free or the thread cannot be started.
     pub fn query_in_background(&self, query: Sql) -> Result<PendingValue> {
-        let session = self.another().ok_or_else(|| Error::input("all of maniac's connections are in use"))?;
+        let session = self
+            .another()
+            .ok_or_else(|| Error::input("all of maniac's connections are in use"))?;
         let (answered, answer) = mpsc::channel();
         let ask = move || match busy() {
             Some(_busy) => {

@@ -23,8 +23,14 @@ pub struct SyntaxError {
 ///
 /// # Errors
 /// Fails if DuckDB cannot run its parser, or if a tree is nested too deeply to be read.
-pub fn parse_queries(executor: &dyn Executor, text: &str) -> Result<std::result::Result<Vec<Json>, SyntaxError>> {
-    let answer = executor.value(&sql!("SELECT json_serialize_sql({})::VARCHAR", literal(text)))?;
+pub fn parse_queries(
+    executor: &dyn Executor,
+    text: &str,
+) -> Result<std::result::Result<Vec<Json>, SyntaxError>> {
+    let answer = executor.value(&sql!(
+        "SELECT json_serialize_sql({})::VARCHAR",
+        literal(text)
+    ))?;
     serde_json::from_str(&answer.unwrap_or_default())
         .map(statements_of)
         .map_err(|error| Error::input(error.to_string()))
@@ -36,7 +42,10 @@ pub fn parse_queries(executor: &dyn Executor, text: &str) -> Result<std::result:
 /// Fails if the tree is invalid.
 pub fn print_query(executor: &dyn Executor, statement: &Json) -> Result<Sql> {
     let tree = json!({"error": false, "statements": [statement]}).to_string();
-    let text = executor.value(&sql!("SELECT json_deserialize_sql({}::JSON)", literal(&tree)))?;
+    let text = executor.value(&sql!(
+        "SELECT json_deserialize_sql({}::JSON)",
+        literal(&tree)
+    ))?;
     Ok(Sql::unchecked(text.unwrap_or_default()))
 }
 
@@ -44,11 +53,17 @@ fn statements_of(mut answer: Json) -> std::result::Result<Vec<Json>, SyntaxError
     if let Some(message) = answer["error_message"].as_str() {
         return Err(SyntaxError {
             message: message.to_string(),
-            offset: answer["position"].as_str().and_then(|position| position.parse().ok()),
+            offset: answer["position"]
+                .as_str()
+                .and_then(|position| position.parse().ok()),
             is_not_a_query: message.starts_with("Only SELECT statements"),
         });
     }
-    Ok(answer.get_mut("statements").and_then(Json::as_array_mut).map(std::mem::take).unwrap_or_default())
+    Ok(answer
+        .get_mut("statements")
+        .and_then(Json::as_array_mut)
+        .map(std::mem::take)
+        .unwrap_or_default())
 }
 
 #[cfg(test)]
@@ -60,11 +75,20 @@ mod tests {
         for (answer, expected) in [
             (json!({"error": false, "statements": []}), Ok(0)),
             (json!({"error": false, "statements": [{}, {}]}), Ok(2)),
-            (json!({"error": true, "error_message": "syntax error", "position": "9"}), Err((Some(9), false))),
-            (json!({"error": true, "error_message": "Only SELECT statements can be serialized"}), Err((None, true))),
+            (
+                json!({"error": true, "error_message": "syntax error", "position": "9"}),
+                Err((Some(9), false)),
+            ),
+            (
+                json!({"error": true, "error_message": "Only SELECT statements can be serialized"}),
+                Err((None, true)),
+            ),
         ] {
             let found = statements_of(answer).map(|statements| statements.len());
-            assert_eq!(found.map_err(|error| (error.offset, error.is_not_a_query)), expected);
+            assert_eq!(
+                found.map_err(|error| (error.offset, error.is_not_a_query)),
+                expected
+            );
         }
     }
 }

@@ -108,14 +108,20 @@ impl Args {
     /// `info` is a valid bind info of a function with these parameters.
     pub(super) unsafe fn take(info: ffi::duckdb_bind_info, parameters: &[Parameter]) -> Args {
         // SAFETY: guaranteed by the caller.
-        let mut args = Args { caller: Some(unsafe { Caller::of(info) }), ..Args::default() };
+        let mut args = Args {
+            caller: Some(unsafe { Caller::of(info) }),
+            ..Args::default()
+        };
         for parameter in parameters {
             // SAFETY: guaranteed by the caller; the values are owned by the callee of `take_value`.
             unsafe {
                 match parameter {
                     Parameter::Positional(_, kind) => {
                         let index = args.positional.len() as u64;
-                        args.positional.push(take_value(ffi::duckdb_bind_get_parameter(info, index), *kind));
+                        args.positional.push(take_value(
+                            ffi::duckdb_bind_get_parameter(info, index),
+                            *kind,
+                        ));
                     }
                     Parameter::Named(name, kind) => {
                         let c_name = c_string(name);
@@ -134,7 +140,11 @@ impl Args {
             Parameter::Named(name, _) => Some((*name, Field::Null)),
             Parameter::Positional(..) => None,
         });
-        Args { positional, named: named.collect(), ..Args::default() }
+        Args {
+            positional,
+            named: named.collect(),
+            ..Args::default()
+        }
     }
 
     /// Returns the named arguments. Omitted ones are NULL.
@@ -151,7 +161,8 @@ impl Args {
     pub fn or(&self, others: Vec<(&'static str, Field)>) -> Args {
         let mut args = self.clone();
         for (name, other) in others {
-            let left_out = |known: &&mut (&str, Field)| known.0 == name && matches!(&known.1, Field::Null);
+            let left_out =
+                |known: &&mut (&str, Field)| known.0 == name && matches!(&known.1, Field::Null);
             if let Some((_, field)) = args.named.iter_mut().find(left_out) {
                 *field = other;
             }
@@ -162,7 +173,10 @@ impl Args {
     /// Returns the arguments without the named ones.
     pub fn without(&self, names: &[&str]) -> Args {
         let mut args = self.clone();
-        args.named.iter_mut().filter(|(name, _)| names.contains(name)).for_each(|(_, field)| *field = Field::Null);
+        args.named
+            .iter_mut()
+            .filter(|(name, _)| names.contains(name))
+            .for_each(|(_, field)| *field = Field::Null);
         args
     }
 
@@ -173,17 +187,26 @@ impl Args {
     pub fn text_at(&self, index: usize, what: &str) -> Result<String> {
         match self.positional.get(index) {
             Some(Field::Text(text)) if !text.is_empty() => Ok(text.clone()),
-            _ => Err(Error::input(format!("{what} must be given and not be empty"))),
+            _ => Err(Error::input(format!(
+                "{what} must be given and not be empty"
+            ))),
         }
     }
 
     fn get(&self, name: &str) -> &Field {
-        self.named.iter().find(|(key, _)| *key == name).map_or(&Field::Null, |(_, field)| field)
+        self.named
+            .iter()
+            .find(|(key, _)| *key == name)
+            .map_or(&Field::Null, |(_, field)| field)
     }
 
     /// Returns a named string, or `None` if it is omitted or NULL.
     pub fn text(&self, name: &str) -> Option<String> {
-        if let Field::Text(text) = self.get(name) { Some(text.clone()) } else { None }
+        if let Field::Text(text) = self.get(name) {
+            Some(text.clone())
+        } else {
+            None
+        }
     }
 
     /// Returns a positional integer, or `None` if it is NULL.
@@ -196,7 +219,11 @@ impl Args {
 
     /// Returns a named boolean, or `None` if it is omitted or NULL.
     pub fn boolean(&self, name: &str) -> Option<bool> {
-        if let Field::Boolean(value) = self.get(name) { Some(*value) } else { None }
+        if let Field::Boolean(value) = self.get(name) {
+            Some(*value)
+        } else {
+            None
+        }
     }
 
     /// Returns a named boolean, or false if it is omitted or NULL.
@@ -206,17 +233,29 @@ impl Args {
 
     /// Returns a named list of strings, which is empty if it is omitted or NULL.
     pub fn texts(&self, name: &str) -> Vec<String> {
-        if let Field::Texts(texts) = self.get(name) { texts.clone() } else { Vec::new() }
+        if let Field::Texts(texts) = self.get(name) {
+            texts.clone()
+        } else {
+            Vec::new()
+        }
     }
 
     /// Returns the values of a named [`Kind::Any`] argument, or `None` if it is omitted.
     pub fn values(&self, name: &str) -> Option<&[(String, Value)]> {
-        if let Field::Values(values) = self.get(name) { Some(values) } else { None }
+        if let Field::Values(values) = self.get(name) {
+            Some(values)
+        } else {
+            None
+        }
     }
 
     /// Returns a named integer, or `None` if it is omitted or NULL.
     pub fn integer(&self, name: &str) -> Option<i64> {
-        if let Field::Integer(value) = self.get(name) { Some(*value) } else { None }
+        if let Field::Integer(value) = self.get(name) {
+            Some(*value)
+        } else {
+            None
+        }
     }
 
     /// Returns a named duration, or `None` if it is omitted or NULL.
@@ -224,7 +263,9 @@ impl Args {
     /// # Errors
     /// Fails if the value is not a duration between `min` and a thousand years.
     pub fn duration(&self, name: &str, min: Duration) -> Result<Option<Duration>> {
-        self.text(name).map(|text| parse_duration(name, &text, min)).transpose()
+        self.text(name)
+            .map(|text| parse_duration(name, &text, min))
+            .transpose()
     }
 
     /// Returns a named duration rounded up to whole seconds, the unit in which mirrors store it.
@@ -232,14 +273,18 @@ impl Args {
     /// # Errors
     /// Fails like [`Args::duration`].
     pub fn seconds(&self, name: &str, min: Duration) -> Result<Option<Duration>> {
-        self.text(name).map(|text| parse_seconds(name, &text, min)).transpose()
+        self.text(name)
+            .map(|text| parse_seconds(name, &text, min))
+            .transpose()
     }
 }
 
 fn parse_duration(name: &str, text: &str, min: Duration) -> Result<Duration> {
     match duration::parse_option(name, text, min).map_err(Error::input)? {
         duration if duration.as_secs() <= MAX_SECONDS => Ok(duration),
-        _ => Err(Error::input(format!("{name} must be at most 1000 years; got '{text}'"))),
+        _ => Err(Error::input(format!(
+            "{name} must be at most 1000 years; got '{text}'"
+        ))),
     }
 }
 
@@ -248,7 +293,9 @@ fn parse_duration(name: &str, text: &str, min: Duration) -> Result<Duration> {
 /// # Errors
 /// Fails if the text is not a duration between `min` and a thousand years.
 pub fn parse_seconds(name: &str, text: &str, min: Duration) -> Result<Duration> {
-    Ok(Duration::from_secs(parse_duration(name, text, min)?.as_secs_f64().ceil() as u64))
+    Ok(Duration::from_secs(
+        parse_duration(name, text, min)?.as_secs_f64().ceil() as u64,
+    ))
 }
 
 /// The extra info that DuckDB stores with a registered function.
@@ -262,15 +309,28 @@ pub(super) struct Registered<F: 'static, C> {
 ///
 /// # Errors
 /// Fails if DuckDB rejects it.
-pub fn register<C: Context>(session: &Session, function: &'static Function<C>, context: &Arc<C>) -> Result<()> {
-    let registered = Registered { function, context: context.clone() };
+pub fn register<C: Context>(
+    session: &Session,
+    function: &'static Function<C>,
+    context: &Arc<C>,
+) -> Result<()> {
+    let registered = Registered {
+        function,
+        context: context.clone(),
+    };
     // SAFETY: the callback types match this registration.
     unsafe {
-        register_with(session, function.name, function.parameters, registered, |table_function| {
-            ffi::duckdb_table_function_set_bind(table_function, Some(bind::<C>));
-            ffi::duckdb_table_function_set_init(table_function, Some(init));
-            ffi::duckdb_table_function_set_function(table_function, Some(produce::<C>));
-        })
+        register_with(
+            session,
+            function.name,
+            function.parameters,
+            registered,
+            |table_function| {
+                ffi::duckdb_table_function_set_bind(table_function, Some(bind::<C>));
+                ffi::duckdb_table_function_set_init(table_function, Some(init));
+                ffi::duckdb_table_function_set_function(table_function, Some(produce::<C>));
+            },
+        )
     }
 }
 
@@ -298,7 +358,11 @@ pub(super) unsafe fn register_with<F, C>(
                 }
                 Parameter::Named(name, kind) => {
                     let name = c_string(name);
-                    ffi::duckdb_table_function_add_named_parameter(table_function, name.as_ptr(), logical_type(kind).0);
+                    ffi::duckdb_table_function_add_named_parameter(
+                        table_function,
+                        name.as_ptr(),
+                        logical_type(kind).0,
+                    );
                 }
             }
         }
@@ -316,7 +380,9 @@ pub(super) unsafe fn register_with<F, C>(
 
 pub(super) fn check_registered(state: ffi::duckdb_state, name: &str) -> Result<()> {
     let is_registered = state == ffi::duckdb_state_DuckDBSuccess;
-    is_registered.then_some(()).ok_or_else(|| Error::input(format!("DuckDB refused the function {name}")))
+    is_registered
+        .then_some(())
+        .ok_or_else(|| Error::input(format!("DuckDB refused the function {name}")))
 }
 
 /// The remaining rows of a call, once it has started.
@@ -327,16 +393,28 @@ unsafe extern "C" fn bind<C: Context>(info: ffi::duckdb_bind_info) {
     // registration; bind data and result columns are handed over as the API asks.
     unsafe {
         contain(info, ffi::duckdb_bind_set_error, || {
-            let registered = &*ffi::duckdb_bind_get_extra_info(info).cast::<Registered<Function<C>, C>>();
+            let registered =
+                &*ffi::duckdb_bind_get_extra_info(info).cast::<Registered<Function<C>, C>>();
             let args = Args::take(info, registered.function.parameters);
             for (name, kind) in registered.function.columns {
-                ffi::duckdb_bind_add_result_column(info, c_string(name).as_ptr(), logical_type(*kind).0);
+                ffi::duckdb_bind_add_result_column(
+                    info,
+                    c_string(name).as_ptr(),
+                    logical_type(*kind).0,
+                );
             }
             if (registered.function.is_long)(&registered.context, &args) {
                 // If the workers cannot be parked, the call is only slower.
-                registered.context.workers().set(hold_workers(&*registered.context).ok());
+                registered
+                    .context
+                    .workers()
+                    .set(hold_workers(&*registered.context).ok());
             }
-            ffi::duckdb_bind_set_bind_data(info, Box::into_raw(Box::new(args)).cast(), Some(destroy::<Args>));
+            ffi::duckdb_bind_set_bind_data(
+                info,
+                Box::into_raw(Box::new(args)).cast(),
+                Some(destroy::<Args>),
+            );
             Ok(())
         });
     }
@@ -347,19 +425,27 @@ unsafe extern "C" fn init(info: ffi::duckdb_init_info) {
     // SAFETY: DuckDB owns the state from here on and frees it with the given destructor. One thread
     // at a time produces rows.
     unsafe {
-        ffi::duckdb_init_set_init_data(info, Box::into_raw(call).cast(), Some(destroy::<Mutex<Call>>));
+        ffi::duckdb_init_set_init_data(
+            info,
+            Box::into_raw(call).cast(),
+            Some(destroy::<Mutex<Call>>),
+        );
         ffi::duckdb_init_set_max_threads(info, 1);
     }
 }
 
-unsafe extern "C" fn produce<C: Context>(info: ffi::duckdb_function_info, output: ffi::duckdb_data_chunk) {
+unsafe extern "C" fn produce<C: Context>(
+    info: ffi::duckdb_function_info,
+    output: ffi::duckdb_data_chunk,
+) {
     watch();
     // SAFETY: registration, `bind` and `init` have set the extra info, the bind data and the
     // init data, which outlive the call. The chunk has the columns that `bind` added and
     // capacity for `duckdb_vector_size` rows.
     unsafe {
         contain(info, ffi::duckdb_function_set_error, || {
-            let registered = &*ffi::duckdb_function_get_extra_info(info).cast::<Registered<Function<C>, C>>();
+            let registered =
+                &*ffi::duckdb_function_get_extra_info(info).cast::<Registered<Function<C>, C>>();
             let args = &*ffi::duckdb_function_get_bind_data(info).cast::<Args>();
             let call = &*ffi::duckdb_function_get_init_data(info).cast::<Mutex<Call>>();
             let mut call = call.lock();
@@ -377,7 +463,12 @@ unsafe extern "C" fn produce<C: Context>(info: ffi::duckdb_function_info, output
                 let (row, columns) = (row?, registered.function.columns);
                 assert_eq!(row.len(), columns.len(), "a field for each column");
                 for (column, (field, (_, kind))) in row.iter().zip(columns).enumerate() {
-                    put(ffi::duckdb_data_chunk_get_vector(output, column as u64), filled, *kind, field);
+                    put(
+                        ffi::duckdb_data_chunk_get_vector(output, column as u64),
+                        filled,
+                        *kind,
+                        field,
+                    );
                 }
                 filled += 1;
             }
@@ -398,16 +489,28 @@ unsafe fn put(vector: ffi::duckdb_vector, row: usize, kind: Kind, field: &Field)
         match (kind, field) {
             (_, Field::Null) => {
                 ffi::duckdb_vector_ensure_validity_writable(vector);
-                ffi::duckdb_validity_set_row_invalid(ffi::duckdb_vector_get_validity(vector), row as u64);
+                ffi::duckdb_validity_set_row_invalid(
+                    ffi::duckdb_vector_get_validity(vector),
+                    row as u64,
+                );
             }
             (Kind::Integer | Kind::Timestamp, Field::Integer(value)) => {
-                ffi::duckdb_vector_get_data(vector).cast::<i64>().add(row).write(*value);
+                ffi::duckdb_vector_get_data(vector)
+                    .cast::<i64>()
+                    .add(row)
+                    .write(*value);
             }
             (Kind::Double, Field::Double(value)) => {
-                ffi::duckdb_vector_get_data(vector).cast::<f64>().add(row).write(*value);
+                ffi::duckdb_vector_get_data(vector)
+                    .cast::<f64>()
+                    .add(row)
+                    .write(*value);
             }
             (Kind::Boolean, Field::Boolean(value)) => {
-                ffi::duckdb_vector_get_data(vector).cast::<bool>().add(row).write(*value);
+                ffi::duckdb_vector_get_data(vector)
+                    .cast::<bool>()
+                    .add(row)
+                    .write(*value);
             }
             (Kind::Text, Field::Text(text)) => assign_string(vector, row, text.as_bytes()),
             _ => panic!("a column of the kind {kind:?} is given {field:?}"),
@@ -439,7 +542,9 @@ pub(super) unsafe fn take_value(mut value: ffi::duckdb_value, kind: Kind) -> Fie
                 });
                 Field::Texts(texts.collect())
             }
-            Kind::Text | Kind::Duration | Kind::Version => Field::optional(take_text(ffi::duckdb_get_varchar(value))),
+            Kind::Text | Kind::Duration | Kind::Version => {
+                Field::optional(take_text(ffi::duckdb_get_varchar(value)))
+            }
         };
         ffi::duckdb_destroy_value(&mut value);
         field
@@ -458,7 +563,11 @@ pub(super) fn logical_type(kind: Kind) -> LogicalType {
     // SAFETY: the guards own the new types, and a list copies the type of its items.
     unsafe {
         let logical = LogicalType(ffi::duckdb_create_logical_type(id));
-        if kind == Kind::Texts { LogicalType(ffi::duckdb_create_list_type(logical.0)) } else { logical }
+        if kind == Kind::Texts {
+            LogicalType(ffi::duckdb_create_list_type(logical.0))
+        } else {
+            logical
+        }
     }
 }
 
@@ -479,8 +588,11 @@ pub(super) unsafe fn contain<I>(
         }
         Err(panic) => {
             let reason = panic.downcast_ref::<&str>().map(|s| s.to_string());
-            let reason = reason.or_else(|| panic.downcast_ref::<String>().cloned()).unwrap_or_default();
-            maniac_base::Kind::Internal.label(format!("maniac panicked; this is a defect: {reason}"))
+            let reason = reason
+                .or_else(|| panic.downcast_ref::<String>().cloned())
+                .unwrap_or_default();
+            maniac_base::Kind::Internal
+                .label(format!("maniac panicked; this is a defect: {reason}"))
         }
     };
     // SAFETY: guaranteed by the caller; DuckDB copies the message.
@@ -490,7 +602,9 @@ pub(super) unsafe fn contain<I>(
 pub(super) unsafe extern "C" fn destroy<T>(data: *mut c_void) {
     // SAFETY: DuckDB calls this once, with the pointer from `Box::<T>::into_raw`. A panic in the
     // destructor is caught and does not unwind into DuckDB.
-    let _ = catch_unwind(AssertUnwindSafe(|| drop(unsafe { Box::from_raw(data.cast::<T>()) })));
+    let _ = catch_unwind(AssertUnwindSafe(|| {
+        drop(unsafe { Box::from_raw(data.cast::<T>()) })
+    }));
 }
 
 pub(super) fn c_string(text: &str) -> CString {

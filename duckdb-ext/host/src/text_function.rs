@@ -42,7 +42,14 @@ impl Texts {
 /// Fails if DuckDB rejects it.
 pub fn register_texts(session: &Session) -> Result<()> {
     // SAFETY: the body expects these types.
-    unsafe { register_scalar(session, NAME, (&[BigInt; 2], Varchar), TextLookup(session.handles().clone())) }
+    unsafe {
+        register_scalar(
+            session,
+            NAME,
+            (&[BigInt; 2], Varchar),
+            TextLookup(session.handles().clone()),
+        )
+    }
 }
 
 struct TextLookup(Arc<HandleRegistry>);
@@ -51,13 +58,23 @@ impl Scalar for TextLookup {
     unsafe fn compute(&self, arguments: &Arguments, output: ffi::duckdb_vector) -> Result<()> {
         // SAFETY: the arguments are two BIGINTs, and the result is a VARCHAR.
         unsafe {
-            let integer = |index, row| arguments.is_valid(index, row).then(|| arguments.integers(index)[row]);
-            let texts = (0..arguments.rows).find_map(|row| integer(1, row)).and_then(|id| self.0.get::<ByNumber>(id));
-            let texts = texts.ok_or_else(|| Error::input(format!("{NAME} is an internal function")))?;
+            let integer = |index, row| {
+                arguments
+                    .is_valid(index, row)
+                    .then(|| arguments.integers(index)[row])
+            };
+            let texts = (0..arguments.rows)
+                .find_map(|row| integer(1, row))
+                .and_then(|id| self.0.get::<ByNumber>(id));
+            let texts =
+                texts.ok_or_else(|| Error::input(format!("{NAME} is an internal function")))?;
             let mut output = ColumnVector::new(output, Storage::Text);
             for row in 0..arguments.rows {
                 let text = integer(0, row).and_then(|number| texts.get(&number));
-                output.write(row, &text.map_or(Cell::Null, |text| Cell::Bytes(text.as_bytes())));
+                output.write(
+                    row,
+                    &text.map_or(Cell::Null, |text| Cell::Bytes(text.as_bytes())),
+                );
             }
         }
         Ok(())

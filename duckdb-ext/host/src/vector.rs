@@ -41,7 +41,10 @@ impl Inlined {
     fn new(text: &[u8]) -> Option<Inlined> {
         let mut bytes = [0; INLINED];
         bytes.get_mut(..text.len())?.copy_from_slice(text);
-        Some(Inlined { length: text.len() as u32, bytes })
+        Some(Inlined {
+            length: text.len() as u32,
+            bytes,
+        })
     }
 }
 
@@ -90,7 +93,12 @@ impl ColumnVector {
     pub(super) unsafe fn new(vector: ffi::duckdb_vector, storage: Storage) -> ColumnVector {
         // SAFETY: guaranteed by the caller.
         let data = unsafe { ffi::duckdb_vector_get_data(vector) };
-        ColumnVector { vector, data, validity: ptr::null_mut(), storage }
+        ColumnVector {
+            vector,
+            data,
+            validity: ptr::null_mut(),
+            storage,
+        }
     }
 
     pub(super) fn storage(&self) -> Storage {
@@ -123,7 +131,9 @@ impl ColumnVector {
                     self.write_list(row, element, &[]);
                     self.write_null(row);
                 }
-                (Storage::List(element), Cell::Bytes(bytes)) if bytes.len().is_multiple_of(element.size()) => {
+                (Storage::List(element), Cell::Bytes(bytes))
+                    if bytes.len().is_multiple_of(element.size()) =>
+                {
                     self.write_list(row, element, bytes);
                 }
                 (_, Cell::Null) => self.write_null(row),
@@ -138,11 +148,15 @@ impl ColumnVector {
                     Ok(value) => data.cast::<i16>().add(row).write(value),
                     Err(_) => return false,
                 },
-                (Storage::I128, Cell::Wide(value)) => data.cast::<i128>().add(row).write_unaligned(*value),
+                (Storage::I128, Cell::Wide(value)) => {
+                    data.cast::<i128>().add(row).write_unaligned(*value)
+                }
                 // DuckDB keeps a UUID with its top bit flipped, so that signed comparison sorts it
                 // as text does.
                 (Storage::Uuid, Cell::Wide(value)) => {
-                    data.cast::<i128>().add(row).write_unaligned(*value ^ i128::MIN);
+                    data.cast::<i128>()
+                        .add(row)
+                        .write_unaligned(*value ^ i128::MIN);
                 }
                 (Storage::Text, Cell::Bytes(bytes)) => match Inlined::new(bytes) {
                     Some(inlined) => data.cast::<Inlined>().add(row).write(inlined),
@@ -160,13 +174,23 @@ impl ColumnVector {
         const { assert!(cfg!(target_endian = "little")) };
         // SAFETY: guaranteed by the caller. The child's buffer is looked up after it has grown.
         unsafe {
-            let (offset, length) =
-                (ffi::duckdb_list_vector_get_size(self.vector), (bytes.len() / element.size()) as u64);
+            let (offset, length) = (
+                ffi::duckdb_list_vector_get_size(self.vector),
+                (bytes.len() / element.size()) as u64,
+            );
             reserve_list(self.vector, offset + length);
             ffi::duckdb_list_vector_set_size(self.vector, offset + length);
-            let child = ffi::duckdb_vector_get_data(ffi::duckdb_list_vector_get_child(self.vector)).cast::<u8>();
-            ptr::copy_nonoverlapping(bytes.as_ptr(), child.add(offset as usize * element.size()), bytes.len());
-            self.data.cast::<ffi::duckdb_list_entry>().add(row).write(ffi::duckdb_list_entry { offset, length });
+            let child = ffi::duckdb_vector_get_data(ffi::duckdb_list_vector_get_child(self.vector))
+                .cast::<u8>();
+            ptr::copy_nonoverlapping(
+                bytes.as_ptr(),
+                child.add(offset as usize * element.size()),
+                bytes.len(),
+            );
+            self.data
+                .cast::<ffi::duckdb_list_entry>()
+                .add(row)
+                .write(ffi::duckdb_list_entry { offset, length });
         }
     }
 
@@ -191,9 +215,15 @@ impl ColumnVector {
     /// # Safety
     /// The rows are within the vector's capacity, and the vector is alive.
     pub(super) unsafe fn write_joined(&mut self, rows: &[(usize, usize)], joined: &[u8]) -> bool {
-        let Some((first, _)) = rows.first() else { return joined.is_empty() };
-        let is_known = rows.iter().all(|(_, length)| *length > INLINED) && u32::try_from(joined.len()).is_ok();
-        if !is_known || self.storage != Storage::Text || rows.iter().map(|row| row.1).sum::<usize>() != joined.len() {
+        let Some((first, _)) = rows.first() else {
+            return joined.is_empty();
+        };
+        let is_known =
+            rows.iter().all(|(_, length)| *length > INLINED) && u32::try_from(joined.len()).is_ok();
+        if !is_known
+            || self.storage != Storage::Text
+            || rows.iter().map(|row| row.1).sum::<usize>() != joined.len()
+        {
             return false;
         }
         // SAFETY: guaranteed by the caller. DuckDB stores a string longer than `INLINED` as
@@ -207,7 +237,11 @@ impl ColumnVector {
             for (row, length) in rows {
                 let text = &joined[start..start + length];
                 let prefix = [text[0], text[1], text[2], text[3]];
-                strings.add(*row).write(Pointed { length: *length as u32, prefix, bytes: heap.add(start) });
+                strings.add(*row).write(Pointed {
+                    length: *length as u32,
+                    prefix,
+                    bytes: heap.add(start),
+                });
                 start += length;
             }
         }
@@ -234,7 +268,9 @@ pub(super) fn logical_type_of(column: ColumnType) -> LogicalType {
         ColumnType::HugeInt => ffi::DUCKDB_TYPE_DUCKDB_TYPE_HUGEINT,
         ColumnType::Double => ffi::DUCKDB_TYPE_DUCKDB_TYPE_DOUBLE,
         ColumnType::Decimal { .. } => ffi::DUCKDB_TYPE_DUCKDB_TYPE_DECIMAL,
-        ColumnType::Varchar | ColumnType::Untyped | ColumnType::Json => ffi::DUCKDB_TYPE_DUCKDB_TYPE_VARCHAR,
+        ColumnType::Varchar | ColumnType::Untyped | ColumnType::Json => {
+            ffi::DUCKDB_TYPE_DUCKDB_TYPE_VARCHAR
+        }
         ColumnType::Blob | ColumnType::Wkb => ffi::DUCKDB_TYPE_DUCKDB_TYPE_BLOB,
         ColumnType::Date => ffi::DUCKDB_TYPE_DUCKDB_TYPE_DATE,
         ColumnType::Time => ffi::DUCKDB_TYPE_DUCKDB_TYPE_TIME,
@@ -278,8 +314,13 @@ pub(super) unsafe fn column_type_of(logical: ffi::duckdb_logical_type) -> Option
                 scale: ffi::duckdb_decimal_scale(logical),
             },
             ffi::DUCKDB_TYPE_DUCKDB_TYPE_VARCHAR => {
-                let is_json = take_text(ffi::duckdb_logical_type_get_alias(logical)).as_deref() == Some("JSON");
-                if is_json { ColumnType::Json } else { ColumnType::Varchar }
+                let is_json = take_text(ffi::duckdb_logical_type_get_alias(logical)).as_deref()
+                    == Some("JSON");
+                if is_json {
+                    ColumnType::Json
+                } else {
+                    ColumnType::Varchar
+                }
             }
             ffi::DUCKDB_TYPE_DUCKDB_TYPE_BLOB => ColumnType::Blob,
             ffi::DUCKDB_TYPE_DUCKDB_TYPE_DATE => ColumnType::Date,
@@ -311,7 +352,8 @@ pub(super) unsafe fn storage_of(logical: ffi::duckdb_logical_type) -> Option<Sto
         // SAFETY: the type is a list.
         ffi::DUCKDB_TYPE_DUCKDB_TYPE_LIST => Storage::List(unsafe { element_of(logical) }?),
         // SAFETY: the type is a DECIMAL, which has a width.
-        ffi::DUCKDB_TYPE_DUCKDB_TYPE_DECIMAL => match unsafe { ffi::duckdb_decimal_width(logical) } {
+        ffi::DUCKDB_TYPE_DUCKDB_TYPE_DECIMAL => match unsafe { ffi::duckdb_decimal_width(logical) }
+        {
             0..=4 => Storage::I16,
             5..=9 => Storage::I32,
             10..=18 => Storage::I64,

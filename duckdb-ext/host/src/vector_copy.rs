@@ -28,18 +28,31 @@ enum Form {
 ///
 /// # Safety
 /// Both vectors are alive and have that capacity, and `to` has not been written to.
-pub(super) unsafe fn copy_vector(from: ffi::duckdb_vector, to: ffi::duckdb_vector, rows: usize) -> bool {
+pub(super) unsafe fn copy_vector(
+    from: ffi::duckdb_vector,
+    to: ffi::duckdb_vector,
+    rows: usize,
+) -> bool {
     // SAFETY: guaranteed by the caller. Each arm accesses the layout of its `Form`, and reads child
     // vectors within the sizes that `from` reports. A child of `to` is looked up only after its
     // capacity has been reserved.
     unsafe {
-        let Some(form) = form_of(from).filter(|form| form_of(to) == Some(*form)) else { return false };
+        let Some(form) = form_of(from).filter(|form| form_of(to) == Some(*form)) else {
+            return false;
+        };
         let validity = ffi::duckdb_vector_get_validity(from);
         if !validity.is_null() && rows > 0 {
             ffi::duckdb_vector_ensure_validity_writable(to);
-            ptr::copy_nonoverlapping(validity, ffi::duckdb_vector_get_validity(to), rows.div_ceil(64));
+            ptr::copy_nonoverlapping(
+                validity,
+                ffi::duckdb_vector_get_validity(to),
+                rows.div_ceil(64),
+            );
         }
-        let (source, index) = (ffi::duckdb_vector_get_data(from), ffi::duckdb_vector_get_data(to));
+        let (source, index) = (
+            ffi::duckdb_vector_get_data(from),
+            ffi::duckdb_vector_get_data(to),
+        );
         match form {
             Form::Fixed(size) => {
                 ptr::copy_nonoverlapping(source.cast::<u8>(), index.cast::<u8>(), rows * size);
@@ -47,8 +60,13 @@ pub(super) unsafe fn copy_vector(from: ffi::duckdb_vector, to: ffi::duckdb_vecto
             }
             Form::Bytes => {
                 for row in 0..rows {
-                    if validity.is_null() || ffi::duckdb_validity_row_is_valid(validity, row as u64) {
-                        assign_string(to, row, bytes_of(source.cast::<ffi::duckdb_string_t>().add(row)));
+                    if validity.is_null() || ffi::duckdb_validity_row_is_valid(validity, row as u64)
+                    {
+                        assign_string(
+                            to,
+                            row,
+                            bytes_of(source.cast::<ffi::duckdb_string_t>().add(row)),
+                        );
                     }
                 }
                 true
@@ -59,7 +77,10 @@ pub(super) unsafe fn copy_vector(from: ffi::duckdb_vector, to: ffi::duckdb_vecto
                 let values = ffi::duckdb_list_vector_get_size(from);
                 reserve_list(to, values);
                 ffi::duckdb_list_vector_set_size(to, values);
-                let children = (ffi::duckdb_list_vector_get_child(from), ffi::duckdb_list_vector_get_child(to));
+                let children = (
+                    ffi::duckdb_list_vector_get_child(from),
+                    ffi::duckdb_list_vector_get_child(to),
+                );
                 copy_vector(children.0, children.1, values as usize)
             }
             Form::Struct(children) => (0..children).all(|child| {
@@ -81,19 +102,29 @@ unsafe fn form_of(vector: ffi::duckdb_vector) -> Option<Form> {
     unsafe {
         let mut logical = ffi::duckdb_vector_get_column_type(vector);
         let form = match ffi::duckdb_get_type_id(logical) {
-            ffi::DUCKDB_TYPE_DUCKDB_TYPE_LIST | ffi::DUCKDB_TYPE_DUCKDB_TYPE_MAP => Some(Form::List),
-            ffi::DUCKDB_TYPE_DUCKDB_TYPE_STRUCT => Some(Form::Struct(ffi::duckdb_struct_type_child_count(logical))),
-            // The first child holds the tag.
-            ffi::DUCKDB_TYPE_DUCKDB_TYPE_UNION => Some(Form::Struct(ffi::duckdb_union_type_member_count(logical) + 1)),
-            ffi::DUCKDB_TYPE_DUCKDB_TYPE_ARRAY => {
-                Some(Form::Array(ffi::duckdb_array_type_array_size(logical) as usize))
+            ffi::DUCKDB_TYPE_DUCKDB_TYPE_LIST | ffi::DUCKDB_TYPE_DUCKDB_TYPE_MAP => {
+                Some(Form::List)
             }
+            ffi::DUCKDB_TYPE_DUCKDB_TYPE_STRUCT => {
+                Some(Form::Struct(ffi::duckdb_struct_type_child_count(logical)))
+            }
+            // The first child holds the tag.
+            ffi::DUCKDB_TYPE_DUCKDB_TYPE_UNION => Some(Form::Struct(
+                ffi::duckdb_union_type_member_count(logical) + 1,
+            )),
+            ffi::DUCKDB_TYPE_DUCKDB_TYPE_ARRAY => Some(Form::Array(
+                ffi::duckdb_array_type_array_size(logical) as usize,
+            )),
             ffi::DUCKDB_TYPE_DUCKDB_TYPE_VARCHAR
             | ffi::DUCKDB_TYPE_DUCKDB_TYPE_BLOB
             | ffi::DUCKDB_TYPE_DUCKDB_TYPE_BIT
             | ffi::DUCKDB_TYPE_DUCKDB_TYPE_BIGNUM => Some(Form::Bytes),
-            ffi::DUCKDB_TYPE_DUCKDB_TYPE_DECIMAL => size_of_type(ffi::duckdb_decimal_internal_type(logical)),
-            ffi::DUCKDB_TYPE_DUCKDB_TYPE_ENUM => size_of_type(ffi::duckdb_enum_internal_type(logical)),
+            ffi::DUCKDB_TYPE_DUCKDB_TYPE_DECIMAL => {
+                size_of_type(ffi::duckdb_decimal_internal_type(logical))
+            }
+            ffi::DUCKDB_TYPE_DUCKDB_TYPE_ENUM => {
+                size_of_type(ffi::duckdb_enum_internal_type(logical))
+            }
             id => size_of_type(id),
         };
         ffi::duckdb_destroy_logical_type(&mut logical);

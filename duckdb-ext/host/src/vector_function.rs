@@ -19,7 +19,14 @@ const NAME: &str = "maniac_vector";
 /// Fails if DuckDB rejects it.
 pub fn register_vector(session: &Session) -> Result<()> {
     // SAFETY: the body expects these types.
-    unsafe { register_scalar(session, NAME, (&[ColumnType::Blob], ColumnType::Vector(Element::Float)), FloatVector) }
+    unsafe {
+        register_scalar(
+            session,
+            NAME,
+            (&[ColumnType::Blob], ColumnType::Vector(Element::Float)),
+            FloatVector,
+        )
+    }
 }
 
 struct FloatVector;
@@ -37,7 +44,9 @@ impl Scalar for FloatVector {
                 let bytes = bytes_of(arguments.strings(0).add(row));
                 let length = bytes.len();
                 if !output.write(row, &Cell::Bytes(bytes)) {
-                    return Err(Error::input(format!("{NAME} needs 4 bytes for each float, and a blob has {length}")));
+                    return Err(Error::input(format!(
+                        "{NAME} needs 4 bytes for each float, and a blob has {length}"
+                    )));
                 }
             }
         }

@@ -18,7 +18,10 @@ const DELETED: i32 = 2;
 
 static ENTRY: LazyLock<AvroSchema> = LazyLock::new(|| {
     let map = |name, id, key_id: i32, value: &str| {
-        let pair = [field("key", key_id, "int"), field("value", key_id + 1, value)];
+        let pair = [
+            field("key", key_id, "int"),
+            field("value", key_id + 1, value),
+        ];
         let items = record_schema(&format!("k{key_id}_v{}", key_id + 1), &pair);
         optional_field(name, id, json!({"type": "array", "items": items}))
     };
@@ -42,12 +45,15 @@ static ENTRY: LazyLock<AvroSchema> = LazyLock::new(|| {
         optional_field("file_sequence_number", 4, "long"),
         field("data_file", 2, record_schema("r2", &file)),
     ];
-    with_maps(AvroSchema::parse(record_schema("manifest_entry", &entry)).expect("the schema is valid"))
+    with_maps(
+        AvroSchema::parse(record_schema("manifest_entry", &entry)).expect("the schema is valid"),
+    )
 });
 
 static MANIFEST_FILE: LazyLock<AvroSchema> = LazyLock::new(|| {
     let summary = [field("contains_null", 509, "boolean")];
-    let summaries = json!({"type": "array", "element-id": 508, "items": record_schema("r508", &summary)});
+    let summaries =
+        json!({"type": "array", "element-id": 508, "items": record_schema("r508", &summary)});
     let fields = [
         field("manifest_path", 500, "string"),
         field("manifest_length", 501, "long"),
@@ -82,9 +88,14 @@ fn record_schema(name: &str, fields: &[Json]) -> Json {
 /// Gives all arrays the logical type `map`, which the library's parser would drop.
 fn with_maps(mut schema: AvroSchema) -> AvroSchema {
     match &mut schema {
-        AvroSchema::Array(array) => drop(array.attributes.insert("logicalType".into(), "map".into())),
+        AvroSchema::Array(array) => {
+            drop(array.attributes.insert("logicalType".into(), "map".into()))
+        }
         AvroSchema::Record(record) => {
-            record.fields.iter_mut().for_each(|field| field.schema = with_maps(field.schema.clone()));
+            record
+                .fields
+                .iter_mut()
+                .for_each(|field| field.schema = with_maps(field.schema.clone()));
         }
         AvroSchema::Union(union) => {
             let variants = union.variants().iter().cloned().map(with_maps).collect();
@@ -96,17 +107,27 @@ fn with_maps(mut schema: AvroSchema) -> AvroSchema {
 }
 
 fn record<const N: usize>(fields: [(&str, Value); N]) -> Value {
-    Value::Record(fields.into_iter().map(|(name, value)| (name.to_string(), value)).collect())
+    Value::Record(
+        fields
+            .into_iter()
+            .map(|(name, value)| (name.to_string(), value))
+            .collect(),
+    )
 }
 
 fn some(value: impl Into<Value>) -> Value {
     Value::Union(1, Box::new(value.into()))
 }
 
-fn encode(schema: &AvroSchema, header: &[(&str, String)], records: impl Iterator<Item = Value>) -> Result<Vec<u8>> {
+fn encode(
+    schema: &AvroSchema,
+    header: &[(&str, String)],
+    records: impl Iterator<Item = Value>,
+) -> Result<Vec<u8>> {
     let write = || {
         // Without a codec the header names none, and PyIceberg 0.12.0 then refuses the file.
-        let mut writer = Writer::with_codec(schema, Vec::new(), Codec::Deflate(Default::default()))?;
+        let mut writer =
+            Writer::with_codec(schema, Vec::new(), Codec::Deflate(Default::default()))?;
         for (key, value) in header {
             writer.add_user_metadata(key.to_string(), value)?;
         }
@@ -127,8 +148,15 @@ pub fn manifest(
 ) -> Result<Vec<u8>> {
     let encode_entry = |entry: &Entry, status: i32, snapshot_id: i64| {
         let map = |value: &dyn Fn(&ColumnMetrics) -> Option<Value>| {
-            let pair = |column: &ColumnMetrics| Some(record([("key", column.id.into()), ("value", value(column)?)]));
-            some(Value::Array(entry.metrics.iter().filter_map(pair).collect()))
+            let pair = |column: &ColumnMetrics| {
+                Some(record([
+                    ("key", column.id.into()),
+                    ("value", value(column)?),
+                ]))
+            };
+            some(Value::Array(
+                entry.metrics.iter().filter_map(pair).collect(),
+            ))
         };
         let file = record([
             ("content", (entry.content as i32).into()),
@@ -139,9 +167,18 @@ pub fn manifest(
             ("file_size_in_bytes", entry.bytes.into()),
             ("column_sizes", map(&|column| column.bytes.map(Value::Long))),
             ("value_counts", map(&|_| Some(entry.rows.into()))),
-            ("null_value_counts", map(&|column| column.nulls.map(Value::Long))),
-            ("lower_bounds", map(&|column| column.lower.clone().map(Value::Bytes))),
-            ("upper_bounds", map(&|column| column.upper.clone().map(Value::Bytes))),
+            (
+                "null_value_counts",
+                map(&|column| column.nulls.map(Value::Long)),
+            ),
+            (
+                "lower_bounds",
+                map(&|column| column.lower.clone().map(Value::Bytes)),
+            ),
+            (
+                "upper_bounds",
+                map(&|column| column.upper.clone().map(Value::Bytes)),
+            ),
         ]);
         record([
             ("status", status.into()),
@@ -151,33 +188,64 @@ pub fn manifest(
             ("data_file", file),
         ])
     };
-    let status = |entry: &Entry| if entry.added == snapshot { ADDED } else { EXISTING };
-    let live = live.iter().map(|entry| encode_entry(entry, status(entry), entry.added.id));
-    let removed = removed.iter().map(|entry| encode_entry(entry, DELETED, snapshot.id));
+    let status = |entry: &Entry| {
+        if entry.added == snapshot {
+            ADDED
+        } else {
+            EXISTING
+        }
+    };
+    let live = live
+        .iter()
+        .map(|entry| encode_entry(entry, status(entry), entry.added.id));
+    let removed = removed
+        .iter()
+        .map(|entry| encode_entry(entry, DELETED, snapshot.id));
     let header = [
         ("schema", schema.json().to_string()),
         ("schema-id", schema.id.to_string()),
         ("partition-spec", "[]".to_string()),
         ("partition-spec-id", "0".to_string()),
-        ("content", if content == Content::Data { "data" } else { "deletes" }.to_string()),
+        (
+            "content",
+            if content == Content::Data {
+                "data"
+            } else {
+                "deletes"
+            }
+            .to_string(),
+        ),
     ];
     encode(&ENTRY, &header, live.chain(removed))
 }
 
 /// Encodes the manifest list of a snapshot.
-pub fn manifest_list(storage: &Storage, snapshot: SnapshotKey, manifests: &[&Manifest]) -> Result<Vec<u8>> {
+pub fn manifest_list(
+    storage: &Storage,
+    snapshot: SnapshotKey,
+    manifests: &[&Manifest],
+) -> Result<Vec<u8>> {
     let encode_manifest = |manifest: &&Manifest| {
-        let (added, existing): (Vec<&Entry>, _) =
-            manifest.entries.iter().partition(|entry| entry.added == manifest.added);
+        let (added, existing): (Vec<&Entry>, _) = manifest
+            .entries
+            .iter()
+            .partition(|entry| entry.added == manifest.added);
         let rows = |entries: &[&Entry]| entries.iter().map(|entry| entry.rows).sum::<i64>();
-        let oldest = manifest.entries.iter().map(|entry| entry.added.sequence).min();
+        let oldest = manifest
+            .entries
+            .iter()
+            .map(|entry| entry.added.sequence)
+            .min();
         record([
             ("manifest_path", storage.uri(&manifest.file).into()),
             ("manifest_length", manifest.bytes.into()),
             ("partition_spec_id", Value::Int(0)),
             ("content", (manifest.content as i32).into()),
             ("sequence_number", manifest.added.sequence.into()),
-            ("min_sequence_number", oldest.unwrap_or(manifest.added.sequence).into()),
+            (
+                "min_sequence_number",
+                oldest.unwrap_or(manifest.added.sequence).into(),
+            ),
             ("added_snapshot_id", manifest.added.id.into()),
             ("added_files_count", (added.len() as i32).into()),
             ("existing_files_count", (existing.len() as i32).into()),
@@ -188,6 +256,13 @@ pub fn manifest_list(storage: &Storage, snapshot: SnapshotKey, manifests: &[&Man
             ("partitions", some(Value::Array(Vec::new()))),
         ])
     };
-    let header = [("snapshot-id", snapshot.id.to_string()), ("sequence-number", snapshot.sequence.to_string())];
-    encode(&MANIFEST_FILE, &header, manifests.iter().map(encode_manifest))
+    let header = [
+        ("snapshot-id", snapshot.id.to_string()),
+        ("sequence-number", snapshot.sequence.to_string()),
+    ];
+    encode(
+        &MANIFEST_FILE,
+        &header,
+        manifests.iter().map(encode_manifest),
+    )
 }

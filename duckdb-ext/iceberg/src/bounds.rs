@@ -20,13 +20,25 @@ impl Bound {
     /// reliable.
     pub fn parse(kind: &Type, text: &str) -> Option<Bound> {
         match kind {
-            Type::Boolean => text.parse::<bool>().ok().map(|value| Bound::Integer(value.into())),
+            Type::Boolean => text
+                .parse::<bool>()
+                .ok()
+                .map(|value| Bound::Integer(value.into())),
             Type::Int | Type::Long | Type::Date | Type::Timestamp | Type::Timestamptz => {
                 text.parse().ok().map(Bound::Integer)
             }
             Type::Decimal(..) => text.replace('.', "").parse().ok().map(Bound::Integer),
-            Type::Float => text.parse::<f32>().ok().filter(|value| !value.is_nan()).map(f64::from).map(Bound::Float),
-            Type::Double => text.parse::<f64>().ok().filter(|value| !value.is_nan()).map(Bound::Float),
+            Type::Float => text
+                .parse::<f32>()
+                .ok()
+                .filter(|value| !value.is_nan())
+                .map(f64::from)
+                .map(Bound::Float),
+            Type::Double => text
+                .parse::<f64>()
+                .ok()
+                .filter(|value| !value.is_nan())
+                .map(Bound::Float),
             // DuckDB prints a statistic that is not valid UTF-8 with escapes.
             Type::String => (!text.contains("\\x")).then(|| Bound::Text(text.to_string())),
             _ => None,
@@ -37,7 +49,11 @@ impl Bound {
     pub fn lower(&self, kind: &Type) -> Vec<u8> {
         match self {
             Bound::Float(value) if *value == 0.0 => Bound::Float(-0.0).bytes(kind),
-            Bound::Text(text) => text.chars().take(MAX_CHARACTERS).collect::<String>().into_bytes(),
+            Bound::Text(text) => text
+                .chars()
+                .take(MAX_CHARACTERS)
+                .collect::<String>()
+                .into_bytes(),
             exact => exact.bytes(kind),
         }
     }
@@ -64,7 +80,11 @@ impl Bound {
             (Bound::Integer(value), Type::Boolean) => value.to_le_bytes()[..1].to_vec(),
             (Bound::Integer(value), Type::Int | Type::Date) => value.to_le_bytes()[..4].to_vec(),
             (Bound::Integer(value), Type::Decimal(..)) => {
-                let sign_bits = if *value < 0 { value.leading_ones() } else { value.leading_zeros() };
+                let sign_bits = if *value < 0 {
+                    value.leading_ones()
+                } else {
+                    value.leading_zeros()
+                };
                 value.to_be_bytes()[(sign_bits as usize - 1) / 8..].to_vec()
             }
             (Bound::Integer(value), _) => value.to_le_bytes()[..8].to_vec(),
@@ -82,10 +102,19 @@ mod tests {
     #[test]
     fn decimals_take_the_fewest_bytes() {
         let kind = Type::Decimal(9, 2);
-        let cases: [(&str, &[u8]); 5] =
-            [("0.00", &[0]), ("1.27", &[127]), ("1.28", &[0, 128]), ("-1.28", &[128]), ("-1.29", &[255, 127])];
+        let cases: [(&str, &[u8]); 5] = [
+            ("0.00", &[0]),
+            ("1.27", &[127]),
+            ("1.28", &[0, 128]),
+            ("-1.28", &[128]),
+            ("-1.29", &[255, 127]),
+        ];
         for (text, bytes) in cases {
-            assert_eq!(Bound::parse(&kind, text).unwrap().lower(&kind), bytes, "{text}");
+            assert_eq!(
+                Bound::parse(&kind, text).unwrap().lower(&kind),
+                bytes,
+                "{text}"
+            );
         }
     }
 
@@ -93,7 +122,10 @@ mod tests {
     fn zero_covers_both_signs() {
         let zero = |text| Bound::parse(&Type::Double, text).unwrap();
         assert_eq!(zero("0.0").lower(&Type::Double), (-0.0f64).to_le_bytes());
-        assert_eq!(zero("-0.0").upper(&Type::Double).unwrap(), 0.0f64.to_le_bytes());
+        assert_eq!(
+            zero("-0.0").upper(&Type::Double).unwrap(),
+            0.0f64.to_le_bytes()
+        );
     }
 
     #[test]
@@ -101,9 +133,15 @@ mod tests {
         for last in ['a', '\u{d7ff}', char::MAX] {
             let text = format!("é{}", last.to_string().repeat(100));
             let bound = Bound::Text(text.clone());
-            let (lower, upper) = (bound.lower(&Type::String), bound.upper(&Type::String).unwrap());
+            let (lower, upper) = (
+                bound.lower(&Type::String),
+                bound.upper(&Type::String).unwrap(),
+            );
             assert!(lower.as_slice() < text.as_bytes() && text.as_bytes() < upper.as_slice());
         }
-        assert_eq!(Bound::Text(char::MAX.to_string().repeat(100)).upper(&Type::String), None);
+        assert_eq!(
+            Bound::Text(char::MAX.to_string().repeat(100)).upper(&Type::String),
+            None
+        );
     }
 }

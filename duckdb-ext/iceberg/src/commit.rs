@@ -42,49 +42,109 @@ pub struct Commit {
 impl Commit {
     /// Begins a change of `state` that is published at `time_ms`.
     pub fn new(state: &TableState, time_ms: i64) -> Commit {
-        Commit { state: state.clone(), snapshot_files: Vec::new(), is_changed: false, time_ms }
+        Commit {
+            state: state.clone(),
+            snapshot_files: Vec::new(),
+            is_changed: false,
+            time_ms,
+        }
     }
 
     /// Removes the table from the catalog. Its snapshots remain until they expire.
     pub fn drop_table(&mut self) {
         let history = &mut self.state.history;
         if history.table.take().is_some() {
-            history.snapshots.last_mut().into_iter().for_each(|last| last.superseded_ms = Some(self.time_ms));
+            history
+                .snapshots
+                .last_mut()
+                .into_iter()
+                .for_each(|last| last.superseded_ms = Some(self.time_ms));
             (history.metadata, self.state.manifests, self.is_changed) = (None, Vec::new(), true);
         }
     }
 
     /// Adds the snapshot `key`, unless the current one has the same contents.
-    pub fn add_snapshot(&mut self, storage: &Storage, key: SnapshotKey, contents: Contents) -> Result<()> {
-        let Contents { version, lake_table, fields, mut entries } = contents;
-        let current = self.state.history.table.clone().filter(|table| table.continues_at(&storage.location()));
-        let table = current.and_then(|table| table.evolved(lake_table, &fields)).unwrap_or_else(|| {
-            self.drop_table();
-            entries.iter_mut().for_each(|entry| entry.added = key);
-            Table::new(storage.location(), lake_table, fields, key.sequence)
-        });
-        let (kept, added): (Vec<Entry>, _) = entries.into_iter().partition(|entry| entry.added != key);
+    pub fn add_snapshot(
+        &mut self,
+        storage: &Storage,
+        key: SnapshotKey,
+        contents: Contents,
+    ) -> Result<()> {
+        let Contents {
+            version,
+            lake_table,
+            fields,
+            mut entries,
+        } = contents;
+        let current = self
+            .state
+            .history
+            .table
+            .clone()
+            .filter(|table| table.continues_at(&storage.location()));
+        let table = current
+            .and_then(|table| table.evolved(lake_table, &fields))
+            .unwrap_or_else(|| {
+                self.drop_table();
+                entries.iter_mut().for_each(|entry| entry.added = key);
+                Table::new(storage.location(), lake_table, fields, key.sequence)
+            });
+        let (kept, added): (Vec<Entry>, _) =
+            entries.into_iter().partition(|entry| entry.added != key);
         let kept: HashSet<&Location> = kept.iter().map(|entry| &entry.file).collect();
-        let removed: Vec<Entry> = self.state.entries().filter(|entry| !kept.contains(&entry.file)).cloned().collect();
+        let removed: Vec<Entry> = self
+            .state
+            .entries()
+            .filter(|entry| !kept.contains(&entry.file))
+            .cloned()
+            .collect();
         let old = self.state.history.table.as_ref();
-        let is_same_table = |old: &Table| (&old.schema, old.lake_table) == (&table.schema, table.lake_table);
+        let is_same_table =
+            |old: &Table| (&old.schema, old.lake_table) == (&table.schema, table.lake_table);
         if added.is_empty() && removed.is_empty() && old.is_some_and(is_same_table) {
             return Ok(());
         }
-        let parent = old.and(self.state.history.snapshots.last()).map(|parent| parent.key.id);
+        let parent = old
+            .and(self.state.history.snapshots.last())
+            .map(|parent| parent.key.id);
         for content in [Content::Data, Content::Deletes] {
-            let [added, removed] =
-                [&added, &removed].map(|all| all.iter().filter(|entry| entry.content == content).cloned().collect());
+            let [added, removed] = [&added, &removed].map(|all| {
+                all.iter()
+                    .filter(|entry| entry.content == content)
+                    .cloned()
+                    .collect()
+            });
             self.replace_entries(storage, &table.schema, (content, key), added, removed)?;
         }
-        let manifests: Vec<&Manifest> = self.state.manifests.iter().map(|manifest| &**manifest).collect();
-        let list = storage.write_metadata("snap", "avro", &avro::manifest_list(storage, key, &manifests)?)?;
+        let manifests: Vec<&Manifest> = self
+            .state
+            .manifests
+            .iter()
+            .map(|manifest| &**manifest)
+            .collect();
+        let list = storage.write_metadata(
+            "snap",
+            "avro",
+            &avro::manifest_list(storage, key, &manifests)?,
+        )?;
         let mut summary = summary(&added, &removed, &self.state);
         summary.insert("maniac.version".to_string(), version.to_string());
         let (time_ms, schema, manifest_list) = (self.time_ms, table.schema.id, storage.uri(&list));
         let history = &mut self.state.history;
-        history.snapshots.last_mut().into_iter().for_each(|last| _ = last.superseded_ms.get_or_insert(time_ms));
-        history.snapshots.push(Snapshot { key, parent, time_ms, superseded_ms: None, schema, manifest_list, summary });
+        history
+            .snapshots
+            .last_mut()
+            .into_iter()
+            .for_each(|last| _ = last.superseded_ms.get_or_insert(time_ms));
+        history.snapshots.push(Snapshot {
+            key,
+            parent,
+            time_ms,
+            superseded_ms: None,
+            schema,
+            manifest_list,
+            summary,
+        });
         (history.table, history.last_sequence, self.is_changed) = (Some(table), key.sequence, true);
         self.snapshot_files.push(list);
         Ok(())
@@ -101,18 +161,26 @@ impl Commit {
         removed: Vec<Entry>,
     ) -> Result<()> {
         // A manifest with only DELETED entries is of no use to later snapshots.
-        self.state.manifests.retain(|manifest| manifest.content != content || !manifest.entries.is_empty());
+        self.state
+            .manifests
+            .retain(|manifest| manifest.content != content || !manifest.entries.is_empty());
         if added.is_empty() && removed.is_empty() {
             return Ok(());
         }
         let gone: HashSet<&Location> = removed.iter().map(|entry| &entry.file).collect();
         let is_live = |entry: &&Entry| !gone.contains(&entry.file);
         let stale = self.state.manifests.extract_if(.., |manifest| {
-            manifest.content == content && manifest.entries.iter().filter(is_live).count() < MAX_ENTRIES
+            manifest.content == content
+                && manifest.entries.iter().filter(is_live).count() < MAX_ENTRIES
         });
         let stale: Vec<Arc<Manifest>> = stale.collect();
-        let live: Vec<Entry> =
-            stale.iter().flat_map(|old| &old.entries).filter(is_live).cloned().chain(added).collect();
+        let live: Vec<Entry> = stale
+            .iter()
+            .flat_map(|old| &old.entries)
+            .filter(is_live)
+            .cloned()
+            .chain(added)
+            .collect();
         let mut chunks: Vec<&[Entry]> = live.chunks(MAX_ENTRIES).collect();
         chunks.resize(chunks.len().max(1), &[]);
         for (index, entries) in chunks.into_iter().enumerate() {
@@ -124,7 +192,10 @@ impl Commit {
                 content,
                 added: key,
                 entries: entries.to_vec(),
-                removed: (removed.len() as i32, removed.iter().map(|entry| entry.rows).sum()),
+                removed: (
+                    removed.len() as i32,
+                    removed.iter().map(|entry| entry.rows).sum(),
+                ),
             }));
         }
         Ok(())
@@ -139,13 +210,17 @@ impl Commit {
         }
         history.expire(cutoff_ms);
         if let Some(json) = history.metadata_json() {
-            let file =
-                storage.write_metadata(&format!("{:05}", history.last_sequence), "metadata.json", json.as_bytes())?;
+            let file = storage.write_metadata(
+                &format!("{:05}", history.last_sequence),
+                "metadata.json",
+                json.as_bytes(),
+            )?;
             // Java's readers count up from the hint, so no file of an earlier table may follow.
             let previous = history.metadata_number.max(storage.last_metadata_number()?);
             let number = previous.map_or(history.last_sequence, |previous| previous + 1);
             (history.metadata, history.metadata_number) = (Some(file.clone()), Some(number));
-            self.snapshot_files.extend([file, storage.numbered_metadata(number)]);
+            self.snapshot_files
+                .extend([file, storage.numbered_metadata(number)]);
         }
         Ok(Some(self))
     }
@@ -156,18 +231,59 @@ fn summary(added: &[Entry], removed: &[Entry], after: &TableState) -> BTreeMap<S
     let is_append = removed.is_empty() && added.iter().all(|entry| entry.content == Content::Data);
     let operation = if is_append { "append" } else { "overwrite" };
     let mut summary = BTreeMap::from([("operation".to_string(), operation.to_string())]);
-    let mut count = |content: Content, entries: &mut dyn Iterator<Item = &Entry>, files: &str, rows: &str| {
-        let counts: Vec<i64> = entries.filter(|entry| entry.content == content).map(|entry| entry.rows).collect();
-        summary.insert(files.to_string(), counts.len().to_string());
-        summary.insert(rows.to_string(), counts.iter().sum::<i64>().to_string());
-    };
-    count(Content::Data, &mut added.iter(), "added-data-files", "added-records");
-    count(Content::Data, &mut removed.iter(), "deleted-data-files", "deleted-records");
-    count(Content::Data, &mut after.entries(), "total-data-files", "total-records");
-    count(Content::Deletes, &mut added.iter(), "added-delete-files", "added-position-deletes");
-    count(Content::Deletes, &mut removed.iter(), "removed-delete-files", "removed-position-deletes");
-    count(Content::Deletes, &mut after.entries(), "total-delete-files", "total-position-deletes");
-    summary.insert("total-files-size".to_string(), after.entries().map(|entry| entry.bytes).sum::<i64>().to_string());
+    let mut count =
+        |content: Content, entries: &mut dyn Iterator<Item = &Entry>, files: &str, rows: &str| {
+            let counts: Vec<i64> = entries
+                .filter(|entry| entry.content == content)
+                .map(|entry| entry.rows)
+                .collect();
+            summary.insert(files.to_string(), counts.len().to_string());
+            summary.insert(rows.to_string(), counts.iter().sum::<i64>().to_string());
+        };
+    count(
+        Content::Data,
+        &mut added.iter(),
+        "added-data-files",
+        "added-records",
+    );
+    count(
+        Content::Data,
+        &mut removed.iter(),
+        "deleted-data-files",
+        "deleted-records",
+    );
+    count(
+        Content::Data,
+        &mut after.entries(),
+        "total-data-files",
+        "total-records",
+    );
+    count(
+        Content::Deletes,
+        &mut added.iter(),
+        "added-delete-files",
+        "added-position-deletes",
+    );
+    count(
+        Content::Deletes,
+        &mut removed.iter(),
+        "removed-delete-files",
+        "removed-position-deletes",
+    );
+    count(
+        Content::Deletes,
+        &mut after.entries(),
+        "total-delete-files",
+        "total-position-deletes",
+    );
+    summary.insert(
+        "total-files-size".to_string(),
+        after
+            .entries()
+            .map(|entry| entry.bytes)
+            .sum::<i64>()
+            .to_string(),
+    );
     summary.insert("total-equality-deletes".to_string(), "0".to_string());
     summary
 }

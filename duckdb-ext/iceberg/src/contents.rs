@@ -58,27 +58,54 @@ impl Builder<'_> {
     /// Describes a lake table by its own files. The table must have no inlined rows or deletions.
     pub fn in_place(&self, table: &LakeTable, version: Version) -> Result<Contents> {
         let fields = table.fields()?;
-        let known =
-            |file: &LakeFile| self.previous.get(&*file.path).filter(|entry| fits(&entry.columns, table, &fields));
-        let new: Vec<&str> = table.files.iter().filter(|file| known(file).is_none()).map(|file| &*file.path).collect();
+        let known = |file: &LakeFile| {
+            self.previous
+                .get(&*file.path)
+                .filter(|entry| fits(&entry.columns, table, &fields))
+        };
+        let new: Vec<&str> = table
+            .files
+            .iter()
+            .filter(|file| known(file).is_none())
+            .map(|file| &*file.path)
+            .collect();
         let footers = footer::read(self.storage.session, &new)?;
         let mut entries = Vec::new();
         for file in table.files.iter().filter(|file| file.rows > 0) {
             let data = match (known(file), footers.get(&file.path)) {
                 (Some(&entry), _) => entry.clone(),
                 (None, Some(footer)) => self.data_file(table, &fields, file, footer)?,
-                (None, None) => return Err(Error::input(format!("{} has no field ids", file.path))),
+                (None, None) => {
+                    return Err(Error::input(format!("{} has no field ids", file.path)));
+                }
             };
-            entries.extend(file.deletes.as_ref().map(|deletes| self.delete_file(deletes, &data)).transpose()?);
+            entries.extend(
+                file.deletes
+                    .as_ref()
+                    .map(|deletes| self.delete_file(deletes, &data))
+                    .transpose()?,
+            );
             entries.push(data);
         }
-        Ok(Contents { version, lake_table: Some(table.id), fields, entries })
+        Ok(Contents {
+            version,
+            lake_table: Some(table.id),
+            fields,
+            entries,
+        })
     }
 
     /// Returns the entry of a lake's file, or of a converted copy with the same row positions.
-    fn data_file(&self, table: &LakeTable, fields: &[Field], file: &LakeFile, footer: &Footer) -> Result<Entry> {
+    fn data_file(
+        &self,
+        table: &LakeTable,
+        fields: &[Field],
+        file: &LakeFile,
+        footer: &Footer,
+    ) -> Result<Entry> {
         let columns = footer.columns(fields);
-        let is_readable = |field: &Field| footer.name_of(field).is_none() || footer.is_readable(field);
+        let is_readable =
+            |field: &Field| footer.name_of(field).is_none() || footer.is_readable(field);
         if fits(&columns, table, fields) && fields.iter().all(is_readable) {
             let stored = (Location::Lake(file.path.clone()), file.rows, file.bytes);
             let entry = self.entry(Content::Data, &file.path, stored, footer.metrics(fields));
@@ -100,11 +127,22 @@ impl Builder<'_> {
     fn delete_file(&self, deletes: &str, data: &Entry) -> Result<Entry> {
         let uri = self.storage.uri(&data.file);
         let source = format!("{deletes} in {uri}");
-        if let Some(&entry) = self.previous.get(&*source).filter(|entry| entry.added.sequence >= data.added.sequence) {
+        if let Some(&entry) = self
+            .previous
+            .get(&*source)
+            .filter(|entry| entry.added.sequence >= data.added.sequence)
+        {
             return Ok(entry.clone());
         }
-        let fields = [(FILE_PATH_ID, "file_path", Type::String), (POSITION_ID, "pos", Type::Long)];
-        let fields = fields.map(|(id, name, kind)| Field { id, name: name.to_string(), kind });
+        let fields = [
+            (FILE_PATH_ID, "file_path", Type::String),
+            (POSITION_ID, "pos", Type::Long),
+        ];
+        let fields = fields.map(|(id, name, kind)| Field {
+            id,
+            name: name.to_string(),
+            kind,
+        });
         let rows = sql!(
             "SELECT DISTINCT {} AS file_path, pos FROM read_parquet({}, hive_partitioning = false) ORDER BY pos",
             literal(&uri),
@@ -112,8 +150,19 @@ impl Builder<'_> {
         );
         // With these bounds, a reader opens the delete file only for its own data file.
         let bound = Some(uri.into_bytes());
-        let path = ColumnMetrics { id: FILE_PATH_ID, bytes: None, nulls: Some(0), lower: bound.clone(), upper: bound };
-        Ok(self.entry(Content::Deletes, &source, self.storage.write_rows("deletes", &rows, &fields)?, vec![path]))
+        let path = ColumnMetrics {
+            id: FILE_PATH_ID,
+            bytes: None,
+            nulls: Some(0),
+            lower: bound.clone(),
+            upper: bound,
+        };
+        Ok(self.entry(
+            Content::Deletes,
+            &source,
+            self.storage.write_rows("deletes", &rows, &fields)?,
+            vec![path],
+        ))
     }
 
     /// Describes a relation by a copy of its rows. The copy is reused while they are unchanged.
@@ -123,35 +172,70 @@ impl Builder<'_> {
         connection.end(false).and(contents)
     }
 
-    fn copy_in_transaction(&self, Connection { session, target, .. }: &Connection, of: &Relation) -> Result<Contents> {
+    fn copy_in_transaction(
+        &self,
+        Connection {
+            session, target, ..
+        }: &Connection,
+        of: &Relation,
+    ) -> Result<Contents> {
         let (name, version) = match &of.rows {
             Rows::Lake(version) => (target.table(&of.name), *version),
             Rows::Hot(hot) => (hot.table(&of.name), state::read(session, hot)?.version),
         };
         let (mut fields, mut last_id) = (Vec::new(), 0);
         for mut row in query(session, &sql!("DESCRIBE {name}"))? {
-            fields.push(sql_type::field(&row.get::<String>()?, &row.get::<String>()?, &mut last_id)?);
+            fields.push(sql_type::field(
+                &row.get::<String>()?,
+                &row.get::<String>()?,
+                &mut last_id,
+            )?);
         }
-        let rows = sql!("SELECT {} FROM {name}", select_list(&fields, |field| ident(&field.name)));
-        let digest = sql!("SELECT sum(hash(_maniac_row::VARCHAR))::VARCHAR FROM ({rows}) AS _maniac_row");
+        let rows = sql!(
+            "SELECT {} FROM {name}",
+            select_list(&fields, |field| ident(&field.name))
+        );
+        let digest =
+            sql!("SELECT sum(hash(_maniac_row::VARCHAR))::VARCHAR FROM ({rows}) AS _maniac_row");
         let entry = session.value(&digest)?.map(|digest| {
             let source = format!("{digest} of {}", Type::Struct(fields.clone()).sql());
-            self.previous
-                .get(&*source)
-                .map_or_else(|| self.write_data(&source, &rows, &fields), |&entry| Ok(entry.clone()))
+            self.previous.get(&*source).map_or_else(
+                || self.write_data(&source, &rows, &fields),
+                |&entry| Ok(entry.clone()),
+            )
         });
-        Ok(Contents { version, lake_table: None, entries: entry.transpose()?.into_iter().collect(), fields })
+        Ok(Contents {
+            version,
+            lake_table: None,
+            entries: entry.transpose()?.into_iter().collect(),
+            fields,
+        })
     }
 
     fn write_data(&self, source: &str, rows: &Sql, fields: &[Field]) -> Result<Entry> {
         let written = self.storage.write_rows("rows", rows, fields)?;
         let footers = footer::read(self.storage.session, &[&self.storage.path(&written.0)])?;
-        let metrics = footers.values().flat_map(|footer| footer.metrics(fields)).collect();
-        let columns = fields.iter().map(|field| (field.id, field.name.clone())).collect();
-        Ok(Entry { columns, ..self.entry(Content::Data, source, written, metrics) })
+        let metrics = footers
+            .values()
+            .flat_map(|footer| footer.metrics(fields))
+            .collect();
+        let columns = fields
+            .iter()
+            .map(|field| (field.id, field.name.clone()))
+            .collect();
+        Ok(Entry {
+            columns,
+            ..self.entry(Content::Data, source, written, metrics)
+        })
     }
 
-    fn entry(&self, content: Content, source: &str, file: (Location, i64, i64), metrics: Vec<ColumnMetrics>) -> Entry {
+    fn entry(
+        &self,
+        content: Content,
+        source: &str,
+        file: (Location, i64, i64),
+        metrics: Vec<ColumnMetrics>,
+    ) -> Entry {
         let (file, rows, bytes) = file;
         Entry {
             content,
@@ -170,15 +254,30 @@ impl Builder<'_> {
 fn fits(columns: &BTreeMap<i32, String>, table: &LakeTable, fields: &[Field]) -> bool {
     let names: HashMap<i32, &String> = fields.iter().map(|field| (field.id, &field.name)).collect();
     // Trino 434 skips row groups by the statistics of the column that has the filter's name.
-    let has_reused_name = columns.iter().filter(|(id, name)| names.get(id) != Some(name)).any(|(id, name)| {
-        fields.iter().any(|field| field.id != *id && field.name.to_lowercase() == name.to_lowercase())
-    });
+    let has_reused_name = columns
+        .iter()
+        .filter(|(id, name)| names.get(id) != Some(name))
+        .any(|(id, name)| {
+            fields
+                .iter()
+                .any(|field| field.id != *id && field.name.to_lowercase() == name.to_lowercase())
+        });
     // Readers of format version 2 take a missing column for NULL.
-    !has_reused_name && fields.iter().all(|field| columns.contains_key(&field.id) || table.default_of(field).is_none())
+    !has_reused_name
+        && fields
+            .iter()
+            .all(|field| columns.contains_key(&field.id) || table.default_of(field).is_none())
 }
 
 /// Casts a value for each field to the field's type.
 fn select_list(fields: &[Field], value: impl Fn(&Field) -> Sql) -> Sql {
-    let column = |field: &Field| sql!("CAST({} AS {}) AS {}", value(field), field.kind.sql(), ident(&field.name));
+    let column = |field: &Field| {
+        sql!(
+            "CAST({} AS {}) AS {}",
+            value(field),
+            field.kind.sql(),
+            ident(&field.name)
+        )
+    };
     fields.iter().map(column).joined(", ")
 }

@@ -13,7 +13,13 @@ use crate::row::query;
 use crate::schema::Field;
 
 /// The encodings of Parquet version 1. Trino 434 and Sail 0.7.2 refuse some of the newer ones.
-const ENCODINGS: [&str; 5] = ["PLAIN", "PLAIN_DICTIONARY", "RLE_DICTIONARY", "RLE", "BIT_PACKED"];
+const ENCODINGS: [&str; 5] = [
+    "PLAIN",
+    "PLAIN_DICTIONARY",
+    "RLE_DICTIONARY",
+    "RLE",
+    "BIT_PACKED",
+];
 const CODECS: [&str; 4] = ["UNCOMPRESSED", "SNAPPY", "GZIP", "ZSTD"];
 
 /// The description of one file.
@@ -73,11 +79,24 @@ pub fn read(session: &Session, paths: &[&str]) -> Result<HashMap<String, Footer>
         let footer = footers.entry(row.get()?).or_default();
         let field = footer.fields.entry(row.get()?).or_default();
         (field.name, field.data_type) = (row.get()?, row.optional()?);
-        let Some(values) = row.optional()? else { continue };
-        let (nulls, bytes, range) = (row.optional()?, row.get()?, [row.optional()?, row.optional()?]);
-        field.chunks.push(Chunk { values, nulls, bytes, range });
+        let Some(values) = row.optional()? else {
+            continue;
+        };
+        let (nulls, bytes, range) = (
+            row.optional()?,
+            row.get()?,
+            [row.optional()?, row.optional()?],
+        );
+        field.chunks.push(Chunk {
+            values,
+            nulls,
+            bytes,
+            range,
+        });
         let (encodings, codec): (String, String) = (row.get()?, row.get()?);
-        footer.is_exotic |= !encodings.split(", ").all(|encoding| ENCODINGS.contains(&encoding));
+        footer.is_exotic |= !encodings
+            .split(", ")
+            .all(|encoding| ENCODINGS.contains(&encoding));
         footer.is_exotic |= !CODECS.contains(&codec.as_str());
     }
     Ok(footers)
@@ -86,34 +105,59 @@ pub fn read(session: &Session, paths: &[&str]) -> Result<HashMap<String, Footer>
 impl Footer {
     /// Returns the name that a column had when the file was written, or `None` if it is absent.
     pub fn name_of(&self, column: &Field) -> Option<&str> {
-        self.fields.get(&column.id).map(|stored| stored.name.as_str())
+        self.fields
+            .get(&column.id)
+            .map(|stored| stored.name.as_str())
     }
 
     /// Returns the names of the file's columns by id, without the nested parts of `current`.
     pub fn columns(&self, current: &[Field]) -> BTreeMap<i32, String> {
         fn is_part(id: i32, of: &Field) -> bool {
-            of.kind.children().iter().any(|part| part.id == id || is_part(id, part))
+            of.kind
+                .children()
+                .iter()
+                .any(|part| part.id == id || is_part(id, part))
         }
-        let columns = self.fields.iter().filter(|(id, _)| !current.iter().any(|field| is_part(**id, field)));
-        columns.map(|(id, stored)| (*id, stored.name.clone())).collect()
+        let columns = self
+            .fields
+            .iter()
+            .filter(|(id, _)| !current.iter().any(|field| is_part(**id, field)));
+        columns
+            .map(|(id, stored)| (*id, stored.name.clone()))
+            .collect()
     }
 
     /// Returns true if the file has the column in a form that Iceberg readers read correctly.
     pub fn is_readable(&self, column: &Field) -> bool {
         let stored = |leaf: &Field| self.fields.get(&leaf.id)?.data_type.as_deref();
-        !self.is_exotic && column.all_leaves(&|leaf| stored(leaf).is_some_and(|stored| leaf.kind.reads(stored)))
+        !self.is_exotic
+            && column.all_leaves(&|leaf| stored(leaf).is_some_and(|stored| leaf.kind.reads(stored)))
     }
 
     /// Returns the metrics of the primitive columns that the file has.
     pub fn metrics(&self, columns: &[Field]) -> Vec<ColumnMetrics> {
         let metrics = |column: &Field| {
-            let chunks = &self.fields.get(&column.id).filter(|stored| stored.data_type.is_some())?.chunks;
+            let chunks = &self
+                .fields
+                .get(&column.id)
+                .filter(|stored| stored.data_type.is_some())?
+                .chunks;
             let ends = |end: usize| -> Option<Vec<Bound>> {
-                let filled = chunks.iter().filter(|chunk| chunk.nulls != Some(chunk.values));
-                filled.map(|chunk| Bound::parse(&column.kind, chunk.range[end].as_ref()?)).collect()
+                let filled = chunks
+                    .iter()
+                    .filter(|chunk| chunk.nulls != Some(chunk.values));
+                filled
+                    .map(|chunk| Bound::parse(&column.kind, chunk.range[end].as_ref()?))
+                    .collect()
             };
-            let min = ends(0).and_then(|all| all.into_iter().reduce(|min, one| if one < min { one } else { min }));
-            let max = ends(1).and_then(|all| all.into_iter().reduce(|max, one| if one > max { one } else { max }));
+            let min = ends(0).and_then(|all| {
+                all.into_iter()
+                    .reduce(|min, one| if one < min { one } else { min })
+            });
+            let max = ends(1).and_then(|all| {
+                all.into_iter()
+                    .reduce(|max, one| if one > max { one } else { max })
+            });
             Some(ColumnMetrics {
                 id: column.id,
                 bytes: Some(chunks.iter().map(|chunk| chunk.bytes).sum()),

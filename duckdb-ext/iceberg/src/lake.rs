@@ -55,12 +55,20 @@ pub struct LakeFile {
 ///
 /// # Errors
 /// Returns an input error if the lake is encrypted or its catalog has a name of the user's choice.
-pub fn prepare_lake(Connection { session, target, .. }: &Connection) -> Result<()> {
+pub fn prepare_lake(
+    Connection {
+        session, target, ..
+    }: &Connection,
+) -> Result<()> {
     let schema = literal(&Lake::find(session, target)?.schema);
     let (options, set) = (target.function("options"), target.function("set_option"));
-    let chosen = sql!("SELECT value FROM {options}() WHERE option_name = 'parquet_version' AND scope_entry = {schema}");
+    let chosen = sql!(
+        "SELECT value FROM {options}() WHERE option_name = 'parquet_version' AND scope_entry = {schema}"
+    );
     if session.value(&chosen)?.as_deref() != Some("V1") {
-        session.run(&sql!("CALL {set}('parquet_version', 1, schema => {schema})"))?;
+        session.run(&sql!(
+            "CALL {set}('parquet_version', 1, schema => {schema})"
+        ))?;
     }
     Ok(())
 }
@@ -78,7 +86,8 @@ impl Lake {
             literal(&target.schema)
         );
         let row = query(session, &statement)?.pop();
-        let mut row = row.ok_or_else(|| Error::not_found(format!("{} does not exist", target.display_name())))?;
+        let mut row = row
+            .ok_or_else(|| Error::not_found(format!("{} does not exist", target.display_name())))?;
         let (schema, schema_id, tag) = (row.get()?, row.get()?, row.get()?);
         let data_path = absolute(&row.get::<String>()?)?;
         let schema_path = resolve(&data_path, &row.get::<String>()?, row.get()?)?;
@@ -87,14 +96,28 @@ impl Lake {
                 "{name} is encrypted, and Iceberg readers cannot decrypt its files: use a lake without ENCRYPTED"
             )));
         }
-        Ok(Lake { catalog, schema, schema_id, tag, data_path, schema_path })
+        Ok(Lake {
+            catalog,
+            schema,
+            schema_id,
+            tag,
+            data_path,
+            schema_path,
+        })
     }
 
     /// Returns the schema's tables by name. Rows and deletions that are inlined are not listed.
     pub fn tables(&self, session: &Session) -> Result<HashMap<String, LakeTable>> {
-        let Lake { catalog, schema_id, .. } = self;
-        let live = |table: &'static str| sql!("(FROM {catalog}.ducklake_{table} WHERE end_snapshot IS NULL)");
-        let own = sql!("(FROM {} WHERE schema_id = {schema_id}) AS t", live("table"));
+        let Lake {
+            catalog, schema_id, ..
+        } = self;
+        let live = |table: &'static str| {
+            sql!("(FROM {catalog}.ducklake_{table} WHERE end_snapshot IS NULL)")
+        };
+        let own = sql!(
+            "(FROM {} WHERE schema_id = {schema_id}) AS t",
+            live("table")
+        );
         let mut tables: HashMap<String, LakeTable> = HashMap::new();
         let columns = sql!(
             "SELECT table_name, table_id, column_id, parent_column, column_name, column_type, initial_default \
@@ -104,8 +127,15 @@ impl Lake {
         for mut row in query(session, &columns)? {
             let table = tables.entry(row.get()?).or_default();
             table.id = row.get()?;
-            let (id, parent, name, data_type) = (row.get()?, row.optional()?, row.get()?, row.get()?);
-            table.columns.push(LakeColumn { id, parent, name, data_type, default: row.optional()? });
+            let (id, parent, name, data_type) =
+                (row.get()?, row.optional()?, row.get()?, row.get()?);
+            table.columns.push(LakeColumn {
+                id,
+                parent,
+                name,
+                data_type,
+                default: row.optional()?,
+            });
         }
         let files = sql!(
             "SELECT table_name, t.path, t.path_is_relative::BOOLEAN, f.path, f.path_is_relative::BOOLEAN, \
@@ -121,8 +151,16 @@ impl Lake {
             let path = resolve(&directory, &row.get::<String>()?, row.get()?)?;
             let (rows, bytes) = (row.get()?, row.get()?);
             table.has_foreign_files |= row.get::<bool>()?;
-            let deletes = row.optional::<String>()?.map(|path| resolve(&directory, &path, row.get()?)).transpose()?;
-            table.files.push(LakeFile { path, rows, bytes, deletes });
+            let deletes = row
+                .optional::<String>()?
+                .map(|path| resolve(&directory, &path, row.get()?))
+                .transpose()?;
+            table.files.push(LakeFile {
+                path,
+                rows,
+                bytes,
+                deletes,
+            });
         }
         Ok(tables)
     }
@@ -138,26 +176,43 @@ impl LakeTable {
         let field = |column: &LakeColumn| {
             let top = top.unwrap_or(&column.name);
             let children = || self.children(Some(column.id), Some(top));
-            let malformed = || Error::source(format!("column {top} is malformed in the lake's catalog"));
+            let malformed =
+                || Error::source(format!("column {top} is malformed in the lake's catalog"));
             let kind = match column.data_type.as_str() {
                 "list" => Type::List(Box::new(children()?.pop().ok_or_else(malformed)?)),
                 "map" => Type::Map(children()?.try_into().map_err(|_| malformed())?),
                 "struct" => Type::Struct(children()?),
                 primitive => Type::holding(primitive, top)?,
             };
-            Ok(Field { id: column.id, name: column.name.clone(), kind })
+            Ok(Field {
+                id: column.id,
+                name: column.name.clone(),
+                kind,
+            })
         };
-        self.columns.iter().filter(|column| column.parent == parent).map(field).collect()
+        self.columns
+            .iter()
+            .filter(|column| column.parent == parent)
+            .map(field)
+            .collect()
     }
 
     /// Returns the value that a column has in the rows that are older than it, unless that is NULL.
     pub fn default_of(&self, field: &Field) -> Option<&str> {
-        self.columns.iter().find(|column| column.id == field.id)?.default.as_deref()
+        self.columns
+            .iter()
+            .find(|column| column.id == field.id)?
+            .default
+            .as_deref()
     }
 }
 
 fn resolve(directory: &str, path: &str, is_relative: bool) -> Result<String> {
-    if is_relative { Ok(format!("{directory}{path}")) } else { absolute(path) }
+    if is_relative {
+        Ok(format!("{directory}{path}"))
+    } else {
+        absolute(path)
+    }
 }
 
 /// Resolves a local path as DuckDB does, and removes its `..`, which Trino keeps.
@@ -167,12 +222,25 @@ fn absolute(path: &str) -> Result<String> {
         None if path.contains("://") => return Ok(path.to_string()),
         None => path,
     };
-    let in_home = local.strip_prefix("~/").and_then(|rest| Some(std::env::home_dir()?.join(rest)));
+    let in_home = local
+        .strip_prefix("~/")
+        .and_then(|rest| Some(std::env::home_dir()?.join(rest)));
     let failed = |error| Error::input(format!("cannot resolve the path {path}: {error}"));
-    let mut resolved = std::path::absolute(in_home.as_deref().unwrap_or(local.as_ref())).map_err(failed)?;
-    if let Some(parent) = resolved.ancestors().find(|ancestor| ancestor.ends_with("..")) {
-        resolved = parent.canonicalize().map_err(failed)?.join(resolved.strip_prefix(parent).unwrap_or(&resolved));
+    let mut resolved =
+        std::path::absolute(in_home.as_deref().unwrap_or(local.as_ref())).map_err(failed)?;
+    if let Some(parent) = resolved
+        .ancestors()
+        .find(|ancestor| ancestor.ends_with(".."))
+    {
+        resolved = parent
+            .canonicalize()
+            .map_err(failed)?
+            .join(resolved.strip_prefix(parent).unwrap_or(&resolved));
     }
     let resolved = resolved.to_string_lossy();
-    Ok(format!("{}{}", resolved.trim_end_matches('/'), if local.ends_with('/') { "/" } else { "" }))
+    Ok(format!(
+        "{}{}",
+        resolved.trim_end_matches('/'),
+        if local.ends_with('/') { "/" } else { "" }
+    ))
 }

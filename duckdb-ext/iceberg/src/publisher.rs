@@ -54,24 +54,40 @@ impl Publisher {
     ///
     /// # Errors
     /// Fails if the lake cannot be published, or if its catalog cannot be read or written.
-    pub fn open(connection: &Connection, wanted: Option<bool>, listing: Arc<Listing>) -> Result<Option<Publisher>> {
-        let Connection { session, target, .. } = connection;
+    pub fn open(
+        connection: &Connection,
+        wanted: Option<bool>,
+        listing: Arc<Listing>,
+    ) -> Result<Option<Publisher>> {
+        let Connection {
+            session, target, ..
+        } = connection;
         let catalog = Pins::find(session, target);
-        let stored = catalog.map_or(Ok(false), |catalog| is_published(session, &catalog, &target.schema))?;
+        let stored = catalog.map_or(Ok(false), |catalog| {
+            is_published(session, &catalog, &target.schema)
+        })?;
         let wanted = wanted.unwrap_or(stored);
         if wanted != stored {
-            let records = Records { session, lake: &Lake::find(session, target)? };
+            let records = Records {
+                session,
+                lake: &Lake::find(session, target)?,
+            };
             if wanted {
                 in_transaction(connection, || records.create())?;
             } else {
                 let (_, tables) = in_transaction(connection, || records.read())?;
                 in_transaction(connection, || records.remove())?;
-                current(&tables).try_for_each(|name| write_hint(&Storage::new(session, records.lake, name), None))?;
+                current(&tables).try_for_each(|name| {
+                    write_hint(&Storage::new(session, records.lake, name), None)
+                })?;
             }
         }
         Ok(wanted.then(|| {
             listing.update(|_| ());
-            Publisher { listing, state: None }
+            Publisher {
+                listing,
+                state: None,
+            }
         }))
     }
 
@@ -81,16 +97,25 @@ impl Publisher {
     /// A table that fails keeps its last snapshot, and the error names it. The other tables are
     /// published nevertheless. After any other error, calling again is safe.
     pub fn publish(&mut self, connection: &Connection, publication: &Publication) -> Result<()> {
-        let mut state = self.state.take().map_or_else(|| self.read(connection), Ok)?;
+        let mut state = self
+            .state
+            .take()
+            .map_or_else(|| self.read(connection), Ok)?;
         // An interrupted publication must leave no gap in the numbers of the metadata files. The
         // second call reports a lasting failure.
         drop(state.write_hints(connection));
         let failures = state.publish(connection, publication)?;
         let state = self.state.insert(state);
         state.list(connection, &self.listing);
-        Pins { session: &connection.session, catalog: &state.lake.catalog }.hold()?;
+        Pins {
+            session: &connection.session,
+            catalog: &state.lake.catalog,
+        }
+        .hold()?;
         state.write_hints(connection)?;
-        let Some(first) = failures.first() else { return Ok(()) };
+        let Some(first) = failures.first() else {
+            return Ok(());
+        };
         let messages: Vec<String> = failures.iter().map(Error::to_string).collect();
         Err(Error::with_kind(first.kind(), messages.join("; ")))
     }
@@ -104,7 +129,10 @@ impl Publisher {
             tracing::warn!(kind = ?error.kind(), "publishing to Iceberg failed");
             Error::with_kind(
                 error.kind(),
-                format!("publishing {} to Iceberg: {error}", connection.target.display_name()),
+                format!(
+                    "publishing {} to Iceberg: {error}",
+                    connection.target.display_name()
+                ),
             )
         });
         self.listing.update(|status| {
@@ -117,19 +145,37 @@ impl Publisher {
         outcome
     }
 
-    fn read(&self, connection @ Connection { session, target, .. }: &Connection) -> Result<Published> {
+    fn read(
+        &self,
+        connection @ Connection {
+            session, target, ..
+        }: &Connection,
+    ) -> Result<Published> {
         let lake = Lake::find(session, target)?;
-        let records = Records { session, lake: &lake };
+        let records = Records {
+            session,
+            lake: &lake,
+        };
         let (head, tables) = in_transaction(connection, || records.read())?;
-        let mut state = Published { stale_hints: current(&tables).cloned().collect(), lake, head, tables };
+        let mut state = Published {
+            stale_hints: current(&tables).cloned().collect(),
+            lake,
+            head,
+            tables,
+        };
         state.list(connection, &self.listing);
         // The listing must precede the check, because a new owner's files are not orphans.
         let files = list_own_files(session, &state.lake)?;
         state::check_owner(connection)?;
-        let records = Records { session, lake: &state.lake };
+        let records = Records {
+            session,
+            lake: &state.lake,
+        };
         if state.lacks_files(&files) {
             tracing::warn!("published files are missing; publishing all tables again");
-            in_transaction(connection, || records.remove().and_then(|()| records.create()))?;
+            in_transaction(connection, || {
+                records.remove().and_then(|()| records.create())
+            })?;
             (state.head, state.tables) = Default::default();
         }
         in_transaction(connection, || records.discard(files))?;
@@ -144,38 +190,75 @@ impl Published {
         let files: BTreeSet<&str> = files.iter().map(String::as_str).collect();
         self.tables.values().any(|table| {
             let manifests = table.manifests.iter().map(|manifest| &manifest.file);
-            let needed = manifests.chain(table.entries().map(|entry| &entry.file)).chain(&table.history.metadata);
-            needed.map(Location::pin).any(|(path, is_own)| is_own && !files.contains(path))
+            let needed = manifests
+                .chain(table.entries().map(|entry| &entry.file))
+                .chain(&table.history.metadata);
+            needed
+                .map(Location::pin)
+                .any(|(path, is_own)| is_own && !files.contains(path))
         })
     }
 
     /// Returns the errors of the tables that failed. After `Err`, the state is unknown.
-    fn publish(&mut self, connection: &Connection, publication: &Publication) -> Result<Vec<Error>> {
+    fn publish(
+        &mut self,
+        connection: &Connection,
+        publication: &Publication,
+    ) -> Result<Vec<Error>> {
         let Connection { session, .. } = connection;
         let lake_tables = self.lake.tables(session)?;
         let time_ms = now_ms().max(self.head.time_ms + 1);
-        let run = Run { connection, publication, lake_tables, time_ms };
-        let mut relations: BTreeMap<&str, Option<&Relation>> = self.tables.keys().map(|name| (&**name, None)).collect();
-        relations.extend(publication.relations.iter().map(|relation| (&*relation.name, Some(relation))));
+        let run = Run {
+            connection,
+            publication,
+            lake_tables,
+            time_ms,
+        };
+        let mut relations: BTreeMap<&str, Option<&Relation>> =
+            self.tables.keys().map(|name| (&**name, None)).collect();
+        relations.extend(
+            publication
+                .relations
+                .iter()
+                .map(|relation| (&*relation.name, Some(relation))),
+        );
         let (mut commits, mut failures, mut garbage, empty) =
             (Vec::new(), Vec::new(), Vec::new(), TableState::default());
         for (name, relation) in relations {
-            let (storage, before) = (Storage::new(session, &self.lake, name), self.tables.get(name).unwrap_or(&empty));
+            let (storage, before) = (
+                Storage::new(session, &self.lake, name),
+                self.tables.get(name).unwrap_or(&empty),
+            );
             match run.table(&storage, before, relation) {
-                Ok(commit) => commits.extend(commit.map(|commit| (name.to_string(), storage.version_hint(), commit))),
+                Ok(commit) => commits.extend(
+                    commit.map(|commit| (name.to_string(), storage.version_hint(), commit)),
+                ),
                 Err(error) => {
-                    failures.push(Error::with_kind(error.kind(), format!("table {name}: {}", error.summary())));
+                    failures.push(Error::with_kind(
+                        error.kind(),
+                        format!("table {name}: {}", error.summary()),
+                    ));
                     garbage.extend(storage.into_written());
                 }
             }
         }
-        let version = if failures.is_empty() { Some(publication.version) } else { self.head.version };
+        let version = if failures.is_empty() {
+            Some(publication.version)
+        } else {
+            self.head.version
+        };
         if commits.is_empty() && garbage.is_empty() && version == self.head.version {
             return Ok(failures);
         }
         // The files that were read have the mirror's version only if nobody else has written yet.
         state::check_owner(connection)?;
-        let (records, head) = (Records { session, lake: &self.lake }, Head { version, time_ms });
+        let (records, head) = (
+            Records {
+                session,
+                lake: &self.lake,
+            },
+            Head { version, time_ms },
+        );
         in_transaction(connection, || {
             records.advance(self.head, head)?;
             for (name, hint, commit) in &commits {
@@ -183,7 +266,11 @@ impl Published {
             }
             records.discard(garbage)
         })?;
-        tracing::info!(version = publication.version.0, tables = commits.len(), "published to Iceberg");
+        tracing::info!(
+            version = publication.version.0,
+            tables = commits.len(),
+            "published to Iceberg"
+        );
         self.head = head;
         for (name, _, commit) in commits {
             let has_hint = |state: &TableState| state.history.metadata.is_some();
@@ -192,31 +279,45 @@ impl Published {
             }
             self.tables.insert(name, commit.state);
         }
-        self.tables.retain(|_, table| !table.history.snapshots.is_empty());
+        self.tables
+            .retain(|_, table| !table.history.snapshots.is_empty());
         Ok(failures)
     }
 
     fn list(&self, connection: &Connection, listing: &Listing) {
         let listed = listing.status().unwrap_or_default().tables;
         let published = |(name, table): (&String, &TableState)| {
-            let metadata_location =
-                Storage::new(&connection.session, &self.lake, name).uri(table.history.metadata.as_ref()?);
-            let metadata = match listed.get(name).filter(|known| known.metadata_location == metadata_location) {
+            let metadata_location = Storage::new(&connection.session, &self.lake, name)
+                .uri(table.history.metadata.as_ref()?);
+            let metadata = match listed
+                .get(name)
+                .filter(|known| known.metadata_location == metadata_location)
+            {
                 Some(known) => known.metadata.clone(),
                 None => table.history.metadata_json()?.into(),
             };
-            Some((name.clone(), PublishedTable { metadata_location, metadata }))
+            Some((
+                name.clone(),
+                PublishedTable {
+                    metadata_location,
+                    metadata,
+                },
+            ))
         };
         let tables = Arc::new(self.tables.iter().filter_map(published).collect());
         listing.update(|status| {
-            (status.tables, status.version, status.published_ms) = (tables, self.head.version, self.head.time_ms);
+            (status.tables, status.version, status.published_ms) =
+                (tables, self.head.version, self.head.time_ms);
         });
     }
 
     fn write_hints(&mut self, connection: &Connection) -> Result<()> {
         while let Some(name) = self.stale_hints.first() {
             let history = self.tables.get(name).map(|table| &table.history);
-            write_hint(&Storage::new(&connection.session, &self.lake, name), history)?;
+            write_hint(
+                &Storage::new(&connection.session, &self.lake, name),
+                history,
+            )?;
             self.stale_hints.pop_first();
         }
         Ok(())
@@ -225,7 +326,10 @@ impl Published {
 
 /// Returns the names of the tables that have not been dropped.
 fn current(tables: &BTreeMap<String, TableState>) -> impl Iterator<Item = &String> {
-    tables.iter().filter(|(_, table)| table.history.metadata.is_some()).map(|(name, _)| name)
+    tables
+        .iter()
+        .filter(|(_, table)| table.history.metadata.is_some())
+        .map(|(name, _)| name)
 }
 
 /// Shows a table's committed metadata to the readers of its directory.
@@ -253,23 +357,51 @@ struct Run<'r> {
 
 impl Run<'_> {
     /// Writes the files for the next state of one name. Returns `None` if it is unchanged.
-    fn table(&self, storage: &Storage, before: &TableState, relation: Option<&Relation>) -> Result<Option<Commit>> {
+    fn table(
+        &self,
+        storage: &Storage,
+        before: &TableState,
+        relation: Option<&Relation>,
+    ) -> Result<Option<Commit>> {
         let (mut commit, snapshot) = (Commit::new(before, self.time_ms), before.history.next_key());
-        let table = before.history.table.as_ref().filter(|table| table.continues_at(&storage.location()));
-        let previous = before.entries().filter(|_| table.is_some()).map(|entry| (&*entry.source, entry)).collect();
-        let builder = Builder { storage, previous, snapshot };
+        let table = before
+            .history
+            .table
+            .as_ref()
+            .filter(|table| table.continues_at(&storage.location()));
+        let previous = before
+            .entries()
+            .filter(|_| table.is_some())
+            .map(|entry| (&*entry.source, entry))
+            .collect();
+        let builder = Builder {
+            storage,
+            previous,
+            snapshot,
+        };
         let files = relation.and_then(|relation| self.lake_tables.get(&relation.name));
         match (relation, files.filter(|files| !files.has_foreign_files)) {
             (None, _) => commit.drop_table(),
-            (Some(Relation { rows: Rows::Lake(version), .. }), Some(files)) => {
+            (
+                Some(Relation {
+                    rows: Rows::Lake(version),
+                    ..
+                }),
+                Some(files),
+            ) => {
                 commit.add_snapshot(storage, snapshot, builder.in_place(files, *version)?)?;
             }
             (Some(relation), _) if self.publication.has_changes => {
-                commit.add_snapshot(storage, snapshot, builder.copied(self.connection, relation)?)?;
+                commit.add_snapshot(
+                    storage,
+                    snapshot,
+                    builder.copied(self.connection, relation)?,
+                )?;
             }
             (Some(_), _) => {}
         }
-        let retention_ms = i64::try_from(self.publication.retention.as_millis()).unwrap_or(i64::MAX);
+        let retention_ms =
+            i64::try_from(self.publication.retention.as_millis()).unwrap_or(i64::MAX);
         commit.finish(storage, self.time_ms - retention_ms)
     }
 }

@@ -49,7 +49,10 @@ pub fn is_published(session: &Session, catalog: &Sql, schema: &str) -> Result<bo
 
 impl Records<'_> {
     fn pins(&self) -> Pins<'_> {
-        Pins { session: self.session, catalog: &self.lake.catalog }
+        Pins {
+            session: self.session,
+            catalog: &self.lake.catalog,
+        }
     }
 
     fn run(&self, statement: Sql) -> Result<u64> {
@@ -58,79 +61,145 @@ impl Records<'_> {
 
     /// Records the schema as published, and forgets the schemas that were dropped.
     pub fn create(&self) -> Result<()> {
-        let Lake { catalog, schema_id, .. } = self.lake;
+        let Lake {
+            catalog, schema_id, ..
+        } = self.lake;
         self.pins().create()?;
         let schemas = "schema_id BIGINT, format BIGINT, version BIGINT, published_ms BIGINT";
-        for (table, columns) in [(SCHEMAS, schemas), (TABLES, "schema_id BIGINT, table_name VARCHAR, history VARCHAR")]
-        {
-            self.run(sql!("CREATE TABLE IF NOT EXISTS {catalog}.{table} ({columns})"))?;
-            self.run(sql!("DELETE FROM {catalog}.{table} WHERE {}", self.pins().is_dropped()))?;
+        for (table, columns) in [
+            (SCHEMAS, schemas),
+            (
+                TABLES,
+                "schema_id BIGINT, table_name VARCHAR, history VARCHAR",
+            ),
+        ] {
+            self.run(sql!(
+                "CREATE TABLE IF NOT EXISTS {catalog}.{table} ({columns})"
+            ))?;
+            self.run(sql!(
+                "DELETE FROM {catalog}.{table} WHERE {}",
+                self.pins().is_dropped()
+            ))?;
         }
-        self.run(sql!("INSERT INTO {catalog}.{SCHEMAS} VALUES ({schema_id}, {FORMAT}, NULL, 0)")).map(drop)
+        self.run(sql!(
+            "INSERT INTO {catalog}.{SCHEMAS} VALUES ({schema_id}, {FORMAT}, NULL, 0)"
+        ))
+        .map(drop)
     }
 
     /// Ends the publishing of the schema, and releases its files.
     pub fn remove(&self) -> Result<()> {
-        let Lake { catalog, schema_id, .. } = self.lake;
+        let Lake {
+            catalog, schema_id, ..
+        } = self.lake;
         for table in [SCHEMAS, TABLES] {
-            self.run(sql!("DELETE FROM {catalog}.{table} WHERE schema_id = {schema_id}"))?;
+            self.run(sql!(
+                "DELETE FROM {catalog}.{table} WHERE schema_id = {schema_id}"
+            ))?;
         }
         self.pins().release(&sql!("schema_id = {schema_id}"))
     }
 
     pub fn read(&self) -> Result<(Head, BTreeMap<String, TableState>)> {
-        let Lake { catalog, schema_id, schema, .. } = self.lake;
+        let Lake {
+            catalog,
+            schema_id,
+            schema,
+            ..
+        } = self.lake;
         let select = |columns: &'static str, table: &'static str, condition: &'static str| {
             query(
                 self.session,
-                &sql!("SELECT {columns} FROM {catalog}.{table} WHERE schema_id = {schema_id}{condition}"),
+                &sql!(
+                    "SELECT {columns} FROM {catalog}.{table} WHERE schema_id = {schema_id}{condition}"
+                ),
             )
         };
-        let mut row = select("format, version, published_ms", SCHEMAS, "")?.pop().ok_or_else(|| {
-            Error::not_found(format!("{schema} is no longer published: attach it again with iceberg := true"))
-        })?;
+        let mut row = select("format, version, published_ms", SCHEMAS, "")?
+            .pop()
+            .ok_or_else(|| {
+                Error::not_found(format!(
+                    "{schema} is no longer published: attach it again with iceberg := true"
+                ))
+            })?;
         if row.get::<i64>()? > FORMAT {
             return Err(Error::with_kind(
                 Kind::NewerFormat,
                 format!("a newer version of Maniac has published {schema}"),
             ));
         }
-        let head = Head { version: row.optional()?.map(Version), time_ms: row.get()? };
+        let head = Head {
+            version: row.optional()?.map(Version),
+            time_ms: row.get()?,
+        };
         let mut tables: BTreeMap<String, TableState> = BTreeMap::new();
         for mut row in select("table_name, history", TABLES, "")? {
             let name = row.get()?;
             tables.entry(name).or_default().history = parse(&row.get::<String>()?)?;
         }
-        for mut row in select("table_name, manifest", Pins::TABLE, " AND manifest IS NOT NULL")? {
-            tables.entry(row.get()?).or_default().manifests.push(Arc::new(parse(&row.get::<String>()?)?));
+        for mut row in select(
+            "table_name, manifest",
+            Pins::TABLE,
+            " AND manifest IS NOT NULL",
+        )? {
+            tables
+                .entry(row.get()?)
+                .or_default()
+                .manifests
+                .push(Arc::new(parse(&row.get::<String>()?)?));
         }
         Ok((head, tables))
     }
 
     /// Replaces the schema's row. Fails if another process has published since `before` was read.
     pub fn advance(&self, before: Head, after: Head) -> Result<()> {
-        let Lake { catalog, schema_id, schema, .. } = self.lake;
+        let Lake {
+            catalog,
+            schema_id,
+            schema,
+            ..
+        } = self.lake;
         let updated = self.run(sql!(
             "UPDATE {catalog}.{SCHEMAS} SET format = {FORMAT}, version = {}, published_ms = {} \
              WHERE schema_id = {schema_id} AND published_ms = {}",
-            after.version.map_or(Sql::new("NULL"), |version| sql!("{version}")),
+            after
+                .version
+                .map_or(Sql::new("NULL"), |version| sql!("{version}")),
             after.time_ms,
             before.time_ms
         ))?;
         match updated {
             1 => Ok(()),
-            _ => Err(Error::with_kind(Kind::Stale, format!("another process has published {schema} meanwhile"))),
+            _ => Err(Error::with_kind(
+                Kind::Stale,
+                format!("another process has published {schema} meanwhile"),
+            )),
         }
     }
 
     /// Stores a table's new state, pins its new files, and releases those of expired snapshots.
     /// `hint` is the table's version hint.
-    pub fn write(&self, name: &str, hint: &Location, before: &TableState, commit: &Commit) -> Result<()> {
-        let (Lake { catalog, schema_id, .. }, after) = (self.lake, &commit.state);
+    pub fn write(
+        &self,
+        name: &str,
+        hint: &Location,
+        before: &TableState,
+        commit: &Commit,
+    ) -> Result<()> {
+        let (
+            Lake {
+                catalog, schema_id, ..
+            },
+            after,
+        ) = (self.lake, &commit.state);
         let (name, pins) = (literal(name), sql!("{catalog}.{}", Pins::TABLE));
         let own = sql!("schema_id = {schema_id} AND table_name = {name}");
         let (old, new) = (current_files(before, hint), current_files(after, hint));
-        let retired: Vec<&str> = old.keys().filter(|pin| !new.contains_key(pin)).map(|(path, _)| *path).collect();
+        let retired: Vec<&str> = old
+            .keys()
+            .filter(|pin| !new.contains_key(pin))
+            .map(|(path, _)| *path)
+            .collect();
         if !retired.is_empty() {
             self.run(sql!(
                 "UPDATE {pins} SET last_sequence = {}, manifest = NULL \
@@ -140,19 +209,38 @@ impl Records<'_> {
             ))?;
         }
         let row = |(path, is_own): (&str, bool), last_sequence: Sql, manifest: Sql| {
-            sql!("({schema_id}, {name}, {}, {}, {last_sequence}, {manifest})", literal(path), i32::from(is_own))
+            sql!(
+                "({schema_id}, {name}, {}, {}, {last_sequence}, {manifest})",
+                literal(path),
+                i32::from(is_own)
+            )
         };
         let mut rows = Vec::new();
         for (pin, manifest) in new.iter().filter(|(pin, _)| !old.contains_key(pin)) {
-            rows.push(row(*pin, Sql::new("NULL"), manifest.map_or(Ok(Sql::new("NULL")), document)?));
+            rows.push(row(
+                *pin,
+                Sql::new("NULL"),
+                manifest.map_or(Ok(Sql::new("NULL")), document)?,
+            ));
         }
         let newest = || sql!("{}", after.history.last_sequence);
-        rows.extend(commit.snapshot_files.iter().map(|file| row(file.pin(), newest(), Sql::new("NULL"))));
+        rows.extend(
+            commit
+                .snapshot_files
+                .iter()
+                .map(|file| row(file.pin(), newest(), Sql::new("NULL"))),
+        );
         if !rows.is_empty() {
-            self.run(sql!("INSERT INTO {pins} VALUES {}", rows.iter().joined(", ")))?;
+            self.run(sql!(
+                "INSERT INTO {pins} VALUES {}",
+                rows.iter().joined(", ")
+            ))?;
         }
         if after.history.oldest_sequence() != before.history.oldest_sequence() {
-            self.pins().release(&sql!("{own} AND last_sequence < {}", after.history.oldest_sequence()))?;
+            self.pins().release(&sql!(
+                "{own} AND last_sequence < {}",
+                after.history.oldest_sequence()
+            ))?;
         }
         self.run(sql!("DELETE FROM {catalog}.{TABLES} WHERE {own}"))?;
         if !after.history.snapshots.is_empty() {
@@ -169,7 +257,9 @@ impl Records<'_> {
         if files.is_empty() {
             return Ok(());
         }
-        let Lake { catalog, schema_id, .. } = self.lake;
+        let Lake {
+            catalog, schema_id, ..
+        } = self.lake;
         let known = self.session.query(&sql!(
             "SELECT path FROM {catalog}.{} WHERE schema_id = {schema_id} \
              UNION ALL SELECT path FROM {catalog}.ducklake_files_scheduled_for_deletion",
@@ -177,24 +267,43 @@ impl Records<'_> {
         ))?;
         let known: HashSet<String> = known.into_iter().flatten().flatten().collect();
         files.retain(|file| !known.contains(file));
-        self.pins().schedule_deletion(&sql!("SELECT unnest([{}]::VARCHAR[]) AS path", literals(files)))
+        self.pins().schedule_deletion(&sql!(
+            "SELECT unnest([{}]::VARCHAR[]) AS path",
+            literals(files)
+        ))
     }
 }
 
 /// Returns the pins of the files that the current snapshot may share with later ones.
-fn current_files<'s>(state: &'s TableState, hint: &'s Location) -> HashMap<(&'s str, bool), Option<&'s Manifest>> {
-    let manifests = state.manifests.iter().map(|manifest| (manifest.file.pin(), Some(&**manifest)));
-    let others = state.entries().map(|entry| &entry.file).chain(state.history.table.as_ref().map(|_| hint));
-    manifests.chain(others.map(|file| (file.pin(), None))).collect()
+fn current_files<'s>(
+    state: &'s TableState,
+    hint: &'s Location,
+) -> HashMap<(&'s str, bool), Option<&'s Manifest>> {
+    let manifests = state
+        .manifests
+        .iter()
+        .map(|manifest| (manifest.file.pin(), Some(&**manifest)));
+    let others = state
+        .entries()
+        .map(|entry| &entry.file)
+        .chain(state.history.table.as_ref().map(|_| hint));
+    manifests
+        .chain(others.map(|file| (file.pin(), None)))
+        .collect()
 }
 
 fn document(value: &impl Serialize) -> Result<Sql> {
-    Ok(literal(&serde_json::to_string(value).map_err(Error::source)?))
+    Ok(literal(
+        &serde_json::to_string(value).map_err(Error::source)?,
+    ))
 }
 
 fn parse<T: DeserializeOwned>(text: &str) -> Result<T> {
     serde_json::from_str(text).map_err(|error| {
         let advice = "attach the mirror once with iceberg := false, and then with iceberg := true";
-        Error::with_kind(Kind::Corrupt, format!("the lake's catalog has an invalid record ({error}): {advice}"))
+        Error::with_kind(
+            Kind::Corrupt,
+            format!("the lake's catalog has an invalid record ({error}): {advice}"),
+        )
     })
 }

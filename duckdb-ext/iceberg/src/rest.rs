@@ -17,9 +17,17 @@ const ENDPOINTS: [&str; 4] = [
 /// Answers a request from the names and states of the mirrors that publish.
 pub fn respond(request: &Request, mirrors: &[(String, Status)]) -> Response {
     match request.segments()[..] {
-        ["v1", "config"] => Response::json(200, &json!({"defaults": {}, "overrides": {}, "endpoints": ENDPOINTS})),
-        ["v1", "namespaces"] => match request.parameter("parent").filter(|parent| !parent.is_empty()) {
-            Some(parent) => in_namespace(mirrors, parent, |_, _| Response::json(200, &json!({"namespaces": []}))),
+        ["v1", "config"] => Response::json(
+            200,
+            &json!({"defaults": {}, "overrides": {}, "endpoints": ENDPOINTS}),
+        ),
+        ["v1", "namespaces"] => match request
+            .parameter("parent")
+            .filter(|parent| !parent.is_empty())
+        {
+            Some(parent) => in_namespace(mirrors, parent, |_, _| {
+                Response::json(200, &json!({"namespaces": []}))
+            }),
             None => {
                 let names: Vec<[&String; 1]> = mirrors.iter().map(|(name, _)| [name]).collect();
                 Response::json(200, &json!({"namespaces": names}))
@@ -32,40 +40,72 @@ pub fn respond(request: &Request, mirrors: &[(String, Status)]) -> Response {
             }
             Response::json(200, &json!({"namespace": [name], "properties": properties}))
         }),
-        ["v1", "namespaces", namespace, "tables"] => in_namespace(mirrors, namespace, |name, status| {
-            let tables = status.tables.keys().map(|table| json!({"namespace": [name], "name": table}));
-            Response::json(200, &json!({"identifiers": tables.collect::<Vec<_>>()}))
-        }),
+        ["v1", "namespaces", namespace, "tables"] => {
+            in_namespace(mirrors, namespace, |name, status| {
+                let tables = status
+                    .tables
+                    .keys()
+                    .map(|table| json!({"namespace": [name], "name": table}));
+                Response::json(200, &json!({"identifiers": tables.collect::<Vec<_>>()}))
+            })
+        }
         ["v1", "namespaces", namespace, "tables", table] => {
             // Spark first asks for `shop.orders.files` in the namespace `shop.orders`. It tries the
             // metadata table only after this kind of error.
-            let mirror = find(mirrors.iter().map(|(name, status)| (name, status)), namespace);
-            let Some((_, table)) = mirror.and_then(|(_, status)| find(status.tables.iter(), table)) else {
-                let message = format!("no attached mirror {namespace} has published a table {table}");
+            let mirror = find(
+                mirrors.iter().map(|(name, status)| (name, status)),
+                namespace,
+            );
+            let Some((_, table)) = mirror.and_then(|(_, status)| find(status.tables.iter(), table))
+            else {
+                let message =
+                    format!("no attached mirror {namespace} has published a table {table}");
                 return not_found("NoSuchTableException", message);
             };
             let (location, metadata) = (Value::from(&*table.metadata_location), &table.metadata);
-            Response::json(200, &format!(r#"{{"metadata-location":{location},"metadata":{metadata},"config":{{}}}}"#))
+            Response::json(
+                200,
+                &format!(
+                    r#"{{"metadata-location":{location},"metadata":{metadata},"config":{{}}}}"#
+                ),
+            )
         }
-        _ => not_found("NotFoundException", "this is a read-only Iceberg REST catalog; see /v1/config".to_string()),
+        _ => not_found(
+            "NotFoundException",
+            "this is a read-only Iceberg REST catalog; see /v1/config".to_string(),
+        ),
     }
 }
 
-fn in_namespace(mirrors: &[(String, Status)], name: &str, answer: impl FnOnce(&str, &Status) -> Response) -> Response {
+fn in_namespace(
+    mirrors: &[(String, Status)],
+    name: &str,
+    answer: impl FnOnce(&str, &Status) -> Response,
+) -> Response {
     match find(mirrors.iter().map(|(name, status)| (name, status)), name) {
         Some((name, status)) => answer(name, status),
-        None => not_found("NoSuchNamespaceException", format!("no mirror {name} is attached with iceberg := true")),
+        None => not_found(
+            "NoSuchNamespaceException",
+            format!("no mirror {name} is attached with iceberg := true"),
+        ),
     }
 }
 
 /// Finds a name, preferring the exact one. Trino asks for names in lower case, and Java's clients
 /// encode a space as `+`.
-fn find<'n, T>(all: impl Iterator<Item = (&'n String, T)>, wanted: &str) -> Option<(&'n String, T)> {
+fn find<'n, T>(
+    all: impl Iterator<Item = (&'n String, T)>,
+    wanted: &str,
+) -> Option<(&'n String, T)> {
     let fold = |name: &str| name.to_lowercase().replace('+', " ");
     let folded = fold(wanted);
-    all.filter(|(name, _)| fold(name) == folded).min_by_key(|(name, _)| *name != wanted)
+    all.filter(|(name, _)| fold(name) == folded)
+        .min_by_key(|(name, _)| *name != wanted)
 }
 
 fn not_found(kind: &str, message: String) -> Response {
-    Response::json(404, &json!({"error": {"message": message, "type": kind, "code": 404}}))
+    Response::json(
+        404,
+        &json!({"error": {"message": message, "type": kind, "code": 404}}),
+    )
 }

@@ -45,8 +45,14 @@ impl Type {
     pub fn holding(name: &str, column: &str) -> Result<Type> {
         let lower = name.to_ascii_lowercase();
         let decimal = || {
-            let (precision, scale) = lower.strip_prefix("decimal(")?.strip_suffix(')')?.split_once(',')?;
-            Some(Type::Decimal(precision.trim().parse().ok()?, scale.trim().parse().ok()?))
+            let (precision, scale) = lower
+                .strip_prefix("decimal(")?
+                .strip_suffix(')')?
+                .split_once(',')?;
+            Some(Type::Decimal(
+                precision.trim().parse().ok()?,
+                scale.trim().parse().ok()?,
+            ))
         };
         Ok(match lower.as_str() {
             "boolean" => Type::Boolean,
@@ -108,9 +114,13 @@ impl Type {
             Type::Binary => "BLOB",
             Type::Decimal(precision, scale) => return sql!("DECIMAL({precision},{scale})"),
             Type::List(element) => return sql!("{}[]", element.kind.sql()),
-            Type::Map(fields) => return sql!("MAP({}, {})", fields[0].kind.sql(), fields[1].kind.sql()),
+            Type::Map(fields) => {
+                return sql!("MAP({}, {})", fields[0].kind.sql(), fields[1].kind.sql());
+            }
             Type::Struct(fields) => {
-                let fields = fields.iter().map(|field| sql!("{} {}", ident(&field.name), field.kind.sql()));
+                let fields = fields
+                    .iter()
+                    .map(|field| sql!("{} {}", ident(&field.name), field.kind.sql()));
                 return sql!("STRUCT({})", fields.joined(", "));
             }
         })
@@ -147,14 +157,17 @@ impl Field {
 }
 
 fn struct_json(fields: &[Field]) -> Value {
-    let field =
-        |field: &Field| json!({"id": field.id, "name": field.name, "required": false, "type": field.kind.json()});
+    let field = |field: &Field| json!({"id": field.id, "name": field.name, "required": false, "type": field.kind.json()});
     json!({"type": "struct", "fields": fields.iter().map(field).collect::<Vec<_>>()})
 }
 
 /// Returns the largest id of the fields and their parts.
 pub fn last_id(fields: &[Field]) -> i32 {
-    fields.iter().map(|field| field.id.max(last_id(field.kind.children()))).max().unwrap_or(0)
+    fields
+        .iter()
+        .map(|field| field.id.max(last_id(field.kind.children())))
+        .max()
+        .unwrap_or(0)
 }
 
 /// Returns the value of the option `FIELD_IDS` for a `COPY` of these fields.
@@ -162,7 +175,11 @@ pub fn field_ids(fields: &[Field]) -> Sql {
     fn members(fields: &[Field]) -> Sql {
         let member = |Field { id, name, kind }: &Field| match kind.children() {
             [] => sql!("{}: {id}", ident(name)),
-            children => sql!("{}: {{__duckdb_field_id: {id}, {}}}", ident(name), members(children)),
+            children => sql!(
+                "{}: {{__duckdb_field_id: {id}, {}}}",
+                ident(name),
+                members(children)
+            ),
         };
         fields.iter().map(member).joined(", ")
     }
@@ -187,9 +204,11 @@ impl Schema {
     /// keeps its meaning, or is above `last_id`. Without `may_rename`, another name means that an
     /// id was reused.
     pub fn evolves_to(&self, fields: &[Field], last_id: i32, may_rename: bool) -> bool {
-        fields.iter().all(|new| match self.fields.iter().find(|old| old.id == new.id) {
-            Some(old) => old.kind == new.kind && (may_rename || old.name == new.name),
-            None => new.id > last_id,
-        })
+        fields.iter().all(
+            |new| match self.fields.iter().find(|old| old.id == new.id) {
+                Some(old) => old.kind == new.kind && (may_rename || old.name == new.name),
+                None => new.id > last_id,
+            },
+        )
     }
 }

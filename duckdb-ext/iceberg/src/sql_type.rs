@@ -17,23 +17,40 @@ struct Parser<'p> {
 impl Parser<'_> {
     fn field(&mut self, name: &str, text: &str) -> Result<Field> {
         *self.last_id += 1;
-        Ok(Field { id: *self.last_id, name: name.to_string(), kind: self.kind(text.trim())? })
+        Ok(Field {
+            id: *self.last_id,
+            name: name.to_string(),
+            kind: self.kind(text.trim())?,
+        })
     }
 
     fn kind(&mut self, text: &str) -> Result<Type> {
         let arguments = |prefix| Some(split(text.strip_prefix(prefix)?.strip_suffix(')')?, ','));
-        if let Some((element, _)) = text.strip_suffix(']').and_then(|text| text.rsplit_once('[')) {
+        if let Some((element, _)) = text
+            .strip_suffix(']')
+            .and_then(|text| text.rsplit_once('['))
+        {
             Ok(Type::List(Box::new(self.field("element", element)?)))
         } else if let Some([key, value]) = arguments("MAP(").as_deref() {
-            Ok(Type::Map(Box::new([self.field("key", key)?, self.field("value", value)?])))
+            Ok(Type::Map(Box::new([
+                self.field("key", key)?,
+                self.field("value", value)?,
+            ])))
         } else if let Some(members) = arguments("STRUCT(") {
             let member = |text: &str| {
                 let text = text.trim();
                 let name = split(text, ' ')[0];
-                let unquoted = name.strip_prefix('"').and_then(|name| name.strip_suffix('"')).unwrap_or(name);
+                let unquoted = name
+                    .strip_prefix('"')
+                    .and_then(|name| name.strip_suffix('"'))
+                    .unwrap_or(name);
                 self.field(&unquoted.replace("\"\"", "\""), &text[name.len()..])
             };
-            members.into_iter().map(member).collect::<Result<_>>().map(Type::Struct)
+            members
+                .into_iter()
+                .map(member)
+                .collect::<Result<_>>()
+                .map(Type::Struct)
         } else {
             Type::holding(text, self.column)
         }
@@ -65,9 +82,18 @@ mod tests {
         let mut last_id = 3;
         let given = r#"STRUCT("a, ""b"" c" MAP(VARCHAR, DECIMAL(4,1)[]), e ENUM('x)', 'y'), u UINTEGER[3])[]"#;
         let parsed = field("c", given, &mut last_id).unwrap();
-        let converted = r#"STRUCT("a, ""b"" c" MAP(VARCHAR, DECIMAL(4,1)[]), "e" VARCHAR, "u" BIGINT[])[]"#;
-        assert_eq!((parsed.id, parsed.kind.sql().as_str(), last_id), (4, converted, 12));
-        let refused = field("c", "TIMESTAMP_NS[]", &mut last_id).unwrap_err().to_string();
-        assert!(refused.starts_with("column c has the type TIMESTAMP_NS,"), "{refused}");
+        let converted =
+            r#"STRUCT("a, ""b"" c" MAP(VARCHAR, DECIMAL(4,1)[]), "e" VARCHAR, "u" BIGINT[])[]"#;
+        assert_eq!(
+            (parsed.id, parsed.kind.sql().as_str(), last_id),
+            (4, converted, 12)
+        );
+        let refused = field("c", "TIMESTAMP_NS[]", &mut last_id)
+            .unwrap_err()
+            .to_string();
+        assert!(
+            refused.starts_with("column c has the type TIMESTAMP_NS,"),
+            "{refused}"
+        );
     }
 }

@@ -60,7 +60,12 @@ pub struct Storage<'s> {
 impl<'s> Storage<'s> {
     pub fn new(session: &'s Session, lake: &'s Lake, table: &str) -> Storage<'s> {
         let directory = format!("{}/{}", schema_directory(lake), directory_name(table));
-        Storage { session, lake, directory, written: RefCell::default() }
+        Storage {
+            session,
+            lake,
+            directory,
+            written: RefCell::default(),
+        }
     }
 
     /// Returns the path by which DuckDB opens a file.
@@ -75,7 +80,11 @@ impl<'s> Storage<'s> {
     /// same text, or readers ignore the deletions.
     pub fn uri(&self, file: &Location) -> String {
         let path = self.path(file);
-        if path.starts_with('/') { format!("file://{path}") } else { path }
+        if path.starts_with('/') {
+            format!("file://{path}")
+        } else {
+            path
+        }
     }
 
     /// Returns the URI of the table's directory.
@@ -90,19 +99,43 @@ impl<'s> Storage<'s> {
 
     /// Returns the metadata file that a version hint of `number` names.
     pub fn numbered_metadata(&self, number: i64) -> Location {
-        Location::Own(format!("{}/metadata/v{number}.metadata.json", self.directory))
+        Location::Own(format!(
+            "{}/metadata/v{number}.metadata.json",
+            self.directory
+        ))
     }
 
     /// Returns the highest number of such a file in the table's directory.
     pub fn last_metadata_number(&self) -> Result<Option<i64>> {
-        let pattern = literal(&format!("{}{}/{NUMBERED_METADATA}", self.lake.data_path, self.directory));
-        let number = |path: String| path.strip_suffix(".metadata.json")?.rsplit_once("/v")?.1.parse().ok();
-        Ok(self.session.query(&sql!("FROM glob({pattern})"))?.into_iter().flatten().flatten().filter_map(number).max())
+        let pattern = literal(&format!(
+            "{}{}/{NUMBERED_METADATA}",
+            self.lake.data_path, self.directory
+        ));
+        let number = |path: String| {
+            path.strip_suffix(".metadata.json")?
+                .rsplit_once("/v")?
+                .1
+                .parse()
+                .ok()
+        };
+        Ok(self
+            .session
+            .query(&sql!("FROM glob({pattern})"))?
+            .into_iter()
+            .flatten()
+            .flatten()
+            .filter_map(number)
+            .max())
     }
 
     /// Returns an unused name that begins with `prefix`, which includes a subdirectory.
     fn new_file(&self, prefix: &str, suffix: &str) -> Location {
-        let path = format!("{}/{prefix}-{}{}.{suffix}", self.directory, self.lake.tag, Uuid::new_v4().simple());
+        let path = format!(
+            "{}/{prefix}-{}{}.{suffix}",
+            self.directory,
+            self.lake.tag,
+            Uuid::new_v4().simple()
+        );
         self.written.borrow_mut().push(path.clone());
         Location::Own(path)
     }
@@ -119,28 +152,46 @@ impl<'s> Storage<'s> {
             write!(hex, "{byte:02x}").expect("writing to a string cannot fail");
             hex
         });
-        let statement =
-            sql!("COPY (SELECT unhex({})) TO {} (FORMAT blob, USE_TMP_FILE true)", literal(&hex), self.prepare(file)?);
+        let statement = sql!(
+            "COPY (SELECT unhex({})) TO {} (FORMAT blob, USE_TMP_FILE true)",
+            literal(&hex),
+            self.prepare(file)?
+        );
         self.session.run(&statement).map(drop)
     }
 
     /// Writes the rows of a query to a new Parquet file. Returns it with its rows and bytes.
-    pub fn write_rows(&self, prefix: &str, rows: &Sql, fields: &[Field]) -> Result<(Location, i64, i64)> {
+    pub fn write_rows(
+        &self,
+        prefix: &str,
+        rows: &Sql,
+        fields: &[Field],
+    ) -> Result<(Location, i64, i64)> {
         let file = self.new_file(&format!("data/{prefix}"), "parq");
         let (path, ids) = (self.prepare(&file)?, field_ids(fields));
         let options = sql!("FORMAT parquet, PARQUET_VERSION V1, COMPRESSION zstd, FIELD_IDS {ids}");
-        let count = self.session.run(&sql!("COPY ({rows}) TO {path} ({options})"))?;
+        let count = self
+            .session
+            .run(&sql!("COPY ({rows}) TO {path} ({options})"))?;
         let size = query(self.session, &sql!("SELECT size FROM read_blob({path})"))?.pop();
-        let mut size = size.ok_or_else(|| Error::with_kind(Kind::Unavailable, format!("{path} was not written")))?;
+        let mut size = size.ok_or_else(|| {
+            Error::with_kind(Kind::Unavailable, format!("{path} was not written"))
+        })?;
         Ok((file, count as i64, size.get()?))
     }
 
     /// Creates a local file's directory, and returns its path as a literal.
     fn prepare(&self, file: &Location) -> Result<Sql> {
         let path = self.path(file);
-        if let Some(directory) = Path::new(&path).parent().filter(|directory| directory.is_absolute()) {
+        if let Some(directory) = Path::new(&path)
+            .parent()
+            .filter(|directory| directory.is_absolute())
+        {
             std::fs::create_dir_all(directory).map_err(|error| {
-                Error::with_kind(Kind::Unavailable, format!("cannot create {}: {error}", directory.display()))
+                Error::with_kind(
+                    Kind::Unavailable,
+                    format!("cannot create {}: {error}", directory.display()),
+                )
             })?;
         }
         Ok(literal(&path))
@@ -157,9 +208,23 @@ impl<'s> Storage<'s> {
 pub fn list_own_files(session: &Session, lake: &Lake) -> Result<Vec<String>> {
     let directory = schema_directory(lake);
     let tables = format!("{}{directory}/*", lake.data_path);
-    let patterns = literals([format!("{tables}/*/*-{}*", lake.tag), format!("{tables}/{NUMBERED_METADATA}")]);
-    let relative = |path: String| Some(format!("{directory}/{}", path.rsplit_once(&format!("/{directory}/"))?.1));
-    Ok(session.query(&sql!("FROM glob([{patterns}])"))?.into_iter().flatten().flatten().filter_map(relative).collect())
+    let patterns = literals([
+        format!("{tables}/*/*-{}*", lake.tag),
+        format!("{tables}/{NUMBERED_METADATA}"),
+    ]);
+    let relative = |path: String| {
+        Some(format!(
+            "{directory}/{}",
+            path.rsplit_once(&format!("/{directory}/"))?.1
+        ))
+    };
+    Ok(session
+        .query(&sql!("FROM glob([{patterns}])"))?
+        .into_iter()
+        .flatten()
+        .flatten()
+        .filter_map(relative)
+        .collect())
 }
 
 /// The dot keeps this name apart from the directories that DuckLake creates.
@@ -169,14 +234,15 @@ fn schema_directory(lake: &Lake) -> String {
 
 /// Returns a name that needs no escapes in a URI. A name that had to change gets a hash.
 fn directory_name(name: &str) -> String {
-    let is_plain = |character: &char| character.is_ascii_alphanumeric() || matches!(character, '_' | '-');
+    let is_plain =
+        |character: &char| character.is_ascii_alphanumeric() || matches!(character, '_' | '-');
     let plain: String = name.chars().filter(is_plain).take(MAX_NAME_BYTES).collect();
     if plain == name && !name.is_empty() {
         return plain;
     }
     // FNV-1a, because the name must be the same in every build.
-    let hash = name
-        .bytes()
-        .fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3));
+    let hash = name.bytes().fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| {
+        (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3)
+    });
     format!("{plain}.{hash:016x}")
 }

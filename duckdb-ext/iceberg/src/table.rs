@@ -63,10 +63,25 @@ pub struct Snapshot {
 }
 
 impl Table {
-    pub fn new(location: String, lake_table: Option<i64>, fields: Vec<Field>, first_sequence: i64) -> Table {
-        let (uuid, last_column, schema) = (Uuid::new_v4(), last_id(&fields), Schema { id: 0, fields });
+    pub fn new(
+        location: String,
+        lake_table: Option<i64>,
+        fields: Vec<Field>,
+        first_sequence: i64,
+    ) -> Table {
+        let (uuid, last_column, schema) =
+            (Uuid::new_v4(), last_id(&fields), Schema { id: 0, fields });
         let format = Some(FORMAT);
-        Table { uuid, location, format, lake_table, first_sequence, last_column, schema, old_schemas: Vec::new() }
+        Table {
+            uuid,
+            location,
+            format,
+            lake_table,
+            first_sequence,
+            last_column,
+            schema,
+            old_schemas: Vec::new(),
+        }
     }
 
     /// Returns true if the next snapshot, in the directory `location`, may reuse the table's files.
@@ -83,10 +98,18 @@ impl Table {
             return None;
         }
         if self.schema.fields != fields {
-            let new = Schema { id: self.schema.id + 1, fields: fields.to_vec() };
-            self.old_schemas.push(std::mem::replace(&mut self.schema, new));
+            let new = Schema {
+                id: self.schema.id + 1,
+                fields: fields.to_vec(),
+            };
+            self.old_schemas
+                .push(std::mem::replace(&mut self.schema, new));
         }
-        Some(Table { lake_table, last_column: self.last_column.max(last_id(fields)), ..self })
+        Some(Table {
+            lake_table,
+            last_column: self.last_column.max(last_id(fields)),
+            ..self
+        })
     }
 }
 
@@ -94,34 +117,55 @@ impl History {
     /// Returns a key for the next snapshot. Its id is random and positive.
     pub fn next_key(&self) -> SnapshotKey {
         let (high, low) = Uuid::new_v4().as_u64_pair();
-        SnapshotKey { id: ((high ^ low) >> 1) as i64, sequence: self.last_sequence + 1 }
+        SnapshotKey {
+            id: ((high ^ low) >> 1) as i64,
+            sequence: self.last_sequence + 1,
+        }
     }
 
     /// Returns the number of old snapshots that must expire: those that were superseded at or
     /// before `cutoff_ms`, and those beyond the limit.
     pub fn count_expired(&self, cutoff_ms: i64) -> usize {
-        let is_old = |snapshot: &&Snapshot| snapshot.superseded_ms.is_some_and(|time| time <= cutoff_ms);
-        self.snapshots.iter().take_while(is_old).count().max(self.snapshots.len().saturating_sub(MAX_SNAPSHOTS))
+        let is_old =
+            |snapshot: &&Snapshot| snapshot.superseded_ms.is_some_and(|time| time <= cutoff_ms);
+        self.snapshots
+            .iter()
+            .take_while(is_old)
+            .count()
+            .max(self.snapshots.len().saturating_sub(MAX_SNAPSHOTS))
     }
 
     pub fn expire(&mut self, cutoff_ms: i64) {
         self.snapshots.drain(..self.count_expired(cutoff_ms));
         if let Some(table) = &mut self.table {
-            let own = self.snapshots.iter().find(|snapshot| snapshot.key.sequence >= table.first_sequence);
-            table.old_schemas.retain(|schema| own.is_some_and(|oldest| schema.id >= oldest.schema));
+            let own = self
+                .snapshots
+                .iter()
+                .find(|snapshot| snapshot.key.sequence >= table.first_sequence);
+            table
+                .old_schemas
+                .retain(|schema| own.is_some_and(|oldest| schema.id >= oldest.schema));
         }
     }
 
     /// Returns the sequence number below which all snapshots have expired.
     pub fn oldest_sequence(&self) -> i64 {
-        self.snapshots.first().map_or(self.last_sequence + 1, |oldest| oldest.key.sequence)
+        self.snapshots
+            .first()
+            .map_or(self.last_sequence + 1, |oldest| oldest.key.sequence)
     }
 
     /// Returns the text of the metadata file, or `None` if the table was dropped.
     pub fn metadata_json(&self) -> Option<String> {
         let (table, current) = (self.table.as_ref()?, self.snapshots.last()?);
-        let own = || self.snapshots.iter().filter(|snapshot| snapshot.key.sequence >= table.first_sequence);
-        let log = own().map(|snapshot| json!({"snapshot-id": snapshot.key.id, "timestamp-ms": snapshot.time_ms}));
+        let own = || {
+            self.snapshots
+                .iter()
+                .filter(|snapshot| snapshot.key.sequence >= table.first_sequence)
+        };
+        let log = own().map(
+            |snapshot| json!({"snapshot-id": snapshot.key.id, "timestamp-ms": snapshot.time_ms}),
+        );
         let metadata = json!({
             "format-version": 2,
             "table-uuid": table.uuid,

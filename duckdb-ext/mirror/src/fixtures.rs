@@ -6,8 +6,10 @@ use maniac_model::source::Commit;
 
 /// Returns one commit per letter, numbered from 1. An `s` changes the schema.
 pub fn commits(kinds: &str) -> Vec<Commit> {
-    let commit =
-        |(kind, version)| Commit { schema: (kind == 's').then(Vec::new), ..Commit::empty(Version(version), 0) };
+    let commit = |(kind, version)| Commit {
+        schema: (kind == 's').then(Vec::new),
+        ..Commit::empty(Version(version), 0)
+    };
     kinds.chars().zip(1..).map(commit).collect()
 }
 
@@ -21,9 +23,20 @@ pub fn interrupt_error() -> Error {
 
 pub fn mismatch_error() -> Error {
     let [table, column, key, value, wanted] = ["t", "c", "1", "'x'", "BIGINT"].map(String::from);
-    Error::TypeMismatch { table, column, key, value, wanted }
+    Error::TypeMismatch {
+        table,
+        column,
+        key,
+        value,
+        wanted,
+    }
 }
 
 fn of_class(class: ErrorClass) -> Error {
-    Error::Database { class, cause: None, message: String::new(), statement: String::new() }
+    Error::Database {
+        class,
+        cause: None,
+        message: String::new(),
+        statement: String::new(),
+    }
 }

@@ -33,9 +33,18 @@ impl IcebergExport {
         hot: Option<&Target>,
         listing: Arc<Listing>,
     ) -> Result<Option<IcebergExport>> {
-        let publisher = if connection.target.lake { Publisher::open(connection, wanted, listing)? } else { None };
+        let publisher = if connection.target.lake {
+            Publisher::open(connection, wanted, listing)?
+        } else {
+            None
+        };
         let hot = hot.cloned();
-        Ok(publisher.map(|publisher| IcebergExport { publisher, hot, attempted: None, published: None }))
+        Ok(publisher.map(|publisher| IcebergExport {
+            publisher,
+            hot,
+            attempted: None,
+            published: None,
+        }))
     }
 
     /// Returns true if the mirror has changed since the last attempt to publish.
@@ -71,24 +80,48 @@ impl IcebergExport {
 
     /// Lists the tables, the histories and the materialized views.
     fn relations(&self, applier: &Applier) -> Result<Vec<Relation>> {
-        let (Connection { session, target, .. }, state) = (applier.connection(), applier.state());
-        let in_lake = |name: String, version: Version| Relation { name, rows: Rows::Lake(version) };
-        let names = state.tables.iter().map(|table| table.name.clone()).chain(state.history_names());
+        let (
+            Connection {
+                session, target, ..
+            },
+            state,
+        ) = (applier.connection(), applier.state());
+        let in_lake = |name: String, version: Version| Relation {
+            name,
+            rows: Rows::Lake(version),
+        };
+        let names = state
+            .tables
+            .iter()
+            .map(|table| table.name.clone())
+            .chain(state.history_names());
         let mut relations: Vec<Relation> = names.map(|name| in_lake(name, state.version)).collect();
         let Some(hot) = &self.hot else {
-            relations.extend(stored_view_names(session, target)?.into_iter().map(|name| in_lake(name, state.version)));
+            relations.extend(
+                stored_view_names(session, target)?
+                    .into_iter()
+                    .map(|name| in_lake(name, state.version)),
+            );
             return Ok(relations);
         };
         if let Some(backup) = Definition::backup(session, target)? {
             let histories = backup.histories(session, target).into_iter();
-            relations.extend(histories.map(|(_, history)| in_lake(history.name, Version(backup.version))));
+            relations.extend(
+                histories.map(|(_, history)| in_lake(history.name, Version(backup.version))),
+            );
         }
         let views = stored_view_names(session, hot)?.into_iter();
         let own = applier.materialized_views();
         relations.extend(views.map(|name| {
-            match own.iter().any(|view| view.name == name && view.is_live && !view.partition_by.is_empty()) {
+            match own
+                .iter()
+                .any(|view| view.name == name && view.is_live && !view.partition_by.is_empty())
+            {
                 true => in_lake(name, state.version),
-                false => Relation { name, rows: Rows::Hot(hot.clone()) },
+                false => Relation {
+                    name,
+                    rows: Rows::Hot(hot.clone()),
+                },
             }
         }));
         Ok(relations)

@@ -12,14 +12,41 @@ use crate::tiers::backup;
 pub fn run(applier: &mut Applier, request: &MaintenanceRequest) -> Result<Vec<StepReport>> {
     applier.reconcile()?;
     applier.connection().verify()?;
-    let Context { sink, state, options, .. } = applier.context();
-    let mut shadows: Vec<String> =
-        state.mapper.evolutions().iter().filter(|one| !one.is_view).map(Evolution::shadow_name).collect();
+    let Context {
+        sink,
+        state,
+        options,
+        ..
+    } = applier.context();
+    let mut shadows: Vec<String> = state
+        .mapper
+        .evolutions()
+        .iter()
+        .filter(|one| !one.is_view)
+        .map(Evolution::shadow_name)
+        .collect();
     shadows.retain(|name| sink.target().columns(sink.session(), name).is_some());
-    let histories = [state.history_names(), backup::table_names(sink.connection())?].concat();
-    sink.connection().with_continuity(|continuity| continuity.files().histories = histories.iter().cloned().collect());
+    let histories = [
+        state.history_names(),
+        backup::table_names(sink.connection())?,
+    ]
+    .concat();
+    sink.connection().with_continuity(|continuity| {
+        continuity.files().histories = histories.iter().cloned().collect()
+    });
     let others = [state.views.tables(), histories, shadows].concat();
-    let Some(sink) = sink.maintenance_mut() else { return Ok(Vec::new()) };
-    let outcome = sink.maintain(request, options.maintenance, (&state.tables, &others), state.version);
-    outcome.inspect_err(|_| _ = applier.connection().with_continuity(Continuity::mark_in_doubt))
+    let Some(sink) = sink.maintenance_mut() else {
+        return Ok(Vec::new());
+    };
+    let outcome = sink.maintain(
+        request,
+        options.maintenance,
+        (&state.tables, &others),
+        state.version,
+    );
+    outcome.inspect_err(|_| {
+        _ = applier
+            .connection()
+            .with_continuity(Continuity::mark_in_doubt)
+    })
 }

@@ -12,7 +12,9 @@ use crate::migration::driver::Migration;
 pub fn plan(applier: &mut Applier, sql: &str, functions: Arc<Functions>) -> Vec<PlannedStep> {
     let cx = applier.context();
     cx.state.views.set_functions(functions);
-    cx.state.views.explain(cx.sink.connection(), &cx.state.tables, sql)
+    cx.state
+        .views
+        .explain(cx.sink.connection(), &cx.state.tables, sql)
 }
 
 /// Creates a view or replaces its query. Does nothing if the same view exists.
@@ -20,19 +22,35 @@ pub fn plan(applier: &mut Applier, sql: &str, functions: Arc<Functions>) -> Vec<
 /// # Errors
 /// Returns `Input` if the name is taken, the view is evolving, or the query is not supported.
 /// Returns DuckDB's error if the view cannot be computed.
-pub fn create(applier: &mut Applier, asked: &ViewRequest<'_>, functions: Arc<Functions>) -> Result<MaterializedView> {
+pub fn create(
+    applier: &mut Applier,
+    asked: &ViewRequest<'_>,
+    functions: Arc<Functions>,
+) -> Result<MaterializedView> {
     let name = asked.name;
     applier.reconcile()?;
     applier.context().state.views.set_functions(functions);
-    if !applier.state().views.is_current(applier.connection(), asked) {
+    if !applier
+        .state()
+        .views
+        .is_current(applier.connection(), asked)
+    {
         Migration::check_not_evolving(applier, name)?;
         let schema = applier.connection().target.display_name();
         let is_reserved = name.starts_with(SHADOW) || name.starts_with(OLD);
-        if is_reserved || !applier.state().views.contains(name) && !applier.context().state.tables.names().is_free(name)
+        if is_reserved
+            || !applier.state().views.contains(name)
+                && !applier.context().state.tables.names().is_free(name)
         {
-            return Err(Error::input(format!("{schema} has a table {name} already: choose another name for the view")));
+            return Err(Error::input(format!(
+                "{schema} has a table {name} already: choose another name for the view"
+            )));
         }
-        let plan = applier.state().views.plan(applier.connection(), &applier.state().tables, asked)?;
+        let plan =
+            applier
+                .state()
+                .views
+                .plan(applier.connection(), &applier.state().tables, asked)?;
         let cx = applier.context();
         cx.source_views.drop_placeholder(cx.sink, cx.state, name);
         applier.change_views(&format!("view {name} made"), name, |cx| {
@@ -42,7 +60,10 @@ pub fn create(applier: &mut Applier, asked: &ViewRequest<'_>, functions: Arc<Fun
         let state = applier.context().state;
         state.views.reserve_names(&mut state.tables);
     }
-    let created = applier.materialized_views().into_iter().find(|view| view.name.eq_ignore_ascii_case(name));
+    let created = applier
+        .materialized_views()
+        .into_iter()
+        .find(|view| view.name.eq_ignore_ascii_case(name));
     created.ok_or_else(|| Error::input(format!("view {name} was not made")))
 }
 
@@ -53,7 +74,10 @@ pub fn create(applier: &mut Applier, asked: &ViewRequest<'_>, functions: Arc<Fun
 pub fn request_refresh(applier: &mut Applier, name: &str) -> Result<(MaterializedView, bool)> {
     applier.reconcile()?;
     let is_due = applier.context().state.views.request_refresh(name);
-    let view = applier.materialized_views().into_iter().find(|view| view.name.eq_ignore_ascii_case(name));
+    let view = applier
+        .materialized_views()
+        .into_iter()
+        .find(|view| view.name.eq_ignore_ascii_case(name));
     Ok((view.ok_or_else(|| not_found(applier, name))?, is_due))
 }
 
@@ -64,8 +88,9 @@ pub fn request_refresh(applier: &mut Applier, name: &str) -> Result<(Materialize
 pub fn remove(applier: &mut Applier, name: &str) -> Result<()> {
     applier.reconcile()?;
     Migration::check_not_evolving(applier, name)?;
-    let found =
-        applier.change_views(&format!("view {name} dropped"), name, |cx| cx.state.views.remove(&mut *cx.sink, name))?;
+    let found = applier.change_views(&format!("view {name} dropped"), name, |cx| {
+        cx.state.views.remove(&mut *cx.sink, name)
+    })?;
     match found {
         true => applier.context().state.tables.names().release(name),
         false => return Err(not_found(applier, name)),
@@ -74,8 +99,18 @@ pub fn remove(applier: &mut Applier, name: &str) -> Result<()> {
 }
 
 fn not_found(applier: &Applier, name: &str) -> Error {
-    let known: Vec<String> = applier.materialized_views().into_iter().map(|view| view.name).collect();
-    let known = if known.is_empty() { "none".to_string() } else { known.join(", ") };
+    let known: Vec<String> = applier
+        .materialized_views()
+        .into_iter()
+        .map(|view| view.name)
+        .collect();
+    let known = if known.is_empty() {
+        "none".to_string()
+    } else {
+        known.join(", ")
+    };
     let schema = applier.connection().target.display_name();
-    Error::not_found(format!("{schema} has no view {name} made by maniac_view (there are: {known})"))
+    Error::not_found(format!(
+        "{schema} has no view {name} made by maniac_view (there are: {known})"
+    ))
 }

@@ -140,7 +140,9 @@ impl Mirror {
 
     /// Returns this mirror if it is in a lake, or else its lake tier.
     pub fn in_lake(&self) -> Option<&Mirror> {
-        self.tiers().map(|(_, lake)| &**lake).or(self.target.lake.then_some(self))
+        self.tiers()
+            .map(|(_, lake)| &**lake)
+            .or(self.target.lake.then_some(self))
     }
 
     /// Returns the current batch options.
@@ -156,15 +158,27 @@ impl Mirror {
     /// Returns a copy of the current status.
     pub fn report(&self) -> Report {
         let mut report = self.inner.lock().report.clone();
-        self.listing.status().into_iter().for_each(|iceberg| report.include_iceberg(iceberg));
-        self.stall().into_iter().for_each(|message| report.include_stall(message));
+        self.listing
+            .status()
+            .into_iter()
+            .for_each(|iceberg| report.include_iceberg(iceberg));
+        self.stall()
+            .into_iter()
+            .for_each(|message| report.include_stall(message));
         report
     }
 
     /// Describes the worker's statement if it is overdue, and may be waiting for PostgreSQL.
     fn stall(&self) -> Option<String> {
-        let lake = self.in_lake().map(|lake| &lake.target).filter(|lake| lake.is_in_postgres())?;
-        let time = self.activity.get().filter(|_| Arc::strong_count(&self.working) > 1)?.overdue()?;
+        let lake = self
+            .in_lake()
+            .map(|lake| &lake.target)
+            .filter(|lake| lake.is_in_postgres())?;
+        let time = self
+            .activity
+            .get()
+            .filter(|_| Arc::strong_count(&self.working) > 1)?
+            .overdue()?;
         Some(format!(
             "a statement on {} has not finished after {} s: check the catalog's locks in pg_stat_activity, any \
              proxy on the way, and the lake's storage",
@@ -175,13 +189,17 @@ impl Mirror {
 
     /// Declares that the worker runs statements until the result is dropped.
     pub(crate) fn watch_for_stalls(&self) -> Arc<()> {
-        self.activity.get().inspect(|activity| activity.record_progress());
+        self.activity
+            .get()
+            .inspect(|activity| activity.record_progress());
         self.working.clone()
     }
 
     /// Returns the time for which a commit may wait for its batch, unless that follows its cost.
     pub fn batch_interval(&self) -> Option<Duration> {
-        self.settings().batch_interval.or(self.target.batch_interval())
+        self.settings()
+            .batch_interval
+            .or(self.target.batch_interval())
     }
 
     /// Returns what the mirror or its lake tier has published to Iceberg, if it publishes.
@@ -201,15 +219,24 @@ impl Mirror {
         work: impl FnOnce() -> Result<T>,
     ) -> Result<ControlFlow<(), T>> {
         let _lake = self.lake_lock.as_ref().map(|lake_lock| lake_lock.lock());
-        let Some(sessions) = sessions.upgrade() else { return Ok(ControlFlow::Break(())) };
-        let Some(_work) = sessions.work() else { return Ok(ControlFlow::Break(())) };
+        let Some(sessions) = sessions.upgrade() else {
+            return Ok(ControlFlow::Break(()));
+        };
+        let Some(_work) = sessions.work() else {
+            return Ok(ControlFlow::Break(()));
+        };
         let _watch = self.watch_for_stalls();
         work().map(ControlFlow::Continue)
     }
 
     pub(crate) fn health(&self) -> Health {
         let inner = self.inner.lock();
-        let Report { state, retry, stuck, .. } = inner.report;
+        let Report {
+            state,
+            retry,
+            stuck,
+            ..
+        } = inner.report;
         Health {
             state,
             failures: retry.map_or(0, |retry| retry.failures),
@@ -285,10 +312,16 @@ impl Mirror {
         {
             let mut inner = self.inner.lock();
             if inner.report.state == State::Detached || inner.report.state == State::Copying {
-                return Err(Error::input(format!("mirror {} is not running: it is {}", self.name, inner.report.state)));
+                return Err(Error::input(format!(
+                    "mirror {} is not running: it is {}",
+                    self.name, inner.report.state
+                )));
             }
             if inner.desired_state == DesiredState::Stopped {
-                return Err(Error::input(format!("mirror {} is being detached by another call", self.name)));
+                return Err(Error::input(format!(
+                    "mirror {} is being detached by another call",
+                    self.name
+                )));
             }
             inner.desired_state = desired_state;
             if desired_state == DesiredState::Running {
@@ -337,11 +370,22 @@ impl Mirror {
     pub fn stop_before(&self, deadline: Instant) -> Result<()> {
         self.request_stop();
         let is_running = |inner: &mut Inner| inner.report.state != State::Detached;
-        if !self.changed.wait_while_until(&mut self.inner.lock(), is_running, deadline).timed_out() {
-            return self.tiers().map_or(Ok(()), |(_, lake)| lake.stop_before(deadline));
+        if !self
+            .changed
+            .wait_while_until(&mut self.inner.lock(), is_running, deadline)
+            .timed_out()
+        {
+            return self
+                .tiers()
+                .map_or(Ok(()), |(_, lake)| lake.stop_before(deadline));
         }
-        let reason = self.stall().unwrap_or_else(|| "its current statement has not finished".into());
-        let message = format!("mirror {} has not stopped yet, because {reason}. Call maniac_detach again", self.name);
+        let reason = self
+            .stall()
+            .unwrap_or_else(|| "its current statement has not finished".into());
+        let message = format!(
+            "mirror {} has not stopped yet, because {reason}. Call maniac_detach again",
+            self.name
+        );
         Err(Error::with_kind(maniac_base::Kind::Busy, message))
     }
 
@@ -387,7 +431,9 @@ impl Mirror {
             return Ok(());
         }
         let (sender, answer) = mpsc::channel();
-        self.submit(Box::new(move |pipeline| drop(sender.send(pipeline.lake_error.take()))))?;
+        self.submit(Box::new(move |pipeline| {
+            drop(sender.send(pipeline.lake_error.take()))
+        }))?;
         let mut inner = self.inner.lock();
         // Even a call that does not want to wait for commits needs the catalog's answer.
         let deadline = deadline.max(Instant::now() + Duration::from_secs(1));
@@ -397,8 +443,11 @@ impl Mirror {
             }
             if self.changed.wait_until(&mut inner, deadline).timed_out() {
                 let (name, lake) = (&self.name, &self.target.catalog);
-                let advice = self.stall().unwrap_or_else(|| "give it longer with timeout := ...".into());
-                let message = format!("mirror {name} has not yet checked the catalog of {lake}; {advice}");
+                let advice = self
+                    .stall()
+                    .unwrap_or_else(|| "give it longer with timeout := ...".into());
+                let message =
+                    format!("mirror {name} has not yet checked the catalog of {lake}; {advice}");
                 return Err(Error::with_kind(maniac_base::Kind::Busy, message));
             }
         }
@@ -411,10 +460,17 @@ impl Mirror {
     /// Fails if the timeout passes, or if the mirror is paused, detached or failing persistently.
     pub fn wait(&self, version: Version, timeout: Duration) -> Result<Report> {
         let deadline = Instant::now() + timeout;
-        let retry = |error| if Instant::now() < deadline { self.confirm_report(deadline) } else { Err(error) };
+        let retry = |error| {
+            if Instant::now() < deadline {
+                self.confirm_report(deadline)
+            } else {
+                Err(error)
+            }
+        };
         self.confirm_report(deadline).or_else(retry)?;
         let (since, timeline) = (self.expedite(version), self.source.timeline());
-        let is_reached = |report: &Report| report.complete >= version && report.timeline >= timeline;
+        let is_reached =
+            |report: &Report| report.complete >= version && report.timeline >= timeline;
         let mut inner = self.inner.lock();
         loop {
             let report = &inner.report;
@@ -428,19 +484,31 @@ impl Mirror {
                 ))
             };
             match report.state {
-                State::Paused => return Err(refuse(&format!("it is paused; CALL maniac_resume('{}')", self.name))),
+                State::Paused => {
+                    return Err(refuse(&format!(
+                        "it is paused; CALL maniac_resume('{}')",
+                        self.name
+                    )));
+                }
                 State::Detached => return Err(refuse("it was detached")),
                 // The worker has yet to read a later commit, which may make the source readable.
                 State::Error if report.stuck.is_some_and(|stuck| stuck < version) => {}
                 // Wait for the outcome of the next attempt.
                 State::Error if report.may_have_recovered(since) => {}
-                State::Error => return Err(refuse(report.last_error.as_deref().unwrap_or("it failed"))),
+                State::Error => {
+                    return Err(refuse(report.last_error.as_deref().unwrap_or("it failed")));
+                }
                 _ => {}
             }
-            if self.changed.wait_until(&mut inner, deadline).timed_out() && !is_reached(&inner.report) {
+            if self.changed.wait_until(&mut inner, deadline).timed_out()
+                && !is_reached(&inner.report)
+            {
                 drop(inner);
                 let report = self.report();
-                let reason = report.last_error.as_ref().map_or(String::new(), |error| format!("; last error: {error}"));
+                let reason = report
+                    .last_error
+                    .as_ref()
+                    .map_or(String::new(), |error| format!("; last error: {error}"));
                 return Err(Error::with_kind(
                     maniac_base::Kind::Busy,
                     format!(
@@ -492,7 +560,10 @@ impl Mirror {
         {
             let mut inner = self.inner.lock();
             if inner.report.state == State::Copying {
-                return Err(Error::input(format!("mirror {} is still being copied", self.name)));
+                return Err(Error::input(format!(
+                    "mirror {} is still being copied",
+                    self.name
+                )));
             }
             inner.commands.push_back(command);
         }
@@ -514,7 +585,9 @@ impl Mirror {
     /// Runs `request`, and meanwhile interrupts a slow computation of `view`, or of any view.
     pub fn interrupting<T>(&self, view: Option<&str>, request: impl FnOnce() -> T) -> T {
         const GRACE: Duration = Duration::from_millis(500);
-        let Some(activity) = self.activity.get() else { return request() };
+        let Some(activity) = self.activity.get() else {
+            return request();
+        };
         std::thread::scope(|scope| {
             let (_pending, done) = mpsc::channel::<()>();
             scope.spawn(move || {
@@ -551,15 +624,20 @@ impl Mirror {
     /// Sleeps until `deadline`, a request, or a call of `expedite`.
     pub(crate) fn sleep_until(&self, deadline: Instant) {
         let mut inner = self.inner.lock();
-        while !inner.has_request() && !inner.retry_now && !self.changed.wait_until(&mut inner, deadline).timed_out() {}
+        while !inner.has_request()
+            && !inner.retry_now
+            && !self.changed.wait_until(&mut inner, deadline).timed_out()
+        {}
         inner.retry_now = false;
     }
 
     /// Sleeps until `deadline` or a request, but not while a caller is waiting for a version.
     pub(crate) fn sleep_unless_urgent(&self, deadline: Instant) {
         let mut inner = self.inner.lock();
-        while !inner.has_request() && !inner.is_urgent() && !self.changed.wait_until(&mut inner, deadline).timed_out() {
-        }
+        while !inner.has_request()
+            && !inner.is_urgent()
+            && !self.changed.wait_until(&mut inner, deadline).timed_out()
+        {}
     }
 
     /// Reports the pause, and sleeps until it ends or a command arrives. A worker in a pool does

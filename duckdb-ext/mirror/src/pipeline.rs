@@ -33,14 +33,19 @@ impl Pipeline {
     /// The error names the first step that failed. The other steps still run.
     pub fn maintain(&mut self, request: &MaintenanceRequest) -> Result<Vec<StepReport>> {
         let done = maintenance::run(&mut self.applier, request);
-        let Some(iceberg) = self.iceberg.as_mut().filter(|_| !request.dry_run) else { return done };
+        let Some(iceberg) = self.iceberg.as_mut().filter(|_| !request.dry_run) else {
+            return done;
+        };
         let has = |step| request.steps.contains(&step);
         let retention = request.older_than.filter(|_| has(MaintenanceStep::Expire));
         drop(iceberg.publish(&mut self.applier, retention));
         let mut done = done?;
         if retention.is_some() && has(MaintenanceStep::Clean) {
             // The snapshots that have just expired may have released files that are old enough.
-            let clean = MaintenanceRequest { steps: vec![MaintenanceStep::Clean], ..*request };
+            let clean = MaintenanceRequest {
+                steps: vec![MaintenanceStep::Clean],
+                ..*request
+            };
             done.extend(maintenance::run(&mut self.applier, &clean)?);
         }
         Ok(done)
@@ -51,7 +56,9 @@ impl Pipeline {
     /// # Errors
     /// The error names the tables that failed. The others have been published.
     pub fn publish_to_iceberg(&mut self) -> Result<()> {
-        let Some(iceberg) = &mut self.iceberg else { return Ok(()) };
+        let Some(iceberg) = &mut self.iceberg else {
+            return Ok(());
+        };
         iceberg.invalidate();
         iceberg.publish(&mut self.applier, None)
     }
@@ -63,9 +70,15 @@ impl Pipeline {
     /// Fails if DuckDB or a mapping fails. The work may have been committed; calling again is safe.
     pub fn sync_tiers(&mut self) -> Result<()> {
         self.applier.reconcile()?;
-        let Some(lake_tier) = &mut self.lake_tier else { return tiers::make_move(&mut self.applier) };
+        let Some(lake_tier) = &mut self.lake_tier else {
+            return tiers::make_move(&mut self.applier);
+        };
         let synced = lake_tier.sync(&mut self.applier);
-        if let Some(iceberg) = self.iceberg.as_mut().filter(|iceberg| iceberg.is_due(&self.applier)) {
+        if let Some(iceberg) = self
+            .iceberg
+            .as_mut()
+            .filter(|iceberg| iceberg.is_due(&self.applier))
+        {
             // The status shows a failure, and the next flush or maintenance retries.
             drop(iceberg.publish(&mut self.applier, None));
         }
@@ -89,7 +102,9 @@ impl Pipeline {
     /// # Errors
     /// Fails if the transaction fails. The next flush tries again.
     pub fn back_up_hot_tier(&mut self) -> Result<()> {
-        self.lake_tier.as_ref().map_or(Ok(()), |lake_tier| backup::update(&mut self.applier, lake_tier.hot_target()))
+        self.lake_tier.as_ref().map_or(Ok(()), |lake_tier| {
+            backup::update(&mut self.applier, lake_tier.hot_target())
+        })
     }
 
     /// Releases the mirror, so that another process can attach it.
@@ -102,12 +117,22 @@ impl Pipeline {
             state::release(cx.sink.connection(), cx.state.version)?;
             cx.set_commit_message("detached")
         };
-        let released = self.applier.reconcile().and_then(|()| self.applier.transaction(release));
+        let released = self
+            .applier
+            .reconcile()
+            .and_then(|()| self.applier.transaction(release));
         // The next attach in this process must not find the schemas of lost commits cached.
         let connection = self.applier.connection();
-        let restart =
-            |continuity: &mut Continuity| continuity.discontinuity().map(|_| continuity.restart(&connection.session));
-        let released = connection.with_continuity(restart).flatten().unwrap_or(Ok(())).and(released);
+        let restart = |continuity: &mut Continuity| {
+            continuity
+                .discontinuity()
+                .map(|_| continuity.restart(&connection.session))
+        };
+        let released = connection
+            .with_continuity(restart)
+            .flatten()
+            .unwrap_or(Ok(()))
+            .and(released);
         match &released {
             Ok(()) => tracing::info!(version = self.applier.version().0, "mirror detached"),
             Err(error) => tracing::warn!(kind = ?error.kind(), "could not release the mirror"),

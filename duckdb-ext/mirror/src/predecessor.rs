@@ -56,8 +56,13 @@ impl Definition {
 
     /// Returns the histories that exist in `target`, each with the name of its source table.
     pub fn histories(&self, session: &Session, target: &Target) -> Vec<(&str, History)> {
-        let histories = self.mappings.iter().filter_map(|(table, mapping)| Some((table, mapping.history().ok()??)));
-        histories.filter(|(_, history)| target.columns(session, &history.name).is_some()).collect()
+        let histories = self
+            .mappings
+            .iter()
+            .filter_map(|(table, mapping)| Some((table, mapping.history().ok()??)));
+        histories
+            .filter(|(_, history)| target.columns(session, &history.name).is_some())
+            .collect()
     }
 }
 
@@ -84,9 +89,11 @@ impl Predecessor {
             }
             _ => true,
         };
-        match session
-            .with_lakes_paused(|session| session.catalog_query(&others).map(|rows| rows.iter().any(may_have_mirror)))?
-        {
+        match session.with_lakes_paused(|session| {
+            session
+                .catalog_query(&others)
+                .map(|rows| rows.iter().any(may_have_mirror))
+        })? {
             true => session.with_writers_paused(|session| Predecessor::search(session, target, of)),
             false => Ok(None),
         }
@@ -102,14 +109,23 @@ impl Predecessor {
         ))?;
         let mut found = Vec::new();
         for row in rows {
-            let Ok([Some(catalog), Some(kind)]) = <[_; 2]>::try_from(row) else { continue };
+            let Ok([Some(catalog), Some(kind)]) = <[_; 2]>::try_from(row) else {
+                continue;
+            };
             let target = Target::of_database_type(session, &kind, catalog, target.schema.clone())?;
             let state = state::read(session, &target)?;
             if (&state.store, state.branch_id) == (&of.store, of.branch_id) {
-                let version = applied_version(session, &target, of, &state)?.unwrap_or(state.version);
-                found.push(Predecessor { definition: Definition::read(session, &target, version)?, target, state });
+                let version =
+                    applied_version(session, &target, of, &state)?.unwrap_or(state.version);
+                found.push(Predecessor {
+                    definition: Definition::read(session, &target, version)?,
+                    target,
+                    state,
+                });
             }
         }
-        Ok(found.into_iter().max_by_key(|found| found.definition.version))
+        Ok(found
+            .into_iter()
+            .max_by_key(|found| found.definition.version))
     }
 }

@@ -144,7 +144,9 @@ impl Report {
     /// Returns true if a caller that began to wait during attempt `since` should keep waiting:
     /// there were few failures, or no later attempt has failed.
     pub(crate) fn may_have_recovered(&self, since: u64) -> bool {
-        self.retry.is_some_and(|retry| retry.failures < TOLERATED_FAILURES || self.failed_attempt <= since)
+        self.retry.is_some_and(|retry| {
+            retry.failures < TOLERATED_FAILURES || self.failed_attempt <= since
+        })
     }
 
     /// Records an error that keeps the mirror from advancing.
@@ -169,7 +171,8 @@ impl Report {
 
     /// Adds an overdue statement, which the blocked worker cannot report itself.
     pub(crate) fn include_stall(&mut self, message: String) {
-        (self.is_stalled, self.last_error_kind, self.last_error) = (true, Some(Kind::Busy), Some(message));
+        (self.is_stalled, self.last_error_kind, self.last_error) =
+            (true, Some(Kind::Busy), Some(message));
     }
 
     /// Adds the errors of publishing. An error that stops the mirror takes precedence.
@@ -200,7 +203,9 @@ impl Report {
     pub fn visible_state(&self) -> (State, Option<i64>) {
         match (self.state, self.maintenance_retry_ms) {
             (State::Streaming | State::CatchingUp, Some(at_ms)) => (State::Error, Some(at_ms)),
-            (State::Streaming | State::CatchingUp, None) if self.is_iceberg_failing => (State::Error, None),
+            (State::Streaming | State::CatchingUp, None) if self.is_iceberg_failing => {
+                (State::Error, None)
+            }
             (State::Streaming | State::CatchingUp | State::Paused, _) if self.is_stalled => {
                 (State::Error, Some(now_ms()))
             }
@@ -215,8 +220,13 @@ impl Report {
 
     /// Returns the warnings about one table or about all, if there are any.
     pub fn warnings_of(&self, table: Option<&str>) -> Option<String> {
-        let warnings = self.warnings.iter().filter(|warning| table.is_none_or(|table| warning.table == table));
-        warnings.map(|warning| warning.message.clone()).reduce(|all, message| all + "; " + &message)
+        let warnings = self
+            .warnings
+            .iter()
+            .filter(|warning| table.is_none_or(|table| warning.table == table));
+        warnings
+            .map(|warning| warning.message.clone())
+            .reduce(|all, message| all + "; " + &message)
     }
 
     /// Checks that all tables receive changes.
@@ -226,9 +236,10 @@ impl Report {
     pub fn check_tables(&self) -> Result<(), Error> {
         match self.stopped.is_empty() {
             true => Ok(()),
-            false => {
-                Err(Error::input(format!("a table has stopped, and lacks later commits: {}", self.stopped.join("; "))))
-            }
+            false => Err(Error::input(format!(
+                "a table has stopped, and lacks later commits: {}",
+                self.stopped.join("; ")
+            ))),
         }
     }
 
@@ -258,7 +269,11 @@ impl Report {
         self.record_mismatches(applied);
         self.repaired += applied.repaired;
         self.recent.push_back((now, transactions));
-        while self.recent.front().is_some_and(|(at, _)| now.duration_since(*at) > RATE_WINDOW) {
+        while self
+            .recent
+            .front()
+            .is_some_and(|(at, _)| now.duration_since(*at) > RATE_WINDOW)
+        {
             self.recent.pop_front();
         }
     }
@@ -266,8 +281,12 @@ impl Report {
     /// Returns the transactions applied per second over the last ten seconds.
     pub fn rate(&self) -> f64 {
         let now = Instant::now();
-        let recent = self.recent.iter().filter(|(at, _)| now.duration_since(*at) <= RATE_WINDOW);
-        recent.map(|(_, transactions)| *transactions).sum::<u64>() as f64 / RATE_WINDOW.as_secs_f64()
+        let recent = self
+            .recent
+            .iter()
+            .filter(|(at, _)| now.duration_since(*at) <= RATE_WINDOW);
+        recent.map(|(_, transactions)| *transactions).sum::<u64>() as f64
+            / RATE_WINDOW.as_secs_f64()
     }
 }
 
@@ -277,15 +296,26 @@ pub(crate) static TABLE_CHANGES: AtomicU64 = AtomicU64::new(0);
 /// Collects the status of an applier's tables, and returns a function that stores it in a report.
 pub fn report_tables(applier: &Applier) -> impl FnOnce(&mut Report) + use<> {
     let (altered, mapper) = (applier.state().altered_columns(), &applier.state().mapper);
-    let stopped = mapper.stopped().values().map(|stopped| stopped.reason.clone()).collect();
-    let (mappings, lineage) = (mapper.mappings().clone(), Arc::new(mapper.lineage().clone()));
+    let stopped = mapper
+        .stopped()
+        .values()
+        .map(|stopped| stopped.reason.clone())
+        .collect();
+    let (mappings, lineage) = (
+        mapper.mappings().clone(),
+        Arc::new(mapper.lineage().clone()),
+    );
     let warnings = warnings::collect(applier);
     move |report| {
         report.warnings = warnings;
         report.table_changes += 1;
         TABLE_CHANGES.fetch_add(1, Ordering::SeqCst);
-        (report.altered_columns, report.stopped, report.mappings, report.lineage) =
-            (altered, stopped, mappings, lineage)
+        (
+            report.altered_columns,
+            report.stopped,
+            report.mappings,
+            report.lineage,
+        ) = (altered, stopped, mappings, lineage)
     }
 }
 
@@ -297,7 +327,10 @@ mod tests {
     fn an_attempt_that_began_before_the_wait_is_not_reported() {
         let fail = |report: &mut Report| {
             let failures = report.retry.map_or(0, |retry| retry.failures) + 1;
-            report.record_failure(&Error::input("it is detached"), Some(Retry { failures, at_ms: 0 }));
+            report.record_failure(
+                &Error::input("it is detached"),
+                Some(Retry { failures, at_ms: 0 }),
+            );
         };
         let mut report = Report::default();
         for _ in 0..10 {
@@ -316,7 +349,10 @@ mod tests {
         fail(&mut report);
         assert!(report.may_have_recovered(since), "that try was under way");
         report.begin_attempt();
-        assert!(report.may_have_recovered(since), "the next one is about to tell");
+        assert!(
+            report.may_have_recovered(since),
+            "the next one is about to tell"
+        );
         fail(&mut report);
         assert!(!report.may_have_recovered(since));
     }
@@ -326,7 +362,10 @@ mod tests {
         let mut report = Report::default();
         for failures in 1..=TOLERATED_FAILURES {
             report.begin_attempt();
-            report.record_failure(&Error::input("another client committed first"), Some(Retry { failures, at_ms: 0 }));
+            report.record_failure(
+                &Error::input("another client committed first"),
+                Some(Retry { failures, at_ms: 0 }),
+            );
             assert_eq!(report.may_have_recovered(0), failures < TOLERATED_FAILURES);
         }
     }

@@ -30,18 +30,31 @@ pub struct Verified {
 pub fn verify(mirror: &Mirror) -> Result<Vec<Verified>> {
     let (sources, mut results) = mirror.with_applier(|applier| {
         let (state, version) = (applier.state(), applier.version());
-        let stopped = |name: &String| Verified { name: name.clone(), version, rows: None, result: "stopped" };
+        let stopped = |name: &String| Verified {
+            name: name.clone(),
+            version,
+            rows: None,
+            result: "stopped",
+        };
         let sources = Vec::from_iter(state.tables.iter().map(|table| table.source.clone()));
-        Ok((sources, Vec::from_iter(state.mapper.stopped().keys().map(stopped))))
+        Ok((
+            sources,
+            Vec::from_iter(state.mapper.stopped().keys().map(stopped)),
+        ))
     })?;
     for source in sources {
         let (verified, tables) = mirror.with_pipeline(move |pipeline| {
             let verified = verify_subject(&mut pipeline.applier, &Subject::Table(source))?;
-            let is_reloaded = verified.as_ref().is_some_and(|table| table.result != "equal");
+            let is_reloaded = verified
+                .as_ref()
+                .is_some_and(|table| table.result != "equal");
             if is_reloaded {
                 pipeline.publish_inventory(InventoryTrigger::Maintenance)?;
             }
-            Ok((verified, is_reloaded.then(|| report_tables(&pipeline.applier))))
+            Ok((
+                verified,
+                is_reloaded.then(|| report_tables(&pipeline.applier)),
+            ))
         })?;
         if let Some(tables) = tables {
             mirror.update(|report| {
@@ -55,9 +68,16 @@ pub fn verify(mirror: &Mirror) -> Result<Vec<Verified>> {
         results.extend(mirror.with_applier(move |applier| verify_view(applier, name))?);
     }
     // `maniac verify` may attach first, and must report what that has repaired.
-    let repairs = mirror.with_pipeline(|pipeline| Ok(std::mem::take(&mut pipeline.audit.repairs)))?;
-    for verified in results.iter_mut().filter(|verified| verified.result == "equal") {
-        verified.result = repairs.get(&verified.name).copied().unwrap_or(verified.result);
+    let repairs =
+        mirror.with_pipeline(|pipeline| Ok(std::mem::take(&mut pipeline.audit.repairs)))?;
+    for verified in results
+        .iter_mut()
+        .filter(|verified| verified.result == "equal")
+    {
+        verified.result = repairs
+            .get(&verified.name)
+            .copied()
+            .unwrap_or(verified.result);
     }
     Ok(results)
 }
@@ -70,21 +90,50 @@ pub fn check_tables(mirror: &Mirror) -> Result<()> {
     if mirror.report().stopped.is_empty() {
         return Ok(());
     }
-    mirror.update(mirror.with_applier(|applier| applier.restart_tables_now().map(|()| report_tables(applier)))?);
+    mirror.update(mirror.with_applier(|applier| {
+        applier
+            .restart_tables_now()
+            .map(|()| report_tables(applier))
+    })?);
     mirror.report().check_tables()
 }
 
 fn verify_view(applier: &mut Applier, name: String) -> Result<Option<Verified>> {
     applier.reconcile()?;
-    if applier.materialized_views().iter().any(|view| view.name == name && !view.is_live) {
-        return Ok(Some(Verified { name, version: applier.version(), rows: None, result: "stopped" }));
+    if applier
+        .materialized_views()
+        .iter()
+        .any(|view| view.name == name && !view.is_live)
+    {
+        return Ok(Some(Verified {
+            name,
+            version: applier.version(),
+            rows: None,
+            result: "stopped",
+        }));
     }
     verify_subject(applier, &Subject::View(name))
 }
 
 fn verify_subject(applier: &mut Applier, subject: &Subject) -> Result<Option<Verified>> {
     applier.reconcile()?;
-    let Some(Comparison { name, rows, is_equal }) = subject.compare(applier)? else { return Ok(None) };
-    let result = if is_equal { "equal" } else { subject.repair(applier)? };
-    Ok(Some(Verified { name, version: applier.version(), rows, result }))
+    let Some(Comparison {
+        name,
+        rows,
+        is_equal,
+    }) = subject.compare(applier)?
+    else {
+        return Ok(None);
+    };
+    let result = if is_equal {
+        "equal"
+    } else {
+        subject.repair(applier)?
+    };
+    Ok(Some(Verified {
+        name,
+        version: applier.version(),
+        rows,
+        result,
+    }))
 }

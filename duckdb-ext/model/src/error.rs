@@ -7,7 +7,10 @@ pub type Result<T> = std::result::Result<T, Error>;
 
 /// A failure of a mirror or a SQL function. Messages may contain row values: log [`Error::kind`].
 #[derive(Debug, thiserror::Error)]
-#[allow(missing_docs, reason = "the message of each variant explains its fields")]
+#[allow(
+    missing_docs,
+    reason = "the message of each variant explains its fields"
+)]
 pub enum Error {
     /// An argument or a setting is invalid.
     #[error("{0}")]
@@ -20,10 +23,18 @@ pub enum Error {
         "the changes of version {version} cannot be read: {reason}. The mirror stays at the previous version, and resumes when \
          the source can be read again"
     )]
-    Unreadable { version: maniac_base::Version, reason: String },
+    Unreadable {
+        version: maniac_base::Version,
+        reason: String,
+    },
     /// One of the extension's statements failed in DuckDB.
     #[error("{message} (in: {statement})")]
-    Database { class: ErrorClass, cause: Option<DatabaseCause>, message: String, statement: String },
+    Database {
+        class: ErrorClass,
+        cause: Option<DatabaseCause>,
+        message: String,
+        statement: String,
+    },
     /// A batch inserts a key that the mirror of this source table already has. The table is
     /// reloaded.
     #[error("table {table} has drifted from its source: {message}")]
@@ -49,16 +60,31 @@ pub enum Error {
          row in the source and try again (with CALL maniac_resume where the mirror is attached), or attach with \
          on_mismatch := 'widen' or 'null'"
     )]
-    TypeMismatch { table: String, column: String, key: String, value: String, wanted: String },
+    TypeMismatch {
+        table: String,
+        column: String,
+        key: String,
+        value: String,
+        wanted: String,
+    },
     /// An expression of a mapping fails on a row, and `on_mismatch` says to stop.
     #[error(
         "{column} of table {table} can't be computed for the row {key}: {reason}. Repair the row in the source and try again \
          (with CALL maniac_resume where the mirror is attached), change the mapping, or attach with on_mismatch := 'null'"
     )]
-    Transform { table: String, column: String, key: String, reason: String },
+    Transform {
+        table: String,
+        column: String,
+        key: String,
+        reason: String,
+    },
     /// A mapping is invalid for its table. `key` names the setting at fault.
     #[error("the mapping of table {table} doesn't fit: {key}: {message}")]
-    Mapping { table: String, key: String, message: String },
+    Mapping {
+        table: String,
+        key: String,
+        message: String,
+    },
     /// A table might reveal a column that a mapping conceals.
     #[error("table {table} is held back: {reason}")]
     HeldBack { table: String, reason: String },
@@ -110,17 +136,31 @@ impl Error {
     /// Describes the error for a log, which must not contain the values of rows.
     pub fn without_values(&self) -> String {
         match self {
-            Error::Fenced(_) | Error::Gone(_) | Error::NewerFormat(_) | Error::HistoryPruned(_) | Error::Expired(_) => {
-                self.to_string()
-            }
-            Error::TypeMismatch { table, column, wanted, .. } => format!(
+            Error::Fenced(_)
+            | Error::Gone(_)
+            | Error::NewerFormat(_)
+            | Error::HistoryPruned(_)
+            | Error::Expired(_) => self.to_string(),
+            Error::TypeMismatch {
+                table,
+                column,
+                wanted,
+                ..
+            } => format!(
                 "a value in column {column} of table {table} is not a {wanted}: repair it, or change on_mismatch"
             ),
             Error::Transform { table, column, .. } => {
-                format!("{column} of table {table} cannot be computed for a row: repair it, or change the mapping")
+                format!(
+                    "{column} of table {table} cannot be computed for a row: repair it, or change the mapping"
+                )
             }
-            Error::Database { class, .. } => format!("DuckDB has failed ({class:?}): see maniac_status()"),
-            _ => format!("an error of the kind '{}': see maniac_status()", self.kind().codes().name),
+            Error::Database { class, .. } => {
+                format!("DuckDB has failed ({class:?}): see maniac_status()")
+            }
+            _ => format!(
+                "an error of the kind '{}': see maniac_status()",
+                self.kind().codes().name
+            ),
         }
     }
 
@@ -150,7 +190,13 @@ impl Error {
 
     /// Returns true if DuckDB's statement was interrupted.
     pub fn is_interrupt(&self) -> bool {
-        matches!(self, Error::Database { class: ErrorClass::Interrupt, .. })
+        matches!(
+            self,
+            Error::Database {
+                class: ErrorClass::Interrupt,
+                ..
+            }
+        )
     }
 
     /// Returns true if the `on_mismatch` policy has stopped the mirror at a value.
@@ -161,9 +207,14 @@ impl Error {
     /// Turns a primary key violation while writing `table` into [`Error::DuplicateKey`].
     pub fn of_rows(self, table: &str) -> Error {
         match self {
-            Error::Database { cause: Some(DatabaseCause::DuplicateKey), message, .. } => {
-                Error::DuplicateKey { table: table.to_string(), message }
-            }
+            Error::Database {
+                cause: Some(DatabaseCause::DuplicateKey),
+                message,
+                ..
+            } => Error::DuplicateKey {
+                table: table.to_string(),
+                message,
+            },
             other => other,
         }
     }
@@ -175,7 +226,10 @@ impl Error {
 
     /// Returns an [`Error::Source`] that keeps the kind of a store's error.
     pub fn with_kind(kind: Kind, message: impl ToString) -> Error {
-        Error::Source { kind, message: message.to_string() }
+        Error::Source {
+            kind,
+            message: message.to_string(),
+        }
     }
 
     /// Returns the kind, which says what the user can do about the error.
@@ -214,13 +268,21 @@ impl Error {
 
     /// Returns true if DuckDB failed for a reason outside the statement, so a retry may succeed.
     pub fn is_transient(&self) -> bool {
-        matches!(self, Error::Database { class: ErrorClass::Interrupt | ErrorClass::Io | ErrorClass::Transaction, .. })
+        matches!(
+            self,
+            Error::Database {
+                class: ErrorClass::Interrupt | ErrorClass::Io | ErrorClass::Transaction,
+                ..
+            }
+        )
     }
 
     /// Returns the message. For a DuckDB error, returns its first line without the statement.
     pub fn summary(&self) -> String {
         match self {
-            Error::Database { message, .. } => message.lines().next().unwrap_or_default().to_string(),
+            Error::Database { message, .. } => {
+                message.lines().next().unwrap_or_default().to_string()
+            }
             error => error.to_string(),
         }
     }

@@ -146,7 +146,14 @@ impl<T: SqlPart> SqlPart for &T {}
 macro_rules! sql_parts {
     ($($part:ty),*) => { $(impl SqlPart for $part {})* };
 }
-sql_parts!(Sql, Ident<'_>, &'static str, bool, f64, maniac_base::Version);
+sql_parts!(
+    Sql,
+    Ident<'_>,
+    &'static str,
+    bool,
+    f64,
+    maniac_base::Version
+);
 sql_parts!(u8, u16, u32, u64, u128, usize, i32, i64, i128);
 
 /// The text of a statement that may be run: [`Sql`] or a string constant.
@@ -174,7 +181,9 @@ pub struct Ident<'a>(pub &'a str);
 impl fmt::Display for Ident<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         // Quoting each piece doubles the quotes between the pieces.
-        self.0.split('"').try_for_each(|piece| write!(f, "\"{piece}\""))
+        self.0
+            .split('"')
+            .try_for_each(|piece| write!(f, "\"{piece}\""))
     }
 }
 
@@ -190,7 +199,10 @@ pub fn literal(text: &str) -> Sql {
 
 /// Returns a comma-separated list of string literals, as `IN (...)` takes it.
 pub fn literals(texts: impl IntoIterator<Item = impl AsRef<str>>) -> Sql {
-    texts.into_iter().map(|text| literal(text.as_ref())).joined(", ")
+    texts
+        .into_iter()
+        .map(|text| literal(text.as_ref()))
+        .joined(", ")
 }
 
 /// Joins the fragments of an iterator.
@@ -229,15 +241,27 @@ mod tests {
     fn macro_takes_the_arguments_of_format() {
         const KEYWORD: &str = "FROM";
         let (table, count) = (ident("t"), 7);
-        assert_eq!(sql!("{KEYWORD} {table}, {table} LIMIT {count:02}"), r#"FROM "t", "t" LIMIT 07"#);
-        assert_eq!(sql!("{0} {1} {0} {sum}", 1.5, count == 7, sum = count + 1), "1.5 true 1.5 8");
+        assert_eq!(
+            sql!("{KEYWORD} {table}, {table} LIMIT {count:02}"),
+            r#"FROM "t", "t" LIMIT 07"#
+        );
+        assert_eq!(
+            sql!("{0} {1} {0} {sum}", 1.5, count == 7, sum = count + 1),
+            "1.5 true 1.5 8"
+        );
         assert_eq!(sql!("{{a: {count}}} {{{table}}}"), r#"{a: 7} {"t"}"#);
-        assert_eq!(sql!("({})", (1..3).map(|n| sql!("c{n}")).joined(", ")), "(c1, c2)");
+        assert_eq!(
+            sql!("({})", (1..3).map(|n| sql!("c{n}")).joined(", ")),
+            "(c1, c2)"
+        );
     }
 
     #[test]
     fn serialized_form_is_a_string() {
         assert_eq!(serde_json::to_string(&literal("a")).unwrap(), r#""'a'""#);
-        assert_eq!(serde_json::from_str::<Sql>(r#""'a'""#).unwrap(), literal("a"));
+        assert_eq!(
+            serde_json::from_str::<Sql>(r#""'a'""#).unwrap(),
+            literal("a")
+        );
     }
 }

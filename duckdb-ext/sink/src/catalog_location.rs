@@ -24,16 +24,37 @@ impl CatalogLocation {
     pub(crate) fn resolve(session: &Session, lake: &str) -> Result<CatalogLocation> {
         let settings = sql!("FROM ducklake_settings({})", literal(lake));
         // No function reports the location, but DuckLake puts it into the message for this time.
-        let probe = sql!("FROM {}.main.t AT (TIMESTAMP => {})", ident(lake), literal("<{METADATA_CATALOG}>"));
-        let named = session.bind(&probe).err().and_then(|error| quoted_catalog(&error));
+        let probe = sql!(
+            "FROM {}.main.t AT (TIMESTAMP => {})",
+            ident(lake),
+            literal("<{METADATA_CATALOG}>")
+        );
+        let named = session
+            .bind(&probe)
+            .err()
+            .and_then(|error| quoted_catalog(&error));
         let is_named = named.is_some();
-        let row = session.query(&sql!("SELECT catalog_type, data_path {settings}"))?.concat();
+        let row = session
+            .query(&sql!("SELECT catalog_type, data_path {settings}"))?
+            .concat();
         let is_postgres = row[0].as_deref() == Some("postgres");
-        let has_remote_files = row[1].as_ref().is_some_and(|path| path.contains("://") && !path.starts_with("file:"));
+        let has_remote_files = row[1]
+            .as_ref()
+            .is_some_and(|path| path.contains("://") && !path.starts_with("file:"));
         let default_schema = if is_postgres { "public" } else { "main" };
-        let (catalog, schema) = named.unwrap_or_else(|| (format!("__ducklake_metadata_{lake}"), default_schema.into()));
-        let location = CatalogLocation { catalog, schema, is_postgres, is_sqlite: false, has_remote_files };
-        let snapshot = session.value(&sql!("SELECT id::VARCHAR FROM {}.main.current_snapshot()", ident(lake)))?;
+        let (catalog, schema) =
+            named.unwrap_or_else(|| (format!("__ducklake_metadata_{lake}"), default_schema.into()));
+        let location = CatalogLocation {
+            catalog,
+            schema,
+            is_postgres,
+            is_sqlite: false,
+            has_remote_files,
+        };
+        let snapshot = session.value(&sql!(
+            "SELECT id::VARCHAR FROM {}.main.current_snapshot()",
+            ident(lake)
+        ))?;
         // The default location may belong to another lake, which has another data path.
         let verified = session.value(&sql!(
             "SELECT typeof(snapshot_time) FROM {} WHERE snapshot_id >= {} AND ({is_named} OR (SELECT data_path {settings}) IN \
@@ -44,7 +65,10 @@ impl CatalogLocation {
         ));
         match verified {
             // DuckLake reports the type `duckdb` for a file that DuckDB has recognized as SQLite's.
-            Ok(Some(time_type)) => Ok(CatalogLocation { is_sqlite: time_type == "VARCHAR", ..location }),
+            Ok(Some(time_type)) => Ok(CatalogLocation {
+                is_sqlite: time_type == "VARCHAR",
+                ..location
+            }),
             Err(error) if is_named => Err(error),
             _ => Err(Error::input(format!(
                 "the catalog of the lake {lake} is not in {}, and a mirror must read it: attach the lake without \

@@ -29,7 +29,9 @@ pub struct Connection {
 impl Connection {
     /// Calls `work` if the target is in a lake.
     pub fn with_continuity<T>(&self, work: impl FnOnce(&mut Continuity) -> T) -> Option<T> {
-        self.continuity.as_ref().map(|continuity| work(&mut continuity.lock()))
+        self.continuity
+            .as_ref()
+            .map(|continuity| work(&mut continuity.lock()))
     }
 
     /// Returns true if `name` is a table, and not a view, in the mirror's schema.
@@ -42,7 +44,8 @@ impl Connection {
     /// # Errors
     /// Fails if it does not, or if it cannot be read.
     pub fn verify(&self) -> Result<()> {
-        self.with_continuity(|continuity| continuity.verify(&self.session)).unwrap_or(Ok(()))
+        self.with_continuity(|continuity| continuity.verify(&self.session))
+            .unwrap_or(Ok(()))
     }
 
     /// Begins a transaction.
@@ -50,8 +53,11 @@ impl Connection {
     /// # Errors
     /// Fails if a transaction is already open or the database is unusable.
     pub fn begin(&self) -> Result<()> {
-        self.with_continuity(|continuity| continuity.begin(&self.session)).transpose()?;
-        self.session.run_recurring("BEGIN").map(|_| SchemaPin::install(&self.session, &self.target))
+        self.with_continuity(|continuity| continuity.begin(&self.session))
+            .transpose()?;
+        self.session
+            .run_recurring("BEGIN")
+            .map(|_| SchemaPin::install(&self.session, &self.target))
     }
 
     /// Commits or rolls back the transaction.
@@ -62,13 +68,20 @@ impl Connection {
     pub fn end(&self, commit: bool) -> Result<()> {
         let run = || self.session.run_recurring("COMMIT").map(drop);
         let checked = |continuity: &mut Continuity| continuity.commit(&self.session, run);
-        let ended = if commit { self.with_continuity(checked).unwrap_or_else(run) } else { Ok(()) };
+        let ended = if commit {
+            self.with_continuity(checked).unwrap_or_else(run)
+        } else {
+            Ok(())
+        };
         if !commit || ended.is_err() {
             // ROLLBACK fails if the transaction has already ended, which is harmless.
             let rolled_back = self.session.run("ROLLBACK");
-            let is_stuck = rolled_back.is_err_and(|error| error.database_cause() == Some(&DatabaseCause::Invalidated));
+            let is_stuck = rolled_back
+                .is_err_and(|error| error.database_cause() == Some(&DatabaseCause::Invalidated));
             // Closing the connection would roll back again, and that failure aborts the process.
-            if is_stuck && self.with_continuity(|continuity| continuity.is_on_server()) == Some(true) {
+            if is_stuck
+                && self.with_continuity(|continuity| continuity.is_on_server()) == Some(true)
+            {
                 self.session.leak_connection();
             }
             self.locators.clear();
@@ -86,7 +99,11 @@ pub fn repeat_aborted<T>(mut transaction: impl FnMut() -> Result<T>) -> Result<T
     const MAX_ATTEMPTS: u32 = 20;
     for _ in 1..MAX_ATTEMPTS {
         let outcome = transaction();
-        match outcome.as_ref().err().and_then(|error| error.database_cause()) {
+        match outcome
+            .as_ref()
+            .err()
+            .and_then(|error| error.database_cause())
+        {
             Some(cause @ (DatabaseCause::SchemaReloaded | DatabaseCause::SnapshotTaken)) => {
                 tracing::debug!(?cause, "repeating a transaction");
             }

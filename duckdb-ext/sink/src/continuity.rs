@@ -48,7 +48,10 @@ impl Discontinuity {
             Discontinuity::MissingFiles => "lists files that are missing",
         };
         let (lake, mirror) = (&target.catalog, target.display_name());
-        Error::with_kind(Kind::Unavailable, format!("the catalog of {lake} {event}: {mirror} repairs itself"))
+        Error::with_kind(
+            Kind::Unavailable,
+            format!("the catalog of {lake} {event}: {mirror} repairs itself"),
+        )
     }
 }
 
@@ -160,7 +163,10 @@ impl Continuity {
         }
         self.check_restored(session)?;
         // A commit that is still under way cannot succeed once its snapshot id is taken.
-        let next = Snapshot { id: self.anchor.id + 1, ..self.anchor };
+        let next = Snapshot {
+            id: self.anchor.id + 1,
+            ..self.anchor
+        };
         let added = session.in_transaction(|| self.add_snapshot(session, next, 0));
         self.check_commits(session)?;
         if self.anchor.id < next.id {
@@ -179,7 +185,10 @@ impl Continuity {
 
     /// Returns true if an applier has written to the mirror that attached later than this one.
     pub fn has_successor(&self, session: &Session) -> Result<bool> {
-        let later = sql!("(TRY_CAST(commit_extra_info AS JSON)->>'attached_ms')::BIGINT > {}", self.attached_ms);
+        let later = sql!(
+            "(TRY_CAST(commit_extra_info AS JSON)->>'attached_ms')::BIGINT > {}",
+            self.attached_ms
+        );
         Ok(!self.is_on_server || self.has_label(session, &self.label, &later)?)
     }
 
@@ -187,7 +196,8 @@ impl Continuity {
         if self.is_in_doubt {
             self.verify(session)?;
         }
-        (self.transactions, self.began_ms, self.is_marked) = (self.transactions + 1, now_ms(), false);
+        (self.transactions, self.began_ms, self.is_marked) =
+            (self.transactions + 1, now_ms(), false);
         self.files.begin();
         self.outcome()
     }
@@ -195,16 +205,27 @@ impl Continuity {
     /// Returns the members to add to the current transaction's `extra_info`.
     pub(crate) fn mark_transaction(&mut self) -> String {
         self.is_marked = true;
-        if self.is_on_server { self.mark() } else { String::new() }
+        if self.is_on_server {
+            self.mark()
+        } else {
+            String::new()
+        }
     }
 
     fn mark(&self) -> String {
-        format!(", \"attached_ms\": {}, \"transaction\": \"{}\"", self.attached_ms, self.transactions)
+        format!(
+            ", \"attached_ms\": {}, \"transaction\": \"{}\"",
+            self.attached_ms, self.transactions
+        )
     }
 
     /// Runs `commit` if the transaction continues the lake's state. The check comes last, because a
     /// later failover breaks the transaction's own connection.
-    pub(crate) fn commit(&mut self, session: &Session, commit: impl FnOnce() -> Result<()>) -> Result<()> {
+    pub(crate) fn commit(
+        &mut self,
+        session: &Session,
+        commit: impl FnOnce() -> Result<()>,
+    ) -> Result<()> {
         if !self.is_marked {
             return commit();
         }
@@ -214,8 +235,9 @@ impl Continuity {
         }
         self.files.save_new(session, self.began_ms)?;
         let before = self.last_committed(session)?;
-        commit()
-            .inspect_err(|error| self.is_in_doubt |= error.database_cause() != Some(&DatabaseCause::SnapshotTaken))?;
+        commit().inspect_err(|error| {
+            self.is_in_doubt |= error.database_cause() != Some(&DatabaseCause::SnapshotTaken)
+        })?;
         // A transaction without changes creates no snapshot.
         self.unseen_mark = (self.last_committed(session).ok() != Some(before)).then(|| self.mark());
         Ok(())
@@ -223,63 +245,98 @@ impl Continuity {
 
     /// Fails while a dump of the catalog is being restored, which adds primary keys after all rows.
     fn check_restored(&self, session: &Session) -> Result<()> {
-        let Some(location) = &self.files.target.location else { return Ok(()) };
+        let Some(location) = &self.files.target.location else {
+            return Ok(());
+        };
         let query = sql!(
             "SELECT (count(*) = 3)::text FROM pg_index JOIN pg_class c ON c.oid = indrelid \
              JOIN pg_namespace n ON n.oid = relnamespace WHERE indisprimary AND nspname = {} \
              AND relname IN ('ducklake_data_file', 'ducklake_snapshot', 'ducklake_snapshot_changes')",
             literal(&location.schema)
         );
-        let has_keys =
-            session.value(&sql!("FROM postgres_query({}, {})", literal(&location.catalog), literal(query.as_str())))?;
+        let has_keys = session.value(&sql!(
+            "FROM postgres_query({}, {})",
+            literal(&location.catalog),
+            literal(query.as_str())
+        ))?;
         let message = format!(
             "the catalog of {} lacks its primary keys: the mirror waits until its restore has finished",
             self.files.target.catalog
         );
-        if has_keys.as_deref() == Some("true") { Ok(()) } else { Err(Error::with_kind(Kind::Unavailable, message)) }
+        if has_keys.as_deref() == Some("true") {
+            Ok(())
+        } else {
+            Err(Error::with_kind(Kind::Unavailable, message))
+        }
     }
 
     fn outcome(&self) -> Result<()> {
-        self.discontinuity.map_or(Ok(()), |reason| Err(reason.error(&self.files.target)))
+        self.discontinuity
+            .map_or(Ok(()), |reason| Err(reason.error(&self.files.target)))
     }
 
     fn check_commits(&mut self, session: &Session) -> Result<()> {
         self.outcome()?;
         if self.is_on_server {
-            self.discontinuity = self.advance_anchor(session).map_err(|error| match self.read_attachment(session) {
-                Ok(None) => {
-                    let lake = &self.files.target.catalog;
-                    Error::input(format!("{lake} is detached: attach it again, and the mirror resumes"))
+            self.discontinuity = self.advance_anchor(session).map_err(|error| {
+                match self.read_attachment(session) {
+                    Ok(None) => {
+                        let lake = &self.files.target.catalog;
+                        Error::input(format!(
+                            "{lake} is detached: attach it again, and the mirror resumes"
+                        ))
+                    }
+                    _ => error,
                 }
-                _ => error,
             })?;
             self.has_lost_ids = self.discontinuity.is_some();
-        } else if self.read_attachment(session)?.is_some_and(|now| Some(now) != self.attachment) {
+        } else if self
+            .read_attachment(session)?
+            .is_some_and(|now| Some(now) != self.attachment)
+        {
             self.interrupt(Discontinuity::Unproven);
         }
         self.outcome()
     }
 
     fn advance_anchor(&mut self, session: &Session) -> Result<Option<Discontinuity>> {
-        let (anchor, (snapshots, has_mark)) = (self.anchor, self.snapshots_from(session, self.anchor.id)?);
+        let (anchor, (snapshots, has_mark)) =
+            (self.anchor, self.snapshots_from(session, self.anchor.id)?);
         let found = snapshots.first().filter(|first| first.id == anchor.id);
-        let Some(newest) = snapshots.last().filter(|_| found.is_none_or(|found| found.time_us == anchor.time_us))
+        let Some(newest) = snapshots
+            .last()
+            .filter(|_| found.is_none_or(|found| found.time_us == anchor.time_us))
         else {
             let mark = self.unseen_mark.as_ref();
-            let is_spliced = mark.map_or(Ok(false), |mark| self.has_label(session, mark, &Sql::new("true")))?;
-            return Ok(Some(if is_spliced { Discontinuity::Spliced } else { Discontinuity::SetBack }));
+            let is_spliced = mark.map_or(Ok(false), |mark| {
+                self.has_label(session, mark, &Sql::new("true"))
+            })?;
+            return Ok(Some(if is_spliced {
+                Discontinuity::Spliced
+            } else {
+                Discontinuity::SetBack
+            }));
         };
         if has_mark || found.is_some() && self.unseen_mark.is_none() {
             (self.anchor, self.unseen_mark) = (*newest, None);
             return Ok(None);
         }
         let has_gaps = newest.id - anchor.id >= snapshots.len() as i64;
-        Ok(Some(if has_gaps { Discontinuity::Unproven } else { Discontinuity::SetBack }))
+        Ok(Some(if has_gaps {
+            Discontinuity::Unproven
+        } else {
+            Discontinuity::SetBack
+        }))
     }
 
     /// Returns the snapshots from `first` on in order, and whether one has the unseen mark.
     fn snapshots_from(&self, session: &Session, first: i64) -> Result<(Vec<Snapshot>, bool)> {
-        let (catalog, mark) = (&self.files.catalog, self.unseen_mark.as_deref().map_or(Sql::new("NULL"), literal));
+        let (catalog, mark) = (
+            &self.files.catalog,
+            self.unseen_mark
+                .as_deref()
+                .map_or(Sql::new("NULL"), literal),
+        );
         let rows = session.query(&sql!(
             "SELECT snapshot_id::VARCHAR, epoch_us(snapshot_time)::VARCHAR, schema_version::VARCHAR, \
              next_catalog_id::VARCHAR, next_file_id::VARCHAR FROM {catalog}.ducklake_snapshot WHERE snapshot_id >= {first} \
@@ -290,7 +347,13 @@ impl Continuity {
         let snapshots = rows.iter().filter(|row| row[0].is_some()).map(|row| {
             let [id, time_us, schema_version, next_catalog_id, next_file_id] =
                 std::array::from_fn(|at| number(row, at));
-            Snapshot { id, time_us, schema_version, next_catalog_id, next_file_id }
+            Snapshot {
+                id,
+                time_us,
+                schema_version,
+                next_catalog_id,
+                next_file_id,
+            }
         });
         let mut snapshots: Vec<Snapshot> = snapshots.collect();
         snapshots.sort_by_key(|snapshot| snapshot.id);
@@ -300,10 +363,15 @@ impl Continuity {
 
     fn newest(&self, session: &Session) -> Result<Snapshot> {
         let target = &self.files.target;
-        let id =
-            session.query(&sql!("SELECT id::VARCHAR FROM ducklake_current_snapshot({})", literal(&target.catalog)))?;
-        let (mut snapshots, _) = self.snapshots_from(session, id.first().map_or(0, |row| number(row, 0)))?;
-        snapshots.pop().ok_or_else(|| Discontinuity::SetBack.error(target))
+        let id = session.query(&sql!(
+            "SELECT id::VARCHAR FROM ducklake_current_snapshot({})",
+            literal(&target.catalog)
+        ))?;
+        let (mut snapshots, _) =
+            self.snapshots_from(session, id.first().map_or(0, |row| number(row, 0)))?;
+        snapshots
+            .pop()
+            .ok_or_else(|| Discontinuity::SetBack.error(target))
     }
 
     fn has_label(&self, session: &Session, text: &str, condition: &Sql) -> Result<bool> {
@@ -318,13 +386,17 @@ impl Continuity {
     /// Returns the last snapshot that this process has committed. It does not ask the catalog.
     fn last_committed(&self, session: &Session) -> Result<Option<i64>> {
         let lake = literal(&self.files.target.catalog);
-        let id = session.value(&sql!("SELECT id::VARCHAR FROM ducklake_last_committed_snapshot({lake})"))?;
+        let id = session.value(&sql!(
+            "SELECT id::VARCHAR FROM ducklake_last_committed_snapshot({lake})"
+        ))?;
         Ok(id.and_then(|id| id.parse().ok()))
     }
 
     fn read_attachment(&self, session: &Session) -> Result<Option<String>> {
         let lake = literal(&self.files.target.catalog);
-        session.value(&sql!("SELECT database_oid::VARCHAR FROM duckdb_databases() WHERE database_name = {lake}"))
+        session.value(&sql!(
+            "SELECT database_oid::VARCHAR FROM duckdb_databases() WHERE database_name = {lake}"
+        ))
     }
 
     /// Skips the ids that the lost commits used, because every DuckLake process caches schemas and
@@ -351,7 +423,10 @@ impl Continuity {
     /// Adds a snapshot that changes nothing, after `skipped` unused ids.
     fn add_snapshot(&self, session: &Session, snapshot: Snapshot, skipped: i64) -> Result<()> {
         // Times must rise with the ids, whatever this machine's clock says.
-        let snapshot = Snapshot { time_us: snapshot.time_us + 1 + skipped.signum(), ..snapshot };
+        let snapshot = Snapshot {
+            time_us: snapshot.time_us + 1 + skipped.signum(),
+            ..snapshot
+        };
         let extra_info = format!("{{{}, \"skipped\": {skipped}}}", self.label);
         MetadataWriter::open(session, &self.files.catalog)?.add_snapshot(snapshot, &extra_info)
     }

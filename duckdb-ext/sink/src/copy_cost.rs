@@ -17,7 +17,11 @@ use maniac_model::source::Extent;
 
 /// The mirror always applies fewer changed rows than this incrementally, which is quick and does
 /// not replace the table. The test feature `copy-all` reloads tables whenever possible.
-pub const MIN_ROWS_FOR_COPY: u64 = if cfg!(feature = "copy-all") { 1 } else { 10_000 };
+pub const MIN_ROWS_FOR_COPY: u64 = if cfg!(feature = "copy-all") {
+    1
+} else {
+    10_000
+};
 
 /// The memory limit in bytes for one transaction's decoded changes to one table.
 const MAX_MEMORY: u64 = 96 << 20;
@@ -26,7 +30,11 @@ const ROW_MEMORY: u64 = 300;
 
 /// Returns true if the changes are too large to decode into memory.
 pub fn is_large(extent: Extent) -> bool {
-    extent.rows.saturating_mul(ROW_MEMORY).saturating_add(extent.bytes) > MAX_MEMORY
+    extent
+        .rows
+        .saturating_mul(ROW_MEMORY)
+        .saturating_add(extent.bytes)
+        > MAX_MEMORY
 }
 
 /// A table's size is estimated again when its changed rows have grown by this percentage.
@@ -93,12 +101,19 @@ impl Costs {
         // Appended rows count only if they double the table. Otherwise a steady writer would add
         // enough rows during each copy to trigger the next, and the lag would grow with the table.
         let growth = size.after.saturating_sub(size.before);
-        let rows = if growth < size.before { rows.saturating_sub(growth) } else { rows };
-        rows.saturating_mul(self.decode).saturating_add(written(rows, size).saturating_mul(self.write))
+        let rows = if growth < size.before {
+            rows.saturating_sub(growth)
+        } else {
+            rows
+        };
+        rows.saturating_mul(self.decode)
+            .saturating_add(written(rows, size).saturating_mul(self.write))
     }
 
     fn copy(&self, size: Size) -> u64 {
-        size.after.saturating_mul(self.copy).saturating_add(self.table)
+        size.after
+            .saturating_mul(self.copy)
+            .saturating_add(self.table)
     }
 
     /// Returns true if reloading the table costs less than applying `rows` changes incrementally.
@@ -124,8 +139,14 @@ impl CopyCosts {
         }
         self.tables.retain(|_, table| !table.copied);
         for table in self.tables.values_mut() {
-            let any = Size { before: table.rows, after: table.rows, at: 0 };
-            table.spent = table.spent.saturating_add(costs.follow(table.rows, table.size.unwrap_or(any)));
+            let any = Size {
+                before: table.rows,
+                after: table.rows,
+                at: 0,
+            };
+            table.spent = table
+                .spent
+                .saturating_add(costs.follow(table.rows, table.size.unwrap_or(any)));
             (table.rows, table.size) = (0, None);
         }
     }
@@ -138,7 +159,15 @@ mod tests {
     use crate::native::COSTS as NATIVE;
 
     fn copies(costs: &Costs, rows: u64, before: u64, after: u64) -> bool {
-        costs.prefer_copy(0, rows, Size { before, after, at: rows })
+        costs.prefer_copy(
+            0,
+            rows,
+            Size {
+                before,
+                after,
+                at: rows,
+            },
+        )
     }
 
     #[cfg(not(feature = "copy-all"))]
@@ -150,9 +179,15 @@ mod tests {
             assert!(copies(costs, 3_000_000, 3_000_000, 0), "delete");
             assert!(copies(costs, 400_000, 3_000_000, 3_000_000));
             assert!(!copies(costs, 100_000, 3_000_000, 3_000_000));
-            assert!(!copies(costs, 1_400_000, 1_600_000, 3_000_000), "new rows that don't double it");
+            assert!(
+                !copies(costs, 1_400_000, 1_600_000, 3_000_000),
+                "new rows that don't double it"
+            );
             assert!(!copies(costs, 9_000, 9_000, 9_000), "that takes no time");
-            assert!(!copies(costs, 1_000_000, 100, 100), "few rows change again and again");
+            assert!(
+                !copies(costs, 1_000_000, 100, 100),
+                "few rows change again and again"
+            );
         }
     }
 
@@ -160,7 +195,11 @@ mod tests {
     #[test]
     fn a_backlog_is_followed_for_as_long_as_a_copy_takes() {
         let mut costs = CopyCosts::default();
-        let size = Size { before: 3_000_000, after: 3_000_000, at: 1 };
+        let size = Size {
+            before: 3_000_000,
+            after: 3_000_000,
+            at: 1,
+        };
         let batches = (0..).take_while(|_| {
             costs.begin(true, &NATIVE);
             let table = costs.tables.entry("t".to_string()).or_default();

@@ -20,7 +20,10 @@ pub(crate) const GONE: &str = "_maniac_gone";
 /// Returns true if the table can have a delta, which requires that no column is named
 /// `_maniac_gone`.
 pub fn is_possible(table: &MirrorTable) -> bool {
-    !table.output_columns().iter().any(|(name, _)| name.eq_ignore_ascii_case(GONE))
+    !table
+        .output_columns()
+        .iter()
+        .any(|(name, _)| name.eq_ignore_ascii_case(GONE))
 }
 
 pub(crate) fn create(connection: &Connection, table: &MirrorTable, name: &str) -> Result<()> {
@@ -29,29 +32,64 @@ pub(crate) fn create(connection: &Connection, table: &MirrorTable, name: &str) -
 
 /// Creates a delta whose `GONE` column has the given type.
 pub(crate) fn create_with(
-    Connection { session, target, .. }: &Connection,
+    Connection {
+        session, target, ..
+    }: &Connection,
     table: &MirrorTable,
     name: &str,
     gone: ColumnType,
 ) -> Result<()> {
-    let typed: Vec<Sql> = table.output_columns().iter().map(|(name, kind)| sql!("{} {kind}", ident(name))).collect();
-    session.run(&sql!("CREATE TABLE {} ({GONE} {gone}, {})", target.table(name), typed.iter().joined(", "))).map(drop)
+    let typed: Vec<Sql> = table
+        .output_columns()
+        .iter()
+        .map(|(name, kind)| sql!("{} {kind}", ident(name)))
+        .collect();
+    session
+        .run(&sql!(
+            "CREATE TABLE {} ({GONE} {gone}, {})",
+            target.table(name),
+            typed.iter().joined(", ")
+        ))
+        .map(drop)
 }
 
 /// Inserts a tombstone for each key.
-pub(crate) fn hide(connection: &Connection, table: &MirrorTable, name: &str, keys: &[&[Value]]) -> Result<()> {
+pub(crate) fn hide(
+    connection: &Connection,
+    table: &MirrorTable,
+    name: &str,
+    keys: &[&[Value]],
+) -> Result<()> {
     add_keys(connection, table, name, keys, (ColumnType::Boolean, 1), "")
 }
 
 /// Inserts a tombstone for each key that is not in the delta yet.
-pub(crate) fn hide_new(connection: &Connection, table: &MirrorTable, name: &str, keys: &[&[Value]]) -> Result<()> {
-    let join = sql!("ANTI JOIN {} USING ({})", connection.target.table(name), table.key_list());
-    add_keys(connection, table, name, keys, (ColumnType::Boolean, 1), &join)
+pub(crate) fn hide_new(
+    connection: &Connection,
+    table: &MirrorTable,
+    name: &str,
+    keys: &[&[Value]],
+) -> Result<()> {
+    let join = sql!(
+        "ANTI JOIN {} USING ({})",
+        connection.target.table(name),
+        table.key_list()
+    );
+    add_keys(
+        connection,
+        table,
+        name,
+        keys,
+        (ColumnType::Boolean, 1),
+        &join,
+    )
 }
 
 /// Inserts the keys with the given `GONE` value. `join` is an optional clause that filters them.
 pub(crate) fn add_keys(
-    Connection { session, target, .. }: &Connection,
+    Connection {
+        session, target, ..
+    }: &Connection,
     table: &MirrorTable,
     name: &str,
     keys: &[&[Value]],
@@ -61,11 +99,30 @@ pub(crate) fn add_keys(
     if keys.is_empty() {
         return Ok(());
     }
-    let rows = keys.iter().map(|key| once(Value::Integer(gone)).chain(key.iter().cloned()).collect()).collect();
-    let (_handle, from) = register_rows(session, delta_table(table, name, kind, table.key_columns()), rows)?;
-    let insert = sql!("INSERT INTO {} ({GONE}, {}) FROM {from} {join}", target.table(name), table.key_list());
-    if target.lake || !join.as_sql().is_empty() { session.run(&insert) } else { session.run_recurring(&insert) }
-        .map(drop)
+    let rows = keys
+        .iter()
+        .map(|key| {
+            once(Value::Integer(gone))
+                .chain(key.iter().cloned())
+                .collect()
+        })
+        .collect();
+    let (_handle, from) = register_rows(
+        session,
+        delta_table(table, name, kind, table.key_columns()),
+        rows,
+    )?;
+    let insert = sql!(
+        "INSERT INTO {} ({GONE}, {}) FROM {from} {join}",
+        target.table(name),
+        table.key_list()
+    );
+    if target.lake || !join.as_sql().is_empty() {
+        session.run(&insert)
+    } else {
+        session.run_recurring(&insert)
+    }
+    .map(drop)
 }
 
 /// Describes a keyless table that consists of `GONE` and `columns`.
@@ -75,19 +132,40 @@ fn delta_table<'t>(
     column_type: ColumnType,
     columns: impl Iterator<Item = &'t MirrorColumn>,
 ) -> MirrorTable {
-    let gone = MirrorColumn { name: GONE.to_string(), column_type, ..MirrorColumn::default() };
-    let (source, columns) = (table.source.clone(), once(gone).chain(columns.cloned()).collect());
-    MirrorTable { source, name: name.to_string(), columns, key: Vec::new(), key_is_rowid: false, projection: None }
+    let gone = MirrorColumn {
+        name: GONE.to_string(),
+        column_type,
+        ..MirrorColumn::default()
+    };
+    let (source, columns) = (
+        table.source.clone(),
+        once(gone).chain(columns.cloned()).collect(),
+    );
+    MirrorTable {
+        source,
+        name: name.to_string(),
+        columns,
+        key: Vec::new(),
+        key_is_rowid: false,
+        projection: None,
+    }
 }
 
 /// Returns true if the table's mapping may omit rows of the source.
 pub(crate) fn has_row_filter(table: &MirrorTable) -> bool {
-    table.projection.as_ref().is_some_and(|projection| projection.condition.is_some())
+    table
+        .projection
+        .as_ref()
+        .is_some_and(|projection| projection.condition.is_some())
 }
 
 /// Returns the table's visible columns as a select list.
 pub fn columns_of(table: &MirrorTable) -> Sql {
-    table.output_columns().iter().map(|(name, _)| ident(name)).joined(", ")
+    table
+        .output_columns()
+        .iter()
+        .map(|(name, _)| ident(name))
+        .joined(", ")
 }
 
 /// Applies a table's changes to its delta.
@@ -106,27 +184,55 @@ pub(crate) fn write(
     if keys.is_empty() {
         return Ok(Outcome::Applied);
     }
-    upsert::delete_by(connection, &MirrorTable { name: name.to_string(), ..table.clone() }, search, &keys)?;
+    upsert::delete_by(
+        connection,
+        &MirrorTable {
+            name: name.to_string(),
+            ..table.clone()
+        },
+        search,
+        &keys,
+    )?;
     if table.projection.is_none() {
         return append(connection, table, name, changes).map(|()| Outcome::Applied);
     }
-    hide(connection, table, name, &changes.keys(|net| matches!(net, Net::Delete) || has_row_filter(table)))?;
+    hide(
+        connection,
+        table,
+        name,
+        &changes.keys(|net| matches!(net, Net::Delete) || has_row_filter(table)),
+    )?;
     if let Some(rows) = &changes.mapped {
-        connection.session.run(&sql!("INSERT INTO {} SELECT false, * FROM {rows}", connection.target.table(name)))?;
+        connection.session.run(&sql!(
+            "INSERT INTO {} SELECT false, * FROM {rows}",
+            connection.target.table(name)
+        ))?;
     }
     Ok(Outcome::Applied)
 }
 
 /// Inserts the new rows, and a tombstone for each deletion.
-fn append(connection: &Connection, table: &MirrorTable, name: &str, changes: &NetTable) -> Result<()> {
+fn append(
+    connection: &Connection,
+    table: &MirrorTable,
+    name: &str,
+    changes: &NetTable,
+) -> Result<()> {
     let row = |(key, net): &(Row, Net)| -> Row {
         let value = |index: usize| match net.row() {
             Some(row) => row.get(index),
             None => key.get(table.key.iter().position(|part| *part == index)?),
         };
-        let values = (0..table.columns.len()).map(|index| value(index).cloned().unwrap_or(Value::Null));
-        once(Value::Integer(net.row().is_none().into())).chain(values).collect()
+        let values =
+            (0..table.columns.len()).map(|index| value(index).cloned().unwrap_or(Value::Null));
+        once(Value::Integer(net.row().is_none().into()))
+            .chain(values)
+            .collect()
     };
     let rows: Vec<Row> = changes.changes.iter().map(row).collect();
-    upsert::append(connection, &delta_table(table, name, ColumnType::Boolean, table.columns.iter()), rows.iter())
+    upsert::append(
+        connection,
+        &delta_table(table, name, ColumnType::Boolean, table.columns.iter()),
+        rows.iter(),
+    )
 }

@@ -11,8 +11,10 @@ use maniac_model::source::Value;
 use maniac_model::sql::{Sql, sql};
 
 /// The SQL function that evaluates a [`KeyFilter`].
-pub static KEY_FILTER: FilterFunction<dyn NumberSet> =
-    FilterFunction { name: "_maniac_among", filter: |handles, number| Some(handles.get::<KeySet>(number)?) };
+pub static KEY_FILTER: FilterFunction<dyn NumberSet> = FilterFunction {
+    name: "_maniac_among",
+    filter: |handles, number| Some(handles.get::<KeySet>(number)?),
+};
 
 /// The rows in one of DuckLake's row groups.
 const ROW_GROUP: u64 = 122_880;
@@ -39,29 +41,51 @@ impl KeyFilter {
 
     /// Registers integer keys together with all numbers from `tail` on.
     pub(crate) fn with_tail(session: &Session, numbers: Vec<i64>, tail: i64) -> KeyFilter {
-        let set = KeySet { tail: Some(tail), ..KeySet::new(numbers) };
+        let set = KeySet {
+            tail: Some(tail),
+            ..KeySet::new(numbers)
+        };
         let min = set.sorted.first().map_or(tail, |first| tail.min(*first));
-        KeyFilter { set: session.register_reusable(Arc::new(set)), min, max: i64::MAX }
+        KeyFilter {
+            set: session.register_reusable(Arc::new(set)),
+            min,
+            max: i64::MAX,
+        }
     }
 
     fn of_set(session: &Session, set: KeySet) -> Option<KeyFilter> {
         let (min, max) = (*set.sorted.first()?, *set.sorted.last()?);
-        Some(KeyFilter { set: session.register_reusable(Arc::new(set)), min, max })
+        Some(KeyFilter {
+            set: session.register_reusable(Arc::new(set)),
+            min,
+            max,
+        })
     }
 
     /// Returns true if a lake finds these keys faster with a filter than with an IN list. A filter
     /// scans the whole key range. A list scans only the row groups that contain a key, at twice the
     /// cost per row (docs/design/mirrors.md#cached-plans).
     pub fn pays_in_lake(keys: impl Iterator<Item = i64> + Clone) -> bool {
-        let Some((min, max)) = keys.clone().min().zip(keys.clone().max()) else { return false };
-        let groups: HashSet<u64> = keys.clone().map(|key| key.abs_diff(min) / ROW_GROUP).collect();
-        let by_list = keys.count() as u64 * ROWS_PER_LISTED_KEY + groups.len() as u64 * 2 * ROW_GROUP;
+        let Some((min, max)) = keys.clone().min().zip(keys.clone().max()) else {
+            return false;
+        };
+        let groups: HashSet<u64> = keys
+            .clone()
+            .map(|key| key.abs_diff(min) / ROW_GROUP)
+            .collect();
+        let by_list =
+            keys.count() as u64 * ROWS_PER_LISTED_KEY + groups.len() as u64 * 2 * ROW_GROUP;
         min < max && min.abs_diff(max) < by_list
     }
 
     /// Returns a predicate on a BIGINT column. It includes the key range, for pruning.
     pub fn condition(&self, column: &Sql) -> Sql {
-        sql!("{column} BETWEEN {} AND {} AND {}", self.min, self.max, self.recurring(column))
+        sql!(
+            "{column} BETWEEN {} AND {} AND {}",
+            self.min,
+            self.max,
+            self.recurring(column)
+        )
     }
 
     /// Returns the predicate without the key range, so that its statement's plan can be cached.
@@ -89,19 +113,28 @@ impl KeySet {
             [Value::Integer(number)] => Some(*number),
             _ => None,
         };
-        Some(KeySet::new(keys.iter().map(number_of).collect::<Option<Vec<i64>>>()?))
+        Some(KeySet::new(
+            keys.iter().map(number_of).collect::<Option<Vec<i64>>>()?,
+        ))
     }
 
     fn new(mut numbers: Vec<i64>) -> KeySet {
         numbers.sort_unstable();
-        let bit_count = (numbers.len() * BITS_PER_NUMBER).next_power_of_two().max(64);
+        let bit_count = (numbers.len() * BITS_PER_NUMBER)
+            .next_power_of_two()
+            .max(64);
         let shift = u64::BITS - bit_count.trailing_zeros();
         let mut bits = vec![0; bit_count / 64];
         for number in &numbers {
             let index = hash(*number) >> shift;
             bits[(index / 64) as usize] |= 1 << (index % 64);
         }
-        KeySet { sorted: numbers, bits, shift, tail: None }
+        KeySet {
+            sorted: numbers,
+            bits,
+            shift,
+            tail: None,
+        }
     }
 }
 
@@ -109,8 +142,12 @@ impl NumberSet for KeySet {
     fn mark(&self, numbers: &[i64], marks: &mut [bool]) {
         // Rows are usually stored in key order. Then only the keys in their range need a lookup.
         if is_ascending(numbers) {
-            let from = self.sorted.partition_point(|number| numbers.first().is_some_and(|first| number < first));
-            let near = self.sorted[from..].iter().take_while(|number| numbers.last() >= Some(number));
+            let from = self
+                .sorted
+                .partition_point(|number| numbers.first().is_some_and(|first| number < first));
+            let near = self.sorted[from..]
+                .iter()
+                .take_while(|number| numbers.last() >= Some(number));
             for index in near.filter_map(|number| numbers.binary_search(number).ok()) {
                 marks[index] = true;
             }
@@ -122,8 +159,8 @@ impl NumberSet for KeySet {
         for (number, mark) in numbers.iter().zip(marks) {
             let index = hash(*number) >> self.shift;
             let may_be = self.bits[(index / 64) as usize] >> (index % 64) & 1 == 1;
-            *mark =
-                may_be && self.sorted.binary_search(number).is_ok() || self.tail.is_some_and(|tail| *number >= tail);
+            *mark = may_be && self.sorted.binary_search(number).is_ok()
+                || self.tail.is_some_and(|tail| *number >= tail);
         }
     }
 }
@@ -131,7 +168,12 @@ impl NumberSet for KeySet {
 /// Returns true if the numbers are strictly ascending. There is no early exit, so that the loop
 /// vectorizes.
 fn is_ascending(numbers: &[i64]) -> bool {
-    numbers.iter().zip(numbers.iter().skip(1)).fold(true, |is_ascending, (one, next)| is_ascending & (one < next))
+    numbers
+        .iter()
+        .zip(numbers.iter().skip(1))
+        .fold(true, |is_ascending, (one, next)| {
+            is_ascending & (one < next)
+        })
 }
 
 /// Fibonacci hashing (Knuth, volume 3, 6.4): the upper bits depend on all of the number's.
@@ -145,13 +187,23 @@ mod tests {
 
     #[test]
     fn a_set_has_its_numbers_and_no_others() {
-        let members: Vec<i64> = (0..5000).map(|n| n * 37 - 40_000).chain([i64::MIN, i64::MAX]).collect();
+        let members: Vec<i64> = (0..5000)
+            .map(|n| n * 37 - 40_000)
+            .chain([i64::MIN, i64::MAX])
+            .collect();
         for count in [1, 3, 64, members.len()] {
             let known: HashSet<i64> = members[..count].iter().copied().collect();
             let set = KeySet::new(members[..count].to_vec());
-            let ascending: Vec<i64> = [i64::MIN].into_iter().chain(-100_000..200_000).chain([i64::MAX]).collect();
+            let ascending: Vec<i64> = [i64::MIN]
+                .into_iter()
+                .chain(-100_000..200_000)
+                .chain([i64::MAX])
+                .collect();
             let others: Vec<i64> = ascending.iter().rev().chain(&ascending).copied().collect();
-            for numbers in [&ascending, &others].into_iter().flat_map(|numbers| numbers.chunks(2048)) {
+            for numbers in [&ascending, &others]
+                .into_iter()
+                .flat_map(|numbers| numbers.chunks(2048))
+            {
                 let mut marks = vec![false; numbers.len()];
                 set.mark(numbers, &mut marks);
                 for (number, mark) in numbers.iter().zip(marks) {
@@ -163,10 +215,15 @@ mod tests {
 
     #[test]
     fn a_lake_gets_a_list_where_that_rules_row_groups_out() {
-        let spread = |keys: i64, rows: i64| KeyFilter::pays_in_lake((0..keys).map(|key| key * (rows / keys)));
+        let spread = |keys: i64, rows: i64| {
+            KeyFilter::pays_in_lake((0..keys).map(|key| key * (rows / keys)))
+        };
         assert!(spread(10, 5_000) && spread(10, 1_000_000) && spread(300, 20_000_000));
         assert!(!spread(1, 5_000) && !spread(30, 20_000_000));
-        assert!(!KeyFilter::pays_in_lake((0..150).chain(20_000_000..20_000_150)), "two row groups");
+        assert!(
+            !KeyFilter::pays_in_lake((0..150).chain(20_000_000..20_000_150)),
+            "two row groups"
+        );
         assert!(!KeyFilter::pays_in_lake([i64::MIN, i64::MAX].into_iter()));
     }
 

@@ -10,8 +10,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use maniac_duckdb_host::{Session, TextRow};
 use maniac_model::error::{Error, Result};
 use maniac_model::schema::{
-    BACKUP_TABLE, COLUMNS_TABLE, CONFIG_TABLE, EVOLUTIONS_TABLE, FORKS_TABLE, OVERLAYS_TABLE, RENAMES_TABLE,
-    STATE_TABLE, VIEWS_TABLE,
+    BACKUP_TABLE, COLUMNS_TABLE, CONFIG_TABLE, EVOLUTIONS_TABLE, FORKS_TABLE, OVERLAYS_TABLE,
+    RENAMES_TABLE, STATE_TABLE, VIEWS_TABLE,
 };
 use maniac_model::source::now_ms;
 use maniac_model::sql::{Sql, literal, literals, sql};
@@ -20,8 +20,15 @@ use crate::Target;
 use crate::ducklake::metadata::MetadataWriter;
 
 /// The metadata tables whose rows the source cannot supply.
-pub const DEFINITION_TABLES: [&str; 7] =
-    [CONFIG_TABLE, VIEWS_TABLE, EVOLUTIONS_TABLE, RENAMES_TABLE, BACKUP_TABLE, FORKS_TABLE, OVERLAYS_TABLE];
+pub const DEFINITION_TABLES: [&str; 7] = [
+    CONFIG_TABLE,
+    VIEWS_TABLE,
+    EVOLUTIONS_TABLE,
+    RENAMES_TABLE,
+    BACKUP_TABLE,
+    FORKS_TABLE,
+    OVERLAYS_TABLE,
+];
 /// DuckLake's search for orphaned files ignores this suffix.
 const SPARE_FILE: &str = "_maniac_spare.parq";
 
@@ -46,8 +53,10 @@ pub struct LakeFiles {
 
 impl LakeFiles {
     pub(crate) fn new(session: &Session, target: &Target) -> Result<LakeFiles> {
-        let data_path =
-            session.value(&sql!("SELECT data_path FROM ducklake_settings({})", literal(&target.catalog)))?;
+        let data_path = session.value(&sql!(
+            "SELECT data_path FROM ducklake_settings({})",
+            literal(&target.catalog)
+        ))?;
         Ok(LakeFiles {
             target: target.clone(),
             catalog: target.metadata(),
@@ -91,8 +100,14 @@ impl LakeFiles {
 
     /// Returns the ids of the schema's tables by name.
     pub fn table_ids(&self, session: &Session) -> Result<BTreeMap<String, i64>> {
-        let rows = session.query(&sql!("SELECT table_name, table_id::VARCHAR FROM {}", self.tables()))?;
-        Ok(rows.iter().map(|row| (row[0].clone().unwrap_or_default(), number(row, 1))).collect())
+        let rows = session.query(&sql!(
+            "SELECT table_name, table_id::VARCHAR FROM {}",
+            self.tables()
+        ))?;
+        Ok(rows
+            .iter()
+            .map(|row| (row[0].clone().unwrap_or_default(), number(row, 1)))
+            .collect())
     }
 
     fn directory(&mut self, session: &Session) -> Result<Option<String>> {
@@ -104,18 +119,36 @@ impl LakeFiles {
 
     /// Replaces the spare file, if files that need a copy were written since `since_ms`.
     pub(crate) fn save_new(&mut self, session: &Session, since_ms: i64) -> Result<()> {
-        let Some(schema) = self.directory(session)? else { return Ok(()) };
+        let Some(schema) = self.directory(session)? else {
+            return Ok(());
+        };
         let names = &self.histories;
         // The catalog does not list the tables that this transaction creates.
-        let mut directories: BTreeSet<String> = names.iter().map(|name| format!("{schema}{name}/")).collect();
+        let mut directories: BTreeSet<String> = names
+            .iter()
+            .map(|name| format!("{schema}{name}/"))
+            .collect();
         if !names.is_empty() {
-            let known = sql!("SELECT directory FROM {} WHERE table_name IN ({})", self.tables(), literals(names));
+            let known = sql!(
+                "SELECT directory FROM {} WHERE table_name IN ({})",
+                self.tables(),
+                literals(names)
+            );
             directories.extend(texts(session, &known)?);
         }
         directories.extend(self.written.iter().map(|table| format!("{schema}{table}/")));
         let (first, last) = (name_at(since_ms), name_at(now_ms()));
-        let common = first.bytes().zip(last.bytes()).take_while(|(one, other)| one == other).count();
-        let mut new = list(session, directories.iter().map(|directory| format!("{directory}{}", &first[..common])))?;
+        let common = first
+            .bytes()
+            .zip(last.bytes())
+            .take_while(|(one, other)| one == other)
+            .count();
+        let mut new = list(
+            session,
+            directories
+                .iter()
+                .map(|directory| format!("{directory}{}", &first[..common])),
+        )?;
         new.retain(|path| base_name(path) >= first.as_str());
         if !new.is_empty() {
             session.run(&sql!(
@@ -149,25 +182,41 @@ impl LakeFiles {
             self.tables()
         ))?;
         let paths = || rows.iter().map(|row| row[1].as_deref().unwrap_or_default());
-        let directories: BTreeSet<&str> = paths().map(|path| &path[..path.len() - base_name(path).len()]).collect();
+        let directories: BTreeSet<&str> = paths()
+            .map(|path| &path[..path.len() - base_name(path).len()])
+            .collect();
         let listed = list(session, directories.into_iter().map(String::from))?;
         let listed: BTreeSet<&str> = listed.iter().map(|path| base_name(path)).collect();
         let mut missing = MissingFiles::new();
-        for (row, path) in rows.iter().zip(paths()).filter(|(_, path)| !listed.contains(base_name(path))) {
+        for (row, path) in rows
+            .iter()
+            .zip(paths())
+            .filter(|(_, path)| !listed.contains(base_name(path)))
+        {
             if !self.restore_file(session, path)? {
                 tracing::warn!(table = row[0], "a file of the lake is missing");
-                missing.entry(row[0].clone().unwrap_or_default()).or_default().push(number(row, 2));
+                missing
+                    .entry(row[0].clone().unwrap_or_default())
+                    .or_default()
+                    .push(number(row, 2));
             }
         }
         Ok(missing)
     }
 
     fn restore_file(&mut self, session: &Session, path: &str) -> Result<bool> {
-        let spare = format!("{}{SPARE_FILE}", self.directory(session)?.unwrap_or_default());
+        let spare = format!(
+            "{}{SPARE_FILE}",
+            self.directory(session)?.unwrap_or_default()
+        );
         if list(session, [spare.clone()].into_iter())?.is_empty() {
             return Ok(false);
         }
-        let copy = sql!("FROM read_parquet({}) WHERE name = {}", literal(&spare), literal(base_name(path)));
+        let copy = sql!(
+            "FROM read_parquet({}) WHERE name = {}",
+            literal(&spare),
+            literal(base_name(path))
+        );
         match session.value(&sql!("SELECT name {copy}")) {
             Ok(Some(_)) => {}
             Err(error) if error.is_transient() => return Err(error),
@@ -175,12 +224,18 @@ impl LakeFiles {
             Ok(None) | Err(_) => return Ok(false),
         }
         let is_local = !path.contains("://");
-        if let Some(directory) = std::path::Path::new(path).parent().filter(|_| is_local && !path.starts_with('~')) {
-            std::fs::create_dir_all(directory).map_err(|error| Error::input(format!("{path}: {error}")))?;
+        if let Some(directory) = std::path::Path::new(path)
+            .parent()
+            .filter(|_| is_local && !path.starts_with('~'))
+        {
+            std::fs::create_dir_all(directory)
+                .map_err(|error| Error::input(format!("{path}: {error}")))?;
         }
         tracing::warn!("restoring a file that DuckLake deleted after a commit");
-        session
-            .run(&sql!("COPY (SELECT content {copy}) TO {} (FORMAT blob, USE_TMP_FILE {is_local})", literal(path)))?;
+        session.run(&sql!(
+            "COPY (SELECT content {copy}) TO {} (FORMAT blob, USE_TMP_FILE {is_local})",
+            literal(path)
+        ))?;
         Ok(true)
     }
 
@@ -218,14 +273,28 @@ fn base_name(path: &str) -> &str {
 
 /// Lists the files whose paths begin with one of the prefixes, without those in subdirectories.
 fn list(session: &Session, prefixes: impl Iterator<Item = String>) -> Result<Vec<String>> {
-    let patterns: Vec<String> = prefixes.map(|prefix| prefix.replace(['[', '*', '\\'], "?") + "*").collect();
-    if patterns.is_empty() { Ok(Vec::new()) } else { texts(session, &sql!("FROM glob([{}])", literals(patterns))) }
+    let patterns: Vec<String> = prefixes
+        .map(|prefix| prefix.replace(['[', '*', '\\'], "?") + "*")
+        .collect();
+    if patterns.is_empty() {
+        Ok(Vec::new())
+    } else {
+        texts(session, &sql!("FROM glob([{}])", literals(patterns)))
+    }
 }
 
 fn texts(session: &Session, query: &Sql) -> Result<Vec<String>> {
-    Ok(session.query(query)?.into_iter().flatten().flatten().collect())
+    Ok(session
+        .query(query)?
+        .into_iter()
+        .flatten()
+        .flatten()
+        .collect())
 }
 
 pub(crate) fn number(row: &TextRow, index: usize) -> i64 {
-    row[index].as_ref().and_then(|text| text.parse().ok()).unwrap_or(0)
+    row[index]
+        .as_ref()
+        .and_then(|text| text.parse().ok())
+        .unwrap_or(0)
 }

@@ -57,12 +57,16 @@ pub use capabilities::{Capabilities, Costs};
 pub use catalog_location::CatalogLocation;
 pub use connection::{Connection, repeat_aborted};
 pub use continuity::{Continuity, Discontinuity};
-pub use ducklake::{AUTHOR, CatalogFiles, Pins, history, own_snapshot_filter, snapshot_at_version, upgrade};
+pub use ducklake::{
+    AUTHOR, CatalogFiles, Pins, history, own_snapshot_filter, snapshot_at_version, upgrade,
+};
 pub use forking::Fork;
 pub use key_filter::{KEY_FILTER, KeyFilter};
 pub use lake_files::{DEFINITION_TABLES, LakeFiles, MissingFiles};
 pub use locator::{Locators, ROW_FILTER};
-pub use maintenance::{MaintenanceChange, MaintenanceRequest, MaintenanceSettings, MaintenanceStep, StepReport};
+pub use maintenance::{
+    MaintenanceChange, MaintenanceRequest, MaintenanceSettings, MaintenanceStep, StepReport,
+};
 pub use native::indexes;
 pub use open::open;
 pub use owner::{Owner, is_alive, new_owner};
@@ -71,5 +75,7 @@ pub use rows_job::RowsJob;
 pub use schema_pin::SchemaPin;
 pub use target::Target;
 pub use tiered::PROBE;
-pub use traits::{Batch, Drift, Maintain, RowWriter, SchemaWriter, Sink, Tier, Transactional, versions};
+pub use traits::{
+    Batch, Drift, Maintain, RowWriter, SchemaWriter, Sink, Tier, Transactional, versions,
+};
 pub use wal::Wal;

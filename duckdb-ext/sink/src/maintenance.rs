@@ -83,7 +83,10 @@ impl FromStr for MaintenanceStep {
     type Err = ();
 
     fn from_str(text: &str) -> std::result::Result<MaintenanceStep, ()> {
-        MaintenanceStep::ALL.into_iter().find(|step| step.to_string() == text).ok_or(())
+        MaintenanceStep::ALL
+            .into_iter()
+            .find(|step| step.to_string() == text)
+            .ok_or(())
     }
 }
 

@@ -61,7 +61,11 @@ pub struct NetTable {
 impl NetTable {
     /// Returns the keys of the changes that match `wanted`.
     pub fn keys(&self, wanted: impl Fn(&Net) -> bool) -> Vec<&[Value]> {
-        self.changes.iter().filter(|(_, net)| wanted(net)).map(|(key, _)| key.as_slice()).collect()
+        self.changes
+            .iter()
+            .filter(|(_, net)| wanted(net))
+            .map(|(key, _)| key.as_slice())
+            .collect()
     }
 
     /// Returns the new rows, excluding patches.
@@ -71,24 +75,35 @@ impl NetTable {
 
     /// Returns true if any change is a [`Net::Patch`].
     pub fn has_patches(&self) -> bool {
-        self.changes.iter().any(|(_, net)| matches!(net, Net::Patch(_)))
+        self.changes
+            .iter()
+            .any(|(_, net)| matches!(net, Net::Patch(_)))
     }
 
     /// Returns the number of rows that are deleted or updated.
     pub fn deleted(&self) -> usize {
-        self.changes.iter().filter(|(_, net)| net.was_there()).count()
+        self.changes
+            .iter()
+            .filter(|(_, net)| net.was_there())
+            .count()
     }
 
     /// Returns the number of rows that are inserted or updated.
     pub fn inserted(&self) -> usize {
-        self.changes.iter().filter(|(_, net)| !matches!(net, Net::Delete)).count()
+        self.changes
+            .iter()
+            .filter(|(_, net)| !matches!(net, Net::Delete))
+            .count()
     }
 }
 
 /// Returns the net changes of the commits, by source table name.
 pub fn net(commits: &[Commit]) -> Vec<(String, NetTable)> {
     let mut nets = Nets::default();
-    commits.iter().flat_map(|commit| &commit.tables).for_each(|changes| nets.add(changes));
+    commits
+        .iter()
+        .flat_map(|commit| &commit.tables)
+        .for_each(|changes| nets.add(changes));
     nets.finish()
 }
 
@@ -119,7 +134,10 @@ impl<'c> Nets<'c> {
     pub fn finish(self) -> Vec<(String, NetTable)> {
         let mut tables: Vec<(&str, (usize, Netting))> = self.tables.into_iter().collect();
         tables.sort_unstable_by_key(|(_, (number, _))| *number);
-        tables.into_iter().map(|(name, (_, netting))| (name.to_string(), netting.finish())).collect()
+        tables
+            .into_iter()
+            .map(|(name, (_, netting))| (name.to_string(), netting.finish()))
+            .collect()
     }
 }
 
@@ -133,9 +151,16 @@ struct Netting {
 impl Netting {
     fn add(&mut self, changes: &TableChanges) {
         for change in &changes.rows {
-            let value = |index: &usize| change.old_value(*index).or_else(|| change.new_value(*index));
-            let key_values: Row =
-                changes.key.iter().map(|index| value(index).cloned().unwrap_or(Value::Null)).collect();
+            let value = |index: &usize| {
+                change
+                    .old_value(*index)
+                    .or_else(|| change.new_value(*index))
+            };
+            let key_values: Row = changes
+                .key
+                .iter()
+                .map(|index| value(index).cloned().unwrap_or(Value::Null))
+                .collect();
             let index = match self.indexes.entry(Key::of(&key_values)) {
                 Entry::Occupied(occupied) => *occupied.get(),
                 Entry::Vacant(vacant) => {
@@ -158,10 +183,18 @@ impl Netting {
             }
         }
         let number = |(key, _): &(Row, Net)| key.first().and_then(Value::as_integer);
-        if changes.iter().all(|change| change.0.len() == 1 && number(change).is_some()) {
+        if changes
+            .iter()
+            .all(|change| change.0.len() == 1 && number(change).is_some())
+        {
             changes.sort_by_key(number);
         }
-        NetTable { unchanged: unchanged(&changes), changes, mapped: None, transient }
+        NetTable {
+            unchanged: unchanged(&changes),
+            changes,
+            mapped: None,
+            transient,
+        }
     }
 }
 
@@ -198,18 +231,31 @@ fn next(earlier: Option<Net>, change: &RowChange) -> Option<Net> {
         // An insert of an existing key replaces its row.
         (Some(Net::Insert(_)), RowChange::Insert(row)) => Some(Net::Insert(row.clone())),
         (Some(_), RowChange::Insert(row)) => Some(Net::Replace(row.clone())),
-        (Some(Net::Insert(row)), RowChange::Update { new, .. }) => Some(Net::Insert(overlay(row, new))),
-        (Some(Net::Replace(row)), RowChange::Update { new, .. }) => Some(Net::Replace(overlay(row, new))),
+        (Some(Net::Insert(row)), RowChange::Update { new, .. }) => {
+            Some(Net::Insert(overlay(row, new)))
+        }
+        (Some(Net::Replace(row)), RowChange::Update { new, .. }) => {
+            Some(Net::Replace(overlay(row, new)))
+        }
         (Some(Net::Patch(values)), RowChange::Update { new, .. }) => {
-            let merged = values.into_iter().zip(new).map(|(value, new)| new.clone().or(value)).collect();
+            let merged = values
+                .into_iter()
+                .zip(new)
+                .map(|(value, new)| new.clone().or(value))
+                .collect();
             Some(whole_or_patch(merged))
         }
-        (None | Some(Net::Delete), RowChange::Update { new, .. }) => Some(whole_or_patch(new.clone())),
+        (None | Some(Net::Delete), RowChange::Update { new, .. }) => {
+            Some(whole_or_patch(new.clone()))
+        }
     }
 }
 
 fn overlay(row: Row, new: &[Option<Value>]) -> Row {
-    row.into_iter().zip(new).map(|(value, new)| new.clone().unwrap_or(value)).collect()
+    row.into_iter()
+        .zip(new)
+        .map(|(value, new)| new.clone().unwrap_or(value))
+        .collect()
 }
 
 fn whole_or_patch(values: Vec<Option<Value>>) -> Net {

@@ -6,7 +6,11 @@ use proptest::prelude::*;
 use super::*;
 
 fn commit(rows: Vec<RowChange>) -> Commit {
-    let tables = vec![TableChanges { table: "t".to_string(), key: vec![0], rows }];
+    let tables = vec![TableChanges {
+        table: "t".to_string(),
+        key: vec![0],
+        rows,
+    }];
     Commit {
         version: Version(1),
         first: Version(1),
@@ -27,26 +31,57 @@ fn int(number: i64) -> Value {
 
 #[test]
 fn insert_then_delete_leaves_no_change() {
-    let commits = [commit(vec![RowChange::Insert(vec![int(1), int(5)]), RowChange::Delete(vec![Some(int(1)), None])])];
-    assert_eq!(net(&commits), [("t".to_string(), NetTable { transient: vec![vec![int(1)]], ..NetTable::default() })]);
+    let commits = [commit(vec![
+        RowChange::Insert(vec![int(1), int(5)]),
+        RowChange::Delete(vec![Some(int(1)), None]),
+    ])];
+    assert_eq!(
+        net(&commits),
+        [(
+            "t".to_string(),
+            NetTable {
+                transient: vec![vec![int(1)]],
+                ..NetTable::default()
+            }
+        )]
+    );
 }
 
 #[test]
 fn a_whole_update_is_a_replacement_and_a_part_of_one_a_patch() {
-    let update = |new| RowChange::Update { old: vec![Some(int(1)), None, None], new };
+    let update = |new| RowChange::Update {
+        old: vec![Some(int(1)), None, None],
+        new,
+    };
     let part = net(&[commit(vec![update(vec![Some(int(1)), Some(int(7)), None])])]);
-    assert_eq!(part[0].1.changes[0].1, Net::Patch(vec![Some(int(1)), Some(int(7)), None]));
+    assert_eq!(
+        part[0].1.changes[0].1,
+        Net::Patch(vec![Some(int(1)), Some(int(7)), None])
+    );
     let both = net(&[
         commit(vec![update(vec![Some(int(1)), Some(int(7)), None])]),
         commit(vec![update(vec![Some(int(1)), None, Some(int(8))])]),
     ]);
-    assert_eq!(both[0].1.changes[0].1, Net::Replace(vec![int(1), int(7), int(8)]));
+    assert_eq!(
+        both[0].1.changes[0].1,
+        Net::Replace(vec![int(1), int(7), int(8)])
+    );
 }
 
 #[test]
 fn keys_of_different_classes_are_different() {
-    let rows = [int(1), Value::Real(1.0), Value::Text(b"1".into()), Value::Blob(b"1".into()), Value::Null];
-    let commits = [commit(rows.iter().map(|key| RowChange::Insert(vec![key.clone(), int(0)])).collect())];
+    let rows = [
+        int(1),
+        Value::Real(1.0),
+        Value::Text(b"1".into()),
+        Value::Blob(b"1".into()),
+        Value::Null,
+    ];
+    let commits = [commit(
+        rows.iter()
+            .map(|key| RowChange::Insert(vec![key.clone(), int(0)]))
+            .collect(),
+    )];
     assert_eq!(net(&commits)[0].1.changes.len(), rows.len());
 }
 
@@ -61,7 +96,12 @@ struct Operation {
 
 fn operations() -> impl Strategy<Value = Vec<Operation>> {
     let one = (0..6i64, 1..3usize, 0..100i64, prop::bool::weighted(0.3));
-    let one = one.prop_map(|(key, column, value, delete)| Operation { key, column, value, delete });
+    let one = one.prop_map(|(key, column, value, delete)| Operation {
+        key,
+        column,
+        value,
+        delete,
+    });
     prop::collection::vec(one, 0..60)
 }
 
@@ -81,7 +121,10 @@ fn play(model: &mut Model, operations: &[Operation]) -> Vec<RowChange> {
                 row[operation.column] = int(operation.value);
                 let mut new = vec![Some(key.clone()), None, None];
                 new[operation.column] = Some(int(operation.value));
-                changes.push(RowChange::Update { old: vec![Some(key), None, None], new });
+                changes.push(RowChange::Update {
+                    old: vec![Some(key), None, None],
+                    new,
+                });
             }
             (None, true) => {}
             (None, false) => {
@@ -124,11 +167,19 @@ proptest! {
 
 #[test]
 fn a_column_is_unchanged_if_no_row_that_stays_is_given_a_value_for_it() {
-    let update =
-        |key, a, b| RowChange::Update { old: vec![Some(int(key)), None, None, None], new: vec![None, a, b, None] };
+    let update = |key, a, b| RowChange::Update {
+        old: vec![Some(int(key)), None, None, None],
+        new: vec![None, a, b, None],
+    };
     let unchanged = |rows| net(&[commit(rows)]).remove(0).1.unchanged;
-    let (first, second) = (|| update(1, Some(Value::Null), None), || update(2, None, Some(int(8))));
-    let (inserted, deleted) = (|| RowChange::Insert(vec![int(3); 4]), || RowChange::Delete(vec![Some(int(3)); 4]));
+    let (first, second) = (
+        || update(1, Some(Value::Null), None),
+        || update(2, None, Some(int(8))),
+    );
+    let (inserted, deleted) = (
+        || RowChange::Insert(vec![int(3); 4]),
+        || RowChange::Delete(vec![Some(int(3)); 4]),
+    );
     assert_eq!(unchanged(vec![first(), inserted()]), [0, 2, 3]);
     assert_eq!(unchanged(vec![first(), second(), deleted()]), [0, 3]);
     assert!(unchanged(vec![first(), deleted(), inserted()]).is_empty());

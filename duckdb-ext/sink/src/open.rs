@@ -17,13 +17,21 @@ use maniac_model::error::{Error, Result};
 /// # Errors
 /// Returns an input error if the target has rows in a lake tier but `link` is `None`. Also fails if
 /// DuckDB rejects a statement.
-pub fn open(connection: Connection, low_lag: bool, link: Option<Arc<TierLink>>) -> Result<Box<dyn Sink>> {
+pub fn open(
+    connection: Connection,
+    low_lag: bool,
+    link: Option<Arc<TierLink>>,
+) -> Result<Box<dyn Sink>> {
     if connection.target.lake {
         return Ok(Box::new(DuckLakeSink::new(connection, link)?));
     }
     let merged = MergedTable::read(&connection)?;
     match link {
-        Some(link) => Ok(Box::new(TieredSink::new(NativeSink::new(connection, low_lag)?, merged, link))),
+        Some(link) => Ok(Box::new(TieredSink::new(
+            NativeSink::new(connection, low_lag)?,
+            merged,
+            link,
+        ))),
         None if merged.is_empty() => Ok(Box::new(NativeSink::new(connection, low_lag)?)),
         None => Err(Error::input(format!(
             "{} is a tiered mirror, and some of its rows exist only in a lake: pass lake := '...' and hot_for := '...'",

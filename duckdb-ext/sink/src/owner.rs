@@ -20,7 +20,10 @@ pub struct Owner {
 impl Owner {
     /// Returns the form that is stored in the state row.
     pub fn token(&self) -> String {
-        format!("{}/{}/{}/{}", self.process, self.started, self.number, self.host)
+        format!(
+            "{}/{}/{}/{}",
+            self.process, self.started, self.number, self.host
+        )
     }
 
     /// Parses a token. Returns `None` if it is empty or malformed.
@@ -29,7 +32,12 @@ impl Owner {
         let mut number = || parts.next()?.parse::<u64>().ok();
         let (process, started, number) = (number()?, number()?, number()?);
         let host = parts.next()?.to_string();
-        Some(Owner { host, process: u32::try_from(process).ok()?, started, number })
+        Some(Owner {
+            host,
+            process: u32::try_from(process).ok()?,
+            started,
+            number,
+        })
     }
 }
 
@@ -59,7 +67,12 @@ mod tests {
 
     #[test]
     fn owners_are_read_back() {
-        let owner = Owner { host: "a/b".to_string(), process: 7, started: 12, number: 3 };
+        let owner = Owner {
+            host: "a/b".to_string(),
+            process: 7,
+            started: 12,
+            number: 3,
+        };
         assert_eq!(Owner::parse(&owner.token()), Some(owner));
         assert_eq!(Owner::parse(""), None);
         assert_eq!(Owner::parse("1/2/3"), None);
@@ -74,8 +87,15 @@ mod tests {
 
     #[test]
     fn a_zombie_is_not_a_live_owner() {
-        let mut child = std::process::Command::new("sleep").arg("600").spawn().unwrap();
-        let owner = Owner { process: child.id(), started: process_start_time(child.id()).unwrap(), ..new_owner() };
+        let mut child = std::process::Command::new("sleep")
+            .arg("600")
+            .spawn()
+            .unwrap();
+        let owner = Owner {
+            process: child.id(),
+            started: process_start_time(child.id()).unwrap(),
+            ..new_owner()
+        };
         assert!(is_alive(&owner));
         child.kill().unwrap();
         let has_ended = (0..6000).any(|_| {

@@ -16,7 +16,8 @@ pub fn has_plain_keys(source: &dyn Source, table: &MirrorTable, at: Version) -> 
     let (mut reader, mut are_plain) = (source.scan(at, &table.source)?.reader(&table.key), true);
     reader.read_while(&mut |rows| {
         for (part, column) in table.key_columns().enumerate() {
-            are_plain &= (0..rows.len()).all(|row| is_plain(&rows.value(row, part), column.column_type));
+            are_plain &=
+                (0..rows.len()).all(|row| is_plain(&rows.value(row, part), column.column_type));
         }
         are_plain
     })?;
@@ -26,7 +27,11 @@ pub fn has_plain_keys(source: &dyn Source, table: &MirrorTable, at: Version) -> 
 /// Returns true if no changed key can collide with another key when it is converted from its SQLite
 /// value to the mirror's column type. See `has_plain_keys`.
 pub fn changes_plain_keys(table: &MirrorTable, changes: &NetTable) -> bool {
-    let keys = changes.changes.iter().map(|(key, _)| key).chain(&changes.transient);
+    let keys = changes
+        .changes
+        .iter()
+        .map(|(key, _)| key)
+        .chain(&changes.transient);
     let mut parts = keys.flat_map(|key| key.iter().zip(table.key_columns()));
     parts.all(|(part, column)| is_plain(part, column.column_type))
 }

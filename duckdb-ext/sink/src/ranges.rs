@@ -15,7 +15,10 @@ pub struct Ranges(Vec<(i64, i64)>);
 
 impl FromIterator<(i64, i64)> for Ranges {
     fn from_iter<I: IntoIterator<Item = (i64, i64)>>(ranges: I) -> Ranges {
-        let mut given: Vec<(i64, i64)> = ranges.into_iter().filter(|(first, last)| first <= last).collect();
+        let mut given: Vec<(i64, i64)> = ranges
+            .into_iter()
+            .filter(|(first, last)| first <= last)
+            .collect();
         given.sort_unstable();
         let mut joined: Vec<(i64, i64)> = Vec::new();
         for (first, last) in given {
@@ -41,7 +44,9 @@ impl Ranges {
 
     /// Returns true if the set contains `key`.
     pub(crate) fn contains(&self, key: i64) -> bool {
-        self.0.get(self.0.partition_point(|(_, last)| *last < key)).is_some_and(|(first, _)| *first <= key)
+        self.0
+            .get(self.0.partition_point(|(_, last)| *last < key))
+            .is_some_and(|(first, _)| *first <= key)
     }
 
     /// Returns the union of both sets.
@@ -55,9 +60,18 @@ impl Ranges {
     }
 
     pub(crate) fn complement(&self) -> Ranges {
-        let firsts = [Some(i64::MIN)].into_iter().chain(self.0.iter().map(|(_, last)| last.checked_add(1)));
-        let lasts = self.0.iter().map(|(first, _)| first.checked_sub(1)).chain([Some(i64::MAX)]);
-        firsts.zip(lasts).filter_map(|(first, last)| first.zip(last)).collect()
+        let firsts = [Some(i64::MIN)]
+            .into_iter()
+            .chain(self.0.iter().map(|(_, last)| last.checked_add(1)));
+        let lasts = self
+            .0
+            .iter()
+            .map(|(first, _)| first.checked_sub(1))
+            .chain([Some(i64::MAX)]);
+        firsts
+            .zip(lasts)
+            .filter_map(|(first, last)| first.zip(last))
+            .collect()
     }
 
     /// Returns a prefix of the set that has at most `keys` keys within `min..=max`.
@@ -89,18 +103,29 @@ impl Ranges {
     /// Returns the disjunction of `condition` over all ranges.
     pub(crate) fn any(&self, condition: impl Fn((i64, i64)) -> Sql) -> Sql {
         let conditions = self.0.iter().copied().map(condition);
-        if self.is_empty() { Sql::new("false") } else { sql!("({})", conditions.joined(" OR ")) }
+        if self.is_empty() {
+            Sql::new("false")
+        } else {
+            sql!("({})", conditions.joined(" OR "))
+        }
     }
 
     /// Returns the changes whose rowids are in the set, or `None` if there are none.
-    pub(crate) fn part_of<'c>(&self, table: &MirrorTable, changes: &'c NetTable) -> Option<Cow<'c, NetTable>> {
+    pub(crate) fn part_of<'c>(
+        &self,
+        table: &MirrorTable,
+        changes: &'c NetTable,
+    ) -> Option<Cow<'c, NetTable>> {
         let is_ours = |change: &&(Row, Net)| rowid(&change.0).is_some_and(|key| self.contains(key));
         match changes.changes.iter().filter(is_ours).count() {
             0 => None,
             count if count == changes.changes.len() => Some(Cow::Borrowed(changes)),
             _ => {
                 let condition = self.condition(&sql!("c{}", table.output_key_index()));
-                let mapped = changes.mapped.as_ref().map(|rows| sql!("(FROM {rows} WHERE {condition})"));
+                let mapped = changes
+                    .mapped
+                    .as_ref()
+                    .map(|rows| sql!("(FROM {rows} WHERE {condition})"));
                 Some(Cow::Owned(NetTable {
                     changes: changes.changes.iter().filter(is_ours).cloned().collect(),
                     mapped,

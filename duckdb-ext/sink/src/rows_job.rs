@@ -25,7 +25,10 @@ impl RowsJob {
             Net::Insert(row) | Net::Replace(row) => Some(std::mem::take(row)),
             Net::Patch(_) | Net::Delete => None,
         });
-        Arc::new(RowsJob { rows: rows.collect(), table: table.clone() })
+        Arc::new(RowsJob {
+            rows: rows.collect(),
+            table: table.clone(),
+        })
     }
 
     /// Registers the rows for one statement. Returns a handle and a FROM item that is valid until
@@ -40,9 +43,14 @@ impl RowsJob {
 }
 
 /// Registers rows as a FROM item that is valid while the handle lives. Fails on a type mismatch.
-pub fn register_rows(session: &Session, table: MirrorTable, rows: Vec<Row>) -> Result<(Handle, Sql)> {
+pub fn register_rows(
+    session: &Session,
+    table: MirrorTable,
+    rows: Vec<Row>,
+) -> Result<(Handle, Sql)> {
     let types = table.types();
-    rows.iter().try_for_each(|row| fitted(&table, row.iter().map(Some), &types).map(drop))?;
+    rows.iter()
+        .try_for_each(|row| fitted(&table, row.iter().map(Some), &types).map(drop))?;
     Ok(Arc::new(RowsJob { table, rows }).register(session))
 }
 

@@ -31,7 +31,12 @@ impl SchemaPin {
     /// Guards the transaction that `session` has just begun, if the target is a lake.
     pub fn install(session: &Lease, target: &Target) {
         if target.lake {
-            let pin = SchemaPin { target: target.clone(), pool: session.pool(), holder: None, pinned: None };
+            let pin = SchemaPin {
+                target: target.clone(),
+                pool: session.pool(),
+                holder: None,
+                pinned: None,
+            };
             session.guard_ddl(Box::new(pin));
         }
     }
@@ -52,16 +57,30 @@ impl DdlGuard<Session> for SchemaPin {
         if id.is_some() && id == self.pinned {
             return Ok(true);
         }
-        let holder = self.holder.take().or_else(|| self.pool.upgrade()?.lease_for_mirror());
-        let busy =
-            || Error::with_kind(Kind::Busy, "a schema change in a lake needs a second connection, and all are in use");
+        let holder = self
+            .holder
+            .take()
+            .or_else(|| self.pool.upgrade()?.lease_for_mirror());
+        let busy = || {
+            Error::with_kind(
+                Kind::Busy,
+                "a schema change in a lake needs a second connection, and all are in use",
+            )
+        };
         let holder = self.holder.insert(holder.ok_or_else(busy)?);
-        let snapshot =
-            session.value(&sql!("SELECT id::VARCHAR FROM {}()", self.target.function("current_snapshot")))?;
-        let (table, snapshot) = (self.target.table(STATE_TABLE), Sql::unchecked(snapshot.unwrap_or_default()));
+        let snapshot = session.value(&sql!(
+            "SELECT id::VARCHAR FROM {}()",
+            self.target.function("current_snapshot")
+        ))?;
+        let (table, snapshot) = (
+            self.target.table(STATE_TABLE),
+            Sql::unchecked(snapshot.unwrap_or_default()),
+        );
         // The schema is pinned even if it lacks the table. The snapshot itself may have expired.
         let bound = holder.bind(&sql!("DESCRIBE FROM {table} AT (VERSION => {snapshot})"));
-        let is_pinned = bound.err().is_none_or(|error| error.database_cause() == Some(&DatabaseCause::MissingObject));
+        let is_pinned = bound
+            .err()
+            .is_none_or(|error| error.database_cause() == Some(&DatabaseCause::MissingObject));
         self.pinned = id.filter(|_| is_pinned);
         Ok(self.pinned.is_some())
     }
@@ -73,6 +92,8 @@ impl DdlGuard<Session> for SchemaPin {
 
 impl Drop for SchemaPin {
     fn drop(&mut self) {
-        self.holder.iter().for_each(|holder| drop(holder.run("SELECT 1")));
+        self.holder
+            .iter()
+            .for_each(|holder| drop(holder.run("SELECT 1")));
     }
 }

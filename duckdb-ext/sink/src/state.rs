@@ -15,8 +15,8 @@ use super::{Connection, MaintenanceSettings, Owner, Target};
 use maniac_duckdb_host::{Session, TableWriter, Texts};
 use maniac_model::error::{DatabaseCause, Error, Result};
 use maniac_model::schema::{
-    COLUMNS_TABLE, CONFIG_TABLE, Cell, EVOLUTIONS_TABLE, MirrorColumn, MirrorTable, OnMismatch, STATE_TABLE, Selection,
-    Tables,
+    COLUMNS_TABLE, CONFIG_TABLE, Cell, EVOLUTIONS_TABLE, MirrorColumn, MirrorTable, OnMismatch,
+    STATE_TABLE, Selection, Tables,
 };
 use maniac_model::sql::{Joined, Sql, literal, sql};
 
@@ -85,7 +85,10 @@ pub fn find(session: &Session, target: &Target) -> Result<(bool, Option<State>)>
     if session.count(&target.listing("schemas"))? == 0 {
         return Ok((false, None));
     }
-    let table = sql!("SELECT table_name FROM {} WHERE table_name = '{STATE_TABLE}'", target.listing("tables"));
+    let table = sql!(
+        "SELECT table_name FROM {} WHERE table_name = '{STATE_TABLE}'",
+        target.listing("tables")
+    );
     match session.value(&table)? {
         Some(_) => Ok((true, Some(read(session, target)?))),
         None => Ok((true, None)),
@@ -103,7 +106,11 @@ pub fn has_table(session: &Session, target: &Target, table: &str) -> Result<bool
     let lake = literal(&target.catalog);
     let is_found = || target.columns(session, table).is_some();
     // The lookup reports no errors, so it is repeated between two that do.
-    let probe = || session.value(&sql!("SELECT id::VARCHAR FROM ducklake_current_snapshot({lake})"));
+    let probe = || {
+        session.value(&sql!(
+            "SELECT id::VARCHAR FROM ducklake_current_snapshot({lake})"
+        ))
+    };
     Ok(is_found() || probe().map(|_| is_found())? || probe().map(|_| false)?)
 }
 
@@ -112,7 +119,10 @@ pub fn has_table(session: &Session, target: &Target, table: &str) -> Result<bool
 /// # Errors
 /// Fails if the table cannot be read.
 pub fn has_row(session: &Session, target: &Target) -> Result<bool> {
-    Ok(session.query(&sql!("SELECT owner FROM {}", target.table(STATE_TABLE)))?.len() == 1)
+    Ok(session
+        .query(&sql!("SELECT owner FROM {}", target.table(STATE_TABLE)))?
+        .len()
+        == 1)
 }
 
 /// Appends the configuration and the list of stopped tables. Earlier rows are kept as a history.
@@ -121,9 +131,13 @@ pub fn has_row(session: &Session, target: &Target) -> Result<bool> {
 /// Fails if DuckDB rejects a statement.
 pub fn write_config(session: &Session, target: &Target, config: &str, stopped: &str) -> Result<()> {
     let name = target.table(CONFIG_TABLE);
-    session.run(&sql!("CREATE TABLE IF NOT EXISTS {name} (number BIGINT, config VARCHAR, stopped VARCHAR)"))?;
+    session.run(&sql!(
+        "CREATE TABLE IF NOT EXISTS {name} (number BIGINT, config VARCHAR, stopped VARCHAR)"
+    ))?;
     let (config, stopped) = (literal(config), literal(stopped));
-    session.run(&sql!("INSERT INTO {name} SELECT ifnull(max(number), 0) + 1, {config}, {stopped} FROM {name}"))?;
+    session.run(&sql!(
+        "INSERT INTO {name} SELECT ifnull(max(number), 0) + 1, {config}, {stopped} FROM {name}"
+    ))?;
     Ok(())
 }
 
@@ -136,11 +150,16 @@ pub fn read_config(session: &Session, target: &Target) -> Result<Option<(String,
         return Ok(None);
     }
     let name = target.table(CONFIG_TABLE);
-    let rows = session.query(&sql!("SELECT config, stopped FROM {name} ORDER BY number DESC LIMIT 1"))?;
-    Ok(rows.into_iter().next().and_then(|row| match <[Option<String>; 2]>::try_from(row) {
-        Ok([Some(config), Some(stopped)]) => Some((config, stopped)),
-        _ => None,
-    }))
+    let rows = session.query(&sql!(
+        "SELECT config, stopped FROM {name} ORDER BY number DESC LIMIT 1"
+    ))?;
+    Ok(rows
+        .into_iter()
+        .next()
+        .and_then(|row| match <[Option<String>; 2]>::try_from(row) {
+            Ok([Some(config), Some(stopped)]) => Some((config, stopped)),
+            _ => None,
+        }))
 }
 
 /// Appends the state of the mirror's evolutions, as JSON.
@@ -149,8 +168,14 @@ pub fn read_config(session: &Session, target: &Target) -> Result<Option<(String,
 /// Fails if DuckDB rejects a statement.
 pub fn write_evolutions(session: &Session, target: &Target, evolutions: &str) -> Result<()> {
     let (name, evolutions) = (target.table(EVOLUTIONS_TABLE), literal(evolutions));
-    session.run(&sql!("CREATE TABLE IF NOT EXISTS {name} (number BIGINT, evolutions VARCHAR)"))?;
-    session.run(&sql!("INSERT INTO {name} SELECT ifnull(max(number), 0) + 1, {evolutions} FROM {name}")).map(drop)
+    session.run(&sql!(
+        "CREATE TABLE IF NOT EXISTS {name} (number BIGINT, evolutions VARCHAR)"
+    ))?;
+    session
+        .run(&sql!(
+            "INSERT INTO {name} SELECT ifnull(max(number), 0) + 1, {evolutions} FROM {name}"
+        ))
+        .map(drop)
 }
 
 /// Returns the value of the last [`write_evolutions`], if any.
@@ -161,7 +186,10 @@ pub fn read_evolutions(session: &Session, target: &Target) -> Result<Option<Stri
     if !has_table(session, target, EVOLUTIONS_TABLE)? {
         return Ok(None);
     }
-    session.value(&sql!("SELECT arg_max(evolutions, number) FROM {}", target.table(EVOLUTIONS_TABLE)))
+    session.value(&sql!(
+        "SELECT arg_max(evolutions, number) FROM {}",
+        target.table(EVOLUTIONS_TABLE)
+    ))
 }
 
 /// Replaces the JSON document in the single row of a table, which is created if necessary.
@@ -169,14 +197,23 @@ pub fn read_evolutions(session: &Session, target: &Target) -> Result<Option<Stri
 /// # Errors
 /// Fails if the document cannot be serialized or written.
 pub fn write_document(
-    Connection { session, target, .. }: &Connection,
+    Connection {
+        session, target, ..
+    }: &Connection,
     table: &str,
     document: &impl serde::Serialize,
 ) -> Result<()> {
-    let (table, document) = (target.table(table), literal(&serde_json::to_string(document).map_err(Error::source)?));
-    session.run(&sql!("CREATE TABLE IF NOT EXISTS {table} (document VARCHAR)"))?;
+    let (table, document) = (
+        target.table(table),
+        literal(&serde_json::to_string(document).map_err(Error::source)?),
+    );
+    session.run(&sql!(
+        "CREATE TABLE IF NOT EXISTS {table} (document VARCHAR)"
+    ))?;
     session.run(&sql!("DELETE FROM {table}"))?;
-    session.run(&sql!("INSERT INTO {table} VALUES ({document})")).map(drop)
+    session
+        .run(&sql!("INSERT INTO {table} VALUES ({document})"))
+        .map(drop)
 }
 
 /// Returns the document that [`write_document`] stored, if any.
@@ -192,7 +229,10 @@ pub fn read_document<T: serde::de::DeserializeOwned>(
         return Ok(None);
     }
     let document = session.value(&sql!("SELECT document FROM {}", target.table(table)))?;
-    document.map(|document| serde_json::from_str(&document)).transpose().map_err(Error::source)
+    document
+        .map(|document| serde_json::from_str(&document))
+        .transpose()
+        .map_err(Error::source)
 }
 
 /// Records the source, the selection and the version of a mirror whose tables were reloaded. The
@@ -203,8 +243,13 @@ pub fn read_document<T: serde::de::DeserializeOwned>(
 /// statement.
 pub fn rebase(connection: &Connection, version: Version, selection: &Selection) -> Result<()> {
     let (identity, committed) = (&connection.branch, committed(connection, version));
-    let [location, store, branch, selection] =
-        [&identity.location, &identity.store, &identity.branch, &selection.to_text()].map(|text| literal(text));
+    let [location, store, branch, selection] = [
+        &identity.location,
+        &identity.store,
+        &identity.branch,
+        &selection.to_text(),
+    ]
+    .map(|text| literal(text));
     let set = sql!(
         "source = {location}, store = {store}, branch = {branch}, branch_id = {}, selection = {selection}, \
          version = {version}, committed = {committed}",
@@ -234,7 +279,9 @@ pub fn read(session: &Session, target: &Target) -> Result<State> {
             target.display_name()
         ))
     };
-    let [row] = rows.as_slice() else { return Err(invalid()) };
+    let [row] = rows.as_slice() else {
+        return Err(invalid());
+    };
     let [
         Some(store),
         Some(branch_id),
@@ -261,7 +308,11 @@ pub fn read(session: &Session, target: &Target) -> Result<State> {
         location: location.clone(),
         version: Version(version.parse().map_err(|_| invalid())?),
         committed_ms: committed.as_ref().and_then(|time| time.parse().ok()),
-        open_since: open_since.as_ref().map(|since| since.parse()).transpose().map_err(|_| invalid())?,
+        open_since: open_since
+            .as_ref()
+            .map(|since| since.parse())
+            .transpose()
+            .map_err(|_| invalid())?,
         maintenance: MaintenanceSettings {
             every: seconds(every).ok_or_else(invalid)?,
             keep: seconds(keep).ok_or_else(invalid)?,
@@ -275,19 +326,22 @@ pub fn read(session: &Session, target: &Target) -> Result<State> {
 
 /// Turns a failure to read a metadata table into an error that explains the remedy.
 pub fn unreadable(session: &Session, target: &Target, error: &Error) -> Error {
-    let attached = "SELECT count(*)::VARCHAR FROM duckdb_databases() WHERE lower(database_name) = lower";
+    let attached =
+        "SELECT count(*)::VARCHAR FROM duckdb_databases() WHERE lower(database_name) = lower";
     let attached = session.value(&sql!("{attached}({})", literal(&target.catalog)));
     match attached {
         Ok(Some(count)) if count == "0" => Error::input(format!(
             "the state of the mirror cannot be read: {error}. {} is detached: attach it again, and the mirror resumes",
             target.catalog
         )),
-        Ok(_) if error.database_cause() == Some(&DatabaseCause::MissingObject) => Error::Gone(format!(
-            "the state of the mirror is gone: {error}. CALL maniac_detach('{}') if the mirror is attached, drop what is \
+        Ok(_) if error.database_cause() == Some(&DatabaseCause::MissingObject) => {
+            Error::Gone(format!(
+                "the state of the mirror is gone: {error}. CALL maniac_detach('{}') if the mirror is attached, drop what is \
              left of the schema {}, and attach again, which reloads the tables",
-            target.schema,
-            target.display_name()
-        )),
+                target.schema,
+                target.display_name()
+            ))
+        }
         _ => Error::input(format!("the state of the mirror cannot be read: {error}")),
     }
 }
@@ -297,7 +351,13 @@ pub fn unreadable(session: &Session, target: &Target, error: &Error) -> Error {
 /// # Errors
 /// Fails if DuckDB rejects a statement.
 pub fn create(connection: &Connection, version: Version, options: &StoredOptions) -> Result<()> {
-    let Connection { session, target, owner, branch: identity, .. } = connection;
+    let Connection {
+        session,
+        target,
+        owner,
+        branch: identity,
+        ..
+    } = connection;
     session.run(&sql!(
         "CREATE TABLE {} (source VARCHAR, store VARCHAR, branch VARCHAR, branch_id BIGINT, version BIGINT, \
          open_since BIGINT, thin_after_s BIGINT, maintain_every_s BIGINT, keep_snapshots_s BIGINT, \
@@ -329,18 +389,36 @@ pub fn create(connection: &Connection, version: Version, options: &StoredOptions
 
 /// Returns the expression for the column `committed`.
 fn committed(connection: &Connection, version: Version) -> Sql {
-    connection.source.time_of(version).map_or("NULL".into(), |time| sql!("epoch_ms({time})"))
+    connection
+        .source
+        .time_of(version)
+        .map_or("NULL".into(), |time| sql!("epoch_ms({time})"))
 }
 
 /// Like `committed`, but keeps the time of the stored version, which may be from another history.
 fn kept_or_committed(connection: &Connection, version: Version) -> Sql {
-    sql!("CASE WHEN version = {version} THEN committed ELSE {} END", committed(connection, version))
+    sql!(
+        "CASE WHEN version = {version} THEN committed ELSE {} END",
+        committed(connection, version)
+    )
 }
 
 /// Advances a native mirror's version. Fails with `Fenced` if the version or the owner differs.
-pub(crate) fn advance(Connection { session, target, owner, .. }: &Connection, change: VersionChange) -> Result<()> {
+pub(crate) fn advance(
+    Connection {
+        session,
+        target,
+        owner,
+        ..
+    }: &Connection,
+    change: VersionChange,
+) -> Result<()> {
     let from = change.from.0 as i64;
-    let values = [change.to.to_string(), change.time_ms.saturating_mul(1000).to_string(), owner.token()];
+    let values = [
+        change.to.to_string(),
+        change.time_ms.saturating_mul(1000).to_string(),
+        owner.token(),
+    ];
     let handles = values.map(|value| Texts::register(session, [(from, value)].into()));
     // Each expression is NULL unless the row's version is `from`.
     let [to, time, token] = handles.each_ref().map(|value| value.of("version"));
@@ -348,12 +426,20 @@ pub(crate) fn advance(Connection { session, target, owner, .. }: &Connection, ch
         "UPDATE {} SET version = {to}::BIGINT, committed = make_timestamp({time}::BIGINT) WHERE owner = {token}",
         target.table(STATE_TABLE)
     ))?;
-    if updated == 1 { Ok(()) } else { Err(fenced(target)) }
+    if updated == 1 {
+        Ok(())
+    } else {
+        Err(fenced(target))
+    }
 }
 
 /// Works like [`advance`] in a lake, where a plan cannot be cached.
 pub(crate) fn advance_in_lake(connection: &Connection, change: VersionChange) -> Result<()> {
-    let set = sql!("version = {}, committed = make_timestamp({})", change.to, change.time_ms.saturating_mul(1000));
+    let set = sql!(
+        "version = {}, committed = make_timestamp({})",
+        change.to,
+        change.time_ms.saturating_mul(1000)
+    );
     update_row(connection, &set, &sql!("version = {}", change.from))
 }
 
@@ -364,15 +450,32 @@ pub(crate) fn advance_in_lake(connection: &Connection, change: VersionChange) ->
 /// Returns [`Error::Fenced`] if another applier has taken over. Also fails if DuckDB rejects the
 /// statement.
 pub fn write_version(connection: &Connection, version: Version) -> Result<()> {
-    let set = sql!("version = {version}, committed = {}", kept_or_committed(connection, version));
+    let set = sql!(
+        "version = {version}, committed = {}",
+        kept_or_committed(connection, version)
+    );
     update_row(connection, &set, &sql!("version <= {version}"))
 }
 
 /// Updates the state row, provided that this applier owns it and it meets `condition`.
-fn update_row(Connection { session, target, owner, .. }: &Connection, set: &Sql, condition: &Sql) -> Result<()> {
+fn update_row(
+    Connection {
+        session,
+        target,
+        owner,
+        ..
+    }: &Connection,
+    set: &Sql,
+    condition: &Sql,
+) -> Result<()> {
     let (table, owner) = (target.table(STATE_TABLE), literal(&owner.token()));
-    let update = sql!("UPDATE {table} SET {set}, open_since = NULL WHERE {condition} AND owner = {owner}");
-    if target.change(session, &update)? == 1 { Ok(()) } else { Err(fenced(target)) }
+    let update =
+        sql!("UPDATE {table} SET {set}, open_since = NULL WHERE {condition} AND owner = {owner}");
+    if target.change(session, &update)? == 1 {
+        Ok(())
+    } else {
+        Err(fenced(target))
+    }
 }
 
 /// Verifies that this applier owns the mirror.
@@ -380,9 +483,20 @@ fn update_row(Connection { session, target, owner, .. }: &Connection, set: &Sql,
 /// # Errors
 /// Returns [`Error::Fenced`] if another applier has taken over. Also fails if DuckDB rejects the
 /// statement.
-pub fn check_owner(Connection { session, target, owner, .. }: &Connection) -> Result<()> {
+pub fn check_owner(
+    Connection {
+        session,
+        target,
+        owner,
+        ..
+    }: &Connection,
+) -> Result<()> {
     let now = session.value(&sql!("SELECT owner FROM {}", target.table(STATE_TABLE)))?;
-    if now == Some(owner.token()) { Ok(()) } else { Err(fenced(target)) }
+    if now == Some(owner.token()) {
+        Ok(())
+    } else {
+        Err(fenced(target))
+    }
 }
 
 /// Returns the error for an applier that no longer owns its mirror.
@@ -399,11 +513,22 @@ pub fn fenced(target: &Target) -> Error {
 /// # Errors
 /// Returns an input error if the owner has changed since `read`. Also fails if DuckDB rejects a
 /// statement.
-pub fn claim(session: &Session, target: &Target, owner: &Owner, read: &State, options: &StoredOptions) -> Result<()> {
+pub fn claim(
+    session: &Session,
+    target: &Target,
+    owner: &Owner,
+    read: &State,
+    options: &StoredOptions,
+) -> Result<()> {
     let (table, mut thinning) = (target.table(STATE_TABLE), Sql::default());
     if options.maintenance.thin_after != read.maintenance.thin_after {
-        session.run(&sql!("ALTER TABLE {table} ADD COLUMN IF NOT EXISTS thin_after_s BIGINT"))?;
-        thinning = sql!(", thin_after_s = {}", options.maintenance.thin_after.as_secs());
+        session.run(&sql!(
+            "ALTER TABLE {table} ADD COLUMN IF NOT EXISTS thin_after_s BIGINT"
+        ))?;
+        thinning = sql!(
+            ", thin_after_s = {}",
+            options.maintenance.thin_after.as_secs()
+        );
     }
     let updated = session.run(&sql!(
         "UPDATE {table} SET owner = {}, maintain_every_s = {}, keep_snapshots_s = {}, on_mismatch = {}{thinning} \
@@ -428,7 +553,15 @@ pub fn claim(session: &Session, target: &Target, owner: &Owner, read: &State, op
 ///
 /// # Errors
 /// Fails if DuckDB rejects a statement.
-pub fn release(connection @ Connection { session, target, owner, .. }: &Connection, version: Version) -> Result<()> {
+pub fn release(
+    connection @ Connection {
+        session,
+        target,
+        owner,
+        ..
+    }: &Connection,
+    version: Version,
+) -> Result<()> {
     let committed = kept_or_committed(connection, version);
     session.run(&sql!(
         "UPDATE {} SET owner = '', version = {version}, committed = {committed} WHERE owner = {}",
@@ -442,11 +575,22 @@ pub fn release(connection @ Connection { session, target, owner, .. }: &Connecti
 ///
 /// # Errors
 /// Fails if DuckDB rejects a statement.
-pub fn write_tables(session: &Session, target: &Target, before: &Tables, tables: &Tables) -> Result<()> {
-    let gone: Vec<Sql> = before.unlike(tables).map(|table| literal(&table.source)).collect();
+pub fn write_tables(
+    session: &Session,
+    target: &Target,
+    before: &Tables,
+    tables: &Tables,
+) -> Result<()> {
+    let gone: Vec<Sql> = before
+        .unlike(tables)
+        .map(|table| literal(&table.source))
+        .collect();
     if !gone.is_empty() {
         let name = target.table(COLUMNS_TABLE);
-        session.run(&sql!("DELETE FROM {name} WHERE table_name IN ({})", gone.iter().joined(", ")))?;
+        session.run(&sql!(
+            "DELETE FROM {name} WHERE table_name IN ({})",
+            gone.iter().joined(", ")
+        ))?;
     }
     let mut new = tables.unlike(before).peekable();
     if new.peek().is_none() {
@@ -455,8 +599,17 @@ pub fn write_tables(session: &Session, target: &Target, before: &Tables, tables:
     let mut writer = TableWriter::open(session, &target.catalog, &target.schema, COLUMNS_TABLE)?;
     for table in new {
         for (index, column) in table.columns.iter().enumerate() {
-            let key = table.key.iter().position(|key| *key == index).map_or(0, |at| at + 1);
-            let types = column.steps() + if column.has_numeric_times { FROM_NUMBERS } else { "" };
+            let key = table
+                .key
+                .iter()
+                .position(|key| *key == index)
+                .map_or(0, |at| at + 1);
+            let types = column.steps()
+                + if column.has_numeric_times {
+                    FROM_NUMBERS
+                } else {
+                    ""
+                };
             writer.push([
                 Cell::Bytes(table.source.as_bytes()),
                 Cell::Bytes(table.name.as_bytes()),
@@ -488,7 +641,19 @@ pub fn read_tables(session: &Session, target: &Target) -> Result<Tables> {
     let mut keys: Vec<Vec<(usize, usize)>> = Vec::new();
     for row in rows {
         let row: Vec<String> = row.into_iter().map(Option::unwrap_or_default).collect();
-        let [source, name, column, mirror_column, declared, mirror_type, key, rowid] = row.as_slice() else { continue };
+        let [
+            source,
+            name,
+            column,
+            mirror_column,
+            declared,
+            mirror_type,
+            key,
+            rowid,
+        ] = row.as_slice()
+        else {
+            continue;
+        };
         let (narrower, column_type) = MirrorColumn::parse_steps(mirror_type.trim_end_matches(FROM_NUMBERS))
             .ok_or_else(|| {
                 Error::input(format!(
@@ -501,10 +666,17 @@ pub fn read_tables(session: &Session, target: &Target) -> Result<Tables> {
         if tables.last().is_none_or(|table| table.source != *source) {
             let (source, name) = (source.clone(), name.clone());
             let key_is_rowid = rowid == "true";
-            tables.push(MirrorTable { source, name, key_is_rowid, ..MirrorTable::default() });
+            tables.push(MirrorTable {
+                source,
+                name,
+                key_is_rowid,
+                ..MirrorTable::default()
+            });
             keys.push(Vec::new());
         }
-        let (Some(table), Some(keys)) = (tables.last_mut(), keys.last_mut()) else { continue };
+        let (Some(table), Some(keys)) = (tables.last_mut(), keys.last_mut()) else {
+            continue;
+        };
         match key.parse::<usize>() {
             Ok(position) if position > 0 => keys.push((position, table.columns.len())),
             _ => {}

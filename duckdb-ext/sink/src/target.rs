@@ -29,9 +29,16 @@ impl Target {
     /// # Errors
     /// Returns an input error if both are named, or if the database is not attached, is read-only,
     /// or has an unsupported type.
-    pub fn find(session: &Session, lake: Option<&str>, database: Option<&str>, schema: &str) -> Result<Target> {
+    pub fn find(
+        session: &Session,
+        lake: Option<&str>,
+        database: Option<&str>,
+        schema: &str,
+    ) -> Result<Target> {
         if lake.is_some() && database.is_some() {
-            return Err(Error::input("lake := and database := name two targets; give one of them"));
+            return Err(Error::input(
+                "lake := and database := name two targets; give one of them",
+            ));
         }
         let rows = session.catalog_query(
             "SELECT database_name, type, readonly::VARCHAR FROM duckdb_databases() WHERE NOT internal ORDER BY 1",
@@ -39,20 +46,32 @@ impl Target {
         let databases: Vec<(String, String, bool)> = rows
             .iter()
             .filter_map(|row| match <[Option<String>; 3]>::try_from(row.clone()) {
-                Ok([Some(name), Some(kind), readonly]) => Some((name, kind, readonly.as_deref() == Some("true"))),
+                Ok([Some(name), Some(kind), readonly]) => {
+                    Some((name, kind, readonly.as_deref() == Some("true")))
+                }
                 _ => None,
             })
             .collect();
         let wanted = match lake.or(database) {
             Some(name) => name.to_string(),
-            None => session.catalog_value("SELECT current_database()")?.unwrap_or_default(),
+            None => session
+                .catalog_value("SELECT current_database()")?
+                .unwrap_or_default(),
         };
         let known = || {
-            let of_kind = databases.iter().filter(|(_, kind, _)| (kind == "ducklake") == lake.is_some());
+            let of_kind = databases
+                .iter()
+                .filter(|(_, kind, _)| (kind == "ducklake") == lake.is_some());
             let names: Vec<&str> = of_kind.map(|(name, ..)| name.as_str()).collect();
-            if names.is_empty() { "none".to_string() } else { names.join(", ") }
+            if names.is_empty() {
+                "none".to_string()
+            } else {
+                names.join(", ")
+            }
         };
-        let Some((catalog, kind, readonly)) = databases.iter().find(|(name, ..)| name.eq_ignore_ascii_case(&wanted))
+        let Some((catalog, kind, readonly)) = databases
+            .iter()
+            .find(|(name, ..)| name.eq_ignore_ascii_case(&wanted))
         else {
             return Err(Error::input(match lake {
                 Some(_) => format!(
@@ -60,7 +79,10 @@ impl Target {
                     known(),
                     ident(&wanted)
                 ),
-                None => format!("no database named \"{wanted}\" is attached (attached: {})", known()),
+                None => format!(
+                    "no database named \"{wanted}\" is attached (attached: {})",
+                    known()
+                ),
             }));
         };
         match (lake, kind.as_str()) {
@@ -77,7 +99,9 @@ impl Target {
             }
         }
         if *readonly {
-            return Err(Error::input(format!("{catalog} is attached read only, and a mirror has to write to it")));
+            return Err(Error::input(format!(
+                "{catalog} is attached read only, and a mirror has to write to it"
+            )));
         }
         Target::of_database_type(session, kind, catalog.clone(), schema.to_string())
     }
@@ -86,25 +110,44 @@ impl Target {
     ///
     /// # Errors
     /// Fails if a lake's catalog cannot be located.
-    pub fn of_database_type(session: &Session, kind: &str, catalog: String, schema: String) -> Result<Target> {
+    pub fn of_database_type(
+        session: &Session,
+        kind: &str,
+        catalog: String,
+        schema: String,
+    ) -> Result<Target> {
         let lake = kind == "ducklake";
-        let location = lake.then(|| CatalogLocation::resolve(session, &catalog)).transpose()?;
-        Ok(Target { catalog, schema, lake, has_lake: lake, location })
+        let location = lake
+            .then(|| CatalogLocation::resolve(session, &catalog))
+            .transpose()?;
+        Ok(Target {
+            catalog,
+            schema,
+            lake,
+            has_lake: lake,
+            location,
+        })
     }
 
     /// Returns true for a lake whose catalog is in PostgreSQL.
     pub fn is_in_postgres(&self) -> bool {
-        self.location.as_ref().is_some_and(|location| location.is_postgres)
+        self.location
+            .as_ref()
+            .is_some_and(|location| location.is_postgres)
     }
 
     pub(crate) fn is_in_sqlite(&self) -> bool {
-        self.location.as_ref().is_some_and(|location| location.is_sqlite)
+        self.location
+            .as_ref()
+            .is_some_and(|location| location.is_sqlite)
     }
 
     /// Returns the default batch interval of a lake. Every batch leaves a snapshot and files, and
     /// object storage bills each of them.
     pub fn batch_interval(&self) -> Option<Duration> {
-        self.location.as_ref().map(|location| Duration::from_secs(if location.has_remote_files { 60 } else { 2 }))
+        self.location
+            .as_ref()
+            .map(|location| Duration::from_secs(if location.has_remote_files { 60 } else { 2 }))
     }
 
     /// Returns true if a mapping may partition its table.
@@ -128,7 +171,11 @@ impl Target {
     }
 
     /// Returns the [columns](maniac_duckdb_host::columns) of a table, or `None` if it is missing.
-    pub fn columns(&self, session: &Session, table: &str) -> Option<Vec<(String, Option<ColumnType>)>> {
+    pub fn columns(
+        &self,
+        session: &Session,
+        table: &str,
+    ) -> Option<Vec<(String, Option<ColumnType>)>> {
         maniac_duckdb_host::columns(session, &self.catalog, &self.schema, table)
     }
 
@@ -136,7 +183,9 @@ impl Target {
     /// reads the catalogs of all attached databases.
     pub fn listing(&self, objects: &'static str) -> Sql {
         let (catalog, schema) = (literal(&self.catalog), literal(&self.schema));
-        let is_own = sql!("lower(database_name) = lower({catalog}) AND lower(schema_name) = lower({schema})");
+        let is_own = sql!(
+            "lower(database_name) = lower({catalog}) AND lower(schema_name) = lower({schema})"
+        );
         sql!("(FROM duckdb_{objects}() WHERE {is_own})")
     }
 
@@ -146,7 +195,9 @@ impl Target {
     /// Fails if the catalog of any attached database cannot be read.
     pub fn relation_names(&self, session: &Session) -> Result<Vec<String>> {
         let [tables, views] = ["tables", "views"].map(|objects| self.listing(objects));
-        let rows = session.query(&sql!("SELECT table_name FROM {tables} UNION ALL SELECT view_name FROM {views}"))?;
+        let rows = session.query(&sql!(
+            "SELECT table_name FROM {tables} UNION ALL SELECT view_name FROM {views}"
+        ))?;
         Ok(rows.into_iter().flatten().flatten().collect())
     }
 
@@ -158,13 +209,18 @@ impl Target {
     pub fn describe(&self, session: &Session, table: &str) -> Result<Vec<(String, String)>> {
         let known = || {
             let columns = self.columns(session, table)?.into_iter();
-            columns.map(|(name, data_type)| Some((name, data_type?.to_string()))).collect::<Option<Vec<_>>>()
+            columns
+                .map(|(name, data_type)| Some((name, data_type?.to_string())))
+                .collect::<Option<Vec<_>>>()
         };
         if let Some(columns) = (!self.lake).then(known).flatten() {
             return Ok(columns);
         }
         let rows = session.query(&sql!("DESCRIBE {}", self.table(table)))?;
-        Ok(rows.into_iter().filter_map(|row| Some((row.first()?.clone()?, row.get(1)?.clone()?))).collect())
+        Ok(rows
+            .into_iter()
+            .filter_map(|row| Some((row.first()?.clone()?, row.get(1)?.clone()?)))
+            .collect())
     }
 
     /// Returns the name by which a view definition should refer to a table.
@@ -181,7 +237,10 @@ impl Target {
 
     /// Returns the target for another schema of the same database.
     pub fn with_schema(&self, schema: &str) -> Target {
-        Target { schema: schema.to_string(), ..self.clone() }
+        Target {
+            schema: schema.to_string(),
+            ..self.clone()
+        }
     }
 
     /// Returns the qualified name of a lake's function. It includes `main`, because the lake's name
@@ -195,16 +254,23 @@ impl Target {
     /// # Panics
     /// If the target is not a lake.
     pub fn metadata(&self) -> Sql {
-        self.location.as_ref().expect("a lake has a catalog").prefix()
+        self.location
+            .as_ref()
+            .expect("a lake has a catalog")
+            .prefix()
     }
 
     /// Returns a subquery for the id of the schema in the lake's catalog.
     pub(crate) fn schema_id(&self) -> Sql {
         let (catalog, schema) = (self.metadata(), literal(&self.schema));
         // DuckDB ignores the case of ASCII letters only.
-        let lower = |name| sql!("translate({name}, 'ABCDEFGHIJKLMNOPQRSTUVWXYZ', 'abcdefghijklmnopqrstuvwxyz')");
+        let lower = |name| {
+            sql!("translate({name}, 'ABCDEFGHIJKLMNOPQRSTUVWXYZ', 'abcdefghijklmnopqrstuvwxyz')")
+        };
         let is_named = sql!("{} = {}", lower(Sql::new("schema_name")), lower(schema));
-        sql!("(SELECT schema_id FROM {catalog}.ducklake_schema WHERE end_snapshot IS NULL AND {is_named})")
+        sql!(
+            "(SELECT schema_id FROM {catalog}.ducklake_schema WHERE end_snapshot IS NULL AND {is_named})"
+        )
     }
 
     /// Returns the path of the database or of the lake's catalog, or `None` if it is in memory.
@@ -213,7 +279,9 @@ impl Target {
     /// Fails if DuckDB rejects a statement.
     pub fn file(&self, session: &Session) -> Result<Option<String>> {
         let name = literal(&self.catalog);
-        let path = session.catalog_value(&sql!("SELECT path FROM duckdb_databases() WHERE database_name = {name}"))?;
+        let path = session.catalog_value(&sql!(
+            "SELECT path FROM duckdb_databases() WHERE database_name = {name}"
+        ))?;
         Ok(path.map(|path| path.strip_prefix("duckdb:").unwrap_or(&path).to_owned()))
     }
 
@@ -243,17 +311,30 @@ impl Target {
     /// # Errors
     /// Fails if DuckDB rejects a statement.
     pub fn change(&self, session: &Session, sql: &Sql) -> Result<u64> {
-        if self.lake { session.run_on_files(sql) } else { session.run(sql) }
+        if self.lake {
+            session.run_on_files(sql)
+        } else {
+            session.run(sql)
+        }
     }
 
     /// Returns the reason and a remedy if a lake cannot store the type.
     pub fn unsupported_in_lake(kind: &str) -> Option<&'static str> {
         const REFUSED: [(&str, &str); 3] = [
-            ("HUGEINT", "a lake's files have no HUGEINT: cast it to DECIMAL(38, 0), DOUBLE or VARCHAR"),
+            (
+                "HUGEINT",
+                "a lake's files have no HUGEINT: cast it to DECIMAL(38, 0), DOUBLE or VARCHAR",
+            ),
             ("UNION(", "a lake has no UNION: cast it to VARCHAR"),
-            ("INTERVAL", "a lake's files have no exact INTERVAL: take its epoch(), or cast it to VARCHAR"),
+            (
+                "INTERVAL",
+                "a lake's files have no exact INTERVAL: take its epoch(), or cast it to VARCHAR",
+            ),
         ];
-        REFUSED.into_iter().find(|(refused, _)| kind.contains(refused)).map(|(_, why)| why)
+        REFUSED
+            .into_iter()
+            .find(|(refused, _)| kind.contains(refused))
+            .map(|(_, why)| why)
     }
 
     /// Returns true if tables can have indexes.
@@ -270,11 +351,24 @@ impl Target {
     /// Returns the CREATE TABLE statement. `fsst_columns` are the indexes of the columns to
     /// compress with FSST.
     pub(crate) fn create_table(&self, table: &MirrorTable, fsst_columns: &[usize]) -> Sql {
-        let columns = table.output_columns().into_iter().enumerate().map(|(index, (name, data_type))| {
-            let method = if fsst_columns.contains(&index) { " USING COMPRESSION fsst" } else { "" };
-            sql!("{} {data_type}{method}", ident(name))
-        });
-        sql!("CREATE TABLE {} ({})", self.table(&table.name), columns.joined(", "))
+        let columns =
+            table
+                .output_columns()
+                .into_iter()
+                .enumerate()
+                .map(|(index, (name, data_type))| {
+                    let method = if fsst_columns.contains(&index) {
+                        " USING COMPRESSION fsst"
+                    } else {
+                        ""
+                    };
+                    sql!("{} {data_type}{method}", ident(name))
+                });
+        sql!(
+            "CREATE TABLE {} ({})",
+            self.table(&table.name),
+            columns.joined(", ")
+        )
     }
 
     /// Returns the statement for a schema change step.
@@ -288,16 +382,34 @@ impl Target {
             Step::Drop { table } => sql!("DROP TABLE IF EXISTS {}", self.table(table)),
             Step::RenameTable { from, to } => sql!("{} RENAME TO {}", alter(from), ident(to)),
             Step::RenameColumn { table, from, to } => {
-                sql!("{} RENAME COLUMN {} TO {}", alter(table), ident(from), ident(to))
+                sql!(
+                    "{} RENAME COLUMN {} TO {}",
+                    alter(table),
+                    ident(from),
+                    ident(to)
+                )
             }
-            Step::DropColumn { table, column } => sql!("{} DROP COLUMN {}", alter(table), ident(column)),
-            Step::AddColumn { table, column, default } => {
+            Step::DropColumn { table, column } => {
+                sql!("{} DROP COLUMN {}", alter(table), ident(column))
+            }
+            Step::AddColumn {
+                table,
+                column,
+                default,
+            } => {
                 let value = typed_literal(default, column.column_type).ok_or_else(|| {
                     let (name, default) = (&column.name, maniac_model::schema::show(default));
-                    Error::source(format!("column {name} of table {table} cannot have the default {default}"))
+                    Error::source(format!(
+                        "column {name} of table {table} cannot have the default {default}"
+                    ))
                 })?;
                 let value = default_for(&value, column.column_type);
-                sql!("{} ADD COLUMN {} {}{value}", alter(table), ident(&column.name), column.column_type)
+                sql!(
+                    "{} ADD COLUMN {} {}{value}",
+                    alter(table),
+                    ident(&column.name),
+                    column.column_type
+                )
             }
         })
     }
@@ -313,6 +425,9 @@ fn default_for(value: &Sql, column: ColumnType) -> Sql {
         return Sql::default();
     }
     let suffix = format!(" AS {column})");
-    let plain = value.strip_prefix("CAST(").and_then(|rest| rest.strip_suffix(&suffix)).unwrap_or(value);
+    let plain = value
+        .strip_prefix("CAST(")
+        .and_then(|rest| rest.strip_suffix(&suffix))
+        .unwrap_or(value);
     sql!(" DEFAULT {}", Sql::unchecked(plain))
 }

@@ -16,7 +16,9 @@ use maniac_base::Version;
 use super::netting::NetTable;
 use super::state::VersionChange;
 use super::upsert::Outcome;
-use super::{Capabilities, Connection, Fork, MaintenanceRequest, MaintenanceSettings, StepReport, Target};
+use super::{
+    Capabilities, Connection, Fork, MaintenanceRequest, MaintenanceSettings, StepReport, Target,
+};
 use maniac_duckdb_host::sessions::Lease;
 use maniac_model::error::Result;
 use maniac_model::schema::{MirrorTable, Step, Tables};
@@ -244,7 +246,12 @@ pub trait Tier {
     /// Creates a table from the lake's copy at version `at`, inside the caller's transaction, and
     /// adopts the lake's column types. Returns the row count, or `None` if the table must be loaded
     /// from the source.
-    fn load_from_lake(&mut self, table: &mut MirrorTable, source: &dyn Source, at: Version) -> Result<Option<u64>>;
+    fn load_from_lake(
+        &mut self,
+        table: &mut MirrorTable,
+        source: &dyn Source,
+        at: Version,
+    ) -> Result<Option<u64>>;
 
     /// Returns true if the lake has lost commits or files, and [`Sink::find_drift`] must run.
     fn has_unchecked_loss(&self) -> bool;

@@ -46,7 +46,11 @@ pub enum Outcome {
 impl Outcome {
     /// Classifies an unexpected number of `rows` found for `keys` keys.
     fn of_count(table: &MirrorTable, rows: u64, keys: usize) -> Outcome {
-        if rows > keys as u64 && table.keys_may_clash() { Outcome::Clashed } else { Outcome::Diverged }
+        if rows > keys as u64 && table.keys_may_clash() {
+            Outcome::Clashed
+        } else {
+            Outcome::Diverged
+        }
     }
 }
 
@@ -66,7 +70,11 @@ pub(crate) enum Search {
 impl Search {
     /// Splits the keys into one chunk per statement.
     pub fn parts<K>(self, keys: &[K]) -> impl Iterator<Item = &[K]> {
-        keys.chunks(if self == Search::Index { LISTED_KEYS } else { keys.len().max(1) })
+        keys.chunks(if self == Search::Index {
+            LISTED_KEYS
+        } else {
+            keys.len().max(1)
+        })
     }
 
     /// Adds a WHERE clause for the keys to a DELETE or UPDATE on alias `t`, and runs it. Returns
@@ -96,7 +104,12 @@ impl Search {
         (target, table): (&Target, &MirrorTable),
         keys: &[&[Value]],
     ) -> Option<(Sql, Option<KeyFilter>)> {
-        let by_list = || Some((listed(table, keys, "t.").filter(|_| table.key.len() == 1)?, None));
+        let by_list = || {
+            Some((
+                listed(table, keys, "t.").filter(|_| table.key.len() == 1)?,
+                None,
+            ))
+        };
         let by_filter = || {
             let (filter, column) = key_filter(session, table, keys)?;
             Some((filter.condition(&sql!("t.{column}")), Some(filter)))
@@ -132,31 +145,46 @@ pub(crate) fn apply(
     if !patches.is_empty() && table.projection.is_some() {
         return Ok(Outcome::Diverged);
     }
-    let completed = if patches.is_empty() { 0 } else { complete(connection, table, &patches)? };
+    let completed = if patches.is_empty() {
+        0
+    } else {
+        complete(connection, table, &patches)?
+    };
     if completed != patches.len() as u64 {
         return Ok(Outcome::of_count(table, completed, patches.len()));
     }
     let found = delete_by(connection, table, search, &gone)?;
     // A mapping's row filter may have omitted some of the deleted rows from the mirror.
-    let all_there = table.projection.as_ref().is_none_or(|projection| projection.condition.is_none());
+    let all_there = table
+        .projection
+        .as_ref()
+        .is_none_or(|projection| projection.condition.is_none());
     if found > gone.len() as u64 || all_there && found < gone.len() as u64 {
         return Ok(Outcome::of_count(table, found, gone.len()));
     }
     if let Some(rows) = &changes.mapped {
-        connection.session.run(&sql!("INSERT INTO {} FROM {rows}", connection.target.table(&table.name)))?;
+        connection.session.run(&sql!(
+            "INSERT INTO {} FROM {rows}",
+            connection.target.table(&table.name)
+        ))?;
         return Ok(Outcome::Applied);
     }
     append(connection, table, changes.rows())?;
     if !patches.is_empty() {
         let completed = temporary(PATCHED);
-        connection.session.run(&sql!("INSERT INTO {} FROM {completed}", connection.target.table(&table.name)))?;
+        connection.session.run(&sql!(
+            "INSERT INTO {} FROM {completed}",
+            connection.target.table(&table.name)
+        ))?;
     }
     Ok(Outcome::Applied)
 }
 
 /// Inserts rows without applying a mapping.
 pub(crate) fn append<'r>(
-    Connection { session, target, .. }: &Connection,
+    Connection {
+        session, target, ..
+    }: &Connection,
     table: &MirrorTable,
     rows: impl Iterator<Item = &'r Row>,
 ) -> Result<()> {
@@ -165,21 +193,42 @@ pub(crate) fn append<'r>(
     if rows.is_empty() {
         return Ok(());
     }
-    let bytes = || rows.iter().copied().flatten().map(Value::bytes).sum::<usize>();
+    let bytes = || {
+        rows.iter()
+            .copied()
+            .flatten()
+            .map(Value::bytes)
+            .sum::<usize>()
+    };
     if !target.lake && rows.len() * types.len() <= FEW_VALUES && bytes() <= FEW_BYTES {
-        let (_handle, from) = register_rows(session, table.clone(), rows.into_iter().cloned().collect())?;
-        return session.run_recurring(&sql!("INSERT INTO {} FROM {from}", target.table(&table.name))).map(drop);
+        let (_handle, from) =
+            register_rows(session, table.clone(), rows.into_iter().cloned().collect())?;
+        return session
+            .run_recurring(&sql!(
+                "INSERT INTO {} FROM {from}",
+                target.table(&table.name)
+            ))
+            .map(drop);
     }
     let mut writer = TableWriter::open(session, &target.catalog, &target.schema, &table.name)?;
     for row in rows {
-        writer.push(fitted(table, row.iter().map(Some), &types)?.iter().map(Fitted::cell))?;
+        writer.push(
+            fitted(table, row.iter().map(Some), &types)?
+                .iter()
+                .map(Fitted::cell),
+        )?;
     }
     writer.finish()
 }
 
 /// Deletes the rows of the keys, and returns their number. `search` applies to an integer key.
 pub(crate) fn delete_by(
-    Connection { session, target, locators, .. }: &Connection,
+    Connection {
+        session,
+        target,
+        locators,
+        ..
+    }: &Connection,
     table: &MirrorTable,
     search: Search,
     keys: &[&[Value]],
@@ -189,22 +238,45 @@ pub(crate) fn delete_by(
     }
     let name = target.table(&table.name);
     let delete = |keys| {
-        if let Some(deleted) = search.change(session, (target, table), &sql!("DELETE FROM {name} AS t"), keys) {
+        if let Some(deleted) = search.change(
+            session,
+            (target, table),
+            &sql!("DELETE FROM {name} AS t"),
+            keys,
+        ) {
             return deleted;
         }
         write_keys(session, table, keys)?;
-        let condition = listed(table, keys, "t.").map_or(Sql::default(), |condition| sql!(" AND {condition}"));
+        let condition =
+            listed(table, keys, "t.").map_or(Sql::default(), |condition| sql!(" AND {condition}"));
         let same = same_key(table, "k");
-        target.change(session, &sql!("DELETE FROM {name} AS t USING {} AS k WHERE {same}{condition}", temporary(KEYS)))
+        target.change(
+            session,
+            &sql!(
+                "DELETE FROM {name} AS t USING {} AS k WHERE {same}{condition}",
+                temporary(KEYS)
+            ),
+        )
     };
     search.parts(keys).map(delete).sum()
 }
 
 /// Returns true if the table exists with the expected column names and types.
-pub(crate) fn is_intact(Connection { session, target, .. }: &Connection, table: &MirrorTable) -> bool {
+pub(crate) fn is_intact(
+    Connection {
+        session, target, ..
+    }: &Connection,
+    table: &MirrorTable,
+) -> bool {
     let found = target.columns(session, &table.name).unwrap_or_default();
-    let expected = table.output_columns().into_iter().map(|(name, data_type)| (name, data_type.parse().ok()));
-    found.iter().map(|(name, column_type)| (name.as_str(), *column_type)).eq(expected)
+    let expected = table
+        .output_columns()
+        .into_iter()
+        .map(|(name, data_type)| (name, data_type.parse().ok()));
+    found
+        .iter()
+        .map(|(name, column_type)| (name.as_str(), *column_type))
+        .eq(expected)
 }
 
 /// Returns the source names of the tables that are missing or have unexpected columns. Unless
@@ -212,13 +284,22 @@ pub(crate) fn is_intact(Connection { session, target, .. }: &Connection, table: 
 ///
 /// # Errors
 /// Fails if DuckDB rejects a statement.
-pub fn drifted_tables(session: &Session, target: &Target, tables: &Tables) -> Result<HashSet<String>> {
+pub fn drifted_tables(
+    session: &Session,
+    target: &Target,
+    tables: &Tables,
+) -> Result<HashSet<String>> {
     /// Beyond this, a query per table may cost more than listing the columns of all mirrors.
     const MAX_DESCRIBED_TABLES: usize = 100;
     let is_described = |table: &Arc<MirrorTable>| {
         target.describe(session, &table.name).is_ok_and(|found| {
-            let found = found.iter().map(|(name, data_type)| (name.as_str(), data_type.as_str()));
-            found.eq(table.output_columns().iter().map(|(name, data_type)| (*name, data_type.as_str())))
+            let found = found
+                .iter()
+                .map(|(name, data_type)| (name.as_str(), data_type.as_str()));
+            found.eq(table
+                .output_columns()
+                .iter()
+                .map(|(name, data_type)| (*name, data_type.as_str())))
         })
     };
     if !target.lake && tables.len() <= MAX_DESCRIBED_TABLES && tables.iter().all(is_described) {
@@ -236,15 +317,25 @@ pub fn drifted_tables(session: &Session, target: &Target, tables: &Tables) -> Re
     }
     let intact = |table: &&Arc<MirrorTable>| {
         let visible = table.output_columns();
-        let expected = visible.iter().map(|(name, data_type)| (*name, data_type.as_str()));
-        found.get(table.name.as_str()).is_some_and(|columns| expected.eq(columns.iter().copied()))
+        let expected = visible
+            .iter()
+            .map(|(name, data_type)| (*name, data_type.as_str()));
+        found
+            .get(table.name.as_str())
+            .is_some_and(|columns| expected.eq(columns.iter().copied()))
     };
-    Ok(tables.iter().filter(|table| !intact(table)).map(|table| table.source.clone()).collect())
+    Ok(tables
+        .iter()
+        .filter(|table| !intact(table))
+        .map(|table| table.source.clone())
+        .collect())
 }
 
 /// Counts the rows that have one of the keys.
 pub(crate) fn count(
-    Connection { session, target, .. }: &Connection,
+    Connection {
+        session, target, ..
+    }: &Connection,
     table: &MirrorTable,
     keys: &[&[Value]],
 ) -> Result<u64> {
@@ -263,17 +354,29 @@ pub fn of_keys<T>(
     read: impl FnOnce(&Sql) -> Result<T>,
 ) -> Result<T> {
     let name = target.table(&table.name);
-    if let Some((condition, _filter)) = Search::Statistics.condition(session, (target, table), keys) {
+    if let Some((condition, _filter)) = Search::Statistics.condition(session, (target, table), keys)
+    {
         return read(&sql!("{name} AS t WHERE {condition}"));
     }
     write_keys(session, table, keys)?;
-    read(&sql!("{name} AS t SEMI JOIN {} AS k ON {}", temporary(KEYS), same_key(table, "k")))
+    read(&sql!(
+        "{name} AS t SEMI JOIN {} AS k ON {}",
+        temporary(KEYS),
+        same_key(table, "k")
+    ))
 }
 
 /// Puts keys into the temporary table `KEYS`.
 fn write_keys(session: &Session, table: &MirrorTable, keys: &[&[Value]]) -> Result<()> {
-    session.run(&sql!("CREATE OR REPLACE TEMP TABLE {} ({})", ident(KEYS), key_columns(table).iter().joined(", ")))?;
-    let types: Vec<ColumnType> = table.key_columns().map(|column| column.column_type).collect();
+    session.run(&sql!(
+        "CREATE OR REPLACE TEMP TABLE {} ({})",
+        ident(KEYS),
+        key_columns(table).iter().joined(", ")
+    ))?;
+    let types: Vec<ColumnType> = table
+        .key_columns()
+        .map(|column| column.column_type)
+        .collect();
     let mut writer = TableWriter::open(session, "temp", "main", KEYS)?;
     for key in keys {
         let cells = fitted(table, key.iter().map(Some), &types)?;
@@ -285,28 +388,57 @@ fn write_keys(session: &Session, table: &MirrorTable, keys: &[&[Value]]) -> Resu
 /// Combines patches with the mirror's current rows, and stores the whole rows in `PATCHED`. Returns
 /// the number of rows found.
 fn complete(
-    Connection { session, target, .. }: &Connection,
+    Connection {
+        session, target, ..
+    }: &Connection,
     table: &MirrorTable,
     patches: &[&[Option<Value>]],
 ) -> Result<u64> {
     let patched: Vec<usize> = (0..table.columns.len())
         .filter(|index| !table.key.contains(index))
-        .filter(|index| patches.iter().any(|values| values.get(*index).is_some_and(Option::is_some)))
+        .filter(|index| {
+            patches
+                .iter()
+                .any(|values| values.get(*index).is_some_and(Option::is_some))
+        })
         .collect();
     // A column needs a presence flag only if some patch omits it.
-    let partial = |index: &usize| patches.iter().any(|values| values.get(*index).is_none_or(Option::is_none));
+    let partial = |index: &usize| {
+        patches
+            .iter()
+            .any(|values| values.get(*index).is_none_or(Option::is_none))
+    };
     let flagged: Vec<usize> = patched.iter().copied().filter(partial).collect();
     let valued: Vec<usize> = table.key.iter().chain(&patched).copied().collect();
     let mut columns = key_columns(table);
-    columns.extend(patched.iter().map(|index| sql!("v{index} {}", table.columns[*index].column_type)));
+    columns.extend(
+        patched
+            .iter()
+            .map(|index| sql!("v{index} {}", table.columns[*index].column_type)),
+    );
     columns.extend(flagged.iter().map(|index| sql!("f{index} BOOLEAN")));
-    session.run(&sql!("CREATE OR REPLACE TEMP TABLE {} ({})", ident(PATCHES), columns.iter().joined(", ")))?;
+    session.run(&sql!(
+        "CREATE OR REPLACE TEMP TABLE {} ({})",
+        ident(PATCHES),
+        columns.iter().joined(", ")
+    ))?;
 
-    let types: Vec<ColumnType> = valued.iter().map(|index| table.columns[*index].column_type).collect();
+    let types: Vec<ColumnType> = valued
+        .iter()
+        .map(|index| table.columns[*index].column_type)
+        .collect();
     let mut writer = TableWriter::open(session, "temp", "main", PATCHES)?;
     for values in patches {
-        let cells = fitted(table, valued.iter().map(|index| values.get(*index).and_then(Option::as_ref)), &types)?;
-        let flags = flagged.iter().map(|index| Cell::Bool(values.get(*index).is_some_and(Option::is_some)));
+        let cells = fitted(
+            table,
+            valued
+                .iter()
+                .map(|index| values.get(*index).and_then(Option::as_ref)),
+            &types,
+        )?;
+        let flags = flagged
+            .iter()
+            .map(|index| Cell::Bool(values.get(*index).is_some_and(Option::is_some)));
         writer.push(cells.iter().map(Fitted::cell).chain(flags))?;
     }
     writer.finish()?;
@@ -323,9 +455,16 @@ fn complete(
     let selected = selected.joined(", ");
     let keys: Option<Vec<Vec<Value>>> = patches
         .iter()
-        .map(|values| table.key.iter().map(|index| values.get(*index).cloned().flatten()).collect())
+        .map(|values| {
+            table
+                .key
+                .iter()
+                .map(|index| values.get(*index).cloned().flatten())
+                .collect()
+        })
         .collect();
-    let keys = keys.ok_or_else(|| Error::source(format!("a change of table {} has no key", table.source)))?;
+    let keys = keys
+        .ok_or_else(|| Error::source(format!("a change of table {} has no key", table.source)))?;
     let keys: Vec<&[Value]> = keys.iter().map(Vec::as_slice).collect();
     let name = target.table(&table.name);
     // An IN list in a subquery can use the index, whereas the join cannot.
@@ -354,7 +493,9 @@ fn listed(table: &MirrorTable, keys: &[&[Value]], row: &'static str) -> Option<S
         .enumerate()
         .map(|(at, index)| {
             let column = &table.columns[*index];
-            let values = keys.iter().map(|key| listed_value(key.get(at)?, column.column_type));
+            let values = keys
+                .iter()
+                .map(|key| listed_value(key.get(at)?, column.column_type));
             let values = values.collect::<Option<Vec<Sql>>>()?.iter().joined(",");
             Some(sql!("{row}{} IN ({values})", ident(&column.name)))
         })
@@ -364,10 +505,17 @@ fn listed(table: &MirrorTable, keys: &[&[Value]], row: &'static str) -> Option<S
 }
 
 /// Returns a filter for the keys and its column, if the key is a single BIGINT.
-fn key_filter(session: &Session, table: &MirrorTable, keys: &[&[Value]]) -> Option<(KeyFilter, Sql)> {
-    let [index] = table.key.as_slice() else { return None };
+fn key_filter(
+    session: &Session,
+    table: &MirrorTable,
+    keys: &[&[Value]],
+) -> Option<(KeyFilter, Sql)> {
+    let [index] = table.key.as_slice() else {
+        return None;
+    };
     let column = &table.columns[*index];
-    (column.column_type == ColumnType::BigInt).then(|| Some((KeyFilter::new(session, keys)?, ident(&column.name))))?
+    (column.column_type == ColumnType::BigInt)
+        .then(|| Some((KeyFilter::new(session, keys)?, ident(&column.name))))?
 }
 
 /// Returns a value's literal for an IN list. Returns `None` for NULL, for text with NUL, and for
@@ -386,8 +534,15 @@ fn listed_value(value: &Value, column: ColumnType) -> Option<Sql> {
 /// Returns the join condition between alias `t` and the temporary table `other`. SQLite allows NULL
 /// in all keys except rowids.
 fn same_key(table: &MirrorTable, other: &'static str) -> Sql {
-    let equals = if table.key_is_rowid { "=" } else { "IS NOT DISTINCT FROM" };
-    let columns = table.key_columns().map(|column| ident(&column.name)).enumerate();
+    let equals = if table.key_is_rowid {
+        "="
+    } else {
+        "IS NOT DISTINCT FROM"
+    };
+    let columns = table
+        .key_columns()
+        .map(|column| ident(&column.name))
+        .enumerate();
     let conditions = columns.map(|(at, column)| sql!("t.{column} {equals} {other}.k{at}"));
     conditions.joined(" AND ")
 }
@@ -395,7 +550,10 @@ fn same_key(table: &MirrorTable, other: &'static str) -> Sql {
 /// Returns the key's column definitions for a temporary table, named `k0`, `k1`, ...
 fn key_columns(table: &MirrorTable) -> Vec<Sql> {
     let types = table.key_columns().map(|column| column.column_type);
-    types.enumerate().map(|(at, column_type)| sql!("k{at} {column_type}")).collect()
+    types
+        .enumerate()
+        .map(|(at, column_type)| sql!("k{at} {column_type}"))
+        .collect()
 }
 
 fn temporary(name: &str) -> Sql {

@@ -20,11 +20,23 @@ impl Wal {
     ///
     /// # Errors
     /// Fails if DuckDB rejects a statement.
-    pub fn find(Connection { session, target, .. }: &Connection) -> Result<Option<Wal>> {
-        let database = target.location.as_ref().map_or(&target.catalog, |location| &location.catalog);
+    pub fn find(
+        Connection {
+            session, target, ..
+        }: &Connection,
+    ) -> Result<Option<Wal>> {
+        let database = target
+            .location
+            .as_ref()
+            .map_or(&target.catalog, |location| &location.catalog);
         let statement = sql!("CHECKPOINT {}", ident(database));
-        let path = target.file(session)?.filter(|_| session.bind(&statement).is_ok());
-        Ok(path.map(|path| Wal { statement, file: format!("{path}.wal").into() }))
+        let path = target
+            .file(session)?
+            .filter(|_| session.bind(&statement).is_ok());
+        Ok(path.map(|path| Wal {
+            statement,
+            file: format!("{path}.wal").into(),
+        }))
     }
 
     /// Returns the size in bytes. It is 0 after a checkpoint, and for a catalog outside DuckDB.
@@ -37,8 +49,12 @@ impl Wal {
     /// # Errors
     /// Fails if DuckDB rejects a statement.
     pub fn threshold(session: &Session) -> Result<u64> {
-        let bytes = session.value("SELECT parse_formatted_bytes(current_setting('wal_autocheckpoint'))::VARCHAR")?;
-        Ok(bytes.and_then(|bytes| bytes.parse().ok()).unwrap_or(u64::MAX))
+        let bytes = session.value(
+            "SELECT parse_formatted_bytes(current_setting('wal_autocheckpoint'))::VARCHAR",
+        )?;
+        Ok(bytes
+            .and_then(|bytes| bytes.parse().ok())
+            .unwrap_or(u64::MAX))
     }
 
     /// Runs a checkpoint. Returns false if it is blocked by a transaction that writes, or that
@@ -48,7 +64,10 @@ impl Wal {
     /// Fails if the checkpoint fails for any other reason.
     pub fn checkpoint(&self, session: &Session) -> Result<bool> {
         match session.run(&self.statement) {
-            Err(Error::Database { cause: Some(DatabaseCause::CheckpointBlocked), .. }) => Ok(false),
+            Err(Error::Database {
+                cause: Some(DatabaseCause::CheckpointBlocked),
+                ..
+            }) => Ok(false),
             done => done.map(|_| true),
         }
     }

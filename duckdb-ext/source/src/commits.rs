@@ -15,8 +15,8 @@ use super::tables::{is_needed, table_changes};
 use super::virtual_tables::{VirtualTables, filtered_name};
 use maniac_model::error::{Error, Result};
 use maniac_model::source::{
-    Backlog, BorrowedValue, Commit, Commits, DecodeFilter, Extent, RowChange, SquashFilter, TableChange, TableChanges,
-    TableFilter, Value,
+    Backlog, BorrowedValue, Commit, Commits, DecodeFilter, Extent, RowChange, SquashFilter,
+    TableChange, TableChanges, TableFilter, Value,
 };
 
 /// In a changeset of this size, rows are counted first, so that tables which will be reloaded are
@@ -35,13 +35,26 @@ pub struct LocalCommits {
 
 impl LocalCommits {
     pub fn new(source: LocalSource, reader: StreamReader, wanted: TableFilter) -> LocalCommits {
-        LocalCommits { source, reader, wanted, gap: None, virtual_tables: VirtualTables::default() }
+        LocalCommits {
+            source,
+            reader,
+            wanted,
+            gap: None,
+            virtual_tables: VirtualTables::default(),
+        }
     }
 
     /// Returns the reason why an entry's changes to the wanted tables cannot be read. The first
     /// readable entry after a gap is rewritten to include all changes since the start of the gap.
-    fn unreadable_reason(&self, entry: &mut Entry) -> std::result::Result<Option<String>, HistoryError> {
-        let names = |table: &Unreadable| [table.table.clone(), table.was.clone()].into_iter().flatten();
+    fn unreadable_reason(
+        &self,
+        entry: &mut Entry,
+    ) -> std::result::Result<Option<String>, HistoryError> {
+        let names = |table: &Unreadable| {
+            [table.table.clone(), table.was.clone()]
+                .into_iter()
+                .flatten()
+        };
         let is_needed = |name: String| {
             let schema = |at| self.source.stream().schema(at).unwrap_or_default();
             [self.gap.unwrap_or(entry.base), entry.version]
@@ -54,13 +67,19 @@ impl LocalCommits {
         }
         let Some(gap) = self.gap else { return Ok(None) };
         let stream = self.source.stream();
-        match sound_difference(&stream.snapshot(gap)?, &stream.snapshot(entry.version)?, Selection::Changeset) {
+        match sound_difference(
+            &stream.snapshot(gap)?,
+            &stream.snapshot(entry.version)?,
+            Selection::Changeset,
+        ) {
             Ok(difference) => {
                 (entry.schema, entry.changeset) = difference;
                 (entry.since, entry.left_out) = (gap, Vec::new());
                 Ok(None)
             }
-            Err(HistoryError::Diff { source, .. }) if source.is_invalid_content() => Ok(Some(source.reason())),
+            Err(HistoryError::Diff { source, .. }) if source.is_invalid_content() => {
+                Ok(Some(source.reason()))
+            }
             Err(error) => Err(error),
         }
     }
@@ -71,18 +90,34 @@ impl Commits for LocalCommits {
         let source = self.source.clone();
         let failed = |error| source.of_history(error);
         let mut wanted = |version, table: &Table, extent| {
-            filtered_name(table, extent, &*self.wanted).is_some_and(|name| follows(version, name, extent))
+            filtered_name(table, extent, &*self.wanted)
+                .is_some_and(|name| follows(version, name, extent))
         };
-        let Some(entry) = self.reader.next_wanted(&mut wanted) else { return Ok(None) };
+        let Some(entry) = self.reader.next_wanted(&mut wanted) else {
+            return Ok(None);
+        };
         let mut entry = entry.map_err(failed)?;
         if let Some(reason) = self.unreadable_reason(&mut entry).map_err(failed)? {
             self.gap.get_or_insert(entry.base);
-            let commit = commit_of(&entry, None, follows).map_err(corrupt_changeset(entry.version))?;
-            return Ok(Some(Commit { unreadable: Some(reason), ..commit }));
+            let commit =
+                commit_of(&entry, None, follows).map_err(corrupt_changeset(entry.version))?;
+            return Ok(Some(Commit {
+                unreadable: Some(reason),
+                ..commit
+            }));
         }
         // An entry that replaces pruned ones is not in the log, and so has no size.
         let spans_gap = self.gap.take().is_some() || entry.bytes == 0;
-        Ok(Some(Commit { spans_gap, ..read(&source, entry, &self.wanted, &mut self.virtual_tables, follows)? }))
+        Ok(Some(Commit {
+            spans_gap,
+            ..read(
+                &source,
+                entry,
+                &self.wanted,
+                &mut self.virtual_tables,
+                follows,
+            )?
+        }))
     }
 }
 
@@ -102,31 +137,55 @@ impl Backlog for LocalBacklog {
     }
 
     fn squash(self: Box<Self>, filter: SquashFilter<'_>) -> Result<Option<Commit>> {
-        let LocalBacklog { source, backlog, wanted } = *self;
+        let LocalBacklog {
+            source,
+            backlog,
+            wanted,
+        } = *self;
         let (first, transactions) = (backlog.first, backlog.transactions);
         let mut decodes = |version, table: &Table, extent| {
-            filtered_name(table, extent, &*wanted)
-                .map_or(ControlFlow::Continue(false), |name| filter(version, name, extent))
+            filtered_name(table, extent, &*wanted).map_or(ControlFlow::Continue(false), |name| {
+                filter(version, name, extent)
+            })
         };
-        let Some(entry) = backlog.coalesce(&mut decodes).map_err(|error| source.of_history(error))? else {
+        let Some(entry) = backlog
+            .coalesce(&mut decodes)
+            .map_err(|error| source.of_history(error))?
+        else {
             return Ok(None);
         };
         // The filter has already chosen the tables to decode.
-        let commit = read(&source, entry, &wanted, &mut VirtualTables::default(), &mut |_, _, _| true)?;
-        Ok(Some(Commit { first, transactions, ..commit }))
+        let commit = read(
+            &source,
+            entry,
+            &wanted,
+            &mut VirtualTables::default(),
+            &mut |_, _, _| true,
+        )?;
+        Ok(Some(Commit {
+            first,
+            transactions,
+            ..commit
+        }))
     }
 }
 
 /// Returns the changes between two snapshots of any branches, with all stored columns.
 pub fn difference(source: &LocalSource, from: &Snapshot, to: &Snapshot) -> Result<Commit> {
-    let (_, changeset) = sound_difference(from, to, Selection::Stored).map_err(|error| source.of_history(error))?;
+    let (_, changeset) =
+        sound_difference(from, to, Selection::Stored).map_err(|error| source.of_history(error))?;
     let mut commit = Commit::empty(to.version(), 0);
     decode(&changeset, &mut commit).map_err(corrupt_changeset(to.version()))?;
     Ok(commit)
 }
 
 fn corrupt_changeset(version: Version) -> impl Fn(ChangesetError) -> Error {
-    move |error| Error::with_kind(Kind::Corrupt, format!("the changes of version {version}: {error}"))
+    move |error| {
+        Error::with_kind(
+            Kind::Corrupt,
+            format!("the changes of version {version}: {error}"),
+        )
+    }
 }
 
 /// Decodes an entry, and brings `virtual_tables` to its version.
@@ -137,24 +196,44 @@ fn read(
     virtual_tables: &mut VirtualTables,
     follows: DecodeFilter<'_>,
 ) -> Result<Commit> {
-    let schema = source.stream().schema_change(&entry).map_err(|error| source.of_history(error))?;
+    let schema = source
+        .stream()
+        .schema_change(&entry)
+        .map_err(|error| source.of_history(error))?;
     let newer = schema.as_ref().map(|schema| &*schema.after);
-    if let Some(changeset) = source.records.changeset(&entry, newer, |at| source.snapshot(at))? {
+    if let Some(changeset) = source
+        .records
+        .changeset(&entry, newer, |at| source.snapshot(at))?
+    {
         entry.changeset = changeset;
     }
-    let current = source.stream().schema(entry.version).map_err(|error| source.of_history(error))?;
+    let current = source
+        .stream()
+        .schema(entry.version)
+        .map_err(|error| source.of_history(error))?;
     if !Arc::ptr_eq(&virtual_tables.schema, &current) {
         *virtual_tables = VirtualTables::of(&current, &**wanted);
     }
     let mut follows = |version, name: &str, extent| {
-        let name = virtual_tables.shadow(name).map_or(Some(name), |table| filtered_name(table, extent, &**wanted));
+        let name = virtual_tables
+            .shadow(name)
+            .map_or(Some(name), |table| filtered_name(table, extent, &**wanted));
         name.is_some_and(|name| follows(version, name, extent))
     };
     let mut commit = commit_of(&entry, schema.as_ref().map(table_changes), &mut follows)
         .map_err(corrupt_changeset(entry.version))?;
     let former = schema.map(|schema| VirtualTables::of(&schema.before, &**wanted));
-    let snapshots = || Ok([source.snapshot(entry.since)?, source.snapshot(entry.version)?]);
-    virtual_tables.rewrite(former.as_ref().unwrap_or(virtual_tables), &mut commit, snapshots)?;
+    let snapshots = || {
+        Ok([
+            source.snapshot(entry.since)?,
+            source.snapshot(entry.version)?,
+        ])
+    };
+    virtual_tables.rewrite(
+        former.as_ref().unwrap_or(virtual_tables),
+        &mut commit,
+        snapshots,
+    )?;
     Ok(commit)
 }
 
@@ -164,12 +243,19 @@ fn commit_of(
     follows: DecodeFilter<'_>,
 ) -> std::result::Result<Commit, ChangesetError> {
     let commit = Commit::empty(entry.version, entry.time_ms);
-    let mut commit = Commit { schema, left_out: entry.left_out.clone(), ..commit };
+    let mut commit = Commit {
+        schema,
+        left_out: entry.left_out.clone(),
+        ..commit
+    };
     if entry.changeset.len() < LARGE_CHANGESET_BYTES {
         decode(&entry.changeset, &mut commit)?;
         for index in (0..commit.tables.len()).rev() {
             let table = &commit.tables[index];
-            let extent = Extent { rows: table.rows.len() as u64, bytes: entry.changeset.len() as u64 };
+            let extent = Extent {
+                rows: table.rows.len() as u64,
+                bytes: entry.changeset.len() as u64,
+            };
             if !follows(entry.version, &table.table, extent) {
                 let table = commit.tables.remove(index);
                 commit.left_out.push(table.table);
@@ -192,7 +278,9 @@ fn commit_of(
             decode(&entry.changeset[section.range.clone()], &mut commit)?;
         }
     }
-    commit.left_out.extend(left_out.into_iter().map(str::to_string));
+    commit
+        .left_out
+        .extend(left_out.into_iter().map(str::to_string));
     Ok(commit)
 }
 
@@ -234,11 +322,17 @@ fn sections(changeset: &[u8]) -> std::result::Result<Vec<Section<'_>>, Changeset
     let mut reader = Reader::new(changeset);
     loop {
         let start = reader.offset();
-        let Some(item) = reader.next().transpose()? else { return Ok(sections) };
+        let Some(item) = reader.next().transpose()? else {
+            return Ok(sections);
+        };
         let end = reader.offset();
         match (item, sections.last_mut()) {
             (Item::Table(header), _) => {
-                sections.push(Section { target: Target::of(&header), rows: 0, range: start..end });
+                sections.push(Section {
+                    target: Target::of(&header),
+                    rows: 0,
+                    range: start..end,
+                });
             }
             (Item::Change(_), Some(section)) => {
                 section.rows += 1;
@@ -265,18 +359,33 @@ fn table_index(tables: &mut Vec<TableChanges>, name: &str, header: &TableHeader<
     if let Some(index) = tables.iter().position(|table| table.table == name) {
         return index;
     }
-    let key = (0..header.columns()).filter(|column| header.is_key(*column)).collect();
-    tables.push(TableChanges { table: name.to_string(), key, rows: Vec::new() });
+    let key = (0..header.columns())
+        .filter(|column| header.is_key(*column))
+        .collect();
+    tables.push(TableChanges {
+        table: name.to_string(),
+        key,
+        rows: Vec::new(),
+    });
     tables.len() - 1
 }
 
 fn row_change(change: &Change<'_>, key: &[usize]) -> RowChange {
     let all = |record: Option<Record<'_>>| -> Vec<Option<Value>> {
-        record
-            .map_or_else(Vec::new, |record| record.values().map(|value| value.map(BorrowedValue::into_owned)).collect())
+        record.map_or_else(Vec::new, |record| {
+            record
+                .values()
+                .map(|value| value.map(BorrowedValue::into_owned))
+                .collect()
+        })
     };
     match change.op {
-        Op::Insert => RowChange::Insert(all(change.new).into_iter().map(Option::unwrap_or_default).collect()),
+        Op::Insert => RowChange::Insert(
+            all(change.new)
+                .into_iter()
+                .map(Option::unwrap_or_default)
+                .collect(),
+        ),
         Op::Delete => RowChange::Delete(all(change.old)),
         Op::Update => {
             // A changeset has the key of an update in its old record alone.

@@ -15,7 +15,9 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 /// Returns the default store of a plain file if it has one, and otherwise `location`.
 pub fn store_of(location: String) -> String {
     let store = is_plain_file(Path::new(&location)).then(|| default_store(Path::new(&location)));
-    store.filter(|store| Store::is_at(store)).map_or(location, |store| store.to_string_lossy().into_owned())
+    store
+        .filter(|store| Store::is_at(store))
+        .map_or(location, |store| store.to_string_lossy().into_owned())
 }
 
 /// Follows `file` into the store at `directory`, which is created if necessary. Returns when the
@@ -25,15 +27,20 @@ pub fn store_of(location: String) -> String {
 /// Fails if the file or the store is unsuitable or cannot be read.
 pub fn follow(file: &str, directory: &str, keyfile: Option<&str>) -> Result<Arc<FileCapture>> {
     let key = KeyChoice::of_parameter(keyfile);
-    let store = maniac_follow::open_store(Path::new(file), Path::new(directory), &key).map_err(of_capture)?;
+    let store = maniac_follow::open_store(Path::new(file), Path::new(directory), &key)
+        .map_err(of_capture)?;
     let capture = start_following(&store, file)?;
-    capture.catch_up(TIMEOUT, &mut |_, _| true).map_err(of_capture)?;
+    capture
+        .catch_up(TIMEOUT, &mut |_, _| true)
+        .map_err(of_capture)?;
     Ok(capture)
 }
 
 /// Starts a capture, and returns at once.
 pub(super) fn start_following(store: &Arc<Store>, file: &str) -> Result<Arc<FileCapture>> {
-    FileCapture::start(store, Path::new(file), false).map(Arc::new).map_err(of_capture)
+    FileCapture::start(store, Path::new(file), false)
+        .map(Arc::new)
+        .map_err(of_capture)
 }
 
 pub(super) fn of_capture(error: FollowError) -> Error {

@@ -12,17 +12,33 @@ pub fn resolve(name: &str, table: &Table, given: &Key) -> Result<Vec<Value<'stat
     let columns = table.key_columns();
     let names: Vec<&str> = match columns.as_slice() {
         [] => vec![ROWID_COLUMN],
-        columns => columns.iter().map(|column| table.columns[*column].name.as_str()).collect(),
+        columns => columns
+            .iter()
+            .map(|column| table.columns[*column].name.as_str())
+            .collect(),
     };
     let refuse = |why: String| {
         let example = match names.as_slice() {
             [_] => "a value".to_string(),
-            _ => format!("{{{}}}", names.iter().map(|name| format!("'{name}': ...")).collect::<Vec<_>>().join(", ")),
+            _ => format!(
+                "{{{}}}",
+                names
+                    .iter()
+                    .map(|name| format!("'{name}': ..."))
+                    .collect::<Vec<_>>()
+                    .join(", ")
+            ),
         };
         let names = names.join(", ");
-        Error::input(format!("{why}: the key of table {name} is ({names}), so give key := {example}"))
+        Error::input(format!(
+            "{why}: the key of table {name} is ({names}), so give key := {example}"
+        ))
     };
-    if let Some(part) = table.key.iter().find(|part| matches!(part.collation, Collation::Other(_))) {
+    if let Some(part) = table
+        .key
+        .iter()
+        .find(|part| matches!(part.collation, Collation::Other(_)))
+    {
         let column = &table.columns[part.column].name;
         return Err(Error::input(format!(
             "the key of table {} compares {column} by a collation of the application's own, which is unknown here: leave key \
@@ -31,16 +47,29 @@ pub fn resolve(name: &str, table: &Table, given: &Key) -> Result<Vec<Value<'stat
         )));
     }
     if given.len() != names.len() {
-        let count = |count: usize| if count == 1 { "one value".to_string() } else { format!("{count} values") };
+        let count = |count: usize| {
+            if count == 1 {
+                "one value".to_string()
+            } else {
+                format!("{count} values")
+            }
+        };
         return Err(refuse(format!("key := has {}", count(given.len()))));
     }
     let in_order = given.iter().all(|(name, _)| name.is_empty());
     let value = |(index, name): (usize, &&str)| {
-        let named = given.iter().find(|(given, _)| given.eq_ignore_ascii_case(name));
-        let (_, value) =
-            if in_order { &given[index] } else { named.ok_or_else(|| refuse(format!("key := lacks {name}")))? };
+        let named = given
+            .iter()
+            .find(|(given, _)| given.eq_ignore_ascii_case(name));
+        let (_, value) = if in_order {
+            &given[index]
+        } else {
+            named.ok_or_else(|| refuse(format!("key := lacks {name}")))?
+        };
         match value {
-            Value::Null => Err(refuse(format!("{name} is NULL in key :=, which finds no row"))),
+            Value::Null => Err(refuse(format!(
+                "{name} is NULL in key :=, which finds no row"
+            ))),
             value => Ok(value.clone()),
         }
     };

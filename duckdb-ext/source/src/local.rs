@@ -10,7 +10,9 @@ use maniac_base::{BranchId, Kind, PageSource, Presence, SourceKind, Version};
 use maniac_diff::{Readable, Trees, match_tables};
 use maniac_follow::FileCapture;
 use maniac_history::{Bookmark, commit_time, named_head, sound_schema_of};
-use maniac_sqlite_format::{Database, FormatError, RecordFields, RowLayout, Schema, Selection, Table, full_payload};
+use maniac_sqlite_format::{
+    Database, FormatError, RecordFields, RowLayout, Schema, Selection, Table, full_payload,
+};
 use maniac_store::{StoreError, VersionRef};
 
 use super::commits::{LocalBacklog, LocalCommits, difference};
@@ -23,7 +25,8 @@ use super::virtual_tables::{RowReader, VirtualTables, scan_of};
 use maniac_model::error::{Error, Result};
 use maniac_model::source::Key;
 use maniac_model::source::{
-    Backlog, Commit, Commits, Heads, Identity, Row, Source, SourceTable, TableChange, TableFilter, TableScan,
+    Backlog, Commit, Commits, Heads, Identity, Row, Source, SourceTable, TableChange, TableFilter,
+    TableScan,
 };
 use maniac_remote::Freshness;
 
@@ -53,12 +56,16 @@ impl Source for LocalSource {
 
     fn head(&self) -> Result<Version> {
         self.check_location()?;
-        named_head(&self.store(), self.branch, &self.identity.branch).map_err(|error| self.of_history(error))
+        named_head(&self.store(), self.branch, &self.identity.branch)
+            .map_err(|error| self.of_history(error))
     }
 
     fn known_heads(&self) -> Option<Heads> {
         let store = self.store();
-        Some(Heads { store: store.head(), branch: store.branch_head(self.branch).ok()? })
+        Some(Heads {
+            store: store.head(),
+            branch: store.branch_head(self.branch).ok()?,
+        })
     }
 
     fn catch_up(&self, timeout: Duration) -> Result<()> {
@@ -70,17 +77,30 @@ impl Source for LocalSource {
         };
         followed.map_err(of_capture)?;
         if self.identity.kind() == SourceKind::Bucket {
-            let polled = Freshness::new(Some(Duration::ZERO)).wait(&self.store(), &self.identity.location);
+            let polled =
+                Freshness::new(Some(Duration::ZERO)).wait(&self.store(), &self.identity.location);
             polled.map_err(|error| Error::with_kind(error.kind(), error.to_string()))?;
         }
-        self.store().cluster_node().wait_for_pending().map_err(of_store)?;
-        self.store().replication_target().read_within(Duration::ZERO).map_err(of_store)
+        self.store()
+            .cluster_node()
+            .wait_for_pending()
+            .map_err(of_store)?;
+        self.store()
+            .replication_target()
+            .read_within(Duration::ZERO)
+            .map_err(of_store)
     }
 
     fn check_contact(&self) -> Result<()> {
-        self.capture.as_ref().map_or(Ok(()), |capture| capture.check()).map_err(of_capture)?;
+        self.capture
+            .as_ref()
+            .map_or(Ok(()), |capture| capture.check())
+            .map_err(of_capture)?;
         let (store, location) = (self.store(), &self.identity.location);
-        match (self.identity.kind() == SourceKind::Bucket).then(|| maniac_remote::replica_failure(&store)).flatten() {
+        match (self.identity.kind() == SourceKind::Bucket)
+            .then(|| maniac_remote::replica_failure(&store))
+            .flatten()
+        {
             Some(failure) => Err(Error::with_kind(
                 Kind::Unavailable,
                 format!("{location} is currently not being replicated: {failure}"),
@@ -91,7 +111,9 @@ impl Source for LocalSource {
 
     fn wait(&self, after: Version, timeout: Duration, done: &dyn Fn() -> bool) -> Result<Version> {
         self.check_location()?;
-        self.store().wait_until(Some(timeout), || self.store().head() > after || done()).map_err(of_store)?;
+        self.store()
+            .wait_until(Some(timeout), || self.store().head() > after || done())
+            .map_err(of_store)?;
         let head = self.store().head();
         self.head().map(|_| head)
     }
@@ -101,12 +123,28 @@ impl Source for LocalSource {
     }
 
     fn commits(&self, after: Version, wanted: TableFilter) -> Result<Box<dyn Commits>> {
-        let reader = self.stream().catch_up(after).map_err(|error| self.of_history(error))?;
-        Ok(Box::new(LocalCommits::new(self.clone(), reader.assume_readable(), wanted)))
+        let reader = self
+            .stream()
+            .catch_up(after)
+            .map_err(|error| self.of_history(error))?;
+        Ok(Box::new(LocalCommits::new(
+            self.clone(),
+            reader.assume_readable(),
+            wanted,
+        )))
     }
 
-    fn differing(&self, (of, from): (&Identity, Version), to: Version, max_bytes: u64) -> Result<Option<Commit>> {
-        let before = match self.store().snapshot(BranchId(of.branch_id), from).map_err(of_store) {
+    fn differing(
+        &self,
+        (of, from): (&Identity, Version),
+        to: Version,
+        max_bytes: u64,
+    ) -> Result<Option<Commit>> {
+        let before = match self
+            .store()
+            .snapshot(BranchId(of.branch_id), from)
+            .map_err(of_store)
+        {
             Err(Error::HistoryPruned(_)) => return Ok(None),
             before => before?,
         };
@@ -118,39 +156,66 @@ impl Source for LocalSource {
         let mut commit = difference(self, &before, &after)?;
         // If a table was replaced by one with another key, the changeset lacks its deleted rows.
         let old = sound_schema_of(&before).map_err(|error| self.of_history(error))?;
-        let made = match_tables(&old, &*self.schema(to)?).into_iter().filter(|pair| pair.old.is_none());
-        let remade = made.filter_map(|pair| pair.new).filter(|table| old.table(&table.name).is_some());
-        commit.left_out.extend(remade.map(|table| table.name.clone()));
-        let [old, new] = [old, self.schema(to)?].map(|schema| VirtualTables::of(&schema, &|_, _| true));
+        let made = match_tables(&old, &*self.schema(to)?)
+            .into_iter()
+            .filter(|pair| pair.old.is_none());
+        let remade = made
+            .filter_map(|pair| pair.new)
+            .filter(|table| old.table(&table.name).is_some());
+        commit
+            .left_out
+            .extend(remade.map(|table| table.name.clone()));
+        let [old, new] =
+            [old, self.schema(to)?].map(|schema| VirtualTables::of(&schema, &|_, _| true));
         new.rewrite(&old, &mut commit, || Ok([before.clone(), after.clone()]))?;
         Ok(Some(commit))
     }
 
     fn renamed(&self, (of, from): (&Identity, Version), to: Version) -> Result<Vec<TableChange>> {
-        let before = match self.store().snapshot(BranchId(of.branch_id), from).map_err(of_store) {
+        let before = match self
+            .store()
+            .snapshot(BranchId(of.branch_id), from)
+            .map_err(of_store)
+        {
             Err(Error::HistoryPruned(_)) => return Ok(Vec::new()),
             before => before?,
         };
         let old = sound_schema_of(&before).map_err(|error| self.of_history(error))?;
-        let pairs = match_tables(&old, &*self.schema(to)?).into_iter().filter_map(|pair| pair.old.zip(pair.new));
+        let pairs = match_tables(&old, &*self.schema(to)?)
+            .into_iter()
+            .filter_map(|pair| pair.old.zip(pair.new));
         let renamed = pairs.filter(|(old, new)| old.name != new.name);
         Ok(renamed
-            .map(|(old, new)| TableChange { before: Some(old.name.clone()), after: Some(source_table(&new)) })
+            .map(|(old, new)| TableChange {
+                before: Some(old.name.clone()),
+                after: Some(source_table(&new)),
+            })
             .collect())
     }
 
     fn backlog(&self, after: Version, wanted: TableFilter) -> Result<Option<Box<dyn Backlog>>> {
-        let backlog = self.stream().backlog(after).map_err(|error| self.of_history(error))?;
-        Ok(backlog
-            .map(|backlog| -> Box<dyn Backlog> { Box::new(LocalBacklog { source: self.clone(), backlog, wanted }) }))
+        let backlog = self
+            .stream()
+            .backlog(after)
+            .map_err(|error| self.of_history(error))?;
+        Ok(backlog.map(|backlog| -> Box<dyn Backlog> {
+            Box::new(LocalBacklog {
+                source: self.clone(),
+                backlog,
+                wanted,
+            })
+        }))
     }
 
     fn tables(&self, at: Version) -> Result<Vec<SourceTable>> {
         let schema = self.schema(at)?;
-        let tables = schema.tables.iter().filter_map(|table| match is_mirrored(table) {
-            true => Some(source_table(table)),
-            false => Some(virtual_table(&schema, table)?.source.clone()),
-        });
+        let tables = schema
+            .tables
+            .iter()
+            .filter_map(|table| match is_mirrored(table) {
+                true => Some(source_table(table)),
+                false => Some(virtual_table(&schema, table)?.source.clone()),
+            });
         Ok(tables.collect())
     }
 
@@ -159,36 +224,51 @@ impl Source for LocalSource {
     }
 
     fn schema(&self, at: Version) -> Result<Arc<Schema>> {
-        self.stream().schema(at).map_err(|error| self.of_history(error))
+        self.stream()
+            .schema(at)
+            .map_err(|error| self.of_history(error))
     }
 
     fn check_readable(&self, at: Version, wanted: TableFilter) -> Result<()> {
-        let reason = match Readable::read(&self.snapshot(at)?, Selection::Changeset, Trees::All, &[]) {
-            Ok(readable) => {
-                let mut unsound = readable.unreadable().iter();
-                unsound
-                    .find(|table| is_needed(&self.schema(at).unwrap_or_default(), &table.name, &wanted))
-                    .map(|table| table.reason.clone())
-            }
-            Err(error) => Some(error.reason()),
-        };
+        let reason =
+            match Readable::read(&self.snapshot(at)?, Selection::Changeset, Trees::All, &[]) {
+                Ok(readable) => {
+                    let mut unsound = readable.unreadable().iter();
+                    unsound
+                        .find(|table| {
+                            is_needed(&self.schema(at).unwrap_or_default(), &table.name, &wanted)
+                        })
+                        .map(|table| table.reason.clone())
+                }
+                Err(error) => Some(error.reason()),
+            };
         let Some(reason) = reason else { return Ok(()) };
         Err(Error::with_kind(
             Kind::Corrupt,
-            format!("{}. Repair it in SQLite, and attach again", self.unreadable(at, Kind::Corrupt, &reason)),
+            format!(
+                "{}. Repair it in SQLite, and attach again",
+                self.unreadable(at, Kind::Corrupt, &reason)
+            ),
         ))
     }
 
     fn scan(&self, at: Version, table: &str) -> Result<Arc<dyn TableScan>> {
         let snapshot = self.snapshot(at)?;
-        let description = format!("{} at version {at} of branch {}", self.identity.location, self.identity.branch);
+        let description = format!(
+            "{} at version {at} of branch {}",
+            self.identity.location, self.identity.branch
+        );
         let unreadable = |error: FormatError| self.unreadable(at, error.kind(), &error);
-        let missing = || Error::with_kind(Kind::NotFound, format!("{description}: no table {table}"));
-        let database = Database::open(&snapshot).map_err(unreadable)?.ok_or_else(missing)?;
+        let missing =
+            || Error::with_kind(Kind::NotFound, format!("{description}: no table {table}"));
+        let database = Database::open(&snapshot)
+            .map_err(unreadable)?
+            .ok_or_else(missing)?;
         let schema = self.schema(at)?;
         let found = schema.table(table).ok_or_else(missing)?;
-        let open =
-            |stored: &Table| PageScan::open(snapshot.clone(), &database, stored, description.clone()).map(Arc::new);
+        let open = |stored: &Table| {
+            PageScan::open(snapshot.clone(), &database, stored, description.clone()).map(Arc::new)
+        };
         Ok(match virtual_table(&schema, found) {
             Some(table) => scan_of(open(&table.directory)?, table, schema, snapshot.clone()),
             None => open(found)?,
@@ -202,12 +282,24 @@ impl Source for LocalSource {
         let schema = self.schema(at)?;
         let found = schema.table(table).ok_or_else(missing)?;
         let assembled = virtual_table(&schema, found);
-        let (keyed, stored) = assembled.as_ref().map_or((&**found, found), |table| (&table.keyed, &table.directory));
+        let (keyed, stored) = assembled
+            .as_ref()
+            .map_or((&**found, found), |table| (&table.keyed, &table.directory));
         let key = resolve(&found.name, keyed, key)?;
-        let database = Database::open(&snapshot).map_err(unreadable)?.ok_or_else(missing)?;
-        let row = database.seek_row(&schema, keyed, &key).map_err(unreadable)?;
-        let (layout, row) = (layout_of(&database, stored), row.map(|(page, index)| (page.no(), index)));
-        let description = format!("{} at version {at} of branch {}", self.identity.location, self.identity.branch);
+        let database = Database::open(&snapshot)
+            .map_err(unreadable)?
+            .ok_or_else(missing)?;
+        let row = database
+            .seek_row(&schema, keyed, &key)
+            .map_err(unreadable)?;
+        let (layout, row) = (
+            layout_of(&database, stored),
+            row.map(|(page, index)| (page.no(), index)),
+        );
+        let description = format!(
+            "{} at version {at} of branch {}",
+            self.identity.location, self.identity.branch
+        );
         let scan = Arc::new(PageScan::of_row(snapshot.clone(), layout, row, description));
         Ok(match assembled {
             Some(table) => scan_of(scan, table, schema, snapshot.clone()),
@@ -219,12 +311,17 @@ impl Source for LocalSource {
         let snapshot = self.snapshot(at)?;
         let unreadable = |error: FormatError| self.unreadable(at, error.kind(), &error);
         let missing = || self.unreadable(at, Kind::NotFound, &format!("no table {table}"));
-        let database = Database::open(&snapshot).map_err(unreadable)?.ok_or_else(missing)?;
+        let database = Database::open(&snapshot)
+            .map_err(unreadable)?
+            .ok_or_else(missing)?;
         let schema = self.schema(at)?;
         let found = schema.table(table).ok_or_else(missing)?;
         if let Some(table) = virtual_table(&schema, found) {
             let mut reader = RowReader::new(&schema, &table);
-            return rowids.iter().map(|rowid| reader.row(&database, *rowid).map_err(unreadable)).collect();
+            return rowids
+                .iter()
+                .map(|rowid| reader.row(&database, *rowid).map_err(unreadable))
+                .collect();
         }
         let layout = layout_of(&database, found);
         let read = |rowids| self.rows_of(&database, found, &layout, at, rowids);
@@ -237,7 +334,9 @@ impl Source for LocalSource {
         let mut shares = rowids.chunks(share);
         let own = shares.next().unwrap_or_default();
         thread::scope(|scope| {
-            let others: Vec<_> = shares.map(|rowids| scope.spawn(move || read(rowids))).collect();
+            let others: Vec<_> = shares
+                .map(|rowids| scope.spawn(move || read(rowids)))
+                .collect();
             let mut rows = read(own)?;
             for other in others {
                 rows.append(&mut other.join().unwrap_or_else(|panic| resume_unwind(panic))?);
@@ -262,9 +361,16 @@ impl Source for LocalSource {
     }
 
     fn last_rowid(&self, time_ms: i64, table: &str) -> Result<Option<i64>> {
-        let at = match self.store().refs().resolve(self.branch, VersionRef::Time(time_ms)) {
+        let at = match self
+            .store()
+            .refs()
+            .resolve(self.branch, VersionRef::Time(time_ms))
+        {
             Err(StoreError::BeforeHistory { .. }) => return Ok(None),
-            Err(StoreError::HistoryPruned { oldest, .. } | StoreError::WrongClock { near: oldest, .. }) => oldest,
+            Err(
+                StoreError::HistoryPruned { oldest, .. }
+                | StoreError::WrongClock { near: oldest, .. },
+            ) => oldest,
             at => at.map_err(of_store)?,
         };
         let (snapshot, schema) = (self.snapshot(at)?, self.schema(at)?);
@@ -273,19 +379,31 @@ impl Source for LocalSource {
         let renamed = || {
             let now = self.schema(self.head().ok()?).ok()?;
             let root = now.table(table)?.root;
-            schema.tables.iter().find(|then| root.0 != 0 && then.root == root && now.table(&then.name).is_none())
+            schema
+                .tables
+                .iter()
+                .find(|then| root.0 != 0 && then.root == root && now.table(&then.name).is_none())
         };
-        match (Database::open(&snapshot).map_err(unreadable)?, schema.table(table).or_else(renamed)) {
+        match (
+            Database::open(&snapshot).map_err(unreadable)?,
+            schema.table(table).or_else(renamed),
+        ) {
             (Some(database), Some(table)) if !table.without_rowid => {
-                let root = virtual_table(&schema, table).map_or(table.root, |table| table.directory.root);
-                if root.0 == 0 { Ok(None) } else { database.last_rowid(root).map_err(unreadable) }
+                let root =
+                    virtual_table(&schema, table).map_or(table.root, |table| table.directory.root);
+                if root.0 == 0 {
+                    Ok(None)
+                } else {
+                    database.last_rowid(root).map_err(unreadable)
+                }
             }
             _ => Ok(None),
         }
     }
 
     fn resolve(&self, reference: &str) -> Result<Version> {
-        let reference = VersionRef::parse(reference).map_err(|error| Error::input(error.to_string()))?;
+        let reference =
+            VersionRef::parse(reference).map_err(|error| Error::input(error.to_string()))?;
         let resolve = || self.store().refs().resolve(self.branch, reference.clone());
         match resolve() {
             Err(StoreError::HistoryPruned { .. } | StoreError::BeforeHistory { .. }) => {
@@ -302,8 +420,15 @@ impl Source for LocalSource {
 
     fn find_commit(&self, version: Version, time_ms: Option<i64>) -> Result<Presence> {
         let store = self.store();
-        let bookmark = Bookmark { store: store.id(), branch: self.branch, version, time_ms };
-        bookmark.find_in(&store).map_err(|error| self.of_history(error))
+        let bookmark = Bookmark {
+            store: store.id(),
+            branch: self.branch,
+            version,
+            time_ms,
+        };
+        bookmark
+            .find_in(&store)
+            .map_err(|error| self.of_history(error))
     }
 
     fn timeline(&self) -> u64 {
@@ -311,16 +436,27 @@ impl Source for LocalSource {
     }
 
     fn is_cached(&self, version: Version) -> bool {
-        !self.identity.kind().is_remote() || self.store().refs().has_version(self.branch, version).unwrap_or(true)
+        !self.identity.kind().is_remote()
+            || self
+                .store()
+                .refs()
+                .has_version(self.branch, version)
+                .unwrap_or(true)
     }
 
     fn fetch_history(&self) -> Result<()> {
         // The replica of a bucket downloads what it lacks on demand.
-        if self.identity.kind() == SourceKind::Cluster { self.reopen(true) } else { Ok(()) }
+        if self.identity.kind() == SourceKind::Cluster {
+            self.reopen(true)
+        } else {
+            Ok(())
+        }
     }
 
     fn pending(&self, after: Version, limit: usize) -> Result<(usize, Option<i64>)> {
-        self.stream().pending(after, limit).map_err(|error| self.of_history(error))
+        self.stream()
+            .pending(after, limit)
+            .map_err(|error| self.of_history(error))
     }
 }
 
@@ -343,7 +479,9 @@ impl LocalSource {
             };
             let cell = page.cell(index).map_err(unreadable)?;
             let payload = full_payload(database, &cell).map_err(unreadable)?;
-            fields.parse(&payload).map_err(|what| self.unreadable(at, Kind::Corrupt, &what))?;
+            fields
+                .parse(&payload)
+                .map_err(|what| self.unreadable(at, Kind::Corrupt, &what))?;
             let value = |index| layout.value(index, *rowid, &payload, &fields).into_owned();
             rows.push(Some((0..layout.sources.len()).map(value).collect()));
         }

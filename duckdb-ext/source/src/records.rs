@@ -37,28 +37,48 @@ impl Records {
         snapshot: impl Fn(Version) -> Result<Snapshot>,
     ) -> Result<Option<Vec<u8>>> {
         let failed = |error: &dyn std::fmt::Display| {
-            Error::with_kind(Kind::Corrupt, format!("the changes of version {}: {error}", entry.version))
+            Error::with_kind(
+                Kind::Corrupt,
+                format!("the changes of version {}: {error}", entry.version),
+            )
         };
         let mut cache = self.cache.lock();
-        let without = cache.without.filter(|(first, last)| (first..=last).contains(&&entry.since));
+        let without = cache
+            .without
+            .filter(|(first, last)| (first..=last).contains(&&entry.since));
         let has_stored_generated = match newer {
             Some(newer) => has_stored_generated(newer),
             None if without.is_some() => false,
-            None if cache.tracker.as_ref().is_some_and(|(at, _)| *at == entry.since) => true,
-            None => has_stored_generated(&*sound_schema_of(&snapshot(entry.since)?).map_err(|error| failed(&error))?),
+            None if cache
+                .tracker
+                .as_ref()
+                .is_some_and(|(at, _)| *at == entry.since) =>
+            {
+                true
+            }
+            None => has_stored_generated(
+                &*sound_schema_of(&snapshot(entry.since)?).map_err(|error| failed(&error))?,
+            ),
         };
         if !has_stored_generated {
             let first = without.map_or(entry.version, |(first, _)| first);
             let last = without.map_or(entry.version, |(_, last)| last.max(entry.version));
-            *cache = Cache { without: Some((first, last)), tracker: None };
+            *cache = Cache {
+                without: Some((first, last)),
+                tracker: None,
+            };
             return Ok(None);
         }
         let (before, after) = (snapshot(entry.since)?, snapshot(entry.version)?);
         let pages = match entry.since == entry.base {
             true => entry.pages.clone(),
-            false => before.differing_pages(&after).map_err(|error| failed(&error))?,
+            false => before
+                .differing_pages(&after)
+                .map_err(|error| failed(&error))?,
         };
-        let cached_tracker = std::mem::take(&mut *cache).tracker.filter(|(at, _)| *at == entry.since);
+        let cached_tracker = std::mem::take(&mut *cache)
+            .tracker
+            .filter(|(at, _)| *at == entry.since);
         let compare = || {
             let mut tracker = match cached_tracker {
                 Some((_, tracker)) => tracker,
@@ -66,8 +86,9 @@ impl Records {
             };
             let captured = match entry.left_out.is_empty() {
                 true => tracker.capture(&before, &after, &pages)?,
-                false => tracker
-                    .capture_filtered(&before, &after, &pages, &mut |table, _| !entry.left_out.contains(&table.name))?,
+                false => tracker.capture_filtered(&before, &after, &pages, &mut |table, _| {
+                    !entry.left_out.contains(&table.name)
+                })?,
             };
             tracker.advance(captured.update);
             cache.tracker = Some((entry.version, tracker));
@@ -78,7 +99,9 @@ impl Records {
             // Some tables are unreadable. Compare only the readable ones.
             Err(DiffError::Old(_) | DiffError::New(_)) => {
                 let difference = sound_difference(&before, &after, Selection::Stored);
-                difference.map(|(_, changeset)| Some(changeset)).map_err(|error| failed(&error))
+                difference
+                    .map(|(_, changeset)| Some(changeset))
+                    .map_err(|error| failed(&error))
             }
             Err(error) => Err(failed(&error)),
         }
@@ -87,5 +110,7 @@ impl Records {
 
 fn has_stored_generated(schema: &Schema) -> bool {
     let tables = schema.tables.iter().filter(|table| is_mirrored(table));
-    tables.flat_map(|table| &table.columns).any(|column| column.generated == Generated::Stored)
+    tables
+        .flat_map(|table| &table.columns)
+        .any(|column| column.generated == Generated::Stored)
 }

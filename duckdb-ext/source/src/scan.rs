@@ -9,7 +9,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use maniac_base::{Kind, PageNo, PageSource};
 use maniac_sqlite_format::{
-    Database, FieldSource, KeyForm, PageKind, RowBlock, RowLayout, Selection, Table, TreePage, full_payload, tree_pages,
+    Database, FieldSource, KeyForm, PageKind, RowBlock, RowLayout, Selection, Table, TreePage,
+    full_payload, tree_pages,
 };
 use maniac_store::Snapshot;
 
@@ -41,7 +42,12 @@ pub struct PageScan {
 }
 
 impl PageScan {
-    pub fn open(snapshot: Snapshot, database: &Database<'_>, table: &Table, description: String) -> Result<PageScan> {
+    pub fn open(
+        snapshot: Snapshot,
+        database: &Database<'_>,
+        table: &Table,
+        description: String,
+    ) -> Result<PageScan> {
         let layout = layout_of(database, table);
         let mut pages = Vec::new();
         tree_pages(database, table.root, |page, _| {
@@ -49,7 +55,14 @@ impl PageScan {
             Ok(())
         })
         .map_err(|error| Error::with_kind(error.kind(), format!("{description}: {error}")))?;
-        Ok(PageScan { snapshot, layout, pages, only: None, next: AtomicUsize::new(0), description })
+        Ok(PageScan {
+            snapshot,
+            layout,
+            pages,
+            only: None,
+            next: AtomicUsize::new(0),
+            description,
+        })
     }
 
     /// Returns a scan of the row at a page and a cell index, or an empty scan.
@@ -59,8 +72,18 @@ impl PageScan {
         row: Option<(PageNo, usize)>,
         description: String,
     ) -> PageScan {
-        let (pages, only) = (row.iter().map(|(page, _)| *page).collect(), row.map(|(_, index)| index));
-        PageScan { snapshot, layout, pages, only, next: AtomicUsize::new(0), description }
+        let (pages, only) = (
+            row.iter().map(|(page, _)| *page).collect(),
+            row.map(|(_, index)| index),
+        );
+        PageScan {
+            snapshot,
+            layout,
+            pages,
+            only,
+            next: AtomicUsize::new(0),
+            description,
+        }
     }
 }
 
@@ -70,7 +93,9 @@ impl PageScan {
         let end_of = |start: usize| start + run_of(self.pages.len() - start);
         let taken = self
             .next
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |next| (next < self.pages.len()).then(|| end_of(next)));
+            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |next| {
+                (next < self.pages.len()).then(|| end_of(next))
+            });
         let taken = taken.ok().map(|start| start..end_of(start))?;
         // This also releases pages that other readers use. Their next access maps them again.
         let pages = (RELEASED_BYTES / self.snapshot.page_size()).max(1);
@@ -83,7 +108,9 @@ impl PageScan {
 
 /// Returns the length of the next run, given the number of remaining pages.
 fn run_of(left: usize) -> usize {
-    (left / 8).clamp(MIN_PAGES_PER_RUN, MAX_PAGES_PER_RUN).min(left)
+    (left / 8)
+        .clamp(MIN_PAGES_PER_RUN, MAX_PAGES_PER_RUN)
+        .min(left)
 }
 
 /// Returns the page ranges of a sample. A small table is read entirely.
@@ -115,7 +142,11 @@ impl TableScan for PageScan {
     fn sample(&self) -> Arc<dyn TableScan> {
         let pages = &self.pages;
         let ranges = sample_ranges(pages.len()).flat_map(|range| pages[range].iter().copied());
-        let (snapshot, layout, description) = (self.snapshot.clone(), self.layout.clone(), self.description.clone());
+        let (snapshot, layout, description) = (
+            self.snapshot.clone(),
+            self.layout.clone(),
+            self.description.clone(),
+        );
         Arc::new(PageScan {
             snapshot,
             layout,
@@ -127,14 +158,28 @@ impl TableScan for PageScan {
     }
 
     fn reader(self: Arc<Self>, columns: &[usize]) -> Box<dyn Reader> {
-        let sources = columns.iter().filter_map(|index| self.layout.sources.get(*index).cloned()).collect();
-        let layout = RowLayout { encoding: self.layout.encoding, sources };
+        let sources = columns
+            .iter()
+            .filter_map(|index| self.layout.sources.get(*index).cloned())
+            .collect();
+        let layout = RowLayout {
+            encoding: self.layout.encoding,
+            sources,
+        };
         let needed = layout.sources.iter().map(|source| match source {
             FieldSource::Field { index, .. } => index + 1,
             FieldSource::Rowid | FieldSource::Constant(_) => 0,
         });
         let needed = needed.max().unwrap_or(0);
-        Box::new(PageReader { scan: self, layout, needed, block: RowBlock::new(needed), page: 0, end: 0, cell: 0 })
+        Box::new(PageReader {
+            scan: self,
+            layout,
+            needed,
+            block: RowBlock::new(needed),
+            page: 0,
+            end: 0,
+            cell: 0,
+        })
     }
 }
 
@@ -160,16 +205,23 @@ impl PageReader {
         limit: usize,
         each: &mut dyn FnMut(&RowsView<'_>) -> Result<()>,
     ) -> Result<usize> {
-        let unreadable =
-            |kind, error: &dyn std::fmt::Display| Error::with_kind(kind, format!("{}: {error}", self.scan.description));
-        let malformed = |what: &'static str| unreadable(Kind::Corrupt, &format!("page {}: {what}", page.no()));
+        let unreadable = |kind, error: &dyn std::fmt::Display| {
+            Error::with_kind(kind, format!("{}: {error}", self.scan.description))
+        };
+        let malformed =
+            |what: &'static str| unreadable(Kind::Corrupt, &format!("page {}: {what}", page.no()));
         self.block.clear();
         while self.cell < cells && self.block.len() < limit {
-            let cell = page.cell(self.cell).map_err(|error| unreadable(error.kind(), &error))?;
+            let cell = page
+                .cell(self.cell)
+                .map_err(|error| unreadable(error.kind(), &error))?;
             if cell.overflow.is_some() && self.needed > 0 {
                 if self.block.is_empty() {
-                    let payload = full_payload(database, &cell).map_err(|error| unreadable(error.kind(), &error))?;
-                    self.block.push(cell.rowid, &payload, 0..payload.len()).map_err(malformed)?;
+                    let payload = full_payload(database, &cell)
+                        .map_err(|error| unreadable(error.kind(), &error))?;
+                    self.block
+                        .push(cell.rowid, &payload, 0..payload.len())
+                        .map_err(malformed)?;
                     self.cell += 1;
                     each(&self.block.rows(&self.layout, &payload))?;
                     return Ok(1);
@@ -177,7 +229,9 @@ impl PageReader {
                 break;
             }
             let record = cell.local_at..cell.local_at + cell.local.len();
-            self.block.push(cell.rowid, page.bytes(), record).map_err(malformed)?;
+            self.block
+                .push(cell.rowid, page.bytes(), record)
+                .map_err(malformed)?;
             self.cell += 1;
         }
         each(&self.block.rows(&self.layout, page.bytes()))?;
@@ -186,11 +240,18 @@ impl PageReader {
 }
 
 impl Reader for PageReader {
-    fn read(&mut self, limit: usize, each: &mut dyn FnMut(usize, &RowsView<'_>) -> Result<()>) -> Result<usize> {
+    fn read(
+        &mut self,
+        limit: usize,
+        each: &mut dyn FnMut(usize, &RowsView<'_>) -> Result<()>,
+    ) -> Result<usize> {
         let scan = self.scan.clone();
-        let unreadable =
-            |kind, error: &dyn std::fmt::Display| Error::with_kind(kind, format!("{}: {error}", scan.description));
-        let Some(database) = Database::open(&scan.snapshot).map_err(|error| unreadable(error.kind(), &error))? else {
+        let unreadable = |kind, error: &dyn std::fmt::Display| {
+            Error::with_kind(kind, format!("{}: {error}", scan.description))
+        };
+        let Some(database) =
+            Database::open(&scan.snapshot).map_err(|error| unreadable(error.kind(), &error))?
+        else {
             return Ok(0);
         };
         let mut rows = 0;
@@ -200,11 +261,19 @@ impl Reader for PageReader {
                 (self.page, self.end, self.cell) = (pages.start, pages.end, scan.only.unwrap_or(0));
             }
             let no = scan.pages[self.page];
-            let page = database.tree_page(no, no, 0).map_err(|error| unreadable(error.kind(), &error))?;
-            let cells = if page.kind() == PageKind::InteriorTable { 0 } else { page.cell_count() };
+            let page = database
+                .tree_page(no, no, 0)
+                .map_err(|error| unreadable(error.kind(), &error))?;
+            let cells = if page.kind() == PageKind::InteriorTable {
+                0
+            } else {
+                page.cell_count()
+            };
             let cells = scan.only.map_or(cells, |only| cells.min(only + 1));
             while self.cell < cells && rows < limit {
-                rows += self.read_page(&database, (&page, cells), limit - rows, &mut |block| each(rows, block))?;
+                rows += self.read_page(&database, (&page, cells), limit - rows, &mut |block| {
+                    each(rows, block)
+                })?;
             }
             if self.cell >= cells {
                 self.page += 1;
@@ -226,8 +295,14 @@ mod tests {
         }
         for pages in [257, 1000, 1_000_000] {
             let ranges: Vec<_> = sample_ranges(pages).collect();
-            assert_eq!((ranges.len(), ranges[0].start, ranges[7].end), (8, 0, pages));
-            assert!(ranges.windows(2).all(|pair| pair[0].end <= pair[1].start), "{ranges:?}");
+            assert_eq!(
+                (ranges.len(), ranges[0].start, ranges[7].end),
+                (8, 0, pages)
+            );
+            assert!(
+                ranges.windows(2).all(|pair| pair[0].end <= pair[1].start),
+                "{ranges:?}"
+            );
         }
     }
 
@@ -241,7 +316,10 @@ mod tests {
             }
             assert_eq!(runs.iter().sum::<usize>(), pages);
             assert!(runs.iter().rev().is_sorted(), "{runs:?}");
-            assert!(runs.iter().all(|run| (1..=MAX_PAGES_PER_RUN).contains(run)), "{runs:?}");
+            assert!(
+                runs.iter().all(|run| (1..=MAX_PAGES_PER_RUN).contains(run)),
+                "{runs:?}"
+            );
         }
     }
 }

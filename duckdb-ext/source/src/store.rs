@@ -63,15 +63,38 @@ impl LocalSource {
         let stream = Stream::new(&store, branch.id);
         let path = identity.directory.and(std::path::absolute(location).ok());
         let link = path.filter(|path| path != store.path()).map(Arc::from);
-        let (opened, keyfile) = (Arc::new(RwLock::new(Opened { stream, timeline: 0 })), keyfile.map(Arc::from));
-        Ok(LocalSource { opened, keyfile, link, branch: branch.id, identity, records: Arc::default(), capture: None })
+        let (opened, keyfile) = (
+            Arc::new(RwLock::new(Opened {
+                stream,
+                timeline: 0,
+            })),
+            keyfile.map(Arc::from),
+        );
+        Ok(LocalSource {
+            opened,
+            keyfile,
+            link,
+            branch: branch.id,
+            identity,
+            records: Arc::default(),
+            capture: None,
+        })
     }
 
     /// Returns another branch of the same store.
     pub(super) fn with_branch(self, branch: BranchId, identity: Identity) -> LocalSource {
         let store = self.store();
-        let opened = Arc::new(RwLock::new(Opened { stream: Stream::new(&store, branch), timeline: 0 }));
-        LocalSource { opened, branch, identity, records: Arc::default(), ..self }
+        let opened = Arc::new(RwLock::new(Opened {
+            stream: Stream::new(&store, branch),
+            timeline: 0,
+        }));
+        LocalSource {
+            opened,
+            branch,
+            identity,
+            records: Arc::default(),
+            ..self
+        }
     }
 
     pub(super) fn store(&self) -> Arc<Store> {
@@ -84,8 +107,14 @@ impl LocalSource {
 
     /// Returns true if the location still leads to the store that is open.
     pub(super) fn is_in_place(&self) -> bool {
-        let (store, identity) = (self.store(), |path: &Path| Os.stat(path).ok().map(|directory| directory.identity));
-        store.is_in_place() && self.link.as_ref().is_none_or(|link| identity(link) == identity(store.path()))
+        let (store, identity) = (self.store(), |path: &Path| {
+            Os.stat(path).ok().map(|directory| directory.identity)
+        });
+        store.is_in_place()
+            && self
+                .link
+                .as_ref()
+                .is_none_or(|link| identity(link) == identity(store.path()))
     }
 
     /// Fails if the store was moved, deleted or replaced, because new commits would go unnoticed.
@@ -110,19 +139,26 @@ impl LocalSource {
     /// Switches to a new replica, unless that lacks the head of the old one.
     pub(super) fn reopen(&self, with_history: bool) -> Result<()> {
         let (store, location) = (self.store(), &self.identity.location);
-        let bookmark = Bookmark::at_head(&store, self.branch).map_err(|error| self.of_history(error))?;
+        let bookmark =
+            Bookmark::at_head(&store, self.branch).map_err(|error| self.of_history(error))?;
         let again = open_store(location, self.keyfile.as_deref(), with_history)?;
-        let presence = bookmark.find_in(&again).map_err(|error| self.of_history(error))?;
+        let presence = bookmark
+            .find_in(&again)
+            .map_err(|error| self.of_history(error))?;
         if let Presence::Absent { .. } = presence {
             return Err(replaced(location));
         }
         let mut opened = self.opened.write();
         if Arc::ptr_eq(opened.stream.source().0, &store) && !Arc::ptr_eq(&again, &store) {
-            tracing::info!(store = self.identity.store, ?presence, "switched to a new replica");
+            tracing::info!(
+                store = self.identity.store,
+                ?presence,
+                "switched to a new replica"
+            );
             opened.stream = Stream::new(&again, self.branch);
             // The name of a cluster's replica has the cluster's id, so both have one history.
-            let is_same_cluster =
-                self.identity.kind() == SourceKind::Cluster && store.path().file_prefix() == again.path().file_prefix();
+            let is_same_cluster = self.identity.kind() == SourceKind::Cluster
+                && store.path().file_prefix() == again.path().file_prefix();
             opened.timeline += u64::from(presence == Presence::Unknown && !is_same_cluster);
         }
         Ok(())
@@ -142,11 +178,15 @@ impl LocalSource {
     ) -> Result<Rows> {
         self.fetch_history()?;
         let rows = read(&self.store(), self.branch).map_err(|error| self.of_history(error))?;
-        Ok(Box::new(rows.map(move |row| row.map_err(|error| self.of_history(error)))))
+        Ok(Box::new(rows.map(move |row| {
+            row.map_err(|error| self.of_history(error))
+        })))
     }
 
     pub(super) fn snapshot(&self, at: Version) -> Result<Snapshot> {
-        self.stream().snapshot(at).map_err(|error| self.of_history(error))
+        self.stream()
+            .snapshot(at)
+            .map_err(|error| self.of_history(error))
     }
 
     pub(super) fn of_history(&self, error: HistoryError) -> Error {
@@ -157,15 +197,25 @@ impl LocalSource {
                  attach it with branch := {}",
                 literal(now)
             )),
-            HistoryError::Schema { version, source } => self.unreadable(version, source.kind(), &source),
+            HistoryError::Schema { version, source } => {
+                self.unreadable(version, source.kind(), &source)
+            }
             error => Error::with_kind(error.kind(), error),
         }
     }
 
-    pub(super) fn unreadable(&self, at: Version, kind: Kind, error: &dyn std::fmt::Display) -> Error {
+    pub(super) fn unreadable(
+        &self,
+        at: Version,
+        kind: Kind,
+        error: &dyn std::fmt::Display,
+    ) -> Error {
         Error::with_kind(
             kind,
-            format!("{} at version {at} of branch {}: {error}", self.identity.location, self.identity.branch),
+            format!(
+                "{} at version {at} of branch {}: {error}",
+                self.identity.location, self.identity.branch
+            ),
         )
     }
 }
@@ -192,7 +242,8 @@ pub fn relation(location: &str, keyfile: Option<&str>, read: StoreRelation) -> R
 /// # Errors
 /// Fails if the store cannot be opened or read.
 pub fn capture(location: &str, keyfile: Option<&str>) -> Result<Rows> {
-    let rows = maniac_follow::capture(&open_store(location, keyfile, false)?).map_err(of_capture)?;
+    let rows =
+        maniac_follow::capture(&open_store(location, keyfile, false)?).map_err(of_capture)?;
     Ok(Box::new(rows.map(|row| row.map_err(with_its_kind))))
 }
 
@@ -207,10 +258,15 @@ pub fn fsck(location: &str, keyfile: Option<&str>) -> Result<Rows> {
              node's machine, or on what maniac_restore has made",
         ));
     }
-    let issues =
-        maniac_store::fsck(Path::new(location), maniac_remote::open_options(), &KeyChoice::of_parameter(keyfile));
+    let issues = maniac_store::fsck(
+        Path::new(location),
+        maniac_remote::open_options(),
+        &KeyChoice::of_parameter(keyfile),
+    );
     let issues = issues.map_err(not_opened)?;
-    Ok(Box::new(relations::fsck(issues).map(|row| row.map_err(with_its_kind))))
+    Ok(Box::new(
+        relations::fsck(issues).map(|row| row.map_err(with_its_kind)),
+    ))
 }
 
 /// Returns the requested branch, or else the one in a cluster's URL, or else `main`.
@@ -218,18 +274,27 @@ pub fn fsck(location: &str, keyfile: Option<&str>) -> Result<Rows> {
 /// # Errors
 /// Fails if `location` cannot name a source.
 pub fn branch_of(location: &str, asked: Option<String>) -> Result<String> {
-    Ok(SourceName::parse(location).map_err(Error::input)?.branch_or(asked.as_deref()))
+    Ok(SourceName::parse(location)
+        .map_err(Error::input)?
+        .branch_or(asked.as_deref()))
 }
 
 /// Returns the store's name: `shop` for `data/shop.maniac`. A cluster has no name.
 pub fn store_name(location: &str) -> Option<&str> {
     let last = SourceName::parse(location).ok()?.file_name()?;
-    Some(last.rsplit_once('.').map(|(stem, _)| stem).filter(|stem| !stem.is_empty()).unwrap_or(last))
+    Some(
+        last.rsplit_once('.')
+            .map(|(stem, _)| stem)
+            .filter(|stem| !stem.is_empty())
+            .unwrap_or(last),
+    )
 }
 
 pub(super) fn replaced(location: &str) -> Error {
     let advice = "put it back, or call maniac_resync to mirror the store that is there now";
-    Error::not_found(format!("{location} was replaced or restored from a backup: {advice}"))
+    Error::not_found(format!(
+        "{location} was replaced or restored from a backup: {advice}"
+    ))
 }
 
 fn open_store(location: &str, keyfile: Option<&str>, with_history: bool) -> Result<Arc<Store>> {
@@ -238,11 +303,13 @@ fn open_store(location: &str, keyfile: Option<&str>, with_history: bool) -> Resu
         return open_read_replica(&cluster, &key, with_history).map_err(not_opened);
     }
     if SourceKind::of(location) == SourceKind::Bucket {
-        let replica = maniac_remote::replica(location, &key).map_err(|error| Error::with_kind(error.kind(), error))?;
+        let replica = maniac_remote::replica(location, &key)
+            .map_err(|error| Error::with_kind(error.kind(), error))?;
         maniac_remote::use_archive(&replica);
         return Ok(replica);
     }
-    let store = Store::open_with(Path::new(location), maniac_remote::open_options(), &key).map_err(not_opened)?;
+    let store = Store::open_with(Path::new(location), maniac_remote::open_options(), &key)
+        .map_err(not_opened)?;
     if store.is_replica() && store.log().replica().is_joining() {
         return Err(Error::with_kind(
             Kind::Unavailable,
@@ -250,7 +317,10 @@ fn open_store(location: &str, keyfile: Option<&str>, with_history: bool) -> Resu
         ));
     }
     store.cluster_node().check_confirmed().map_err(not_opened)?;
-    store.cluster_node().wait_for_pending().map_err(not_opened)?;
+    store
+        .cluster_node()
+        .wait_for_pending()
+        .map_err(not_opened)?;
     Ok(store)
 }
 
@@ -258,7 +328,9 @@ fn directory_of(location: &str) -> Result<Option<(u64, u64)>> {
     if SourceKind::of(location).is_remote() {
         return Ok(None);
     }
-    let directory = Os.stat(Path::new(location)).map_err(|error| Error::with_kind(Kind::Unavailable, error))?;
+    let directory = Os
+        .stat(Path::new(location))
+        .map_err(|error| Error::with_kind(Kind::Unavailable, error))?;
     Ok(Some(directory.identity))
 }
 
@@ -269,14 +341,19 @@ fn with_its_kind(error: HistoryError) -> Error {
 fn not_opened(error: StoreError) -> Error {
     match error {
         StoreError::NotFound { path } => {
-            let here = std::env::current_dir().map_or_else(|_| String::new(), |dir| format!(" in {}", dir.display()));
+            let here = std::env::current_dir()
+                .map_or_else(|_| String::new(), |dir| format!(" in {}", dir.display()));
             Error::with_kind(
                 Kind::NotFound,
                 format!(
                     "there is no store at {}{}: check the path. A store is made by opening it in SQLite: \
                  .open 'file:{}?vfs=maniac'",
                     path.display(),
-                    if path.is_absolute() { String::new() } else { here },
+                    if path.is_absolute() {
+                        String::new()
+                    } else {
+                        here
+                    },
                     path.display()
                 ),
             )
@@ -292,9 +369,9 @@ fn not_opened(error: StoreError) -> Error {
 
 pub(super) fn of_store(error: StoreError) -> Error {
     match error {
-        StoreError::BranchDropped { .. } => {
-            Error::Gone(format!("{error}: detach its mirrors; their tables stay as they are"))
-        }
+        StoreError::BranchDropped { .. } => Error::Gone(format!(
+            "{error}: detach its mirrors; their tables stay as they are"
+        )),
         StoreError::HistoryPruned { .. } | StoreError::Log(LogError::Purged { .. }) => {
             Error::HistoryPruned(error.to_string())
         }
@@ -309,8 +386,16 @@ mod tests {
 
     #[test]
     fn only_transient_errors_are_retried() {
-        let newer = LogError::NewerFeatures { path: "shop.maniac".into(), features: 0x100 };
+        let newer = LogError::NewerFeatures {
+            path: "shop.maniac".into(),
+            features: 0x100,
+        };
         assert!(of_store(newer.into()).is_final());
-        assert!(!of_store(StoreError::Busy { branch: "main".into() }).is_final());
+        assert!(
+            !of_store(StoreError::Busy {
+                branch: "main".into()
+            })
+            .is_final()
+        );
     }
 }

@@ -19,7 +19,8 @@ pub fn is_mirrored(table: &Table) -> bool {
 
 /// Returns the definition of a virtual table whose rows can be read.
 pub fn virtual_table(schema: &Schema, table: &Table) -> Option<Arc<VirtualTable>> {
-    matches!(table.kind, TableKind::Virtual { .. }).then(|| define(schema, table).ok().map(Arc::new))?
+    matches!(table.kind, TableKind::Virtual { .. })
+        .then(|| define(schema, table).ok().map(Arc::new))?
 }
 
 /// Returns true if the table is wanted, or stores a wanted virtual table.
@@ -31,18 +32,25 @@ pub fn is_needed(schema: &Schema, name: &str, wanted: &TableFilter) -> bool {
 /// See `Source::refusal`.
 pub fn refusal(schema: &Schema, name: &str) -> Option<String> {
     let Some(table) = schema.table(name) else {
-        let is_view = schema.rows.iter().any(|row| row.kind == "view" && row.name.eq_ignore_ascii_case(name));
-        return is_view.then(|| format!("{name} is a view, which stores no rows: name the tables that it reads"));
+        let is_view = schema
+            .rows
+            .iter()
+            .any(|row| row.kind == "view" && row.name.eq_ignore_ascii_case(name));
+        return is_view.then(|| {
+            format!("{name} is a view, which stores no rows: name the tables that it reads")
+        });
     };
     match &table.kind {
         TableKind::Ordinary => None,
-        TableKind::Internal => Some(format!("{name} is internal to SQLite: leave it out, and query it in SQLite")),
-        TableKind::Shadow { of } => {
-            Some(format!("{name} is a shadow table of the virtual table {of}: name {of} instead"))
-        }
-        TableKind::Virtual { .. } => {
-            define(schema, table).err().map(|why| format!("the virtual table {name} cannot be read, because {why}"))
-        }
+        TableKind::Internal => Some(format!(
+            "{name} is internal to SQLite: leave it out, and query it in SQLite"
+        )),
+        TableKind::Shadow { of } => Some(format!(
+            "{name} is a shadow table of the virtual table {of}: name {of} instead"
+        )),
+        TableKind::Virtual { .. } => define(schema, table)
+            .err()
+            .map(|why| format!("the virtual table {name} cannot be read, because {why}")),
     }
 }
 
@@ -74,27 +82,47 @@ pub fn source_table(table: &Table) -> SourceTable {
         });
     }
     // Core Data begins each table of an entity with these columns.
-    if columns.iter().take(3).map(|column| &column.name).eq(["Z_PK", "Z_ENT", "Z_OPT"]) {
-        let times = columns.iter_mut().filter(|column| column.declared == "TIMESTAMP");
+    if columns
+        .iter()
+        .take(3)
+        .map(|column| &column.name)
+        .eq(["Z_PK", "Z_ENT", "Z_OPT"])
+    {
+        let times = columns
+            .iter_mut()
+            .filter(|column| column.declared == "TIMESTAMP");
         times.for_each(|column| column.declared = ColumnType::CORE_DATA_TIME.into());
     }
     for index in &key {
         // DuckDB cannot index a list.
-        if matches!(ColumnType::of_declared(&columns[*index].declared), ColumnType::Vector(_)) {
+        if matches!(
+            ColumnType::of_declared(&columns[*index].declared),
+            ColumnType::Vector(_)
+        ) {
             columns[*index].declared = "BLOB".to_string();
         }
     }
-    SourceTable { name: table.name.clone(), columns, key, key_is_rowid, is_virtual: false }
+    SourceTable {
+        name: table.name.clone(),
+        columns,
+        key,
+        key_is_rowid,
+        is_virtual: false,
+    }
 }
 
 /// Returns the changed tables, paired in the same way as in the commit's changeset.
 pub fn table_changes(schema: &SchemaChange) -> Vec<TableChange> {
-    let pairs = match_changed(&schema.before, &schema.after).into_iter().map(|pair| {
-        let mirrored = |table: &Arc<Table>| is_mirrored(table);
-        TableChange {
-            before: pair.old.filter(mirrored).map(|table| table.name.clone()),
-            after: pair.new.filter(mirrored).map(|table| source_table(&table)),
-        }
-    });
-    pairs.filter(|change| change.before.is_some() || change.after.is_some()).collect()
+    let pairs = match_changed(&schema.before, &schema.after)
+        .into_iter()
+        .map(|pair| {
+            let mirrored = |table: &Arc<Table>| is_mirrored(table);
+            TableChange {
+                before: pair.old.filter(mirrored).map(|table| table.name.clone()),
+                after: pair.new.filter(mirrored).map(|table| source_table(&table)),
+            }
+        });
+    pairs
+        .filter(|change| change.before.is_some() || change.after.is_some())
+        .collect()
 }

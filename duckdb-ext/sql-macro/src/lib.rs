@@ -29,7 +29,9 @@ pub fn checked_format(input: TokenStream) -> TokenStream {
     };
     for argument in groups {
         match argument.as_slice() {
-            [TokenTree::Ident(name), sign, value @ ..] if is_equals(sign) && !is_equals(&value[0]) => {
+            [TokenTree::Ident(name), sign, value @ ..]
+                if is_equals(sign) && !is_equals(&value[0]) =>
+            {
                 let text = name.to_string();
                 captures.retain(|capture| *capture != text);
                 push(Some(name), value);
@@ -40,7 +42,10 @@ pub fn checked_format(input: TokenStream) -> TokenStream {
     for capture in captures {
         // The span of the format string makes the name resolve in the caller's scope.
         let variable = Ident::new(&capture, template.span());
-        push(Some(&Ident::new(&capture, Span::call_site())), &[variable.into()]);
+        push(
+            Some(&Ident::new(&capture, Span::call_site())),
+            &[variable.into()],
+        );
     }
 
     let mut output = tokens("::std::format!");
@@ -52,7 +57,10 @@ pub fn checked_format(input: TokenStream) -> TokenStream {
 fn placeholder_names(template: &str) -> Vec<String> {
     let mut names = Vec::new();
     for placeholder in template.replace("{{", "").split('{').skip(1) {
-        let name: String = placeholder.chars().take_while(|c| c.is_alphanumeric() || *c == '_').collect();
+        let name: String = placeholder
+            .chars()
+            .take_while(|c| c.is_alphanumeric() || *c == '_')
+            .collect();
         if name.starts_with(|c: char| !c.is_ascii_digit()) && !names.contains(&name) {
             names.push(name);
         }
@@ -62,10 +70,14 @@ fn placeholder_names(template: &str) -> Vec<String> {
 
 /// Returns the tokens in a group, without the invisible groups that `macro_rules!` adds.
 fn contents(tree: TokenTree) -> Vec<TokenTree> {
-    let TokenTree::Group(group) = tree else { return vec![tree] };
+    let TokenTree::Group(group) = tree else {
+        return vec![tree];
+    };
     let mut inner: Vec<TokenTree> = group.stream().into_iter().collect();
     match inner.as_slice() {
-        [TokenTree::Group(only)] if only.delimiter() == Delimiter::None => contents(inner.remove(0)),
+        [TokenTree::Group(only)] if only.delimiter() == Delimiter::None => {
+            contents(inner.remove(0))
+        }
         _ => inner,
     }
 }

@@ -58,20 +58,43 @@ const PLACEHOLDER: &str = "{tenant}";
 fn attach_all(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
     let threads = check_options(instance, args)?;
     let listing = listing_of(instance, args)?;
-    let name = args.text("schema").or(listing.default_name()).filter(|name| !name.is_empty());
-    let unnamed = || Error::input(format!("{} gives no name: choose one with schema := '...'", listing.location()));
-    let (name, arguments) = (name.ok_or_else(unnamed)?, format!("{} {}", listing.location(), args.describe()));
-    if let Some(set) = instance.tenant_set(&name).filter(|set| set.arguments == arguments) {
+    let name = args
+        .text("schema")
+        .or(listing.default_name())
+        .filter(|name| !name.is_empty());
+    let unnamed = || {
+        Error::input(format!(
+            "{} gives no name: choose one with schema := '...'",
+            listing.location()
+        ))
+    };
+    let (name, arguments) = (
+        name.ok_or_else(unnamed)?,
+        format!("{} {}", listing.location(), args.describe()),
+    );
+    if let Some(set) = instance
+        .tenant_set(&name)
+        .filter(|set| set.arguments == arguments)
+    {
         set.scan(Scan::Complete)?;
         set.reattach_stopped();
         return set.refresh_views().map(|()| tenants::rows(&[set]));
     }
     instance.check_name_is_free(&name)?;
     let session = instance.sessions.lease()?;
-    let target = Target::find(&session, args.text("lake").as_deref(), args.text("database").as_deref(), &name)?;
+    let target = Target::find(
+        &session,
+        args.text("lake").as_deref(),
+        args.text("database").as_deref(),
+        &name,
+    )?;
     attach::check_lake_options(args, target.lake)?;
     let views = args.flag("combine").then(|| {
-        let native = if target.lake { Target::find(&session, None, None, &name)? } else { target.clone() };
+        let native = if target.lake {
+            Target::find(&session, None, None, &name)?
+        } else {
+            target.clone()
+        };
         CombinedViews::open(&instance.sessions, native)
     });
     let views = views.transpose()?;
@@ -79,7 +102,11 @@ fn attach_all(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
     let resources = SharedResources {
         workers: WorkerPool::start(&instance.sessions, threads)?,
         // The branches of one store share its files and its index, so it stays open.
-        sources: args.text("branches").is_none().then(SourceCache::start).transpose()?,
+        sources: args
+            .text("branches")
+            .is_none()
+            .then(SourceCache::start)
+            .transpose()?,
         target: target.clone(),
     };
     let host = Host {
@@ -92,7 +119,11 @@ fn attach_all(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
     };
     let set = Arc::new(TenantSet::new(target, arguments, Box::new(host), views));
     instance.add_tenant_set(&set)?;
-    if let Err(error) = set.scan(Scan::Complete).and_then(|()| set.refresh_views()).and_then(|()| set.start()) {
+    if let Err(error) = set
+        .scan(Scan::Complete)
+        .and_then(|()| set.refresh_views())
+        .and_then(|()| set.start())
+    {
         instance.detach_tenant_set(&set);
         return Err(error);
     }
@@ -106,13 +137,20 @@ fn check_options(instance: &Instance, args: &Args) -> Result<usize> {
     if let Some(config) = args.text("config") {
         AttachConfig::read(instance, &config)?;
     }
-    if args.text("tenant_config").is_some_and(|path| !path.contains(PLACEHOLDER) || !Document::is_path(&path)) {
-        return Err(Error::input(format!("tenant_config must be a path such as 'configs/{PLACEHOLDER}.toml'")));
+    if args
+        .text("tenant_config")
+        .is_some_and(|path| !path.contains(PLACEHOLDER) || !Document::is_path(&path))
+    {
+        return Err(Error::input(format!(
+            "tenant_config must be a path such as 'configs/{PLACEHOLDER}.toml'"
+        )));
     }
     let max = MIRROR_LIMIT as i64 / 2;
     match args.integer("threads").unwrap_or(DEFAULT_THREADS) {
         threads if (1..=max).contains(&threads) => Ok(threads as usize),
-        threads => Err(Error::input(format!("threads := {threads} is out of range: give 1 to {max}"))),
+        threads => Err(Error::input(format!(
+            "threads := {threads} is out of range: give 1 to {max}"
+        ))),
     }
 }
 
@@ -123,7 +161,9 @@ fn listing_of(instance: &Instance, args: &Args) -> Result<TenantListing> {
         return access::check(instance, &listing.location()).map(|()| listing);
     };
     if args.text("branch").is_some() {
-        return Err(Error::input("branches := makes a tenant of each branch, so leave branch := out"));
+        return Err(Error::input(
+            "branches := makes a tenant of each branch, so leave branch := out",
+        ));
     }
     let keyfile = args.text("keyfile");
     access::check_store(instance, &given, keyfile.as_deref())?;
@@ -143,12 +183,18 @@ struct Host {
 
 impl Host {
     fn arguments(&self, tenant: &TenantAddress, name: &str, resync: bool) -> Result<Args> {
-        let of_tenant = |option| self.args.text(option).map(|path| path.replace(PLACEHOLDER, &tenant.name));
+        let of_tenant = |option| {
+            self.args
+                .text(option)
+                .map(|path| path.replace(PLACEHOLDER, &tenant.name))
+        };
         let mut config = of_tenant("tenant_config");
         // A file that exists and cannot be read must not be ignored, because it may exclude
         // columns.
         if let Some(path) = &config
-            && !Path::new(path).try_exists().map_err(|error| Error::source(format!("{path}: {error}")))?
+            && !Path::new(path)
+                .try_exists()
+                .map_err(|error| Error::source(format!("{path}: {error}")))?
         {
             config = None;
         }
@@ -159,7 +205,11 @@ impl Host {
             ("config", Field::optional(config)),
             ("resync", Field::Boolean(resync)),
         ];
-        Ok(Args::new(ATTACH.parameters, vec![Field::text(&tenant.location)]).or(own).or(self.args.named()))
+        Ok(
+            Args::new(ATTACH.parameters, vec![Field::text(&tenant.location)])
+                .or(own)
+                .or(self.args.named()),
+        )
     }
 }
 
@@ -171,21 +221,38 @@ impl TenantHost for Host {
         self.listing.list()
     }
 
-    fn attach(&self, tenant: &TenantAddress, name: &str, resync: bool, cache: &CatalogCache) -> Result<Arc<Mirror>> {
+    fn attach(
+        &self,
+        tenant: &TenantAddress,
+        name: &str,
+        resync: bool,
+        cache: &CatalogCache,
+    ) -> Result<Arc<Mirror>> {
         *self.attaching.lock() = Some(name.to_owned());
-        let instance = self.instance.upgrade().filter(|_| !self.is_closed.load(Ordering::SeqCst));
-        let attached = instance.ok_or_else(|| Error::input("the tenants have been detached")).and_then(|instance| {
-            attach::attach_with(&instance, &self.arguments(tenant, name, resync)?, Some((&self.resources, cache)))
+        let instance = self
+            .instance
+            .upgrade()
+            .filter(|_| !self.is_closed.load(Ordering::SeqCst));
+        let attached = instance
+            .ok_or_else(|| Error::input("the tenants have been detached"))
+            .and_then(|instance| {
+                attach::attach_with(
+                    &instance,
+                    &self.arguments(tenant, name, resync)?,
+                    Some((&self.resources, cache)),
+                )
                 .map(drop)?;
-            instance.mirror(name)
-        });
+                instance.mirror(name)
+            });
         *self.attaching.lock() = None;
         attached
     }
 
     fn detach(&self, mirror: &Arc<Mirror>) {
         mirror.interrupting(None, || mirror.stop());
-        self.instance.upgrade().inspect(|instance| instance.remove(mirror));
+        self.instance
+            .upgrade()
+            .inspect(|instance| instance.remove(mirror));
     }
 
     fn close(&self) {

@@ -33,7 +33,11 @@ impl AttachConfig {
         }
         let document = Document::open(given)?;
         let config = document.read()?;
-        Ok(AttachConfig { document, config, schema: Vec::new() })
+        Ok(AttachConfig {
+            document,
+            config,
+            schema: Vec::new(),
+        })
     }
 
     /// Adds the key's line number to an error.
@@ -43,9 +47,13 @@ impl AttachConfig {
 
     pub fn locate(&self, error: Error) -> Error {
         match error {
-            Error::Mapping { table, key, message } => {
-                self.document.error_at(&format!("tables.{table}.{key}"), &message)
-            }
+            Error::Mapping {
+                table,
+                key,
+                message,
+            } => self
+                .document
+                .error_at(&format!("tables.{table}.{key}"), &message),
             error => error,
         }
     }
@@ -55,11 +63,14 @@ impl AttachConfig {
         self.schema = source.tables(source.head()?)?;
         let tables = &self.schema;
         for (name, mapping) in self.config.tables.iter() {
-            let Some(table) = tables.iter().find(|table| table.name.eq_ignore_ascii_case(name)) else {
+            let Some(table) = tables
+                .iter()
+                .find(|table| table.name.eq_ignore_ascii_case(name))
+            else {
                 let known: Vec<&str> = tables.iter().map(|table| table.name.as_str()).collect();
-                let message = source
-                    .refusal(source.head()?, name)?
-                    .unwrap_or_else(|| format!("the source has no such table, only {}", known.join(", ")));
+                let message = source.refusal(source.head()?, name)?.unwrap_or_else(|| {
+                    format!("the source has no such table, only {}", known.join(", "))
+                });
                 return Err(self.document.error_at(&format!("tables.{name}"), &message));
             };
             check_deterministic(session, table, mapping).map_err(|error| self.locate(error))?;
@@ -69,7 +80,10 @@ impl AttachConfig {
 
     /// Returns the part that the mirror stores as TOML. Views are stored separately.
     pub fn stored(&self) -> Config {
-        Config { views: Pairs::default(), ..self.config.clone() }
+        Config {
+            views: Pairs::default(),
+            ..self.config.clone()
+        }
     }
 
     /// If the mirror started at an older schema than the configuration was validated against, waits
@@ -79,12 +93,17 @@ impl AttachConfig {
         let (source, config) = (&mirror.source, self.stored());
         let head = source.head()?;
         let is_behind = source.tables(began).ok().as_ref() != Some(&self.schema);
-        if !is_behind || mirror.wait(head, TIMEOUT).is_err() || mirror.report().mappings == config.tables {
+        if !is_behind
+            || mirror.wait(head, TIMEOUT).is_err()
+            || mirror.report().mappings == config.tables
+        {
             return Ok(());
         }
         // A table that was renamed since would lose its mapping.
         if source.tables(source.head()?)? != self.schema {
-            return Err(Error::input("the source's schema has changed while the mirror caught up: attach it again"));
+            return Err(Error::input(
+                "the source's schema has changed while the mirror caught up: attach it again",
+            ));
         }
         configure(mirror, |_| Ok(config)).map_err(|error| self.locate(error))?;
         Ok(())
@@ -95,11 +114,14 @@ impl AttachConfig {
     pub fn make_views(&self, instance: &Arc<Instance>, mirror: &Mirror) -> Result<()> {
         let known = mirror.report().materialized_views;
         for (name, config @ ViewConfig { query, .. }) in &self.config.views.0 {
-            let has_stopped =
-                known.iter().any(|view| view.name.eq_ignore_ascii_case(name) && view.sql == *query && !view.is_live);
+            let has_stopped = known.iter().any(|view| {
+                view.name.eq_ignore_ascii_case(name) && view.sql == *query && !view.is_live
+            });
             match make_view(instance, mirror, name, config) {
                 Err(Error::Input(_)) if has_stopped => {}
-                Err(Error::Input(message)) => return Err(self.document.error_at(&format!("views.{name}"), &message)),
+                Err(Error::Input(message)) => {
+                    return Err(self.document.error_at(&format!("views.{name}"), &message));
+                }
                 made => drop(made?),
             }
         }

@@ -9,21 +9,36 @@ use maniac_model::source::Identity;
 use maniac_sink::Target;
 
 /// Returns a closure that validates the base mirror and forks its tables.
-pub fn fork_of(instance: &Arc<Instance>, base_name: String, of: &Identity, target: &Target) -> ForkTables {
+pub fn fork_of(
+    instance: &Arc<Instance>,
+    base_name: String,
+    of: &Identity,
+    target: &Target,
+) -> ForkTables {
     let (instance, identity, target) = (instance.clone(), of.clone(), target.clone());
     Box::new(move |selection| {
         let base = instance.mirror(&base_name)?;
         let of = base.source.identity();
-        let refuse = |why: String| Err(Error::input(format!("base_mirror := '{base_name}' cannot be used: {why}")));
+        let refuse = |why: String| {
+            Err(Error::input(format!(
+                "base_mirror := '{base_name}' cannot be used: {why}"
+            )))
+        };
         const ADVICE: &str = "Leave base_mirror out, which copies the tables";
         if !of.is_same_store(&identity) {
-            return refuse(format!("it mirrors {}, and not {}. {ADVICE}", of.location, identity.location));
+            return refuse(format!(
+                "it mirrors {}, and not {}. {ADVICE}",
+                of.location, identity.location
+            ));
         }
         if of.branch_id == identity.branch_id {
             return refuse(format!("it mirrors branch {} itself", of.branch));
         }
         if !base.target.catalog.eq_ignore_ascii_case(&target.catalog) {
-            let (catalog, parameter) = (&base.target.catalog, if base.target.lake { "lake" } else { "database" });
+            let (catalog, parameter) = (
+                &base.target.catalog,
+                if base.target.lake { "lake" } else { "database" },
+            );
             return refuse(format!(
                 "it is in another database, {catalog}. {ADVICE}, or give {parameter} := '{catalog}'"
             ));

@@ -21,7 +21,10 @@ pub static BRANCH_DIFF: QueryFunction<Instance> = QueryFunction {
 pub static ALL_BRANCHES: QueryFunction<Instance> = QueryFunction {
     name: "maniac_all_branches",
     description: "Runs a query, or reads a table, in every attached mirror of a store.",
-    parameters: &[Parameter::Positional("query", Kind::Text), Parameter::Named("mirror", Kind::Text)],
+    parameters: &[
+        Parameter::Positional("query", Kind::Text),
+        Parameter::Named("mirror", Kind::Text),
+    ],
     bind: all_branches,
 };
 
@@ -49,12 +52,19 @@ fn all_branches(instance: &Arc<Instance>, args: &Args) -> Result<Box<dyn BoundQu
         Some(name) => Some(instance.mirror(&name)?),
         None => mirrors.first().cloned(),
     };
-    let chosen = chosen.ok_or_else(|| Error::input("no mirror is attached: CALL maniac_attach first"))?;
+    let chosen =
+        chosen.ok_or_else(|| Error::input("no mirror is attached: CALL maniac_attach first"))?;
     let (chosen, known) = (chosen.source.identity(), mirrors.len());
     mirrors.retain(|mirror| mirror.source.identity().is_same_store(&chosen));
     if mirrors.len() < known && args.text("mirror").is_none() {
-        return Err(Error::input("several stores are mirrored: say which with mirror := 'name', one of its mirrors"));
+        return Err(Error::input(
+            "several stores are mirrored: say which with mirror := 'name', one of its mirrors",
+        ));
     }
     mirrors.sort_by(|a, b| a.name.cmp(&b.name));
-    Ok(Box::new(AllBranchesQuery { sessions: instance.sessions.clone(), mirrors, asked }))
+    Ok(Box::new(AllBranchesQuery {
+        sessions: instance.sessions.clone(),
+        mirrors,
+        asked,
+    }))
 }

@@ -5,14 +5,15 @@ use std::sync::Arc;
 use maniac_history::relations::{self, FunctionInfo};
 
 use super::{
-    attach, attach_all, branches, command_socket, config, control, copy, evolve, history, iceberg, maintain, map,
-    materialized_views, monitor, routing, rows, scan, status, tenants, tiers, time_travel, transaction, verify, views,
+    attach, attach_all, branches, command_socket, config, control, copy, evolve, history, iceberg,
+    maintain, map, materialized_views, monitor, routing, rows, scan, status, tenants, tiers,
+    time_travel, transaction, verify, views,
 };
 use crate::instance::Instance;
 use maniac_duckdb_host::{
-    Function, Kind, LookupFunction, Parameter, QueryFunction, ScanFunction, Session, bind_hold, register,
-    register_filter, register_lookup, register_query, register_row_filter, register_row_function, register_scan,
-    register_texts, register_vector,
+    Function, Kind, LookupFunction, Parameter, QueryFunction, ScanFunction, Session, bind_hold,
+    register, register_filter, register_lookup, register_query, register_row_filter,
+    register_row_function, register_scan, register_texts, register_vector,
 };
 use maniac_model::error::{Error, Result};
 use maniac_sink::tiered::READ_FILTER;
@@ -28,9 +29,12 @@ static HOLD: ScanFunction<Instance> = ScanFunction {
 
 const VERSION: &str = "maniac_version";
 
-static FUNCTIONS: Function<Instance> = history::relation_function!(relations::FUNCTIONS, &[], |_, _| {
-    Ok(Box::new(relations::functions(describe_all()).map(|row| row.map(history::fields).map_err(Error::source))))
-});
+static FUNCTIONS: Function<Instance> =
+    history::relation_function!(relations::FUNCTIONS, &[], |_, _| {
+        Ok(Box::new(relations::functions(describe_all()).map(|row| {
+            row.map(history::fields).map_err(Error::source)
+        })))
+    });
 
 static TABLES: &[&Function<Instance>] = &[
     &attach::ATTACH,
@@ -77,18 +81,37 @@ static TABLES: &[&Function<Instance>] = &[
     &history::TABLES,
     &FUNCTIONS,
 ];
-static SCANS: &[&ScanFunction<Instance>] = &[&scan::SCAN, &copy::COPY, &rows::ROWS, &tiers::PROBING, &HOLD];
-static QUERIES: &[&QueryFunction<Instance>] =
-    &[&time_travel::QUERY_AT, &branches::BRANCH_DIFF, &branches::ALL_BRANCHES];
+static SCANS: &[&ScanFunction<Instance>] = &[
+    &scan::SCAN,
+    &copy::COPY,
+    &rows::ROWS,
+    &tiers::PROBING,
+    &HOLD,
+];
+static QUERIES: &[&QueryFunction<Instance>] = &[
+    &time_travel::QUERY_AT,
+    &branches::BRANCH_DIFF,
+    &branches::ALL_BRANCHES,
+];
 static LOOKUPS: &[&LookupFunction<Instance>] = &[&time_travel::AT, &time_travel::AT_OR_BEFORE];
 
 /// Registers every function of the extension.
 pub fn register_all(session: &Session, instance: &Arc<Instance>) -> Result<()> {
-    TABLES.iter().try_for_each(|function| register(session, function, instance))?;
-    SCANS.iter().try_for_each(|function| register_scan(session, function, instance))?;
-    QUERIES.iter().try_for_each(|function| register_query(session, function, instance))?;
-    register_row_function(session, VERSION, [], |_| Ok(Some(env!("CARGO_PKG_VERSION").to_string())))?;
-    LOOKUPS.iter().try_for_each(|function| register_lookup(session, function, instance))?;
+    TABLES
+        .iter()
+        .try_for_each(|function| register(session, function, instance))?;
+    SCANS
+        .iter()
+        .try_for_each(|function| register_scan(session, function, instance))?;
+    QUERIES
+        .iter()
+        .try_for_each(|function| register_query(session, function, instance))?;
+    register_row_function(session, VERSION, [], |_| {
+        Ok(Some(env!("CARGO_PKG_VERSION").to_string()))
+    })?;
+    LOOKUPS
+        .iter()
+        .try_for_each(|function| register_lookup(session, function, instance))?;
     register_average(session)?;
     routing::register_all(session)?;
     register_texts(session)?;
@@ -104,23 +127,55 @@ fn describe_all() -> Vec<FunctionInfo> {
         columns: table.columns.iter().map(|(name, _)| *name).collect(),
         ..describe_table(table.name, table.description, table.parameters)
     });
-    let scans = SCANS.iter().map(|scan| describe_table(scan.name, scan.description, scan.parameters));
-    let queries = QUERIES.iter().map(|query| describe_table(query.name, query.description, query.parameters));
-    let scalar = |name, description, parameters| FunctionInfo { name, description, parameters, ..Default::default() };
-    let lookups = LOOKUPS.iter().map(|at| scalar(at.name, at.description, at.parameters.map(String::from).into()));
-    let vector =
-        scalar("maniac_vector", "Reads a blob of little-endian 32-bit floats as a `FLOAT[]`.", vec!["blob".into()]);
-    let version = scalar(VERSION, "Returns the version of this extension.", Vec::new());
+    let scans = SCANS
+        .iter()
+        .map(|scan| describe_table(scan.name, scan.description, scan.parameters));
+    let queries = QUERIES
+        .iter()
+        .map(|query| describe_table(query.name, query.description, query.parameters));
+    let scalar = |name, description, parameters| FunctionInfo {
+        name,
+        description,
+        parameters,
+        ..Default::default()
+    };
+    let lookups = LOOKUPS.iter().map(|at| {
+        scalar(
+            at.name,
+            at.description,
+            at.parameters.map(String::from).into(),
+        )
+    });
+    let vector = scalar(
+        "maniac_vector",
+        "Reads a blob of little-endian 32-bit floats as a `FLOAT[]`.",
+        vec!["blob".into()],
+    );
+    let version = scalar(
+        VERSION,
+        "Returns the version of this extension.",
+        Vec::new(),
+    );
     let scalars = [version, vector].into_iter().chain(lookups);
     tables.chain(scans).chain(queries).chain(scalars).collect()
 }
 
-fn describe_table(name: &'static str, description: &'static str, parameters: &[Parameter]) -> FunctionInfo {
+fn describe_table(
+    name: &'static str,
+    description: &'static str,
+    parameters: &[Parameter],
+) -> FunctionInfo {
     let parameters = parameters.iter().map(|parameter| match parameter {
         Parameter::Positional(name, _) => name.to_string(),
         Parameter::Named(name, kind) => format!("{name} := {}", type_name(*kind)),
     });
-    FunctionInfo { name, description, is_table: true, parameters: parameters.collect(), columns: Vec::new() }
+    FunctionInfo {
+        name,
+        description,
+        is_table: true,
+        parameters: parameters.collect(),
+        columns: Vec::new(),
+    }
 }
 
 fn type_name(kind: Kind) -> &'static str {

@@ -15,7 +15,9 @@ use maniac_base::Kind;
 use maniac_disk::os::{LocalListener, LocalStream};
 use maniac_disk::threads;
 use maniac_duckdb_host::sessions::Lease;
-use maniac_duckdb_host::{Activity, Field, Function, Parameter, Session, busy, is_out_of_memory, without_statement};
+use maniac_duckdb_host::{
+    Activity, Field, Function, Parameter, Session, busy, is_out_of_memory, without_statement,
+};
 use maniac_mirror::Mirror;
 use maniac_model::error::{DatabaseCause, Error, ErrorClass, Result};
 use maniac_model::sql::{Sql, ident, sql};
@@ -39,14 +41,24 @@ const STACK_BYTES: usize = 8 << 20;
 pub static LISTEN: Function<Instance> = Function {
     name: "_maniac_command_socket",
     description: "Answers the maniac command on a local socket.",
-    parameters: &[Parameter::Positional("name", maniac_duckdb_host::Kind::Text)],
+    parameters: &[Parameter::Positional(
+        "name",
+        maniac_duckdb_host::Kind::Text,
+    )],
     columns: &[("name", maniac_duckdb_host::Kind::Text)],
     is_long: |_, _| false,
     start: |instance, args| {
         access::check_listening(instance, LISTEN.name)?;
-        let (name, observer) = (args.text_at(0, "the socket's name")?, InstanceObserver::new(instance));
-        let server =
-            Server { instance: Arc::downgrade(instance), observer, label: Mutex::default(), queries: 0.into() };
+        let (name, observer) = (
+            args.text_at(0, "the socket's name")?,
+            InstanceObserver::new(instance),
+        );
+        let server = Server {
+            instance: Arc::downgrade(instance),
+            observer,
+            label: Mutex::default(),
+            queries: 0.into(),
+        };
         Arc::new(server).listen(&name).map_err(Error::source)?;
         Ok(Box::new(std::iter::once(Ok(vec![Field::text(name)]))))
     },
@@ -67,7 +79,11 @@ impl Server {
             while self.instance.strong_count() > 0 {
                 let server = self.clone();
                 // If a thread or a reply fails, the command sees a closed connection.
-                if listener.accept().and_then(|stream| spawn(move || drop(server.respond(&stream)))).is_err() {
+                if listener
+                    .accept()
+                    .and_then(|stream| spawn(move || drop(server.respond(&stream))))
+                    .is_err()
+                {
                     thread::sleep(RETRY_INTERVAL);
                 }
             }
@@ -78,17 +94,18 @@ impl Server {
         stream.set_write_timeout(Some(IO_TIMEOUT))?;
         let command = receive(stream)?;
         let outcome = threads::catch(|| self.answer(command, stream));
-        let outcome: CommandOutcome = match outcome.unwrap_or_else(|panic| Err(Error::with_kind(Kind::Internal, panic)))
-        {
-            Ok(result) => Ok(result.to_string()),
-            Err(error) => Err((error.kind().codes().name.into(), without_statement(&error))),
-        };
+        let outcome: CommandOutcome =
+            match outcome.unwrap_or_else(|panic| Err(Error::with_kind(Kind::Internal, panic))) {
+                Ok(result) => Ok(result.to_string()),
+                Err(error) => Err((error.kind().codes().name.into(), without_statement(&error))),
+            };
         send(stream, &Reply::Done(outcome)).and(stream.shutdown(Shutdown::Both))
     }
 
     fn answer(self: &Arc<Self>, command: Command, stream: &LocalStream) -> Result<Value> {
-        let (_busy, instance) =
-            busy().zip(self.instance.upgrade()).ok_or_else(|| Error::source("DuckDB is exiting"))?;
+        let (_busy, instance) = busy()
+            .zip(self.instance.upgrade())
+            .ok_or_else(|| Error::source("DuckDB is exiting"))?;
         Ok(match command {
             Command::Listen(socket) => match self.clone().listen(&socket) {
                 Err(error) if error.kind() == io::ErrorKind::AddrInUse => false.into(),
@@ -101,22 +118,34 @@ impl Server {
                     instance.mirror(&mirror)?;
                 }
                 let mirrors = self.observer.mirrors();
-                let lacks_memory = mirrors
-                    .iter()
-                    .any(|row| row["state"] == "Error" && row["last_error"].as_str().is_some_and(is_out_of_memory));
+                let lacks_memory = mirrors.iter().any(|row| {
+                    row["state"] == "Error"
+                        && row["last_error"].as_str().is_some_and(is_out_of_memory)
+                });
                 json!({"mirrors": mirrors, "lacks_memory": lacks_memory, "tiers": self.observer.tiers()})
             }
             Command::Storage => self.observer.storage().into(),
             Command::Execute(sql) => {
                 let mut session = instance.sessions.lease()?;
-                cancellable(&mut session, stream, |session| session.run(&Sql::unchecked(&sql)))?.into()
+                cancellable(&mut session, stream, |session| {
+                    session.run(&Sql::unchecked(&sql))
+                })?
+                .into()
             }
-            Command::Value(sql) => instance.sessions.lease()?.value(&Sql::unchecked(&sql))?.into(),
-            Command::Select { mirror, sql, format } => {
+            Command::Value(sql) => instance
+                .sessions
+                .lease()?
+                .value(&Sql::unchecked(&sql))?
+                .into(),
+            Command::Select {
+                mirror,
+                sql,
+                format,
+            } => {
                 let warnings = match self.queries.fetch_add(1, Ordering::AcqRel) {
-                    0..MAX_CONCURRENT_QUERIES => {
-                        query(&instance, &mirror, &sql, format, stream).map(Some).map_err(blame_query)
-                    }
+                    0..MAX_CONCURRENT_QUERIES => query(&instance, &mirror, &sql, format, stream)
+                        .map(Some)
+                        .map_err(blame_query),
                     _ => Ok(None),
                 };
                 self.queries.fetch_sub(1, Ordering::AcqRel);
@@ -127,12 +156,25 @@ impl Server {
 }
 
 /// Runs one SELECT in the mirror's schema, writes its result, and returns the warnings for it.
-fn query(instance: &Instance, name: &str, text: &str, format: Format, stream: &LocalStream) -> Result<Vec<String>> {
-    let (may_open_files, mut session) = (access::is_unrestricted(instance)?, instance.sessions.lease()?);
+fn query(
+    instance: &Instance,
+    name: &str,
+    text: &str,
+    format: Format,
+    stream: &LocalStream,
+) -> Result<Vec<String>> {
+    let (may_open_files, mut session) = (
+        access::is_unrestricted(instance)?,
+        instance.sessions.lease()?,
+    );
     let enter = |catalog: &str| session.run(&sql!("USE {}.{}", ident(catalog), ident(name)));
     match instance.tenant_set(name) {
         // A set has a schema only if it combines its tenants.
-        Some(set) => drop(tenants::mirrors(&set).first().map(|tenant| enter(&tenant.target.catalog))),
+        Some(set) => drop(
+            tenants::mirrors(&set)
+                .first()
+                .map(|tenant| enter(&tenant.target.catalog)),
+        ),
         None => drop(enter(&instance.mirror(name)?.target.catalog)?),
     }
     let mut out = BufWriter::with_capacity(CHUNK_BYTES, Chunks(stream));
@@ -154,14 +196,18 @@ fn query(instance: &Instance, name: &str, text: &str, format: Format, stream: &L
 /// Returns the warnings about the tables whose names occur in a query, or all if a view's does.
 fn warnings(mirror: &Mirror, query: &str) -> Vec<String> {
     let words = |text: &str| {
-        let words =
-            text.split(|letter: char| !letter.is_alphanumeric() && letter != '_').filter(|word| !word.is_empty());
+        let words = text
+            .split(|letter: char| !letter.is_alphanumeric() && letter != '_')
+            .filter(|word| !word.is_empty());
         words.map(str::to_lowercase).collect::<BTreeSet<_>>()
     };
     let (report, query) = (mirror.report(), words(query));
     let is_named = |name: &String| words(name).is_subset(&query);
-    let mut views =
-        report.views.iter().map(|view| &view.name).chain(report.materialized_views.iter().map(|view| &view.name));
+    let mut views = report
+        .views
+        .iter()
+        .map(|view| &view.name)
+        .chain(report.materialized_views.iter().map(|view| &view.name));
     let names_view = views.any(is_named);
     report
         .warnings
@@ -186,18 +232,30 @@ impl Write for Chunks<'_> {
 }
 
 /// Runs `work`, and interrupts its statement when the command closes the connection.
-fn cancellable<T>(session: &mut Lease, stream: &LocalStream, work: impl FnOnce(&Session) -> Result<T>) -> Result<T> {
-    let (mut stream, activity) = (stream.try_clone().map_err(Error::source)?, Arc::<Activity>::default());
+fn cancellable<T>(
+    session: &mut Lease,
+    stream: &LocalStream,
+    work: impl FnOnce(&Session) -> Result<T>,
+) -> Result<T> {
+    let (mut stream, activity) = (
+        stream.try_clone().map_err(Error::source)?,
+        Arc::<Activity>::default(),
+    );
     session.set_activity(activity.clone());
     let _running = session.announce("");
     let watch = move || {
-        while stream.read(&mut [0]).is_err_and(|error| error.kind() == io::ErrorKind::Interrupted) {}
+        while stream
+            .read(&mut [0])
+            .is_err_and(|error| error.kind() == io::ErrorKind::Interrupted)
+        {}
         while activity.current().is_some() {
             activity.interrupt_if(|_, _| true);
             thread::sleep(RETRY_INTERVAL);
         }
     };
-    let outcome = spawn(watch).map_err(Error::source).and_then(|()| work(session));
+    let outcome = spawn(watch)
+        .map_err(Error::source)
+        .and_then(|()| work(session));
     // The thread must not interrupt the next user of the session.
     session.set_activity(Arc::default());
     outcome
@@ -206,13 +264,21 @@ fn cancellable<T>(session: &mut Lease, stream: &LocalStream, work: impl FnOnce(&
 /// A table that a query names and that does not exist is an error in the query.
 fn blame_query(error: Error) -> Error {
     match error {
-        Error::Database { class: ErrorClass::Other, cause: Some(DatabaseCause::MissingObject), .. } => {
-            Error::input(without_statement(&error))
-        }
+        Error::Database {
+            class: ErrorClass::Other,
+            cause: Some(DatabaseCause::MissingObject),
+            ..
+        } => Error::input(without_statement(&error)),
         error => error,
     }
 }
 
 fn spawn(work: impl FnOnce() + Send + 'static) -> io::Result<()> {
-    threads::spawn_with(thread::Builder::new().name("maniac-command".into()).stack_size(STACK_BYTES), work).map(drop)
+    threads::spawn_with(
+        thread::Builder::new()
+            .name("maniac-command".into())
+            .stack_size(STACK_BYTES),
+        work,
+    )
+    .map(drop)
 }

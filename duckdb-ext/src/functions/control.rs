@@ -16,12 +16,19 @@ const NAME: &str = "the mirror's name";
 pub const DEFAULT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The result of all four functions.
-const COLUMNS: &[(&str, Kind)] = &[("mirror", Kind::Text), ("state", Kind::Text), ("version", Kind::Integer)];
+const COLUMNS: &[(&str, Kind)] = &[
+    ("mirror", Kind::Text),
+    ("state", Kind::Text),
+    ("version", Kind::Integer),
+];
 
 pub static DETACH: Function<Instance> = Function {
     name: "maniac_detach",
     description: "Stops a mirror. Its tables remain.",
-    parameters: &[Parameter::Positional("mirror", Kind::Text), Parameter::Named("timeout", Kind::Duration)],
+    parameters: &[
+        Parameter::Positional("mirror", Kind::Text),
+        Parameter::Named("timeout", Kind::Duration),
+    ],
     columns: COLUMNS,
     is_long: |_, _| false,
     start: |instance, args| {
@@ -36,7 +43,10 @@ pub static DETACH: Function<Instance> = Function {
         mirror.interrupting(None, || mirror.stop());
         instance.remove(&mirror);
         instance.close_idle(Duration::ZERO);
-        instance.tenant_sets().iter().try_for_each(|set| set.release(&mirror))?;
+        instance
+            .tenant_sets()
+            .iter()
+            .try_for_each(|set| set.release(&mirror))?;
         Ok(state_rows(&[mirror]))
     },
 };
@@ -78,8 +88,12 @@ pub static WAIT: Function<Instance> = Function {
 fn stop_in_time(mirrors: &[Arc<Mirror>], args: &Args) -> Result<()> {
     let given = args.duration("timeout", Duration::ZERO)?;
     mirrors.iter().try_for_each(|mirror| {
-        let default = mirror.in_lake().filter(|lake| lake.target.is_in_postgres()).map(|_| DEFAULT_TIMEOUT);
-        let stop = |timeout| mirror.interrupting(None, || mirror.stop_before(Instant::now() + timeout));
+        let default = mirror
+            .in_lake()
+            .filter(|lake| lake.target.is_in_postgres())
+            .map(|_| DEFAULT_TIMEOUT);
+        let stop =
+            |timeout| mirror.interrupting(None, || mirror.stop_before(Instant::now() + timeout));
         given.or(default).map_or(Ok(()), stop)
     })
 }
@@ -93,7 +107,9 @@ fn ask(instance: &Arc<Instance>, args: &Args, desired_state: DesiredState) -> Re
         Some(set) => tenants::mirrors(&set),
         None => vec![instance.mirror(&args.text_at(0, NAME)?)?],
     };
-    mirrors.iter().try_for_each(|mirror| mirror.interrupting(None, || mirror.set_desired_state(desired_state)))?;
+    mirrors.iter().try_for_each(|mirror| {
+        mirror.interrupting(None, || mirror.set_desired_state(desired_state))
+    })?;
     // The lake tier may have stopped after an error, so resume it too. It needs no pause, because
     // it advances only when the hot tier requests a flush.
     for (_, lake) in mirrors.iter().filter_map(|mirror| mirror.tiers()) {
@@ -106,20 +122,27 @@ fn ask(instance: &Arc<Instance>, args: &Args, desired_state: DesiredState) -> Re
 
 /// Returns true if the wait is likely to take longer than one batch.
 fn is_behind(instance: &Arc<Instance>, args: &Args) -> bool {
-    let mirror = args.text_at(0, NAME).and_then(|name| instance.mirror(&name));
-    tenant_set(instance, args).is_some() || mirror.is_ok_and(|mirror| mirror.report().state != State::Streaming)
+    let mirror = args
+        .text_at(0, NAME)
+        .and_then(|name| instance.mirror(&name));
+    tenant_set(instance, args).is_some()
+        || mirror.is_ok_and(|mirror| mirror.report().state != State::Streaming)
 }
 
 fn wait(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
     let caller = args.caller.filter(|_| !args.flag("next_transaction"));
-    if caller.map_or(Ok(false), |caller| super::transaction::is_open(instance, caller))? {
+    if caller.map_or(Ok(false), |caller| {
+        super::transaction::is_open(instance, caller)
+    })? {
         return Err(Error::input(
             "maniac_wait cannot run inside a transaction, whose snapshot would not show the new rows: call it \
              before BEGIN (in a dbt hook, set transaction: false). If your client always sends BEGIN, give \
              next_transaction := true, and commit before the query",
         ));
     }
-    let timeout = args.duration("timeout", Duration::ZERO)?.unwrap_or(DEFAULT_TIMEOUT);
+    let timeout = args
+        .duration("timeout", Duration::ZERO)?
+        .unwrap_or(DEFAULT_TIMEOUT);
     let at = args.text("version");
     if let Some(set) = tenant_set(instance, args) {
         if at.is_some() {
@@ -134,7 +157,9 @@ fn wait(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
         // The version need not be committed yet.
         Some(number @ 0..) => Version(number as u64),
         Some(number) => {
-            return Err(Error::input(format!("version := {number} is out of range: versions count from 1")));
+            return Err(Error::input(format!(
+                "version := {number} is out of range: versions count from 1"
+            )));
         }
         None => {
             mirror.source.catch_up(timeout)?;

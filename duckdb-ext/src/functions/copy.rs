@@ -23,26 +23,41 @@ fn copy(instance: &Arc<Instance>, args: &Args) -> Result<ScanPlan> {
     if let Some(past) = number.and_then(|number| instance.handles.get::<PastTable>(number)) {
         let columns = past.table.scanned();
         let start = move |projection: &[usize]| Ok(scan(past.read()?, projection.to_vec()));
-        return Ok(ScanPlan { columns, start: Box::new(start) });
+        return Ok(ScanPlan {
+            columns,
+            start: Box::new(start),
+        });
     }
     let job = number.and_then(|number| instance.handles.get::<CopyJob>(number));
-    let job =
-        job.ok_or_else(|| Error::input("_maniac_copy is an internal function; to read a table, use maniac_scan"))?;
+    let job = job.ok_or_else(|| {
+        Error::input("_maniac_copy is an internal function; to read a table, use maniac_scan")
+    })?;
     let columns = match &job.output {
         CopyOutput::Rows => job.table.scanned(),
-        CopyOutput::Mismatches(_) => MISMATCH_COLUMNS.iter().map(|(name, kind)| (name.to_string(), *kind)).collect(),
+        CopyOutput::Mismatches(_) => MISMATCH_COLUMNS
+            .iter()
+            .map(|(name, kind)| (name.to_string(), *kind))
+            .collect(),
     };
     let start = move |projection: &[usize]| Ok(scan(job.clone(), projection.to_vec()));
-    Ok(ScanPlan { columns, start: Box::new(start) })
+    Ok(ScanPlan {
+        columns,
+        start: Box::new(start),
+    })
 }
 
 /// `projection` has the indexes of the output columns that the statement reads.
 fn scan(job: Arc<CopyJob>, projection: Vec<usize>) -> Scan {
     Scan::new(job.scan.parts(), move || {
-        let reader = job.scan.clone().reader(&Vec::from_iter(0..job.table.columns.len()));
+        let reader = job
+            .scan
+            .clone()
+            .reader(&Vec::from_iter(0..job.table.columns.len()));
         match &job.output {
             CopyOutput::Rows => rows(reader, job.clone(), projection.clone()),
-            CopyOutput::Mismatches(columns) => mismatches(reader, job.clone(), projection.clone(), columns.clone()),
+            CopyOutput::Mismatches(columns) => {
+                mismatches(reader, job.clone(), projection.clone(), columns.clone())
+            }
         }
     })
 }
@@ -52,18 +67,30 @@ fn rows(mut reader: Box<dyn Reader>, job: Arc<CopyJob>, projection: Vec<usize>) 
     Box::new(move |limit, out| {
         let copied = reader.read(limit, &mut |first, rows| {
             for (at, index) in projection.iter().enumerate() {
-                let Some(column) = job.table.columns.get(*index).map(|column| column.column_type) else {
+                let Some(column) = job
+                    .table
+                    .columns
+                    .get(*index)
+                    .map(|column| column.column_type)
+                else {
                     for row in 0..rows.len() {
-                        let key = job.table.key_text(job.table.key.iter().map(|key| rows.value(row, *key)));
+                        let key = job
+                            .table
+                            .key_text(job.table.key.iter().map(|key| rows.value(row, *key)));
                         out.put(at, first + row, &Cell::Bytes(key.as_bytes()))?;
                     }
                     continue;
                 };
                 let mut on_mismatch = |row: usize, value: &BorrowedValue<'_>| {
-                    job.on_mismatched_value(*index, value, || job.table.key.iter().map(|key| rows.value(row, *key)))
+                    job.on_mismatched_value(*index, value, || {
+                        job.table.key.iter().map(|key| rows.value(row, *key))
+                    })
                 };
                 filler.fill((rows, *index), column, (out, at, first), &mut on_mismatch)?;
-                job.find_numeric_times(*index, filler.skipped().iter().map(|row| rows.value(*row, *index)));
+                job.find_numeric_times(
+                    *index,
+                    filler.skipped().iter().map(|row| rows.value(*row, *index)),
+                );
             }
             Ok(())
         })?;
@@ -82,7 +109,12 @@ const MISMATCH_COLUMNS: [(&str, ColumnType); 5] = [
 ];
 
 /// `columns` has the indexes of the source columns with mismatched values.
-fn mismatches(mut reader: Box<dyn Reader>, job: Arc<CopyJob>, projection: Vec<usize>, columns: Vec<usize>) -> Producer {
+fn mismatches(
+    mut reader: Box<dyn Reader>,
+    job: Arc<CopyJob>,
+    projection: Vec<usize>,
+    columns: Vec<usize>,
+) -> Producer {
     Box::new(move |limit, out| {
         let mut found = 0;
         // Each source row may produce one output row per column.
@@ -91,7 +123,14 @@ fn mismatches(mut reader: Box<dyn Reader>, job: Arc<CopyJob>, projection: Vec<us
             let rows = reader.read(at_once, &mut |_, rows| {
                 for row in 0..rows.len() {
                     for column in &columns {
-                        found += usize::from(put_mismatch(&job, &projection, *column, (rows, row), found, out)?);
+                        found += usize::from(put_mismatch(
+                            &job,
+                            &projection,
+                            *column,
+                            (rows, row),
+                            found,
+                            out,
+                        )?);
                     }
                 }
                 Ok(())
@@ -116,11 +155,17 @@ fn put_mismatch(
     if fit(&value, shape.column_type).is_some() || !job.rejects(column, &value) {
         return Ok(false);
     }
-    let text = |text: &str, at: usize, out: &mut Columns| out.put(at, to, &Cell::Bytes(text.as_bytes()));
+    let text =
+        |text: &str, at: usize, out: &mut Columns| out.put(at, to, &Cell::Bytes(text.as_bytes()));
     for (at, index) in projection.iter().enumerate() {
         match index {
             0 => text(&shape.name, at, out)?,
-            1 => text(&job.table.key_text(job.table.key.iter().map(|key| rows.value(row, *key))), at, out)?,
+            1 => text(
+                &job.table
+                    .key_text(job.table.key.iter().map(|key| rows.value(row, *key))),
+                at,
+                out,
+            )?,
             2 => {
                 if let Some(fitted) = fit(&value, ColumnType::Varchar) {
                     out.put(at, to, &fitted.cell())?;

@@ -36,15 +36,25 @@ impl Filler {
         self.skipped.clear();
         match (source, column) {
             (BlockColumn::Rowids(rowids), ColumnType::BigInt) => {
-                out.integers(to, first, rowids.len())?.copy_from_slice(rowids);
+                out.integers(to, first, rowids.len())?
+                    .copy_from_slice(rowids);
             }
             (BlockColumn::Fields(fields), ColumnType::BigInt) if !fields.real => {
-                self.each(|row| fields.integer(row), out.integers(to, first, rows.len())?);
+                self.each(
+                    |row| fields.integer(row),
+                    out.integers(to, first, rows.len())?,
+                );
             }
             (BlockColumn::Fields(fields), ColumnType::Double) => {
                 let real = |row| {
-                    let integer = || fields.integer(row).filter(|value| fields.real || is_exact(*value));
-                    let real = fields.get(row).and_then(|(serial, bytes)| serial.real(bytes));
+                    let integer = || {
+                        fields
+                            .integer(row)
+                            .filter(|value| fields.real || is_exact(*value))
+                    };
+                    let real = fields
+                        .get(row)
+                        .and_then(|(serial, bytes)| serial.real(bytes));
                     real.or_else(|| integer().map(|value| value as f64))
                 };
                 self.each(real, out.doubles(to, first, rows.len())?);
@@ -119,7 +129,9 @@ impl Filler {
 #[inline(always)]
 fn text<'b>(fields: &BlockFields<'b>, row: usize) -> Option<&'b [u8]> {
     match fields.get(row) {
-        Some((serial, bytes)) if serial.is_text() && fields.encoding == Encoding::Utf8 => Some(bytes),
+        Some((serial, bytes)) if serial.is_text() && fields.encoding == Encoding::Utf8 => {
+            Some(bytes)
+        }
         _ => None,
     }
 }

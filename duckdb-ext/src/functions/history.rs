@@ -30,7 +30,10 @@ macro_rules! relation_function {
             name: $relation.name,
             description: $relation.description,
             parameters: $parameters,
-            columns: &$crate::functions::history::columns::<{ $relation.columns.len() }>(&$relation, &[]),
+            columns: &$crate::functions::history::columns::<{ $relation.columns.len() }>(
+                &$relation,
+                &[],
+            ),
             is_long: |_, _| false,
             start: $start,
         }
@@ -38,12 +41,22 @@ macro_rules! relation_function {
 }
 pub(super) use relation_function;
 
-pub static CHANGES: Function<Instance> =
-    relation_function!(relations::CHANGES, &[STORE, FROM_VERSION, TO_VERSION, BRANCH, KEYFILE], |instance, args| {
-        let [from, to] = ["from_version", "to_version"].map(|name| args.text(name).map(Point::Text));
-        let of = ChangesOf { from, to, ..ChangesOf::default() };
-        read(instance, args, |store, branch| relations::changes(store, branch, of))
-    });
+pub static CHANGES: Function<Instance> = relation_function!(
+    relations::CHANGES,
+    &[STORE, FROM_VERSION, TO_VERSION, BRANCH, KEYFILE],
+    |instance, args| {
+        let [from, to] =
+            ["from_version", "to_version"].map(|name| args.text(name).map(Point::Text));
+        let of = ChangesOf {
+            from,
+            to,
+            ..ChangesOf::default()
+        };
+        read(instance, args, |store, branch| {
+            relations::changes(store, branch, of)
+        })
+    }
+);
 
 pub static EVENTS: Function<Instance> = relation_function!(
     relations::EVENTS,
@@ -62,83 +75,142 @@ pub static EVENTS: Function<Instance> = relation_function!(
         KEYFILE,
     ],
     |instance, args| {
-        let [from, to] = ["from_version", "to_version"].map(|name| args.text(name).map(Point::Text));
+        let [from, to] =
+            ["from_version", "to_version"].map(|name| args.text(name).map(Point::Text));
         let [name, tables, snapshot] = ["name", "tables", "snapshot"].map(|name| args.text(name));
         let [format, on_mismatch] = ["format", "on_mismatch"].map(|name| args.text(name));
         let [time_unit, replace_by] = ["time_unit", "replace_by"].map(|name| args.text(name));
         let url = Some(StoreArgs::resolve(instance, args)?.location);
         let url = url.filter(|text| maniac_base::SourceKind::of(text).is_remote());
-        let of = EventsOf { from, to, name, url, tables, snapshot, format, on_mismatch, time_unit, replace_by };
-        read(instance, args, |store, branch| relations::events(&Stream::new(store, branch), of))
+        let of = EventsOf {
+            from,
+            to,
+            name,
+            url,
+            tables,
+            snapshot,
+            format,
+            on_mismatch,
+            time_unit,
+            replace_by,
+        };
+        read(instance, args, |store, branch| {
+            relations::events(&Stream::new(store, branch), of)
+        })
     }
 );
 
 pub static DIFF: Function<Instance> = relation_function!(
     relations::DIFF,
-    &[STORE, FROM_VERSION, TO_VERSION, Parameter::Named("table_name", Kind::Text), BRANCH, KEYFILE],
+    &[
+        STORE,
+        FROM_VERSION,
+        TO_VERSION,
+        Parameter::Named("table_name", Kind::Text),
+        BRANCH,
+        KEYFILE
+    ],
     |instance, args| {
         let Some(from) = args.text("from_version").map(Point::Text) else {
-            return Err(Error::input("from_version is required: give a branch, version, time or tag"));
+            return Err(Error::input(
+                "from_version is required: give a branch, version, time or tag",
+            ));
         };
-        let (to, table) = (args.text("to_version").map(Point::Text), args.text("table_name"));
+        let (to, table) = (
+            args.text("to_version").map(Point::Text),
+            args.text("table_name"),
+        );
         read(instance, args, |store, branch| {
             let to = match to {
                 Some(to) => to,
                 None => Point::Version(store.branch_head(branch)?.0 as i64),
             };
-            relations::diff(&from.snapshot(store, branch)?, &to.snapshot(store, branch)?, table)
+            relations::diff(
+                &from.snapshot(store, branch)?,
+                &to.snapshot(store, branch)?,
+                table,
+            )
         })
     }
 );
 
-pub static LOG: Function<Instance> = relation_function!(relations::LOG, &[STORE, BRANCH, KEYFILE], |instance, args| {
-    read(instance, args, |store, branch| relations::log(store, branch, LogOf::default()))
-});
+pub static LOG: Function<Instance> = relation_function!(
+    relations::LOG,
+    &[STORE, BRANCH, KEYFILE],
+    |instance, args| {
+        read(instance, args, |store, branch| {
+            relations::log(store, branch, LogOf::default())
+        })
+    }
+);
 
 pub static BRANCHES: Function<Instance> =
     relation_function!(relations::BRANCHES, &[STORE, KEYFILE], |instance, args| {
         read_relation(instance, args, relations::branches)
     });
 
-pub static TAGS: Function<Instance> = relation_function!(relations::TAGS, &[STORE, KEYFILE], |instance, args| {
-    read_relation(instance, args, relations::tags)
-});
-
-pub static FSCK: Function<Instance> = relation_function!(relations::FSCK, &[STORE, KEYFILE], |instance, args| {
-    read_store(instance, args, maniac_source::fsck)
-});
-
-pub static REMOTE: Function<Instance> = relation_function!(relations::REMOTE, &[STORE, KEYFILE], |instance, args| {
-    read_relation(instance, args, relations::remote)
-});
-
-pub static CAPTURE: Function<Instance> =
-    relation_function!(maniac_follow::CAPTURE, &[STORE, KEYFILE], |instance, args| {
-        read_store(instance, args, maniac_source::capture)
+pub static TAGS: Function<Instance> =
+    relation_function!(relations::TAGS, &[STORE, KEYFILE], |instance, args| {
+        read_relation(instance, args, relations::tags)
     });
 
-pub static ABOUT: Function<Instance> =
-    relation_function!(relations::STORE, &[STORE, BRANCH, KEYFILE], |instance, args| {
-        let StoreArgs { location, branch, keyfile } = StoreArgs::resolve(instance, args)?;
+pub static FSCK: Function<Instance> =
+    relation_function!(relations::FSCK, &[STORE, KEYFILE], |instance, args| {
+        read_store(instance, args, maniac_source::fsck)
+    });
+
+pub static REMOTE: Function<Instance> =
+    relation_function!(relations::REMOTE, &[STORE, KEYFILE], |instance, args| {
+        read_relation(instance, args, relations::remote)
+    });
+
+pub static CAPTURE: Function<Instance> = relation_function!(
+    maniac_follow::CAPTURE,
+    &[STORE, KEYFILE],
+    |instance, args| { read_store(instance, args, maniac_source::capture) }
+);
+
+pub static ABOUT: Function<Instance> = relation_function!(
+    relations::STORE,
+    &[STORE, BRANCH, KEYFILE],
+    |instance, args| {
+        let StoreArgs {
+            location,
+            branch,
+            keyfile,
+        } = StoreArgs::resolve(instance, args)?;
         let source = LocalSource::open(&location, &branch, keyfile.as_deref())?;
-        source.read(|store, branch| relations::store(store, branch, store.branch_head(branch)?)).map(rows)
-    });
+        source
+            .read(|store, branch| relations::store(store, branch, store.branch_head(branch)?))
+            .map(rows)
+    }
+);
 
 /// The columns of `maniac_tables` that exist only in DuckDB.
-const MIRRORED: [(&str, Kind); 4] =
-    [("mirror_type", Kind::Text), ("widened", Kind::Text), ("named", Kind::Text), ("reason", Kind::Text)];
+const MIRRORED: [(&str, Kind); 4] = [
+    ("mirror_type", Kind::Text),
+    ("widened", Kind::Text),
+    ("named", Kind::Text),
+    ("reason", Kind::Text),
+];
 
 pub static TABLES: Function<Instance> = Function {
     name: relations::TABLES.name,
     description: relations::TABLES.description,
     parameters: &[STORE, BRANCH, KEYFILE],
-    columns: &columns::<{ relations::TABLES.columns.len() + MIRRORED.len() }>(&relations::TABLES, &MIRRORED),
+    columns: &columns::<{ relations::TABLES.columns.len() + MIRRORED.len() }>(
+        &relations::TABLES,
+        &MIRRORED,
+    ),
     is_long: |_, _| false,
     start: tables,
 };
 
 /// Returns a relation's columns, followed by `more`.
-pub const fn columns<const N: usize>(relation: &Relation, more: &[(&'static str, Kind)]) -> [(&'static str, Kind); N] {
+pub const fn columns<const N: usize>(
+    relation: &Relation,
+    more: &[(&'static str, Kind)],
+) -> [(&'static str, Kind); N] {
     let mut columns = [("", Kind::Text); N];
     let mut n = 0;
     while n < relation.columns.len() {
@@ -176,7 +248,11 @@ fn rows(rows: maniac_source::Rows) -> Rows {
 
 /// Opens the branch that a call names.
 fn source_of(instance: &Instance, args: &Args) -> Result<LocalSource> {
-    let StoreArgs { location, branch, keyfile } = StoreArgs::resolve_current(instance, args)?;
+    let StoreArgs {
+        location,
+        branch,
+        keyfile,
+    } = StoreArgs::resolve_current(instance, args)?;
     LocalSource::open(&location, &branch, keyfile.as_deref())
 }
 
@@ -191,7 +267,9 @@ fn read_store(
 }
 
 fn read_relation(instance: &Instance, args: &Args, read: StoreRelation) -> Result<Rows> {
-    read_store(instance, args, |location, keyfile| maniac_source::relation(location, keyfile, read))
+    read_store(instance, args, |location, keyfile| {
+        maniac_source::relation(location, keyfile, read)
+    })
 }
 
 /// Reads a relation of the branch that the call names.
@@ -203,7 +281,8 @@ fn read(
     Ok(rows(source_of(instance, args)?.read(read)?))
 }
 
-const NOT_STORED: &str = "a VIRTUAL generated column has no values in the store: declare it STORED to mirror them";
+const NOT_STORED: &str =
+    "a VIRTUAL generated column has no values in the store: declare it STORED to mirror them";
 
 /// Lists the source columns, with their types and names in the attached mirrors of the branch.
 fn tables(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
@@ -213,33 +292,59 @@ fn tables(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
         let other = mirror.source.identity();
         (other.store, other.branch_id) == (of.store.clone(), of.branch_id)
     });
-    let differing: Vec<(String, Vec<AlteredColumn>)> =
-        mirrors.map(|mirror| (mirror.name.clone(), mirror.report().altered_columns)).collect();
+    let differing: Vec<(String, Vec<AlteredColumn>)> = mirrors
+        .map(|mirror| (mirror.name.clone(), mirror.report().altered_columns))
+        .collect();
     let columns = source.read(|store, branch| {
         let schema = Stream::new(store, branch).schema(store.branch_head(branch)?)?;
         Ok(relations::tables(&schema))
     })?;
-    Ok(Box::new(columns.map(move |row| Ok(mirrored(fields(row?), &differing)))))
+    Ok(Box::new(
+        columns.map(move |row| Ok(mirrored(fields(row?), &differing))),
+    ))
 }
 
 fn mirrored(mut row: Vec<Field>, differing: &[(String, Vec<AlteredColumn>)]) -> Vec<Field> {
-    let [Field::Text(table), Field::Text(column), position, Field::Text(declared), key_position] = &row[..] else {
+    let [
+        Field::Text(table),
+        Field::Text(column),
+        position,
+        Field::Text(declared),
+        key_position,
+    ] = &row[..]
+    else {
         unreachable!("the columns of maniac_tables")
     };
     let in_key = matches!(key_position, Field::Integer(1..));
     let describe = |what: fn(&AlteredColumn) -> &Option<String>| {
         let parts = differing.iter().flat_map(|(mirror, columns)| {
-            let is_it = |known: &&AlteredColumn| (&known.table, &known.column, known.in_key) == (table, column, in_key);
+            let is_it = |known: &&AlteredColumn| {
+                (&known.table, &known.column, known.in_key) == (table, column, in_key)
+            };
             let known = columns.iter().filter(is_it);
-            known.filter_map(move |known| what(known).as_ref().map(|what| format!("{mirror}: {what}")))
+            known.filter_map(move |known| {
+                what(known).as_ref().map(|what| format!("{mirror}: {what}"))
+            })
         });
-        Field::optional(Some(parts.collect::<Vec<_>>().join("; ")).filter(|parts| !parts.is_empty()))
+        Field::optional(
+            Some(parts.collect::<Vec<_>>().join("; ")).filter(|parts| !parts.is_empty()),
+        )
     };
     let more = match position {
-        Field::Null => [Field::Null, Field::Null, Field::Null, Field::text(NOT_STORED)],
+        Field::Null => [
+            Field::Null,
+            Field::Null,
+            Field::Null,
+            Field::text(NOT_STORED),
+        ],
         _ => {
             let mirror_type = Field::text(ColumnType::of_declared(declared).to_string());
-            [mirror_type, describe(|known| &known.steps), describe(|known| &known.name), Field::Null]
+            [
+                mirror_type,
+                describe(|known| &known.steps),
+                describe(|known| &known.name),
+                Field::Null,
+            ]
         }
     };
     row.extend(more);

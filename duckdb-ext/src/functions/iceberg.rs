@@ -16,7 +16,10 @@ pub static PUBLISH: Function<Instance> = Function {
     name: "maniac_iceberg",
     description: "Flushes a mirror's lake, and publishes its tables to Iceberg now.",
     parameters: &[Parameter::Positional("mirror", Kind::Text)],
-    columns: &[("table_name", Kind::Text), ("metadata_location", Kind::Text)],
+    columns: &[
+        ("table_name", Kind::Text),
+        ("metadata_location", Kind::Text),
+    ],
     is_long: |_, _| true,
     start: publish,
 };
@@ -44,7 +47,12 @@ fn publish(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
     }
     lake.with_pipeline(Pipeline::publish_to_iceberg)?;
     let tables = mirror.iceberg().unwrap_or_default().tables;
-    let rows = tables.iter().map(|(name, table)| Ok(vec![Field::text(name), Field::text(&table.metadata_location)]));
+    let rows = tables.iter().map(|(name, table)| {
+        Ok(vec![
+            Field::text(name),
+            Field::text(&table.metadata_location),
+        ])
+    });
     Ok(Box::new(rows.collect::<Vec<_>>().into_iter()))
 }
 
@@ -59,8 +67,13 @@ pub fn publish_first(mirror: &Mirror) {
 fn serve(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
     let weak = Arc::downgrade(instance);
     listen::listen(instance, args, (SERVE.name, DEFAULT_PORT), move |request| {
-        let mirrors = weak.upgrade().map(|instance| instance.mirrors()).unwrap_or_default();
-        let published = mirrors.iter().filter_map(|mirror| Some((mirror.name.clone(), mirror.iceberg()?)));
+        let mirrors = weak
+            .upgrade()
+            .map(|instance| instance.mirrors())
+            .unwrap_or_default();
+        let published = mirrors
+            .iter()
+            .filter_map(|mirror| Some((mirror.name.clone(), mirror.iceberg()?)));
         maniac_iceberg::rest::respond(request, &published.collect::<Vec<_>>())
     })
 }

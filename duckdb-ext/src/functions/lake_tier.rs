@@ -6,13 +6,18 @@ use std::time::Duration;
 use parking_lot::Mutex;
 
 use crate::instance::Instance;
-use maniac_mirror::{BatchOptions, CopyProgress, InventoryTrigger, Mirror, MirrorOptions, Pipeline};
+use maniac_mirror::{
+    BatchOptions, CopyProgress, InventoryTrigger, Mirror, MirrorOptions, Pipeline,
+};
 use maniac_model::config::Config;
 use maniac_model::error::{Error, Result};
 use maniac_sink::tiered::TierLink;
 
 /// A flush applies all pending transactions in one batch, as far as memory allows.
-pub const SETTINGS: BatchOptions = BatchOptions { batch_size: 1_000_000, batch_interval: Some(Duration::ZERO) };
+pub const SETTINGS: BatchOptions = BatchOptions {
+    batch_size: 1_000_000,
+    batch_interval: Some(Duration::ZERO),
+};
 
 /// A lake tier that is being attached. Dropping it before `start` detaches it again.
 pub struct LakeTier {
@@ -23,7 +28,11 @@ pub struct LakeTier {
 
 impl LakeTier {
     pub fn new(mirror: &Arc<Mirror>) -> LakeTier {
-        LakeTier { mirror: mirror.clone(), pipeline: None, is_started: false }
+        LakeTier {
+            mirror: mirror.clone(),
+            pipeline: None,
+            is_started: false,
+        }
     }
 
     /// Attaches the lake tier, and copies its table selection and mismatch policy into `options`,
@@ -36,19 +45,49 @@ impl LakeTier {
         options: &mut MirrorOptions,
         progress: &dyn Fn(&str, Arc<CopyProgress>),
     ) -> Result<()> {
-        let Mirror { source, lake_lock, .. } = &*self.mirror;
-        let (selection, config, session) =
-            (options.selection.clone(), options.config.clone(), instance.sessions.lease()?);
-        let config = config.map(|config| Config { tables: config.tables.without_histories(), ..config });
-        let own = MirrorOptions { selection, config, over: None, link: options.link.clone(), ..*options };
+        let Mirror {
+            source, lake_lock, ..
+        } = &*self.mirror;
+        let (selection, config, session) = (
+            options.selection.clone(),
+            options.config.clone(),
+            instance.sessions.lease()?,
+        );
+        let config = config.map(|config| Config {
+            tables: config.tables.without_histories(),
+            ..config
+        });
+        let own = MirrorOptions {
+            selection,
+            config,
+            over: None,
+            link: options.link.clone(),
+            ..*options
+        };
         let (pipeline, attached) = maniac_mirror::attach(session, &self.mirror, own, progress)?;
         let pipeline = self.pipeline.insert(pipeline);
         // If the lake's schema is outdated, the rules may name tables that it does not have yet.
         // The next flush validates them.
-        let is_outdated = source.tables(pipeline.applier.version()).ok() != Some(source.tables(source.head()?)?);
-        let named = link.rules.age_column.0.iter().map(|(table, _)| ("age_column", table));
-        for (parameter, table) in named.chain(link.rules.warm_up.0.iter().map(|(table, _)| ("keep_hot", table))) {
-            if !is_outdated && !attached.iter().any(|known| known.table.eq_ignore_ascii_case(table)) {
+        let is_outdated =
+            source.tables(pipeline.applier.version()).ok() != Some(source.tables(source.head()?)?);
+        let named = link
+            .rules
+            .age_column
+            .0
+            .iter()
+            .map(|(table, _)| ("age_column", table));
+        for (parameter, table) in named.chain(
+            link.rules
+                .warm_up
+                .0
+                .iter()
+                .map(|(table, _)| ("keep_hot", table)),
+        ) {
+            if !is_outdated
+                && !attached
+                    .iter()
+                    .any(|known| known.table.eq_ignore_ascii_case(table))
+            {
                 let known: Vec<&str> = attached.iter().map(|known| known.table.as_str()).collect();
                 return Err(Error::input(format!(
                     "{parameter}: the mirror has no table {table}, only {}",
@@ -56,17 +95,23 @@ impl LakeTier {
                 )));
             }
         }
-        (options.selection, options.on_mismatch) =
-            (pipeline.applier.options().selection.clone(), Some(pipeline.applier.options().on_mismatch));
+        (options.selection, options.on_mismatch) = (
+            pipeline.applier.options().selection.clone(),
+            Some(pipeline.applier.options().on_mismatch),
+        );
         let _lake = lake_lock.as_deref().map(Mutex::lock);
         let inventory = pipeline.publish_inventory(InventoryTrigger::Call);
-        if is_outdated && link.inventory().is_some() { Ok(()) } else { inventory }
+        if is_outdated && link.inventory().is_some() {
+            Ok(())
+        } else {
+            inventory
+        }
     }
 
     pub fn start(mut self, instance: &Instance) -> Result<()> {
-        self.pipeline
-            .take()
-            .map_or(Ok(()), |pipeline| maniac_mirror::start(&instance.sessions, &self.mirror, pipeline))?;
+        self.pipeline.take().map_or(Ok(()), |pipeline| {
+            maniac_mirror::start(&instance.sessions, &self.mirror, pipeline)
+        })?;
         self.is_started = true;
         Ok(())
     }

@@ -9,9 +9,12 @@ use maniac_model::sql::{Sql, literal, sql};
 
 /// Applies the given settings. An error names the key that failed.
 pub fn lower(session: &Lease, limits: &Limits) -> KeyResult<()> {
-    let locate_key =
-        |name: &str, outcome: Result<()>| outcome.map_err(|error| (format!("duckdb.{name}"), error.summary()));
-    let set = |name: &'static str, value: &Sql| session.run(&sql!("SET GLOBAL {name} = {value}")).map(drop);
+    let locate_key = |name: &str, outcome: Result<()>| {
+        outcome.map_err(|error| (format!("duckdb.{name}"), error.summary()))
+    };
+    let set = |name: &'static str, value: &Sql| {
+        session.run(&sql!("SET GLOBAL {name} = {value}")).map(drop)
+    };
     if let Some(threads) = resolved("duckdb", "threads", &limits.threads)? {
         let lower = sql!("{threads} < current_setting('threads')");
         // Setting `threads` joins DuckDB's workers, which deadlocks if one of them is reading a
@@ -21,20 +24,30 @@ pub fn lower(session: &Lease, limits: &Limits) -> KeyResult<()> {
     }
     if let Some(limit) = resolved("duckdb", "memory_limit", &limits.memory_limit)? {
         let limit = literal(&limit);
-        let lower =
-            sql!("parse_formatted_bytes({limit}) < parse_formatted_bytes(current_setting('memory_limit')::VARCHAR)");
-        locate_key("memory_limit", when(session, &lower, || set("memory_limit", &limit)))?;
+        let lower = sql!(
+            "parse_formatted_bytes({limit}) < parse_formatted_bytes(current_setting('memory_limit')::VARCHAR)"
+        );
+        locate_key(
+            "memory_limit",
+            when(session, &lower, || set("memory_limit", &limit)),
+        )?;
     }
     if let Some(directory) = resolved("duckdb", "temp_directory", &limits.temp_directory)? {
         let directory = literal(&directory);
         let other = sql!("{directory} <> current_setting('temp_directory')");
-        locate_key("temp_directory", when(session, &other, || set("temp_directory", &directory)))?;
+        locate_key(
+            "temp_directory",
+            when(session, &other, || set("temp_directory", &directory)),
+        )?;
     }
     Ok(())
 }
 
 fn when(session: &Session, condition: &Sql, set: impl FnOnce() -> Result<()>) -> Result<()> {
-    match session.value(&sql!("SELECT ({condition})::VARCHAR"))?.as_deref() {
+    match session
+        .value(&sql!("SELECT ({condition})::VARCHAR"))?
+        .as_deref()
+    {
         Some("true") => set(),
         _ => Ok(()),
     }

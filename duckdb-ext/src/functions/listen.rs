@@ -35,10 +35,18 @@ pub fn listen(
     } else {
         access::check_listening(instance, function)?;
         let port = args.integer("port").unwrap_or(default_port.into());
-        let port = port.try_into().map_err(|_| Error::input(format!("port must be from 0 to 65535; got {port}")))?;
+        let port = port
+            .try_into()
+            .map_err(|_| Error::input(format!("port must be from 0 to 65535; got {port}")))?;
         let [token_file, tls_cert, tls_key] =
             ["token_file", "tls_cert", "tls_key"].map(|name| args.text(name).map(PathBuf::from));
-        let options = ListenOptions { address: args.text("address"), port, token_file, tls_cert, tls_key };
+        let options = ListenOptions {
+            address: args.text("address"),
+            port,
+            token_file,
+            tls_cert,
+            tls_key,
+        };
         Some(instance.servers.start(function, options, handler)?)
     };
     Ok(Box::new(std::iter::once(Ok(vec![Field::optional(url)]))))

@@ -19,7 +19,12 @@ pub static MAINTAIN: Function<Instance> = Function {
         Parameter::Named("dry_run", Kind::Boolean),
         Parameter::Named("older_than", Kind::Duration),
     ],
-    columns: &[("step", Kind::Text), ("name", Kind::Text), ("count", Kind::Integer), ("unit", Kind::Text)],
+    columns: &[
+        ("step", Kind::Text),
+        ("name", Kind::Text),
+        ("count", Kind::Integer),
+        ("unit", Kind::Text),
+    ],
     is_long: |_, _| true,
     start: maintain,
 };
@@ -35,22 +40,42 @@ fn maintain(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
     let steps = match args.text("step") {
         None => MaintenanceStep::ALL.to_vec(),
         Some(step) => vec![step.parse().map_err(|()| {
-            let known: Vec<String> = MaintenanceStep::ALL.iter().map(ToString::to_string).collect();
-            Error::input(format!("step := '{step}' is not known: give one of {}", known.join(", ")))
+            let known: Vec<String> = MaintenanceStep::ALL
+                .iter()
+                .map(ToString::to_string)
+                .collect();
+            Error::input(format!(
+                "step := '{step}' is not known: give one of {}",
+                known.join(", ")
+            ))
         })?],
     };
     let older_than = args.seconds("older_than", Duration::ZERO)?;
     if older_than.is_some()
-        && !steps.iter().any(|step| matches!(step, MaintenanceStep::Expire | MaintenanceStep::Clean))
+        && !steps
+            .iter()
+            .any(|step| matches!(step, MaintenanceStep::Expire | MaintenanceStep::Clean))
     {
-        return Err(Error::input("older_than := ... is for the steps expire and clean"));
+        return Err(Error::input(
+            "older_than := ... is for the steps expire and clean",
+        ));
     }
     let dry_run = args.flag("dry_run");
-    let order = MaintenanceRequest { steps, dry_run, older_than };
+    let order = MaintenanceRequest {
+        steps,
+        dry_run,
+        older_than,
+    };
     let asked = order.clone();
     let done = lake.with_pipeline(move |pipeline| {
         let done = pipeline.maintain(&order)?;
-        if order.dry_run { Ok(done) } else { pipeline.publish_inventory(InventoryTrigger::Maintenance).map(|()| done) }
+        if order.dry_run {
+            Ok(done)
+        } else {
+            pipeline
+                .publish_inventory(InventoryTrigger::Maintenance)
+                .map(|()| done)
+        }
     })?;
     lake.update(|report| report.record_maintenance(&asked));
     if mirror.tiers().is_some() {

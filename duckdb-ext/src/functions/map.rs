@@ -8,7 +8,9 @@ use maniac_base::Version;
 use super::reattach::{COLUMNS, rows};
 use crate::instance::Instance;
 use maniac_duckdb_host::{Args, Function, Kind, Parameter, Rows};
-use maniac_mirror::{Applier, CopyProgress, LoadedTable, Mirror, check_deterministic, report_tables};
+use maniac_mirror::{
+    Applier, CopyProgress, LoadedTable, Mirror, check_deterministic, report_tables,
+};
 use maniac_model::config::Config;
 use maniac_model::error::{Error, Result};
 use maniac_model::schema::{Mapping, Pairs};
@@ -64,18 +66,28 @@ pub fn mapping_of(args: &Args) -> Result<Mapping> {
 }
 
 /// Validates a call, and returns its mirror, source table and mapping.
-pub fn mapping_request(instance: &Arc<Instance>, args: &Args) -> Result<(Arc<Mirror>, String, Mapping)> {
+pub fn mapping_request(
+    instance: &Arc<Instance>,
+    args: &Args,
+) -> Result<(Arc<Mirror>, String, Mapping)> {
     let mirror = instance.mirror(&args.text_at(0, "the mirror's name")?)?;
     let table = args.text_at(1, "the table's name in the source")?;
     let mapping = mapping_of(args)?;
     let head = mirror.source.head()?;
     let sources = mirror.source.tables(head)?;
-    let Some(source) = sources.iter().find(|source| source.name.eq_ignore_ascii_case(&table)) else {
+    let Some(source) = sources
+        .iter()
+        .find(|source| source.name.eq_ignore_ascii_case(&table))
+    else {
         if let Some(reason) = mirror.source.refusal(head, &table)? {
             return Err(Error::input(format!("{}: {reason}", mirror.location)));
         }
         let known: Vec<&str> = sources.iter().map(|source| source.name.as_str()).collect();
-        return Err(Error::not_found(format!("{} has no table {table}, only {}", mirror.location, known.join(", "))));
+        return Err(Error::not_found(format!(
+            "{} has no table {table}, only {}",
+            mirror.location,
+            known.join(", ")
+        )));
     };
     check_deterministic(&instance.sessions.lease()?, source, &mapping)?;
     // The mapping was validated against the latest schema, so let the mirror catch up. A paused or
@@ -109,8 +121,9 @@ pub fn configure(
     let reporter = mirror.clone();
     let (reloaded, version, updates) = mirror.with_applier(move |applier| {
         let config = config(applier)?;
-        let reloaded =
-            applier.configure(config, &|table: &str, counter: Arc<CopyProgress>| reporter.copying(table, counter));
+        let reloaded = applier.configure(config, &|table: &str, counter: Arc<CopyProgress>| {
+            reporter.copying(table, counter)
+        });
         reporter.update(|report| report.copying = None);
         let reloaded = reloaded?;
         let views = applier.refresh_source_views();
@@ -120,7 +133,9 @@ pub fn configure(
         let (tables, views) = updates;
         tables(report);
         report.views = views.unwrap_or_default();
-        reloaded.iter().for_each(|table| report.record_mismatches(table.copied));
+        reloaded
+            .iter()
+            .for_each(|table| report.record_mismatches(table.copied));
     });
     mirror.back_up();
     Ok((reloaded, version))
@@ -130,8 +145,12 @@ pub fn configure(
 pub fn pairs(args: &Args, name: &str, form: &str) -> Result<Pairs> {
     let given = args.values(name).unwrap_or_default().iter();
     let pairs = given.map(|(key, value)| match value {
-        Value::Text(text) if !key.is_empty() => Ok((key.clone(), String::from_utf8_lossy(text).into_owned())),
-        _ => Err(Error::input(format!("{name} := ... must be a struct of text values: {form}"))),
+        Value::Text(text) if !key.is_empty() => {
+            Ok((key.clone(), String::from_utf8_lossy(text).into_owned()))
+        }
+        _ => Err(Error::input(format!(
+            "{name} := ... must be a struct of text values: {form}"
+        ))),
     });
     pairs.collect::<Result<Vec<_>>>().map(Pairs)
 }

@@ -22,7 +22,12 @@ pub static VIEW: Function<Instance> = Function {
         Parameter::Named("deferred", Kind::Boolean),
         Parameter::Named("partition_by", Kind::Texts),
     ],
-    columns: &[("view", Kind::Text), ("class", Kind::Text), ("reason", Kind::Text), ("rows", Kind::Integer)],
+    columns: &[
+        ("view", Kind::Text),
+        ("class", Kind::Text),
+        ("reason", Kind::Text),
+        ("rows", Kind::Integer),
+    ],
     is_long: |_, _| true,
     start: view,
 };
@@ -30,7 +35,10 @@ pub static VIEW: Function<Instance> = Function {
 pub static VIEW_PLAN: Function<Instance> = Function {
     name: "maniac_view_plan",
     description: "Explains how a query would be maintained as a materialized view.",
-    parameters: &[Parameter::Positional("mirror", Kind::Text), Parameter::Positional("query", Kind::Text)],
+    parameters: &[
+        Parameter::Positional("mirror", Kind::Text),
+        Parameter::Positional("query", Kind::Text),
+    ],
     columns: &[
         ("step", Kind::Integer),
         ("class", Kind::Text),
@@ -47,8 +55,16 @@ pub static VIEW_PLAN: Function<Instance> = Function {
 pub static VIEW_CHECK: Function<Instance> = Function {
     name: "maniac_view_check",
     description: "Recomputes materialized views and counts the rows that differ.",
-    parameters: &[Parameter::Positional("mirror", Kind::Text), Parameter::Named("view", Kind::Text)],
-    columns: &[("view", Kind::Text), ("rows", Kind::Integer), ("missing", Kind::Integer), ("extra", Kind::Integer)],
+    parameters: &[
+        Parameter::Positional("mirror", Kind::Text),
+        Parameter::Named("view", Kind::Text),
+    ],
+    columns: &[
+        ("view", Kind::Text),
+        ("rows", Kind::Integer),
+        ("missing", Kind::Integer),
+        ("extra", Kind::Integer),
+    ],
     is_long: |_, _| true,
     start: check,
 };
@@ -56,7 +72,10 @@ pub static VIEW_CHECK: Function<Instance> = Function {
 pub static VIEW_DROP: Function<Instance> = Function {
     name: "maniac_view_drop",
     description: "Drops a materialized view.",
-    parameters: &[Parameter::Positional("mirror", Kind::Text), Parameter::Positional("name", Kind::Text)],
+    parameters: &[
+        Parameter::Positional("mirror", Kind::Text),
+        Parameter::Positional("name", Kind::Text),
+    ],
     columns: &[("view", Kind::Text)],
     is_long: |_, _| true,
     start: drop_view,
@@ -65,7 +84,10 @@ pub static VIEW_DROP: Function<Instance> = Function {
 pub static VIEW_REFRESH: Function<Instance> = Function {
     name: "maniac_view_refresh",
     description: "Brings a refreshed or deferred view up to date, and waits for it.",
-    parameters: &[Parameter::Positional("mirror", Kind::Text), Parameter::Positional("name", Kind::Text)],
+    parameters: &[
+        Parameter::Positional("mirror", Kind::Text),
+        Parameter::Positional("name", Kind::Text),
+    ],
     columns: &[("view", Kind::Text)],
     is_long: |_, _| true,
     start: refresh,
@@ -76,13 +98,21 @@ const VIEW_NAME: &str = "the view's name";
 const QUERY: &str = "the view's query";
 
 pub fn functions(instance: &Instance) -> Result<Arc<Functions>> {
-    instance.sessions.lease()?.with_writers_paused(Functions::read).map(Arc::new)
+    instance
+        .sessions
+        .lease()?
+        .with_writers_paused(Functions::read)
+        .map(Arc::new)
 }
 
 fn view(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
     let mirror = instance.mirror(&args.text_at(0, MIRROR)?)?;
     let (name, sql) = (args.text_at(1, VIEW_NAME)?, args.text_at(2, QUERY)?);
-    let is_new = !mirror.report().materialized_views.iter().any(|view| view.name.eq_ignore_ascii_case(&name));
+    let is_new = !mirror
+        .report()
+        .materialized_views
+        .iter()
+        .any(|view| view.name.eq_ignore_ascii_case(&name));
     let config = ViewConfig {
         query: sql,
         refresh: args.text("refresh"),
@@ -93,7 +123,8 @@ fn view(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
     let made = wait_while(&mirror, made, |view| view.is_awaiting_rows)?;
     if !made.is_live {
         if is_new {
-            mirror.with_applier(move |applier| maniac_mirror::materialized::remove(applier, &name))?;
+            mirror
+                .with_applier(move |applier| maniac_mirror::materialized::remove(applier, &name))?;
             mirror.back_up();
         }
         return Err(Error::input(format!("view {}: {}", made.name, made.reason)));
@@ -102,23 +133,38 @@ fn view(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
         true => Field::Null,
         false => {
             let _lake = mirror.lake_lock.as_ref().map(|lake_lock| lake_lock.lock());
-            Field::Integer(instance.sessions.lease()?.count(&mirror.target.table(&made.name))? as i64)
+            Field::Integer(
+                instance
+                    .sessions
+                    .lease()?
+                    .count(&mirror.target.table(&made.name))? as i64,
+            )
         }
     };
     let class = Field::optional(made.class.map(|class| class.name()));
-    let row = vec![Field::text(made.name), class, Field::text(made.reason), rows];
+    let row = vec![
+        Field::text(made.name),
+        class,
+        Field::text(made.reason),
+        rows,
+    ];
     Ok(Box::new(std::iter::once(Ok(row))))
 }
 
 fn refresh(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
     let mirror = instance.mirror(&args.text_at(0, MIRROR)?)?;
     let (name, requested_at) = (args.text_at(1, VIEW_NAME)?, Instant::now());
-    let (view, is_due) =
-        mirror.with_applier(move |applier| maniac_mirror::materialized::request_refresh(applier, &name))?;
-    let is_pending = |view: &MaterializedView| is_due && view.is_live && view.computed_at < Some(requested_at);
+    let (view, is_due) = mirror.with_applier(move |applier| {
+        maniac_mirror::materialized::request_refresh(applier, &name)
+    })?;
+    let is_pending =
+        |view: &MaterializedView| is_due && view.is_live && view.computed_at < Some(requested_at);
     let view = wait_while(&mirror, view, is_pending)?;
     if !view.is_live {
-        return Err(Error::input(format!("view {} has stopped: {}", view.name, view.reason)));
+        return Err(Error::input(format!(
+            "view {} has stopped: {}",
+            view.name, view.reason
+        )));
     }
     if is_pending(&view) {
         return Err(Error::input(format!(
@@ -140,19 +186,32 @@ fn wait_while(
         // The report shows the effect of a command by the time that the next one runs.
         mirror.with_applier(|_| Ok(()))?;
     }
-    while is_pending(&view) && matches!(mirror.report().state, State::Streaming | State::CatchingUp) {
+    while is_pending(&view) && matches!(mirror.report().state, State::Streaming | State::CatchingUp)
+    {
         std::thread::sleep(POLL_INTERVAL);
-        let current = mirror.report().materialized_views.into_iter().find(|known| known.name == view.name);
-        view = current.ok_or_else(|| Error::not_found(format!("view {} was dropped", view.name)))?;
+        let current = mirror
+            .report()
+            .materialized_views
+            .into_iter()
+            .find(|known| known.name == view.name);
+        view =
+            current.ok_or_else(|| Error::not_found(format!("view {} was dropped", view.name)))?;
     }
     Ok(view)
 }
 
 /// Creates or replaces a view. Does nothing if its definition is unchanged.
-pub fn make_view(instance: &Instance, mirror: &Mirror, name: &str, config: &ViewConfig) -> Result<MaterializedView> {
+pub fn make_view(
+    instance: &Instance,
+    mirror: &Mirror,
+    name: &str,
+    config: &ViewConfig,
+) -> Result<MaterializedView> {
     let (refresh, is_deferred) = (refresh_of(config.refresh.as_deref())?, config.deferred);
     if is_deferred && refresh == Some(ALWAYS) {
-        return Err(Error::input(format!("view {name}: refresh := 'always' stores no rows, so leave out deferred")));
+        return Err(Error::input(format!(
+            "view {name}: refresh := 'always' stores no rows, so leave out deferred"
+        )));
     }
     let (name, sql, functions) = (name.to_string(), config.query.clone(), functions(instance)?);
     let partition_by = config.partition_by.clone();
@@ -160,7 +219,13 @@ pub fn make_view(instance: &Instance, mirror: &Mirror, name: &str, config: &View
         .with_applier(move |applier| {
             maniac_mirror::materialized::create(
                 applier,
-                &ViewRequest { name: &name, sql: &sql, refresh, is_deferred, partition_by: &partition_by },
+                &ViewRequest {
+                    name: &name,
+                    sql: &sql,
+                    refresh,
+                    is_deferred,
+                    partition_by: &partition_by,
+                },
                 functions,
             )
         })
@@ -169,8 +234,13 @@ pub fn make_view(instance: &Instance, mirror: &Mirror, name: &str, config: &View
 
 /// Parses the `refresh` option: a duration, or `always`.
 pub fn refresh_of(text: Option<&str>) -> Result<Option<Duration>> {
-    let parse =
-        |text| if text == "always" { Ok(ALWAYS) } else { parse_seconds("refresh", text, Duration::from_secs(1)) };
+    let parse = |text| {
+        if text == "always" {
+            Ok(ALWAYS)
+        } else {
+            parse_seconds("refresh", text, Duration::from_secs(1))
+        }
+    };
     text.map(parse).transpose()
 }
 
@@ -178,11 +248,25 @@ fn plan(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
     let mirror = instance.mirror(&args.text_at(0, MIRROR)?)?;
     let sql = args.text_at(1, QUERY)?;
     let functions = functions(instance)?;
-    let planned =
-        mirror.with_applier(move |applier| Ok(maniac_mirror::materialized::plan(applier, &sql, functions)))?;
+    let planned = mirror.with_applier(move |applier| {
+        Ok(maniac_mirror::materialized::plan(applier, &sql, functions))
+    })?;
     let mut rows = Vec::new();
-    for (PlannedStep { class, cost, reason, query, statements }, number) in planned.into_iter().zip(1..) {
-        let mut statements: Vec<_> = statements.into_iter().map(|(runs, sql)| (Some(runs), Some(sql))).collect();
+    for (
+        PlannedStep {
+            class,
+            cost,
+            reason,
+            query,
+            statements,
+        },
+        number,
+    ) in planned.into_iter().zip(1..)
+    {
+        let mut statements: Vec<_> = statements
+            .into_iter()
+            .map(|(runs, sql)| (Some(runs), Some(sql)))
+            .collect();
         if statements.is_empty() {
             statements.push((None, None));
         }
@@ -205,22 +289,46 @@ fn plan(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
 fn check(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
     let mirror = instance.mirror(&args.text_at(0, MIRROR)?)?;
     let wanted = args.text("view");
-    let views: Vec<_> =
-        mirror.report().materialized_views.into_iter().filter(|view| view.is_live && !view.is_awaiting_rows).collect();
-    let chosen = |name: &str| wanted.as_ref().is_none_or(|wanted| wanted.eq_ignore_ascii_case(name));
-    if let Some(name) = wanted.as_ref().filter(|_| !views.iter().any(|view| chosen(&view.name))) {
-        return Err(Error::not_found(format!("mirror {} maintains no view {name}: see maniac_views()", mirror.name)));
+    let views: Vec<_> = mirror
+        .report()
+        .materialized_views
+        .into_iter()
+        .filter(|view| view.is_live && !view.is_awaiting_rows)
+        .collect();
+    let chosen = |name: &str| {
+        wanted
+            .as_ref()
+            .is_none_or(|wanted| wanted.eq_ignore_ascii_case(name))
+    };
+    if let Some(name) = wanted
+        .as_ref()
+        .filter(|_| !views.iter().any(|view| chosen(&view.name)))
+    {
+        return Err(Error::not_found(format!(
+            "mirror {} maintains no view {name}: see maniac_views()",
+            mirror.name
+        )));
     }
     let mut rows = Vec::new();
     for view in views.iter().filter(|view| chosen(&view.name)) {
         let _lake = mirror.lake_lock.as_ref().map(|lake_lock| lake_lock.lock());
-        let counts = view.compare(&*instance.sessions.lease()?, &mirror.target).map_err(|error| {
-            Error::with_kind(
-                error.kind(),
-                format!("cannot check view {}: {}. Check the others with view := '...'", view.name, error.summary()),
-            )
-        })?;
-        rows.push(std::iter::once(Field::text(view.name.clone())).chain(counts.map(Field::Integer)).collect());
+        let counts = view
+            .compare(&*instance.sessions.lease()?, &mirror.target)
+            .map_err(|error| {
+                Error::with_kind(
+                    error.kind(),
+                    format!(
+                        "cannot check view {}: {}. Check the others with view := '...'",
+                        view.name,
+                        error.summary()
+                    ),
+                )
+            })?;
+        rows.push(
+            std::iter::once(Field::text(view.name.clone()))
+                .chain(counts.map(Field::Integer))
+                .collect(),
+        );
     }
     Ok(Box::new(rows.into_iter().map(Ok)))
 }

@@ -28,11 +28,16 @@ pub static METRICS: Function<Instance> = Function {
     name: maniac_inspect::METRICS.name,
     description: maniac_inspect::METRICS.description,
     parameters: &[],
-    columns: &history::columns::<{ maniac_inspect::METRICS.columns.len() }>(&maniac_inspect::METRICS, &[]),
+    columns: &history::columns::<{ maniac_inspect::METRICS.columns.len() }>(
+        &maniac_inspect::METRICS,
+        &[],
+    ),
     is_long: |_, _| true,
     start: |instance, _| {
         let rows = maniac_inspect::metrics(&Observation::read(&InstanceObserver::new(instance)));
-        Ok(Box::new(rows.map(|row| row.map(history::fields).map_err(Error::source))))
+        Ok(Box::new(rows.map(|row| {
+            row.map(history::fields).map_err(Error::source)
+        })))
     },
 };
 
@@ -44,7 +49,12 @@ pub static DASHBOARD: Function<Instance> = Function {
     is_long: |_, _| false,
     start: |instance, args| {
         let dashboard = Dashboard::start(InstanceObserver::new(instance)).map_err(Error::source)?;
-        listen::listen(instance, args, (DASHBOARD.name, DEFAULT_PORT), move |request| dashboard.respond(request))
+        listen::listen(
+            instance,
+            args,
+            (DASHBOARD.name, DEFAULT_PORT),
+            move |request| dashboard.respond(request),
+        )
     },
 };
 
@@ -61,24 +71,36 @@ type Sizes = (Vec<Value>, Option<Instant>);
 
 impl InstanceObserver {
     pub fn new(instance: &Arc<Instance>) -> InstanceObserver {
-        InstanceObserver { instance: Arc::downgrade(instance), storage: Arc::default() }
+        InstanceObserver {
+            instance: Arc::downgrade(instance),
+            storage: Arc::default(),
+        }
     }
 
     fn attached(&self) -> Vec<Arc<Mirror>> {
-        self.instance.upgrade().map(|instance| instance.mirrors()).unwrap_or_default()
+        self.instance
+            .upgrade()
+            .map(|instance| instance.mirrors())
+            .unwrap_or_default()
     }
 
     /// Omits a target whose size cannot be read. Its mirrors report that error.
     fn measure_storage(&self) -> Option<Vec<Value>> {
         let mirrors = self.attached();
-        let targets = mirrors.iter().flat_map(|mirror| [Some(&**mirror), mirror.in_lake()]).flatten();
-        let targets: BTreeMap<&str, &Target> =
-            targets.map(|mirror| (mirror.target.catalog.as_str(), &mirror.target)).collect();
+        let targets = mirrors
+            .iter()
+            .flat_map(|mirror| [Some(&**mirror), mirror.in_lake()])
+            .flatten();
+        let targets: BTreeMap<&str, &Target> = targets
+            .map(|mirror| (mirror.target.catalog.as_str(), &mirror.target))
+            .collect();
         let (_busy, instance) = (busy()?, self.instance.upgrade()?);
         let session = instance.sessions.lease().ok()?;
         let rows = targets.into_iter().filter_map(|(name, target)| {
             let bytes = size(&session, target).ok()?;
-            Some(json!({"database": name, "bytes": bytes, "snapshots": snapshots(&session, target)}))
+            Some(
+                json!({"database": name, "bytes": bytes, "snapshots": snapshots(&session, target)}),
+            )
         });
         Some(rows.collect())
     }
@@ -94,21 +116,34 @@ impl Observer for InstanceObserver {
             })
         });
         let distinct: BTreeMap<_, _> = stores.map(|tables| (tables.location(), tables)).collect();
-        distinct.into_values().map(|tables| -> Box<dyn StoreReader> { Box::new(tables) }).collect()
+        distinct
+            .into_values()
+            .map(|tables| -> Box<dyn StoreReader> { Box::new(tables) })
+            .collect()
     }
 
     fn mirrors(&self) -> Vec<Value> {
         let names = || status::STATUS.columns.iter().map(|(name, _)| *name);
-        let attached = self.attached().into_iter().map(|mirror| status::row(&mirror));
-        let sets = self.instance.upgrade().map(|instance| instance.tenant_sets()).unwrap_or_default();
+        let attached = self
+            .attached()
+            .into_iter()
+            .map(|mirror| status::row(&mirror));
+        let sets = self
+            .instance
+            .upgrade()
+            .map(|instance| instance.tenant_sets())
+            .unwrap_or_default();
         let rows = attached.chain(sets.iter().flat_map(|set| tenants::failures_as_status(set)));
-        rows.map(|row| names().zip(row.into_iter().map(json)).collect()).collect()
+        rows.map(|row| names().zip(row.into_iter().map(json)).collect())
+            .collect()
     }
 
     fn storage(&self) -> Vec<Value> {
         // The request that finds the sizes outdated measures them. Others do not wait for it.
         let cache = self.storage.lock();
-        if Arc::strong_count(&self.storage) > 1 || cache.1.is_some_and(|time| time.elapsed() < STORAGE_MAX_AGE) {
+        if Arc::strong_count(&self.storage) > 1
+            || cache.1.is_some_and(|time| time.elapsed() < STORAGE_MAX_AGE)
+        {
             return cache.0.clone();
         }
         let (observer, (pending, done)) = (self.clone(), mpsc::channel::<()>());
@@ -128,11 +163,17 @@ impl Observer for InstanceObserver {
     fn tiers(&self) -> Vec<Value> {
         let mut rows = Vec::new();
         for mirror in self.attached() {
-            let Some((link, _)) = mirror.tiers() else { continue };
-            let Some(inventory) = link.inventory() else { continue };
+            let Some((link, _)) = mirror.tiers() else {
+                continue;
+            };
+            let Some(inventory) = link.inventory() else {
+                continue;
+            };
             for (_, lake) in inventory.tables.iter().collect::<BTreeMap<_, _>>() {
                 let (cold, warm) = tiers::cold_and_warm(link, lake);
-                let used = [("warm", warm), ("cold", cold)].into_iter().filter(|(_, files)| !files.is_empty());
+                let used = [("warm", warm), ("cold", cold)]
+                    .into_iter()
+                    .filter(|(_, files)| !files.is_empty());
                 rows.extend(used.map(|(tier, files)| {
                     json!({
                         "mirror": mirror.name,
@@ -152,13 +193,24 @@ impl Observer for InstanceObserver {
 /// Returns the bytes of a database's file and WAL, or of all tables in memory. A lake counts its
 /// current data and delete files, and its catalog if that is a local file.
 fn size(session: &Session, target: &Target) -> Result<u64> {
-    let sum = |query| Ok::<_, Error>(session.value(&query)?.and_then(|bytes| bytes.parse().ok()).unwrap_or(0));
+    let sum = |query| {
+        Ok::<_, Error>(
+            session
+                .value(&query)?
+                .and_then(|bytes| bytes.parse().ok())
+                .unwrap_or(0),
+        )
+    };
     let length = |path: String| fs::metadata(path).map_or(0, |metadata| metadata.len());
-    let local = target.file(session)?.map(|path| length(format!("{path}.wal")) + length(path));
+    let local = target
+        .file(session)?
+        .map(|path| length(format!("{path}.wal")) + length(path));
     match local {
         _ if target.lake => {
             let tables = target.function("table_info");
-            let files = sum(sql!("SELECT sum(file_size_bytes + delete_file_size_bytes)::VARCHAR FROM {tables}()"))?;
+            let files = sum(sql!(
+                "SELECT sum(file_size_bytes + delete_file_size_bytes)::VARCHAR FROM {tables}()"
+            ))?;
             Ok(files + local.unwrap_or(0))
         }
         Some(bytes) => Ok(bytes),
@@ -172,7 +224,13 @@ fn size(session: &Session, target: &Target) -> Result<u64> {
 /// Counts a lake's snapshots. DuckLake's `snapshots()` would also parse the changes of each.
 fn snapshots(session: &Session, target: &Target) -> Option<u64> {
     let catalog = target.lake.then(|| target.metadata())?;
-    session.value(&sql!("SELECT count(*)::VARCHAR FROM {catalog}.ducklake_snapshot")).ok()??.parse().ok()
+    session
+        .value(&sql!(
+            "SELECT count(*)::VARCHAR FROM {catalog}.ducklake_snapshot"
+        ))
+        .ok()??
+        .parse()
+        .ok()
 }
 
 fn json(field: Field) -> Value {

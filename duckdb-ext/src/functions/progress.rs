@@ -32,7 +32,10 @@ impl Progress {
             let mut printed = false;
             while stopped.recv_timeout(INTERVAL) == Err(RecvTimeoutError::Timeout) {
                 if let Some((table, counter)) = mirror.report().copying {
-                    write(&format!("{CLEAR}maniac: copying {table}: {} rows", counter.rows()));
+                    write(&format!(
+                        "{CLEAR}maniac: copying {table}: {} rows",
+                        counter.rows()
+                    ));
                     printed = true;
                 }
             }
@@ -42,14 +45,19 @@ impl Progress {
         };
         // If the thread cannot start, the load runs without progress output.
         let thread = threads::spawn("maniac-progress", report).ok()?;
-        Some(Progress { stop: Some(stop), thread: Some(thread) })
+        Some(Progress {
+            stop: Some(stop),
+            thread: Some(thread),
+        })
     }
 }
 
 /// Writes to the terminal, ignoring errors.
 fn write(text: &str) {
     let mut terminal = std::io::stderr().lock();
-    let _ = terminal.write_all(text.as_bytes()).and_then(|()| terminal.flush());
+    let _ = terminal
+        .write_all(text.as_bytes())
+        .and_then(|()| terminal.flush());
 }
 
 impl Drop for Progress {

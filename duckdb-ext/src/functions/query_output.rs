@@ -13,25 +13,45 @@ use serde_json::Value;
 pub type Output<'a> = &'a mut (dyn Write + Send);
 
 /// Runs one SELECT, and writes its rows.
-pub fn write(session: &Session, query: &str, format: Format, may_open_files: bool, out: Output<'_>) -> Result<()> {
+pub fn write(
+    session: &Session,
+    query: &str,
+    format: Format,
+    may_open_files: bool,
+    out: Output<'_>,
+) -> Result<()> {
     let from = sql!("FROM query({})", literal(query));
     match (format, may_open_files) {
         (Format::Csv, true) => copy(session, &from, "csv", out),
-        (Format::Parquet, true) => copy(session, &with_exact_integers(session, &from)?, "parquet", out),
-        (Format::Parquet, false) => {
-            Err(Error::input("a mirror with `quack` cannot write Parquet: use --csv, or another mirror"))
-        }
+        (Format::Parquet, true) => copy(
+            session,
+            &with_exact_integers(session, &from)?,
+            "parquet",
+            out,
+        ),
+        (Format::Parquet, false) => Err(Error::input(
+            "a mirror with `quack` cannot write Parquet: use --csv, or another mirror",
+        )),
         _ => write_lines(session, &from, format, out),
     }
 }
 
 /// DuckDB would write a HUGEINT, such as a sum of integers, to Parquet as a DOUBLE.
 fn with_exact_integers(session: &Session, from: &Sql) -> Result<Sql> {
-    let wide =
-        session.query(&sql!("SELECT column_name FROM (DESCRIBE {from}) WHERE suffix(column_type, 'HUGEINT')"))?;
-    let casts =
-        wide.iter().flatten().flatten().map(|name| sql!("{0}::DECIMAL(38, 0) AS {0}", ident(name))).joined(", ");
-    Ok(if wide.is_empty() { from.clone() } else { sql!("SELECT * REPLACE ({casts}) {from}") })
+    let wide = session.query(&sql!(
+        "SELECT column_name FROM (DESCRIBE {from}) WHERE suffix(column_type, 'HUGEINT')"
+    ))?;
+    let casts = wide
+        .iter()
+        .flatten()
+        .flatten()
+        .map(|name| sql!("{0}::DECIMAL(38, 0) AS {0}", ident(name)))
+        .joined(", ");
+    Ok(if wide.is_empty() {
+        from.clone()
+    } else {
+        sql!("SELECT * REPLACE ({casts}) {from}")
+    })
 }
 
 /// Runs COPY into a pipe, so that the rows of an encrypted store reach no disk.
@@ -42,25 +62,42 @@ fn copy(session: &Session, from: &Sql, format: &str, out: Output<'_>) -> Result<
     drop(session.set("preserve_insertion_order", true));
     thread::scope(|scope| {
         // Closing the pipe early would send SIGPIPE to the shell.
-        let relay = scope.spawn(move || io::copy(&mut reader, out).and(io::copy(&mut reader, &mut io::sink())));
-        let copied = session.run(&sql!("COPY ({from}) TO {path} (FORMAT {}, USE_TMP_FILE false)", literal(format)));
+        let relay = scope
+            .spawn(move || io::copy(&mut reader, out).and(io::copy(&mut reader, &mut io::sink())));
+        let copied = session.run(&sql!(
+            "COPY ({from}) TO {path} (FORMAT {}, USE_TMP_FILE false)",
+            literal(format)
+        ));
         drop(writer);
-        let relayed = relay.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
+        let relayed = relay
+            .join()
+            .unwrap_or_else(|panic| std::panic::resume_unwind(panic));
         copied.and(relayed.map_err(Error::source)).map(drop)
     })
 }
 
 /// Formats each row with an expression. COPY would write NaN and long decimals as inexact JSON.
 fn write_lines(session: &Session, from: &Sql, format: Format, out: Output<'_>) -> Result<()> {
-    let columns = session.query(&sql!("SELECT column_name, column_type FROM (DESCRIBE {from})"))?;
-    let [names, types] =
-        [0, 1].map(|index| Vec::from_iter(columns.iter().map(|row| row[index].as_deref().unwrap_or(""))));
+    let columns = session.query(&sql!(
+        "SELECT column_name, column_type FROM (DESCRIBE {from})"
+    ))?;
+    let [names, types] = [0, 1].map(|index| {
+        Vec::from_iter(
+            columns
+                .iter()
+                .map(|row| row[index].as_deref().unwrap_or("")),
+        )
+    });
     let field = |index: usize| {
         let column = sql!("#{}", index + 1);
         match format {
             Format::Csv => csv_field(&sql!("{column}::VARCHAR")),
             Format::Json => {
-                sql!("{}, {}", literal(&format!("{}:", Value::from(names[index]))), json_value(&column, types[index]))
+                sql!(
+                    "{}, {}",
+                    literal(&format!("{}:", Value::from(names[index]))),
+                    json_value(&column, types[index])
+                )
             }
             _ => json_value(&column, types[index]),
         }
@@ -68,40 +105,65 @@ fn write_lines(session: &Session, from: &Sql, format: Format, out: Output<'_>) -
     let fields = (0..names.len()).map(field).joined(", ',', ");
     let (mut prefix, line, separator, end) = match format {
         Format::Csv => {
-            let header = names.iter().map(|name| csv_field(&literal(name))).joined(", ',', ");
+            let header = names
+                .iter()
+                .map(|name| csv_field(&literal(name)))
+                .joined(", ',', ");
             (
-                session.value(&sql!("SELECT concat({header}, chr(10))"))?.unwrap_or_default(),
+                session
+                    .value(&sql!("SELECT concat({header}, chr(10))"))?
+                    .unwrap_or_default(),
                 sql!("{fields}, chr(10)"),
                 "",
                 "",
             )
         }
         Format::Json => ("[".into(), sql!("'{{', {fields}, '}}'"), ",\n", "]\n"),
-        _ => (format!("{}\n", Value::from(names.clone())), sql!("'[', {fields}, ']', chr(10)"), "", ""),
+        _ => (
+            format!("{}\n", Value::from(names.clone())),
+            sql!("'[', {fields}, ']', chr(10)"),
+            "",
+            "",
+        ),
     };
     let mut before = "";
     session.for_each_row(&sql!("SELECT concat({line}) {from}"), &mut |row| {
-        let (prefix, before) = (std::mem::take(&mut prefix), std::mem::replace(&mut before, separator));
-        write!(out, "{prefix}{before}{}", row[0].as_deref().unwrap_or_default()).map_err(Error::source)
+        let (prefix, before) = (
+            std::mem::take(&mut prefix),
+            std::mem::replace(&mut before, separator),
+        );
+        write!(
+            out,
+            "{prefix}{before}{}",
+            row[0].as_deref().unwrap_or_default()
+        )
+        .map_err(Error::source)
     })?;
     write!(out, "{prefix}{end}").map_err(Error::source)
 }
 
 /// As in COPY, NULL is empty, and an empty text is quoted.
 fn csv_field(text: &Sql) -> Sql {
-    sql!(r#"if(regexp_matches({text}, '^$|[,"\r\n]'), '"' || replace({text}, '"', '""') || '"', {text})"#)
+    sql!(
+        r#"if(regexp_matches({text}, '^$|[,"\r\n]'), '"' || replace({text}, '"', '""') || '"', {text})"#
+    )
 }
 
 /// Returns a number or a boolean if that represents the value exactly, and otherwise a string.
 fn json_value(column: &Sql, type_name: &str) -> Sql {
-    let (text, is_integer) =
-        (sql!("{column}::VARCHAR"), sql!("TRY_CAST({column} AS BIGINT)::VARCHAR = {column}::VARCHAR"));
+    let (text, is_integer) = (
+        sql!("{column}::VARCHAR"),
+        sql!("TRY_CAST({column} AS BIGINT)::VARCHAR = {column}::VARCHAR"),
+    );
     let is_exact = match type_name {
         "BOOLEAN" | "BIGINT" => "true".into(),
         "FLOAT" | "DOUBLE" => sql!("isfinite({column})"),
         name if name.ends_with("INT") || name.ends_with("INTEGER") => is_integer,
         name if name.starts_with("DECIMAL") && name.ends_with(')') => {
-            let is_short = sql!("length(replace(trim({text}, '-0.'), '.', '')) <= {}", f64::DIGITS);
+            let is_short = sql!(
+                "length(replace(trim({text}, '-0.'), '.', '')) <= {}",
+                f64::DIGITS
+            );
             return sql!(
                 "coalesce(if({is_integer}, {text}, if({is_short}, {text}::DOUBLE::VARCHAR, to_json({text})::VARCHAR)), 'null')"
             );

@@ -28,14 +28,19 @@ fn rows(instance: &Arc<Instance>, args: &Args) -> Result<ScanPlan> {
         let (job, projection) = (job()?, projection.to_vec());
         match job.table.scanned() == bound {
             // A batch is too small for a parallel scan.
-            true => Ok(Scan::new(1, move || producer(job.clone(), projection.clone()))),
+            true => Ok(Scan::new(1, move || {
+                producer(job.clone(), projection.clone())
+            })),
             false => Err(Error::input(format!(
                 "the columns of table {} have changed since the statement was prepared",
                 job.table.name
             ))),
         }
     };
-    Ok(ScanPlan { columns, start: Box::new(start) })
+    Ok(ScanPlan {
+        columns,
+        start: Box::new(start),
+    })
 }
 
 fn producer(job: Arc<RowsJob>, projection: Vec<usize>) -> Producer {

@@ -26,22 +26,42 @@ pub static SCAN: ScanFunction<Instance> = ScanFunction {
 };
 
 fn scan(instance: &Arc<Instance>, args: &Args) -> Result<ScanPlan> {
-    let StoreArgs { location, branch, keyfile } = StoreArgs::resolve_current(instance, args)?;
+    let StoreArgs {
+        location,
+        branch,
+        keyfile,
+    } = StoreArgs::resolve_current(instance, args)?;
     let name = args.text_at(1, "the table to read")?;
     let source = maniac_source::open(&location, &branch, keyfile.as_deref(), None)?;
     instance.keep_open(&source);
-    let at = args.text("at").map(|version_ref| source.resolve(&version_ref)).transpose()?;
+    let at = args
+        .text("at")
+        .map(|version_ref| source.resolve(&version_ref))
+        .transpose()?;
     let version = at.map_or_else(|| source.head(), Ok)?;
     let tables = source.tables(version)?;
-    let Some(table) = tables.iter().find(|table| table.name.eq_ignore_ascii_case(&name)).cloned() else {
+    let Some(table) = tables
+        .iter()
+        .find(|table| table.name.eq_ignore_ascii_case(&name))
+        .cloned()
+    else {
         if let Some(reason) = source.refusal(version, &name)? {
             return Err(Error::input(format!("{location}: {reason}")));
         }
         let wanted = name.clone();
-        source.check_readable(version, Arc::new(move |table, _| table.eq_ignore_ascii_case(&wanted)))?;
+        source.check_readable(
+            version,
+            Arc::new(move |table, _| table.eq_ignore_ascii_case(&wanted)),
+        )?;
         let known: Vec<&str> = tables.iter().map(|table| table.name.as_str()).collect();
-        let known = if known.is_empty() { "none".to_string() } else { known.join(", ") };
-        return Err(Error::not_found(format!("{location} has no table {name} at version {version} (tables: {known})")));
+        let known = if known.is_empty() {
+            "none".to_string()
+        } else {
+            known.join(", ")
+        };
+        return Err(Error::not_found(format!(
+            "{location} has no table {name} at version {version} (tables: {known})"
+        )));
     };
     let all_varchar = args.flag("all_varchar");
     let key = args.values("key").map(<[_]>::to_vec);
@@ -50,7 +70,11 @@ fn scan(instance: &Arc<Instance>, args: &Args) -> Result<ScanPlan> {
         .columns
         .iter()
         .map(|column| {
-            let column_type = if all_varchar { ColumnType::Varchar } else { ColumnType::of_declared(&column.declared) };
+            let column_type = if all_varchar {
+                ColumnType::Varchar
+            } else {
+                ColumnType::of_declared(&column.declared)
+            };
             (names.claim(&column.name), column_type)
         })
         .collect();
@@ -61,34 +85,65 @@ fn scan(instance: &Arc<Instance>, args: &Args) -> Result<ScanPlan> {
             None => source.scan(version, &name),
         }
     };
-    let untyped: Vec<usize> = (0..columns.len()).filter(|index| columns[*index].1 == ColumnType::Untyped).collect();
+    let untyped: Vec<usize> = (0..columns.len())
+        .filter(|index| columns[*index].1 == ColumnType::Untyped)
+        .collect();
     if !untyped.is_empty() {
-        let mut profiles: Vec<_> = untyped.iter().map(|_| ValueProfile::of(ColumnType::Untyped, None)).collect();
+        let mut profiles: Vec<_> = untyped
+            .iter()
+            .map(|_| ValueProfile::of(ColumnType::Untyped, None))
+            .collect();
         ValueProfile::count_all(&mut profiles, &mut *rows(version)?.reader(&untyped))?;
-        untyped.iter().zip(profiles).for_each(|(index, profile)| columns[*index].1 = profile.inferred_type());
+        untyped
+            .iter()
+            .zip(profiles)
+            .for_each(|(index, profile)| columns[*index].1 = profile.inferred_type());
     }
     let described: Arc<[(String, ColumnType)]> = columns.clone().into();
     let start = move |projection: &[usize]| {
         // Without `at`, each execution of a prepared statement reads the latest version.
         let version = at.map_or_else(|| source.head(), Ok)?;
-        if at.is_none() && source.tables(version)?.iter().find(|now| now.name == table.name) != Some(&table) {
-            return Err(Error::input(format!("table {} has changed since the query was prepared", table.name)));
+        if at.is_none()
+            && source
+                .tables(version)?
+                .iter()
+                .find(|now| now.name == table.name)
+                != Some(&table)
+        {
+            return Err(Error::input(format!(
+                "table {} has changed since the query was prepared",
+                table.name
+            )));
         }
         let columns = Vec::from_iter(projection.iter().map(|index| described[*index].clone()));
         let (scan, name, projection) = (rows(version)?, table.name.clone(), projection.to_vec());
-        Ok(Scan::new(scan.parts(), move || producer(scan.clone().reader(&projection), name.clone(), columns.clone())))
+        Ok(Scan::new(scan.parts(), move || {
+            producer(
+                scan.clone().reader(&projection),
+                name.clone(),
+                columns.clone(),
+            )
+        }))
     };
-    Ok(ScanPlan { columns, start: Box::new(start) })
+    Ok(ScanPlan {
+        columns,
+        start: Box::new(start),
+    })
 }
 
 /// `columns` are the names and types of the reader's columns.
-fn producer(mut reader: Box<dyn Reader>, table: String, columns: Vec<(String, ColumnType)>) -> Producer {
+fn producer(
+    mut reader: Box<dyn Reader>,
+    table: String,
+    columns: Vec<(String, ColumnType)>,
+) -> Producer {
     let mut filler = Filler::default();
     Box::new(move |limit, out| {
         reader.read(limit, &mut |first, rows| {
             for (index, (name, column)) in columns.iter().enumerate() {
-                let mut refuse =
-                    |_: usize, value: &BorrowedValue<'_>| Err(mismatch_error(&table, name, *column, value));
+                let mut refuse = |_: usize, value: &BorrowedValue<'_>| {
+                    Err(mismatch_error(&table, name, *column, value))
+                };
                 filler.fill((rows, index), *column, (out, index, first), &mut refuse)?;
             }
             Ok(())

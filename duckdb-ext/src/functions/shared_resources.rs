@@ -33,7 +33,9 @@ impl SharedResources {
         match &self.sources {
             None => maniac_source::open(given, branch, keyfile, None),
             Some(sources) if is_plain_file(Path::new(given)) => {
-                let store = default_store(Path::new(given)).to_string_lossy().into_owned();
+                let store = default_store(Path::new(given))
+                    .to_string_lossy()
+                    .into_owned();
                 access::check(instance, &store)?;
                 sources.open(&store, branch, keyfile, Some(given))
             }
@@ -44,7 +46,9 @@ impl SharedResources {
     /// Fails if a configuration file has chosen another database, or tiers.
     pub fn check_target(&self, target: &Target) -> Result<()> {
         if target.has_lake && !target.lake {
-            return Err(Error::input("a tenant cannot have tiers: remove them from its configuration"));
+            return Err(Error::input(
+                "a tenant cannot have tiers: remove them from its configuration",
+            ));
         } else if target.catalog != self.target.catalog {
             return Err(Error::input(format!(
                 "the configuration names the database {}, and the tenants are in {}: give lake := or database := to \

@@ -71,8 +71,14 @@ pub fn row(mirror: &Mirror) -> Vec<Field> {
     let lake = mirror.tiers().map(|(link, lake)| (link, lake.report()));
     if let Some((_, lake)) = &lake {
         last_error = last_error.or_else(|| lake.last_error_kind.zip(lake.last_error.clone()));
-        if let ((State::Error, at_ms), State::Streaming | State::CatchingUp) = (lake.visible_state(), state) {
-            (state, retry_ms, last_error) = (State::Error, at_ms, lake.last_error_kind.zip(lake.last_error.clone()));
+        if let ((State::Error, at_ms), State::Streaming | State::CatchingUp) =
+            (lake.visible_state(), state)
+        {
+            (state, retry_ms, last_error) = (
+                State::Error,
+                at_ms,
+                lake.last_error_kind.zip(lake.last_error.clone()),
+            );
         }
     }
     // An unreadable store is reported as the mirror's error, and does not fail this call.
@@ -85,19 +91,40 @@ pub fn row(mirror: &Mirror) -> Vec<Field> {
         last_error = Some((error.kind(), error.to_string()));
         retry_ms = Some(maniac_model::source::now_ms() + MAX_POLL_INTERVAL.as_millis() as i64);
     }
-    last_error = last_error.or_else(|| Some((maniac_base::Kind::Internal, threads::first_panic()?.to_owned())));
+    last_error = last_error.or_else(|| {
+        Some((
+            maniac_base::Kind::Internal,
+            threads::first_panic()?.to_owned(),
+        ))
+    });
     let (pending, since) = match report.state {
         State::Copying => (0, None),
-        _ => mirror.source.pending(report.applied, MAX_COUNTED_LAG).unwrap_or((0, None)),
+        _ => mirror
+            .source
+            .pending(report.applied, MAX_COUNTED_LAG)
+            .unwrap_or((0, None)),
     };
-    let in_lake =
-        lake.iter().flat_map(|(_, lake)| &lake.materialized_views).filter(|view| !view.partition_by.is_empty());
-    let stopped_views = report.materialized_views.iter().chain(in_lake).filter(|view| !view.is_live);
-    let stopped_views =
-        stopped_views.map(|view| format!("{}: {}", view.name, view.reason)).reduce(|all, view| all + "; " + &view);
-    let running_view = mirror.activity.get().and_then(|activity| activity.current());
+    let in_lake = lake
+        .iter()
+        .flat_map(|(_, lake)| &lake.materialized_views)
+        .filter(|view| !view.partition_by.is_empty());
+    let stopped_views = report
+        .materialized_views
+        .iter()
+        .chain(in_lake)
+        .filter(|view| !view.is_live);
+    let stopped_views = stopped_views
+        .map(|view| format!("{}: {}", view.name, view.reason))
+        .reduce(|all, view| all + "; " + &view);
+    let running_view = mirror
+        .activity
+        .get()
+        .and_then(|activity| activity.current());
     let lag_ms = since.map_or(0, |since| (maniac_model::source::now_ms() - since).max(0));
-    let copying = report.copying.as_ref().map(|(table, counter)| format!("{table}: {} rows", counter.rows()));
+    let copying = report
+        .copying
+        .as_ref()
+        .map(|(table, counter)| format!("{table}: {} rows", counter.rows()));
     vec![
         Field::text(mirror.name.clone()),
         Field::text(mirror.location.clone()),
@@ -119,7 +146,9 @@ pub fn row(mirror: &Mirror) -> Vec<Field> {
         Field::Integer(report.failed as i64),
         Field::optional(Some(report.stopped.join("; ")).filter(|stopped| !stopped.is_empty())),
         Field::optional(stopped_views),
-        Field::optional(running_view.map(|(view, time)| format!("{view}: {} ms", time.as_millis()))),
+        Field::optional(
+            running_view.map(|(view, time)| format!("{view}: {} ms", time.as_millis())),
+        ),
         Field::Integer(report.repaired as i64),
         Field::Integer((report.errors + lake.as_ref().map_or(0, |(_, lake)| lake.errors)) as i64),
         Field::optional(last_error.as_ref().map(|(kind, _)| kind.codes().name)),
@@ -130,11 +159,20 @@ pub fn row(mirror: &Mirror) -> Vec<Field> {
             .map_or(&report, |(_, lake)| lake)
             .maintained_ms
             .map_or(Field::Null, |ms| Field::Integer(ms * 1000)),
-        mirror.batch_interval().map_or(Field::Null, |interval| Field::Integer(interval.as_millis() as i64)),
-        lake.as_ref().map_or(Field::Null, |(_, lake)| Field::Integer(lake.applied.0 as i64)),
-        lake.as_ref().map_or(Field::Null, |(link, _)| Field::Integer(link.unflushed().0 as i64)),
+        mirror.batch_interval().map_or(Field::Null, |interval| {
+            Field::Integer(interval.as_millis() as i64)
+        }),
+        lake.as_ref().map_or(Field::Null, |(_, lake)| {
+            Field::Integer(lake.applied.0 as i64)
+        }),
+        lake.as_ref().map_or(Field::Null, |(link, _)| {
+            Field::Integer(link.unflushed().0 as i64)
+        }),
         Field::optional(back_pressure(mirror, state, pending, lag_ms)),
-        mirror.iceberg().and_then(|iceberg| iceberg.version).map_or(Field::Null, |at| Field::Integer(at.0 as i64)),
+        mirror
+            .iceberg()
+            .and_then(|iceberg| iceberg.version)
+            .map_or(Field::Null, |at| Field::Integer(at.0 as i64)),
         Field::optional(report.warnings_of(None)),
     ]
 }
@@ -147,18 +185,30 @@ fn back_pressure(mirror: &Mirror, state: State, pending: usize, lag_ms: i64) -> 
     }
     let due = mirror.batch_interval().unwrap_or_default() + MAX_OVERDUE;
     if state != State::Paused && lag_ms as u128 > due.as_millis() {
-        return Some("a commit is overdue: the mirror is busy, or waits for its storage".to_string());
+        return Some(
+            "a commit is overdue: the mirror is busy, or waits for its storage".to_string(),
+        );
     }
     let (link, _) = mirror.tiers()?;
     let (rows, since) = link.unflushed();
     let is_late = since.is_some_and(|since| since.elapsed() > link.rules.flush_interval * 2);
-    (is_late || rows > 2 * link.rules.flush_rows).then(|| "more than two flushes wait for the lake".to_string())
+    (is_late || rows > 2 * link.rules.flush_rows)
+        .then(|| "more than two flushes wait for the lake".to_string())
 }
 
 /// Describes the type changes of all widened columns, if there are any.
 fn widened(columns: &[AlteredColumn]) -> Option<String> {
-    let steps = columns.iter().filter_map(|AlteredColumn { table, column, steps, .. }| {
-        steps.as_ref().map(|steps| format!("{table}.{column}: {steps}"))
-    });
+    let steps = columns.iter().filter_map(
+        |AlteredColumn {
+             table,
+             column,
+             steps,
+             ..
+         }| {
+            steps
+                .as_ref()
+                .map(|steps| format!("{table}.{column}: {steps}"))
+        },
+    );
     Some(steps.collect::<Vec<_>>().join("; ")).filter(|steps| !steps.is_empty())
 }

@@ -32,17 +32,32 @@ impl StoreArgs {
         let location = maniac_source::store_of(location);
         // This also applies to a mirror's store, which may have columns that the mirror excludes.
         access::check_store(instance, &location, keyfile.as_deref())?;
-        Ok(StoreArgs { branch: maniac_source::branch_of(&location, branch)?, location, keyfile })
+        Ok(StoreArgs {
+            branch: maniac_source::branch_of(&location, branch)?,
+            location,
+            keyfile,
+        })
     }
 
     /// Like [`StoreArgs::resolve`], but first records the newest commits of a plain file.
     pub fn resolve_current(instance: &Instance, args: &Args) -> Result<StoreArgs> {
-        let (file, store) = (args.text_at(0, "the store to read")?, StoreArgs::resolve(instance, args)?);
+        let (file, store) = (
+            args.text_at(0, "the store to read")?,
+            StoreArgs::resolve(instance, args)?,
+        );
         if file != store.location && maniac_source::store_of(file.clone()) == store.location {
             access::check(instance, &file)?;
-            maniac_source::follow(&file, &store.location, store.keyfile.as_deref()).map_err(|error| {
-                Error::with_kind(error.kind(), format!("{error}. To use the store as it is, name {}", store.location))
-            })?;
+            maniac_source::follow(&file, &store.location, store.keyfile.as_deref()).map_err(
+                |error| {
+                    Error::with_kind(
+                        error.kind(),
+                        format!(
+                            "{error}. To use the store as it is, name {}",
+                            store.location
+                        ),
+                    )
+                },
+            )?;
         }
         Ok(store)
     }

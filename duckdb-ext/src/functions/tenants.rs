@@ -40,8 +40,14 @@ const MAX_NAMED_TENANTS: usize = 5;
 const MIN_CATCH_UP: Duration = Duration::from_millis(100);
 
 fn list(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
-    let Some(name) = args.text("tenant_set") else { return Ok(rows(&instance.tenant_sets())) };
-    let missing = || Error::not_found(format!("no set of tenants is named {name}: CALL maniac_attach_all first"));
+    let Some(name) = args.text("tenant_set") else {
+        return Ok(rows(&instance.tenant_sets()));
+    };
+    let missing = || {
+        Error::not_found(format!(
+            "no set of tenants is named {name}: CALL maniac_attach_all first"
+        ))
+    };
     Ok(rows(&[instance.tenant_set(&name).ok_or_else(missing)?]))
 }
 
@@ -49,23 +55,52 @@ fn list(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
 pub fn rows(sets: &[Arc<TenantSet>]) -> Rows {
     let mut rows = Vec::new();
     for set in sets {
-        let mut push = |names: [Option<&String>; 3], Status { state, version, error }, warnings: Option<String>| {
+        let mut push = |names: [Option<&String>; 3],
+                        Status {
+                            state,
+                            version,
+                            error,
+                        },
+                        warnings: Option<String>| {
             let mut row = vec![Field::text(set.name())];
             row.extend(names.map(Field::optional));
             row.push(Field::text(state.to_string()));
             row.push(version.map_or(Field::Null, |version| Field::Integer(version.0 as i64)));
-            row.push(Field::optional(error.as_ref().map(|(kind, _)| kind.codes().name)));
+            row.push(Field::optional(
+                error.as_ref().map(|(kind, _)| kind.codes().name),
+            ));
             row.push(Field::optional(error.map(|(_, message)| message)));
             row.push(Field::optional(warnings));
             rows.push(Ok(row));
         };
         if let error @ Some(_) = set.error() {
-            push([None; 3], Status { state: State::Error, version: None, error }, None);
+            push(
+                [None; 3],
+                Status {
+                    state: State::Error,
+                    version: None,
+                    error,
+                },
+                None,
+            );
         }
-        for Tenant { address, mirror_name, mirror, .. } in &set.tenants() {
-            let warnings =
-                if let TenantMirror::Attached(mirror) = mirror { mirror.report().warnings_of(None) } else { None };
-            push([&address.name, mirror_name, &address.location].map(Some), Status::of(mirror), warnings);
+        for Tenant {
+            address,
+            mirror_name,
+            mirror,
+            ..
+        } in &set.tenants()
+        {
+            let warnings = if let TenantMirror::Attached(mirror) = mirror {
+                mirror.report().warnings_of(None)
+            } else {
+                None
+            };
+            push(
+                [&address.name, mirror_name, &address.location].map(Some),
+                Status::of(mirror),
+                warnings,
+            );
         }
     }
     Box::new(rows.into_iter())
@@ -82,9 +117,19 @@ impl Status {
     fn of(mirror: &TenantMirror) -> Status {
         let mirror = match mirror {
             TenantMirror::Attached(mirror) => mirror,
-            TenantMirror::Pending => return Status { state: State::Copying, version: None, error: None },
+            TenantMirror::Pending => {
+                return Status {
+                    state: State::Copying,
+                    version: None,
+                    error: None,
+                };
+            }
             TenantMirror::Failed(kind, message) => {
-                return Status { state: State::Error, version: None, error: Some((*kind, message.clone())) };
+                return Status {
+                    state: State::Error,
+                    version: None,
+                    error: Some((*kind, message.clone())),
+                };
             }
         };
         let report = mirror.report();
@@ -92,13 +137,20 @@ impl Status {
         let error = match state {
             State::Error => report.last_error_kind.zip(report.last_error),
             State::Streaming | State::CatchingUp => {
-                let outcome = mirror.source.head().and_then(|_| mirror.source.check_contact());
+                let outcome = mirror
+                    .source
+                    .head()
+                    .and_then(|_| mirror.source.check_contact());
                 let outcome = outcome.and_then(|()| report.check_tables());
                 outcome.err().map(|error| (error.kind(), error.to_string()))
             }
             State::Copying | State::Paused | State::Detached => None,
         };
-        Status { state: if error.is_some() { State::Error } else { state }, version, error }
+        Status {
+            state: if error.is_some() { State::Error } else { state },
+            version,
+            error,
+        }
     }
 }
 
@@ -119,13 +171,23 @@ pub fn failures_as_status(set: &TenantSet) -> Vec<Vec<Field>> {
         };
         STATUS.columns.iter().map(field).collect()
     };
-    let failed = set.tenants().into_iter().filter_map(|tenant| match tenant.mirror {
-        TenantMirror::Failed(kind, message) => {
-            Some(row(&tenant.mirror_name, Some(tenant.address.location), kind, message))
-        }
-        TenantMirror::Pending | TenantMirror::Attached(_) => None,
-    });
-    set.error().map(|(kind, message)| row(set.name(), None, kind, message)).into_iter().chain(failed).collect()
+    let failed = set
+        .tenants()
+        .into_iter()
+        .filter_map(|tenant| match tenant.mirror {
+            TenantMirror::Failed(kind, message) => Some(row(
+                &tenant.mirror_name,
+                Some(tenant.address.location),
+                kind,
+                message,
+            )),
+            TenantMirror::Pending | TenantMirror::Attached(_) => None,
+        });
+    set.error()
+        .map(|(kind, message)| row(set.name(), None, kind, message))
+        .into_iter()
+        .chain(failed)
+        .collect()
 }
 
 /// Returns the mirrors of a set that have not been detached.
@@ -152,19 +214,30 @@ pub fn wait(set: &TenantSet, timeout: Duration) -> Result<()> {
         check_tables(mirror)
     };
     let failure = |tenant: Tenant| match &tenant.mirror {
-        TenantMirror::Failed(kind, message) => Some((*kind, format!("{}: {message}", tenant.address.name))),
+        TenantMirror::Failed(kind, message) => {
+            Some((*kind, format!("{}: {message}", tenant.address.name)))
+        }
         TenantMirror::Attached(mirror) if mirror.report().state != State::Detached => {
-            wait_for(mirror).err().map(|error| (error.kind(), format!("{}: {error}", tenant.address.name)))
+            wait_for(mirror)
+                .err()
+                .map(|error| (error.kind(), format!("{}: {error}", tenant.address.name)))
         }
         TenantMirror::Attached(_) => None,
-        TenantMirror::Pending => {
-            Some((maniac_base::Kind::Busy, format!("{}: it is not attached yet", tenant.address.name)))
-        }
+        TenantMirror::Pending => Some((
+            maniac_base::Kind::Busy,
+            format!("{}: it is not attached yet", tenant.address.name),
+        )),
     };
     let failures: Vec<_> = set.tenants().into_iter().filter_map(failure).collect();
     set.refresh_views()?;
-    let Some((kind, _)) = failures.first() else { return Ok(()) };
-    let named: Vec<&str> = failures.iter().take(MAX_NAMED_TENANTS).map(|(_, message)| message.as_str()).collect();
+    let Some((kind, _)) = failures.first() else {
+        return Ok(());
+    };
+    let named: Vec<&str> = failures
+        .iter()
+        .take(MAX_NAMED_TENANTS)
+        .map(|(_, message)| message.as_str())
+        .collect();
     let (count, name, named) = (failures.len(), set.name(), named.join("\n"));
     Err(Error::with_kind(
         *kind,

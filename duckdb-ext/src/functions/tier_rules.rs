@@ -26,9 +26,15 @@ const WEIGHTS: [(&str, u32); 3] = [("frequency", 6), ("recency", 4), ("size", 1)
 pub fn with_defaults(session: &Session, args: &Args) -> Result<Args> {
     let lake = match (args.boolean("tiered"), args.text("lake")) {
         (Some(true), Some(lake)) => Target::find(session, Some(&lake), None, "")?,
-        (Some(true), None) => return Err(Error::input("tiered := true needs a lake: give lake := '...' too")),
+        (Some(true), None) => {
+            return Err(Error::input(
+                "tiered := true needs a lake: give lake := '...' too",
+            ));
+        }
         (Some(false), _) if args.text("hot_for").is_some() => {
-            return Err(Error::input("hot_for := ... is for a tiered mirror: omit it, or tiered := false"));
+            return Err(Error::input(
+                "hot_for := ... is for a tiered mirror: omit it, or tiered := false",
+            ));
         }
         _ => return Ok(args.clone()),
     };
@@ -44,7 +50,11 @@ pub fn with_defaults(session: &Session, args: &Args) -> Result<Args> {
 pub fn rules(args: &Args) -> Result<Option<TierRules>> {
     let given = given(args)?;
     let Some(hot) = args.seconds("hot_for", Duration::ZERO)? else {
-        let stray = given.parameters().unwrap_or_default().first().map(|(name, _)| *name);
+        let stray = given
+            .parameters()
+            .unwrap_or_default()
+            .first()
+            .map(|(name, _)| *name);
         return stray.map_or(Ok(None), |name| {
             Err(Error::input(format!(
                 "{name} := ... is for a tiered mirror: give lake := '...' and hot_for := '24 hours' too"
@@ -70,10 +80,15 @@ pub fn rules(args: &Args) -> Result<Option<TierRules>> {
             "temperature_rows and temperature_weights need a half-life: give temperature_half_life := '1 hour' too",
         );
     }
-    let count = |name: &str, default: u32| args.integer(name).map_or(default.into(), |number| number as u64);
+    let count = |name: &str, default: u32| {
+        args.integer(name)
+            .map_or(default.into(), |number| number as u64)
+    };
     let dirty_percent = count("dirty_percent", DIRTY_PERCENT);
     if dirty_percent > 100 {
-        return refuse(&format!("dirty_percent := {dirty_percent} is out of range: give 0 to 100"));
+        return refuse(&format!(
+            "dirty_percent := {dirty_percent} is out of range: give 0 to 100"
+        ));
     }
     let cold = args.text("cold_path").map(|cold| -> Result<(String, Duration)> {
         // The lake's catalog stores this path, so it must not depend on the working directory.
@@ -90,20 +105,32 @@ pub fn rules(args: &Args) -> Result<Option<TierRules>> {
         Ok((cold.trim_end_matches('/').to_string(), args.seconds("cold_after", Duration::ZERO)?.unwrap_or(COLD_AFTER)))
     });
     let seasons = given.keep_hot.0.iter().map(|(table, text)| {
-        Ok((table.clone(), WarmUpRule::parse(text).map_err(|reason| Error::input(format!("keep_hot: {reason}")))?))
+        Ok((
+            table.clone(),
+            WarmUpRule::parse(text)
+                .map_err(|reason| Error::input(format!("keep_hot: {reason}")))?,
+        ))
     });
-    let temperature = args.seconds("temperature_half_life", SECOND)?.map(|half_life| -> Result<TemperaturePolicy> {
-        let half_life_ms = half_life.as_millis() as i64;
-        let weights = weights(&given.temperature_weights)?;
-        Ok(TemperaturePolicy { half_life_ms, weights, rows: count("temperature_rows", TEMPERATURE_ROWS) })
-    });
+    let temperature = args.seconds("temperature_half_life", SECOND)?.map(
+        |half_life| -> Result<TemperaturePolicy> {
+            let half_life_ms = half_life.as_millis() as i64;
+            let weights = weights(&given.temperature_weights)?;
+            Ok(TemperaturePolicy {
+                half_life_ms,
+                weights,
+                rows: count("temperature_rows", TEMPERATURE_ROWS),
+            })
+        },
+    );
     Ok(Some(TierRules {
         hot,
         cold: cold.transpose()?,
         age_column: given.age_column.clone(),
         warm_up: Pairs(seasons.collect::<Result<_>>()?),
         flush_rows: count("flush_rows", FLUSH_ROWS),
-        flush_interval: args.seconds("flush_interval", SECOND)?.unwrap_or(FLUSH_INTERVAL),
+        flush_interval: args
+            .seconds("flush_interval", SECOND)?
+            .unwrap_or(FLUSH_INTERVAL),
         dirty_ratio: dirty_percent as f64 / 100.0,
         temperature: temperature.transpose()?,
         given,
@@ -114,11 +141,18 @@ pub fn rules(args: &Args) -> Result<Option<TierRules>> {
 fn given(args: &Args) -> Result<Tiers> {
     let text = |name: &str| args.text(name).map(ConfigValue::Plain);
     let in_range = |name: &str, number: i64| {
-        u32::try_from(number)
-            .map_err(|_| Error::input(format!("{name} := {number} is out of range: give 0 to {}", u32::MAX)))
+        u32::try_from(number).map_err(|_| {
+            Error::input(format!(
+                "{name} := {number} is out of range: give 0 to {}",
+                u32::MAX
+            ))
+        })
     };
-    let number =
-        |name: &str| args.integer(name).map(|number| in_range(name, number).map(ConfigValue::Plain)).transpose();
+    let number = |name: &str| {
+        args.integer(name)
+            .map(|number| in_range(name, number).map(ConfigValue::Plain))
+            .transpose()
+    };
     let weights = args.values("temperature_weights").unwrap_or_default().iter().map(|(name, weight)| match weight {
         Value::Integer(weight) => Ok((name.clone(), in_range(name, *weight)?)),
         _ => Err(Error::input("temperature_weights := ... takes whole numbers: {frequency: 6, recency: 4, size: 1}")),
@@ -134,19 +168,31 @@ fn given(args: &Args) -> Result<Tiers> {
         temperature_rows: number("temperature_rows")?,
         temperature_weights: Pairs(weights.collect::<Result<_>>()?),
         age_column: pairs(args, "age_column", "{orders: 'created'}")?,
-        keep_hot: pairs(args, "keep_hot", "{orders: 'every January: year(created) = year(now()) - 1'}")?,
+        keep_hot: pairs(
+            args,
+            "keep_hot",
+            "{orders: 'every January: year(created) = year(now()) - 1'}",
+        )?,
     })
 }
 
 fn weights(given: &Pairs<u32>) -> Result<[f64; 3]> {
     let mut weights = WEIGHTS;
     for (name, weight) in &given.0 {
-        let known = weights.iter_mut().find(|(known, _)| known.eq_ignore_ascii_case(name));
-        let unknown = || Error::input(format!("temperature_weights has no {name}, only frequency, recency and size"));
+        let known = weights
+            .iter_mut()
+            .find(|(known, _)| known.eq_ignore_ascii_case(name));
+        let unknown = || {
+            Error::input(format!(
+                "temperature_weights has no {name}, only frequency, recency and size"
+            ))
+        };
         known.ok_or_else(unknown)?.1 = *weight;
     }
     match weights.map(|(_, weight)| f64::from(weight)) {
-        [0.0, 0.0, _] => Err(Error::input("temperature_weights: frequency and recency can't both be 0")),
+        [0.0, 0.0, _] => Err(Error::input(
+            "temperature_weights: frequency and recency can't both be 0",
+        )),
         weights => Ok(weights),
     }
 }

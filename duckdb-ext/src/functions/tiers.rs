@@ -5,7 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::instance::Instance;
-use maniac_duckdb_host::{Args, Field, Function, Kind, Parameter, Rows, Scan, ScanFunction, ScanPlan, Session};
+use maniac_duckdb_host::{
+    Args, Field, Function, Kind, Parameter, Rows, Scan, ScanFunction, ScanPlan, Session,
+};
 use maniac_mirror::{InventoryTrigger, Mirror};
 use maniac_model::error::{Error, Result};
 use maniac_model::schema::{ColumnType, MirrorTable};
@@ -21,7 +23,11 @@ pub static FLUSH: Function<Instance> = Function {
     name: "maniac_flush",
     description: "Writes a tiered mirror's pending changes to its lake.",
     parameters: &[Parameter::Positional("mirror", Kind::Text)],
-    columns: &[("mirror", Kind::Text), ("version", Kind::Integer), ("snapshot", Kind::Integer)],
+    columns: &[
+        ("mirror", Kind::Text),
+        ("version", Kind::Integer),
+        ("snapshot", Kind::Integer),
+    ],
     is_long: |_, _| true,
     start: flush,
 };
@@ -71,14 +77,20 @@ pub static TEMPERATURE: Function<Instance> = Function {
 pub static PROBING: ScanFunction<Instance> = ScanFunction {
     name: PROBE,
     description: "Counts the columns that a query reads. Returns no rows.",
-    parameters: &[Parameter::Positional("handle", Kind::Integer), Parameter::Positional("column_count", Kind::Integer)],
+    parameters: &[
+        Parameter::Positional("handle", Kind::Integer),
+        Parameter::Positional("column_count", Kind::Integer),
+    ],
     bind: probe,
 };
 
 /// Returns the tiered mirror that a call names, the link between its tiers, and its lake tier.
 fn tiered(instance: &Instance, args: &Args) -> Result<(Arc<Mirror>, Arc<TierLink>, Arc<Mirror>)> {
     let mirror = instance.mirror(&args.text_at(0, "the mirror's name")?)?;
-    let Some((link, lake)) = mirror.tiers().map(|(link, lake)| (link.clone(), lake.clone())) else {
+    let Some((link, lake)) = mirror
+        .tiers()
+        .map(|(link, lake)| (link.clone(), lake.clone()))
+    else {
         let name = &mirror.name;
         return Err(Error::input(format!(
             "mirror {name} has no tiers: attach it with lake := '...' and hot_for := '24 hours'"
@@ -92,9 +104,12 @@ pub fn catch_up(mirror: &Mirror) -> Result<()> {
     mirror.source.catch_up(super::control::DEFAULT_TIMEOUT)?;
     let head = mirror.source.head()?;
     mirror.wait(head, TIMEOUT)?;
-    let Some((link, lake)) = mirror.tiers() else { return Ok(()) };
+    let Some((link, lake)) = mirror.tiers() else {
+        return Ok(());
+    };
     // The hot tier publishes its mappings only between batches, so publish the current ones now.
-    let (mappings, version) = mirror.with_applier(|applier| Ok((applier.mappings().clone(), applier.version())))?;
+    let (mappings, version) =
+        mirror.with_applier(|applier| Ok((applier.mappings().clone(), applier.version())))?;
     link.set_mappings(&mappings, version);
     lake.wait(version, TIMEOUT)?;
     lake.with_pipeline(|pipeline| {
@@ -108,7 +123,9 @@ pub fn catch_up(mirror: &Mirror) -> Result<()> {
 fn flush(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
     let (mirror, link, _) = tiered(instance, args)?;
     catch_up(&mirror)?;
-    let inventory = link.inventory().ok_or_else(|| Error::input("the lake's inventory is not available yet"))?;
+    let inventory = link
+        .inventory()
+        .ok_or_else(|| Error::input("the lake's inventory is not available yet"))?;
     mirror.wait(inventory.version, TIMEOUT)?;
     finish_moves(&mirror)?;
     let row = vec![
@@ -121,29 +138,41 @@ fn flush(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
 
 /// Runs the pending moves of rows into and out of the hot tier. Batches continue between moves.
 pub fn finish_moves(mirror: &Mirror) -> Result<()> {
-    while mirror
-        .with_pipeline(|pipeline| pipeline.sync_tiers().map(|()| maniac_mirror::tiers::has_move(&pipeline.applier)))?
-    {
-    }
+    while mirror.with_pipeline(|pipeline| {
+        pipeline
+            .sync_tiers()
+            .map(|()| maniac_mirror::tiers::has_move(&pipeline.applier))
+    })? {}
     Ok(())
 }
 
 fn tiers(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
     let (mirror, link, _) = tiered(instance, args)?;
-    let mut tables = mirror.with_applier(|applier| Ok(maniac_mirror::tiers::native_parts(applier)))?;
+    let mut tables =
+        mirror.with_applier(|applier| Ok(maniac_mirror::tiers::native_parts(applier)))?;
     tables.sort_by(|one, other| one.0.name.cmp(&other.0.name));
     let (session, inventory, mut rows) = (instance.sessions.lease()?, link.inventory(), Vec::new());
     for (table, parts) in tables {
-        let age = link
-            .rules
-            .age_column
-            .get(&table.name)
-            .filter(|age| table.output_columns().iter().any(|(name, _)| name.eq_ignore_ascii_case(age)));
+        let age = link.rules.age_column.get(&table.name).filter(|age| {
+            table
+                .output_columns()
+                .iter()
+                .any(|(name, _)| name.eq_ignore_ascii_case(age))
+        });
         let native = parts.map_or_else(|| vec![table.name.clone()], Vec::from);
         for (tier, part) in ["hot", "delta"].into_iter().zip(native) {
-            rows.push(row(&table, tier, native_stats(&session, &mirror.target, &table, &part, age)?));
+            rows.push(row(
+                &table,
+                tier,
+                native_stats(&session, &mirror.target, &table, &part, age)?,
+            ));
         }
-        let Some(lake) = inventory.as_ref().and_then(|inventory| inventory.table(&table.source)) else { continue };
+        let Some(lake) = inventory
+            .as_ref()
+            .and_then(|inventory| inventory.table(&table.source))
+        else {
+            continue;
+        };
         let (cold, warm) = cold_and_warm(&link, lake);
         rows.push(row(&table, "warm", file_stats(&warm, Some(lake))));
         rows.extend((!cold.is_empty()).then(|| row(&table, "cold", file_stats(&cold, None))));
@@ -152,8 +181,16 @@ fn tiers(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
 }
 
 /// Divides a table's files into those under the mirror's `cold_path` and the others.
-pub fn cold_and_warm<'t>(link: &TierLink, table: &'t LakeTable) -> (Vec<&'t DataFile>, Vec<&'t DataFile>) {
-    table.files.iter().partition(|file| link.rules.cold.as_ref().is_some_and(|(directory, _)| file.is_in(directory)))
+pub fn cold_and_warm<'t>(
+    link: &TierLink,
+    table: &'t LakeTable,
+) -> (Vec<&'t DataFile>, Vec<&'t DataFile>) {
+    table.files.iter().partition(|file| {
+        link.rules
+            .cold
+            .as_ref()
+            .is_some_and(|(directory, _)| file.is_in(directory))
+    })
 }
 
 /// The values of `maniac_tiers`, from the column `rows` on.
@@ -161,7 +198,10 @@ type TierStats = [Option<i64>; 9];
 
 fn row(table: &MirrorTable, tier: &str, stats: TierStats) -> Vec<Field> {
     let stats = stats.map(|value| value.map_or(Field::Null, Field::Integer));
-    [Field::text(table.name.clone()), Field::text(tier)].into_iter().chain(stats).collect()
+    [Field::text(table.name.clone()), Field::text(tier)]
+        .into_iter()
+        .chain(stats)
+        .collect()
 }
 
 /// Measures a native table. Bytes are uncompressed, and count 8 for each value other than text or a
@@ -174,33 +214,51 @@ fn native_stats(
     age: Option<&str>,
 ) -> Result<TierStats> {
     let columns = table.output_columns();
-    let bytes = columns.iter().map(|(name, data_type)| match data_type.as_str() {
-        "VARCHAR" | "JSON" => sql!("ifnull(sum(strlen({})), 0)", ident(name)),
-        "BLOB" => sql!("ifnull(sum(octet_length({})), 0)", ident(name)),
-        _ => "8 * count(*)".into(),
-    });
-    let key = if table.key_is_rowid { ident(columns[table.output_key_index()].0) } else { "NULL::BIGINT".into() };
-    let age = sql!("epoch_us(TRY_CAST({} AS TIMESTAMP))", age.map_or("NULL".into(), ident));
+    let bytes = columns
+        .iter()
+        .map(|(name, data_type)| match data_type.as_str() {
+            "VARCHAR" | "JSON" => sql!("ifnull(sum(strlen({})), 0)", ident(name)),
+            "BLOB" => sql!("ifnull(sum(octet_length({})), 0)", ident(name)),
+            _ => "8 * count(*)".into(),
+        });
+    let key = if table.key_is_rowid {
+        ident(columns[table.output_key_index()].0)
+    } else {
+        "NULL::BIGINT".into()
+    };
+    let age = sql!(
+        "epoch_us(TRY_CAST({} AS TIMESTAMP))",
+        age.map_or("NULL".into(), ident)
+    );
     let found = session.query(&sql!(
         "SELECT count(*)::VARCHAR, ({})::VARCHAR, NULL::VARCHAR, min({key})::VARCHAR, max({key})::VARCHAR, \
          min({age})::VARCHAR, max({age})::VARCHAR FROM {}",
         bytes.joined(" + "),
         target.table(part)
     ))?;
-    Ok(std::array::from_fn(|index| found.first()?.get(index)?.as_ref()?.parse().ok()))
+    Ok(std::array::from_fn(|index| {
+        found.first()?.get(index)?.as_ref()?.parse().ok()
+    }))
 }
 
 /// Measures lake files. If `table` is given, includes the bytes that were written for it.
 fn file_stats(files: &[&DataFile], table: Option<&LakeTable>) -> TierStats {
-    let sum = |of: fn(&DataFile) -> u64| Some(files.iter().map(|file| of(file)).sum::<u64>() as i64);
-    let (keys, times) = (files.iter().filter_map(|file| file.keys), files.iter().filter_map(|file| file.times));
+    let sum =
+        |of: fn(&DataFile) -> u64| Some(files.iter().map(|file| of(file)).sum::<u64>() as i64);
+    let (keys, times) = (
+        files.iter().filter_map(|file| file.keys),
+        files.iter().filter_map(|file| file.times),
+    );
     [
         sum(DataFile::live),
         sum(|file| file.bytes),
         Some(files.len() as i64),
         keys.clone().map(|(min, _)| min).min(),
         keys.map(|(_, max)| max).max(),
-        times.clone().map(|(oldest, _)| oldest.saturating_mul(1000)).min(),
+        times
+            .clone()
+            .map(|(oldest, _)| oldest.saturating_mul(1000))
+            .min(),
         times.map(|(_, newest)| newest.saturating_mul(1000)).max(),
         table.map(|table| table.written.by_flushes as i64),
         table.map(|table| table.written.by_compactions as i64),
@@ -217,9 +275,20 @@ fn temperature(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
     };
     let (readings, inventory) = (tracker.lock().stats(now_ms()), link.inventory());
     let rows = readings.into_iter().map(
-        move |AccessStats { table, column, slice, reads, changes, last_ms, temperature, is_hot }| {
-            let name =
-                inventory.as_ref().and_then(|inventory| inventory.table(&table)).map(|lake| lake.table.name.clone());
+        move |AccessStats {
+                  table,
+                  column,
+                  slice,
+                  reads,
+                  changes,
+                  last_ms,
+                  temperature,
+                  is_hot,
+              }| {
+            let name = inventory
+                .as_ref()
+                .and_then(|inventory| inventory.table(&table))
+                .map(|lake| lake.table.name.clone());
             let (keys, times) = match slice {
                 Some((TieringKey::Rowid, keys)) => (Some(keys), None),
                 Some((TieringKey::Time(_), (oldest, newest))) => {
@@ -249,15 +318,22 @@ fn temperature(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
 const MAX_COLUMNS: i64 = 1 << 16;
 
 fn probe(instance: &Arc<Instance>, args: &Args) -> Result<ScanPlan> {
-    let count = args.integer_at(1).filter(|count| (1..=MAX_COLUMNS).contains(count));
+    let count = args
+        .integer_at(1)
+        .filter(|count| (1..=MAX_COLUMNS).contains(count));
     let count = count.ok_or_else(|| Error::input(format!("{PROBE} is an internal function")))?;
-    let reads = args.integer_at(0).and_then(|number| instance.handles.get::<ReadCounter>(number)).unwrap_or_default();
+    let reads = args
+        .integer_at(0)
+        .and_then(|number| instance.handles.get::<ReadCounter>(number))
+        .unwrap_or_default();
     let start = move |projection: &[usize]| {
         reads.count_query(projection);
         Ok(Scan::new(1, || Box::new(|_, _| Ok(0))))
     };
     Ok(ScanPlan {
-        columns: (0..count).map(|index| (format!("c{index}"), ColumnType::Varchar)).collect(),
+        columns: (0..count)
+            .map(|index| (format!("c{index}"), ColumnType::Varchar))
+            .collect(),
         start: Box::new(start),
     })
 }

@@ -58,7 +58,10 @@ fn exact_snapshot(instance: &Arc<Instance>, name: &str, at: &str) -> Result<i64>
         || match mirror.source.pending(applied, 1) {
             Ok((0, _)) => true,
             Ok((_, Some(_))) => {
-                let next = mirror.source.commits(applied, Arc::new(|_, _| false))?.next(&mut |_, _, _| false)?;
+                let next = mirror
+                    .source
+                    .commits(applied, Arc::new(|_, _| false))?
+                    .next(&mut |_, _, _| false)?;
                 next.is_none_or(|commit| commit.version > version)
             }
             _ => false,
@@ -74,10 +77,16 @@ fn exact_snapshot(instance: &Arc<Instance>, name: &str, at: &str) -> Result<i64>
 fn query_at(instance: &Arc<Instance>, args: &Args) -> Result<Box<dyn BoundQuery>> {
     let mirror = instance.mirror(&args.text_at(0, "the mirror's name")?)?;
     let sql = args.text_at(1, "the query")?;
-    let version_ref =
-        args.text("at").ok_or_else(|| Error::input("at is required: give a version, a time in UTC or a tag"))?;
+    let version_ref = args
+        .text("at")
+        .ok_or_else(|| Error::input("at is required: give a version, a time in UTC or a tag"))?;
     let at = mirror.source.resolve(&version_ref)?;
-    Ok(Box::new(PastQuery { sessions: instance.sessions.clone(), mirror, sql, at }))
+    Ok(Box::new(PastQuery {
+        sessions: instance.sessions.clone(),
+        mirror,
+        sql,
+        at,
+    }))
 }
 
 /// Returns the latest snapshot at or before `version`, and the version that it shows. That is an
@@ -101,7 +110,9 @@ fn snapshot_of(instance: &Instance, mirror: &Mirror, version: i64) -> Result<(i6
         own_snapshot_filter(&mirror.target, &identity, info),
     ))?;
     let number = |text: &Option<String>| text.as_ref().and_then(|text| text.parse::<i64>().ok());
-    let Some((Some(snapshot), Some(applied))) = rows.first().map(|row| (number(&row[0]), number(&row[1]))) else {
+    let Some((Some(snapshot), Some(applied))) =
+        rows.first().map(|row| (number(&row[0]), number(&row[1])))
+    else {
         return Err(Error::not_found(format!(
             "no snapshot of {} shows version {version} or an earlier one of mirror {}: it was not mirrored yet, or its \
              snapshots have expired. Use maniac_query_at",
@@ -109,7 +120,14 @@ fn snapshot_of(instance: &Instance, mirror: &Mirror, version: i64) -> Result<(i6
         )));
     };
     // A snapshot from before a resync may show a version that the restored store has replaced.
-    match number(&rows[0][2]).map(|time| mirror.source.find_commit(Version(applied as u64), Some(time))).transpose()? {
+    match number(&rows[0][2])
+        .map(|time| {
+            mirror
+                .source
+                .find_commit(Version(applied as u64), Some(time))
+        })
+        .transpose()?
+    {
         Some(maniac_base::Presence::Absent { common }) if (common.0 as i64) < applied => {
             snapshot_of(instance, mirror, common.0 as i64)
         }

@@ -13,11 +13,18 @@ pub static FLAGS: Function<Instance> = Function {
     columns: &[("byte", Kind::Integer), ("is_set", Kind::Boolean)],
     is_long: |_, _| false,
     start: |_, args| {
-        let Some(caller) = args.caller else { return Ok(Box::new(std::iter::empty())) };
-        let flags = caller
-            .flag_offsets()
-            .filter_map(move |offset| Some((offset, caller.byte_at(offset).filter(|byte| *byte <= 1)?)));
-        Ok(Box::new(flags.map(|(offset, flag)| Ok(vec![Field::Integer(offset as i64), Field::Boolean(flag == 1)]))))
+        let Some(caller) = args.caller else {
+            return Ok(Box::new(std::iter::empty()));
+        };
+        let flags = caller.flag_offsets().filter_map(move |offset| {
+            Some((offset, caller.byte_at(offset).filter(|byte| *byte <= 1)?))
+        });
+        Ok(Box::new(flags.map(|(offset, flag)| {
+            Ok(vec![
+                Field::Integer(offset as i64),
+                Field::Boolean(flag == 1),
+            ])
+        })))
     },
 };
 
@@ -39,5 +46,9 @@ fn locate_flag(instance: &Instance) -> Result<Option<usize>> {
     let cleared = session.query("SELECT byte::VARCHAR FROM _maniac_flags() WHERE NOT is_set");
     let cleared = session.run("ROLLBACK").and(cleared)?;
     flags.retain(|flag| cleared.contains(flag));
-    Ok(if let [Some(offset)] = flags.concat().as_slice() { offset.parse().ok() } else { None })
+    Ok(if let [Some(offset)] = flags.concat().as_slice() {
+        offset.parse().ok()
+    } else {
+        None
+    })
 }

@@ -24,13 +24,37 @@ pub static VERIFY: Function<Instance> = Function {
 };
 
 fn verify(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
-    let (mirror, mut rows) = (instance.mirror(&args.text_at(0, "the mirror's name")?)?, Vec::new());
+    let (mirror, mut rows) = (
+        instance.mirror(&args.text_at(0, "the mirror's name")?)?,
+        Vec::new(),
+    );
     // The lake tier comes first, because the hot tier reads it.
-    for tier in mirror.tiers().map(|(_, lake)| lake).into_iter().chain([&mirror]) {
-        rows.extend(maniac_mirror::verify(tier)?.into_iter().map(|Verified { name, version, rows, result }| {
-            let (version, rows) = (Field::Integer(version.0 as i64), rows.map_or(Field::Null, Field::Integer));
-            Ok(vec![Field::text(tier.target.catalog.clone()), Field::text(name), version, rows, Field::text(result)])
-        }));
+    for tier in mirror
+        .tiers()
+        .map(|(_, lake)| lake)
+        .into_iter()
+        .chain([&mirror])
+    {
+        rows.extend(maniac_mirror::verify(tier)?.into_iter().map(
+            |Verified {
+                 name,
+                 version,
+                 rows,
+                 result,
+             }| {
+                let (version, rows) = (
+                    Field::Integer(version.0 as i64),
+                    rows.map_or(Field::Null, Field::Integer),
+                );
+                Ok(vec![
+                    Field::text(tier.target.catalog.clone()),
+                    Field::text(name),
+                    version,
+                    rows,
+                    Field::text(result),
+                ])
+            },
+        ));
     }
     Ok(Box::new(rows.into_iter()))
 }

@@ -37,7 +37,9 @@ fn views(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
                    sql: String,
                    version: Option<Version>,
                    counts: Option<[u64; 2]>| {
-            let count = |index: usize| counts.map_or(Field::Null, |counts| Field::Integer(counts[index] as i64));
+            let count = |index: usize| {
+                counts.map_or(Field::Null, |counts| Field::Integer(counts[index] as i64))
+            };
             vec![
                 Field::text(mirror.name.clone()),
                 Field::text(view),
@@ -54,10 +56,18 @@ fn views(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
         let current = report.complete.max(report.applied);
         rows.extend(report.views.into_iter().map(|view| {
             let version = view.reason.is_none().then_some(current);
-            row(view.name, ("source", None), view.reason, view.sql, version, None)
+            row(
+                view.name,
+                ("source", None),
+                view.reason,
+                view.sql,
+                version,
+                None,
+            )
         }));
         rows.extend(report.materialized_views.into_iter().map(|view| {
-            let version = (view.is_live && !view.is_awaiting_rows).then(|| view.version.unwrap_or(current));
+            let version =
+                (view.is_live && !view.is_awaiting_rows).then(|| view.version.unwrap_or(current));
             let counts = Some([view.incremental_updates, view.recomputations]);
             row(
                 view.name,

@@ -14,7 +14,14 @@ const DATE: &str = "%Y-%m-%d";
 /// The start of 1970 in milliseconds since Julian day 0, in which SQLite counts time.
 const UNIX_EPOCH: i64 = 210_866_760_000_000;
 
-pub const NAMES: [&str; 6] = ["date", "time", "datetime", "strftime", "unixepoch", "julianday"];
+pub const NAMES: [&str; 6] = [
+    "date",
+    "time",
+    "datetime",
+    "strftime",
+    "unixepoch",
+    "julianday",
+];
 
 /// Translates a function in `NAMES`, if both systems compute it alike.
 pub fn call(name: &str, arguments: &[Value], routed: Option<&Query>) -> Option<Value> {
@@ -34,20 +41,36 @@ pub fn call(name: &str, arguments: &[Value], routed: Option<&Query>) -> Option<V
         && modifiers.is_empty()
         && !is_now(time)
         && routed.is_none_or(|query| query.rounds_to_milliseconds);
-    let time = if rounds { to_milliseconds(time, truncates) } else { evaluate(format, time, modifiers, truncates) }?;
-    let seconds = || sql!("(epoch_ms(date_trunc('second', {})) // 1000)", checked(&sql!("CAST({time} AS TIMESTAMP)")));
-    let is_portable =
-        format.split('%').skip(1).all(|rest| rest.starts_with(['Y', 'm', 'd', 'H', 'M', 'S', 'j', 'w', 'W']));
+    let time = if rounds {
+        to_milliseconds(time, truncates)
+    } else {
+        evaluate(format, time, modifiers, truncates)
+    }?;
+    let seconds = || {
+        sql!(
+            "(epoch_ms(date_trunc('second', {})) // 1000)",
+            checked(&sql!("CAST({time} AS TIMESTAMP)"))
+        )
+    };
+    let is_portable = format
+        .split('%')
+        .skip(1)
+        .all(|rest| rest.starts_with(['Y', 'm', 'd', 'H', 'M', 'S', 'j', 'w', 'W']));
     Some(match (name, format) {
         (_, DATE) => Value::new(Class::Time(TimeFormat::DATE), sql!("CAST({time} AS DATE)")),
-        ("datetime", _) => {
-            Value::new(Class::Time(TimeFormat::SECONDS), sql!("date_trunc('second', CAST({time} AS TIMESTAMP))"))
-        }
+        ("datetime", _) => Value::new(
+            Class::Time(TimeFormat::SECONDS),
+            sql!("date_trunc('second', CAST({time} AS TIMESTAMP))"),
+        ),
         ("unixepoch", _) => Value::new(Class::Integer, seconds()),
         (_, "%s") => Value::new(Class::Text, sql!("CAST({} AS VARCHAR)", seconds())),
-        ("julianday", _) => {
-            Value::new(Class::Real, sql!("(CAST(epoch_ms({}) + {UNIX_EPOCH} AS DOUBLE) / 86400000)", checked(&time)))
-        }
+        ("julianday", _) => Value::new(
+            Class::Real,
+            sql!(
+                "(CAST(epoch_ms({}) + {UNIX_EPOCH} AS DOUBLE) / 86400000)",
+                checked(&time)
+            ),
+        ),
         _ if is_portable && !format.is_empty() => {
             Value::new(Class::Text, sql!("strftime({time}, {})", literal(format)))
         }
@@ -57,7 +80,10 @@ pub fn call(name: &str, arguments: &[Value], routed: Option<&Query>) -> Option<V
 
 /// Returns true for `'now'` in a view. In a routed query, SQLite reads the clock.
 fn is_now(time: &Value) -> bool {
-    !time.is_routed && time.constant_text().is_some_and(|text| text.eq_ignore_ascii_case("now"))
+    !time.is_routed
+        && time
+            .constant_text()
+            .is_some_and(|text| text.eq_ignore_ascii_case("now"))
 }
 
 /// Returns a DATE or a TIMESTAMP that agrees with SQLite's time in the fields of `format`.
@@ -70,13 +96,19 @@ fn evaluate(format: &str, time: &Value, modifiers: &[Value], truncates: bool) ->
             (sql.clone(), true, steps)
         }
         (Class::Time(format), steps) => (sql.clone(), format.has_fraction(), steps),
-        (Class::Integer, [first, steps @ ..]) if is_epoch(first) => {
-            (range_check(time)(&sql!("make_timestamp({sql} * 1000000)")), false, steps)
-        }
+        (Class::Integer, [first, steps @ ..]) if is_epoch(first) => (
+            range_check(time)(&sql!("make_timestamp({sql} * 1000000)")),
+            false,
+            steps,
+        ),
         (Class::Real | Class::Numeric, [first, steps @ ..]) if is_epoch(first) => {
             let julian = sql!("CAST(trunc({sql} * 1000 + {UNIX_EPOCH} + 0.5) AS BIGINT)");
             // Older versions may lose a millisecond when they add months to a time with a fraction.
-            (range_check(time)(&sql!("make_timestamp(({julian} - {UNIX_EPOCH}) * 1000)")), !steps.is_empty(), steps)
+            (
+                range_check(time)(&sql!("make_timestamp(({julian} - {UNIX_EPOCH}) * 1000)")),
+                !steps.is_empty(),
+                steps,
+            )
         }
         (Class::Text | Class::Json, steps) if !sql.to_ascii_lowercase().contains("'now'") => {
             (parse(&time.text().ok()?, is_routed), true, steps)
@@ -93,48 +125,74 @@ fn evaluate(format: &str, time: &Value, modifiers: &[Value], truncates: bool) ->
             _ if truncates && !matches!(time.class, Class::Text | Class::Json) => Sql::default(),
             _ if steps.first().and_then(start_of).is_some() => ends_day,
             _ if format == "%s"
-                || !steps.is_empty() && (format.contains(['H', 'M', 'S']) || steps.iter().any(shifts_clock)) =>
+                || !steps.is_empty()
+                    && (format.contains(['H', 'M', 'S']) || steps.iter().any(shifts_clock)) =>
             {
                 sql!("microsecond({parsed}) % 1000000 >= {limit}")
             }
             _ => ends_day,
         };
         if !may_round.is_empty() {
-            parsed = guard::unless(&may_round, "SQLite may round a fraction of a second", &parsed);
+            parsed = guard::unless(
+                &may_round,
+                "SQLite may round a fraction of a second",
+                &parsed,
+            );
         }
     }
-    steps.iter().try_fold(parsed, |time, step| modified(&time, step))
+    steps
+        .iter()
+        .try_fold(parsed, |time, step| modified(&time, step))
 }
 
 /// Rounds a time with the floating-point operations of SQLite's `computeJD`.
 fn to_milliseconds(time: &Value, truncates: bool) -> Option<Sql> {
     let time = match time.class {
         Class::Time(format) if !format.has_fraction() => return Some(time.sql.clone()),
-        Class::Time(_) | Class::Instant | Class::Ordered(ColumnType::Date | ColumnType::Timestamp) => time.sql.clone(),
+        Class::Time(_)
+        | Class::Instant
+        | Class::Ordered(ColumnType::Date | ColumnType::Timestamp) => time.sql.clone(),
         Class::Text | Class::Json if !time.is_routed => parse(&time.text().ok()?, false),
         Class::Text | Class::Json => {
             let text = time.text().ok()?;
             let is_finer = sql!("strlen({text}) > {}", "YYYY-MM-DD HH:MM:SS.SSSSSS".len());
-            guard::unless(&is_finer, "SQLite may round a fraction of a second", &parse(&text, true))
+            guard::unless(
+                &is_finer,
+                "SQLite may round a fraction of a second",
+                &parse(&text, true),
+            )
         }
         _ => return None,
     };
     let limit = if truncates { 999_000 } else { 999_999 };
     let fraction = sql!("CAST(least(microsecond({time}) % 1000000, {limit}) AS DOUBLE) / 1000000");
     let milliseconds = sql!("CAST(trunc((second({time}) + {fraction}) * 1000 + 0.5) AS BIGINT)");
-    Some(sql!("make_timestamp(epoch_us({time}) - microsecond({time}) + {milliseconds} * 1000)"))
+    Some(sql!(
+        "make_timestamp(epoch_us({time}) - microsecond({time}) + {milliseconds} * 1000)"
+    ))
 }
 
 fn range_check(time: &Value) -> fn(&Sql) -> Sql {
-    if time.is_routed { within_years } else { view_clock::within_years }
+    if time.is_routed {
+        within_years
+    } else {
+        view_clock::within_years
+    }
 }
 
 fn shifts_clock(modifier: &Value) -> bool {
-    modifier.constant_text().is_none_or(|text| ["hour", "minute", "second"].iter().any(|unit| text.contains(unit)))
+    modifier.constant_text().is_none_or(|text| {
+        ["hour", "minute", "second"]
+            .iter()
+            .any(|unit| text.contains(unit))
+    })
 }
 
 fn start_of(modifier: &Value) -> Option<&str> {
-    modifier.constant_text()?.strip_prefix("start of ").filter(|unit| ["day", "month", "year"].contains(unit))
+    modifier
+        .constant_text()?
+        .strip_prefix("start of ")
+        .filter(|unit| ["day", "month", "year"].contains(unit))
 }
 
 /// A view must also work without the extension.
@@ -155,7 +213,11 @@ fn modified(time: &Sql, modifier: &Value) -> Option<Sql> {
     if let Some(text) = modifier.constant_text().filter(|_| !modifier.is_routed) {
         return view_clock::modified(time, text);
     }
-    let text = modifier.text().ok().filter(|_| modifier.constant_text().is_none_or(|text| modify(0, text).is_ok()))?;
+    let text = modifier.text().ok().filter(|_| {
+        modifier
+            .constant_text()
+            .is_none_or(|text| modify(0, text).is_ok())
+    })?;
     Some(sql!("make_timestamp({MODIFY}(epoch_us({time}), {text}))"))
 }
 

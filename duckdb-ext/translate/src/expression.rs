@@ -15,7 +15,10 @@ use crate::{guard, json_function};
 impl Scope<'_> {
     pub fn value(&self, expression: &Expr<'_>) -> Outcome<Value> {
         match self.result(expression)? {
-            Value { class: Class::Incomplete, .. } => Err(Untranslatable(format!(
+            Value {
+                class: Class::Incomplete,
+                ..
+            } => Err(Untranslatable(format!(
                 "it computes with {expression}, some of whose values are NULL in the mirror: see {REJECTS_TABLE}"
             ))),
             value => Ok(value),
@@ -24,23 +27,46 @@ impl Scope<'_> {
 
     /// Translates an expression that a query returns unchanged.
     pub fn result(&self, expression: &Expr<'_>) -> Outcome<Value> {
-        let translate = || self.grouping_key(expression).map_or_else(|| self.translate(expression), Ok);
+        let translate = || {
+            self.grouping_key(expression)
+                .map_or_else(|| self.translate(expression), Ok)
+        };
         let value = self.budget.nested(translate, Value::size)?;
-        Ok(Value { is_routed: self.is_routed(), ..value })
+        Ok(Value {
+            is_routed: self.is_routed(),
+            ..value
+        })
     }
 
     /// Returns the key of GROUP BY that an expression repeats.
     fn grouping_key(&self, expression: &Expr<'_>) -> Option<Value> {
-        let grouping = self.grouping.filter(|grouping| self.is_routed() && !grouping.keys.is_empty())?;
-        let value = Scope { grouping: None, ..*self }.translate(expression).ok()?;
-        grouping.keys.contains(&value.sql).then(|| value.without_flag())
+        let grouping = self
+            .grouping
+            .filter(|grouping| self.is_routed() && !grouping.keys.is_empty())?;
+        let value = Scope {
+            grouping: None,
+            ..*self
+        }
+        .translate(expression)
+        .ok()?;
+        grouping
+            .keys
+            .contains(&value.sql)
+            .then(|| value.without_flag())
     }
 
     /// Translates the operand of a function or operator that may return a text. SQLite would pass
     /// its COLLATE clause on to the result. Such an operand has no affinity.
     pub fn operand(&self, expression: &Expr<'_>) -> Outcome<Value> {
-        let value = Value { affinity: None, ..self.value(expression)? };
-        if value.has_collate_clause { Err("it has COLLATE inside of an expression".into()) } else { Ok(value) }
+        let value = Value {
+            affinity: None,
+            ..self.value(expression)?
+        };
+        if value.has_collate_clause {
+            Err("it has COLLATE inside of an expression".into())
+        } else {
+            Ok(value)
+        }
     }
 
     fn translate(&self, expression: &Expr<'_>) -> Outcome<Value> {
@@ -51,76 +77,160 @@ impl Scope<'_> {
             Expr::Literal(Literal::CurrentTimestamp) => self.call("datetime", None, &[], None),
             Expr::Literal(token) => Value::of_constant(constant(token).ok_or_else(unsupported)?),
             Expr::Variable(number) => {
-                let parameter = || self.routed?.parameters.get(number.parse::<usize>().ok()?.checked_sub(1)?);
+                let parameter = || {
+                    self.routed?
+                        .parameters
+                        .get(number.parse::<usize>().ok()?.checked_sub(1)?)
+                };
                 Value::of_constant(parameter().ok_or_else(unsupported)?.value().into_owned())
             }
             Expr::Id(name) => self.column(None, name.0),
-            Expr::Qualified(table, name) | Expr::DoublyQualified(_, table, name) => self.column(Some(table.0), name.0),
+            Expr::Qualified(table, name) | Expr::DoublyQualified(_, table, name) => {
+                self.column(Some(table.0), name.0)
+            }
             Expr::Parenthesized(inner) if inner.len() == 1 => self.value(&inner[0]),
             Expr::Collate(inner, name) => {
                 let collation = Some(Collation::named(&unquote(name)));
-                Ok(Value { collation, has_collate_clause: true, ..self.value(inner)? })
+                Ok(Value {
+                    collation,
+                    has_collate_clause: true,
+                    ..self.value(inner)?
+                })
             }
-            Expr::Unary(UnaryOperator::Positive, inner) => Ok(Value { affinity: None, ..self.value(inner)? }),
-            Expr::Unary(UnaryOperator::Not, inner) => Ok(predicate(true, &self.value(inner)?.condition()?)),
+            Expr::Unary(UnaryOperator::Positive, inner) => Ok(Value {
+                affinity: None,
+                ..self.value(inner)?
+            }),
+            Expr::Unary(UnaryOperator::Not, inner) => {
+                Ok(predicate(true, &self.value(inner)?.condition()?))
+            }
             Expr::Unary(UnaryOperator::Negative, inner) => match self.value(inner)? {
-                Value { constant: Some(Constant::Integer(number @ 0..)), .. } => {
-                    Value::of_constant(Constant::Integer(-number))
-                }
+                Value {
+                    constant: Some(Constant::Integer(number @ 0..)),
+                    ..
+                } => Value::of_constant(Constant::Integer(-number)),
                 value => arithmetic(&Value::of_constant(Constant::Integer(0))?, "-", &value),
             },
-            Expr::IsNull(inner) | Expr::NotNull(inner) => {
-                Ok(predicate(matches!(expression, Expr::NotNull(_)), &sql!("{} IS NULL", self.value(inner)?.sql)))
+            Expr::IsNull(inner) | Expr::NotNull(inner) => Ok(predicate(
+                matches!(expression, Expr::NotNull(_)),
+                &sql!("{} IS NULL", self.value(inner)?.sql),
+            )),
+            Expr::Binary(left, operator, right) => {
+                self.binary(left, *operator, right)?.ok_or_else(unsupported)
             }
-            Expr::Binary(left, operator, right) => self.binary(left, *operator, right)?.ok_or_else(unsupported),
-            Expr::Between { lhs, not, start, end } => {
-                Ok(predicate(*not, &sql!("{} AND {}", self.compare(lhs, ">=", start)?, self.compare(lhs, "<=", end)?)))
-            }
-            Expr::InList { lhs, not, rhs } => Ok(predicate(*not, &self.in_list(lhs, rhs.unwrap_or_default())?)),
+            Expr::Between {
+                lhs,
+                not,
+                start,
+                end,
+            } => Ok(predicate(
+                *not,
+                &sql!(
+                    "{} AND {}",
+                    self.compare(lhs, ">=", start)?,
+                    self.compare(lhs, "<=", end)?
+                ),
+            )),
+            Expr::InList { lhs, not, rhs } => Ok(predicate(
+                *not,
+                &self.in_list(lhs, rhs.unwrap_or_default())?,
+            )),
             Expr::InSelect { lhs, not, rhs } => {
                 let (column, from) = self.single_column(rhs, Role::Table)?;
                 let (left, right) = self.value(lhs)?.compared_with(&column)?;
-                Ok(predicate(*not, &sql!("{left} IN (SELECT {right} FROM {from})")))
+                Ok(predicate(
+                    *not,
+                    &sql!("{left} IN (SELECT {right} FROM {from})"),
+                ))
             }
-            Expr::Exists(query) => Ok(predicate(false, &sql!("EXISTS {}", self.query(query, Role::Exists)?.sql))),
+            Expr::Exists(query) => Ok(predicate(
+                false,
+                &sql!("EXISTS {}", self.query(query, Role::Exists)?.sql),
+            )),
             Expr::Subquery(query) => {
                 let (column, from) = self.single_column(query, Role::Scalar)?;
                 let sql = sql!("(SELECT {} FROM {from})", column.sql);
-                Ok(Value { sql, collation: None, has_collate_clause: false, ..column.without_flag() })
+                Ok(Value {
+                    sql,
+                    collation: None,
+                    has_collate_clause: false,
+                    ..column.without_flag()
+                })
             }
-            Expr::Like { lhs, not, op, rhs, escape } => {
-                Ok(predicate(*not, &self.matches(lhs, *op, rhs, *escape)?.ok_or_else(unsupported)?))
+            Expr::Like {
+                lhs,
+                not,
+                op,
+                rhs,
+                escape,
+            } => Ok(predicate(
+                *not,
+                &self
+                    .matches(lhs, *op, rhs, *escape)?
+                    .ok_or_else(unsupported)?,
+            )),
+            Expr::Case {
+                base,
+                when_then_pairs,
+                else_expr,
+            } => self.case(*base, when_then_pairs, *else_expr),
+            Expr::Cast {
+                expr,
+                type_name: Some(to),
+            } => cast(&self.value(expr)?, to.name),
+            Expr::FunctionCall {
+                name,
+                distinctness,
+                args,
+                order_by: None,
+                filter_over,
+            } => self.call(
+                name.0,
+                *distinctness,
+                args.unwrap_or_default(),
+                filter_over.as_ref(),
+            ),
+            Expr::FunctionCallStar { name, filter_over } => {
+                self.call(name.0, None, &[], filter_over.as_ref())
             }
-            Expr::Case { base, when_then_pairs, else_expr } => self.case(*base, when_then_pairs, *else_expr),
-            Expr::Cast { expr, type_name: Some(to) } => cast(&self.value(expr)?, to.name),
-            Expr::FunctionCall { name, distinctness, args, order_by: None, filter_over } => {
-                self.call(name.0, *distinctness, args.unwrap_or_default(), filter_over.as_ref())
-            }
-            Expr::FunctionCallStar { name, filter_over } => self.call(name.0, None, &[], filter_over.as_ref()),
             _ => Err(unsupported()),
         }
     }
 
     fn column(&self, table: Option<&str>, name: &str) -> Outcome<Value> {
-        self.resolve(table.map(unquote).as_deref(), &unquote(name)).unwrap_or_else(|| {
-            match name.to_ascii_lowercase().as_str() {
-                word @ ("true" | "false") if table.is_none() => {
-                    Ok(Value::new(Class::Boolean, sql!("{}", word == "true")))
+        self.resolve(table.map(unquote).as_deref(), &unquote(name))
+            .unwrap_or_else(|| {
+                match name.to_ascii_lowercase().as_str() {
+                    word @ ("true" | "false") if table.is_none() => {
+                        Ok(Value::new(Class::Boolean, sql!("{}", word == "true")))
+                    }
+                    // SQLite reads it as an outer column in an aggregate, or as a string in a view.
+                    _ if self.is_routed() => Err(Untranslatable(format!(
+                        "it has no exact translation of this reference to {name}"
+                    ))),
+                    _ => Err(Untranslatable(format!(
+                        "it reads the column {name}, which does not exist"
+                    ))),
                 }
-                // SQLite reads it as an outer column in an aggregate, or as a string in a view.
-                _ if self.is_routed() => {
-                    Err(Untranslatable(format!("it has no exact translation of this reference to {name}")))
-                }
-                _ => Err(Untranslatable(format!("it reads the column {name}, which does not exist"))),
-            }
-        })
+            })
     }
 
-    fn binary(&self, left: &Expr<'_>, operator: Operator, right: &Expr<'_>) -> Outcome<Option<Value>> {
-        let compare = |sign| self.compare(left, sign, right).map(|sql| predicate(false, &sql));
+    fn binary(
+        &self,
+        left: &Expr<'_>,
+        operator: Operator,
+        right: &Expr<'_>,
+    ) -> Outcome<Option<Value>> {
+        let compare = |sign| {
+            self.compare(left, sign, right)
+                .map(|sql| predicate(false, &sql))
+        };
         let compute = |sign| arithmetic(&self.value(left)?, sign, &self.value(right)?);
         let join = |class, convert: fn(&Value) -> Outcome<Sql>, sign: &'static str| {
-            let (left, right) = (convert(&self.operand(left)?)?, convert(&self.operand(right)?)?);
+            let (left, right) = (
+                convert(&self.operand(left)?)?,
+                convert(&self.operand(right)?)?,
+            );
             Ok(Value::new(class, sql!("({left} {sign} {right})")))
         };
         match operator {
@@ -151,7 +261,10 @@ impl Scope<'_> {
             Operator::Concat => join(Class::Text, Value::text, "||"),
             Operator::ArrowRightShift => {
                 self.require_builtin("->>")?;
-                return Ok(json_function::call("->>", &[self.operand(left)?, self.operand(right)?]));
+                return Ok(json_function::call(
+                    "->>",
+                    &[self.operand(left)?, self.operand(right)?],
+                ));
             }
             _ => return Ok(None),
         }
@@ -164,11 +277,17 @@ impl Scope<'_> {
 
     fn in_list(&self, left: &Expr<'_>, items: &[Expr<'_>]) -> Outcome<Sql> {
         let left = self.value(left)?;
-        let items =
-            items.iter().map(|item| self.operand(item)?.with_affinity_of(&left)).collect::<Outcome<Vec<_>>>()?;
+        let items = items
+            .iter()
+            .map(|item| self.operand(item)?.with_affinity_of(&left))
+            .collect::<Outcome<Vec<_>>>()?;
         let class = common_class(items.iter().chain([&left]))?;
         let key = |value: &Value| value.collated(class, left.collation.as_ref());
-        Ok(if items.is_empty() { "false".into() } else { sql!("{} IN ({})", key(&left)?, list(&items, key)?) })
+        Ok(if items.is_empty() {
+            "false".into()
+        } else {
+            sql!("{} IN ({})", key(&left)?, list(&items, key)?)
+        })
     }
 
     fn single_column(&self, query: &Select<'_>, role: Role) -> Outcome<(Value, Sql)> {
@@ -186,22 +305,34 @@ impl Scope<'_> {
         pattern: &Expr<'_>,
         escape: Option<&Expr<'_>>,
     ) -> Outcome<Option<Sql>> {
-        self.require_builtin(if operator == LikeOperator::Glob { "glob" } else { "like" })?;
+        self.require_builtin(if operator == LikeOperator::Glob {
+            "glob"
+        } else {
+            "like"
+        })?;
         let pattern = self.value(pattern)?;
         let (left, right) = (self.value(text)?.text()?, pattern.text()?);
-        let like = sql!("{} LIKE {}", ascii_lower(&left, self.is_routed()), ascii_lower(&right, self.is_routed()));
+        let like = sql!(
+            "{} LIKE {}",
+            ascii_lower(&left, self.is_routed()),
+            ascii_lower(&right, self.is_routed())
+        );
         let escape = escape.map(|escape| self.value(escape)).transpose()?;
-        Ok(match (operator, escape.as_ref().map(Value::constant_text)) {
-            (LikeOperator::Like, None) => Some(like),
-            (LikeOperator::Like, Some(Some(escape))) if escape.len() == 1 && "\\!#^|/$@~".contains(escape) => {
-                Some(sql!("{like} ESCAPE {}", literal(escape)))
-            }
-            (LikeOperator::Glob, None) => pattern
-                .constant_text()
-                .filter(|pattern| !pattern.contains(['?', '[', '\\']))
-                .map(|_| sql!("{left} GLOB {right}")),
-            _ => None,
-        })
+        Ok(
+            match (operator, escape.as_ref().map(Value::constant_text)) {
+                (LikeOperator::Like, None) => Some(like),
+                (LikeOperator::Like, Some(Some(escape)))
+                    if escape.len() == 1 && "\\!#^|/$@~".contains(escape) =>
+                {
+                    Some(sql!("{like} ESCAPE {}", literal(escape)))
+                }
+                (LikeOperator::Glob, None) => pattern
+                    .constant_text()
+                    .filter(|pattern| !pattern.contains(['?', '[', '\\']))
+                    .map(|_| sql!("{left} GLOB {right}")),
+                _ => None,
+            },
+        )
     }
 
     fn case(
@@ -211,7 +342,9 @@ impl Scope<'_> {
         default: Option<&Expr<'_>>,
     ) -> Outcome<Value> {
         let results = branches.iter().map(|(_, result)| result).chain(default);
-        let results = results.map(|result| self.operand(result)).collect::<Outcome<Vec<_>>>()?;
+        let results = results
+            .map(|result| self.operand(result))
+            .collect::<Outcome<Vec<_>>>()?;
         let conditions = branches.iter().map(|(when, _)| match base {
             Some(base) => self.compare(base, "=", when),
             None => self.value(when)?.condition(),
@@ -231,13 +364,22 @@ pub fn unsigned(expression: &Expr<'_>) -> Option<u32> {
 }
 
 fn predicate(is_negated: bool, sql: &Sql) -> Value {
-    Value::new(Class::Boolean, if is_negated { sql!("(NOT ({sql}))") } else { sql!("({sql})") })
+    Value::new(
+        Class::Boolean,
+        if is_negated {
+            sql!("(NOT ({sql}))")
+        } else {
+            sql!("({sql})")
+        },
+    )
 }
 
 fn constant(token: &Literal<'_>) -> Option<Constant> {
     match token {
         Literal::Null => Some(Constant::Null),
-        Literal::Numeric(text) if text.contains(['.', 'e', 'E']) => text.parse().ok().map(Constant::Real),
+        Literal::Numeric(text) if text.contains(['.', 'e', 'E']) => {
+            text.parse().ok().map(Constant::Real)
+        }
         Literal::Numeric(text) => text.parse().ok().map(Constant::Integer),
         Literal::String(text) => Some(Constant::text(&unquote(text)).into_owned()),
         _ => None,
@@ -256,27 +398,36 @@ fn coerced(value: &Value) -> Outcome<Value> {
         None if !value.is_routed && value.collation.is_some() => return value.number(),
         None => Value::new(Class::Integer, sql!("{}({})", number::INTEGER, value.sql)),
     };
-    Ok(Value { is_routed: value.is_routed, ..number })
+    Ok(Value {
+        is_routed: value.is_routed,
+        ..number
+    })
 }
 
 /// Integers divide without a fraction, and a division by zero is NULL.
 fn arithmetic(left: &Value, sign: &'static str, right: &Value) -> Outcome<Value> {
     let (left, right, is_routed) = (coerced(left)?, coerced(right)?, right.is_routed);
-    let class =
-        if [left.class, right.class].contains(&Class::Real) { Class::Real } else { left.class.union(right.class)? };
+    let class = if [left.class, right.class].contains(&Class::Real) {
+        Class::Real
+    } else {
+        left.class.union(right.class)?
+    };
     let (x, y) = (left.as_class(class), right.as_class(class));
     let are_integers = || sql!("({} AND {})", left.is_integer(), right.is_integer());
     let sql = match (sign, class) {
         ("%", _) => sql!("({} % nullif({}, 0))", left.integer()?, right.integer()?),
         ("/", Class::Numeric) => {
             let refusal = format!("it divides {}: cast an operand to REAL", class.describe());
-            let is_unknown = |value: &Value| value.class == Class::Numeric && value.storage == Storage::Unknown;
+            let is_unknown =
+                |value: &Value| value.class == Class::Numeric && value.storage == Storage::Unknown;
             if !is_routed && (is_unknown(&left) || is_unknown(&right)) {
                 return Err(Untranslatable(refusal));
             }
             let (real, flag) = (sql!("{x} / nullif({y}, 0)"), are_integers());
             let unknown = guard::unless(&sql!("{real} IS NOT NULL"), &refusal, &"NULL".into());
-            sql!("CASE {flag} WHEN false THEN {real} WHEN true THEN trunc({real}) ELSE {unknown} END")
+            sql!(
+                "CASE {flag} WHEN false THEN {real} WHEN true THEN trunc({real}) ELSE {unknown} END"
+            )
         }
         ("/", Class::Integer) => sql!("({x} // nullif({y}, 0))"),
         ("/", _) => sql!("({x} / nullif({y}, 0))"),
@@ -292,30 +443,55 @@ fn arithmetic(left: &Value, sign: &'static str, right: &Value) -> Outcome<Value>
 
 fn cast(value: &Value, type_name: &str) -> Outcome<Value> {
     let (class, sql) = match type_name.to_ascii_uppercase().as_str() {
-        "INT" | "INTEGER" | "BIGINT" if value.class.is_text() && value.is_routed => {
-            (Class::Integer, sql!("{}({})", number::LEADING_INTEGER, value.text()?))
-        }
+        "INT" | "INTEGER" | "BIGINT" if value.class.is_text() && value.is_routed => (
+            Class::Integer,
+            sql!("{}({})", number::LEADING_INTEGER, value.text()?),
+        ),
         "INT" | "INTEGER" | "BIGINT" if value.class.is_text() => (
             Class::Integer,
-            sql!(r"CAST(regexp_replace({}, '(?s)^[\s\v]*([+-]?)(\d*).*', '\10\2') AS BIGINT)", value.text()?),
+            sql!(
+                r"CAST(regexp_replace({}, '(?s)^[\s\v]*([+-]?)(\d*).*', '\10\2') AS BIGINT)",
+                value.text()?
+            ),
         ),
-        "INT" | "INTEGER" | "BIGINT" => (Class::Integer, sql!("CAST(trunc({}) AS BIGINT)", value.number()?.sql)),
+        "INT" | "INTEGER" | "BIGINT" => (
+            Class::Integer,
+            sql!("CAST(trunc({}) AS BIGINT)", value.number()?.sql),
+        ),
         "REAL" | "FLOAT" | "DOUBLE" => (Class::Real, coerced(value)?.real()?),
         // Django wraps each decimal expression in this cast, which leaves a number as it is.
         "NUMERIC" if !value.has_collate_clause => {
             let number = coerced(value)?;
             // A text such as '2.0' becomes an integer.
-            let whole = number.whole_constant().filter(|_| value.class == Class::Text);
-            let number = whole.map_or(Ok(number), |whole| Value::of_constant(Constant::Integer(whole)))?;
-            return Ok(Value { affinity: Some(Affinity::Numeric), constant: None, ..number });
+            let whole = number
+                .whole_constant()
+                .filter(|_| value.class == Class::Text);
+            let number = whole.map_or(Ok(number), |whole| {
+                Value::of_constant(Constant::Integer(whole))
+            })?;
+            return Ok(Value {
+                affinity: Some(Affinity::Numeric),
+                constant: None,
+                ..number
+            });
         }
         "TEXT" | "VARCHAR" => (Class::Text, value.text()?),
-        _ => return Err(Untranslatable(format!("it has no exact translation of a cast to {type_name}"))),
+        _ => {
+            return Err(Untranslatable(format!(
+                "it has no exact translation of a cast to {type_name}"
+            )));
+        }
     };
     let affinity = Some(match class {
         Class::Integer => Affinity::Integer,
         Class::Real => Affinity::Real,
         _ => Affinity::Text,
     });
-    Ok(Value { class, sql, affinity, constant: None, ..value.clone().without_flag() })
+    Ok(Value {
+        class,
+        sql,
+        affinity,
+        constant: None,
+        ..value.clone().without_flag()
+    })
 }

@@ -11,7 +11,14 @@ use crate::value::{Class, Value, ascii_lower, ascii_upper, choice, common_class,
 use crate::{date_function, guard, json_function, orm_function};
 
 /// The window functions whose result depends on the order of rows that tie.
-const POSITIONAL: [&str; 6] = ["row_number", "ntile", "lag", "lead", "first_value", "last_value"];
+const POSITIONAL: [&str; 6] = [
+    "row_number",
+    "ntile",
+    "lag",
+    "lead",
+    "first_value",
+    "last_value",
+];
 
 /// A translated OVER clause.
 struct Window {
@@ -33,22 +40,42 @@ impl Scope<'_> {
     ) -> Outcome<Value> {
         // The name reaches the translation only if `scalar` or `aggregate` lists it.
         let name = Sql::unchecked(unquote(name).to_ascii_lowercase());
-        let of_django = name.strip_prefix("django_").filter(|_| self.defines(orm_function::DJANGO_MARKER));
+        let of_django = name
+            .strip_prefix("django_")
+            .filter(|_| self.defines(orm_function::DJANGO_MARKER));
         let is_peewees = self.defines(&format!("peewee.{name}"));
         if of_django.is_none() && !is_peewees {
             self.require_builtin(&name)?;
         }
-        let unsupported = || Untranslatable(format!("it has no exact translation of this call of {name}()"));
+        let unsupported = || {
+            Untranslatable(format!(
+                "it has no exact translation of this call of {name}()"
+            ))
+        };
         let is_extreme = matches!(name.as_str(), "min" | "max") && arguments.len() == 1;
-        let is_aggregate =
-            is_extreme || ["count", "sum", "total", "avg", "group_concat", "string_agg"].contains(&name.as_str());
+        let is_aggregate = is_extreme
+            || ["count", "sum", "total", "avg", "group_concat", "string_agg"]
+                .contains(&name.as_str());
         let over = tail.and_then(|tail| tail.over_clause);
         let is_grouped = is_aggregate && over.is_none();
         // An aggregate of outer columns could belong to the outer query, so it is not routed.
         let outer = self.outer.filter(|_| !self.is_routed());
-        let inner = if is_grouped { Scope { grouping: None, outer, ..*self } } else { *self };
-        let mut values = arguments.iter().map(|argument| inner.operand(argument)).collect::<Outcome<Vec<_>>>()?;
-        if date_function::NAMES.contains(&name.as_str()) && values.len() == usize::from(name == "strftime") {
+        let inner = if is_grouped {
+            Scope {
+                grouping: None,
+                outer,
+                ..*self
+            }
+        } else {
+            *self
+        };
+        let mut values = arguments
+            .iter()
+            .map(|argument| inner.operand(argument))
+            .collect::<Outcome<Vec<_>>>()?;
+        if date_function::NAMES.contains(&name.as_str())
+            && values.len() == usize::from(name == "strftime")
+        {
             values.push(self.value(&Expr::Literal(Literal::String("'now'")))?);
         }
         if !is_aggregate && over.is_none() {
@@ -62,16 +89,27 @@ impl Scope<'_> {
             };
             return value.ok_or_else(unsupported);
         }
-        let filter =
-            tail.and_then(|tail| tail.filter_clause).map(|filter| inner.value(filter)?.condition()).transpose()?;
+        let filter = tail
+            .and_then(|tail| tail.filter_clause)
+            .map(|filter| inner.value(filter)?.condition())
+            .transpose()?;
         if let Some(aggregates) = self.aggregates.filter(|_| is_grouped) {
             aggregates.any.set(true);
             if is_extreme {
                 let is_plain = filter.is_none() && distinct.is_none();
-                let (filter, key) = (filter.clone().unwrap_or(Sql::new("true")), values[0].sort_key()?);
+                let (filter, key) = (
+                    filter.clone().unwrap_or(Sql::new("true")),
+                    values[0].sort_key()?,
+                );
                 let direction = if name == "max" { "DESC" } else { "ASC" };
-                let order = sql!(" ORDER BY CASE WHEN {filter} THEN {key} END {direction} NULLS LAST");
-                if aggregates.extreme.replace(Some(order.clone())).is_some_and(|other| other != order) || !is_plain {
+                let order =
+                    sql!(" ORDER BY CASE WHEN {filter} THEN {key} END {direction} NULLS LAST");
+                if aggregates
+                    .extreme
+                    .replace(Some(order.clone()))
+                    .is_some_and(|other| other != order)
+                    || !is_plain
+                {
                     aggregates.is_extreme_ambiguous.set(true);
                 }
             }
@@ -79,17 +117,35 @@ impl Scope<'_> {
         let filter = filter.map_or(Sql::default(), |filter| sql!(" FILTER (WHERE {filter})"));
         let is_distinct = distinct == Some(Distinctness::Distinct);
         let is_compensated = self.routed.is_some_and(|query| query.compensates_sums);
-        let in_order = self.aggregates.filter(|_| is_grouped && !is_distinct && !is_compensated);
+        let in_order = self
+            .aggregates
+            .filter(|_| is_grouped && !is_distinct && !is_compensated);
         let with = |tail, partition| {
             let rowid = in_order.and_then(|aggregates| aggregates.rowid.clone());
-            aggregate(&name, &values, &Aggregation { is_distinct, tail, partition, is_compensated, rowid })?
-                .ok_or_else(unsupported)
+            aggregate(
+                &name,
+                &values,
+                &Aggregation {
+                    is_distinct,
+                    tail,
+                    partition,
+                    is_compensated,
+                    rowid,
+                },
+            )?
+            .ok_or_else(unsupported)
         };
-        let Some(Window { partition, keys, frame, counts_rows }) = over.map(|over| self.window(over)).transpose()?
+        let Some(Window {
+            partition,
+            keys,
+            frame,
+            counts_rows,
+        }) = over.map(|over| self.window(over)).transpose()?
         else {
             return with(filter, None);
         };
-        self.aggregates.inspect(|aggregates| aggregates.has_window.set(true));
+        self.aggregates
+            .inspect(|aggregates| aggregates.has_window.set(true));
         // SQLite can ignore such a filter (findings/sqlite-sliding-max-ignores-filter.sh).
         if is_extreme && !filter.is_empty() && !frame.is_empty() {
             return Err(unsupported());
@@ -97,26 +153,46 @@ impl Scope<'_> {
         let partition = (!frame.is_empty()).then(|| sql!("{filter} OVER ({partition})"));
         let mut value = with(sql!("{filter} OVER ({keys}{frame})"), partition)?;
         if self.is_routed() && (counts_rows || POSITIONAL.contains(&name.as_str())) {
-            let has_tie = sql!("count(*) OVER ({keys} RANGE BETWEEN CURRENT ROW AND CURRENT ROW) > 1");
-            value.sql = guard::unless(&has_tie, "rows tie in a window; add a unique key to its ORDER BY", &value.sql);
+            let has_tie =
+                sql!("count(*) OVER ({keys} RANGE BETWEEN CURRENT ROW AND CURRENT ROW) > 1");
+            value.sql = guard::unless(
+                &has_tie,
+                "rows tie in a window; add a unique key to its ORDER BY",
+                &value.sql,
+            );
         }
         // SQLite's sum stays a real after the last real has left a sliding frame.
-        Ok(if frame.is_empty() { value } else { value.without_flag() })
+        Ok(if frame.is_empty() {
+            value
+        } else {
+            value.without_flag()
+        })
     }
 
     fn window(&self, over: &Over<'_>) -> Outcome<Window> {
         const UNSUPPORTED: &str = "it has no exact translation of this window";
         let window = match over {
             Over::Window(window) => Some(*window),
-            Over::Name(name) => {
-                self.windows.iter().find(|known| known.name.0.eq_ignore_ascii_case(name.0)).map(|known| &known.window)
-            }
+            Over::Name(name) => self
+                .windows
+                .iter()
+                .find(|known| known.name.0.eq_ignore_ascii_case(name.0))
+                .map(|known| &known.window),
         };
-        let window = window.filter(|window| window.base.is_none()).ok_or(UNSUPPORTED)?;
+        let window = window
+            .filter(|window| window.base.is_none())
+            .ok_or(UNSUPPORTED)?;
         let (mut partition, mut rows) = (Sql::default(), Order::default());
         for key in window.partition_by.unwrap_or_default() {
             let key = self.value(key)?.sort_key()?;
-            partition.push(sql!("{} {key}", if rows.keys.is_empty() { "PARTITION BY" } else { "," }));
+            partition.push(sql!(
+                "{} {key}",
+                if rows.keys.is_empty() {
+                    "PARTITION BY"
+                } else {
+                    ","
+                }
+            ));
             rows.then_by(key, false);
         }
         let order = Order::of(window.order_by, |key| self.value(key))?;
@@ -125,7 +201,12 @@ impl Scope<'_> {
         if let Some(aggregates) = self.aggregates {
             aggregates.window_orders[usize::from(self.grouping.is_some())].get_or_init(|| rows);
         }
-        let mut translated = Window { partition, keys: sql, frame: Sql::default(), counts_rows: false };
+        let mut translated = Window {
+            partition,
+            keys: sql,
+            frame: Sql::default(),
+            counts_rows: false,
+        };
         if let Some(frame) = &window.frame_clause {
             let rows = |count| {
                 self.value(count)
@@ -149,27 +230,54 @@ impl Scope<'_> {
             // Without offsets, GROUPS and RANGE select the same rows.
             let is_whole = matches!(
                 (&frame.start, &frame.end),
-                (FrameBound::UnboundedPreceding, Some(FrameBound::UnboundedFollowing))
+                (
+                    FrameBound::UnboundedPreceding,
+                    Some(FrameBound::UnboundedFollowing)
+                )
             );
             translated.counts_rows = frame.mode == FrameMode::Rows && !is_whole;
-            let mode = if translated.counts_rows { "ROWS" } else { "RANGE" };
-            translated.frame =
-                sql!(" {mode} BETWEEN {} AND {}", bound(Some(&frame.start))?, bound(frame.end.as_ref())?);
+            let mode = if translated.counts_rows {
+                "ROWS"
+            } else {
+                "RANGE"
+            };
+            translated.frame = sql!(
+                " {mode} BETWEEN {} AND {}",
+                bound(Some(&frame.start))?,
+                bound(frame.end.as_ref())?
+            );
         }
         Ok(translated)
     }
 }
 
 fn row_count(value: &Value) -> Option<i32> {
-    i32::try_from(value.whole_constant()?).ok().filter(|count| *count >= 0)
+    i32::try_from(value.whole_constant()?)
+        .ok()
+        .filter(|count| *count >= 0)
 }
 
 fn aggregate(name: &Sql, values: &[Value], rows: &Aggregation) -> Outcome<Option<Value>> {
-    let (is_distinct, call) = (rows.is_distinct, |name: &Sql, arguments: &Sql| rows.call(name, arguments));
+    let (is_distinct, call) = (rows.is_distinct, |name: &Sql, arguments: &Sql| {
+        rows.call(name, arguments)
+    });
     let (class, sql) = match (name.as_str(), values) {
         ("count", []) => (Class::Integer, call(name, &Sql::new("*"))),
-        ("count", [x]) => (Class::Integer, call(name, &if is_distinct { x.sort_key()? } else { x.sql.clone() })),
-        ("sum", [x]) if x.class.is_integer() => (Class::Integer, sql!("CAST({} AS BIGINT)", call(name, &x.integer()?))),
+        ("count", [x]) => (
+            Class::Integer,
+            call(
+                name,
+                &if is_distinct {
+                    x.sort_key()?
+                } else {
+                    x.sql.clone()
+                },
+            ),
+        ),
+        ("sum", [x]) if x.class.is_integer() => (
+            Class::Integer,
+            sql!("CAST({} AS BIGINT)", call(name, &x.integer()?)),
+        ),
         ("sum" | "total" | "avg", [x]) => return rows.sum(name, x).map(Some),
         ("min" | "max", [x]) if x.sort_key()? == x.sql => {
             return Ok(Some(x.derived(x.class, call(name, &x.sql)).without_flag()));
@@ -182,18 +290,33 @@ fn aggregate(name: &Sql, values: &[Value], rows: &Aggregation) -> Outcome<Option
         }
         ("group_concat" | "string_agg", [x, ..]) if !is_distinct || x.sort_key()? == x.sql => {
             let separator = values.get(1).map_or(Ok("','".into()), Value::text)?;
-            (Class::Text, call(&Sql::new("string_agg"), &sql!("{}, coalesce({separator}, '')", x.text()?)))
+            (
+                Class::Text,
+                call(
+                    &Sql::new("string_agg"),
+                    &sql!("{}, coalesce({separator}, '')", x.text()?),
+                ),
+            )
         }
         ("row_number" | "rank" | "dense_rank", []) => (Class::Integer, call(name, &Sql::default())),
         ("percent_rank" | "cume_dist", []) => (Class::Real, call(name, &Sql::default())),
         ("ntile", [count]) => {
-            let Some(count @ 1..) = row_count(count) else { return Ok(None) };
+            let Some(count @ 1..) = row_count(count) else {
+                return Ok(None);
+            };
             (Class::Integer, call(name, &sql!("{count}")))
         }
-        ("lag" | "lead", [x, offset, default @ ..]) if default.iter().all(|value| value.constant.is_some()) => {
-            let Some(offset) = row_count(offset) else { return Ok(None) };
+        ("lag" | "lead", [x, offset, default @ ..])
+            if default.iter().all(|value| value.constant.is_some()) =>
+        {
+            let Some(offset) = row_count(offset) else {
+                return Ok(None);
+            };
             let class = common_class(default.iter().chain([x]))?;
-            let otherwise: Sql = default.iter().map(|value| sql!(", {}", value.as_class(class))).collect();
+            let otherwise: Sql = default
+                .iter()
+                .map(|value| sql!(", {}", value.as_class(class)))
+                .collect();
             let sql = call(name, &sql!("{}, {offset}{otherwise}", x.as_class(class)));
             return Ok(Some(if default.is_empty() {
                 x.derived(class, sql).without_flag()
@@ -218,32 +341,59 @@ fn scalar(name: &Sql, values: &[Value]) -> Outcome<Option<Value>> {
     };
     let (class, sql) = match (name.as_str(), values) {
         ("coalesce" | "ifnull", [_, _, ..]) => {
-            let present: Vec<Sql> = values.iter().map(|value| sql!("{} IS NOT NULL", value.sql)).collect();
+            let present: Vec<Sql> = values
+                .iter()
+                .map(|value| sql!("{} IS NOT NULL", value.sql))
+                .collect();
             let first = choice(&present, values)?;
             return Ok(Some(Value {
-                sql: sql!("coalesce({})", list(values, |value| Ok(value.as_class(first.class)))?),
+                sql: sql!(
+                    "coalesce({})",
+                    list(values, |value| Ok(value.as_class(first.class)))?
+                ),
                 ..first
             }));
         }
         ("nullif", [x, y]) => {
             let (left, right) = x.compared_with(y)?;
-            return Ok(Some(x.derived(x.class, sql!("CASE WHEN {left} = {right} THEN NULL ELSE {} END", x.sql))));
+            return Ok(Some(x.derived(
+                x.class,
+                sql!("CASE WHEN {left} = {right} THEN NULL ELSE {} END", x.sql),
+            )));
         }
         ("iif", [test, _, _]) => return choice(&[test.condition()?], &values[1..]).map(Some),
         ("min" | "max", [_, _, ..]) => {
-            let numbers = values.iter().map(Value::number).collect::<Outcome<Vec<_>>>()?;
+            let numbers = values
+                .iter()
+                .map(Value::number)
+                .collect::<Outcome<Vec<_>>>()?;
             let function = if name == "max" { "greatest" } else { "least" };
             let class = common_class(&numbers)?;
-            (class, strict(sql!("{function}({})", list(&numbers, |number| Ok(number.as_class(class)))?)))
+            (
+                class,
+                strict(sql!(
+                    "{function}({})",
+                    list(&numbers, |number| Ok(number.as_class(class)))?
+                )),
+            )
         }
-        ("abs", [x]) => return x.number().map(|x| Some(x.derived(x.class, sql!("abs({})", x.sql)))),
+        ("abs", [x]) => {
+            return x
+                .number()
+                .map(|x| Some(x.derived(x.class, sql!("abs({})", x.sql))));
+        }
         ("floor" | "ceil" | "ceiling", [x]) if x.class.is_integer() => return x.number().map(Some),
         ("floor" | "ceil" | "ceiling", [x]) => {
-            return Ok(Some(Value::new(x.number()?.class, sql!("{name}({})", x.real()?)).with_flag(|| x.is_integer())));
+            return Ok(Some(
+                Value::new(x.number()?.class, sql!("{name}({})", x.real()?))
+                    .with_flag(|| x.is_integer()),
+            ));
         }
         ("round", [x] | [x, _]) => {
             let digits = values.get(1).map_or(Some(0), Value::whole_constant);
-            let Some(digits @ 0..=15) = digits else { return Ok(None) };
+            let Some(digits @ 0..=15) = digits else {
+                return Ok(None);
+            };
             if x.is_routed {
                 return Ok(round_exactly(x, digits as u32)?.map(|sql| Value::new(Class::Real, sql)));
             }
@@ -253,9 +403,15 @@ fn scalar(name: &Sql, values: &[Value]) -> Outcome<Option<Value>> {
         // Older versions return an integer unchanged if the pattern is empty.
         ("replace", [x, _, _]) if x.is_routed && !x.class.is_text() => return Ok(None),
         // With an empty pattern, SQLite returns the text even if the replacement is NULL.
-        ("replace", [x, pattern, _]) => {
-            (Class::Text, sql!("(CASE WHEN {} = '' THEN {} ELSE {} END)", pattern.text()?, x.text()?, of_texts()?))
-        }
+        ("replace", [x, pattern, _]) => (
+            Class::Text,
+            sql!(
+                "(CASE WHEN {} = '' THEN {} ELSE {} END)",
+                pattern.text()?,
+                x.text()?,
+                of_texts()?
+            ),
+        ),
         ("trim" | "ltrim" | "rtrim", [_, _]) => (Class::Text, of_texts()?),
         ("trim" | "ltrim" | "rtrim", [x]) => (Class::Text, sql!("{name}({}, ' ')", x.text()?)),
         ("lower", [x]) => (Class::Text, ascii_lower(&x.text()?, x.is_routed)),
@@ -265,11 +421,23 @@ fn scalar(name: &Sql, values: &[Value]) -> Outcome<Option<Value>> {
             let narrow = |value: &Value| {
                 value
                     .whole_constant()
-                    .map_or_else(|| value.integer(), |whole| Ok(sql!("CAST({whole} AS BIGINT)")))
-                    .map(|sql| if x.is_routed { sql!("CAST({sql} AS INTEGER)") } else { sql })
+                    .map_or_else(
+                        || value.integer(),
+                        |whole| Ok(sql!("CAST({whole} AS BIGINT)")),
+                    )
+                    .map(|sql| {
+                        if x.is_routed {
+                            sql!("CAST({sql} AS INTEGER)")
+                        } else {
+                            sql
+                        }
+                    })
             };
             let length = values.get(2).map_or(Ok("1000000000".into()), narrow)?;
-            (Class::Text, strict(substring(&x.text()?, &narrow(start)?, &length)))
+            (
+                Class::Text,
+                strict(substring(&x.text()?, &narrow(start)?, &length)),
+            )
         }
         ("printf" | "format", [format, values @ ..]) => return Ok(printf(format, values)),
         ("json_extract" | "json_type", _) => return Ok(json_function::call(name, values)),
@@ -281,20 +449,31 @@ fn scalar(name: &Sql, values: &[Value]) -> Outcome<Option<Value>> {
 /// Translates a constant format with `%s`, and with `%d`, `%+d` or `%02d` of integers.
 fn printf(format: &Value, values: &[Value]) -> Option<Value> {
     // Older versions return NULL in place of an empty result.
-    let mut parts = format.constant_text().filter(|format| !format.replace("%s", "").is_empty())?.split('%');
+    let mut parts = format
+        .constant_text()
+        .filter(|format| !format.replace("%s", "").is_empty())?
+        .split('%');
     let (mut pieces, mut values) = (vec![literal(parts.next()?)], values.iter());
     for part in parts {
-        let ((conversion, rest), value) = (part.split_at(part.find(['d', 's'])? + 1), values.next()?);
+        let ((conversion, rest), value) =
+            (part.split_at(part.find(['d', 's'])? + 1), values.next()?);
         let integer = || Some(sql!("coalesce({}, 0)", value.integer().ok()?));
         let piece = match conversion.as_bytes() {
             b"s" => value.text().ok()?,
             b"d" => integer()?,
-            b"+d" | [b'0', b'1'..=b'9', b'd'] => sql!("printf({}, {})", literal(&format!("%{conversion}")), integer()?),
+            b"+d" | [b'0', b'1'..=b'9', b'd'] => sql!(
+                "printf({}, {})",
+                literal(&format!("%{conversion}")),
+                integer()?
+            ),
             _ => return None,
         };
         pieces.extend([piece, literal(rest)]);
     }
-    Some(Value::new(Class::Text, sql!("concat({})", pieces.iter().joined(", "))))
+    Some(Value::new(
+        Class::Text,
+        sql!("concat({})", pieces.iter().joined(", ")),
+    ))
 }
 
 /// A negative start counts from the end, and a negative length takes the preceding characters.
@@ -309,10 +488,19 @@ fn round_exactly(x: &Value, digits: u32) -> Outcome<Option<Sql>> {
     /// With more digits, older versions may also parse that text incorrectly.
     const MAX_EXACT_DIGITS: u32 = 4;
     let (real, factor) = (x.real()?, 10u64.pow(digits));
-    let (rounded, scaled) = (sql!("round({real}, {digits})"), sql!("abs({real} * {factor})"));
+    let (rounded, scaled) = (
+        sql!("round({real}, {digits})"),
+        sql!("abs({real} * {factor})"),
+    );
     // All versions round away from zero if the binary value is exactly halfway.
-    let is_near_tie = sql!("abs({scaled} % 1 - 0.5) <= {scaled} * 1e-14 AND ({real} * {}) % 1 <> 0", 2u64 << digits);
-    let checked =
-        guard::unless(&sql!("{scaled} > 1e13 OR {is_near_tie}"), "round() meets a tie or a large number", &rounded);
+    let is_near_tie = sql!(
+        "abs({scaled} % 1 - 0.5) <= {scaled} * 1e-14 AND ({real} * {}) % 1 <> 0",
+        2u64 << digits
+    );
+    let checked = guard::unless(
+        &sql!("{scaled} > 1e13 OR {is_near_tie}"),
+        "round() meets a tie or a large number",
+        &rounded,
+    );
     Ok((digits <= MAX_EXACT_DIGITS).then_some(checked))
 }

@@ -11,7 +11,10 @@ pub const RANGE_CHECK: &str = "_maniac_check_range";
 
 /// Returns `value`, but fails with `reason` where `violation` is true.
 pub fn unless(violation: &Sql, reason: &str, value: &Sql) -> Sql {
-    sql!("CASE WHEN {violation} THEN error({}) ELSE {value} END", literal(reason))
+    sql!(
+        "CASE WHEN {violation} THEN error({}) ELSE {value} END",
+        literal(reason)
+    )
 }
 
 /// Fails on infinity and NaN. SQLite has NULL in place of NaN.
@@ -29,10 +32,16 @@ pub fn exact_in_double(double: &Sql) -> Sql {
 pub fn uniform(value: &Sql, column: &str, order: &Sql) -> Sql {
     let reason = format!("the column {column} has several values in one group");
     if order.is_empty() {
-        let varies = sql!("min({value}) <> max({value}) OR count({value}) NOT IN (0, count({value} IS NULL))");
+        let varies = sql!(
+            "min({value}) <> max({value}) OR count({value}) NOT IN (0, count({value} IS NULL))"
+        );
         return unless(&varies, &reason, &sql!("min({value})"));
     }
-    let [least, greatest] =
-        ["ASC NULLS FIRST", "DESC NULLS LAST"].map(|way| sql!("first({value}{order}, {value} {way})"));
-    unless(&sql!("{least} IS DISTINCT FROM {greatest}"), &reason, &least)
+    let [least, greatest] = ["ASC NULLS FIRST", "DESC NULLS LAST"]
+        .map(|way| sql!("first({value}{order}, {value} {way})"));
+    unless(
+        &sql!("{least} IS DISTINCT FROM {greatest}"),
+        &reason,
+        &least,
+    )
 }

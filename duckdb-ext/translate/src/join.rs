@@ -2,7 +2,9 @@
 
 use maniac_model::sql::{Sql, sql};
 use maniac_sqlite_format::Collation;
-use sqlite3_parser::ast::{FromClause, JoinConstraint, JoinOperator, JoinType, JoinedSelectTable, SelectTable};
+use sqlite3_parser::ast::{
+    FromClause, JoinConstraint, JoinOperator, JoinType, JoinedSelectTable, SelectTable,
+};
 
 use crate::error::{Outcome, Untranslatable};
 use crate::scope::{Column, Relation, Role, Scope, alias_of, unquote};
@@ -11,7 +13,10 @@ use crate::value::{Class, Storage, Value};
 impl Scope<'_> {
     pub fn joins(&self, from: &FromClause<'_>) -> Outcome<Relation> {
         let first = self.table(from.select.ok_or("its FROM clause is empty")?)?;
-        from.joins.iter().flatten().try_fold(first, |left, right| self.join(left, right))
+        from.joins
+            .iter()
+            .flatten()
+            .try_fold(first, |left, right| self.join(left, right))
     }
 
     fn join(&self, mut left: Relation, join: &JoinedSelectTable<'_>) -> Outcome<Relation> {
@@ -20,10 +25,15 @@ impl Scope<'_> {
         let mut conditions = Sql::new("true");
         for column in right.columns.iter_mut().filter(|column| !column.is_hidden) {
             let is_listed = matches!(&join.constraint, Some(JoinConstraint::Using(names)) if names.iter().any(|name| column.is_named(&unquote(name.0))));
-            let partner = left.columns.iter().find(|other| !other.is_hidden && other.is_named(&column.name));
+            let partner = left
+                .columns
+                .iter()
+                .find(|other| !other.is_hidden && other.is_named(&column.name));
             if let Some(partner) = partner.filter(|_| is_listed || is(JoinType::NATURAL)) {
                 if is(JoinType::RIGHT) {
-                    return Err("it has no exact translation of a RIGHT or FULL JOIN without ON".into());
+                    return Err(
+                        "it has no exact translation of a RIGHT or FULL JOIN without ON".into(),
+                    );
                 }
                 let scope = self.inner(&[]);
                 let (one, other) = scope.read(partner)?.compared_with(&scope.read(column)?)?;
@@ -41,16 +51,25 @@ impl Scope<'_> {
             (false, true) => "RIGHT",
             (false, false) => "INNER",
         };
-        Ok(Relation::new(sql!("({} {kind} JOIN {} ON {conditions})", left.sql, right.sql), left.columns))
+        Ok(Relation::new(
+            sql!("({} {kind} JOIN {} ON {conditions})", left.sql, right.sql),
+            left.columns,
+        ))
     }
 
     fn table(&self, table: &SelectTable<'_>) -> Outcome<Relation> {
         let (mut relation, name, alias) = match table {
             SelectTable::Table(name, alias, _) => {
-                let is_attached =
-                    name.db_name.as_ref().is_some_and(|schema| !unquote(schema.0).eq_ignore_ascii_case("main"));
+                let is_attached = name
+                    .db_name
+                    .as_ref()
+                    .is_some_and(|schema| !unquote(schema.0).eq_ignore_ascii_case("main"));
                 self.refuse_if(is_attached, "it reads another database")?;
-                let catalog = if name.db_name.is_some() { self.stored } else { self.catalog };
+                let catalog = if name.db_name.is_some() {
+                    self.stored
+                } else {
+                    self.catalog
+                };
                 (catalog(&unquote(name.name.0))?, name.name.0, alias)
             }
             SelectTable::Select(query, alias) => (self.query(query, Role::Table)?, "", alias),
@@ -60,28 +79,49 @@ impl Scope<'_> {
                 let (first, last) = (self.value(first)?.integer()?, self.value(last)?.integer()?);
                 let columns = vec![Column::new("value", Value::new(Class::Integer, "c0"))];
                 (
-                    Relation::new(sql!("(FROM generate_series({first}, {last}) AS series(c0))"), columns),
+                    Relation::new(
+                        sql!("(FROM generate_series({first}, {last}) AS series(c0))"),
+                        columns,
+                    ),
                     name.name.0,
                     alias,
                 )
             }
             SelectTable::TableCall(name, ..) => {
-                return Err(Untranslatable(format!("it reads {}(), which is no table of the mirror", name.name.0)));
+                return Err(Untranslatable(format!(
+                    "it reads {}(), which is no table of the mirror",
+                    name.name.0
+                )));
             }
             SelectTable::Sub(from, None) => {
-                return self.budget.nested(|| self.joins(from), |relation| relation.sql.len());
+                return self
+                    .budget
+                    .nested(|| self.joins(from), |relation| relation.sql.len());
             }
-            SelectTable::Sub(_, Some(_)) => return Err("it has no exact translation of a join with an alias".into()),
+            SelectTable::Sub(_, Some(_)) => {
+                return Err("it has no exact translation of a join with an alias".into());
+            }
         };
-        let (name, unique) = (alias.as_ref().map_or_else(|| unquote(name), alias_of), self.budget.alias());
+        let (name, unique) = (
+            alias.as_ref().map_or_else(|| unquote(name), alias_of),
+            self.budget.alias(),
+        );
         for Column { table, value, .. } in &mut relation.columns {
-            (*table, value.sql, value.has_collate_clause) = (name.clone(), sql!("{unique}.{}", value.sql), false);
+            (*table, value.sql, value.has_collate_clause) =
+                (name.clone(), sql!("{unique}.{}", value.sql), false);
             value.collation.get_or_insert(Collation::Binary);
             if let Storage::Flag(flag) = &mut value.storage {
                 *flag = sql!("{unique}.{}", *flag);
             }
         }
-        relation.order.keys.iter_mut().for_each(|(key, _)| *key = sql!("{unique}.{}", *key));
-        Ok(Relation { sql: sql!("{} AS {unique}", relation.sql), ..relation })
+        relation
+            .order
+            .keys
+            .iter_mut()
+            .for_each(|(key, _)| *key = sql!("{unique}.{}", *key));
+        Ok(Relation {
+            sql: sql!("{} AS {unique}", relation.sql),
+            ..relation
+        })
     }
 }

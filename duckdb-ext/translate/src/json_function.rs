@@ -7,10 +7,20 @@ use crate::value::{Class, Value};
 
 /// Translates `json_extract`, `json_type` or `->>` with a constant path.
 pub fn call(name: &str, arguments: &[Value]) -> Option<Value> {
-    let [document @ Value { class: Class::Text, .. }, path] = arguments else { return None };
+    let [
+        document @ Value {
+            class: Class::Text, ..
+        },
+        path,
+    ] = arguments
+    else {
+        return None;
+    };
     let is_word = |key: &str| {
         key.starts_with(|first: char| first.is_ascii_alphabetic())
-            && key.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_')
+            && key
+                .bytes()
+                .all(|byte| byte.is_ascii_alphanumeric() || byte == b'_')
     };
     let path = match path.constant_text()? {
         key if name == "->>" && is_word(key) => literal(&format!("$.{key}")),

@@ -28,16 +28,34 @@ impl Order {
     /// Translates the terms. SQLite sorts NULL before all other values.
     pub fn of(terms: OrderBy<'_>, value: impl Fn(&Expr<'_>) -> Outcome<Value>) -> Outcome<Order> {
         let key = |term: &SortedColumn<'_>| {
-            Ok((value(&term.expr)?.sort_key()?, direction(term.order == Some(SortOrder::Desc), term.nulls)))
+            Ok((
+                value(&term.expr)?.sort_key()?,
+                direction(term.order == Some(SortOrder::Desc), term.nulls),
+            ))
         };
-        let keys = terms.unwrap_or_default().iter().map(key).collect::<Outcome<Vec<_>>>()?;
-        Ok(Order { known: keys.len(), keys, ..Order::default() })
+        let keys = terms
+            .unwrap_or_default()
+            .iter()
+            .map(key)
+            .collect::<Outcome<Vec<_>>>()?;
+        Ok(Order {
+            known: keys.len(),
+            keys,
+            ..Order::default()
+        })
     }
 
     /// Returns the order of a query that reads these rows and has no ORDER BY. Below the outermost
     /// query, SQLite may discard the order of a subquery.
     pub fn inherited(&self, is_outermost: bool) -> Order {
-        if is_outermost { self.clone() } else { Order { keys: self.keys.clone(), ..Order::default() } }
+        if is_outermost {
+            self.clone()
+        } else {
+            Order {
+                keys: self.keys.clone(),
+                ..Order::default()
+            }
+        }
     }
 
     /// Adds a key that breaks the remaining ties.
@@ -48,11 +66,15 @@ impl Order {
     /// Breaks ties by the keys of GROUP BY, in SQLite's directions if `input` has them.
     pub fn then_by_groups(&mut self, keys: Vec<Sql>, input: &InputOrder) {
         let directions = match input {
-            InputOrder::Groups(directions) if directions.len() == keys.len() => directions.as_slice(),
+            InputOrder::Groups(directions) if directions.len() == keys.len() => {
+                directions.as_slice()
+            }
             _ => &[],
         };
         self.is_total = !directions.is_empty() || keys.iter().all(|key| self.has_key(key));
-        keys.into_iter().enumerate().for_each(|(index, key)| self.then_by(key, directions.get(index) == Some(&true)));
+        keys.into_iter()
+            .enumerate()
+            .for_each(|(index, key)| self.then_by(key, directions.get(index) == Some(&true)));
     }
 
     /// Breaks ties as a scan of the table does, if its rowid is mirrored.
@@ -83,7 +105,11 @@ impl Order {
 
     /// Applies a limit to a query. The result fails if the limit would separate rows that tie.
     pub fn limit_exactly(&self, query: &Sql, rows: u64, offset: u64) -> Sql {
-        let (all, known, end) = (self.clause(), clause(&self.keys[..self.known]), offset + rows);
+        let (all, known, end) = (
+            self.clause(),
+            clause(&self.keys[..self.known]),
+            offset + rows,
+        );
         if self.is_total {
             return sql!("SELECT * FROM ({query}){all} LIMIT {rows} OFFSET {offset}");
         }
@@ -92,22 +118,37 @@ impl Order {
              FROM (SELECT * FROM ({query}){all} LIMIT {})",
             end + 1
         );
-        let splits = [offset, end].iter().map(|at| sql!("first_peer <= {at} AND last_peer > {at}")).joined(" OR ");
+        let splits = [offset, end]
+            .iter()
+            .map(|at| sql!("first_peer <= {at} AND last_peer > {at}"))
+            .joined(" OR ");
         let within = sql!("first_peer > {offset} AND first_peer <= {end}");
         let reason = "its LIMIT or scalar subquery chooses among rows that tie; add a unique key to ORDER BY";
         // The LIMIT removes no row. It keeps the filters of outer queries from bypassing the check.
-        sql!("SELECT * FROM ({ranked}) WHERE {} LIMIT {rows}", guard::unless(&splits, reason, &within))
+        sql!(
+            "SELECT * FROM ({ranked}) WHERE {} LIMIT {rows}",
+            guard::unless(&splits, reason, &within)
+        )
     }
 }
 
 fn direction(descends: bool, nulls: Option<NullsOrder>) -> Sql {
-    let nulls = if nulls.map_or(!descends, |nulls| nulls == NullsOrder::First) { "FIRST" } else { "LAST" };
+    let nulls = if nulls.map_or(!descends, |nulls| nulls == NullsOrder::First) {
+        "FIRST"
+    } else {
+        "LAST"
+    };
     sql!("{} NULLS {nulls}", if descends { "DESC" } else { "ASC" })
 }
 
 fn clause(keys: &[(Sql, Sql)]) -> Sql {
     match keys {
         [] => Sql::default(),
-        _ => sql!(" ORDER BY {}", keys.iter().map(|(key, direction)| sql!("{key} {direction}")).joined(", ")),
+        _ => sql!(
+            " ORDER BY {}",
+            keys.iter()
+                .map(|(key, direction)| sql!("{key} {direction}"))
+                .joined(", ")
+        ),
     }
 }

@@ -18,10 +18,17 @@ const FIELDS: [&str; 6] = ["year", "month", "day", "hour", "minute", "second"];
 pub fn peewee(name: &str, arguments: &[Value]) -> Option<Value> {
     let [unit, time] = arguments else { return None };
     let unit = literal(unit.constant_text().filter(|unit| FIELDS.contains(unit))?);
-    let time = (is_timestamp(time) || time.class == Class::Time(TimeFormat::DATE)).then(|| within_years(&time.sql))?;
+    let time = (is_timestamp(time) || time.class == Class::Time(TimeFormat::DATE))
+        .then(|| within_years(&time.sql))?;
     match name {
-        "date_part" => Some(Value::new(Class::Integer, sql!("date_part({unit}, {time})"))),
-        "date_trunc" => Some(Value::new(Class::Time(TimeFormat::SECONDS), sql!("date_trunc({unit}, {time})"))),
+        "date_part" => Some(Value::new(
+            Class::Integer,
+            sql!("date_part({unit}, {time})"),
+        )),
+        "date_trunc" => Some(Value::new(
+            Class::Time(TimeFormat::SECONDS),
+            sql!("date_trunc({unit}, {time})"),
+        )),
         _ => None,
     }
 }
@@ -30,7 +37,10 @@ pub fn peewee(name: &str, arguments: &[Value]) -> Option<Value> {
 pub fn django(name: &str, arguments: &[Value], query: &Query) -> Outcome<Option<Value>> {
     let (unit, time, zones) = match (name, arguments) {
         ("timestamp_diff", [end, start]) if is_timestamp(end) && is_timestamp(start) => {
-            return Ok(Some(Value::new(Class::Integer, sql!("(epoch_us({}) - epoch_us({}))", end.sql, start.sql))));
+            return Ok(Some(Value::new(
+                Class::Integer,
+                sql!("(epoch_us({}) - epoch_us({}))", end.sql, start.sql),
+            )));
         }
         ("datetime_cast_date", [time, zones @ ..]) => (Some("day"), time, zones),
         (_, [unit, time, zones @ ..]) => (unit.constant_text(), time, zones),
@@ -51,10 +61,15 @@ pub fn django(name: &str, arguments: &[Value], query: &Query) -> Outcome<Option<
     let is_of_calendar = ["year", "quarter", "month", "week", "day"].contains(&unit);
     let is_field = is_of_calendar || has_clock && FIELDS.contains(&unit);
     let truncated = |format, to: &'static str| {
-        Value::new(Class::Time(format), sql!("CAST(date_trunc({}, {time}) AS {to})", literal(unit)))
+        Value::new(
+            Class::Time(format),
+            sql!("CAST(date_trunc({}, {time}) AS {to})", literal(unit)),
+        )
     };
     Ok(Some(match name {
-        "date_trunc" | "datetime_cast_date" if is_of_calendar => truncated(TimeFormat::DATE, "DATE"),
+        "date_trunc" | "datetime_cast_date" if is_of_calendar => {
+            truncated(TimeFormat::DATE, "DATE")
+        }
         "datetime_trunc" if is_field => truncated(TimeFormat::SECONDS, "TIMESTAMP"),
         "date_extract" | "datetime_extract" => {
             let field = match unit {
@@ -71,15 +86,25 @@ pub fn django(name: &str, arguments: &[Value], query: &Query) -> Outcome<Option<
 }
 
 fn is_timestamp(time: &Value) -> bool {
-    time.class == Class::Instant || matches!(time.class, Class::Time(format) if format.is_plain_timestamp())
+    time.class == Class::Instant
+        || matches!(time.class, Class::Time(format) if format.is_plain_timestamp())
 }
 
 /// Converts a time to the first of `zones` from the second, which is the database's.
 fn local(time: &Sql, zones: &[Value], query: &Query) -> Option<Sql> {
-    let [zone, stored] = zones else { return Some(time.clone()) };
-    if stored.constant.is_some() && (zone.class == Class::Null || zone.constant == stored.constant) {
+    let [zone, stored] = zones else {
+        return Some(time.clone());
+    };
+    if stored.constant.is_some() && (zone.class == Class::Null || zone.constant == stored.constant)
+    {
         return Some(time.clone());
     }
-    let transitions = query.time_zones.get(zone.constant_text()?).filter(|_| stored.constant_text() == Some("UTC"))?;
-    Some(sql!("make_timestamp({TO_LOCAL}(epoch_us({time}), {}))", literal(transitions)))
+    let transitions = query
+        .time_zones
+        .get(zone.constant_text()?)
+        .filter(|_| stored.constant_text() == Some("UTC"))?;
+    Some(sql!(
+        "make_timestamp({TO_LOCAL}(epoch_us({time}), {}))",
+        literal(transitions)
+    ))
 }

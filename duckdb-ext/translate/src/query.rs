@@ -4,7 +4,8 @@ use maniac_model::sql::{Joined, Sql, sql};
 use maniac_route::protocol::InputOrder;
 use maniac_sqlite_format::{Affinity, Collation};
 use sqlite3_parser::ast::{
-    CommonTableExpr, CompoundOperator, Distinctness, Expr, OneSelect, ResultColumn, Select, SelectTable, UnaryOperator,
+    CommonTableExpr, CompoundOperator, Distinctness, Expr, OneSelect, ResultColumn, Select,
+    SelectTable, UnaryOperator,
 };
 
 use crate::error::{Outcome, Untranslatable};
@@ -20,34 +21,63 @@ impl Scope<'_> {
     /// Translates a query into a parenthesized one whose columns are `c0`, `c1` and so on.
     pub fn query(&self, query: &Select<'_>, role: Role) -> Outcome<Relation> {
         let tables = query.with.as_ref().map_or(&[][..], |with| with.ctes);
-        self.budget.nested(|| self.with(tables, query, role), |relation| relation.sql.len())
+        self.budget.nested(
+            || self.with(tables, query, role),
+            |relation| relation.sql.len(),
+        )
     }
 
-    fn with(&self, tables: &[CommonTableExpr<'_>], query: &Select<'_>, role: Role) -> Outcome<Relation> {
+    fn with(
+        &self,
+        tables: &[CommonTableExpr<'_>],
+        query: &Select<'_>,
+        role: Role,
+    ) -> Outcome<Relation> {
         let mut known: Vec<(String, Outcome<Relation>)> = Vec::new();
         for name in tables.iter().map(|table| unquote(table.tbl_name.0)) {
             let refusal = format!("it reads {name} before WITH has defined it");
             known.push((name, Err(Untranslatable(refusal))));
         }
-        let scoped = |known: &[(String, Outcome<Relation>)], work: &dyn Fn(&Scope<'_>) -> Outcome<Relation>| {
-            let find = |name: &str| known.iter().find(|(local, _)| local.eq_ignore_ascii_case(name));
+        let scoped = |known: &[(String, Outcome<Relation>)],
+                      work: &dyn Fn(&Scope<'_>) -> Outcome<Relation>| {
+            let find = |name: &str| {
+                known
+                    .iter()
+                    .find(|(local, _)| local.eq_ignore_ascii_case(name))
+            };
             work(&Scope {
-                catalog: &|name| find(name).map_or_else(|| (self.catalog)(name), |(_, found)| found.clone()),
+                catalog: &|name| {
+                    find(name).map_or_else(|| (self.catalog)(name), |(_, found)| found.clone())
+                },
                 ..*self
             })
         };
         let mut definitions = Vec::new();
         for (index, table) in tables.iter().enumerate() {
             let alias = self.budget.alias();
-            let named = |relation: Relation| Relation { sql: alias.clone(), ..relation }.renamed(table.columns);
+            let named = |relation: Relation| {
+                Relation {
+                    sql: alias.clone(),
+                    ..relation
+                }
+                .renamed(table.columns)
+            };
             // A recursive query reads the rows of its first part.
             if table.select.body.compounds.is_some() && table.select.with.is_none() {
-                let mut first = scoped(&known, &|scope| scope.select(&table.select.body.select, None, Role::Table))?;
-                first.columns.iter_mut().for_each(|column| column.value.storage = Storage::Unknown);
+                let mut first = scoped(&known, &|scope| {
+                    scope.select(&table.select.body.select, None, Role::Table)
+                })?;
+                first
+                    .columns
+                    .iter_mut()
+                    .for_each(|column| column.value.storage = Storage::Unknown);
                 known[index].1 = named(first);
             }
             let rows = scoped(&known, &|scope| scope.query(table.select, Role::Table))?;
-            let (is_recursive, whole) = (rows.sql.contains(&format!("{alias} AS")), named(rows.clone()));
+            let (is_recursive, whole) = (
+                rows.sql.contains(&format!("{alias} AS")),
+                named(rows.clone()),
+            );
             self.refuse_if(is_recursive, "it is recursive")?;
             if is_recursive
                 && (classes(&whole) != classes(&known[index].1)
@@ -56,12 +86,20 @@ impl Scope<'_> {
             {
                 return Err("it has no exact translation of this recursive query".into());
             }
-            definitions.push(sql!("WITH {}{alias} AS {}", if is_recursive { "RECURSIVE " } else { "" }, rows.sql));
+            definitions.push(sql!(
+                "WITH {}{alias} AS {}",
+                if is_recursive { "RECURSIVE " } else { "" },
+                rows.sql
+            ));
             known[index].1 = whole;
         }
-        let body = scoped(&known, &|scope| scope.limited(scope.compound(query, role)?, query, role))?;
+        let body = scoped(&known, &|scope| {
+            scope.limited(scope.compound(query, role)?, query, role)
+        })?;
         Ok(Relation {
-            sql: definitions.iter().rfold(body.sql, |sql, with| sql!("({with} SELECT * FROM {sql})")),
+            sql: definitions
+                .iter()
+                .rfold(body.sql, |sql, with| sql!("({with} SELECT * FROM {sql})")),
             ..body
         })
     }
@@ -69,27 +107,54 @@ impl Scope<'_> {
     /// Applies the query's LIMIT, and parenthesizes it. A view's rows are also sorted here.
     fn limited(
         &self,
-        Relation { sql, columns, mut order }: Relation,
+        Relation {
+            sql,
+            columns,
+            mut order,
+        }: Relation,
         query: &Select<'_>,
         role: Role,
     ) -> Outcome<Relation> {
         let (rows, offset) = match query.limit {
             Some(limit) => (
                 self.count(&limit.expr, NO_LIMIT)?,
-                limit.offset.as_ref().map_or(Ok(0), |offset| self.count(offset, 0))?,
+                limit
+                    .offset
+                    .as_ref()
+                    .map_or(Ok(0), |offset| self.count(offset, 0))?,
             ),
             None => (NO_LIMIT, 0),
         };
-        let rows = if role == Role::Scalar { rows.min(1) } else { rows };
+        let rows = if role == Role::Scalar {
+            rows.min(1)
+        } else {
+            rows
+        };
         let is_limited = (rows, offset) != (NO_LIMIT, 0);
         if self.is_routed() {
             order.is_total |= role == Role::Exists;
-            let sql = if is_limited { order.limit_exactly(&sql, rows, offset) } else { sql };
-            return Ok(Relation { sql: sql!("({sql})"), columns, order });
+            let sql = if is_limited {
+                order.limit_exactly(&sql, rows, offset)
+            } else {
+                sql
+            };
+            return Ok(Relation {
+                sql: sql!("({sql})"),
+                columns,
+                order,
+            });
         }
-        let sorted = if order.keys.is_empty() { sql } else { sql!("SELECT * FROM ({sql}){}", order.clause()) };
+        let sorted = if order.keys.is_empty() {
+            sql
+        } else {
+            sql!("SELECT * FROM ({sql}){}", order.clause())
+        };
         Ok(Relation::new(
-            if is_limited { sql!("({sorted} LIMIT {rows} OFFSET {offset})") } else { sql!("({sorted})") },
+            if is_limited {
+                sql!("({sorted} LIMIT {rows} OFFSET {offset})")
+            } else {
+                sql!("({sorted})")
+            },
             columns,
         ))
     }
@@ -98,71 +163,140 @@ impl Scope<'_> {
     fn count(&self, count: &Expr<'_>, if_negative: u64) -> Outcome<u64> {
         let is_plain = matches!(
             count,
-            Expr::Literal(_) | Expr::Variable(_) | Expr::Unary(UnaryOperator::Negative, Expr::Literal(_))
+            Expr::Literal(_)
+                | Expr::Variable(_)
+                | Expr::Unary(UnaryOperator::Negative, Expr::Literal(_))
         );
         let count = self.value(count)?.whole_constant().filter(|_| is_plain);
-        Ok(u64::try_from(count.ok_or("its LIMIT or OFFSET is not a plain number")?)
-            .unwrap_or(if_negative)
-            .min(NO_LIMIT))
+        Ok(
+            u64::try_from(count.ok_or("its LIMIT or OFFSET is not a plain number")?)
+                .unwrap_or(if_negative)
+                .min(NO_LIMIT),
+        )
     }
 
     fn compound(&self, query: &Select<'_>, role: Role) -> Outcome<Relation> {
-        let Some(parts) = &query.body.compounds else { return self.select(&query.body.select, query.order_by, role) };
+        let Some(parts) = &query.body.compounds else {
+            return self.select(&query.body.select, query.order_by, role);
+        };
         let mut all = self.select(&query.body.select, None, Role::Table)?;
         for part in parts {
             let keeps_order = role == Role::Outermost && query.order_by.is_none();
-            all = combine(all, part.operator, &self.select(&part.select, None, Role::Table)?, keeps_order)?;
+            all = combine(
+                all,
+                part.operator,
+                &self.select(&part.select, None, Role::Table)?,
+                keeps_order,
+            )?;
         }
         if query.order_by.is_none() {
             return Ok(all);
         }
         let mut order = Order::of(query.order_by, |term| {
-            let result =
-                result_of(term, &all.columns, |_| true)?.ok_or("it orders a compound query by an expression")?;
-            self.refuse_if(matches!(term, Expr::Collate(..)), "it orders a compound query under a collation")
-                .map(|()| result)
+            let result = result_of(term, &all.columns, |_| true)?
+                .ok_or("it orders a compound query by an expression")?;
+            self.refuse_if(
+                matches!(term, Expr::Collate(..)),
+                "it orders a compound query under a collation",
+            )
+            .map(|()| result)
         })?;
         order.is_total = sorts_by_all(&order, &all.columns);
-        Ok(Relation { sql: sql!("SELECT *{} FROM ({})", order.project(), all.sql), columns: all.columns, order })
+        Ok(Relation {
+            sql: sql!("SELECT *{} FROM ({})", order.project(), all.sql),
+            columns: all.columns,
+            order,
+        })
     }
 
     fn select(&self, select: &OneSelect<'_>, terms: OrderBy<'_>, role: Role) -> Outcome<Relation> {
-        let OneSelect::Select { distinctness, columns, from, where_clause, group_by, having, window_clause } = select
+        let OneSelect::Select {
+            distinctness,
+            columns,
+            from,
+            where_clause,
+            group_by,
+            having,
+            window_clause,
+        } = select
         else {
             return Err("it has no exact translation of VALUES".into());
         };
-        let has_joins =
-            from.as_ref().is_some_and(|from| from.joins.is_some() || matches!(from.select, Some(SelectTable::Sub(..))));
-        let from = from.as_ref().map_or(Ok(Relation::new("(SELECT 1)".into(), Vec::new())), |from| self.joins(from))?;
+        let has_joins = from.as_ref().is_some_and(|from| {
+            from.joins.is_some() || matches!(from.select, Some(SelectTable::Sub(..)))
+        });
+        let from = from
+            .as_ref()
+            .map_or(Ok(Relation::new("(SELECT 1)".into(), Vec::new())), |from| {
+                self.joins(from)
+            })?;
         let aliases = columns.iter().filter_map(|column| match column {
             ResultColumn::Expr(expression, Some(alias)) => Some((alias_of(alias), expression)),
             _ => None,
         });
-        let rowid = from.rowid().filter(|_| !has_joins && self.routed.is_some_and(|query| query.aggregates_by_rowid));
-        let (aliases, aggregates) =
-            (aliases.collect::<Vec<_>>(), Aggregates { rowid: rowid.cloned(), ..Aggregates::default() });
+        let rowid = from
+            .rowid()
+            .filter(|_| !has_joins && self.routed.is_some_and(|query| query.aggregates_by_rowid));
+        let (aliases, aggregates) = (
+            aliases.collect::<Vec<_>>(),
+            Aggregates {
+                rowid: rowid.cloned(),
+                ..Aggregates::default()
+            },
+        );
         let windows = window_clause.unwrap_or_default();
-        let rows = Scope { aliases: &aliases, windows, aggregates: Some(&aggregates), ..self.inner(&from.columns) };
+        let rows = Scope {
+            aliases: &aliases,
+            windows,
+            aggregates: Some(&aggregates),
+            ..self.inner(&from.columns)
+        };
         let output = |scope: &Scope<'_>| -> Outcome<(Vec<Column>, Order, Sql)> {
-            let results = Scope { aliases: &[], ..*scope }.results(columns)?;
-            let is_alias = |name: &str| aliases.iter().any(|(alias, _)| alias.eq_ignore_ascii_case(name));
-            let order =
-                Order::of(terms, |term| result_of(term, &results, is_alias)?.map_or_else(|| scope.value(term), Ok))?;
+            let results = Scope {
+                aliases: &[],
+                ..*scope
+            }
+            .results(columns)?;
+            let is_alias = |name: &str| {
+                aliases
+                    .iter()
+                    .any(|(alias, _)| alias.eq_ignore_ascii_case(name))
+            };
+            let order = Order::of(terms, |term| {
+                result_of(term, &results, is_alias)?.map_or_else(|| scope.value(term), Ok)
+            })?;
             Ok((results, order, scope.clause("HAVING", *having)?))
         };
         let (mut results, mut order, mut tail) = output(&rows)?;
         let mut group_keys = None;
         if group_by.is_some() || aggregates.any.get() {
-            let key = |term| result_of(term, &results, |_| false)?.map_or_else(|| rows.value(term), Ok)?.sort_key();
-            let keys = group_by.unwrap_or_default().iter().map(key).collect::<Outcome<Vec<_>>>()?;
+            let key = |term| {
+                result_of(term, &results, |_| false)?
+                    .map_or_else(|| rows.value(term), Ok)?
+                    .sort_key()
+            };
+            let keys = group_by
+                .unwrap_or_default()
+                .iter()
+                .map(key)
+                .collect::<Outcome<Vec<_>>>()?;
             // SQLite may optimize a `min` or `max` away unless it is a result.
             let is_decisive = role != Role::Exists
                 && !aggregates.is_extreme_ambiguous.get()
                 && !aggregates.has_window.get()
                 && columns.iter().any(is_extreme);
-            let extreme = aggregates.extreme.take().filter(|_| is_decisive || !self.is_routed());
-            let grouping = Grouping { keys, order: extreme.unwrap_or_default() };
-            (results, order, tail) = output(&Scope { grouping: Some(&grouping), ..rows })?;
+            let extreme = aggregates
+                .extreme
+                .take()
+                .filter(|_| is_decisive || !self.is_routed());
+            let grouping = Grouping {
+                keys,
+                order: extreme.unwrap_or_default(),
+            };
+            (results, order, tail) = output(&Scope {
+                grouping: Some(&grouping),
+                ..rows
+            })?;
             if group_by.is_some() {
                 tail = sql!(" GROUP BY {}{tail}", grouping.keys.iter().joined(", "));
             }
@@ -173,9 +307,13 @@ impl Scope<'_> {
             distinct = self.distinct(&mut results, &order)?;
         } else if let Some(query) = self.routed {
             let is_reordered = aggregates.has_window.get();
-            let input =
-                if role == Role::Outermost && !is_reordered { &query.input_order } else { &InputOrder::Unknown };
-            if let Some(window) = aggregates.window_orders[usize::from(group_keys.is_some())].get() {
+            let input = if role == Role::Outermost && !is_reordered {
+                &query.input_order
+            } else {
+                &InputOrder::Unknown
+            };
+            if let Some(window) = aggregates.window_orders[usize::from(group_keys.is_some())].get()
+            {
                 order.keys.extend_from_slice(&window.keys);
             }
             match group_keys {
@@ -183,24 +321,41 @@ impl Scope<'_> {
                     order.then_by_groups(keys, input);
                     order.is_of_groups = terms.is_none() && !is_reordered;
                 }
-                None if from.order.is_of_groups && where_clause.is_none() && matches!(input, InputOrder::Groups(_)) => {
-                    order.then_by_groups(from.order.keys.iter().map(|(key, _)| key.clone()).collect(), input)
+                None if from.order.is_of_groups
+                    && where_clause.is_none()
+                    && matches!(input, InputOrder::Groups(_)) =>
+                {
+                    order.then_by_groups(
+                        from.order.keys.iter().map(|(key, _)| key.clone()).collect(),
+                        input,
+                    )
                 }
                 None if is_reordered => order.keys.extend_from_slice(&from.order.keys),
                 None if terms.is_none() && !from.order.keys.is_empty() => {
                     order = from.order.inherited(role == Role::Outermost)
                 }
-                None if *input == InputOrder::Rowid && !has_joins => order.then_by_rowid(from.rowid()),
+                None if *input == InputOrder::Rowid && !has_joins => {
+                    order.then_by_rowid(from.rowid())
+                }
                 None => {}
             }
         }
         order.is_total |= self.is_routed() && sorts_by_all(&order, &results);
         if role != Role::Outermost {
-            results.iter_mut().for_each(|result| result.value.allow_materialization());
+            results
+                .iter_mut()
+                .for_each(|result| result.value.allow_materialization());
         }
-        let (selected, keys, filter) = (number(&mut results), order.project(), rows.clause("WHERE", *where_clause)?);
+        let (selected, keys, filter) = (
+            number(&mut results),
+            order.project(),
+            rows.clause("WHERE", *where_clause)?,
+        );
         Ok(Relation {
-            sql: sql!("SELECT {distinct}{selected}{keys} FROM {}{filter}{tail}", from.sql),
+            sql: sql!(
+                "SELECT {distinct}{selected}{keys} FROM {}{filter}{tail}",
+                from.sql
+            ),
             columns: results,
             order,
         })
@@ -209,10 +364,14 @@ impl Scope<'_> {
     /// SQLite keeps the first of several equal rows, so a routed query must not distinguish them.
     fn distinct(&self, results: &mut [Column], order: &Order) -> Outcome<Sql> {
         for Column { value, .. } in &mut *results {
-            self.refuse_if(value.sort_key()? != value.sql, "it uses DISTINCT under a collation")?;
+            self.refuse_if(
+                value.sort_key()? != value.sql,
+                "it uses DISTINCT under a collation",
+            )?;
             *value = value.clone().without_flag();
         }
-        let is_selected = |(key, _): &(Sql, Sql)| results.iter().any(|result| result.value.sql == *key);
+        let is_selected =
+            |(key, _): &(Sql, Sql)| results.iter().any(|result| result.value.sql == *key);
         self.refuse_if(
             !order.keys.iter().all(is_selected),
             "it orders distinct rows by a value that it does not select",
@@ -220,11 +379,16 @@ impl Scope<'_> {
         if self.is_routed() {
             return Ok("DISTINCT ".into());
         }
-        Ok(sql!("DISTINCT ON ({}) ", list(&*results, |result| result.value.sort_key())?))
+        Ok(sql!(
+            "DISTINCT ON ({}) ",
+            list(&*results, |result| result.value.sort_key())?
+        ))
     }
 
     fn clause(&self, keyword: &'static str, condition: Option<&Expr<'_>>) -> Outcome<Sql> {
-        condition.map_or(Ok(Sql::default()), |condition| Ok(sql!(" {keyword} {}", self.value(condition)?.condition()?)))
+        condition.map_or(Ok(Sql::default()), |condition| {
+            Ok(sql!(" {keyword} {}", self.value(condition)?.condition()?))
+        })
     }
 
     fn results(&self, columns: &[ResultColumn<'_>]) -> Outcome<Vec<Column>> {
@@ -235,25 +399,42 @@ impl Scope<'_> {
                 ResultColumn::TableStar(table) => Some(unquote(table.0)),
                 ResultColumn::Expr(expression, alias) => {
                     let value = self.result(expression)?;
-                    let is_predicate = value.class == Class::Boolean && value.collation.is_none() && !self.is_routed();
+                    let is_predicate = value.class == Class::Boolean
+                        && value.collation.is_none()
+                        && !self.is_routed();
                     let declared = self
                         .columns
                         .iter()
-                        .find(|column| is_column(expression) && !column.is_hidden && column.value.sql == value.sql)
+                        .find(|column| {
+                            is_column(expression)
+                                && !column.is_hidden
+                                && column.value.sql == value.sql
+                        })
                         .map(|column| column.name.clone());
                     let name = alias
                         .as_ref()
                         .map(alias_of)
                         .or(declared)
                         .unwrap_or_else(|| name_of(expression, self.statement));
-                    results.push(Column::new(&name, if is_predicate { value.number()? } else { value }));
+                    results.push(Column::new(
+                        &name,
+                        if is_predicate { value.number()? } else { value },
+                    ));
                     continue;
                 }
             };
-            for column in self.columns.iter().filter(|column| !column.is_hidden && column.is_in(table.as_deref())) {
+            for column in self
+                .columns
+                .iter()
+                .filter(|column| !column.is_hidden && column.is_in(table.as_deref()))
+            {
                 // A subquery may select a column that the mirror lacks, if nothing reads it.
                 let is_lacking = column.readable().is_err();
-                let value = if is_lacking { Value::new(column.value.class, "NULL") } else { self.read(column)? };
+                let value = if is_lacking {
+                    Value::new(column.value.class, "NULL")
+                } else {
+                    self.read(column)?
+                };
                 results.push(Column::new(&column.name, value));
             }
         }
@@ -262,7 +443,11 @@ impl Scope<'_> {
 }
 
 fn classes(relation: &Outcome<Relation>) -> Vec<Class> {
-    relation.iter().flat_map(|relation| &relation.columns).map(|column| column.value.class).collect()
+    relation
+        .iter()
+        .flat_map(|relation| &relation.columns)
+        .map(|column| column.value.class)
+        .collect()
 }
 
 fn is_extreme(column: &ResultColumn<'_>) -> bool {
@@ -275,14 +460,23 @@ fn number(results: &mut [Column]) -> Sql {
     let mut selected = Vec::new();
     for index in 0..results.len() {
         let (stem, mut count) = (results[index].name.clone(), 0);
-        while results[..index].iter().any(|earlier| earlier.is_named(&results[index].name)) {
+        while results[..index]
+            .iter()
+            .any(|earlier| earlier.is_named(&results[index].name))
+        {
             count += 1;
             results[index].name = format!("{stem}:{count}");
         }
         let value = &mut results[index].value;
-        selected.push(sql!("{} AS c{index}", std::mem::replace(&mut value.sql, sql!("c{index}"))));
+        selected.push(sql!(
+            "{} AS c{index}",
+            std::mem::replace(&mut value.sql, sql!("c{index}"))
+        ));
         if let Storage::Flag(flag) = &mut value.storage {
-            selected.push(sql!("{} AS f{index}", std::mem::replace(flag, sql!("f{index}"))));
+            selected.push(sql!(
+                "{} AS f{index}",
+                std::mem::replace(flag, sql!("f{index}"))
+            ));
         }
         value.constant = None;
     }
@@ -290,9 +484,16 @@ fn number(results: &mut [Column]) -> Sql {
 }
 
 /// With `keeps_order`, the result is sorted as SQLite usually returns it.
-fn combine(mut left: Relation, operator: CompoundOperator, right: &Relation, keeps_order: bool) -> Outcome<Relation> {
+fn combine(
+    mut left: Relation,
+    operator: CompoundOperator,
+    right: &Relation,
+    keeps_order: bool,
+) -> Outcome<Relation> {
     if left.columns.len() != right.columns.len() {
-        return Err(Untranslatable(format!("the parts of its {operator} have different numbers of columns")));
+        return Err(Untranslatable(format!(
+            "the parts of its {operator} have different numbers of columns"
+        )));
     }
     let mut lists = [Vec::new(), Vec::new()];
     for (Column { value, .. }, other) in left.columns.iter_mut().zip(&right.columns) {
@@ -301,7 +502,9 @@ fn combine(mut left: Relation, operator: CompoundOperator, right: &Relation, kee
             if operator != CompoundOperator::UnionAll
                 && part.collated(class, part.collation.as_ref())? != part.as_class(class)
             {
-                return Err(Untranslatable(format!("it has no exact translation of {operator} under a collation")));
+                return Err(Untranslatable(format!(
+                    "it has no exact translation of {operator} under a collation"
+                )));
             }
             list.push(sql!("{} AS {}", part.as_class(class), part.sql));
         }
@@ -312,7 +515,9 @@ fn combine(mut left: Relation, operator: CompoundOperator, right: &Relation, kee
         {
             // The collation that SQLite applies to such a column depends on its query plan.
             if value.is_routed {
-                return Err(Untranslatable(format!("the parts of its {operator} have different collations")));
+                return Err(Untranslatable(format!(
+                    "the parts of its {operator} have different collations"
+                )));
             }
             value.class = Class::Unknown;
         } else {
@@ -322,16 +527,31 @@ fn combine(mut left: Relation, operator: CompoundOperator, right: &Relation, kee
     let mut order = Order::default();
     if keeps_order && operator == CompoundOperator::UnionAll {
         for (index, (list, part)) in lists.iter_mut().zip([&left, right]).enumerate() {
-            list.push(sql!("{index} AS part, row_number() OVER ({}) AS part_row", part.order.clause()));
+            list.push(sql!(
+                "{index} AS part, row_number() OVER ({}) AS part_row",
+                part.order.clause()
+            ));
         }
-        ["part", "part_row"].into_iter().for_each(|key| order.then_by(key.into(), false));
+        ["part", "part_row"]
+            .into_iter()
+            .for_each(|key| order.then_by(key.into(), false));
     } else if keeps_order {
-        left.columns.iter().for_each(|column| order.then_by(column.value.sql.clone(), false));
+        left.columns
+            .iter()
+            .for_each(|column| order.then_by(column.value.sql.clone(), false));
     }
     let [one, other] = lists.map(|list| list.iter().joined(", "));
     let operator = Sql::unchecked(operator.to_string());
-    let sql = sql!("SELECT {one} FROM ({}) {operator} SELECT {other} FROM ({})", left.sql, right.sql);
-    Ok(Relation { sql, columns: left.columns, order })
+    let sql = sql!(
+        "SELECT {one} FROM ({}) {operator} SELECT {other} FROM ({})",
+        left.sql,
+        right.sql
+    );
+    Ok(Relation {
+        sql,
+        columns: left.columns,
+        order,
+    })
 }
 
 /// Keeps what holds for a column in both parts of a compound query. SQLite may apply the affinity
@@ -340,7 +560,8 @@ fn merge_properties(value: &mut Value, other: &Value) -> Outcome<()> {
     // Numeric affinity converts texts to numbers, and whole reals to integers.
     let converts = |part: &Value| {
         part.has_numeric_affinity()
-            && (part.class.is_text() || part.class == Class::Real && part.affinity != Some(Affinity::Real))
+            && (part.class.is_text()
+                || part.class == Class::Real && part.affinity != Some(Affinity::Real))
     };
     if value.affinity != other.affinity {
         if converts(value) || converts(other) {
@@ -348,31 +569,52 @@ fn merge_properties(value: &mut Value, other: &Value) -> Outcome<()> {
         }
         value.affinity = None;
     }
-    let is_by_value =
-        |part: &Value| part.class.is_integer() || part.class == Class::Numeric && part.storage == Storage::ByValue;
-    value.storage = if is_by_value(value) && is_by_value(other) { Storage::ByValue } else { Storage::Unknown };
+    let is_by_value = |part: &Value| {
+        part.class.is_integer() || part.class == Class::Numeric && part.storage == Storage::ByValue
+    };
+    value.storage = if is_by_value(value) && is_by_value(other) {
+        Storage::ByValue
+    } else {
+        Storage::Unknown
+    };
     Ok(())
 }
 
 /// Returns true if rows that tie in `order` have equal results.
 fn sorts_by_all(order: &Order, results: &[Column]) -> bool {
-    let is_key = |value: &Value| order.has_key(&value.sql) && !matches!(value.storage, Storage::Flag(_));
-    results.iter().all(|result| result.value.constant.is_some() || is_key(&result.value))
+    let is_key =
+        |value: &Value| order.has_key(&value.sql) && !matches!(value.storage, Storage::Flag(_));
+    results
+        .iter()
+        .all(|result| result.value.constant.is_some() || is_key(&result.value))
 }
 
 /// Resolves a term of ORDER BY or GROUP BY that refers to a result by its position or its alias.
-fn result_of(term: &Expr<'_>, results: &[Column], is_alias: impl Fn(&str) -> bool + Copy) -> Outcome<Option<Value>> {
+fn result_of(
+    term: &Expr<'_>,
+    results: &[Column],
+    is_alias: impl Fn(&str) -> bool + Copy,
+) -> Outcome<Option<Value>> {
     let result = match term {
         Expr::Collate(inner, name) => {
             let collation = Some(Collation::named(&unquote(name)));
-            return Ok(result_of(inner, results, is_alias)?.map(|value| Value { collation, ..value }));
+            return Ok(
+                result_of(inner, results, is_alias)?.map(|value| Value { collation, ..value })
+            );
         }
-        Expr::Parenthesized(inner) if inner.len() == 1 => return result_of(&inner[0], results, is_alias),
+        Expr::Parenthesized(inner) if inner.len() == 1 => {
+            return result_of(&inner[0], results, is_alias);
+        }
         Expr::Id(name) => {
-            let mut named = results.iter().filter(|result| result.is_named(&unquote(name.0)) && is_alias(&result.name));
+            let mut named = results
+                .iter()
+                .filter(|result| result.is_named(&unquote(name.0)) && is_alias(&result.name));
             match (named.next(), named.next()) {
                 (_, Some(_)) => {
-                    return Err(Untranslatable(format!("it orders by {}, which names several results", name.0)));
+                    return Err(Untranslatable(format!(
+                        "it orders by {}, which names several results",
+                        name.0
+                    )));
                 }
                 (result, None) => result,
             }
@@ -389,10 +631,20 @@ pub fn name_of(expression: &Expr<'_>, statement: &str) -> String {
         Expr::Qualified(_, name) | Expr::DoublyQualified(_, _, name) => unquote(name.0),
         _ => {
             let printed = expression.to_string();
-            let letters = |text: &str| text.bytes().enumerate().filter(|(_, byte)| !byte.is_ascii_whitespace()).unzip();
-            let ((offsets, written), (_, wanted)): ((Vec<usize>, Vec<u8>), _) = (letters(statement), letters(&printed));
-            let start = written.windows(wanted.len()).position(|window| window.eq_ignore_ascii_case(&wanted));
-            start.map_or(printed, |start| statement[offsets[start]..=offsets[start + wanted.len() - 1]].to_string())
+            let letters = |text: &str| {
+                text.bytes()
+                    .enumerate()
+                    .filter(|(_, byte)| !byte.is_ascii_whitespace())
+                    .unzip()
+            };
+            let ((offsets, written), (_, wanted)): ((Vec<usize>, Vec<u8>), _) =
+                (letters(statement), letters(&printed));
+            let start = written
+                .windows(wanted.len())
+                .position(|window| window.eq_ignore_ascii_case(&wanted));
+            start.map_or(printed, |start| {
+                statement[offsets[start]..=offsets[start + wanted.len() - 1]].to_string()
+            })
         }
     }
 }
@@ -401,6 +653,9 @@ pub fn name_of(expression: &Expr<'_>, statement: &str) -> String {
 fn is_column(expression: &Expr<'_>) -> bool {
     match expression {
         Expr::Parenthesized(inner) => inner.iter().all(is_column),
-        _ => matches!(expression, Expr::Id(_) | Expr::Qualified(..) | Expr::DoublyQualified(..)),
+        _ => matches!(
+            expression,
+            Expr::Id(_) | Expr::Qualified(..) | Expr::DoublyQualified(..)
+        ),
     }
 }

@@ -19,13 +19,22 @@ pub struct Resolver<'a> {
 
 impl<'a> Resolver<'a> {
     pub fn new(routed: Option<&'a Query>, schema: &'a Schema, tables: Tables<'a>) -> Resolver<'a> {
-        Resolver { routed, schema, tables, budget: Budget::default() }
+        Resolver {
+            routed,
+            schema,
+            tables,
+            budget: Budget::default(),
+        }
     }
 
     /// Translates a SELECT or CREATE VIEW statement whose columns must all be readable.
     pub fn translate(&self, sql: &str) -> Outcome<Relation> {
         let relation = self.inline(sql)?;
-        relation.columns.iter().try_for_each(|column| column.readable().map(drop)).map(|()| relation)
+        relation
+            .columns
+            .iter()
+            .try_for_each(|column| column.readable().map(drop))
+            .map(|()| relation)
     }
 
     fn inline(&self, sql: &str) -> Outcome<Relation> {
@@ -39,11 +48,18 @@ impl<'a> Resolver<'a> {
         match (self.schema.table(name), view_statement(self.schema, name)) {
             (Some(table), _) => (self.tables)(table),
             (None, Some(sql)) => self.inline(sql),
-            (None, None) => Err(Untranslatable(format!("it reads {name}, which the mirror does not have"))),
+            (None, None) => Err(Untranslatable(format!(
+                "it reads {name}, which the mirror does not have"
+            ))),
         }
     }
 }
 
 pub fn view_statement<'s>(schema: &'s Schema, name: &str) -> Option<&'s str> {
-    schema.rows.iter().find(|row| row.kind == "view" && row.name.eq_ignore_ascii_case(name))?.sql.as_deref()
+    schema
+        .rows
+        .iter()
+        .find(|row| row.kind == "view" && row.name.eq_ignore_ascii_case(name))?
+        .sql
+        .as_deref()
 }

@@ -27,10 +27,17 @@ impl RoutedQuery {
         let relation = Resolver::new(Some(query), schema, tables).translate(&query.sql)?;
         let values = relation.columns.iter().map(|column| &column.value);
         if values.clone().any(|value| value.class == Class::Instant) {
-            return Err(Untranslatable(format!("it returns {}", Class::Instant.describe())));
+            return Err(Untranslatable(format!(
+                "it returns {}",
+                Class::Instant.describe()
+            )));
         }
         let outputs = values.clone().map(|value| match value.class {
-            Class::Numeric => sql!("CAST({} AS DOUBLE), CAST({} AS BIGINT)", value.sql, value.is_integer()),
+            Class::Numeric => sql!(
+                "CAST({} AS DOUBLE), CAST({} AS BIGINT)",
+                value.sql,
+                value.is_integer()
+            ),
             Class::Real => sql!("CAST({} AS DOUBLE)", value.sql),
             Class::Time(_) => value.as_class(Class::Text),
             class if class.is_integer() => sql!("CAST({} AS BIGINT)", value.sql),
@@ -43,7 +50,10 @@ impl RoutedQuery {
             relation.order.clause(),
             MAX_ROWS + 1
         );
-        Ok(RoutedQuery { sql, classes: values.map(|value| value.class).collect() })
+        Ok(RoutedQuery {
+            sql,
+            classes: values.map(|value| value.class).collect(),
+        })
     }
 
     /// Returns the number of columns in SQLite's result.
@@ -56,7 +66,10 @@ impl RoutedQuery {
     /// # Errors
     /// Returns the reason if the result is too large, or the storage class of a number is unknown.
     pub fn convert(&self, values: Vec<maniac_model::source::Value>) -> Outcome<Vec<Cell>> {
-        let (mut cells, mut values) = (Vec::with_capacity(values.len()), values.into_iter().map(Cell::from));
+        let (mut cells, mut values) = (
+            Vec::with_capacity(values.len()),
+            values.into_iter().map(Cell::from),
+        );
         for class in self.classes.iter().cycle() {
             let Some(cell) = values.next() else { break };
             cells.push(match (cell, (*class == Class::Numeric).then(|| values.next()).flatten()) {
@@ -71,7 +84,9 @@ impl RoutedQuery {
             });
         }
         if cells.len() > MAX_ROWS * self.columns() {
-            Err(Untranslatable(format!("its result has more than {MAX_ROWS} rows")))
+            Err(Untranslatable(format!(
+                "its result has more than {MAX_ROWS} rows"
+            )))
         } else {
             Ok(cells)
         }

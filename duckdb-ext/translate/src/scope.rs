@@ -33,7 +33,13 @@ pub struct Column {
 
 impl Column {
     pub fn new(name: &str, value: Value) -> Column {
-        Column { table: String::new(), name: name.into(), value, is_hidden: false, is_merged: false }
+        Column {
+            table: String::new(),
+            name: name.into(),
+            value,
+            is_hidden: false,
+            is_merged: false,
+        }
     }
 
     pub fn is_named(&self, name: &str) -> bool {
@@ -44,7 +50,9 @@ impl Column {
     pub fn readable(&self) -> Outcome<&Value> {
         let name = &self.name;
         match self.value.class {
-            Class::Missing => Err(Untranslatable(format!("it reads the column {name}, which is not mirrored"))),
+            Class::Missing => Err(Untranslatable(format!(
+                "it reads the column {name}, which is not mirrored"
+            ))),
             Class::Inexact => Err(Untranslatable(format!(
                 "the column {name} mixes types or formats, or has values that the mirror has altered"
             ))),
@@ -53,7 +61,9 @@ impl Column {
     }
 
     pub fn is_in(&self, table: Option<&str>) -> bool {
-        table.map_or(!self.is_merged, |table| self.table.eq_ignore_ascii_case(table))
+        table.map_or(!self.is_merged, |table| {
+            self.table.eq_ignore_ascii_case(table)
+        })
     }
 }
 
@@ -68,7 +78,11 @@ pub struct Relation {
 
 impl Relation {
     pub(crate) fn new(sql: Sql, columns: Vec<Column>) -> Relation {
-        Relation { sql, columns, order: Order::default() }
+        Relation {
+            sql,
+            columns,
+            order: Order::default(),
+        }
     }
 
     /// Returns the rowid, if the relation is a table whose rowid is mirrored.
@@ -101,7 +115,11 @@ pub struct Budget {
 
 impl Budget {
     /// Runs one level of a recursive translation. `size` returns the bytes that it has produced.
-    pub fn nested<T>(&self, work: impl FnOnce() -> Outcome<T>, size: fn(&T) -> usize) -> Outcome<T> {
+    pub fn nested<T>(
+        &self,
+        work: impl FnOnce() -> Outcome<T>,
+        size: fn(&T) -> usize,
+    ) -> Outcome<T> {
         if self.depth.get() >= MAX_DEPTH || self.bytes.get() > MAX_BYTES {
             return Err(TOO_LARGE.into());
         }
@@ -110,7 +128,11 @@ impl Budget {
         self.depth.update(|depth| depth - 1);
         let done = done?;
         self.bytes.update(|bytes| bytes + size(&done));
-        if self.bytes.get() > MAX_BYTES { Err(TOO_LARGE.into()) } else { Ok(done) }
+        if self.bytes.get() > MAX_BYTES {
+            Err(TOO_LARGE.into())
+        } else {
+            Ok(done)
+        }
     }
 
     /// Returns an alias that is unique in the statement.
@@ -195,7 +217,13 @@ impl<'a> Scope<'a> {
     /// Returns the scope of a SELECT within this one.
     pub fn inner(&'a self, columns: &'a [Column]) -> Scope<'a> {
         let empty = Scope::new(self.statement, self.stored, self.budget);
-        Scope { outer: Some(self), columns, catalog: self.catalog, routed: self.routed, ..empty }
+        Scope {
+            outer: Some(self),
+            columns,
+            catalog: self.catalog,
+            routed: self.routed,
+            ..empty
+        }
     }
 
     pub fn is_routed(&self) -> bool {
@@ -204,38 +232,73 @@ impl<'a> Scope<'a> {
 
     /// Refuses a routed query for `reason` if `condition` holds.
     pub fn refuse_if(&self, condition: bool, reason: &str) -> Outcome<()> {
-        if self.is_routed() && condition { Err(reason.into()) } else { Ok(()) }
+        if self.is_routed() && condition {
+            Err(reason.into())
+        } else {
+            Ok(())
+        }
     }
 
     /// Returns true if the connection has its own function with this lower-case name.
     pub fn defines(&self, name: &str) -> bool {
-        self.routed.is_some_and(|query| query.custom_functions.iter().any(|custom| custom == name))
+        self.routed
+            .is_some_and(|query| query.custom_functions.iter().any(|custom| custom == name))
     }
 
     /// Fails if the connection has its own function with this lower-case name.
     pub fn require_builtin(&self, name: &str) -> Outcome<()> {
-        self.refuse_if(self.defines(name), &format!("the connection has its own definition of {name}()"))
+        self.refuse_if(
+            self.defines(name),
+            &format!("the connection has its own definition of {name}()"),
+        )
     }
 
     /// Resolves a column, or else a result's alias, from the innermost query outwards.
     pub fn resolve(&self, table: Option<&str>, name: &str) -> Option<Outcome<Value>> {
-        let mut found = self.columns.iter().filter(|column| column.is_in(table) && column.is_named(name));
-        let alias = self.aliases.iter().find(|(alias, _)| table.is_none() && alias.eq_ignore_ascii_case(name));
+        let mut found = self
+            .columns
+            .iter()
+            .filter(|column| column.is_in(table) && column.is_named(name));
+        let alias = self
+            .aliases
+            .iter()
+            .find(|(alias, _)| table.is_none() && alias.eq_ignore_ascii_case(name));
         match (found.next(), found.next(), alias) {
             (Some(column), None, _) => Some(self.read(column)),
-            (Some(_), Some(_), _) => Some(Err(Untranslatable(format!("the column name {name} is ambiguous")))),
-            (None, _, Some((_, expression))) => Some(Scope { aliases: &[], ..*self }.value(expression)),
+            (Some(_), Some(_), _) => Some(Err(Untranslatable(format!(
+                "the column name {name} is ambiguous"
+            )))),
+            (None, _, Some((_, expression))) => Some(
+                Scope {
+                    aliases: &[],
+                    ..*self
+                }
+                .value(expression),
+            ),
             (None, _, None) => self.outer?.resolve(table, name),
         }
     }
 
     pub fn read(&self, column: &Column) -> Outcome<Value> {
-        let (name, value) = (&column.name, &Value { is_routed: self.is_routed(), ..column.readable()?.clone() });
-        match self.grouping.filter(|grouping| !grouping.keys.contains(&value.sql)) {
-            Some(Grouping { order, .. }) if self.is_routed() => {
-                Ok(Value { sql: guard::uniform(&value.sql, name, order), ..value.clone().without_flag() })
-            }
-            Some(Grouping { order, .. }) => Ok(Value { sql: sql!("first({}{order})", value.sql), ..value.clone() }),
+        let (name, value) = (
+            &column.name,
+            &Value {
+                is_routed: self.is_routed(),
+                ..column.readable()?.clone()
+            },
+        );
+        match self
+            .grouping
+            .filter(|grouping| !grouping.keys.contains(&value.sql))
+        {
+            Some(Grouping { order, .. }) if self.is_routed() => Ok(Value {
+                sql: guard::uniform(&value.sql, name, order),
+                ..value.clone().without_flag()
+            }),
+            Some(Grouping { order, .. }) => Ok(Value {
+                sql: sql!("first({}{order})", value.sql),
+                ..value.clone()
+            }),
             None if self.grouping.is_some() => Ok(value.clone().without_flag()),
             None => Ok(value.clone()),
         }
@@ -250,7 +313,9 @@ pub fn alias_of((As::As(name) | As::Elided(name)): &As<'_>) -> String {
 pub fn unquote(token: &str) -> String {
     match token.chars().next() {
         Some('[') => token[1..token.len() - 1].to_string(),
-        Some('"' | '`' | '\'') => token[1..token.len() - 1].replace(&token[..1].repeat(2), &token[..1]),
+        Some('"' | '`' | '\'') => {
+            token[1..token.len() - 1].replace(&token[..1].repeat(2), &token[..1])
+        }
         _ => token.to_string(),
     }
 }

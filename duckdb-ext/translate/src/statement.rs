@@ -11,9 +11,17 @@ use crate::scope::{Relation, Role, Scope};
 /// Translates the SELECT or CREATE VIEW statement of a new scope.
 pub fn translate(scope: &Scope<'_>) -> Outcome<Relation> {
     let (arena, statement) = (Bump::new(), &with_offsets(scope.statement)?);
-    let scope = Scope { statement, ..*scope };
-    match Parser::new(&arena, statement.as_bytes()).next().map_err(|error| Untranslatable(error.to_string()))? {
-        Some(Cmd::Stmt(Stmt::CreateView { columns, select, .. })) => scope.query(select, Role::Table)?.renamed(columns),
+    let scope = Scope {
+        statement,
+        ..*scope
+    };
+    match Parser::new(&arena, statement.as_bytes())
+        .next()
+        .map_err(|error| Untranslatable(error.to_string()))?
+    {
+        Some(Cmd::Stmt(Stmt::CreateView {
+            columns, select, ..
+        })) => scope.query(select, Role::Table)?.renamed(columns),
         Some(Cmd::Stmt(Stmt::Select(select))) => scope.query(select, Role::Outermost),
         _ => Err("its statement is not a query".into()),
     }
@@ -28,11 +36,17 @@ fn with_offsets(statement: &str) -> Outcome<String> {
     }
     let mut rewritten = statement.to_string();
     for window in tokens.windows(4).rev() {
-        let [keyword, offset, comma, count] = [0, 1, 2, 3].map(|index| &statement[window[index].clone()]);
+        let [keyword, offset, comma, count] =
+            [0, 1, 2, 3].map(|index| &statement[window[index].clone()]);
         match [offset, comma, count] {
             _ if !keyword.eq_ignore_ascii_case("LIMIT") => {}
-            ["-", _, ","] | [_, ",", "-"] => return Err("its LIMIT or OFFSET is not a plain number".into()),
-            [_, ",", _] => rewritten.replace_range(window[1].start..window[3].end, &format!("{count} OFFSET {offset}")),
+            ["-", _, ","] | [_, ",", "-"] => {
+                return Err("its LIMIT or OFFSET is not a plain number".into());
+            }
+            [_, ",", _] => rewritten.replace_range(
+                window[1].start..window[3].end,
+                &format!("{count} OFFSET {offset}"),
+            ),
             _ => {}
         }
     }

@@ -22,7 +22,11 @@ pub struct Aggregation {
 
 impl Aggregation {
     pub fn call(&self, name: &Sql, arguments: &Sql) -> Sql {
-        sql!("{name}({}{arguments}){}", if self.is_distinct { "DISTINCT " } else { "" }, self.tail)
+        sql!(
+            "{name}({}{arguments}){}",
+            if self.is_distinct { "DISTINCT " } else { "" },
+            self.tail
+        )
     }
 
     /// Translates the function `name` of a number. `sum` is an integer if all its inputs are.
@@ -38,9 +42,16 @@ impl Aggregation {
             "total" => Value::new(Class::Real, sql!("coalesce({total}, 0)")),
             "avg" => Value::new(Class::Real, sql!("({total} / nullif({count}, 0))")),
             _ => {
-                let is_integer = if self.is_distinct { x.clone().without_flag().is_integer() } else { x.is_integer() };
+                let is_integer = if self.is_distinct {
+                    x.clone().without_flag().is_integer()
+                } else {
+                    x.is_integer()
+                };
                 // The minimum is 0 if any input is a real, and otherwise 1 if any is unknown.
-                let rank = sql!("CASE WHEN {} IS NOT NULL THEN coalesce(2 * CAST({is_integer} AS INT), 1) END", x.sql);
+                let rank = sql!(
+                    "CASE WHEN {} IS NOT NULL THEN coalesce(2 * CAST({is_integer} AS INT), 1) END",
+                    x.sql
+                );
                 let flag = || sql!("(nullif({}, 1) = 2)", self.call(&"min".into(), &rank));
                 Value::new(x.class, sql!("CASE WHEN {count} > 0 THEN {total} END")).with_flag(flag)
             }
@@ -50,19 +61,44 @@ impl Aggregation {
     /// A compensated sum adds integers as such until they overflow. A plain one adds doubles.
     fn of_integers(&self, x: &Sql) -> Sql {
         let limit = 1u64 << if self.is_compensated { 62 } else { 53 };
-        let is_large = sql!("sum(abs({x})){} >= {limit}", self.partition.as_ref().unwrap_or(&self.tail));
-        let total = sql!("CAST(CAST({} AS BIGINT) AS DOUBLE)", self.call(&"sum".into(), x));
-        guard::unless(&is_large, "a sum is too large to compute as SQLite does", &total)
+        let is_large = sql!(
+            "sum(abs({x})){} >= {limit}",
+            self.partition.as_ref().unwrap_or(&self.tail)
+        );
+        let total = sql!(
+            "CAST(CAST({} AS BIGINT) AS DOUBLE)",
+            self.call(&"sum".into(), x)
+        );
+        guard::unless(
+            &is_large,
+            "a sum is too large to compute as SQLite does",
+            &total,
+        )
     }
 
     fn of_reals(&self, x: &Sql) -> Sql {
         if let Some(rowid) = &self.rowid {
             return sql!("{IN_ORDER}(list({RANKED}({rowid}, {x})){})", self.tail);
         }
-        let (term, rounded) = (sql!("{FIXED_POINT}({x})"), if self.is_compensated { COMPENSATED } else { PLAIN });
-        let (all, steps) = self.partition.as_ref().map_or((&self.tail, 1), |partition| (partition, 2));
-        let (units, count) = (self.call(&"sum".into(), &term), sql!("{steps} * count({x}){all}"));
-        let total = sql!("{rounded}(coalesce({units}, 0), bit_or({term}){all}, sum(abs({x})){all}, {count})");
+        let (term, rounded) = (
+            sql!("{FIXED_POINT}({x})"),
+            if self.is_compensated {
+                COMPENSATED
+            } else {
+                PLAIN
+            },
+        );
+        let (all, steps) = self
+            .partition
+            .as_ref()
+            .map_or((&self.tail, 1), |partition| (partition, 2));
+        let (units, count) = (
+            self.call(&"sum".into(), &term),
+            sql!("{steps} * count({x}){all}"),
+        );
+        let total = sql!(
+            "{rounded}(coalesce({units}, 0), bit_or({term}){all}, sum(abs({x})){all}, {count})"
+        );
         match self.is_distinct {
             true => guard::unless(
                 &sql!("(bit_or({term}){all} & 1) = 1"),

@@ -22,7 +22,9 @@ pub enum ColumnFacts {
 
 impl From<&ColumnProfile> for ColumnFacts {
     fn from(profile: &ColumnProfile) -> ColumnFacts {
-        profile.representation().map_or(ColumnFacts::Inexact, ColumnFacts::Stored)
+        profile
+            .representation()
+            .map_or(ColumnFacts::Inexact, ColumnFacts::Stored)
     }
 }
 
@@ -37,38 +39,68 @@ pub fn relation_of(
     definition: &Table,
     facts: impl Fn(usize, bool) -> Outcome<ColumnFacts>,
 ) -> Outcome<Relation> {
-    let stored = definition.columns.iter().filter(|column| column.generated != Generated::Virtual);
+    let stored = definition
+        .columns
+        .iter()
+        .filter(|column| column.generated != Generated::Virtual);
     // A table without a declared key has its rowid first.
     let first = table.columns.len().saturating_sub(stored.clone().count());
-    let affinities = std::iter::repeat_n(Affinity::Integer, first).chain(stored.map(|column| column.affinity));
+    let affinities =
+        std::iter::repeat_n(Affinity::Integer, first).chain(stored.map(|column| column.affinity));
     let (mut values, mut list) = (Vec::new(), Vec::new());
     for (index, (column, affinity)) in table.columns.iter().zip(affinities).enumerate() {
         let declared = declared_value(column, affinity);
-        let is_ambiguous =
-            matches!(declared.class, Class::Unknown | Class::Ordered(_)) && column.column_type != ColumnType::Blob;
+        let is_ambiguous = matches!(declared.class, Class::Unknown | Class::Ordered(_))
+            && column.column_type != ColumnType::Blob;
         let value = match facts(index, is_ambiguous)? {
             ColumnFacts::Declared => declared,
             ColumnFacts::Stored(representation) => recovered_value(column, representation),
-            ColumnFacts::HasRejects => Value { class: Class::Incomplete, ..declared },
+            ColumnFacts::HasRejects => Value {
+                class: Class::Incomplete,
+                ..declared
+            },
             ColumnFacts::Inexact => Value::new(Class::Inexact, "NULL"),
         };
         list.push(sql!("{} AS c{index}", value.sql));
-        values.push(Value { sql: sql!("c{index}"), affinity: Some(affinity), ..value });
+        values.push(Value {
+            sql: sql!("c{index}"),
+            affinity: Some(affinity),
+            ..value
+        });
     }
     let missing = || Value::new(Class::Missing, "");
-    let rowid = table.key.first().filter(|_| table.key_is_rowid).map_or_else(missing, |key| values[*key].clone());
+    let rowid = table
+        .key
+        .first()
+        .filter(|_| table.key_is_rowid)
+        .map_or_else(missing, |key| values[*key].clone());
     let mut values = values.into_iter().skip(first);
     let declared = definition.columns.iter().map(|column| {
-        let value = (column.generated != Generated::Virtual).then(|| values.next()).flatten().unwrap_or_else(missing);
-        Column::new(&column.name, Value { collation: Some(column.collation.clone()), ..value })
+        let value = (column.generated != Generated::Virtual)
+            .then(|| values.next())
+            .flatten()
+            .unwrap_or_else(missing);
+        Column::new(
+            &column.name,
+            Value {
+                collation: Some(column.collation.clone()),
+                ..value
+            },
+        )
     });
     let mut columns: Vec<Column> = declared.collect();
     for name in ["rowid", "oid", "_rowid_"] {
         if !definition.without_rowid && !columns.iter().any(|column| column.is_named(name)) {
-            columns.push(Column { is_hidden: true, ..Column::new(name, rowid.clone()) });
+            columns.push(Column {
+                is_hidden: true,
+                ..Column::new(name, rowid.clone())
+            });
         }
     }
-    Ok(Relation::new(sql!("(SELECT {} FROM {name})", list.iter().joined(", ")), columns))
+    Ok(Relation::new(
+        sql!("(SELECT {} FROM {name})", list.iter().joined(", ")),
+        columns,
+    ))
 }
 
 /// Returns the column with the mirror's type.
@@ -85,16 +117,30 @@ fn declared_value(column: &MirrorColumn, affinity: Affinity) -> Value {
         (other, _) => Class::Ordered(other),
     };
     // These affinities store each whole number as an integer.
-    let storage =
-        if matches!(affinity, Affinity::Integer | Affinity::Numeric) { Storage::ByValue } else { Storage::Unknown };
-    Value { storage, ..Value::new(class, ident(&column.name)) }
+    let storage = if matches!(affinity, Affinity::Integer | Affinity::Numeric) {
+        Storage::ByValue
+    } else {
+        Storage::Unknown
+    };
+    Value {
+        storage,
+        ..Value::new(class, ident(&column.name))
+    }
 }
 
 /// Returns the column with SQLite's values.
 fn recovered_value(column: &MirrorColumn, representation: Representation) -> Value {
     let stored = ident(&column.name);
-    let cast =
-        |class, to| (class, if column.column_type == to { stored.clone() } else { sql!("CAST({stored} AS {to})") });
+    let cast = |class, to| {
+        (
+            class,
+            if column.column_type == to {
+                stored.clone()
+            } else {
+                sql!("CAST({stored} AS {to})")
+            },
+        )
+    };
     let (class, sql) = match representation {
         Representation::Text => cast(Class::Text, ColumnType::Varchar),
         Representation::Integer => cast(Class::Integer, ColumnType::BigInt),
@@ -105,5 +151,8 @@ fn recovered_value(column: &MirrorColumn, representation: Representation) -> Val
         Representation::Instant => (Class::Instant, stored),
         Representation::UnixSeconds => (Class::Integer, sql!("epoch_us({stored}) // 1000000")),
     };
-    Value { storage: Storage::ByValue, ..Value::new(class, sql) }
+    Value {
+        storage: Storage::ByValue,
+        ..Value::new(class, sql)
+    }
 }

@@ -66,7 +66,11 @@ impl Class {
             _ if self.is_integer() && other.is_integer() => Ok(Class::Integer),
             _ if self.is_number() && other.is_number() => Ok(Class::Numeric),
             _ if self.is_text() && other.is_text() => Ok(Class::Text),
-            _ => Err(Untranslatable(format!("it combines {} with {}", self.describe(), other.describe()))),
+            _ => Err(Untranslatable(format!(
+                "it combines {} with {}",
+                self.describe(),
+                other.describe()
+            ))),
         }
     }
 
@@ -77,7 +81,9 @@ impl Class {
             Class::Real => "a real".into(),
             Class::Numeric => "a number that may be an integer or a real".into(),
             Class::Text | Class::Time(_) => "a text".into(),
-            Class::Instant | Class::Ordered(ColumnType::Timestamp) => "a time whose column mixes formats".into(),
+            Class::Instant | Class::Ordered(ColumnType::Timestamp) => {
+                "a time whose column mixes formats".into()
+            }
             Class::Json => "a value from JSON".into(),
             Class::Ordered(column_type) => format!("a {column_type}"),
             Class::Unknown | Class::Missing | Class::Inexact => "a value of no fixed type".into(),
@@ -144,7 +150,10 @@ impl Value {
                 (Class::Ordered(ColumnType::Blob), sql!("unhex('{digits}')"))
             }
         };
-        Ok(Value { constant: Some(constant), ..Value::new(class, sql) })
+        Ok(Value {
+            constant: Some(constant),
+            ..Value::new(class, sql)
+        })
     }
 
     pub fn constant_text(&self) -> Option<&str> {
@@ -154,24 +163,42 @@ impl Value {
     /// Returns a constant that is a whole number. JavaScript binds such numbers as reals.
     pub fn whole_constant(&self) -> Option<i64> {
         match *self.constant.as_ref()? {
-            Constant::Real(number) if number.trunc() == number && number.abs() < 1e15 => Some(number as i64),
+            Constant::Real(number) if number.trunc() == number && number.abs() < 1e15 => {
+                Some(number as i64)
+            }
             ref other => other.as_integer(),
         }
     }
 
     /// Returns a value of the class `Json` without the check that only its comparison needs.
     fn tagged(&self) -> Sql {
-        Sql::unchecked(self.sql.strip_prefix(json::KEY).unwrap_or(&self.sql).to_string())
+        Sql::unchecked(
+            self.sql
+                .strip_prefix(json::KEY)
+                .unwrap_or(&self.sql)
+                .to_string(),
+        )
     }
 
     /// Returns an expression that is an integer in the same rows as this one.
     pub fn derived(&self, class: Class, sql: Sql) -> Value {
-        Value { is_routed: self.is_routed, storage: self.storage.clone(), ..Value::new(class, sql) }
+        Value {
+            is_routed: self.is_routed,
+            storage: self.storage.clone(),
+            ..Value::new(class, sql)
+        }
     }
 
     /// Describes the value as read from another row or query, where its flag does not apply.
     pub fn without_flag(self) -> Value {
-        Value { storage: if self.storage == Storage::ByValue { Storage::ByValue } else { Storage::Unknown }, ..self }
+        Value {
+            storage: if self.storage == Storage::ByValue {
+                Storage::ByValue
+            } else {
+                Storage::Unknown
+            },
+            ..self
+        }
     }
 
     /// Accounts for the affinity that SQLite applies if it stores a subquery's column, which turns
@@ -188,7 +215,14 @@ impl Value {
 
     /// Sets the expression that is true for integers, if the value needs one.
     pub fn with_flag(self, flag: impl FnOnce() -> Sql) -> Value {
-        if self.class == Class::Numeric { Value { storage: Storage::Flag(flag()), ..self } } else { self }
+        if self.class == Class::Numeric {
+            Value {
+                storage: Storage::Flag(flag()),
+                ..self
+            }
+        } else {
+            self
+        }
     }
 
     /// Returns an expression that is true if a number is an integer, and NULL if that is unknown.
@@ -205,21 +239,33 @@ impl Value {
 
     /// Returns the length of the value's SQL in bytes.
     pub fn size(&self) -> usize {
-        self.sql.len() + if let Storage::Flag(flag) = &self.storage { flag.len() } else { 0 }
+        self.sql.len()
+            + if let Storage::Flag(flag) = &self.storage {
+                flag.len()
+            } else {
+                0
+            }
     }
 
     pub fn has_numeric_affinity(&self) -> bool {
-        matches!(self.affinity, Some(Affinity::Integer | Affinity::Real | Affinity::Numeric))
+        matches!(
+            self.affinity,
+            Some(Affinity::Integer | Affinity::Real | Affinity::Numeric)
+        )
     }
 
     /// Converts the value to a class that `Class::union` has returned for it.
     pub fn as_class(&self, class: Class) -> Sql {
         let cast = |to: &'static str| sql!("CAST({} AS {to})", self.sql);
         match (self.class, class) {
-            (Class::Json, Class::Real | Class::Numeric) => sql!("{}({})", json::NUMBER, self.tagged()),
+            (Class::Json, Class::Real | Class::Numeric) => {
+                sql!("{}({})", json::NUMBER, self.tagged())
+            }
             (Class::Json, Class::Text) => sql!("{}({})", json::TEXT, self.tagged()),
             (Class::Numeric, _) if self.is_routed => self.sql.clone(),
-            (Class::Integer, Class::Numeric) if self.is_routed => guard::exact_in_double(&cast("DOUBLE")),
+            (Class::Integer, Class::Numeric) if self.is_routed => {
+                guard::exact_in_double(&cast("DOUBLE"))
+            }
             (own, Class::Real | Class::Numeric) if own != Class::Real => cast("DOUBLE"),
             (Class::Time(format), Class::Text) => format.format(&self.sql),
             (own, Class::Integer) if own != class => cast("BIGINT"),
@@ -231,14 +277,22 @@ impl Value {
     /// Returns the value as a BIGINT or a DOUBLE.
     pub fn number(&self) -> Outcome<Value> {
         if self.class == Class::Json {
-            return Ok(self.derived(Class::Numeric, self.as_class(Class::Numeric)).with_flag(|| self.is_integer()));
+            return Ok(self
+                .derived(Class::Numeric, self.as_class(Class::Numeric))
+                .with_flag(|| self.is_integer()));
         }
-        let class = if self.class.is_integer() { Class::Integer } else { self.class };
-        self.require(class.is_number(), "a number").map(|()| self.derived(class, self.as_class(class)))
+        let class = if self.class.is_integer() {
+            Class::Integer
+        } else {
+            self.class
+        };
+        self.require(class.is_number(), "a number")
+            .map(|()| self.derived(class, self.as_class(class)))
     }
 
     pub fn integer(&self) -> Outcome<Sql> {
-        self.require(self.class.is_integer(), "an integer").map(|()| self.as_class(Class::Integer))
+        self.require(self.class.is_integer(), "an integer")
+            .map(|()| self.as_class(Class::Integer))
     }
 
     pub fn real(&self) -> Outcome<Sql> {
@@ -248,7 +302,9 @@ impl Value {
     pub fn text(&self) -> Outcome<Sql> {
         match self.class {
             Class::Text | Class::Time(_) | Class::Json => Ok(self.as_class(Class::Text)),
-            class => self.require(class.is_integer(), "a text").and_then(|()| Ok(self.number()?.as_class(Class::Text))),
+            class => self
+                .require(class.is_integer(), "a text")
+                .and_then(|()| Ok(self.number()?.as_class(Class::Text))),
         }
     }
 
@@ -268,16 +324,23 @@ impl Value {
     pub fn collated(&self, class: Class, collation: Option<&Collation>) -> Outcome<Sql> {
         let sql = self.as_class(class);
         match (class, collation) {
-            (Class::Unknown | Class::Missing | Class::Inexact | Class::Incomplete | Class::Instant, _)
+            (
+                Class::Unknown
+                | Class::Missing
+                | Class::Inexact
+                | Class::Incomplete
+                | Class::Instant,
+                _,
+            )
             | (Class::Ordered(ColumnType::Timestamp), _)
             | (Class::Json, Some(Collation::NoCase | Collation::Rtrim | Collation::Other(_))) => {
                 Err(Untranslatable(format!("it compares {}", class.describe())))
             }
             (Class::Text, Some(Collation::NoCase)) => Ok(ascii_lower(&sql, self.is_routed)),
             (Class::Text, Some(Collation::Rtrim)) => Ok(sql!("rtrim({sql}, ' ')")),
-            (Class::Text | Class::Time(_), Some(Collation::Other(name))) => {
-                Err(Untranslatable(format!("it uses the application's collation {name}")))
-            }
+            (Class::Text | Class::Time(_), Some(Collation::Other(name))) => Err(Untranslatable(
+                format!("it uses the application's collation {name}"),
+            )),
             _ => Ok(sql),
         }
     }
@@ -293,31 +356,52 @@ impl Value {
                 let is_short = |point| digits.len() <= usize::min(15, point + 5);
                 let is_plain = !digits.iter().any(u8::is_ascii_alphabetic)
                     && digits.len() <= 19
-                    && digits.iter().position(|digit| *digit == b'.').is_none_or(is_short);
+                    && digits
+                        .iter()
+                        .position(|digit| *digit == b'.')
+                        .is_none_or(is_short);
                 let number = Affinity::Numeric.apply(text.clone());
-                self.require(is_plain || number == *text, "a number").map(|()| number)?
+                self.require(is_plain || number == *text, "a number")
+                    .map(|()| number)?
             }
             _ => return Ok(self.clone()),
         };
-        let Value { sql, class, constant, .. } = Value::of_constant(converted)?;
-        Ok(Value { sql, class, constant, ..self.clone() })
+        let Value {
+            sql,
+            class,
+            constant,
+            ..
+        } = Value::of_constant(converted)?;
+        Ok(Value {
+            sql,
+            class,
+            constant,
+            ..self.clone()
+        })
     }
 
     /// Returns the two operands of a comparison.
     fn operands(&self, right: &Value) -> Outcome<(Sql, Sql)> {
         let (class, collation) = (self.class.union(right.class)?, self.collation_with(right));
-        Ok((self.collated(class, collation)?, right.collated(class, collation)?))
+        Ok((
+            self.collated(class, collation)?,
+            right.collated(class, collation)?,
+        ))
     }
 
     fn collation_with<'v>(&'v self, right: &'v Value) -> Option<&'v Collation> {
-        let [first, second] =
-            if right.has_collate_clause && !self.has_collate_clause { [right, self] } else { [self, right] };
+        let [first, second] = if right.has_collate_clause && !self.has_collate_clause {
+            [right, self]
+        } else {
+            [self, right]
+        };
         first.collation.as_ref().or(second.collation.as_ref())
     }
 
     /// Returns the two operands of a test for equality.
     pub fn compared_with(&self, right: &Value) -> Outcome<(Sql, Sql)> {
-        self.with_affinity_of(right)?.operands(&right.with_affinity_of(self)?)
+        self.with_affinity_of(right)?
+            .operands(&right.with_affinity_of(self)?)
     }
 
     /// Returns a comparison with one of DuckDB's operators.
@@ -337,7 +421,11 @@ impl Value {
         if let Some(range) = left.time_range(sign, &right) {
             return Ok(range);
         }
-        let (left, right) = if matches!(sign, "<" | ">") { left.operands(&right) } else { left.compared_with(&right) }?;
+        let (left, right) = if matches!(sign, "<" | ">") {
+            left.operands(&right)
+        } else {
+            left.compared_with(&right)
+        }?;
         Ok(sql!("{left} {sign} {right}"))
     }
 
@@ -349,7 +437,10 @@ impl Value {
             _ => return None,
         };
         let (time, constant) = (&self.sql, right.constant_text()?);
-        let (start, end) = (|| format.earliest(|text| text >= constant), || format.earliest(|text| text > constant));
+        let (start, end) = (
+            || format.earliest(|text| text >= constant),
+            || format.earliest(|text| text > constant),
+        );
         let range = match sign {
             "<" | ">=" => sql!("{time} {sign} {}", start()),
             "<=" => sql!("{time} < {}", end()),
@@ -358,48 +449,69 @@ impl Value {
             _ => return None,
         };
         // Only the first time that reaches the constant can have spellings on both sides of it.
-        let reaches_fraction = constant.len() + usize::from(!matches!(sign, "<" | ">=")) > "YYYY-MM-DD HH:MM:SS".len();
+        let reaches_fraction =
+            constant.len() + usize::from(!matches!(sign, "<" | ">=")) > "YYYY-MM-DD HH:MM:SS".len();
         Some(match self.class == Class::Instant && reaches_fraction {
             true if !self.is_routed => return None,
-            true => {
-                guard::unless(&sql!("{time} = {}", start()), "a comparison depends on the format of a time", &range)
-            }
+            true => guard::unless(
+                &sql!("{time} = {}", start()),
+                "a comparison depends on the format of a time",
+                &range,
+            ),
             false => range,
         })
     }
 
     fn require(&self, holds: bool, expected: &str) -> Outcome<()> {
-        holds.then_some(()).ok_or_else(|| Untranslatable(format!("it uses {} as {expected}", self.class.describe())))
+        holds.then_some(()).ok_or_else(|| {
+            Untranslatable(format!("it uses {} as {expected}", self.class.describe()))
+        })
     }
 }
 
 /// Returns the class that holds all the values.
 pub fn common_class<'v>(values: impl IntoIterator<Item = &'v Value>) -> Outcome<Class> {
-    values.into_iter().try_fold(Class::Null, |class, value| class.union(value.class))
+    values
+        .into_iter()
+        .try_fold(Class::Null, |class, value| class.union(value.class))
 }
 
 /// SQLite folds the case of ASCII letters only. A view must also work without the extension.
 pub fn ascii_lower(sql: &Sql, is_routed: bool) -> Sql {
-    if is_routed { sql!("{}({sql})", runtime::LOWER) } else { fold_case(sql, "lower", UPPER, LOWER) }
+    if is_routed {
+        sql!("{}({sql})", runtime::LOWER)
+    } else {
+        fold_case(sql, "lower", UPPER, LOWER)
+    }
 }
 
 pub fn ascii_upper(sql: &Sql, is_routed: bool) -> Sql {
-    if is_routed { sql!("{}({sql})", runtime::UPPER) } else { fold_case(sql, "upper", LOWER, UPPER) }
+    if is_routed {
+        sql!("{}({sql})", runtime::UPPER)
+    } else {
+        fold_case(sql, "upper", LOWER, UPPER)
+    }
 }
 
 /// DuckDB's own function is much faster than `translate`, and equivalent on ASCII text.
 fn fold_case(sql: &Sql, function: &'static str, from: &'static str, to: &'static str) -> Sql {
-    sql!("CASE WHEN strlen({sql}) = length({sql}) THEN {function}({sql}) ELSE translate({sql}, {from}, {to}) END")
+    sql!(
+        "CASE WHEN strlen({sql}) = length({sql}) THEN {function}({sql}) ELSE translate({sql}, {from}, {to}) END"
+    )
 }
 
 /// Returns the first result whose condition is true, or else the one without a condition.
 pub fn choice(conditions: &[Sql], results: &[Value]) -> Outcome<Value> {
     let class = common_class(results)?;
     let case = |each: &dyn Fn(&Value) -> Sql| {
-        let branches = results.iter().enumerate().map(|(index, result)| match conditions.get(index) {
-            Some(condition) => sql!("WHEN {condition} THEN {}", each(result)),
-            None => sql!("ELSE {}", each(result)),
-        });
+        let branches =
+            results
+                .iter()
+                .enumerate()
+                .map(|(index, result)| match conditions.get(index) {
+                    Some(condition) => sql!("WHEN {condition} THEN {}", each(result)),
+                    None => sql!("ELSE {}", each(result)),
+                });
         sql!("CASE {} END", branches.joined(" "))
     };
     let value = Value::new(class, case(&|result| result.as_class(class)));
@@ -407,6 +519,14 @@ pub fn choice(conditions: &[Sql], results: &[Value]) -> Outcome<Value> {
 }
 
 /// Translates each item, and joins the results with commas.
-pub fn list<T>(items: impl IntoIterator<Item = T>, each: impl FnMut(T) -> Outcome<Sql>) -> Outcome<Sql> {
-    Ok(items.into_iter().map(each).collect::<Outcome<Vec<_>>>()?.iter().joined(", "))
+pub fn list<T>(
+    items: impl IntoIterator<Item = T>,
+    each: impl FnMut(T) -> Outcome<Sql>,
+) -> Outcome<Sql> {
+    Ok(items
+        .into_iter()
+        .map(each)
+        .collect::<Outcome<Vec<_>>>()?
+        .iter()
+        .joined(", "))
 }

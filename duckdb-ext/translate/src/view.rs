@@ -25,15 +25,30 @@ const MAX_EXPANDED_QUERIES: usize = 64;
 ///
 /// # Errors
 /// Returns the reason if the translation might not return SQLite's rows.
-pub fn translate(statement: &str, schema: &Schema, tables: Tables<'_>, is_portable: bool) -> Outcome<Sql> {
+pub fn translate(
+    statement: &str,
+    schema: &Schema,
+    tables: Tables<'_>,
+    is_portable: bool,
+) -> Outcome<Sql> {
     let relation = Resolver::new(None, schema, tables).translate(statement)?;
-    let list = relation.columns.iter().map(|column| match column.value.class {
-        Class::Json => sql!("{}({}) AS {}", json::DISPLAY, column.value.sql, ident(&column.name)),
-        _ => sql!("{} AS {}", column.value.sql, ident(&column.name)),
-    });
+    let list = relation
+        .columns
+        .iter()
+        .map(|column| match column.value.class {
+            Class::Json => sql!(
+                "{}({}) AS {}",
+                json::DISPLAY,
+                column.value.sql,
+                ident(&column.name)
+            ),
+            _ => sql!("{} AS {}", column.value.sql, ident(&column.name)),
+        });
     let query = sql!("SELECT {} FROM {}", list.joined(", "), relation.sql);
     match is_portable && runtime::is_called_by(&query) {
-        true => Err("it needs functions of the extension, which the readers of a lake may lack".into()),
+        true => {
+            Err("it needs functions of the extension, which the readers of a lake may lack".into())
+        }
         false => Ok(query),
     }
 }
@@ -44,8 +59,13 @@ pub fn placeholder(statement: &str, schema: &Schema, message: &str) -> Sql {
     let (mut columns, mut names) = (search.of_view(statement), Names::default());
     columns.push(PLACEHOLDER_COLUMN.into());
     let error = sql!("error({})", literal(message));
-    let list = columns.iter().map(|name| sql!("{error} AS {}", ident(&names.claim(name))));
-    sql!("SELECT {} WHERE CAST({error} AS BOOLEAN)", list.joined(", "))
+    let list = columns
+        .iter()
+        .map(|name| sql!("{error} AS {}", ident(&names.claim(name))));
+    sql!(
+        "SELECT {} WHERE CAST({error} AS BOOLEAN)",
+        list.joined(", ")
+    )
 }
 
 /// Finds the names of a view's columns without translating it. It may find too many or too few.
@@ -58,26 +78,41 @@ impl ColumnSearch<'_> {
     fn of_view(&mut self, statement: &str) -> Vec<String> {
         let arena = Bump::new();
         match Parser::new(&arena, statement.as_bytes()).next() {
-            Ok(Some(Cmd::Stmt(Stmt::CreateView { columns: Some(columns), .. }))) => {
-                columns.iter().map(|column| unquote(column.col_name.0)).collect()
+            Ok(Some(Cmd::Stmt(Stmt::CreateView {
+                columns: Some(columns),
+                ..
+            }))) => columns
+                .iter()
+                .map(|column| unquote(column.col_name.0))
+                .collect(),
+            Ok(Some(Cmd::Stmt(Stmt::CreateView { select, .. }))) => {
+                self.of_query(select, statement)
             }
-            Ok(Some(Cmd::Stmt(Stmt::CreateView { select, .. }))) => self.of_query(select, statement),
             _ => Vec::new(),
         }
     }
 
     fn of_query(&mut self, query: &Select<'_>, statement: &str) -> Vec<String> {
         self.queries += 1;
-        let (OneSelect::Select { columns, from, .. }, ..MAX_EXPANDED_QUERIES) = (&query.body.select, self.queries)
+        let (OneSelect::Select { columns, from, .. }, ..MAX_EXPANDED_QUERIES) =
+            (&query.body.select, self.queries)
         else {
             return Vec::new();
         };
         let mut names = Vec::new();
         for column in *columns {
             if let ResultColumn::Expr(expression, alias) = column {
-                names.push(alias.as_ref().map_or_else(|| name_of(expression, statement), alias_of));
+                names.push(
+                    alias
+                        .as_ref()
+                        .map_or_else(|| name_of(expression, statement), alias_of),
+                );
             } else if let Some(from) = from {
-                for table in from.select.into_iter().chain(from.joins.iter().flatten().map(|join| &join.table)) {
+                for table in from
+                    .select
+                    .into_iter()
+                    .chain(from.joins.iter().flatten().map(|join| &join.table))
+                {
                     names.extend(self.of_table(table, query, statement));
                 }
             }
@@ -85,17 +120,31 @@ impl ColumnSearch<'_> {
         names
     }
 
-    fn of_table(&mut self, table: &SelectTable<'_>, query: &Select<'_>, statement: &str) -> Vec<String> {
+    fn of_table(
+        &mut self,
+        table: &SelectTable<'_>,
+        query: &Select<'_>,
+        statement: &str,
+    ) -> Vec<String> {
         let name = match table {
             SelectTable::Table(name, ..) => unquote(name.name.0),
             SelectTable::Select(inner, _) => return self.of_query(inner, statement),
             _ => return Vec::new(),
         };
         let mut locals = query.with.iter().flat_map(|with| with.ctes);
-        match (locals.find(|local| unquote(local.tbl_name.0).eq_ignore_ascii_case(&name)), self.schema.table(&name)) {
+        match (
+            locals.find(|local| unquote(local.tbl_name.0).eq_ignore_ascii_case(&name)),
+            self.schema.table(&name),
+        ) {
             (Some(local), _) => self.of_query(local.select, statement),
-            (None, Some(table)) => table.columns.iter().map(|column| column.name.clone()).collect(),
-            (None, None) => view_statement(self.schema, &name).map_or_else(Vec::new, |sql| self.of_view(sql)),
+            (None, Some(table)) => table
+                .columns
+                .iter()
+                .map(|column| column.name.clone())
+                .collect(),
+            (None, None) => {
+                view_statement(self.schema, &name).map_or_else(Vec::new, |sql| self.of_view(sql))
+            }
         }
     }
 }

@@ -17,22 +17,44 @@ pub fn modified(time: &Sql, modifier: &str) -> Option<Sql> {
     }
     let (count, unit) = modifier.split_once(' ')?;
     if let ("weekday", &[day @ b'0'..=b'6']) = (count, unit.as_bytes()) {
-        let days = sql!("CAST(({} - dayofweek({time})) % 7 AS INTEGER)", i64::from(day - b'0') + 7);
+        let days = sql!(
+            "CAST(({} - dayofweek({time})) % 7 AS INTEGER)",
+            i64::from(day - b'0') + 7
+        );
         return Some(within_years(&sql!("({time} + to_days({days}))")));
     }
-    let (count, unit) = (i64::from(count.parse::<i32>().ok()?), unit.strip_suffix('s').unwrap_or(unit));
+    let (count, unit) = (
+        i64::from(count.parse::<i32>().ok()?),
+        unit.strip_suffix('s').unwrap_or(unit),
+    );
     if let "month" | "year" = unit {
         // SQLite carries the days that a shorter month lacks into the next one.
-        let (months, days) =
-            (if unit == "year" { 12 * count } else { count }, sql!("to_days(CAST(day({time}) - 1 AS INTEGER))"));
-        return Some(within_years(&sql!("({time} - {days} + to_months({months}) + {days})")));
+        let (months, days) = (
+            if unit == "year" { 12 * count } else { count },
+            sql!("to_days(CAST(day({time}) - 1 AS INTEGER))"),
+        );
+        return Some(within_years(&sql!(
+            "({time} - {days} + to_months({months}) + {days})"
+        )));
     }
-    let units = [("second", 1), ("minute", 60), ("hour", 3600), ("day", 86_400)];
+    let units = [
+        ("second", 1),
+        ("minute", 60),
+        ("hour", 3600),
+        ("day", 86_400),
+    ];
     let (_, seconds) = units.into_iter().find(|(name, _)| *name == unit)?;
-    Some(within_years(&sql!("({time} + to_seconds({}))", count * seconds)))
+    Some(within_years(&sql!(
+        "({time} + to_seconds({}))",
+        count * seconds
+    )))
 }
 
 pub fn within_years(time: &Sql) -> Sql {
     let is_outside = sql!("{time} NOT BETWEEN TIMESTAMP '1000-01-01' AND TIMESTAMP '9999-12-31'");
-    guard::unless(&is_outside, "it computes a time outside the years 1000 to 9999", time)
+    guard::unless(
+        &is_outside,
+        "it computes a time outside the years 1000 to 9999",
+        time,
+    )
 }

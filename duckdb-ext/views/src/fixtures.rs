@@ -23,7 +23,15 @@ use maniac_sink::Target;
 const SCHEMA: &str = "CREATE TABLE orders (id BIGINT, region VARCHAR, weight DOUBLE); \
                       CREATE TABLE items (id BIGINT, amount BIGINT)";
 /// The functions that a recording lists.
-const FUNCTIONS: [&str; 7] = ["count", "count_star", "max", "median", "min", "random", "sum"];
+const FUNCTIONS: [&str; 7] = [
+    "count",
+    "count_star",
+    "max",
+    "median",
+    "min",
+    "random",
+    "sum",
+];
 
 pub struct Fixture {
     path: PathBuf,
@@ -34,22 +42,32 @@ pub struct Fixture {
 
 impl Fixture {
     pub fn open(name: &str) -> Fixture {
-        let path = PathBuf::from(format!("{}/fixtures/{name}.json", env!("CARGO_MANIFEST_DIR")));
+        let path = PathBuf::from(format!(
+            "{}/fixtures/{name}.json",
+            env!("CARGO_MANIFEST_DIR")
+        ));
         let duckdb = env::var("RECORD_WITH_DUCKDB").ok();
         let results = match duckdb {
             Some(_) => RefCell::default(),
             None => serde_json::from_slice(&fs::read(&path).unwrap()).unwrap(),
         };
-        Fixture { path, duckdb, results }
+        Fixture {
+            path,
+            duckdb,
+            results,
+        }
     }
 
     pub fn try_plan(&self, query: &str, mode: Mode) -> PlanResult<ViewPlan> {
-        let relations = [("orders", "id region weight"), ("items", "id amount")].map(|(name, columns)| Relation {
-            name: name.into(),
-            columns: columns.split(' ').map(String::from).collect(),
-            from: Some(ident(name)),
-            size: Size::Table,
-        });
+        let relations =
+            [("orders", "id region weight"), ("items", "id amount")].map(|(name, columns)| {
+                Relation {
+                    name: name.into(),
+                    columns: columns.split(' ').map(String::from).collect(),
+                    from: Some(ident(name)),
+                    size: Size::Table,
+                }
+            });
         let functions = &Functions::query(self)?;
         let (parser, target) = (&Parser::new(self)?, &target(false));
         let planner = Planner {
@@ -75,23 +93,42 @@ impl Executor for Fixture {
         let key = format!("{:016x}", query.bytes().fold(0xcbf2_9ce4_8422_2325, fnv));
         let mut results = self.results.borrow_mut();
         if let Some(duckdb) = self.duckdb.as_ref().filter(|_| !results.contains_key(&key)) {
-            let script = format!("{SCHEMA}; SELECT to_json(list(list_value(*COLUMNS(*)))) FROM ({query})");
-            let output = Command::new(duckdb).args(["-list", "-noheader", "-c", &script]).output().unwrap();
+            let script =
+                format!("{SCHEMA}; SELECT to_json(list(list_value(*COLUMNS(*)))) FROM ({query})");
+            let output = Command::new(duckdb)
+                .args(["-list", "-noheader", "-c", &script])
+                .output()
+                .unwrap();
             assert!(output.status.success(), "{output:?}");
             let mut rows: Vec<TextRow> = serde_json::from_slice(&output.stdout).unwrap();
             if query.contains("duckdb_functions()") {
-                rows.retain(|row| row[0].as_deref().is_some_and(|name| FUNCTIONS.contains(&name)));
+                rows.retain(|row| {
+                    row[0]
+                        .as_deref()
+                        .is_some_and(|name| FUNCTIONS.contains(&name))
+                });
                 rows.sort();
             }
             results.insert(key.clone(), rows);
-            let lines: Vec<_> =
-                results.iter().map(|(key, rows)| format!("{key:?}: {}", serde_json::json!(rows))).collect();
+            let lines: Vec<_> = results
+                .iter()
+                .map(|(key, rows)| format!("{key:?}: {}", serde_json::json!(rows)))
+                .collect();
             fs::write(&self.path, format!("{{\n{}\n}}\n", lines.join(",\n"))).unwrap();
         }
-        Ok(results.get(&key).unwrap_or_else(|| panic!("no recorded result for {query}")).clone())
+        Ok(results
+            .get(&key)
+            .unwrap_or_else(|| panic!("no recorded result for {query}"))
+            .clone())
     }
 }
 
 pub fn target(lake: bool) -> Target {
-    Target { catalog: "db".into(), schema: "shop".into(), lake, has_lake: lake, location: None }
+    Target {
+        catalog: "db".into(),
+        schema: "shop".into(),
+        lake,
+        has_lake: lake,
+        location: None,
+    }
 }

@@ -14,10 +14,17 @@ use maniac_model::sql::{Sql, ident, sql};
 
 /// Returns a plan whose last step stores the view's own columns under the view's own name. A view
 /// that stores the state of aggregates, or has hidden steps, gets one more step for that.
-pub fn partitioned(planner: &Planner<'_>, mut plan: ViewPlan, terms: &[String], prefix: &str) -> PlanResult<ViewPlan> {
+pub fn partitioned(
+    planner: &Planner<'_>,
+    mut plan: ViewPlan,
+    terms: &[String],
+    prefix: &str,
+) -> PlanResult<ViewPlan> {
     let refusal = |reason: &str| PlanError::fatal(format!("partition_by: {reason}"));
     if !planner.target.has_partitions() {
-        return Err(refusal("only tables in a lake have partitions: attach the mirror with lake := '...'"));
+        return Err(refusal(
+            "only tables in a lake have partitions: attach the mirror with lake := '...'",
+        ));
     }
     if plan.reads_clock || plan.definition.class == Class::Query {
         return Err(refusal(
@@ -25,9 +32,13 @@ pub fn partitioned(planner: &Planner<'_>, mut plan: ViewPlan, terms: &[String], 
         ));
     }
     let mut columns = plan.definition.columns.clone();
-    columns.iter_mut().for_each(|column| column.data_type = stored_type(planner.target, &column.data_type).clone());
-    let typed: Vec<(&str, Sql)> =
-        columns.iter().map(|column| (column.name.as_str(), column.data_type.clone())).collect();
+    columns.iter_mut().for_each(|column| {
+        column.data_type = stored_type(planner.target, &column.data_type).clone()
+    });
+    let typed: Vec<(&str, Sql)> = columns
+        .iter()
+        .map(|column| (column.name.as_str(), column.data_type.clone()))
+        .collect();
     let partitions = Some(partition_keys(terms, &typed).map_err(|error| refusal(&error.message))?);
     if plan.graph.is_none() && matches!(plan.definition.shape, Shape::Aggregation(_)) {
         let step = HiddenStep {
@@ -35,18 +46,44 @@ pub fn partitioned(planner: &Planner<'_>, mut plan: ViewPlan, terms: &[String], 
             query: plan.definition.query.clone(),
             plan: plan.definition.clone(),
         };
-        let names = columns.iter().map(|column| sql!("_t0.{}", ident(&column.name))).collect();
-        let projection = Projection { columns: names, order: Vec::new(), key: None };
-        plan.graph = Some(Graph { steps: vec![step], on_read: Vec::new(), projection, size: Size::Groups });
+        let names = columns
+            .iter()
+            .map(|column| sql!("_t0.{}", ident(&column.name)))
+            .collect();
+        let projection = Projection {
+            columns: names,
+            order: Vec::new(),
+            key: None,
+        };
+        plan.graph = Some(Graph {
+            steps: vec![step],
+            on_read: Vec::new(),
+            projection,
+            size: Size::Groups,
+        });
     }
     Arc::make_mut(&mut plan.definition).columns = columns;
-    let Some((graph, last)) = plan.graph.as_ref().and_then(|graph| Some((graph, graph.steps.last()?))) else {
+    let Some((graph, last)) = plan
+        .graph
+        .as_ref()
+        .and_then(|graph| Some((graph, graph.steps.last()?)))
+    else {
         Arc::make_mut(&mut plan.definition).partitions = partitions;
         return Ok(plan);
     };
-    let query =
-        sql!("SELECT {} FROM {} AS _t0", plan.projected(&graph.projection, &|_, name| ident(name)), ident(&last.name));
-    let step = Planner { relations: &[last.plan.as_relation(&last.name, graph.size)], ..*planner }.step(&query);
+    let query = sql!(
+        "SELECT {} FROM {} AS _t0",
+        plan.projected(&graph.projection, &|_, name| ident(name)),
+        ident(&last.name)
+    );
+    let step = Planner {
+        relations: &[last.plan.as_relation(&last.name, graph.size)],
+        ..*planner
+    }
+    .step(&query);
     let step = step.map_err(|error| refusal(&error.reason))?;
-    Ok(ViewPlan { table: Some(Arc::new(StepPlan { partitions, ..step })), ..plan })
+    Ok(ViewPlan {
+        table: Some(Arc::new(StepPlan { partitions, ..step })),
+        ..plan
+    })
 }

@@ -7,7 +7,9 @@ use crate::parse::error::{PlanError, PlanResult, refuse};
 use crate::parse::from_item::{Relation, Size};
 use crate::parse::functions::{FunctionKind, calls, check_functions};
 use crate::parse::select::PLACEHOLDER;
-use crate::parse::tree::{aliases, has_collation, has_table_function, items, rewrite_method_calls, text};
+use crate::parse::tree::{
+    aliases, has_collation, has_table_function, items, rewrite_method_calls, text,
+};
 use crate::plan::affected_keys::AffectedKeys;
 use crate::plan::column::Column;
 use crate::plan::delta::{DELTA, WEIGHT};
@@ -54,7 +56,11 @@ impl ViewPlan {
     pub fn new(planner: &Planner<'_>, sql: &str, mode: Mode, prefix: &str) -> PlanResult<ViewPlan> {
         if let Some(index) = sql.find(PLACEHOLDER) {
             let reason = format!("names that contain {PLACEHOLDER} are reserved");
-            return Err(PlanError { reason, offset: Some(index), is_final: true });
+            return Err(PlanError {
+                reason,
+                offset: Some(index),
+                is_final: true,
+            });
         }
         let mut statement = planner.parser.read(sql)?;
         let (whole, foreign) = planner.unplanned(&statement)?;
@@ -65,21 +71,30 @@ impl ViewPlan {
             planner.relations.iter().any(|relation| relation.has(name))
                 || aliases.iter().any(|alias| alias.eq_ignore_ascii_case(name))
         };
-        let check = |allows_clock| check_functions(planner.functions, &is_column, allows_clock, &statement);
+        let check =
+            |allows_clock| check_functions(planner.functions, &is_column, allows_clock, &statement);
         let clock_view = planner.clock_views.iter().find(|view| whole.reads(view));
         let is_volatile = foreign.is_some()
             || clock_view.is_some()
             || check_functions(planner.functions, &|_| false, false, &statement).is_err();
-        let reads_clock = mode == Mode::Incremental && (clock_view.is_some() || check(false).is_err());
-        let is_ordered =
-            items(&statement["node"], "modifiers").iter().any(|modifier| text(modifier, "type") == "ORDER_MODIFIER");
-        let is_macro = |call| planner.functions.kind(text(call, "function_name"), 0) == Some(FunctionKind::Macro);
+        let reads_clock =
+            mode == Mode::Incremental && (clock_view.is_some() || check(false).is_err());
+        let is_ordered = items(&statement["node"], "modifiers")
+            .iter()
+            .any(|modifier| text(modifier, "type") == "ORDER_MODIFIER");
+        let is_macro = |call| {
+            planner.functions.kind(text(call, "function_name"), 0) == Some(FunctionKind::Macro)
+        };
         let may_collate = foreign.is_some()
             || has_table_function(&statement)
             || has_collation(&statement)
             || calls(&statement).any(is_macro);
-        let replaces_all =
-            is_ordered || may_collate && whole.columns.iter().any(|column| column.data_type.contains("VARCHAR"));
+        let replaces_all = is_ordered
+            || may_collate
+                && whole
+                    .columns
+                    .iter()
+                    .any(|column| column.data_type.contains("VARCHAR"));
         let single = |plan| ViewPlan {
             definition: Arc::new(plan),
             graph: None,
@@ -88,41 +103,79 @@ impl ViewPlan {
             reads_clock,
             replaces_all,
         };
-        let refreshed = |class, reason: &str| single(StepPlan { class, reason: reason.to_string(), ..whole.clone() });
+        let refreshed = |class, reason: &str| {
+            single(StepPlan {
+                class,
+                reason: reason.to_string(),
+                ..whole.clone()
+            })
+        };
         match mode {
             Mode::Query => {
-                return Ok(refreshed(Class::Query, "it stores no rows: its query runs each time it is read"));
+                return Ok(refreshed(
+                    Class::Query,
+                    "it stores no rows: its query runs each time it is read",
+                ));
             }
-            Mode::Deferred => return Ok(refreshed(Class::Whole, "it is deferred, and recomputed in the background")),
+            Mode::Deferred => {
+                return Ok(refreshed(
+                    Class::Whole,
+                    "it is deferred, and recomputed in the background",
+                ));
+            }
             Mode::Incremental | Mode::MayRefresh => {}
         }
         let composed = |freedom| -> PlanResult<ViewPlan> {
             let graph = decompose(planner, &statement, &whole.columns, prefix, freedom)?;
             let (cost, mut reason) = graph.summary();
             reason.extend(reads_clock.then_some("; each read applies the current time"));
-            let definition = StepPlan { class: Class::Composed, reason, cost, ..whole.clone() };
-            Ok(ViewPlan { graph: Some(graph), ..single(definition) })
-        };
-        let incremental = foreign.map_or_else(|| check(reads_clock), Err).and_then(|()| {
-            if reads_clock {
-                let plan = composed(Freedom::ReadClock).ok();
-                let plan = plan.filter(|plan| {
-                    plan.graph.iter().flat_map(|graph| &graph.steps).any(|step| !step.plan.reads.is_empty())
-                });
-                return Ok(plan.unwrap_or_else(|| refreshed(Class::Query, RUNS_ON_READ)));
-            }
-            if let Some(view) = clock_view {
-                return refuse(format!("it reads {view}, which depends on the current time"));
-            }
-            let refusal = match planner.incremental(&statement, whole.clone()) {
-                Ok(plan) if plan.class != Class::Whole => return Ok(single(plan)),
-                Err(error) if error.is_final => return Err(error),
-                other => other.err(),
+            let definition = StepPlan {
+                class: Class::Composed,
+                reason,
+                cost,
+                ..whole.clone()
             };
-            // The error of a step has no position in the user's text.
-            let located = |error: PlanError| refusal.filter(|first| first.reason == error.reason).unwrap_or(error);
-            composed(if mode == Mode::Incremental { Freedom::ScanTables } else { Freedom::None }).map_err(located)
-        });
+            Ok(ViewPlan {
+                graph: Some(graph),
+                ..single(definition)
+            })
+        };
+        let incremental = foreign
+            .map_or_else(|| check(reads_clock), Err)
+            .and_then(|()| {
+                if reads_clock {
+                    let plan = composed(Freedom::ReadClock).ok();
+                    let plan = plan.filter(|plan| {
+                        plan.graph
+                            .iter()
+                            .flat_map(|graph| &graph.steps)
+                            .any(|step| !step.plan.reads.is_empty())
+                    });
+                    return Ok(plan.unwrap_or_else(|| refreshed(Class::Query, RUNS_ON_READ)));
+                }
+                if let Some(view) = clock_view {
+                    return refuse(format!(
+                        "it reads {view}, which depends on the current time"
+                    ));
+                }
+                let refusal = match planner.incremental(&statement, whole.clone()) {
+                    Ok(plan) if plan.class != Class::Whole => return Ok(single(plan)),
+                    Err(error) if error.is_final => return Err(error),
+                    other => other.err(),
+                };
+                // The error of a step has no position in the user's text.
+                let located = |error: PlanError| {
+                    refusal
+                        .filter(|first| first.reason == error.reason)
+                        .unwrap_or(error)
+                };
+                composed(if mode == Mode::Incremental {
+                    Freedom::ScanTables
+                } else {
+                    Freedom::None
+                })
+                .map_err(located)
+            });
         match incremental {
             Err(error) if mode == Mode::MayRefresh && !error.is_final => {
                 Ok(refreshed(Class::Whole, &error.message(sql)))
@@ -161,7 +214,10 @@ impl ViewPlan {
 
     /// Returns the name of the table that stores the result of the view `name`.
     pub fn backing_table(&self, name: &str, target: &Target) -> String {
-        self.steps(name).pop().map(|(name, plan)| plan.backing_table(name, target)).unwrap_or_default()
+        self.steps(name)
+            .pop()
+            .map(|(name, plan)| plan.backing_table(name, target))
+            .unwrap_or_default()
     }
 
     /// Returns the query of the DuckDB view that users read, or `None` if they read a table.
@@ -170,7 +226,11 @@ impl ViewPlan {
             return self.named().output(name, target);
         };
         let order = projection.order.iter().joined(", ");
-        let order = if order.is_empty() { order } else { sql!(" ORDER BY {order}") };
+        let order = if order.is_empty() {
+            order
+        } else {
+            sql!(" ORDER BY {order}")
+        };
         Some(sql!(
             "SELECT {} FROM {} AS _t0{order}",
             self.projected(projection, &|_, name| ident(name)),
@@ -178,8 +238,16 @@ impl ViewPlan {
         ))
     }
 
-    pub(super) fn projected(&self, projection: &Projection, name_of: &dyn Fn(usize, &str) -> Sql) -> Sql {
-        let columns = projection.columns.iter().zip(&self.definition.columns).enumerate();
+    pub(super) fn projected(
+        &self,
+        projection: &Projection,
+        name_of: &dyn Fn(usize, &str) -> Sql,
+    ) -> Sql {
+        let columns = projection
+            .columns
+            .iter()
+            .zip(&self.definition.columns)
+            .enumerate();
         columns
             .map(|(index, (text, Column { name, data_type }))| {
                 sql!("CAST({text} AS {data_type}) AS {}", name_of(index, name))
@@ -190,8 +258,13 @@ impl ViewPlan {
     /// Describes the view as an input of other views.
     pub fn as_table(&self, name: &str) -> MirrorTable {
         let table = self.named().as_table(name);
-        let key = self.projected_graph().and_then(|graph| graph.projection.key.clone());
-        MirrorTable { key: key.unwrap_or_else(|| table.key.clone()), ..table }
+        let key = self
+            .projected_graph()
+            .and_then(|graph| graph.projection.key.clone());
+        MirrorTable {
+            key: key.unwrap_or_else(|| table.key.clone()),
+            ..table
+        }
     }
 
     /// Describes the view to the planner of other views.
@@ -207,14 +280,21 @@ impl ViewPlan {
     /// Returns the statement that turns the last step's `DELTA` into `PROJECTED`.
     pub fn project_delta(&self, projection: &Projection) -> Sql {
         let columns = self.projected(projection, &|index, _| sql!("r{index}"));
-        sql!("CREATE OR REPLACE TEMP TABLE {PROJECTED} AS SELECT {columns}, {WEIGHT} AS w FROM {DELTA} AS _t0")
+        sql!(
+            "CREATE OR REPLACE TEMP TABLE {PROJECTED} AS SELECT {columns}, {WEIGHT} AS w FROM {DELTA} AS _t0"
+        )
     }
 
     /// Returns the statement that turns `PROJECTED` into the view's `DELTA`, which must have all
     /// old and all new rows of each changed key. `affected` is needed if the step's keys are
     /// hidden: the view may then have unchanged copies of a changed row.
     pub fn complete_delta(&self, view: &Sql, affected: Option<&AffectedKeys>) -> Sql {
-        let names: Vec<Sql> = self.definition.columns.iter().map(|column| ident(&column.name)).collect();
+        let names: Vec<Sql> = self
+            .definition
+            .columns
+            .iter()
+            .map(|column| ident(&column.name))
+            .collect();
         let numbered = (0..names.len()).map(|index| sql!("r{index}")).joined(", ");
         let rows = affected.map_or(PROJECTED.clone(), |affected| {
             let condition = affected.condition(&names.iter().map(|name| sql!("v.{name}")).collect::<Vec<_>>());
@@ -224,16 +304,25 @@ impl ViewPlan {
                  FROM (SELECT *, 1 AS w FROM _maniac_new UNION ALL SELECT {numbered}, -w FROM {PROJECTED}) GROUP BY {numbered}))"
             )
         });
-        let columns = names.iter().enumerate().map(|(index, name)| sql!("r{index} AS {name}")).joined(", ");
+        let columns = names
+            .iter()
+            .enumerate()
+            .map(|(index, name)| sql!("r{index} AS {name}"))
+            .joined(", ");
         sql!("CREATE OR REPLACE TEMP TABLE {DELTA} AS SELECT {columns}, w AS {WEIGHT} FROM {rows}")
     }
 }
 
 fn check_names(columns: &[Column]) -> PlanResult<()> {
     for (index, column) in columns.iter().enumerate() {
-        let other = columns[..index].iter().any(|other| other.name.eq_ignore_ascii_case(&column.name));
+        let other = columns[..index]
+            .iter()
+            .any(|other| other.name.eq_ignore_ascii_case(&column.name));
         if other || column.name.eq_ignore_ascii_case("rowid") {
-            let reason = format!("a column called {} needs another name: give it one with AS", column.name);
+            let reason = format!(
+                "a column called {} needs another name: give it one with AS",
+                column.name
+            );
             return Err(PlanError::fatal(reason));
         }
     }

@@ -57,27 +57,42 @@ static FIXTURE: LazyLock<Mutex<Fixture>> = LazyLock::new(|| Mutex::new(Fixture::
 
 fn open(directory: &Path, branch: &str) -> Session {
     let mut session = Session::new(Kind::Sqlite, &Tools::find(), directory);
-    session.open(&format!("file:shop.maniac?vfs=maniac&branch={branch}")).expect("a store");
+    session
+        .open(&format!("file:shop.maniac?vfs=maniac&branch={branch}"))
+        .expect("a store");
     session.text("PRAGMA foreign_keys = ON; PRAGMA synchronous = OFF");
     session
 }
 
 /// Hashes the types and values of all rows.
 fn content(session: &mut Session) -> String {
-    let queries: String = TABLES.iter().map(|table| format!("SELECT * FROM {table};")).collect();
+    let queries: String = TABLES
+        .iter()
+        .map(|table| format!("SELECT * FROM {table};"))
+        .collect();
     session.text(&format!("SELECT hex(sha3_query('{queries}'))"))
 }
 
 impl Fixture {
     fn new() -> Fixture {
         let directory = tempfile::tempdir().expect("a directory");
-        open(directory.path(), "main")
-            .text(&format!("PRAGMA foreign_keys = OFF; BEGIN; {SCHEMA} COMMIT; BEGIN; {CHANGES} COMMIT;"));
+        open(directory.path(), "main").text(&format!(
+            "PRAGMA foreign_keys = OFF; BEGIN; {SCHEMA} COMMIT; BEGIN; {CHANGES} COMMIT;"
+        ));
         let mut session = open(directory.path(), "main");
-        let rows = session.run("SELECT maniac_changeset(1, 2)").expect("a changeset");
-        let maniac_sql_tests::Value::Blob(forth) = rows[0][0].clone() else { panic!("a changeset is a blob") };
+        let rows = session
+            .run("SELECT maniac_changeset(1, 2)")
+            .expect("a changeset");
+        let maniac_sql_tests::Value::Blob(forth) = rows[0][0].clone() else {
+            panic!("a changeset is a blob")
+        };
         let back = maniac_changeset::invert(&forth).expect("a valid changeset");
-        Fixture { content: content(&mut session), directory, session, valid: [back, forth] }
+        Fixture {
+            content: content(&mut session),
+            directory,
+            session,
+            valid: [back, forth],
+        }
     }
 
     fn try_one(&mut self, changeset: &[u8], policy: &str, on_branch: bool) {
@@ -85,7 +100,10 @@ impl Fixture {
             self.session.text("BEGIN IMMEDIATE");
             run(&mut self.session, &self.content, changeset, policy);
             self.session.text("ROLLBACK");
-            assert!(content(&mut self.session) == self.content, "a rollback takes all of it back");
+            assert!(
+                content(&mut self.session) == self.content,
+                "a rollback takes all of it back"
+            );
             return;
         }
         // As a transaction of its own, on a branch of its own.
@@ -104,15 +122,27 @@ fn run(session: &mut Session, before: &str, changeset: &[u8], policy: &str) {
     match session.run(&format!("SELECT maniac_apply({literal}, '{policy}') >= 0")) {
         Ok(rows) => assert_eq!(rows[0][0].to_string(), "1"),
         Err(Failure::Refused(error)) => {
-            assert!(["panic", "bug", "Parse error"].iter().all(|word| !error.contains(word)), "{error}");
-            assert!(content(session) == before, "changed in spite of an error: {error}");
+            assert!(
+                ["panic", "bug", "Parse error"]
+                    .iter()
+                    .all(|word| !error.contains(word)),
+                "{error}"
+            );
+            assert!(
+                content(session) == before,
+                "changed in spite of an error: {error}"
+            );
             assert_eq!(session.text("SELECT maniac_head()"), head, "{error}");
         }
         Err(failure) => panic!("{failure}"),
     }
     assert_eq!(session.text("PRAGMA integrity_check"), "ok");
     assert_eq!(session.text("PRAGMA foreign_keys"), "1");
-    assert_eq!(session.text("SELECT count(*) FROM pragma_foreign_key_check"), "0", "foreign keys were enforced");
+    assert_eq!(
+        session.text("SELECT count(*) FROM pragma_foreign_key_check"),
+        "0",
+        "foreign keys were enforced"
+    );
 }
 
 /// A well-formed changeset of the same tables: changes left out, there twice, or with other values.
@@ -129,7 +159,9 @@ fn scramble(changeset: &[u8], input: &mut Input<'_>) -> Vec<u8> {
         };
         match input.byte() % 8 {
             0 => (),
-            1 => [bytes, bytes].iter().for_each(|bytes| out.extend_from_slice(bytes)),
+            1 => [bytes, bytes]
+                .iter()
+                .for_each(|bytes| out.extend_from_slice(bytes)),
             2..=4 => {
                 // The operation and its flag, then the records.
                 out.extend_from_slice(&bytes[..2]);

@@ -17,7 +17,9 @@ static VALID: LazyLock<[Files; 2]> = LazyLock::new(|| {
     let directory = tempfile::tempdir().expect("a scratch directory");
     let key = directory.path().join("key");
     fs::write(&key, [7; 32]).expect("disk space for a key");
-    [KeyChoice::None, KeyChoice::File(key)].each_ref().map(valid)
+    [KeyChoice::None, KeyChoice::File(key)]
+        .each_ref()
+        .map(valid)
 });
 
 type Files = Vec<(PathBuf, Vec<u8>)>;
@@ -26,8 +28,15 @@ fn valid(key: &KeyChoice) -> Files {
     let directory = tempfile::tempdir().expect("a scratch directory");
     let store = create(directory.path(), key);
     commit(&store, &[BranchId::MAIN], 1);
-    store.refs().create_tag("one", BranchId::MAIN, None).expect("a tag");
-    let dev = store.refs().create_branch("dev", "main", None).expect("a branch").id;
+    store
+        .refs()
+        .create_tag("one", BranchId::MAIN, None)
+        .expect("a tag");
+    let dev = store
+        .refs()
+        .create_branch("dev", "main", None)
+        .expect("a branch")
+        .id;
     store
         .refs()
         .create_branch("gone", "dev", None)
@@ -40,7 +49,10 @@ fn valid(key: &KeyChoice) -> Files {
         .and_then(|()| store.garbage_collector().collect())
         .expect("disk space for a checkpoint");
     commit(&store, &[dev], 3);
-    store.checkpointer().run().expect("disk space for a checkpoint");
+    store
+        .checkpointer()
+        .run()
+        .expect("disk space for a checkpoint");
     commit(&store, &[BranchId::MAIN], 4);
     drop(store);
     let mut files = Vec::new();
@@ -48,7 +60,10 @@ fn valid(key: &KeyChoice) -> Files {
         for file in fs::read_dir(directory.path().join(folder)).expect("a directory of the store") {
             let path = file.expect("a directory that can be read").path();
             if path.is_file() {
-                let name = path.strip_prefix(directory.path()).expect("it is in there").to_owned();
+                let name = path
+                    .strip_prefix(directory.path())
+                    .expect("it is in there")
+                    .to_owned();
                 files.push((name, fs::read(&path).expect("a store's file")));
             }
         }
@@ -60,18 +75,36 @@ fn valid(key: &KeyChoice) -> Files {
 /// Opens a store with an edited manifest, or an encrypted one with an edited pack or manifest,
 /// reads all of it, checks it for corruption, and repairs it.
 pub fn catalog(data: &[u8]) {
-    let Some((how, rest)) = data.split_first() else { return };
+    let Some((how, rest)) = data.split_first() else {
+        return;
+    };
     let is_encrypted = how & 0x40 != 0;
     let mut files = VALID[usize::from(is_encrypted)].clone();
-    let is_manifest = |name: &Path| name.extension().is_some_and(|extension| extension == "manifest");
-    let manifests: Vec<PathBuf> =
-        files.iter().filter(|(name, _)| name.starts_with("catalog")).map(|(name, _)| name.clone()).collect();
-    let edited = manifests[usize::from(how & 3) % manifests.len()].file_name().expect("a file").to_owned();
+    let is_manifest = |name: &Path| {
+        name.extension()
+            .is_some_and(|extension| extension == "manifest")
+    };
+    let manifests: Vec<PathBuf> = files
+        .iter()
+        .filter(|(name, _)| name.starts_with("catalog"))
+        .map(|(name, _)| name.clone())
+        .collect();
+    let edited = manifests[usize::from(how & 3) % manifests.len()]
+        .file_name()
+        .expect("a file")
+        .to_owned();
     for (name, bytes) in &mut files {
         // Its copy beside the packs is edited alike, or is sound.
-        let is_edited = name.file_name() == Some(&*edited) && (how & 4 != 0 || name.starts_with("catalog"));
-        let is_pack = name.extension().is_some_and(|extension| extension == "pack");
-        let is_edited = if is_encrypted && how & 0x80 != 0 { is_pack } else { is_edited && is_manifest(name) };
+        let is_edited =
+            name.file_name() == Some(&*edited) && (how & 4 != 0 || name.starts_with("catalog"));
+        let is_pack = name
+            .extension()
+            .is_some_and(|extension| extension == "pack");
+        let is_edited = if is_encrypted && how & 0x80 != 0 {
+            is_pack
+        } else {
+            is_edited && is_manifest(name)
+        };
         if !is_edited {
             continue;
         }
@@ -84,21 +117,41 @@ pub fn catalog(data: &[u8]) {
     let directory = tempfile::tempdir().expect("a scratch directory");
     for (name, bytes) in &files {
         let path = directory.path().join(name);
-        fs::create_dir_all(path.parent().expect("a directory")).expect("disk space for a directory");
+        fs::create_dir_all(path.parent().expect("a directory"))
+            .expect("disk space for a directory");
         fs::write(path, bytes).expect("disk space for a store");
     }
     let key = is_encrypted.then(encrypted_key);
-    let Ok(store) = Store::open_on_with(Arc::new(Os), directory.path(), OpenOptions::default(), key.as_ref()) else {
+    let Ok(store) = Store::open_on_with(
+        Arc::new(Os),
+        directory.path(),
+        OpenOptions::default(),
+        key.as_ref(),
+    ) else {
         return;
     };
     let read = || -> Result<(), StoreError> {
-        let heads = store.refs().branches()?.into_iter().map(|branch| (branch.id, branch.head));
-        let tags = store.refs().tags()?.into_iter().map(|tag| (tag.branch, tag.version));
+        let heads = store
+            .refs()
+            .branches()?
+            .into_iter()
+            .map(|branch| (branch.id, branch.head));
+        let tags = store
+            .refs()
+            .tags()?
+            .into_iter()
+            .map(|tag| (tag.branch, tag.version));
         for (branch, at) in heads.chain(tags).chain([(BranchId::MAIN, Version(2))]) {
-            let Ok(snapshot) = store.snapshot(branch, at) else { continue };
+            let Ok(snapshot) = store.snapshot(branch, at) else {
+                continue;
+            };
             for no in (1..=snapshot.page_count()).take(64) {
                 if let Ok(page) = snapshot.page(PageNo(no)) {
-                    assert_eq!(page.len(), snapshot.page_size(), "a page has the store's size");
+                    assert_eq!(
+                        page.len(),
+                        snapshot.page_size(),
+                        "a page has the store's size"
+                    );
                 }
             }
         }

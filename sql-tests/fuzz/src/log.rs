@@ -7,7 +7,8 @@ use std::sync::{Arc, LazyLock};
 use maniac_base::{BranchId, PageNo, PageSource, Version, checksum};
 use maniac_disk::os::Os;
 use maniac_store::{
-    Commit, Durability, GivenKey, KeyChoice, MasterKey, OpenOptions, Payload, Store, StoreError, Transaction,
+    Commit, Durability, GivenKey, KeyChoice, MasterKey, OpenOptions, Payload, Store, StoreError,
+    Transaction,
 };
 
 use crate::edit::Input;
@@ -33,7 +34,11 @@ static ENCRYPTED: LazyLock<(Vec<u8>, Vec<u8>, Vec<u8>)> = LazyLock::new(|| {
 /// Returns the key of the encrypted log.
 pub(crate) fn encrypted_key() -> GivenKey {
     let key = MasterKey::parse(&[7; 32]).expect("a key of 32 bytes");
-    GivenKey { key, from: "the test".into(), choice: KeyChoice::None }
+    GivenKey {
+        key,
+        from: "the test".into(),
+        choice: KeyChoice::None,
+    }
 }
 
 fn small_store(key: &KeyChoice) -> (Vec<u8>, Vec<u8>, Vec<u8>) {
@@ -43,9 +48,16 @@ fn small_store(key: &KeyChoice) -> (Vec<u8>, Vec<u8>, Vec<u8>) {
     for n in 1..=3 {
         commit(&store, &[BranchId::MAIN], n);
     }
-    let dev = store.refs().create_branch("dev", "main", None).expect("a branch").id;
+    let dev = store
+        .refs()
+        .create_branch("dev", "main", None)
+        .expect("a branch")
+        .id;
     commit(&store, &[BranchId::MAIN, dev], 4);
-    store.refs().create_branch("gone", "dev", None).expect("a branch");
+    store
+        .refs()
+        .create_branch("gone", "dev", None)
+        .expect("a branch");
     store
         .refs()
         .rename_branch("gone", "old")
@@ -54,12 +66,19 @@ fn small_store(key: &KeyChoice) -> (Vec<u8>, Vec<u8>, Vec<u8>) {
     commit(&store, &[dev], 5);
     drop(store);
     let read = |name| fs::read(path.join(name)).expect("a store's file");
-    let key = if matches!(key, KeyChoice::None) { Vec::new() } else { read("KEY") };
+    let key = if matches!(key, KeyChoice::None) {
+        Vec::new()
+    } else {
+        read("KEY")
+    };
     (read(SEGMENT), read("HEAD"), key)
 }
 
 pub(crate) fn create(path: &Path, key: &KeyChoice) -> Arc<Store> {
-    let options = OpenOptions { create: true, ..OpenOptions::default() };
+    let options = OpenOptions {
+        create: true,
+        ..OpenOptions::default()
+    };
     Store::open_with(path, options, key).expect("a new store")
 }
 
@@ -80,18 +99,31 @@ pub(crate) fn commit(store: &Arc<Store>, branches: &[BranchId], fill: u8) {
             (transaction, lock, changed)
         })
         .collect();
-    let payload = Payload { schema: b"schema".to_vec(), changeset: b"changeset".to_vec(), ..Payload::default() };
+    let payload = Payload {
+        schema: b"schema".to_vec(),
+        changeset: b"changeset".to_vec(),
+        ..Payload::default()
+    };
     let commits: Vec<_> = transactions
         .iter()
-        .map(|(transaction, lock, changed)| Commit { transaction, lock, changed, payload: &payload })
+        .map(|(transaction, lock, changed)| Commit {
+            transaction,
+            lock,
+            changed,
+            payload: &payload,
+        })
         .collect();
-    store.commit(&commits, Durability::Off, &mut |_, _| ()).expect("a commit");
+    store
+        .commit(&commits, Durability::Off, &mut |_, _| ())
+        .expect("a commit");
 }
 
 /// Opens a store with an edited log, or with arbitrary bytes for one, and reads all of it. What
 /// opens takes a transaction.
 pub fn log(data: &[u8]) {
-    let Some((how, rest)) = data.split_first() else { return };
+    let Some((how, rest)) = data.split_first() else {
+        return;
+    };
     let (mut segment, head) = VALID.clone();
     match how % 16 {
         0 => segment = rest.to_vec(),
@@ -120,7 +152,9 @@ pub fn log(data: &[u8]) {
 
 /// The same with an encrypted store: its log is edited, or its `KEY`.
 pub fn encrypted(data: &[u8]) {
-    let Some((how, rest)) = data.split_first() else { return };
+    let Some((how, rest)) = data.split_first() else {
+        return;
+    };
     let (mut segment, head, mut key) = ENCRYPTED.clone();
     if how & 1 == 0 {
         let _ = Input(rest).apply(&mut segment);
@@ -143,15 +177,21 @@ pub fn encrypted(data: &[u8]) {
     if how & 0x20 != 0 {
         fs::write(path.join("HEAD"), &head).expect("disk space for a head");
     }
-    if let Ok(store) = Store::open_on_with(Arc::new(Os), path, OpenOptions::default(), Some(&encrypted_key())) {
+    if let Ok(store) = Store::open_on_with(
+        Arc::new(Os),
+        path,
+        OpenOptions::default(),
+        Some(&encrypted_key()),
+    ) {
         let _ = read(&store);
     }
 }
 
 /// Makes checksums right where the lengths still let them be found.
 fn repair_checksums(segment: &mut [u8]) {
-    let number =
-        |bytes: &[u8], at: usize| u32::from_le_bytes(bytes[at..at + 4].try_into().expect("four bytes")) as usize;
+    let number = |bytes: &[u8], at: usize| {
+        u32::from_le_bytes(bytes[at..at + 4].try_into().expect("four bytes")) as usize
+    };
     if segment.len() < SEGMENT_HEADER {
         return;
     }
@@ -180,7 +220,11 @@ fn read(store: &Arc<Store>) -> Result<(), StoreError> {
             let snapshot = store.snapshot(branch.id, entry.version)?;
             for no in (1..=snapshot.page_count()).take(64) {
                 if let Ok(page) = snapshot.page(PageNo(no)) {
-                    assert_eq!(page.len(), snapshot.page_size(), "a page has the store's size");
+                    assert_eq!(
+                        page.len(),
+                        snapshot.page_size(),
+                        "a page has the store's size"
+                    );
                 }
             }
         }
@@ -190,18 +234,32 @@ fn read(store: &Arc<Store>) -> Result<(), StoreError> {
 
 /// A transaction on what was opened: taken or refused, and there again when reopened.
 fn write(store: &Arc<Store>, path: &Path) {
-    let Ok(base) = store.snapshot(BranchId::MAIN, store.head()) else { return };
+    let Ok(base) = store.snapshot(BranchId::MAIN, store.head()) else {
+        return;
+    };
     if base.page_size() != 512 {
         return;
     }
-    let Ok(mut lock) = store.write_lock(BranchId::MAIN) else { return };
+    let Ok(mut lock) = store.write_lock(BranchId::MAIN) else {
+        return;
+    };
     let mut transaction = Transaction::new(base);
     let written = lock.acquire().is_ok() && transaction.write(PageNo(1), &[0xab; 512]).is_ok();
-    let (true, Ok(changed)) = (written, transaction.changed()) else { return };
+    let (true, Ok(changed)) = (written, transaction.changed()) else {
+        return;
+    };
     let payload = Payload::default();
-    let commit = Commit { transaction: &transaction, lock: &lock, changed: &changed, payload: &payload };
+    let commit = Commit {
+        transaction: &transaction,
+        lock: &lock,
+        changed: &changed,
+        payload: &payload,
+    };
     if let Ok(versions) = store.commit(&[commit], Durability::Off, &mut |_, _| ()) {
         let again = Store::open(path, OpenOptions::default()).expect("it is open");
-        assert!(again.head() >= versions[0], "a commit that was taken is there");
+        assert!(
+            again.head() >= versions[0],
+            "a commit that was taken is there"
+        );
     }
 }

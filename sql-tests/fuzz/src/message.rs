@@ -15,7 +15,9 @@ const NODES: &[u8] = b"\x02\0\0\0\
 
 /// A message, raw or made by editing a valid one.
 pub fn message(data: &[u8]) {
-    let Some((first, rest)) = data.split_first() else { return };
+    let Some((first, rest)) = data.split_first() else {
+        return;
+    };
     let mut nodes = NODES.to_vec();
     let bytes = match first % 4 {
         0 => rest.to_vec(),
@@ -49,7 +51,11 @@ fn entry(note: &[u8]) -> Vec<u8> {
         fast_forward: false,
         note: Cow::Borrowed(note),
     };
-    draft.copy(0).expect("nothing of it can fail").bytes().to_vec()
+    draft
+        .copy(0)
+        .expect("nothing of it can fail")
+        .bytes()
+        .to_vec()
 }
 
 /// A leader's request that has the entry: vote, the previous entry, entries, and what is committed.
@@ -57,7 +63,13 @@ fn append(entry: &[u8]) -> Vec<u8> {
     let point = |version| [1 << 3, 1, 2 << 3, version];
     let vote = [1 << 3, 1, 2 << 3, 1, 3 << 3, 1];
     let sent = [field(1, &point(2)), field(2, entry)].concat();
-    [field(1, &vote), field(2, &point(1)), field(3, &sent), field(4, &point(1))].concat()
+    [
+        field(1, &vote),
+        field(2, &point(1)),
+        field(3, &sent),
+        field(4, &point(1)),
+    ]
+    .concat()
 }
 
 /// A field of a protocol buffer that has a length.

@@ -25,24 +25,43 @@ static VALID: LazyLock<[Valid; 2]> = LazyLock::new(|| [Method::Lz4, Method::Zstd
 
 fn valid(method: Method) -> Valid {
     let directory = tempfile::tempdir().expect("a scratch directory");
-    let samples: Vec<u8> = (1..=PAGES).flat_map(|no| page(PageNo(no)).into_owned()).collect();
+    let samples: Vec<u8> = (1..=PAGES)
+        .flat_map(|no| page(PageNo(no)).into_owned())
+        .collect();
     let dictionary = Dictionary::train(&samples, PAGE, PAGES).expect("pages that are alike");
-    Writer::write_dictionary(&open(directory.path(), []), 1, &dictionary).expect("disk space for a pack");
+    Writer::write_dictionary(&open(directory.path(), []), 1, &dictionary)
+        .expect("disk space for a pack");
     let mut root = Root::EMPTY;
     for (number, every, other) in [(2, 1, 0), (3, 40, 1)] {
         let packs = open(directory.path(), 1..number);
-        let mut writer = Writer::begin(&packs, number, Compression::new(method), 1).expect("disk space for a pack");
-        let numbers: Vec<PageNo> = (1..=PAGES).filter(|no| no % 3 != 0).step_by(every).map(PageNo).collect();
+        let mut writer = Writer::begin(&packs, number, Compression::new(method), 1)
+            .expect("disk space for a pack");
+        let numbers: Vec<PageNo> = (1..=PAGES)
+            .filter(|no| no % 3 != 0)
+            .step_by(every)
+            .map(PageNo)
+            .collect();
         let mut read = |no: PageNo| Ok::<_, ChunkError>(page(PageNo(no.0 + other)));
-        root = writer.update(&root, PAGES, &numbers, &mut read).expect("a database");
+        root = writer
+            .update(&root, PAGES, &numbers, &mut read)
+            .expect("a database");
         writer.finish().expect("disk space for a pack");
     }
-    ([1, 2, 3].map(|number| fs::read(pack_path(directory.path(), number)).expect("the pack")), root)
+    (
+        [1, 2, 3].map(|number| fs::read(pack_path(directory.path(), number)).expect("the pack")),
+        root,
+    )
 }
 
 /// Half of the pages can be compressed.
 fn page(no: PageNo) -> Cow<'static, [u8]> {
-    let byte = |n: usize| if no.0.is_multiple_of(2) { ((n * n * no.0 as usize) >> 3) as u8 } else { no.0 as u8 };
+    let byte = |n: usize| {
+        if no.0.is_multiple_of(2) {
+            ((n * n * no.0 as usize) >> 3) as u8
+        } else {
+            no.0 as u8
+        }
+    };
     (0..PAGE).map(byte).collect::<Vec<u8>>().into()
 }
 
@@ -52,7 +71,9 @@ fn open(directory: &Path, numbers: impl IntoIterator<Item = u32>) -> Packs {
 
 /// Opens an edited pack and reads all of it.
 pub fn pack(data: &[u8]) {
-    let Some((how, rest)) = data.split_first() else { return };
+    let Some((how, rest)) = data.split_first() else {
+        return;
+    };
     let (mut all, root) = VALID[usize::from(how >> 5 & 1)].clone();
     let bytes = &mut all[usize::from(how >> 6) % 3];
     match how % 16 {
@@ -73,8 +94,15 @@ pub fn pack(data: &[u8]) {
         }
     }
     let _ = root.walk(&packs, &mut |_| true);
-    let _ = root.differing(&Root { levels: 1 + how % 4, ..root }, &packs);
-    let mut writer = Writer::begin(&packs, 4, Compression::default(), 0).expect("disk space for a pack");
+    let _ = root.differing(
+        &Root {
+            levels: 1 + how % 4,
+            ..root
+        },
+        &packs,
+    );
+    let mut writer =
+        Writer::begin(&packs, 4, Compression::default(), 0).expect("disk space for a pack");
     let _ = writer.copy_out_of(&root, &|pack| pack == 2);
 }
 
@@ -99,7 +127,10 @@ fn repair_checksums(bytes: &mut [u8]) {
     }
     let (items, footer) = bytes.split_at_mut(items);
     let names = u64::from_le_bytes(footer[8..16].try_into().expect("eight bytes")) as usize;
-    if let Some(start) = names.checked_mul(16).and_then(|length| items.len().checked_sub(length)) {
+    if let Some(start) = names
+        .checked_mul(16)
+        .and_then(|length| items.len().checked_sub(length))
+    {
         footer[16..24].copy_from_slice(&checksum(&items[start..]).to_le_bytes());
     }
     fix_checksum(footer);

@@ -27,7 +27,8 @@ impl PageSource for Pages {
     fn page(&self, no: PageNo) -> Result<Cow<'_, [u8]>, PageError> {
         let start = (no.0 as usize).wrapping_sub(1).wrapping_mul(PAGE);
         let page = self.0.get(start..start.wrapping_add(PAGE));
-        page.map(Cow::Borrowed).ok_or_else(|| PageError::out_of_range(no, self.page_count()))
+        page.map(Cow::Borrowed)
+            .ok_or_else(|| PageError::out_of_range(no, self.page_count()))
     }
 }
 
@@ -38,9 +39,16 @@ pub fn database(data: &[u8]) {
     let touched = Input(data).apply(&mut bytes);
     let (valid, edited) = (Pages(VALID.to_vec()), Pages(bytes));
     read(&edited);
-    let mut dirty: Vec<PageNo> = touched.iter().map(|offset| PageNo((offset / PAGE) as u32 + 1)).collect();
+    let mut dirty: Vec<PageNo> = touched
+        .iter()
+        .map(|offset| PageNo((offset / PAGE) as u32 + 1))
+        .collect();
     // What a length or a copy has changed besides.
-    dirty.extend((1..=edited.page_count()).map(PageNo).filter(|no| edited.page(*no).ok() != valid.page(*no).ok()));
+    dirty.extend(
+        (1..=edited.page_count())
+            .map(PageNo)
+            .filter(|no| edited.page(*no).ok() != valid.page(*no).ok()),
+    );
     dirty.retain(|no| no.0 <= edited.page_count());
     dirty.sort_unstable();
     dirty.dedup();
@@ -55,14 +63,21 @@ pub fn database(data: &[u8]) {
 }
 
 fn read(pages: &Pages) {
-    let (Ok(Some(db)), Ok(schema)) = (Database::open(pages), Schema::read(pages)) else { return };
+    let (Ok(Some(db)), Ok(schema)) = (Database::open(pages), Schema::read(pages)) else {
+        return;
+    };
     for table in &schema.tables {
-        let Ok(mut rows) = Rows::new(&db, table, Selection::Stored) else { continue };
+        let Ok(mut rows) = Rows::new(&db, table, Selection::Stored) else {
+            continue;
+        };
         let mut seen = 0;
         while let Ok(Some(row)) = rows.next() {
             row.values().for_each(drop);
             seen += 1;
-            assert!(seen <= pages.0.len(), "a row takes a byte at least, and no page is read twice");
+            assert!(
+                seen <= pages.0.len(),
+                "a row takes a byte at least, and no page is read twice"
+            );
         }
     }
 }

@@ -6,7 +6,11 @@
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 fn number(variable: &str, default: u64) -> u64 {
-    std::env::var(variable).map_or(default, |value| value.parse().unwrap_or_else(|_| panic!("{variable}: {value}")))
+    std::env::var(variable).map_or(default, |value| {
+        value
+            .parse()
+            .unwrap_or_else(|_| panic!("{variable}: {value}"))
+    })
 }
 
 /// SplitMix64.

@@ -61,7 +61,9 @@ fn decode(pages: &dyn PageSource) -> u64 {
 }
 
 fn main() {
-    let count: u64 = std::env::args().nth(1).map_or(1_000_000, |rows| rows.parse().expect("a number of rows"));
+    let count: u64 = std::env::args()
+        .nth(1)
+        .map_or(1_000_000, |rows| rows.parse().expect("a number of rows"));
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("speed.db");
     let db = Connection::open(&path).unwrap();
@@ -81,17 +83,27 @@ fn main() {
 
     let full = FilePages::read(&path);
     let (sql, ours) = (median(|| select(&db)), median(|| decode(&full)));
-    println!("read: SELECT * {sql:?}, from pages {ours:?}, {:.1}x", sql.as_secs_f64() / ours.as_secs_f64());
+    println!(
+        "read: SELECT * {sql:?}, from pages {ours:?}, {:.1}x",
+        sql.as_secs_f64() / ours.as_secs_f64()
+    );
     assert_eq!(select(&db), decode(&full));
 
     let tracker = Tracker::new(&empty).unwrap();
     let dirty = full.dirty_since(&empty);
     let mut size = 0;
     let capture = median(|| {
-        size = tracker.capture(&empty, &full, &dirty).unwrap().changeset.len();
+        size = tracker
+            .capture(&empty, &full, &dirty)
+            .unwrap()
+            .changeset
+            .len();
         0
     });
-    println!("capture of the insert: {capture:?}, {} MB", size / 1_000_000);
+    println!(
+        "capture of the insert: {capture:?}, {} MB",
+        size / 1_000_000
+    );
     let whole = median(|| {
         let mut size = 0;
         diff(&empty, &full, &mut |table| {
@@ -105,8 +117,13 @@ fn main() {
 
     let start = Instant::now();
     let tracker = Tracker::new(&full).unwrap();
-    println!("tracker of {} pages: {:?}", full.page_count(), start.elapsed());
-    db.execute_batch(&format!("UPDATE t SET a = -1 WHERE id = {}", count / 2)).unwrap();
+    println!(
+        "tracker of {} pages: {:?}",
+        full.page_count(),
+        start.elapsed()
+    );
+    db.execute_batch(&format!("UPDATE t SET a = -1 WHERE id = {}", count / 2))
+        .unwrap();
     let newer = FilePages::read(&path);
     let dirty = newer.dirty_since(&full);
     let one = median(|| {
@@ -114,12 +131,19 @@ fn main() {
         assert_eq!(counts(&captured.changeset)[0].2, 1);
         0
     });
-    println!("capture of one updated row: {one:?}, {} dirty pages", dirty.len());
+    println!(
+        "capture of one updated row: {one:?}, {} dirty pages",
+        dirty.len()
+    );
 
     db.execute_batch("DELETE FROM t").unwrap();
     let start = Instant::now();
     let session = Session::start(&db);
     db.execute_batch(&insert).unwrap();
     let recorded = session.changeset().len();
-    println!("insert with the session extension: {:?}, {} MB", start.elapsed(), recorded / 1_000_000);
+    println!(
+        "insert with the session extension: {:?}, {} MB",
+        start.elapsed(),
+        recorded / 1_000_000
+    );
 }

@@ -45,8 +45,19 @@ fn sql_value(value: &Value<'_>) -> SqlValue {
 
 fn apply_by_rowid(db: &Connection, table: &str, change: &Change<'_>) {
     let mut names = vec!["_rowid_".to_string()];
-    names.extend(columns(db, table).iter().filter(|column| column.hidden == 0).map(|column| quote(&column.name)));
-    let rowid = change.keyed().values().next().flatten().and_then(|value| value.as_integer()).unwrap();
+    names.extend(
+        columns(db, table)
+            .iter()
+            .filter(|column| column.hidden == 0)
+            .map(|column| quote(&column.name)),
+    );
+    let rowid = change
+        .keyed()
+        .values()
+        .next()
+        .flatten()
+        .and_then(|value| value.as_integer())
+        .unwrap();
     let changed: Vec<(&String, SqlValue)> = names
         .iter()
         .zip(change.new.iter().flat_map(|record| record.values()))
@@ -60,15 +71,25 @@ fn apply_by_rowid(db: &Connection, table: &str, change: &Change<'_>) {
             // A row with a key of its own may sit there by now: its rowid means nothing, so it
             // moves.
             let free = format!("(SELECT max(_rowid_) + 1 FROM {table})");
-            db.execute(&format!("UPDATE {table} SET _rowid_ = {free} WHERE _rowid_ = {rowid}"), []).unwrap();
+            db.execute(
+                &format!("UPDATE {table} SET _rowid_ = {free} WHERE _rowid_ = {rowid}"),
+                [],
+            )
+            .unwrap();
             let names: Vec<&str> = changed.iter().map(|(name, _)| name.as_str()).collect();
             let marks = vec!["?"; names.len()].join(", ");
             let sql = format!("INSERT INTO {table}({}) VALUES({marks})", names.join(", "));
             db.execute(&sql, rusqlite::params_from_iter(values))
         }
         Op::Update => {
-            let sets: Vec<String> = changed.iter().map(|(name, _)| format!("{name} = ?")).collect();
-            let sql = format!("UPDATE {table} SET {} WHERE _rowid_ = {rowid}", sets.join(", "));
+            let sets: Vec<String> = changed
+                .iter()
+                .map(|(name, _)| format!("{name} = ?"))
+                .collect();
+            let sql = format!(
+                "UPDATE {table} SET {} WHERE _rowid_ = {rowid}",
+                sets.join(", ")
+            );
             db.execute(&sql, rusqlite::params_from_iter(values))
         }
     };

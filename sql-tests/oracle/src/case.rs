@@ -23,22 +23,36 @@ impl Case {
     pub fn new(setup: &str) -> Case {
         let directory = tempfile::tempdir().unwrap();
         let db = Connection::open(directory.path().join("case.db")).unwrap();
-        db.execute_batch("PRAGMA synchronous = OFF; PRAGMA journal_mode = DELETE").unwrap();
+        db.execute_batch("PRAGMA synchronous = OFF; PRAGMA journal_mode = DELETE")
+            .unwrap();
         db.execute_batch(setup).unwrap();
         let pages = FilePages::read(&directory.path().join("case.db"));
         let tracker = Tracker::new(&pages).unwrap();
-        Case { directory, db, pages, tracker, dirty: Vec::new() }
+        Case {
+            directory,
+            db,
+            pages,
+            tracker,
+            dirty: Vec::new(),
+        }
     }
 
     /// Runs statements as one transaction (unless one of them can't be in one) and captures it.
     pub fn run(&mut self, sql: &str) -> Captured {
         let path = self.directory.path().join("case.db");
         std::fs::copy(&path, self.directory.path().join("copy.db")).unwrap();
-        let sql = if sql.contains("VACUUM") { sql.to_string() } else { format!("BEGIN; {sql}; COMMIT") };
+        let sql = if sql.contains("VACUUM") {
+            sql.to_string()
+        } else {
+            format!("BEGIN; {sql}; COMMIT")
+        };
         self.db.execute_batch(&sql).unwrap();
         let pages = FilePages::read(&path);
         self.dirty = pages.dirty_since(&self.pages);
-        let captured = self.tracker.capture(&self.pages, &pages, &self.dirty).unwrap();
+        let captured = self
+            .tracker
+            .capture(&self.pages, &pages, &self.dirty)
+            .unwrap();
         self.pages = pages;
         captured
     }
@@ -49,7 +63,10 @@ impl Case {
         let copy = Connection::open(self.directory.path().join("copy.db")).unwrap();
         copy.execute_batch(ddl).unwrap();
         assert_eq!(apply(&copy, &captured.changeset), []);
-        assert!(dump::same_content(&dump::database(&copy), &dump::database(&self.db)), "the copy differs");
+        assert!(
+            dump::same_content(&dump::database(&copy), &dump::database(&self.db)),
+            "the copy differs"
+        );
         captured
     }
 
@@ -60,7 +77,10 @@ impl Case {
 
     pub fn advance(&mut self, captured: Captured) {
         self.tracker.advance(captured.update);
-        assert!(self.tracker.agrees_with(&self.pages).unwrap(), "the tracker went astray");
+        assert!(
+            self.tracker.agrees_with(&self.pages).unwrap(),
+            "the tracker went astray"
+        );
     }
 }
 
@@ -95,5 +115,7 @@ pub fn targets(changeset: &[u8]) -> Vec<(String, bool)> {
         Item::Table(header) => Some(Target::of(&header)),
         Item::Change(_) => None,
     });
-    headers.map(|target| (target.table.to_string(), target.null_key)).collect()
+    headers
+        .map(|target| (target.table.to_string(), target.null_key))
+        .collect()
 }

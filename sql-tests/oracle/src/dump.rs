@@ -58,7 +58,9 @@ pub fn table_names(db: &Connection) -> Vec<String> {
 }
 
 pub fn columns(db: &Connection, table: &str) -> Vec<ColumnInfo> {
-    let mut statement = db.prepare(&format!("PRAGMA table_xinfo({})", quote(table))).unwrap();
+    let mut statement = db
+        .prepare(&format!("PRAGMA table_xinfo({})", quote(table)))
+        .unwrap();
     let columns = statement.query_map([], |row| {
         Ok(ColumnInfo {
             name: row.get(1)?,
@@ -75,29 +77,51 @@ pub fn columns(db: &Connection, table: &str) -> Vec<ColumnInfo> {
 pub fn table(db: &Connection, table: &str) -> TableDump {
     let columns = columns(db, table);
     let without_rowid: bool = db
-        .query_row("SELECT wr FROM pragma_table_list WHERE name = ?1 AND schema = 'main'", [table], |row| row.get(0))
+        .query_row(
+            "SELECT wr FROM pragma_table_list WHERE name = ?1 AND schema = 'main'",
+            [table],
+            |row| row.get(0),
+        )
         .unwrap();
-    let names: Vec<String> =
-        columns.iter().filter(|column| column.hidden == 0).map(|column| quote(&column.name)).collect();
+    let names: Vec<String> = columns
+        .iter()
+        .filter(|column| column.hidden == 0)
+        .map(|column| quote(&column.name))
+        .collect();
     let rowid = if without_rowid { "NULL" } else { "_rowid_" };
-    let mut statement =
-        db.prepare(&format!("SELECT {rowid}, {} FROM {} NOT INDEXED", names.join(", "), quote(table))).unwrap();
+    let mut statement = db
+        .prepare(&format!(
+            "SELECT {rowid}, {} FROM {} NOT INDEXED",
+            names.join(", "),
+            quote(table)
+        ))
+        .unwrap();
     let mut rows = Vec::new();
     let mut cursor = statement.query([]).unwrap();
     while let Some(row) = cursor.next().unwrap() {
-        let values = (1..=names.len()).map(|i| encode(row.get_ref(i).unwrap())).collect();
+        let values = (1..=names.len())
+            .map(|i| encode(row.get_ref(i).unwrap()))
+            .collect();
         rows.push((row.get(0).unwrap(), values));
     }
-    TableDump { columns, without_rowid, rows }
+    TableDump {
+        columns,
+        without_rowid,
+        rows,
+    }
 }
 
 pub fn database(db: &Connection) -> Dumps {
-    table_names(db).into_iter().map(|name| (name.clone(), table(db, &name))).collect()
+    table_names(db)
+        .into_iter()
+        .map(|name| (name.clone(), table(db, &name)))
+        .collect()
 }
 
 /// Whether two databases have the same tables, columns and rows.
 pub fn same_content(one: &Dumps, other: &Dumps) -> bool {
-    let same = |(a, b): (&TableDump, &TableDump)| a.columns == b.columns && a.sorted() == b.sorted();
+    let same =
+        |(a, b): (&TableDump, &TableDump)| a.columns == b.columns && a.sorted() == b.sorted();
     one.keys().eq(other.keys()) && one.values().zip(other.values()).all(same)
 }
 
@@ -109,12 +133,19 @@ impl TableDump {
     /// The rows in an order of their own. Where a declared key names rows, the rowid is not part of
     /// what they hold.
     pub fn content(&self) -> Vec<(Option<i64>, Vec<Vec<u8>>)> {
-        self.sorted().into_iter().map(|(rowid, values)| (rowid, values.to_vec())).collect()
+        self.sorted()
+            .into_iter()
+            .map(|(rowid, values)| (rowid, values.to_vec()))
+            .collect()
     }
 
     fn sorted(&self) -> Vec<(Option<i64>, &[Vec<u8>])> {
         let keyed = self.is_keyed();
-        let mut rows = Vec::from_iter(self.rows.iter().map(|(rowid, values)| (rowid.filter(|_| !keyed), &values[..])));
+        let mut rows = Vec::from_iter(
+            self.rows
+                .iter()
+                .map(|(rowid, values)| (rowid.filter(|_| !keyed), &values[..])),
+        );
         rows.sort();
         rows
     }

@@ -5,7 +5,9 @@ use std::path::{Path, PathBuf};
 
 use maniac_base::PageNo;
 use maniac_changeset::{Field, Group, NULL_KEY_PREFIX, Op, Record, TableHeader, Writer, invert};
-use maniac_diff::{Captured, RowList, Tracker, count_references, diff, match_tables, resolve_references};
+use maniac_diff::{
+    Captured, RowList, Tracker, count_references, diff, match_tables, resolve_references,
+};
 use maniac_sqlite_format::{Database, Generated, Rows, Schema, Selection};
 use rusqlite::Connection;
 
@@ -95,7 +97,11 @@ impl History {
         let with_session = !schema && kind < 15;
         let session = with_session.then(|| Session::start(&self.db));
         let touched = self.db.total_changes();
-        let ddl = if kind == 19 { self.maintain() } else { self.transact(schema, !with_session) };
+        let ddl = if kind == 19 {
+            self.maintain()
+        } else {
+            self.transact(schema, !with_session)
+        };
         let recorded = session.map(|session| session.changeset());
         let many = self.db.total_changes() - touched > SESSION_ROWID_LIMIT;
 
@@ -121,7 +127,11 @@ impl History {
         self.check_span(&pages, &captured);
         self.changes += entries(&captured.changeset).len();
         self.tracker.advance(captured.update);
-        assert!(self.tracker.agrees_with(&pages).unwrap(), "the tracker went astray\n{}", self.context());
+        assert!(
+            self.tracker.agrees_with(&pages).unwrap(),
+            "the tracker went astray\n{}",
+            self.context()
+        );
         self.pages = pages;
         self.rows = after;
     }
@@ -137,7 +147,11 @@ impl History {
                 self.model.change_rows(&mut self.rng, &self.db, bare);
             }
         }
-        let end = if self.rng.chance(5) && !schema { "ROLLBACK" } else { "COMMIT" };
+        let end = if self.rng.chance(5) && !schema {
+            "ROLLBACK"
+        } else {
+            "COMMIT"
+        };
         self.db.execute_batch(end).unwrap();
         self.log.push(end.to_string());
         self.log.extend(ddl.iter().cloned());
@@ -169,7 +183,11 @@ impl History {
         let mut dirty = pages.dirty_since(&self.pages);
         if self.rng.chance(40) {
             let share = [2, 20, 100][self.rng.below(3)];
-            dirty.extend((1..=pages.page_count()).filter(|_| self.rng.chance(share)).map(PageNo));
+            dirty.extend(
+                (1..=pages.page_count())
+                    .filter(|_| self.rng.chance(share))
+                    .map(PageNo),
+            );
             dirty.sort_unstable();
             dirty.dedup();
         }
@@ -181,28 +199,42 @@ impl History {
     /// changes of rows are those of one reading, and a copy that ran the statements is in another
     /// state.
     fn is_ambiguous(&self, pages: &FilePages, ddl: Option<&[String]>) -> bool {
-        let count = |part: &str| ddl.into_iter().flatten().filter(|sql| sql.contains(part)).count();
+        let count = |part: &str| {
+            ddl.into_iter()
+                .flatten()
+                .filter(|sql| sql.contains(part))
+                .count()
+        };
         if count("DROP COLUMN") > 0 && count("RENAME COLUMN") + count("ADD COLUMN") > 0 {
             return true;
         }
         let schema = Schema::read(pages).unwrap();
-        match_tables(self.tracker.schema(), &schema).iter().any(|pair| {
-            let Some(new) = &pair.new else { return false };
-            // The generator uses no name twice.
-            let first_name = first_name(&new.name, ddl.unwrap_or_default());
-            first_name != pair.old.as_ref().unwrap_or(new).name
-        })
+        match_tables(self.tracker.schema(), &schema)
+            .iter()
+            .any(|pair| {
+                let Some(new) = &pair.new else { return false };
+                // The generator uses no name twice.
+                let first_name = first_name(&new.name, ddl.unwrap_or_default());
+                first_name != pair.old.as_ref().unwrap_or(new).name
+            })
     }
 
     fn context(&self) -> String {
-        let tables: Vec<&str> = self.model.tables.iter().map(|table| table.sql.as_str()).collect();
+        let tables: Vec<&str> = self
+            .model
+            .tables
+            .iter()
+            .map(|table| table.sql.as_str())
+            .collect();
         format!("{}\n{}", tables.join("\n"), self.log.join("\n"))
     }
 
     /// The rows and the schema as read from pages are those that SQL reads.
     fn check_rows(&self, pages: &FilePages, dumps: &Dumps) {
         let schema = Schema::read(pages).unwrap();
-        let Some(db) = Database::open(pages).unwrap() else { return };
+        let Some(db) = Database::open(pages).unwrap() else {
+            return;
+        };
         for (name, dump) in dumps {
             let table = schema.table(name).unwrap();
             let columns: Vec<dump::ColumnInfo> = table
@@ -232,14 +264,22 @@ impl History {
                     maniac_changeset::push_value(&mut out, &value);
                     out
                 });
-                read.push(((!dump.without_rowid).then_some(row.rowid), values.collect::<Vec<_>>()));
+                read.push((
+                    (!dump.without_rowid).then_some(row.rowid),
+                    values.collect::<Vec<_>>(),
+                ));
             }
             if dump.without_rowid {
                 read.sort();
             }
             let mut expected = Vec::from_iter(&dump.rows);
             expected.sort();
-            assert!(read.iter().eq(expected), "rows of {name} differ\n{}\n{}", table.sql, self.context());
+            assert!(
+                read.iter().eq(expected),
+                "rows of {name} differ\n{}\n{}",
+                table.sql,
+                self.context()
+            );
         }
     }
 
@@ -247,24 +287,44 @@ impl History {
     fn check_changes(&self, captured: &Captured, before: &Dumps, after: &Dumps) {
         let ours = entries(&captured.changeset);
         let expected = expected_entries(before, after);
-        assert!(ours == expected, "SQL says otherwise:\n{}{}", difference(&ours, &expected), self.context());
+        assert!(
+            ours == expected,
+            "SQL says otherwise:\n{}{}",
+            difference(&ours, &expected),
+            self.context()
+        );
     }
 
     /// The changes are those that the session extension recorded, byte for byte.
     fn check_session(&self, captured: &Captured, recorded: &[u8], many: bool) {
         let keyed = |entry: &Entry| {
-            let table = self.tracker.schema().table(&entry.0).expect("a table of the older snapshot");
+            let table = self
+                .tracker
+                .schema()
+                .table(&entry.0)
+                .expect("a table of the older snapshot");
             !table.key.is_empty() || !many
         };
         let (mut ours, mut theirs) = (session_entries(&captured.changeset), entries(recorded));
         ours.retain(keyed);
         theirs.retain(keyed);
-        assert!(ours == theirs, "the session says otherwise:\n{}{}", difference(&ours, &theirs), self.context());
+        assert!(
+            ours == theirs,
+            "the session says otherwise:\n{}{}",
+            difference(&ours, &theirs),
+            self.context()
+        );
     }
 
     /// Applied to a copy of the older snapshot, the changes give the newer one, and inverted they
     /// take it back.
-    fn check_copy(&self, ddl: Option<&[String]>, captured: &Captured, before: &Dumps, after: &Dumps) {
+    fn check_copy(
+        &self,
+        ddl: Option<&[String]>,
+        captured: &Captured,
+        before: &Dumps,
+        after: &Dumps,
+    ) {
         let db = self.pages.copy();
         db.execute_batch("BEGIN").unwrap();
         for sql in ddl.into_iter().flatten() {
@@ -277,35 +337,74 @@ impl History {
             }
         }
         let conflicts = apply(&db, &captured.changeset);
-        assert_eq!(conflicts, [], "{}\n{}", show(&entries(&captured.changeset)), self.context());
-        assert!(same_content(&dump::database(&db), after), "the copy differs\n{}", self.context());
+        assert_eq!(
+            conflicts,
+            [],
+            "{}\n{}",
+            show(&entries(&captured.changeset)),
+            self.context()
+        );
+        assert!(
+            same_content(&dump::database(&db), after),
+            "the copy differs\n{}",
+            self.context()
+        );
         if ddl.is_none() {
             let undo = invert(&captured.changeset).unwrap();
-            assert_eq!(entries(&undo), entries(&session::invert(&captured.changeset)));
+            assert_eq!(
+                entries(&undo),
+                entries(&session::invert(&captured.changeset))
+            );
             assert_eq!(apply(&db, &undo), [], "{}", self.context());
-            assert!(same_content(&dump::database(&db), before), "undone, the copy differs");
+            assert!(
+                same_content(&dump::database(&db), before),
+                "undone, the copy differs"
+            );
         }
     }
 
     /// The row list and the row references give the same changeset as the capture.
     fn check_references(&mut self, pages: &FilePages, dirty: &[PageNo], captured: &Captured) {
-        let (schema, mut rows) = self.tracker.list_rows(&self.pages, pages, dirty, None).unwrap();
-        let counts: Vec<_> = rows.counts().map(|(table, count)| (table.to_owned(), count)).collect();
-        let listed = Vec::from_iter(std::iter::from_fn(|| rows.next_piece(&self.pages, pages).unwrap())).concat();
+        let (schema, mut rows) = self
+            .tracker
+            .list_rows(&self.pages, pages, dirty, None)
+            .unwrap();
+        let counts: Vec<_> = rows
+            .counts()
+            .map(|(table, count)| (table.to_owned(), count))
+            .collect();
+        let listed = Vec::from_iter(std::iter::from_fn(|| {
+            rows.next_piece(&self.pages, pages).unwrap()
+        }))
+        .concat();
         // A table's later pieces repeat its header.
         let is_same = listed == captured.changeset
-            || listed.len() >= RowList::PIECE_BYTES && entries(&listed) == entries(&captured.changeset);
-        assert!(schema == captured.schema && is_same, "the row list differs\n{}", self.context());
+            || listed.len() >= RowList::PIECE_BYTES
+                && entries(&listed) == entries(&captured.changeset);
+        assert!(
+            schema == captured.schema && is_same,
+            "the row list differs\n{}",
+            self.context()
+        );
         let (schema, changeset, references) = self.writer.commit(&self.pages, pages, dirty);
         let changeset = match references {
             Some(references) => {
                 let references = references.into_bytes();
-                assert_eq!(count_references(&self.pages, pages, &references).unwrap(), counts, "{}", self.context());
+                assert_eq!(
+                    count_references(&self.pages, pages, &references).unwrap(),
+                    counts,
+                    "{}",
+                    self.context()
+                );
                 resolve_references(&self.pages, pages, &references).unwrap()
             }
             None => changeset,
         };
-        assert!((&schema, &changeset) == (&captured.schema, &captured.changeset), "{}", self.context());
+        assert!(
+            (&schema, &changeset) == (&captured.schema, &captured.changeset),
+            "{}",
+            self.context()
+        );
     }
 
     /// Comparing the two snapshots as a whole gives the same as the capture.
@@ -343,9 +442,18 @@ impl History {
         self.joined.push(captured.changeset.clone());
         if self.joined.len() == 4 {
             let mut group = Group::new();
-            self.joined.iter().for_each(|changeset| group.add(changeset).unwrap());
-            let (ours, theirs) = (entries(&group.finish()), entries(&session::concat(&self.joined)));
-            assert!(ours == theirs, "joined otherwise:\n{}", difference(&ours, &theirs));
+            self.joined
+                .iter()
+                .for_each(|changeset| group.add(changeset).unwrap());
+            let (ours, theirs) = (
+                entries(&group.finish()),
+                entries(&session::concat(&self.joined)),
+            );
+            assert!(
+                ours == theirs,
+                "joined otherwise:\n{}",
+                difference(&ours, &theirs)
+            );
             self.joined.clear();
         }
     }
@@ -353,8 +461,16 @@ impl History {
 
 /// What a table was called before these statements, or when they created it.
 fn first_name<'a>(name: &'a str, ddl: &'a [String]) -> &'a str {
-    let renames = ddl.iter().filter_map(|sql| sql.strip_prefix("ALTER TABLE ")?.split_once(" RENAME TO "));
-    renames.rfold(name, |name, (from, to)| if to == name { from.trim_matches('"') } else { name })
+    let renames = ddl
+        .iter()
+        .filter_map(|sql| sql.strip_prefix("ALTER TABLE ")?.split_once(" RENAME TO "));
+    renames.rfold(name, |name, (from, to)| {
+        if to == name {
+            from.trim_matches('"')
+        } else {
+            name
+        }
+    })
 }
 
 /// `PRAGMA table_xinfo` gives a default without its outer parentheses.
@@ -367,16 +483,39 @@ fn unparenthesised(sql: &str) -> String {
 fn expected_entries(before: &Dumps, after: &Dumps) -> Vec<Entry> {
     let mut writer = Writer::new();
     for (name, new) in after {
-        let Some(old) = before.get(name).filter(|old| *old != new) else { continue };
-        let key: Vec<u8> = new.columns.iter().filter(|column| column.hidden == 0).map(|column| column.key).collect();
+        let Some(old) = before.get(name).filter(|old| *old != new) else {
+            continue;
+        };
+        let key: Vec<u8> = new
+            .columns
+            .iter()
+            .filter(|column| column.hidden == 0)
+            .map(|column| column.key)
+            .collect();
         let mut by_rowid = vec![1];
         by_rowid.resize(key.len() + 1, 0);
         let null_name = format!("{NULL_KEY_PREFIX}{name}");
         let (old_keyed, old_null) = split(old, &key);
         let (new_keyed, new_null) = split(new, &key);
         let keyed_header = if new.is_keyed() { &key } else { &by_rowid };
-        write_changes(&mut writer, &TableHeader { name, key: keyed_header }, &old_keyed, &new_keyed);
-        write_changes(&mut writer, &TableHeader { name: &null_name, key: &by_rowid }, &old_null, &new_null);
+        write_changes(
+            &mut writer,
+            &TableHeader {
+                name,
+                key: keyed_header,
+            },
+            &old_keyed,
+            &new_keyed,
+        );
+        write_changes(
+            &mut writer,
+            &TableHeader {
+                name: &null_name,
+                key: &by_rowid,
+            },
+            &old_null,
+            &new_null,
+        );
     }
     entries(&writer.take())
 }
@@ -395,8 +534,12 @@ fn split(table: &TableDump, key: &[u8]) -> (Keyed, Keyed) {
             out.extend(&record);
             (key, out)
         };
-        let parts: Vec<&Vec<u8>> =
-            values.iter().zip(key).filter(|(_, position)| **position > 0).map(|(value, _)| value).collect();
+        let parts: Vec<&Vec<u8>> = values
+            .iter()
+            .zip(key)
+            .filter(|(_, position)| **position > 0)
+            .map(|(value, _)| value)
+            .collect();
         if parts.is_empty() {
             let (key, record) = with_rowid();
             keyed.insert(key, record);
@@ -417,7 +560,11 @@ fn write_changes(writer: &mut Writer, header: &TableHeader<'_>, old: &Keyed, new
             None => writer.whole_row(Op::Delete, row),
             Some(after) => {
                 let record = |row| Record::parse(row, header.columns()).unwrap();
-                debug_assert!(record(row).fields().all(|field: Field<'_>| field.is_defined()));
+                debug_assert!(
+                    record(row)
+                        .fields()
+                        .all(|field: Field<'_>| field.is_defined())
+                );
                 writer.update(header, record(row), record(after));
             }
         }

@@ -19,7 +19,12 @@ pub fn entries(changeset: &[u8]) -> Vec<Entry> {
                 let mut bytes = writer.take();
                 // The session extension marks what triggers did; pages don't record that.
                 bytes[1] = 0;
-                entries.push((header.name.to_string(), change.key(&header), header.key.to_vec(), bytes));
+                entries.push((
+                    header.name.to_string(),
+                    change.key(&header),
+                    header.key.to_vec(),
+                    bytes,
+                ));
             }
         }
     }
@@ -38,7 +43,11 @@ pub fn session_entries(changeset: &[u8]) -> Vec<Entry> {
 pub fn show(entries: &[Entry]) -> String {
     let mut out = String::new();
     for (table, _, key, bytes) in entries.iter().take(4) {
-        let mut text: String = bytes[1..].escape_ascii().take(200).map(char::from).collect();
+        let mut text: String = bytes[1..]
+            .escape_ascii()
+            .take(200)
+            .map(char::from)
+            .collect();
         text.truncate(300);
         out += &format!("  {table} {key:?} op {} {text}\n", bytes[0]);
     }
@@ -50,13 +59,32 @@ pub fn show(entries: &[Entry]) -> String {
 
 /// What one side has and the other hasn't.
 pub fn difference(ours: &[Entry], theirs: &[Entry]) -> String {
-    let only = |a: &[Entry], b: &[Entry]| a.iter().filter(|entry| !b.contains(entry)).cloned().collect::<Vec<_>>();
+    let only = |a: &[Entry], b: &[Entry]| {
+        a.iter()
+            .filter(|entry| !b.contains(entry))
+            .cloned()
+            .collect::<Vec<_>>()
+    };
     let (ours, theirs) = (only(ours, theirs), only(theirs, ours));
-    let mut out = format!("{} only ours:\n{}{} only theirs:\n{}", ours.len(), show(&ours), theirs.len(), show(&theirs));
+    let mut out = format!(
+        "{} only ours:\n{}{} only theirs:\n{}",
+        ours.len(),
+        show(&ours),
+        theirs.len(),
+        show(&theirs)
+    );
     if let (Some(a), Some(b)) = (ours.first(), theirs.first()) {
         let at = a.3.iter().zip(&b.3).position(|(a, b)| a != b).unwrap_or(0);
-        let near = |bytes: &[u8]| bytes[at.saturating_sub(20)..bytes.len().min(at + 30)].escape_ascii().to_string();
-        out += &format!("the first two differ at {at}:\n  {}\n  {}\n", near(&a.3), near(&b.3));
+        let near = |bytes: &[u8]| {
+            bytes[at.saturating_sub(20)..bytes.len().min(at + 30)]
+                .escape_ascii()
+                .to_string()
+        };
+        out += &format!(
+            "the first two differ at {at}:\n  {}\n  {}\n",
+            near(&a.3),
+            near(&b.3)
+        );
     }
     out
 }

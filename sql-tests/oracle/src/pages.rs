@@ -27,7 +27,8 @@ impl FilePages {
     pub fn copy(&self) -> Connection {
         let mut db = Connection::open_in_memory().unwrap();
         if !self.bytes.is_empty() {
-            db.deserialize_read_exact(MAIN_DB, &self.bytes[..], self.bytes.len(), false).unwrap();
+            db.deserialize_read_exact(MAIN_DB, &self.bytes[..], self.bytes.len(), false)
+                .unwrap();
         }
         db
     }
@@ -41,7 +42,10 @@ impl FilePages {
             let start = (no as usize - 1) * pages.page_size;
             pages.bytes.get(start..start + pages.page_size)
         }
-        (1..=self.page_count()).filter(|&no| page(self, no) != page(old, no)).map(PageNo).collect()
+        (1..=self.page_count())
+            .filter(|&no| page(self, no) != page(old, no))
+            .map(PageNo)
+            .collect()
     }
 }
 
@@ -57,6 +61,7 @@ impl PageSource for FilePages {
     fn page(&self, no: PageNo) -> Result<Cow<'_, [u8]>, PageError> {
         let start = (no.0 as usize).wrapping_sub(1).wrapping_mul(self.page_size);
         let page = self.bytes.get(start..start.wrapping_add(self.page_size));
-        page.map(Cow::Borrowed).ok_or_else(|| PageError::out_of_range(no, self.page_count()))
+        page.map(Cow::Borrowed)
+            .ok_or_else(|| PageError::out_of_range(no, self.page_count()))
     }
 }

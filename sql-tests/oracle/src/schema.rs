@@ -21,12 +21,26 @@ pub struct TableSpec {
 impl TableSpec {
     /// Columns that a statement may set.
     pub fn settable(&self) -> Vec<&ColumnSpec> {
-        self.columns.iter().filter(|column| !column.generated).collect()
+        self.columns
+            .iter()
+            .filter(|column| !column.generated)
+            .collect()
     }
 }
 
-const TYPES: [&str; 11] =
-    ["", "INTEGER", "INT", "REAL", "TEXT", "BLOB", "NUMERIC", "DOUBLE PRECISION", "VARCHAR(10)", "ANY", "DATE"];
+const TYPES: [&str; 11] = [
+    "",
+    "INTEGER",
+    "INT",
+    "REAL",
+    "TEXT",
+    "BLOB",
+    "NUMERIC",
+    "DOUBLE PRECISION",
+    "VARCHAR(10)",
+    "ANY",
+    "DATE",
+];
 
 const DEFAULTS: [&str; 12] = [
     "",
@@ -51,8 +65,13 @@ pub fn added_column(rng: &mut Rng, name: &str) -> String {
     let declared = rng.pick(&TYPES);
     let real = matches!(declared, "REAL" | "DOUBLE PRECISION");
     let default = rng.pick(&DEFAULTS);
-    let whole = ["5", "'12'", "TRUE", "(7)"].iter().any(|number| default.ends_with(number));
-    format!("{name} {declared}{}", if real && whole { "" } else { default })
+    let whole = ["5", "'12'", "TRUE", "(7)"]
+        .iter()
+        .any(|number| default.ends_with(number));
+    format!(
+        "{name} {declared}{}",
+        if real && whole { "" } else { default }
+    )
 }
 
 /// Names that need their quotes, and those that don't.
@@ -75,9 +94,23 @@ pub fn table(rng: &mut Rng, name: String) -> TableSpec {
     let quote = |name: &str| format!("\"{name}\"");
     for i in 0..count {
         let name = column_name(rng, i);
-        let collate = if rng.chance(10) { " COLLATE NOCASE" } else { "" };
-        definitions.push(format!("{} {}{}{collate}", quote(&name), rng.pick(types), rng.pick(&DEFAULTS)));
-        columns.push(ColumnSpec { name, domain: Domain::Any, generated: false, key: false });
+        let collate = if rng.chance(10) {
+            " COLLATE NOCASE"
+        } else {
+            ""
+        };
+        definitions.push(format!(
+            "{} {}{}{collate}",
+            quote(&name),
+            rng.pick(types),
+            rng.pick(&DEFAULTS)
+        ));
+        columns.push(ColumnSpec {
+            name,
+            domain: Domain::Any,
+            generated: false,
+            key: false,
+        });
     }
     let without_rowid = matches!(form, 5 | 6);
     let mut constraint = String::new();
@@ -93,10 +126,18 @@ pub fn table(rng: &mut Rng, name: String) -> TableSpec {
         0 => {}
         1 | 2 => {
             let index = rng.below(count + 1);
-            let definition = rng.pick(&["INTEGER PRIMARY KEY", "INTEGER PRIMARY KEY AUTOINCREMENT"]);
+            let definition =
+                rng.pick(&["INTEGER PRIMARY KEY", "INTEGER PRIMARY KEY AUTOINCREMENT"]);
             definitions.insert(index, format!("id {definition}"));
-            columns
-                .insert(index, ColumnSpec { name: "id".into(), domain: Domain::Integer, generated: false, key: true });
+            columns.insert(
+                index,
+                ColumnSpec {
+                    name: "id".into(),
+                    domain: Domain::Integer,
+                    generated: false,
+                    key: true,
+                },
+            );
         }
         _ => {
             let parts = 1 + usize::from(form == 4 || form == 6) + usize::from(rng.chance(10));
@@ -105,11 +146,30 @@ pub fn table(rng: &mut Rng, name: String) -> TableSpec {
             for part in 0..parts {
                 let name = format!("k{part}");
                 let index = rng.below(definitions.len() + 1);
-                let suffix = if not_null && !without_rowid { " NOT NULL" } else { "" };
+                let suffix = if not_null && !without_rowid {
+                    " NOT NULL"
+                } else {
+                    ""
+                };
                 definitions.insert(index, format!("{name} {}{suffix}", key_type(rng)));
-                let domain = if not_null { Domain::Key } else { Domain::KeyOrNull };
-                columns.insert(index, ColumnSpec { name: name.clone(), domain, generated: false, key: true });
-                names.push(format!("{name}{}", if rng.chance(20) { " DESC" } else { "" }));
+                let domain = if not_null {
+                    Domain::Key
+                } else {
+                    Domain::KeyOrNull
+                };
+                columns.insert(
+                    index,
+                    ColumnSpec {
+                        name: name.clone(),
+                        domain,
+                        generated: false,
+                        key: true,
+                    },
+                );
+                names.push(format!(
+                    "{name}{}",
+                    if rng.chance(20) { " DESC" } else { "" }
+                ));
             }
             if rng.chance(50) {
                 names.reverse();
@@ -121,9 +181,20 @@ pub fn table(rng: &mut Rng, name: String) -> TableSpec {
         let source = columns[rng.below(columns.len())].name.clone();
         let kind = if rng.chance(50) { "STORED" } else { "VIRTUAL" };
         let index = rng.below(definitions.len() + 1);
-        let expression = format!("GENERATED ALWAYS AS (typeof({}) || length({0})) {kind}", quote(&source));
+        let expression = format!(
+            "GENERATED ALWAYS AS (typeof({}) || length({0})) {kind}",
+            quote(&source)
+        );
         definitions.insert(index, format!("g TEXT {expression}"));
-        columns.insert(index, ColumnSpec { name: "g".into(), domain: Domain::Any, generated: true, key: false });
+        columns.insert(
+            index,
+            ColumnSpec {
+                name: "g".into(),
+                domain: Domain::Any,
+                generated: true,
+                key: false,
+            },
+        );
     }
     let options = match (without_rowid, strict) {
         (false, false) => "",
@@ -131,6 +202,9 @@ pub fn table(rng: &mut Rng, name: String) -> TableSpec {
         (false, true) => " STRICT",
         (true, true) => " STRICT, WITHOUT ROWID",
     };
-    let sql = format!("CREATE TABLE \"{name}\"({}{constraint}){options}", definitions.join(", "));
+    let sql = format!(
+        "CREATE TABLE \"{name}\"({}{constraint}){options}",
+        definitions.join(", ")
+    );
     TableSpec { name, columns, sql }
 }

@@ -19,16 +19,37 @@ type Conflict = unsafe extern "C" fn(*mut c_void, c_int, *mut c_void) -> c_int;
 
 // sqlite3session.h. Handles are opaque.
 unsafe extern "C" {
-    fn sqlite3session_create(db: *mut sqlite3, name: *const c_char, session: *mut *mut c_void) -> c_int;
+    fn sqlite3session_create(
+        db: *mut sqlite3,
+        name: *const c_char,
+        session: *mut *mut c_void,
+    ) -> c_int;
     fn sqlite3session_delete(session: *mut c_void);
     fn sqlite3session_object_config(session: *mut c_void, op: c_int, arg: *mut c_void) -> c_int;
     fn sqlite3session_attach(session: *mut c_void, table: *const c_char) -> c_int;
-    fn sqlite3session_table_filter(session: *mut c_void, filter: Option<Filter>, context: *mut c_void);
-    fn sqlite3session_changeset(session: *mut c_void, len: *mut c_int, out: *mut *mut c_void) -> c_int;
-    fn sqlite3changeset_invert(len: c_int, input: *const c_void, out_len: *mut c_int, out: *mut *mut c_void) -> c_int;
+    fn sqlite3session_table_filter(
+        session: *mut c_void,
+        filter: Option<Filter>,
+        context: *mut c_void,
+    );
+    fn sqlite3session_changeset(
+        session: *mut c_void,
+        len: *mut c_int,
+        out: *mut *mut c_void,
+    ) -> c_int;
+    fn sqlite3changeset_invert(
+        len: c_int,
+        input: *const c_void,
+        out_len: *mut c_int,
+        out: *mut *mut c_void,
+    ) -> c_int;
     fn sqlite3changegroup_new(group: *mut *mut c_void) -> c_int;
     fn sqlite3changegroup_add(group: *mut c_void, len: c_int, input: *mut c_void) -> c_int;
-    fn sqlite3changegroup_output(group: *mut c_void, len: *mut c_int, out: *mut *mut c_void) -> c_int;
+    fn sqlite3changegroup_output(
+        group: *mut c_void,
+        len: *mut c_int,
+        out: *mut *mut c_void,
+    ) -> c_int;
     fn sqlite3changegroup_delete(group: *mut c_void);
     fn sqlite3changeset_op(
         change: *mut c_void,
@@ -37,7 +58,11 @@ unsafe extern "C" {
         op: *mut c_int,
         indirect: *mut c_int,
     ) -> c_int;
-    fn sqlite3changeset_old(change: *mut c_void, column: c_int, value: *mut *mut ffi::sqlite3_value) -> c_int;
+    fn sqlite3changeset_old(
+        change: *mut c_void,
+        column: c_int,
+        value: *mut *mut ffi::sqlite3_value,
+    ) -> c_int;
     fn sqlite3changeset_apply(
         db: *mut sqlite3,
         len: c_int,
@@ -60,9 +85,17 @@ impl Session {
         // SAFETY: the connection is open, and the session is deleted before it: the tests drop it
         // after each transaction.
         unsafe {
-            check(sqlite3session_create(db.handle(), c"main".as_ptr(), &mut handle));
+            check(sqlite3session_create(
+                db.handle(),
+                c"main".as_ptr(),
+                &mut handle,
+            ));
             let mut on: c_int = 1;
-            check(sqlite3session_object_config(handle, OBJCONFIG_ROWID, (&raw mut on).cast()));
+            check(sqlite3session_object_config(
+                handle,
+                OBJCONFIG_ROWID,
+                (&raw mut on).cast(),
+            ));
             check(sqlite3session_attach(handle, ptr::null()));
             sqlite3session_table_filter(handle, Some(not_internal), ptr::null_mut());
         }
@@ -89,7 +122,11 @@ unsafe extern "C" fn not_internal(_: *mut c_void, table: *const c_char) -> c_int
 }
 
 fn check(code: c_int) {
-    assert_eq!(code, ffi::SQLITE_OK, "the session extension returned {code}");
+    assert_eq!(
+        code,
+        ffi::SQLITE_OK,
+        "the session extension returned {code}"
+    );
 }
 
 /// Runs a function of SQLite that allocates its result.
@@ -110,7 +147,14 @@ unsafe fn collect(call: impl FnOnce(*mut c_int, *mut *mut c_void) -> c_int) -> V
 pub fn invert(changeset: &[u8]) -> Vec<u8> {
     // SAFETY: the input outlives the call.
     unsafe {
-        collect(|len, out| sqlite3changeset_invert(changeset.len() as c_int, changeset.as_ptr().cast(), len, out))
+        collect(|len, out| {
+            sqlite3changeset_invert(
+                changeset.len() as c_int,
+                changeset.as_ptr().cast(),
+                len,
+                out,
+            )
+        })
     }
 }
 
@@ -121,7 +165,11 @@ pub fn concat(changesets: &[Vec<u8>]) -> Vec<u8> {
         check(sqlite3changegroup_new(&mut group));
         for changeset in changesets {
             let input = changeset.as_ptr().cast_mut().cast();
-            check(sqlite3changegroup_add(group, changeset.len() as c_int, input));
+            check(sqlite3changegroup_add(
+                group,
+                changeset.len() as c_int,
+                input,
+            ));
         }
         let joined = collect(|len, out| sqlite3changegroup_output(group, len, out));
         sqlite3changegroup_delete(group);
@@ -162,29 +210,53 @@ unsafe fn identity(change: *mut c_void) -> Vec<Vec<u8>> {
     let (mut table, mut columns, mut op, mut indirect) = (std::ptr::null(), 0, 0, 0);
     // SAFETY: by the caller's word. Values are read from copies, so that they keep their types.
     unsafe {
-        check(sqlite3changeset_op(change, &raw mut table, &raw mut columns, &raw mut op, &raw mut indirect));
+        check(sqlite3changeset_op(
+            change,
+            &raw mut table,
+            &raw mut columns,
+            &raw mut op,
+            &raw mut indirect,
+        ));
         let values = (0..columns).map(|column| {
             let mut value = std::ptr::null_mut();
             check(sqlite3changeset_old(change, column, &raw mut value));
             if value.is_null() {
                 return Vec::new();
             }
-            let (kind, copy) = (ffi::sqlite3_value_type(value) as u8, ffi::sqlite3_value_dup(value));
-            let (bytes, length) = (ffi::sqlite3_value_blob(copy).cast::<u8>(), ffi::sqlite3_value_bytes(copy));
-            let reported = [kind].into_iter().chain((0..length as usize).map(|at| *bytes.add(at))).collect();
+            let (kind, copy) = (
+                ffi::sqlite3_value_type(value) as u8,
+                ffi::sqlite3_value_dup(value),
+            );
+            let (bytes, length) = (
+                ffi::sqlite3_value_blob(copy).cast::<u8>(),
+                ffi::sqlite3_value_bytes(copy),
+            );
+            let reported = [kind]
+                .into_iter()
+                .chain((0..length as usize).map(|at| *bytes.add(at)))
+                .collect();
             ffi::sqlite3_value_free(copy);
             reported
         });
-        values.chain([std::ffi::CStr::from_ptr(table).to_bytes().to_vec()]).collect()
+        values
+            .chain([std::ffi::CStr::from_ptr(table).to_bytes().to_vec()])
+            .collect()
     }
 }
 
-unsafe extern "C" fn handle_conflict(context: *mut c_void, kind: c_int, change: *mut c_void) -> c_int {
+unsafe extern "C" fn handle_conflict(
+    context: *mut c_void,
+    kind: c_int,
+    change: *mut c_void,
+) -> c_int {
     // SAFETY: `apply_with` passes a handler that outlives the call.
     let handler = unsafe { &mut *context.cast::<Handler>() };
     // SAFETY: only updates and deletes have conflicts of data.
     let identity = (kind == DATA).then(|| unsafe { identity(change) });
-    if !identity.as_ref().is_some_and(|identity| handler.reported.contains(identity)) {
+    if !identity
+        .as_ref()
+        .is_some_and(|identity| handler.reported.contains(identity))
+    {
         handler.kinds.push(kind);
         handler.reported.extend(identity);
     }
@@ -204,7 +276,11 @@ pub fn apply(db: &Connection, changeset: &[u8]) -> Vec<c_int> {
 
 /// The same with a policy; gives SQLite's code, too.
 pub fn apply_with(db: &Connection, changeset: &[u8], policy: Policy) -> (c_int, Vec<c_int>) {
-    let mut handler = Handler { policy, kinds: Vec::new(), reported: Vec::new() };
+    let mut handler = Handler {
+        policy,
+        kinds: Vec::new(),
+        reported: Vec::new(),
+    };
     // SAFETY: the connection is open, and the input and the handler outlive the call.
     let code = unsafe {
         sqlite3changeset_apply(

@@ -17,14 +17,23 @@ pub struct Span {
 
 impl Span {
     pub fn from(start: &FilePages) -> Span {
-        Span { start: start.clone(), transactions: 0, rowids: BTreeSet::new(), tables: BTreeSet::new() }
+        Span {
+            start: start.clone(),
+            transactions: 0,
+            rowids: BTreeSet::new(),
+            tables: BTreeSet::new(),
+        }
     }
 
     /// What one more transaction names.
     pub fn add(&mut self, captured: &Captured) {
         self.transactions += 1;
         self.rowids.extend(changed_rows(&captured.schema));
-        self.tables.extend(targets(&captured.changeset).into_iter().map(|(table, _)| table));
+        self.tables.extend(
+            targets(&captured.changeset)
+                .into_iter()
+                .map(|(table, _)| table),
+        );
     }
 
     /// Checks that the partial and the full comparison agree in both directions. Returns in how
@@ -38,9 +47,15 @@ impl Span {
                 let captured = tracker.capture(*old, *new, &dirty)?;
                 Ok::<_, DiffError>((captured.schema, captured.changeset))
             };
-            match Tracker::of_part(*old, &rowids, self.tables.iter().map(String::as_str)).and_then(compare) {
+            match Tracker::of_part(*old, &rowids, self.tables.iter().map(String::as_str))
+                .and_then(compare)
+            {
                 Ok(part) => {
-                    assert!(part == Tracker::new(*old).and_then(compare).unwrap(), "{:?} {rowids:?}", self.tables);
+                    assert!(
+                        part == Tracker::new(*old).and_then(compare).unwrap(),
+                        "{:?} {rowids:?}",
+                        self.tables
+                    );
                     true
                 }
                 Err(DiffError::BeyondPart) => false,

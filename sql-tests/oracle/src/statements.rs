@@ -20,15 +20,28 @@ pub struct Model {
 fn run(db: &Connection, sql: &str, values: Vec<Value>) {
     if let Err(error) = db.execute(sql, params_from_iter(values)) {
         let text = error.to_string();
-        let expected =
-            ["constraint", "datatype mismatch", "cannot drop", "Cannot add", "no such column", "cannot store"];
-        assert!(expected.iter().any(|part| text.contains(part)), "{sql}: {text}");
+        let expected = [
+            "constraint",
+            "datatype mismatch",
+            "cannot drop",
+            "Cannot add",
+            "no such column",
+            "cannot store",
+        ];
+        assert!(
+            expected.iter().any(|part| text.contains(part)),
+            "{sql}: {text}"
+        );
     }
 }
 
 impl Model {
     pub fn new(page_size: usize) -> Model {
-        Model { tables: Vec::new(), page_size, names: 0 }
+        Model {
+            tables: Vec::new(),
+            page_size,
+            names: 0,
+        }
     }
 
     pub fn fresh_name(&mut self, stem: &str) -> String {
@@ -53,7 +66,9 @@ impl Model {
             13 | 14 => overwrite(rng, db, spec),
             15..18 => self.delete(rng, db, spec),
             18 if rng.chance(40) => self.delete_many(rng, db, spec),
-            19 if bare && rng.chance(30) => run(db, &format!("DELETE FROM {}", quote(&spec.name)), vec![]),
+            19 if bare && rng.chance(30) => {
+                run(db, &format!("DELETE FROM {}", quote(&spec.name)), vec![])
+            }
             20 if bare => write_blob(rng, db, spec),
             21 => self.savepoint(rng, db, bare),
             22 => self.replace(rng, db, spec),
@@ -73,7 +88,10 @@ impl Model {
     }
 
     fn row(&self, rng: &mut Rng, columns: &[&ColumnSpec]) -> Vec<Value> {
-        columns.iter().map(|column| value(rng, column.domain, self.page_size)).collect()
+        columns
+            .iter()
+            .map(|column| value(rng, column.domain, self.page_size))
+            .collect()
     }
 
     fn insert_with(&self, rng: &mut Rng, db: &Connection, spec: &TableSpec, verb: &str) {
@@ -81,11 +99,19 @@ impl Model {
         // Some columns are left to their default.
         columns.retain(|column| column.key || rng.chance(85));
         if columns.is_empty() {
-            return run(db, &format!("{verb} INTO {} DEFAULT VALUES", quote(&spec.name)), vec![]);
+            return run(
+                db,
+                &format!("{verb} INTO {} DEFAULT VALUES", quote(&spec.name)),
+                vec![],
+            );
         }
         let names: Vec<String> = columns.iter().map(|column| quote(&column.name)).collect();
         let marks = vec!["?"; columns.len()].join(", ");
-        let sql = format!("{verb} INTO {}({}) VALUES({marks})", quote(&spec.name), names.join(", "));
+        let sql = format!(
+            "{verb} INTO {}({}) VALUES({marks})",
+            quote(&spec.name),
+            names.join(", ")
+        );
         let row = self.row(rng, &columns);
         run(db, &sql, row);
     }
@@ -104,19 +130,39 @@ impl Model {
         if columns.is_empty() {
             return;
         }
-        let sets: Vec<String> = columns.iter().map(|column| format!("{} = ?", quote(&column.name))).collect();
-        let sql = format!("UPDATE OR IGNORE {} SET {} WHERE {}", quote(&spec.name), sets.join(", "), filter(rng, spec));
+        let sets: Vec<String> = columns
+            .iter()
+            .map(|column| format!("{} = ?", quote(&column.name)))
+            .collect();
+        let sql = format!(
+            "UPDATE OR IGNORE {} SET {} WHERE {}",
+            quote(&spec.name),
+            sets.join(", "),
+            filter(rng, spec)
+        );
         let row = self.row(rng, &columns);
         run(db, &sql, row);
     }
 
     fn delete(&self, rng: &mut Rng, db: &Connection, spec: &TableSpec) {
-        run(db, &format!("DELETE FROM {} WHERE {}", quote(&spec.name), filter(rng, spec)), vec![]);
+        run(
+            db,
+            &format!(
+                "DELETE FROM {} WHERE {}",
+                quote(&spec.name),
+                filter(rng, spec)
+            ),
+            vec![],
+        );
     }
 
     fn delete_many(&self, rng: &mut Rng, db: &Connection, spec: &TableSpec) {
         let column = quote(&spec.settable()[0].name);
-        let sql = format!("DELETE FROM {} WHERE length({column}) % 7 <> {}", quote(&spec.name), rng.below(7));
+        let sql = format!(
+            "DELETE FROM {} WHERE length({column}) % 7 <> {}",
+            quote(&spec.name),
+            rng.below(7)
+        );
         run(db, &sql, vec![]);
     }
 
@@ -125,7 +171,8 @@ impl Model {
         if self.tables.is_empty() || rng.chance(20) {
             let name = self.fresh_name("t");
             let spec = table(rng, name);
-            db.execute_batch(&spec.sql).unwrap_or_else(|error| panic!("{}: {error}", spec.sql));
+            db.execute_batch(&spec.sql)
+                .unwrap_or_else(|error| panic!("{}: {error}", spec.sql));
             let sql = spec.sql.clone();
             self.tables.push(spec);
             return Some(sql);
@@ -134,14 +181,25 @@ impl Model {
         let i = rng.below(self.tables.len());
         let name = quote(&self.tables[i].name);
         let plain: Vec<usize> = (0..self.tables[i].columns.len())
-            .filter(|&column| !self.tables[i].columns[column].key && !self.tables[i].columns[column].generated)
+            .filter(|&column| {
+                !self.tables[i].columns[column].key && !self.tables[i].columns[column].generated
+            })
             .collect();
-        let some = if plain.is_empty() { None } else { Some(plain[rng.below(plain.len())]) };
-        let column = some.map(|column| quote(&self.tables[i].columns[column].name)).unwrap_or_default();
+        let some = if plain.is_empty() {
+            None
+        } else {
+            Some(plain[rng.below(plain.len())])
+        };
+        let column = some
+            .map(|column| quote(&self.tables[i].columns[column].name))
+            .unwrap_or_default();
         let sql = match rng.below(9) {
             0 if self.tables.len() > 1 => format!("DROP TABLE {name}"),
             1 => format!("ALTER TABLE {name} RENAME TO {fresh}"),
-            2 | 3 => format!("ALTER TABLE {name} ADD COLUMN {}", added_column(rng, &fresh)),
+            2 | 3 => format!(
+                "ALTER TABLE {name} ADD COLUMN {}",
+                added_column(rng, &fresh)
+            ),
             4 if some.is_some() => format!("ALTER TABLE {name} RENAME COLUMN {column} TO {fresh}"),
             5 if some.is_some() => format!("ALTER TABLE {name} DROP COLUMN {column}"),
             6 if some.is_some() => format!("CREATE INDEX {fresh} ON {name}({column})"),
@@ -158,7 +216,12 @@ impl Model {
         } else if sql.contains("RENAME TO") {
             self.tables[i].name = fresh;
         } else if sql.contains("ADD COLUMN") {
-            let added = ColumnSpec { name: fresh, domain: Domain::Any, generated: false, key: false };
+            let added = ColumnSpec {
+                name: fresh,
+                domain: Domain::Any,
+                generated: false,
+                key: false,
+            };
             self.tables[i].columns.push(added);
         } else if let Some(column) = some {
             if sql.contains("RENAME COLUMN") {
@@ -175,7 +238,11 @@ impl Model {
 fn filter(rng: &mut Rng, spec: &TableSpec) -> String {
     let columns = spec.settable();
     let keys: Vec<&&ColumnSpec> = columns.iter().filter(|column| column.key).collect();
-    let column = if keys.is_empty() || rng.chance(20) { columns[rng.below(columns.len())] } else { keys[0] };
+    let column = if keys.is_empty() || rng.chance(20) {
+        columns[rng.below(columns.len())]
+    } else {
+        keys[0]
+    };
     let name = quote(&column.name);
     match rng.below(4) {
         0 => format!("{name} = {}", rng.below(60)),
@@ -187,8 +254,14 @@ fn filter(rng: &mut Rng, spec: &TableSpec) -> String {
 
 /// Writes other bytes over the end of a long value, which SQLite does in place.
 fn overwrite(rng: &mut Rng, db: &Connection, spec: &TableSpec) {
-    let columns: Vec<&ColumnSpec> = spec.settable().into_iter().filter(|column| !column.key).collect();
-    let Some(column) = columns.get(rng.below(columns.len().max(1))) else { return };
+    let columns: Vec<&ColumnSpec> = spec
+        .settable()
+        .into_iter()
+        .filter(|column| !column.key)
+        .collect();
+    let Some(column) = columns.get(rng.below(columns.len().max(1))) else {
+        return;
+    };
     let name = quote(&column.name);
     let tail = char::from(b'A' + rng.below(26) as u8);
     let sql = format!(
@@ -202,15 +275,31 @@ fn overwrite(rng: &mut Rng, db: &Connection, spec: &TableSpec) {
 
 /// Writes into a stored value through an incremental blob handle, near its end.
 fn write_blob(rng: &mut Rng, db: &Connection, spec: &TableSpec) {
-    let columns: Vec<&ColumnSpec> = spec.settable().into_iter().filter(|column| !column.key).collect();
-    let Some(column) = columns.get(rng.below(columns.len().max(1))) else { return };
+    let columns: Vec<&ColumnSpec> = spec
+        .settable()
+        .into_iter()
+        .filter(|column| !column.key)
+        .collect();
+    let Some(column) = columns.get(rng.below(columns.len().max(1))) else {
+        return;
+    };
     let name = quote(&column.name);
     let sql = format!(
         "SELECT _rowid_ FROM {} WHERE typeof({name}) = 'blob' ORDER BY length({name}) DESC LIMIT 1",
         quote(&spec.name)
     );
-    let Ok(rowid) = db.query_row(&sql, [], |row| row.get::<_, i64>(0)) else { return };
-    let Ok(mut blob) = db.blob_open(MAIN_DB, spec.name.as_str(), column.name.as_str(), rowid, false) else { return };
+    let Ok(rowid) = db.query_row(&sql, [], |row| row.get::<_, i64>(0)) else {
+        return;
+    };
+    let Ok(mut blob) = db.blob_open(
+        MAIN_DB,
+        spec.name.as_str(),
+        column.name.as_str(),
+        rowid,
+        false,
+    ) else {
+        return;
+    };
     let len = blob.len();
     if len == 0 {
         return;

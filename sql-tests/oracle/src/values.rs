@@ -36,7 +36,20 @@ fn key(rng: &mut Rng, page_size: usize) -> Value {
 fn any(rng: &mut Rng, page_size: usize) -> Value {
     match rng.below(12) {
         0 => Value::Null,
-        1 => Value::Integer([0, 1, -1, i64::MIN, i64::MAX, 127, 128, -32769, 1 << 31, 1 << 47][rng.below(10)]),
+        1 => Value::Integer(
+            [
+                0,
+                1,
+                -1,
+                i64::MIN,
+                i64::MAX,
+                127,
+                128,
+                -32769,
+                1 << 31,
+                1 << 47,
+            ][rng.below(10)],
+        ),
         2 | 3 => Value::Integer(rng.bits() as i64 >> rng.below(64)),
         4 => Value::Real(rng.below(1000) as f64),
         5 => Value::Real(f64::from_bits(rng.bits() & 0x7fef_ffff_ffff_ffff)),

@@ -17,7 +17,11 @@ pub struct HintedWriter {
 
 impl HintedWriter {
     pub fn new(seed: u64, pages: &FilePages) -> HintedWriter {
-        HintedWriter { rng: Rng::new(seed), tracker: CommitTracker::new(pages).unwrap(), hints: PageHints::default() }
+        HintedWriter {
+            rng: Rng::new(seed),
+            tracker: CommitTracker::new(pages).unwrap(),
+            hints: PageHints::default(),
+        }
     }
 
     /// Captures a commit, and then passes it as the writer's own or as another writer's.
@@ -26,15 +30,24 @@ impl HintedWriter {
             self.tracker = CommitTracker::new(old).unwrap();
         }
         let share = [0, 50, 90, 100][self.rng.below(4)];
-        for no in (1..=old.page_count()).map(PageNo).filter(|_| self.rng.chance(share)) {
+        for no in (1..=old.page_count())
+            .map(PageNo)
+            .filter(|_| self.rng.chance(share))
+        {
             self.hints.record_read(no, &old.page(no).unwrap());
         }
-        let (captured, references) = self.tracker.capture(old, new, dirty, &mut self.hints).unwrap();
+        let (captured, references) = self
+            .tracker
+            .capture(old, new, dirty, &mut self.hints)
+            .unwrap();
         match self.rng.chance(50) {
             true => self.tracker.advance(captured.update),
             false => self.tracker.catch_up(old, new, dirty).unwrap(),
         }
-        assert!(self.tracker.agrees_with(new).unwrap(), "the writer's tracker differs from a new one");
+        assert!(
+            self.tracker.agrees_with(new).unwrap(),
+            "the writer's tracker differs from a new one"
+        );
         (captured.schema, captured.changeset, references)
     }
 }

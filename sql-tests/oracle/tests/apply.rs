@@ -25,12 +25,16 @@ const SCHEMA: &str = "
 /// Loads the extension into this process's SQLite, which has the session extension, too.
 fn load() {
     let default = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../dist");
-    let extension = std::env::var_os("MANIAC_DIST").map_or(default, PathBuf::from).join("maniac");
+    let extension = std::env::var_os("MANIAC_DIST")
+        .map_or(default, PathBuf::from)
+        .join("maniac");
     let loader = Connection::open_in_memory().unwrap();
     // SAFETY: the extension is ours, built from this checkout.
     unsafe {
         loader.load_extension_enable().unwrap();
-        loader.load_extension(extension, None::<&str>).expect("`make build` comes first");
+        loader
+            .load_extension(extension, None::<&str>)
+            .expect("`make build` comes first");
     }
 }
 
@@ -50,10 +54,15 @@ fn change(rng: &mut Rng, db: &Connection) {
     let at = if table == "d" { "_rowid_" } else { "k" };
     let or = rng.pick(&["IGNORE", "IGNORE", "REPLACE"]);
     let sql = match rng.below(7) {
-        0..=2 => format!("INSERT OR {or} INTO {table}({at}, u, v, w) VALUES ({key}, {u}, {v}, {w})"),
+        0..=2 => {
+            format!("INSERT OR {or} INTO {table}({at}, u, v, w) VALUES ({key}, {u}, {v}, {w})")
+        }
         3 => format!("UPDATE OR {or} {table} SET v = {v}, w = {w} WHERE {at} = {key}"),
         4 => format!("UPDATE OR {or} {table} SET u = {u} WHERE {at} = {key}"),
-        5 => format!("UPDATE OR IGNORE {table} SET {at} = {key} WHERE {at} = {}", rng.below(9)),
+        5 => format!(
+            "UPDATE OR IGNORE {table} SET {at} = {key} WHERE {at} = {}",
+            rng.below(9)
+        ),
         _ => format!("DELETE FROM {table} WHERE {at} = {key}"),
     };
     // STRICT refuses some.
@@ -62,13 +71,17 @@ fn change(rng: &mut Rng, db: &Connection) {
 
 fn open(path: &Path) -> Connection {
     let db = Connection::open(path).unwrap();
-    db.execute_batch("PRAGMA synchronous = OFF; PRAGMA journal_mode = MEMORY").unwrap();
+    db.execute_batch("PRAGMA synchronous = OFF; PRAGMA journal_mode = MEMORY")
+        .unwrap();
     db
 }
 
 /// The rows; rowids only where they are the key.
 fn content(db: &Connection) -> Vec<impl PartialEq + std::fmt::Debug + use<>> {
-    dump::database(db).into_iter().map(|(name, table)| (name, table.content())).collect()
+    dump::database(db)
+        .into_iter()
+        .map(|(name, table)| (name, table.content()))
+        .collect()
 }
 
 #[derive(Default, Debug)]
@@ -81,7 +94,10 @@ struct Counts {
 
 fn run(seed: u64, counts: &mut Counts) {
     let directory = tempfile::tempdir().unwrap();
-    let (source, target) = (directory.path().join("source.db"), directory.path().join("target.db"));
+    let (source, target) = (
+        directory.path().join("source.db"),
+        directory.path().join("target.db"),
+    );
     let mut rng = Rng::new(seed);
     let db = open(&source);
     db.execute_batch(SCHEMA).unwrap();
@@ -106,14 +122,20 @@ fn run(seed: u64, counts: &mut Counts) {
     let store = directory.path().join("target.maniac");
     let ours = Connection::open(format!("file:{}?vfs=maniac", store.display())).unwrap();
     ours.pragma_update(None, "synchronous", "OFF").unwrap();
-    let imported = ours.query_row("SELECT maniac_import(?1)", [target.to_str()], |row| row.get::<_, i64>(0));
+    let imported = ours.query_row("SELECT maniac_import(?1)", [target.to_str()], |row| {
+        row.get::<_, i64>(0)
+    });
     imported.unwrap();
     let before = content(&stock);
     assert_eq!(content(&ours), before, "what was imported");
 
     let (code, mut expected) = session::apply_with(&stock, &changeset, policy);
     let name = format!("{policy:?}").to_lowercase();
-    let applied = ours.query_row("SELECT maniac_apply(?1, ?2)", params![changeset, name], |row| row.get::<_, i64>(0));
+    let applied = ours.query_row(
+        "SELECT maniac_apply(?1, ?2)",
+        params![changeset, name],
+        |row| row.get::<_, i64>(0),
+    );
     let kinds = "SELECT kind FROM maniac_conflicts";
     let mut met: Vec<i32> = ours
         .prepare(kinds)
@@ -128,7 +150,9 @@ fn run(seed: u64, counts: &mut Counts) {
             other => panic!("{other}"),
         })
         .collect();
-    let integrity: String = ours.query_row("PRAGMA integrity_check", (), |row| row.get(0)).unwrap();
+    let integrity: String = ours
+        .query_row("PRAGMA integrity_check", (), |row| row.get(0))
+        .unwrap();
     assert_eq!(integrity, "ok");
     if applied.is_err() {
         assert_eq!(content(&ours), before, "{applied:?}");
@@ -155,8 +179,15 @@ fn run(seed: u64, counts: &mut Counts) {
 
 #[test]
 fn sqlite_and_maniac_apply_changesets_alike() {
-    let number = |name: &str| std::env::var(name).ok().map(|value| value.parse::<u64>().expect("a number"));
-    let (first, cases) = (number("MANIAC_SEED").unwrap_or(1), number("MANIAC_CASES").unwrap_or(200));
+    let number = |name: &str| {
+        std::env::var(name)
+            .ok()
+            .map(|value| value.parse::<u64>().expect("a number"))
+    };
+    let (first, cases) = (
+        number("MANIAC_SEED").unwrap_or(1),
+        number("MANIAC_CASES").unwrap_or(200),
+    );
     println!("apply: MANIAC_SEED={first} MANIAC_CASES={cases}");
     load();
     let mut counts = Counts::default();
@@ -166,7 +197,9 @@ fn sqlite_and_maniac_apply_changesets_alike() {
             run(seed, &mut counted);
             counted
         }));
-        let Ok(one) = outcome else { panic!("MANIAC_SEED={seed} MANIAC_CASES=1 runs this one alone") };
+        let Ok(one) = outcome else {
+            panic!("MANIAC_SEED={seed} MANIAC_CASES=1 runs this one alone")
+        };
         counts.clean += one.clean;
         counts.with_conflicts += one.with_conflicts;
         counts.refused += one.refused;
@@ -180,24 +213,50 @@ fn sqlite_and_maniac_apply_changesets_alike() {
 #[test]
 fn old_values_are_compared_as_sqlite_compares_them() {
     load();
-    let plain =
-        "CREATE TABLE t(k INTEGER PRIMARY KEY, v, w COLLATE NOCASE); INSERT INTO t VALUES (1, 1, 'a'), (2, 2, 'b')";
+    let plain = "CREATE TABLE t(k INTEGER PRIMARY KEY, v, w COLLATE NOCASE); INSERT INTO t VALUES (1, 1, 'a'), (2, 2, 'b')";
     let added_column = format!("{plain}; ALTER TABLE t ADD price REAL DEFAULT 0");
     for (schema, recorded, meanwhile) in [
-        (added_column.as_str(), "DELETE FROM t WHERE k = 1; UPDATE t SET v = 8", ""),
-        (plain, "DELETE FROM t WHERE k = 1; UPDATE t SET v = 8, w = 'x'", "UPDATE t SET v = v * 1.0, w = upper(w)"),
+        (
+            added_column.as_str(),
+            "DELETE FROM t WHERE k = 1; UPDATE t SET v = 8",
+            "",
+        ),
+        (
+            plain,
+            "DELETE FROM t WHERE k = 1; UPDATE t SET v = 8, w = 'x'",
+            "UPDATE t SET v = v * 1.0, w = upper(w)",
+        ),
     ] {
         let directory = tempfile::tempdir().unwrap();
-        let [source, stock] = ["source.db", "stock.db"].map(|name| open(&directory.path().join(name)));
-        let ours = Connection::open(format!("file:{}/store?vfs=maniac", directory.path().display())).unwrap();
-        [&source, &stock, &ours].iter().for_each(|db| db.execute_batch(schema).unwrap());
-        [&stock, &ours].iter().for_each(|db| db.execute_batch(meanwhile).unwrap());
+        let [source, stock] =
+            ["source.db", "stock.db"].map(|name| open(&directory.path().join(name)));
+        let ours = Connection::open(format!(
+            "file:{}/store?vfs=maniac",
+            directory.path().display()
+        ))
+        .unwrap();
+        [&source, &stock, &ours]
+            .iter()
+            .for_each(|db| db.execute_batch(schema).unwrap());
+        [&stock, &ours]
+            .iter()
+            .for_each(|db| db.execute_batch(meanwhile).unwrap());
         let session = Session::start(&source);
         source.execute_batch(recorded).unwrap();
         let changeset = session.changeset();
-        for changeset in [changeset.clone(), maniac_changeset::invert(&changeset).unwrap()] {
-            assert_eq!(session::apply_with(&stock, &changeset, Policy::Abort), (0, Vec::new()), "{recorded}");
-            ours.query_row("SELECT maniac_apply(?1)", [changeset], |row| row.get::<_, i64>(0)).expect(recorded);
+        for changeset in [
+            changeset.clone(),
+            maniac_changeset::invert(&changeset).unwrap(),
+        ] {
+            assert_eq!(
+                session::apply_with(&stock, &changeset, Policy::Abort),
+                (0, Vec::new()),
+                "{recorded}"
+            );
+            ours.query_row("SELECT maniac_apply(?1)", [changeset], |row| {
+                row.get::<_, i64>(0)
+            })
+            .expect(recorded);
             assert_eq!(content(&ours), content(&stock), "{recorded}");
         }
     }

@@ -28,8 +28,9 @@ impl PageSource for Counting<'_> {
 
 /// Returns the page reads of the capture of `sql`, beside a table of `other_rows` pages.
 fn reads(sql: &str, other_rows: u32, has_hints: bool) -> usize {
-    let series =
-        |count: u32| format!("WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < {count})");
+    let series = |count: u32| {
+        format!("WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < {count})")
+    };
     let mut case = Case::new(&format!(
         "PRAGMA page_size = 512; CREATE TABLE other(a);
          CREATE TABLE posts(id INTEGER PRIMARY KEY, title UNIQUE, body, views);
@@ -37,17 +38,26 @@ fn reads(sql: &str, other_rows: u32, has_hints: bool) -> usize {
         series(200)
     ));
     let mut hints = PageHints::default();
-    for no in (1..=case.pages.page_count()).map(PageNo).filter(|_| has_hints) {
+    for no in (1..=case.pages.page_count())
+        .map(PageNo)
+        .filter(|_| has_hints)
+    {
         hints.record_read(no, &case.pages.page(no).unwrap());
     }
-    let filled = case.run(&format!("{} INSERT INTO other SELECT zeroblob(400) FROM n", series(other_rows)));
+    let filled = case.run(&format!(
+        "{} INSERT INTO other SELECT zeroblob(400) FROM n",
+        series(other_rows)
+    ));
     case.advance(filled);
     let (before, count) = (case.pages.clone(), AtomicUsize::new(0));
     let expected = case.run(sql).changeset;
     let (old, new) = (Counting(&before, &count), Counting(&case.pages, &count));
-    let (captured, references) =
-        CommitTracker::new(&old).unwrap().capture(&old, &new, &case.dirty, &mut hints).unwrap();
-    let resolved = references.map(|rows| resolve_references(&before, &case.pages, &rows.into_bytes()).unwrap());
+    let (captured, references) = CommitTracker::new(&old)
+        .unwrap()
+        .capture(&old, &new, &case.dirty, &mut hints)
+        .unwrap();
+    let resolved = references
+        .map(|rows| resolve_references(&before, &case.pages, &rows.into_bytes()).unwrap());
     assert_eq!(resolved.unwrap_or(captured.changeset), expected, "{sql}");
     count.into_inner()
 }
@@ -61,6 +71,9 @@ fn the_cost_is_independent_of_other_tables() {
         "DELETE FROM posts WHERE id = 150",
     ] {
         assert_eq!(reads(sql, 5000, true), reads(sql, 1, true), "{sql}");
-        assert!(reads(sql, 5000, false) > reads(sql, 1, false), "{sql} needs no hints");
+        assert!(
+            reads(sql, 5000, false) > reads(sql, 1, false),
+            "{sql} needs no hints"
+        );
     }
 }

@@ -22,8 +22,12 @@ struct Corrupted {
 
 impl Corrupted {
     fn of(source: &dyn PageSource) -> Corrupted {
-        let pages = (1..=source.page_count()).map(|no| source.page(PageNo(no)).unwrap().into_owned());
-        Corrupted { pages: pages.collect(), reads: AtomicU64::new(0) }
+        let pages =
+            (1..=source.page_count()).map(|no| source.page(PageNo(no)).unwrap().into_owned());
+        Corrupted {
+            pages: pages.collect(),
+            reads: AtomicU64::new(0),
+        }
     }
 
     fn hurt(&mut self, rng: &mut Rng) {
@@ -31,7 +35,11 @@ impl Corrupted {
             let no = rng.below(self.pages.len());
             let page = &mut self.pages[no];
             // Headers and cell offsets decide the most; payloads matter too.
-            let end = if rng.chance(60) { 120.min(page.len()) } else { page.len() };
+            let end = if rng.chance(60) {
+                120.min(page.len())
+            } else {
+                page.len()
+            };
             let at = rng.below(end);
             match rng.below(5) {
                 0 => page[at] = rng.bits() as u8,
@@ -60,18 +68,29 @@ impl PageSource for Corrupted {
 
     fn page(&self, no: PageNo) -> Result<Cow<'_, [u8]>, PageError> {
         let reads = self.reads.fetch_add(1, Ordering::Relaxed);
-        assert!(reads < MAX_READS, "page {} is read after {reads} reads", no.0);
+        assert!(
+            reads < MAX_READS,
+            "page {} is read after {reads} reads",
+            no.0
+        );
         let page = self.pages.get((no.0 as usize).wrapping_sub(1));
-        page.map(|page| Cow::Borrowed(&page[..])).ok_or_else(|| PageError::out_of_range(no, self.page_count()))
+        page.map(|page| Cow::Borrowed(&page[..]))
+            .ok_or_else(|| PageError::out_of_range(no, self.page_count()))
     }
 }
 
 fn read_everything(source: &dyn PageSource) -> usize {
-    let Ok(Some(db)) = Database::open(source) else { return 0 };
-    let Ok(schema) = Schema::read(source) else { return 0 };
+    let Ok(Some(db)) = Database::open(source) else {
+        return 0;
+    };
+    let Ok(schema) = Schema::read(source) else {
+        return 0;
+    };
     let mut bytes = 0;
     for table in &schema.tables {
-        let Ok(mut rows) = Rows::new(&db, table, Selection::Stored) else { continue };
+        let Ok(mut rows) = Rows::new(&db, table, Selection::Stored) else {
+            continue;
+        };
         while let Ok(Some(row)) = rows.next() {
             bytes += row.values().filter(|value| !value.is_null()).count();
         }
@@ -85,30 +104,49 @@ fn sound(source: &dyn PageSource, trees: Trees, left_out: &[UnreadableTable]) ->
 
 /// Whatever is corrupted, the sound tables of both sides can be compared.
 fn diff_sound_tables(corrupted: &dyn PageSource, whole: &dyn PageSource, pages: &[PageNo]) {
-    let Some(before) = sound(corrupted, Trees::All, &[]) else { return };
+    let Some(before) = sound(corrupted, Trees::All, &[]) else {
+        return;
+    };
     let mut faults = before.unreadable().to_vec();
     for table in &before.schema().tables {
-        faults.extend(before.check_table(corrupted, table).expect("pages in memory"));
+        faults.extend(
+            before
+                .check_table(corrupted, table)
+                .expect("pages in memory"),
+        );
     }
-    let (Some(before), Some(after)) = (sound(corrupted, Trees::Tables, &faults), sound(whole, Trees::Tables, &[]))
-    else {
+    let (Some(before), Some(after)) = (
+        sound(corrupted, Trees::Tables, &faults),
+        sound(whole, Trees::Tables, &[]),
+    ) else {
         return;
     };
     assert!(after.unreadable().is_empty());
     if let Err(error) = before.changes_to(corrupted, (whole, &after), pages) {
         // That is no table's.
-        assert!(error.to_string().contains("pointer map"), "{error}, faults {faults:?}");
+        assert!(
+            error.to_string().contains("pointer map"),
+            "{error}, faults {faults:?}"
+        );
     }
     for table in &after.schema().tables {
-        after.rows_since(whole, (corrupted, &before), table).expect("what is left is sound");
+        after
+            .rows_since(whole, (corrupted, &before), table)
+            .expect("what is left is sound");
     }
 }
 
 #[test]
 fn corruption_causes_no_panic_or_hang() {
-    let number = |name, default: u64| std::env::var(name).map_or(default, |value| value.parse().expect("a number"));
+    let number = |name, default: u64| {
+        std::env::var(name).map_or(default, |value| value.parse().expect("a number"))
+    };
     let (first, cases) = (number("MANIAC_SEED", 0), number("MANIAC_CASES", 300));
-    for pragma in ["", "PRAGMA auto_vacuum = FULL;", "PRAGMA encoding = 'UTF-16le';"] {
+    for pragma in [
+        "",
+        "PRAGMA auto_vacuum = FULL;",
+        "PRAGMA encoding = 'UTF-16le';",
+    ] {
         let mut case = Case::new(&format!(
             "PRAGMA page_size = 512; {pragma} CREATE TABLE t(id INTEGER PRIMARY KEY, a TEXT DEFAULT 'x', b REAL); \
              CREATE TABLE w(a, b, c, PRIMARY KEY(b DESC, a)) WITHOUT ROWID; CREATE TABLE n(a, b); CREATE INDEX i ON n(b); \
@@ -126,11 +164,18 @@ fn corruption_causes_no_panic_or_hang() {
         let dirty = case.dirty.clone();
         let all: Vec<PageNo> = (1..=case.pages.page_count()).map(PageNo).collect();
         let reported = [Trees::All, Trees::Tables].map(|trees| {
-            let [before_sound, after] = [&before, &case.pages].map(|pages| sound(pages, trees, &[]).unwrap());
-            before_sound.changes_to(&before, (&case.pages, &after), &dirty).unwrap()
+            let [before_sound, after] =
+                [&before, &case.pages].map(|pages| sound(pages, trees, &[]).unwrap());
+            before_sound
+                .changes_to(&before, (&case.pages, &after), &dirty)
+                .unwrap()
         });
         let captured = tracker.capture(&before, &case.pages, &dirty).unwrap();
-        assert!(reported.iter().all(|reported| *reported == (captured.schema.clone(), captured.changeset.clone())));
+        assert!(
+            reported
+                .iter()
+                .all(|reported| *reported == (captured.schema.clone(), captured.changeset.clone()))
+        );
         let (mut errors, mut results, mut most) = (0, 0, 0);
         for seed in first..first + cases {
             let mut rng = Rng::new(seed);

@@ -12,17 +12,24 @@ const SETUP: &str = "CREATE TABLE t(a INTEGER PRIMARY KEY, b, c); CREATE TABLE w
      'some text ' || x FROM s; INSERT INTO w SELECT 'key ' || a, b FROM t; INSERT INTO k SELECT 'key ' || a, b FROM t";
 
 /// The tables' extents, and what the transaction changed without those that are not wanted.
-fn extents(case: &mut Case, sql: &str, unwanted: &str) -> (BTreeMap<String, Extent>, Vec<(String, u64)>) {
+fn extents(
+    case: &mut Case,
+    sql: &str,
+    unwanted: &str,
+) -> (BTreeMap<String, Extent>, Vec<(String, u64)>) {
     let before = case.pages.clone();
     case.run(sql);
     let mut extents = BTreeMap::new();
-    let captured = case.tracker.capture_filtered(&before, &case.pages, &case.dirty, &mut |table, extent| {
-        extents.insert(table.name.clone(), extent);
-        table.name != unwanted
-    });
+    let captured =
+        case.tracker
+            .capture_filtered(&before, &case.pages, &case.dirty, &mut |table, extent| {
+                extents.insert(table.name.clone(), extent);
+                table.name != unwanted
+            });
     let captured = captured.unwrap();
     let changed = counts(&captured.changeset).into_iter();
-    let changed = changed.map(|(table, inserts, updates, deletes)| (table.to_string(), inserts + updates + deletes));
+    let changed = changed
+        .map(|(table, inserts, updates, deletes)| (table.to_string(), inserts + updates + deletes));
     let changed = changed.collect();
     case.advance(captured);
     (extents, changed)
@@ -44,7 +51,10 @@ fn extents_approximate_the_changed_rows() {
             let (extents, changed) = extents(&mut case, sql, "");
             for (table, rows) in changed {
                 let about = extents[&table].rows;
-                assert!(about >= rows / 2 && about <= rows * 3, "{page_size}, {sql}: {table} {about}, not {rows}");
+                assert!(
+                    about >= rows / 2 && about <= rows * 3,
+                    "{page_size}, {sql}: {table} {about}, not {rows}"
+                );
             }
         }
     }
@@ -66,7 +76,11 @@ fn rows_of_other_tables_are_left_out() {
     let sql = "UPDATE t SET b = 0 WHERE a < 100; UPDATE w SET b = 0 WHERE b < 100; DELETE FROM k WHERE b = 7";
     let (_, changed) = extents(&mut case, sql, "w");
     assert_eq!(changed, [("t".to_string(), 49), ("k".to_string(), 1)]);
-    let (_, changed) = extents(&mut case, "DROP TABLE k; CREATE TABLE k(a); INSERT INTO k VALUES(1), (2)", "k");
+    let (_, changed) = extents(
+        &mut case,
+        "DROP TABLE k; CREATE TABLE k(a); INSERT INTO k VALUES(1), (2)",
+        "k",
+    );
     assert_eq!(changed, []);
 }
 
@@ -74,7 +88,18 @@ fn rows_of_other_tables_are_left_out() {
 fn the_first_transaction_has_extents_too() {
     let mut case = Case::new("");
     let (extents, changed) = extents(&mut case, SETUP, "w");
-    assert_eq!(changed, [("t".to_string(), 60000), ("k".to_string(), 60000)]);
-    assert!(extents.values().all(|extent| (30_000..=180_000).contains(&extent.rows)), "{extents:?}");
-    assert!((1_000_000..3_000_000).contains(&extents["t"].bytes), "{extents:?}");
+    assert_eq!(
+        changed,
+        [("t".to_string(), 60000), ("k".to_string(), 60000)]
+    );
+    assert!(
+        extents
+            .values()
+            .all(|extent| (30_000..=180_000).contains(&extent.rows)),
+        "{extents:?}"
+    );
+    assert!(
+        (1_000_000..3_000_000).contains(&extents["t"].bytes),
+        "{extents:?}"
+    );
 }

@@ -12,8 +12,16 @@ const LONG: &str = "CREATE TABLE t(id INTEGER PRIMARY KEY, body TEXT); \
 fn an_overflow_page_may_change_alone() {
     for pragma in ["", "PRAGMA auto_vacuum = FULL;"] {
         let mut case = Case::new(&format!("{pragma} {LONG}"));
-        let captured = case.run_and_copy("UPDATE t SET body = substr(body, 1, 8999) || 'z' WHERE id = 2", "");
-        assert_eq!(case.dirty.len(), 2, "page 1 and an overflow page, but {:?}", case.dirty);
+        let captured = case.run_and_copy(
+            "UPDATE t SET body = substr(body, 1, 8999) || 'z' WHERE id = 2",
+            "",
+        );
+        assert_eq!(
+            case.dirty.len(),
+            2,
+            "page 1 and an overflow page, but {:?}",
+            case.dirty
+        );
         assert_eq!(counts(&captured.changeset), [("t", 0, 1, 0)]);
         case.advance(captured);
     }
@@ -23,14 +31,21 @@ fn an_overflow_page_may_change_alone() {
 #[test]
 fn cached_overflow_chains_stay_valid() {
     let mut case = Case::new(LONG);
-    let tail =
-        |id: u32, c: char| format!("UPDATE t SET body = substr(body, 1, length(body) - 1) || '{c}' WHERE id = {id}");
+    let tail = |id: u32, c: char| {
+        format!("UPDATE t SET body = substr(body, 1, length(body) - 1) || '{c}' WHERE id = {id}")
+    };
     for (sql, expected) in [
         (tail(2, 'a'), (0, 1, 0)),
-        ("INSERT INTO t SELECT id + 10, body FROM t WHERE id > 1".to_string(), (2, 0, 0)),
+        (
+            "INSERT INTO t SELECT id + 10, body FROM t WHERE id > 1".to_string(),
+            (2, 0, 0),
+        ),
         (tail(12, 'b'), (0, 1, 0)),
         ("DELETE FROM t WHERE id = 2".to_string(), (0, 0, 1)),
-        ("INSERT INTO t VALUES(0, printf('%.*c', 20000, 'n'))".to_string(), (1, 0, 0)),
+        (
+            "INSERT INTO t VALUES(0, printf('%.*c', 20000, 'n'))".to_string(),
+            (1, 0, 0),
+        ),
         (tail(0, 'c'), (0, 1, 0)),
         (tail(13, 'd'), (0, 1, 0)),
         (
@@ -44,7 +59,11 @@ fn cached_overflow_chains_stay_valid() {
     ] {
         let captured = case.run_and_copy(&sql, "");
         let (inserts, updates, deletes) = expected;
-        assert_eq!(counts(&captured.changeset), [("t", inserts, updates, deletes)], "{sql}");
+        assert_eq!(
+            counts(&captured.changeset),
+            [("t", inserts, updates, deletes)],
+            "{sql}"
+        );
         case.advance(captured);
     }
 }
@@ -57,7 +76,11 @@ fn truncating_a_table_deletes_every_row() {
          INSERT INTO t SELECT x, printf('%.*c', 100, 'b') FROM s",
     );
     let captured = case.run_and_copy("DELETE FROM t", "");
-    assert!(case.dirty.len() < 10 && case.pages.page_count() > 100, "{} pages dirty", case.dirty.len());
+    assert!(
+        case.dirty.len() < 10 && case.pages.page_count() > 100,
+        "{} pages dirty",
+        case.dirty.len()
+    );
     assert_eq!(counts(&captured.changeset), [("t", 0, 0, 5000)]);
     case.advance(captured);
 }
@@ -66,11 +89,15 @@ fn truncating_a_table_deletes_every_row() {
 /// shrinks.
 #[test]
 fn a_root_grows_and_shrinks_in_place() {
-    let mut case =
-        Case::new("CREATE TABLE t(a INTEGER PRIMARY KEY, b); CREATE TABLE w(a TEXT PRIMARY KEY, b) WITHOUT ROWID");
+    let mut case = Case::new(
+        "CREATE TABLE t(a INTEGER PRIMARY KEY, b); CREATE TABLE w(a TEXT PRIMARY KEY, b) WITHOUT ROWID",
+    );
     for (table, key) in [("t", "x"), ("w", "'k' || x")] {
         for (sql, expected) in [
-            (format!("INSERT INTO {table} VALUES({}, 1)", key.replace('x', "0")), (1, 0, 0)),
+            (
+                format!("INSERT INTO {table} VALUES({}, 1)", key.replace('x', "0")),
+                (1, 0, 0),
+            ),
             (
                 format!(
                     "WITH RECURSIVE s(x) AS (SELECT 1 UNION ALL SELECT x + 1 FROM s WHERE x < 20000) \
@@ -84,7 +111,11 @@ fn a_root_grows_and_shrinks_in_place() {
         ] {
             let captured = case.run_and_copy(&sql, "");
             let (inserts, updates, deletes) = expected;
-            assert_eq!(counts(&captured.changeset), [(table, inserts, updates, deletes)], "{sql}");
+            assert_eq!(
+                counts(&captured.changeset),
+                [(table, inserts, updates, deletes)],
+                "{sql}"
+            );
             case.advance(captured);
         }
     }
@@ -110,7 +141,9 @@ fn a_small_change_reads_few_pages() {
 /// changed, however many there are.
 #[test]
 fn a_change_of_the_schema_reads_few_pages() {
-    let tables: String = (0..1000).map(|n| format!("CREATE TABLE t{n}(a INTEGER PRIMARY KEY, b); ")).collect();
+    let tables: String = (0..1000)
+        .map(|n| format!("CREATE TABLE t{n}(a INTEGER PRIMARY KEY, b); "))
+        .collect();
     let mut case = Case::new(&format!("BEGIN; {tables} COMMIT"));
     for sql in [
         "ALTER TABLE t500 ADD COLUMN c DEFAULT 7",
@@ -135,7 +168,10 @@ struct Counting<'p> {
 
 impl<'p> Counting<'p> {
     fn new(pages: &'p dyn PageSource) -> Self {
-        Counting { pages, reads: Default::default() }
+        Counting {
+            pages,
+            reads: Default::default(),
+        }
     }
 
     fn reads(&self) -> usize {
@@ -153,7 +189,8 @@ impl PageSource for Counting<'_> {
     }
 
     fn page(&self, no: PageNo) -> Result<std::borrow::Cow<'_, [u8]>, maniac_base::PageError> {
-        self.reads.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
+        self.reads
+            .fetch_add(1, std::sync::atomic::Ordering::Relaxed);
         self.pages.page(no)
     }
 }
@@ -180,11 +217,17 @@ fn vacuum_changes_no_row() {
 /// are known by.
 #[test]
 fn vacuum_may_renumber_rows_without_a_key() {
-    let mut case = Case::new("CREATE TABLE p(a); INSERT INTO p VALUES('a'), ('b'), ('c'); DELETE FROM p WHERE a = 'a'");
+    let mut case = Case::new(
+        "CREATE TABLE p(a); INSERT INTO p VALUES('a'), ('b'), ('c'); DELETE FROM p WHERE a = 'a'",
+    );
     let captured = case.run_and_copy("VACUUM", "");
     let rowids: Vec<i64> = {
         let mut statement = case.db.prepare("SELECT _rowid_ FROM p").unwrap();
-        statement.query_map([], |row| row.get(0)).unwrap().map(Result::unwrap).collect()
+        statement
+            .query_map([], |row| row.get(0))
+            .unwrap()
+            .map(Result::unwrap)
+            .collect()
     };
     assert_eq!(captured.changeset.is_empty(), rowids == [2, 3]);
     case.advance(captured);
@@ -219,10 +262,20 @@ fn rows_are_found_by_rowid() {
     let db = Database::open(&case.pages).unwrap().unwrap();
     let table = case.tracker.schema().table("t").unwrap();
     for rowid in -9010..60010 {
-        let found = db.seek(table.root, rowid).unwrap().map(|(page, index)| page.cell(index).unwrap().rowid);
+        let found = db
+            .seek(table.root, rowid)
+            .unwrap()
+            .map(|(page, index)| page.cell(index).unwrap().rowid);
         let there = (-9000..=60000).contains(&rowid) && rowid % 3 == 0;
         assert_eq!(found, there.then_some(rowid));
     }
-    assert!(db.seek(table.root, i64::MIN).unwrap().is_none() && db.seek(table.root, i64::MAX).unwrap().is_none());
-    assert!(db.seek(case.tracker.schema().table("bare").unwrap().root, 1).unwrap().is_none());
+    assert!(
+        db.seek(table.root, i64::MIN).unwrap().is_none()
+            && db.seek(table.root, i64::MAX).unwrap().is_none()
+    );
+    assert!(
+        db.seek(case.tracker.schema().table("bare").unwrap().root, 1)
+            .unwrap()
+            .is_none()
+    );
 }

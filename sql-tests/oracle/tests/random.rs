@@ -7,7 +7,9 @@ use std::thread;
 use maniac_oracle::history::History;
 
 fn number(name: &str) -> Option<u64> {
-    std::env::var(name).ok().map(|value| value.parse().expect("a number"))
+    std::env::var(name)
+        .ok()
+        .map(|value| value.parse().expect("a number"))
 }
 
 /// Changes, spans that were compared, and those of them that a part was enough for.
@@ -18,7 +20,9 @@ fn run(seed: u64, steps: u64) -> [usize; 3] {
         (0..steps).for_each(|_| history.step());
         [history.changes, history.spans.0, history.spans.1]
     }));
-    outcome.unwrap_or_else(|_| panic!("seed {seed} failed: MANIAC_SEED={seed} MANIAC_CASES=1 runs it alone"))
+    outcome.unwrap_or_else(|_| {
+        panic!("seed {seed} failed: MANIAC_SEED={seed} MANIAC_CASES=1 runs it alone")
+    })
 }
 
 #[test]
@@ -31,15 +35,22 @@ fn captured_changes_match_the_session_extension() {
     let sum = |[a, b, c]: [usize; 3], [x, y, z]: [usize; 3]| [a + x, b + y, c + z];
     let work = || {
         let mine = std::iter::repeat_with(|| next.fetch_add(1, Ordering::Relaxed));
-        mine.take_while(|seed| seeds.contains(seed)).map(|seed| run(seed, steps)).fold([0; 3], sum)
+        mine.take_while(|seed| seeds.contains(seed))
+            .map(|seed| run(seed, steps))
+            .fold([0; 3], sum)
     };
     let [changes, spans, parts] = thread::scope(|scope| {
         let threads = thread::available_parallelism().map_or(1, usize::from);
         let workers: Vec<_> = (0..threads).map(|_| scope.spawn(work)).collect();
-        let done = workers.into_iter().map(|worker| worker.join().expect("the message above names the seed"));
+        let done = workers
+            .into_iter()
+            .map(|worker| worker.join().expect("the message above names the seed"));
         done.fold([0; 3], sum)
     });
-    println!("{changes} changes in {} transactions", (seeds.end - seeds.start) * steps);
+    println!(
+        "{changes} changes in {} transactions",
+        (seeds.end - seeds.start) * steps
+    );
     println!("{spans} spans compared, {parts} by the tables that their transactions name");
     assert!(changes > 0 && (parts > 0 || seeds.end - seeds.start == 1));
 }

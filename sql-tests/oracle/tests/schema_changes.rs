@@ -13,7 +13,11 @@ fn changes(changeset: &[u8]) -> Vec<(Op, Row, Row)> {
         Item::Table(_) => None,
         Item::Change(change) => {
             let row = |record: Option<maniac_changeset::Record<'_>>| -> Row {
-                record.iter().flat_map(|record| record.values()).map(|value| value.map(Value::into_owned)).collect()
+                record
+                    .iter()
+                    .flat_map(|record| record.values())
+                    .map(|value| value.map(Value::into_owned))
+                    .collect()
             };
             Some((change.op, row(change.old), row(change.new)))
         }
@@ -25,7 +29,8 @@ fn integer(value: i64) -> Option<Value<'static>> {
     Some(Value::Integer(value))
 }
 
-const SETUP: &str = "CREATE TABLE t(id INTEGER PRIMARY KEY, a, b); INSERT INTO t VALUES(1, 10, 20), (2, 30, 40)";
+const SETUP: &str =
+    "CREATE TABLE t(id INTEGER PRIMARY KEY, a, b); INSERT INTO t VALUES(1, 10, 20), (2, 30, 40)";
 
 #[test]
 fn an_added_column_is_no_change_of_rows() {
@@ -35,13 +40,20 @@ fn an_added_column_is_no_change_of_rows() {
     assert!(captured.changeset.is_empty());
     let schema = changes(&captured.schema);
     assert_eq!((schema.len(), schema[0].0), (1, Op::Update));
-    assert_eq!(targets(&captured.schema), [("sqlite_schema".to_string(), false)]);
+    assert_eq!(
+        targets(&captured.schema),
+        [("sqlite_schema".to_string(), false)]
+    );
     case.advance(captured);
     // The row was written before the column: its old value is the default.
     let captured = case.run_and_copy("UPDATE t SET c = 8 WHERE id = 1", "");
     assert_eq!(
         changes(&captured.changeset),
-        [(Op::Update, vec![integer(1), None, None, integer(7)], vec![None, None, None, integer(8)])]
+        [(
+            Op::Update,
+            vec![integer(1), None, None, integer(7)],
+            vec![None, None, None, integer(8)]
+        )]
     );
     case.advance(captured);
 }
@@ -60,7 +72,11 @@ fn rows_come_in_the_newer_shape() {
         changes(&captured.changeset),
         [
             (Op::Delete, vec![integer(2), integer(40)], vec![]),
-            (Op::Update, vec![integer(1), integer(20)], vec![None, integer(21)]),
+            (
+                Op::Update,
+                vec![integer(1), integer(20)],
+                vec![None, integer(21)]
+            ),
             (Op::Insert, vec![], vec![integer(3), integer(50)]),
         ]
     );
@@ -74,14 +90,20 @@ fn a_renamed_column_keeps_its_values() {
     let captured = case.run_and_copy(&format!("{ddl}; UPDATE t SET z = 11 WHERE id = 1"), ddl);
     assert_eq!(
         changes(&captured.changeset),
-        [(Op::Update, vec![integer(1), integer(10), None], vec![None, integer(11), None])]
+        [(
+            Op::Update,
+            vec![integer(1), integer(10), None],
+            vec![None, integer(11), None]
+        )]
     );
     case.advance(captured);
 }
 
 #[test]
 fn a_dropped_table_has_no_rows_and_a_new_one_only_inserts() {
-    let mut case = Case::new(&format!("{SETUP}; CREATE TABLE other(x PRIMARY KEY); INSERT INTO other VALUES(1), (2)"));
+    let mut case = Case::new(&format!(
+        "{SETUP}; CREATE TABLE other(x PRIMARY KEY); INSERT INTO other VALUES(1), (2)"
+    ));
     let ddl = "DROP TABLE t; CREATE TABLE fresh(x TEXT PRIMARY KEY, y)";
     let captured = case.run_and_copy(
         "DELETE FROM t WHERE id = 1; DROP TABLE t; CREATE TABLE fresh(x TEXT PRIMARY KEY, y); \
@@ -123,11 +145,23 @@ fn indexes_views_and_triggers_are_rows_of_the_schema() {
         "CREATE INDEX i ON t(a); CREATE VIEW v AS SELECT a FROM t; CREATE TRIGGER g AFTER INSERT ON t BEGIN SELECT 1; END",
     );
     assert!(captured.changeset.is_empty());
-    assert_eq!(changes(&captured.schema).iter().map(|change| change.0).collect::<Vec<_>>(), [Op::Insert; 3]);
+    assert_eq!(
+        changes(&captured.schema)
+            .iter()
+            .map(|change| change.0)
+            .collect::<Vec<_>>(),
+        [Op::Insert; 3]
+    );
     case.advance(captured);
     let captured = case.run("DROP INDEX i; DROP VIEW v; INSERT INTO t VALUES(5, 5, 5)");
     assert_eq!(counts(&captured.changeset), [("t", 1, 0, 0)]);
-    assert_eq!(changes(&captured.schema).iter().map(|change| change.0).collect::<Vec<_>>(), [Op::Delete; 2]);
+    assert_eq!(
+        changes(&captured.schema)
+            .iter()
+            .map(|change| change.0)
+            .collect::<Vec<_>>(),
+        [Op::Delete; 2]
+    );
     case.advance(captured);
 }
 
@@ -143,12 +177,24 @@ fn a_table_may_become_a_shadow() {
             "CREATE VIRTUAL TABLE docs USING fts5(body, content='docs_content', columnsize=0); INSERT INTO docs_docsize VALUES(2, 2)",
             true,
         ),
-        ("DROP TABLE docs; UPDATE docs_docsize SET sz = 10 WHERE id = 2", false),
+        (
+            "DROP TABLE docs; UPDATE docs_docsize SET sz = 10 WHERE id = 2",
+            false,
+        ),
     ] {
         let captured = case.run(sql);
         case.advance(captured);
-        let is_shadow = |name| matches!(case.tracker.schema().table(name).unwrap().kind, TableKind::Shadow { .. });
-        assert_eq!((is_shadow("docs_docsize"), is_shadow("docs_content")), (shadow, false), "{sql}");
+        let is_shadow = |name| {
+            matches!(
+                case.tracker.schema().table(name).unwrap().kind,
+                TableKind::Shadow { .. }
+            )
+        };
+        assert_eq!(
+            (is_shadow("docs_docsize"), is_shadow("docs_content")),
+            (shadow, false),
+            "{sql}"
+        );
     }
 }
 
@@ -156,13 +202,28 @@ fn a_table_may_become_a_shadow() {
 /// is not page 1.
 #[test]
 fn a_long_definition_may_change_in_its_overflow_pages_alone() {
-    let many: String = (0..60).map(|i| format!("CREATE TABLE filler{i}(a, b, c); ")).collect();
+    let many: String = (0..60)
+        .map(|i| format!("CREATE TABLE filler{i}(a, b, c); "))
+        .collect();
     let columns: Vec<String> = (0..700).map(|i| format!("column_number_{i}")).collect();
-    let mut case = Case::new(&format!("{many} CREATE TABLE wide({}, last)", columns.join(", ")));
+    let mut case = Case::new(&format!(
+        "{many} CREATE TABLE wide({}, last)",
+        columns.join(", ")
+    ));
     let captured = case.run("ALTER TABLE wide RENAME COLUMN last TO tail");
     assert_eq!(changes(&captured.schema).len(), 1);
     case.advance(captured);
-    assert_eq!(case.tracker.schema().table("wide").unwrap().columns.last().unwrap().name, "tail");
+    assert_eq!(
+        case.tracker
+            .schema()
+            .table("wide")
+            .unwrap()
+            .columns
+            .last()
+            .unwrap()
+            .name,
+        "tail"
+    );
 }
 
 /// The same bytes mean another value in a column of another type, whether the rows were rewritten
@@ -180,8 +241,16 @@ fn equal_bytes_may_mean_another_value() {
         assert_eq!(
             changes(&captured.changeset),
             [
-                (Op::Update, vec![integer(1), integer(10), None], vec![None, real(10.0), None]),
-                (Op::Update, vec![integer(2), integer(30), None], vec![None, real(30.0), None]),
+                (
+                    Op::Update,
+                    vec![integer(1), integer(10), None],
+                    vec![None, real(10.0), None]
+                ),
+                (
+                    Op::Update,
+                    vec![integer(2), integer(30), None],
+                    vec![None, real(30.0), None]
+                ),
             ],
             "{sql}"
         );

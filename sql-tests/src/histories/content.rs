@@ -56,20 +56,32 @@ pub fn source(session: &mut Session) -> Result<SourceContent, Failure> {
     let wide = session.run("PRAGMA encoding")? == [[Value::Text("UTF-16le".into())]];
     for shape in shapes(session)? {
         let rowid = shape.rowid().filter(|_| !shape.has_key());
-        let mut columns: Vec<(String, String, bool)> =
-            rowid.iter().map(|_| (ROWID.to_string(), "INTEGER".to_string(), true)).collect();
+        let mut columns: Vec<(String, String, bool)> = rowid
+            .iter()
+            .map(|_| (ROWID.to_string(), "INTEGER".to_string(), true))
+            .collect();
         let mut selected: Vec<String> = rowid.iter().map(ToString::to_string).collect();
         // A mirror has what is stored.
         for column in shape.columns.iter().filter(|column| !column.is_virtual) {
-            columns.push((column.name.clone(), column.declared.clone(), column.key.is_some()));
+            columns.push((
+                column.name.clone(),
+                column.declared.clone(),
+                column.key.is_some(),
+            ));
             let name = quote(&column.name);
             selected.push(format!(
                 "CASE typeof({name}) WHEN 'text' THEN 'T' || hex({name}) WHEN 'blob' THEN 'X' || hex({name}) ELSE {name} END"
             ));
         }
-        let rows = session.run(&format!("SELECT {} FROM {}", selected.join(", "), quote(&shape.name)))?;
-        let rows =
-            rows.iter().map(|row| row.iter().map(|value| cell(value, wide)).collect()).collect::<Result<_, _>>()?;
+        let rows = session.run(&format!(
+            "SELECT {} FROM {}",
+            selected.join(", "),
+            quote(&shape.name)
+        ))?;
+        let rows = rows
+            .iter()
+            .map(|row| row.iter().map(|value| cell(value, wide)).collect())
+            .collect::<Result<_, _>>()?;
         source.insert(shape.name, SourceTable { columns, rows });
     }
     Ok(source)
@@ -87,8 +99,10 @@ fn cell(value: &Value, wide: bool) -> Result<Cell, Failure> {
             match (class, wide) {
                 ("T", false) => Cell::Text(bytes),
                 ("T", true) => {
-                    let units: Vec<u16> =
-                        bytes.chunks_exact(2).map(|pair| u16::from_le_bytes([pair[0], pair[1]])).collect();
+                    let units: Vec<u16> = bytes
+                        .chunks_exact(2)
+                        .map(|pair| u16::from_le_bytes([pair[0], pair[1]]))
+                        .collect();
                     Cell::Text(String::from_utf16_lossy(&units).into_bytes())
                 }
                 _ => Cell::Blob(bytes),
@@ -107,10 +121,18 @@ pub fn shown(duckdb: &mut Session, schema: &str, at: &str) -> Result<Shown, Fail
     ))?;
     let mut tables: BTreeMap<String, ShownTable> = BTreeMap::new();
     for row in &listed {
-        let [source, name, column, mirror_column] = row.as_slice() else { continue };
-        let fresh = || ShownTable { name: plain(name), columns: Vec::new(), rows: Vec::new() };
+        let [source, name, column, mirror_column] = row.as_slice() else {
+            continue;
+        };
+        let fresh = || ShownTable {
+            name: plain(name),
+            columns: Vec::new(),
+            rows: Vec::new(),
+        };
         let table = tables.entry(plain(source)).or_insert_with(fresh);
-        table.columns.push([plain(column), plain(mirror_column), String::new()]);
+        table
+            .columns
+            .push([plain(column), plain(mirror_column), String::new()]);
     }
     for table in tables.values_mut() {
         table.read(duckdb, &format!("{schema}.{}{at}", quote(&table.name)))?;
@@ -118,36 +140,60 @@ pub fn shown(duckdb: &mut Session, schema: &str, at: &str) -> Result<Shown, Fail
     let rejects = duckdb.run(&format!(
         "SELECT table_name, column_name, hex(value), value_type FROM {schema}._maniac_rejects{at} ORDER BY ALL"
     ))?;
-    let mut rejects: Vec<[String; 4]> =
-        rejects.into_iter().filter_map(|row| row.iter().map(plain).collect::<Vec<_>>().try_into().ok()).collect();
+    let mut rejects: Vec<[String; 4]> = rejects
+        .into_iter()
+        .filter_map(|row| row.iter().map(plain).collect::<Vec<_>>().try_into().ok())
+        .collect();
     rejects.sort();
     Ok(Shown { tables, rejects })
 }
 
 /// Reads a mirror's tables as they were at a version.
-pub fn past(duckdb: &mut Session, mirror: &str, version: i64, source: &SourceContent) -> Result<Shown, Failure> {
+pub fn past(
+    duckdb: &mut Session,
+    mirror: &str,
+    version: i64,
+    source: &SourceContent,
+) -> Result<Shown, Failure> {
     let mut tables = BTreeMap::new();
     for (name, table) in source {
         let query = literal(&format!("FROM {}", quote(name)));
-        let relation = format!("maniac_query_at({}, {query}, at := {version})", literal(mirror));
-        let described = duckdb.run(&format!("SELECT column_name FROM (DESCRIBE FROM {relation})"))?;
+        let relation = format!(
+            "maniac_query_at({}, {query}, at := {version})",
+            literal(mirror)
+        );
+        let described = duckdb.run(&format!(
+            "SELECT column_name FROM (DESCRIBE FROM {relation})"
+        ))?;
         let columns = table.columns.iter().zip(&described);
-        let columns = columns.map(|((source, ..), row)| [source.clone(), plain(&row[0]), String::new()]).collect();
-        let mut shown = ShownTable { name: name.clone(), columns, rows: Vec::new() };
+        let columns = columns
+            .map(|((source, ..), row)| [source.clone(), plain(&row[0]), String::new()])
+            .collect();
+        let mut shown = ShownTable {
+            name: name.clone(),
+            columns,
+            rows: Vec::new(),
+        };
         shown.read(duckdb, &relation)?;
         tables.insert(name.clone(), shown);
     }
-    Ok(Shown { tables, rejects: Vec::new() })
+    Ok(Shown {
+        tables,
+        rejects: Vec::new(),
+    })
 }
 
 impl ShownTable {
     fn read(&mut self, duckdb: &mut Session, relation: &str) -> Result<(), Failure> {
-        let described =
-            duckdb.run(&format!("SELECT column_name, column_type FROM (DESCRIBE SELECT * FROM {relation})"))?;
+        let described = duckdb.run(&format!(
+            "SELECT column_name, column_type FROM (DESCRIBE SELECT * FROM {relation})"
+        ))?;
         let names: Vec<String> = described.iter().map(|row| plain(&row[0])).collect();
         let expected: Vec<&String> = self.columns.iter().map(|column| &column[1]).collect();
         if names.iter().ne(expected.iter().copied()) {
-            return Err(Failure::Usage(format!("{relation} has columns {names:?}, and its mirror says {expected:?}")));
+            return Err(Failure::Usage(format!(
+                "{relation} has columns {names:?}, and its mirror says {expected:?}"
+            )));
         }
         let mut selected = Vec::new();
         for (column, row) in self.columns.iter_mut().zip(&described) {
@@ -159,14 +205,19 @@ impl ShownTable {
             });
         }
         for row in duckdb.run(&format!("SELECT {} FROM {relation}", selected.join(", ")))? {
-            let values = row.iter().zip(&self.columns).map(|(value, [_, _, mirror])| match (value, mirror.as_str()) {
-                (Value::Null, _) => "NULL".to_string(),
-                (value, "VARCHAR" | "BLOB" | "JSON") => {
-                    parse_hex(&plain(value)).map_or_else(|| plain(value), |b| visible(&b))
-                }
-                (value, "DOUBLE") => plain(value).parse::<f64>().map_or_else(|_| plain(value), |n| format!("'{n:?}'")),
-                (value, _) => visible(plain(value).as_bytes()),
-            });
+            let values = row
+                .iter()
+                .zip(&self.columns)
+                .map(|(value, [_, _, mirror])| match (value, mirror.as_str()) {
+                    (Value::Null, _) => "NULL".to_string(),
+                    (value, "VARCHAR" | "BLOB" | "JSON") => {
+                        parse_hex(&plain(value)).map_or_else(|| plain(value), |b| visible(&b))
+                    }
+                    (value, "DOUBLE") => plain(value)
+                        .parse::<f64>()
+                        .map_or_else(|_| plain(value), |n| format!("'{n:?}'")),
+                    (value, _) => visible(plain(value).as_bytes()),
+                });
             self.rows.push(values.collect());
         }
         Ok(())
@@ -177,7 +228,10 @@ impl ShownTable {
 pub fn differences(source: &SourceContent, shown: &Shown, terms: Terms) -> Result<usize, String> {
     let names = |names: Vec<&String>| format!("{names:?}");
     if source.keys().ne(shown.tables.keys()) {
-        let (has, shows) = (names(source.keys().collect()), names(shown.tables.keys().collect()));
+        let (has, shows) = (
+            names(source.keys().collect()),
+            names(shown.tables.keys().collect()),
+        );
         return Err(format!("SQLite has the tables {has}, the mirror {shows}"));
     }
     let mut compared = 0;
@@ -185,18 +239,29 @@ pub fn differences(source: &SourceContent, shown: &Shown, terms: Terms) -> Resul
     for ((name, table), mirrored) in source.iter().zip(shown.tables.values()) {
         let of_table = |message: String| format!("table {name}: {message}");
         if !is_name_of(&mirrored.name, name) {
-            return Err(of_table(format!("is called {} in the mirror", mirrored.name)));
+            return Err(of_table(format!(
+                "is called {} in the mirror",
+                mirrored.name
+            )));
         }
         table.compare_columns(mirrored, terms).map_err(of_table)?;
-        let expected: Result<Vec<_>, String> =
-            table.rows.iter().map(|row| table.expected(row, mirrored, terms, &mut rejects)).collect();
+        let expected: Result<Vec<_>, String> = table
+            .rows
+            .iter()
+            .map(|row| table.expected(row, mirrored, terms, &mut rejects))
+            .collect();
         compare_rows(expected.map_err(of_table)?, mirrored.rows.clone()).map_err(of_table)?;
         compared += table.rows.len() * table.columns.len();
     }
     rejects.sort();
     if rejects != shown.rejects {
         let only = |these: &[[String; 4]], those: &[[String; 4]]| -> Vec<[String; 4]> {
-            these.iter().filter(|one| !those.contains(one)).take(5).cloned().collect()
+            these
+                .iter()
+                .filter(|one| !those.contains(one))
+                .take(5)
+                .cloned()
+                .collect()
         };
         return Err(format!(
             "{} values don't fit, the mirror has {} aside; only in SQLite {:?}, only aside {:?}",
@@ -215,17 +280,29 @@ pub fn differences(source: &SourceContent, shown: &Shown, terms: Terms) -> Resul
 impl SourceTable {
     fn compare_columns(&self, mirrored: &ShownTable, terms: Terms) -> Result<(), String> {
         let sources: Vec<&String> = mirrored.columns.iter().map(|[source, ..]| source).collect();
-        if self.columns.iter().map(|(name, ..)| name).ne(sources.iter().copied()) {
-            return Err(format!("has columns {:?}, in the mirror {sources:?}", self.columns));
+        if self
+            .columns
+            .iter()
+            .map(|(name, ..)| name)
+            .ne(sources.iter().copied())
+        {
+            return Err(format!(
+                "has columns {:?}, in the mirror {sources:?}",
+                self.columns
+            ));
         }
-        for ((name, declared, _), [_, mirror_name, mirror]) in self.columns.iter().zip(&mirrored.columns) {
+        for ((name, declared, _), [_, mirror_name, mirror]) in
+            self.columns.iter().zip(&mirrored.columns)
+        {
             let as_declared = mirror_type(declared);
             let widened = match declared.as_str() {
                 "" | "ANY" => may_become("BIGINT", mirror),
                 _ => may_become(as_declared, mirror) && !terms.all_fit,
             };
             if !is_name_of(mirror_name, name) || (mirror != as_declared && !widened) {
-                return Err(format!("column {name} {declared} is {mirror_name} {mirror}, not {as_declared}"));
+                return Err(format!(
+                    "column {name} {declared} is {mirror_name} {mirror}, not {as_declared}"
+                ));
             }
         }
         Ok(())
@@ -242,19 +319,37 @@ impl SourceTable {
         let columns = self.columns.iter().zip(&mirrored.columns);
         row.iter()
             .zip(columns)
-            .map(|(cell, ((name, declared, is_key), [_, mirror_name, mirror]))| {
-                let rounds = terms.rounds && !is_key && mirror_type(declared).starts_with("DECIMAL");
-                match (cell, cell.shown(mirror).or_else(|| cell.rounded(mirror).filter(|_| rounds))) {
-                    (Cell::Null, _) => Ok("NULL".to_string()),
-                    (_, Some(bytes)) => Ok(visible(&bytes)),
-                    (_, None) if *is_key => Err(format!("{cell:?} of the key's column {name} does not fit {mirror}")),
-                    (_, None) => {
-                        let hex: String = cell.as_text().iter().map(|byte| format!("{byte:02X}")).collect();
-                        rejects.push([mirrored.name.clone(), mirror_name.clone(), hex, cell.class().to_string()]);
-                        Ok("NULL".to_string())
+            .map(
+                |(cell, ((name, declared, is_key), [_, mirror_name, mirror]))| {
+                    let rounds =
+                        terms.rounds && !is_key && mirror_type(declared).starts_with("DECIMAL");
+                    match (
+                        cell,
+                        cell.shown(mirror)
+                            .or_else(|| cell.rounded(mirror).filter(|_| rounds)),
+                    ) {
+                        (Cell::Null, _) => Ok("NULL".to_string()),
+                        (_, Some(bytes)) => Ok(visible(&bytes)),
+                        (_, None) if *is_key => Err(format!(
+                            "{cell:?} of the key's column {name} does not fit {mirror}"
+                        )),
+                        (_, None) => {
+                            let hex: String = cell
+                                .as_text()
+                                .iter()
+                                .map(|byte| format!("{byte:02X}"))
+                                .collect();
+                            rejects.push([
+                                mirrored.name.clone(),
+                                mirror_name.clone(),
+                                hex,
+                                cell.class().to_string(),
+                            ]);
+                            Ok("NULL".to_string())
+                        }
                     }
-                }
-            })
+                },
+            )
             .collect()
     }
 }
@@ -267,14 +362,28 @@ fn compare_rows(mut expected: Vec<Vec<String>>, mut shown: Vec<Vec<String>>) -> 
         return Ok(());
     }
     let mut balance: BTreeMap<&Vec<String>, i64> = BTreeMap::new();
-    expected.iter().for_each(|row| *balance.entry(row).or_default() += 1);
-    shown.iter().for_each(|row| *balance.entry(row).or_default() -= 1);
+    expected
+        .iter()
+        .for_each(|row| *balance.entry(row).or_default() += 1);
+    shown
+        .iter()
+        .for_each(|row| *balance.entry(row).or_default() -= 1);
     let side = |sign: i64| -> String {
         let rows = balance.iter().filter(|(_, count)| count.signum() == sign);
-        rows.take(5).map(|(row, _)| format!("\n    {}", row.join(" | "))).collect()
+        rows.take(5)
+            .map(|(row, _)| format!("\n    {}", row.join(" | ")))
+            .collect()
     };
-    let counts = format!("{} rows in SQLite, {} in the mirror", expected.len(), shown.len());
-    Err(format!("{counts}\n  only in SQLite:{}\n  only in the mirror:{}", side(1), side(-1)))
+    let counts = format!(
+        "{} rows in SQLite, {} in the mirror",
+        expected.len(),
+        shown.len()
+    );
+    Err(format!(
+        "{counts}\n  only in SQLite:{}\n  only in the mirror:{}",
+        side(1),
+        side(-1)
+    ))
 }
 
 /// Names of a source that a mirror, or its lake, takes for itself.
@@ -285,14 +394,22 @@ const TAKEN: &[&str] = &[ROWID, "rowid", "row_id", "end_snapshot", "xmin"];
 fn is_name_of(mirror: &str, source: &str) -> bool {
     let lower = source.to_ascii_lowercase();
     let is_taken = TAKEN.contains(&lower.as_str()) || lower.starts_with("_maniac_");
-    let number = mirror.get(source.len()..).and_then(|rest| rest.strip_prefix('_')).unwrap_or_default();
-    let name = match is_taken && !number.is_empty() && number.bytes().all(|digit| digit.is_ascii_digit()) {
+    let number = mirror
+        .get(source.len()..)
+        .and_then(|rest| rest.strip_prefix('_'))
+        .unwrap_or_default();
+    let name = match is_taken
+        && !number.is_empty()
+        && number.bytes().all(|digit| digit.is_ascii_digit())
+    {
         true => &mirror[..source.len()],
         false => mirror,
     };
     name.eq_ignore_ascii_case(source)
         || lower.starts_with("_ducklake_")
-            && lower.strip_prefix('_').is_some_and(|rest| rest.eq_ignore_ascii_case(mirror))
+            && lower
+                .strip_prefix('_')
+                .is_some_and(|rest| rest.eq_ignore_ascii_case(mirror))
 }
 
 /// Text and blobs for a message: one line, and never like NULL. Long ones are identified by their
@@ -304,7 +421,9 @@ fn visible(bytes: &[u8]) -> String {
     };
     match text.char_indices().nth(60) {
         Some((at, _)) if bytes.len() > 200 => {
-            let sum = bytes.iter().fold(0_u64, |sum, byte| sum.wrapping_mul(31).wrapping_add(u64::from(*byte)));
+            let sum = bytes.iter().fold(0_u64, |sum, byte| {
+                sum.wrapping_mul(31).wrapping_add(u64::from(*byte))
+            });
             format!("{}.. ({} bytes, {sum:x})", &text[..at], bytes.len())
         }
         _ => text,
@@ -333,18 +452,32 @@ pub fn strays(duckdb: &mut Session, schema: &str, shown: &Shown) -> Result<Vec<S
     ))?;
     let mut listed: Vec<String> = listed.iter().flatten().map(plain).collect();
     let own = ["_maniac_state", "_maniac_columns", "_maniac_rejects"].map(String::from);
-    let mut expected: Vec<String> = shown.tables.values().map(|table| table.name.clone()).chain(own).collect();
+    let mut expected: Vec<String> = shown
+        .tables
+        .values()
+        .map(|table| table.name.clone())
+        .chain(own)
+        .collect();
     if listed.iter().any(|name| name == "_maniac_tiers") {
         let parts = duckdb.run(&format!(
             "SELECT '_maniac_' || part || '_' || (parts->>'number') FROM {schema}._maniac_tiers, \
              (VALUES ('hot'), ('delta')) AS parts_of_each(part) UNION SELECT '_maniac_tiers'"
         ))?;
         expected.extend(parts.iter().flatten().map(plain));
-        listed
-            .extend(duckdb.run(&format!("SELECT table_name FROM {schema}._maniac_tiers"))?.iter().flatten().map(plain));
+        listed.extend(
+            duckdb
+                .run(&format!("SELECT table_name FROM {schema}._maniac_tiers"))?
+                .iter()
+                .flatten()
+                .map(plain),
+        );
     }
     duckdb.run("COMMIT")?;
-    let stray: Vec<String> = listed.iter().filter(|name| !expected.contains(name)).cloned().collect();
+    let stray: Vec<String> = listed
+        .iter()
+        .filter(|name| !expected.contains(name))
+        .cloned()
+        .collect();
     expected.retain(|name| !listed.contains(name));
     Ok(stray.into_iter().chain(expected).collect())
 }

@@ -47,11 +47,18 @@ pub fn create_table(dice: &mut Dice, name: &str, mismatches: Mismatches) -> Stri
             for _ in 0..parts {
                 let name = fresh(dice);
                 let any = declared(dice);
-                let declared = if strict { any } else { *dice.pick(&["TEXT", "INT", "", any]) };
+                let declared = if strict {
+                    any
+                } else {
+                    *dice.pick(&["TEXT", "INT", "", any])
+                };
                 let collation = *dice.pick(&["", "", "", "", " COLLATE NOCASE", " COLLATE RTRIM"]);
                 let not_null = if dice.chance(40) { " NOT NULL" } else { "" };
                 place(dice, format!("{name} {declared}{collation}{not_null}"));
-                keys.push(format!("{name}{}", if dice.chance(15) { " DESC" } else { "" }));
+                keys.push(format!(
+                    "{name}{}",
+                    if dice.chance(15) { " DESC" } else { "" }
+                ));
             }
             if dice.chance(50) {
                 keys.reverse();
@@ -63,15 +70,24 @@ pub fn create_table(dice: &mut Dice, name: &str, mismatches: Mismatches) -> Stri
         let name = fresh(dice);
         let kind = dice.pick(&["STORED", "VIRTUAL"]);
         let at = dice.below(columns.len() as u64 + 1) as usize;
-        let (declared, function) = *dice.pick(&[("TEXT", "typeof"), ("INT", "length"), ("REAL", "length")]);
-        columns.insert(at, format!("{name} {declared} AS ({function}({first})) {kind}"));
+        let (declared, function) =
+            *dice.pick(&[("TEXT", "typeof"), ("INT", "length"), ("REAL", "length")]);
+        columns.insert(
+            at,
+            format!("{name} {declared} AS ({function}({first})) {kind}"),
+        );
     }
     let options: Vec<&str> = [(without_rowid, "WITHOUT ROWID"), (strict, "STRICT")]
         .into_iter()
         .filter(|option| option.0)
         .map(|option| option.1)
         .collect();
-    format!("CREATE TABLE {}({}{constraint}) {}", quote(name), columns.join(", "), options.join(", "))
+    format!(
+        "CREATE TABLE {}({}{constraint}) {}",
+        quote(name),
+        columns.join(", "),
+        options.join(", ")
+    )
 }
 
 /// A DEFAULT clause, or none.
@@ -82,7 +98,11 @@ pub fn default(dice: &mut Dice, mirror: &str, mismatches: Mismatches) -> String 
         _ if dice.chance(mismatches.percent) => format!(" DEFAULT ({})", mismatches.odd(dice)),
         _ => {
             let value = fitting(dice, mirror);
-            if value.contains(['(', '|']) { format!(" DEFAULT ({value})") } else { format!(" DEFAULT {value}") }
+            if value.contains(['(', '|']) {
+                format!(" DEFAULT ({value})")
+            } else {
+                format!(" DEFAULT {value}")
+            }
         }
     }
 }
@@ -91,7 +111,11 @@ pub fn default(dice: &mut Dice, mirror: &str, mismatches: Mismatches) -> String 
 /// DEFAULT clause: a whole REAL without an affinity is an integer to 3.40, and stays a REAL in 3.54
 /// and in mirrors (`docs/reference/types.md`).
 pub fn is_read_by_version(declared: &str, default: &str) -> bool {
-    let literal = default.trim_start_matches(" DEFAULT ").trim_matches(['(', ')']);
+    let literal = default
+        .trim_start_matches(" DEFAULT ")
+        .trim_matches(['(', ')']);
     let is_whole = |real: f64| real.fract() == 0.0 && real.abs() < i64::MAX as f64;
-    matches!(declared, "" | "BLOB") && literal.contains(['.', 'e']) && literal.parse().is_ok_and(is_whole)
+    matches!(declared, "" | "BLOB")
+        && literal.contains(['.', 'e'])
+        && literal.parse().is_ok_and(is_whole)
 }

@@ -48,18 +48,45 @@ const OF_TEXTS: [&str; 8] = [
     "year({}::DATE)",
     "{{'it': {}}}",
 ];
-const OF_NUMBERS: [&str; 7] =
-    ["{} + 1", "{} * 0.5", "{}::VARCHAR", "({} + 250)::UTINYINT", "CASE WHEN {} > 3 THEN 'much' END", "[{}, 1]", "-{}"];
-const ABOUT_TEXTS: [&str; 5] =
-    ["{} <> 'a'", "{} IS NOT NULL", "{}::DATE > DATE '2024-01-02'", "{} LIKE '2024%'", "{} IN ('a', 'b')"];
-const ABOUT_NUMBERS: [&str; 4] = ["{} > 3", "{} IS NOT NULL", "{} IN (1, 2, 3, 4)", "{} % 2 = 0"];
+const OF_NUMBERS: [&str; 7] = [
+    "{} + 1",
+    "{} * 0.5",
+    "{}::VARCHAR",
+    "({} + 250)::UTINYINT",
+    "CASE WHEN {} > 3 THEN 'much' END",
+    "[{}, 1]",
+    "-{}",
+];
+const ABOUT_TEXTS: [&str; 5] = [
+    "{} <> 'a'",
+    "{} IS NOT NULL",
+    "{}::DATE > DATE '2024-01-02'",
+    "{} LIKE '2024%'",
+    "{} IN ('a', 'b')",
+];
+const ABOUT_NUMBERS: [&str; 4] = [
+    "{} > 3",
+    "{} IS NOT NULL",
+    "{} IN (1, 2, 3, 4)",
+    "{} % 2 = 0",
+];
 
 impl Expression {
     fn random(dice: &mut Dice, columns: &[Column], texts: &[&str], numbers: &[&str]) -> Expression {
         let column = dice.pick(columns);
-        let form = dice.pick(if column.declared == "TEXT" { texts } else { numbers });
-        let text = form.replace("{}", &quote(&column.name)).replace("{{", "{").replace("}}", "}");
-        Expression { text, reads: column.name.clone() }
+        let form = dice.pick(if column.declared == "TEXT" {
+            texts
+        } else {
+            numbers
+        });
+        let text = form
+            .replace("{}", &quote(&column.name))
+            .replace("{{", "{")
+            .replace("}}", "}");
+        Expression {
+            text,
+            reads: column.name.clone(),
+        }
     }
 }
 
@@ -75,7 +102,11 @@ impl Mapping {
         let mut some: Vec<String> = Vec::new();
         for column in &others {
             if dice.chance(30) {
-                some.push(if dice.chance(30) { format!("{}*", &column.name[..1]) } else { column.name.clone() });
+                some.push(if dice.chance(30) {
+                    format!("{}*", &column.name[..1])
+                } else {
+                    column.name.clone()
+                });
             }
         }
         match dice.below(3) {
@@ -85,12 +116,19 @@ impl Mapping {
         }
         for column in columns {
             if mapping.chooses(column) && dice.chance(20) {
-                mapping.rename.push((column.name.clone(), format!("{}_there", column.name)));
+                mapping
+                    .rename
+                    .push((column.name.clone(), format!("{}_there", column.name)));
             }
         }
         for number in 0..dice.below(4) {
-            let replaced = others.iter().find(|column| !mapping.names(&column.name) && dice.chance(20));
-            let name = replaced.map_or_else(|| format!("computed_{number}"), |column| column.name.clone());
+            let replaced = others
+                .iter()
+                .find(|column| !mapping.names(&column.name) && dice.chance(20));
+            let name = replaced.map_or_else(
+                || format!("computed_{number}"),
+                |column| column.name.clone(),
+            );
             let expression = Expression::random(dice, columns, &OF_TEXTS, &OF_NUMBERS);
             mapping.computed.push((name, expression));
         }
@@ -99,7 +137,9 @@ impl Mapping {
                 continue;
             }
             if in_lake && dice.chance(20) {
-                mapping.partition_by.push(format!("bucket(2, {})", column.name));
+                mapping
+                    .partition_by
+                    .push(format!("bucket(2, {})", column.name));
             }
             if dice.chance(20) {
                 mapping.sort_by.push(format!("{} DESC", column.name));
@@ -115,12 +155,15 @@ impl Mapping {
             }
             number => mapping.history = number.map(|number| format!("{table}_history_{number}")),
         }
-        mapping.condition = dice.chance(50).then(|| Expression::random(dice, columns, &ABOUT_TEXTS, &ABOUT_NUMBERS));
+        mapping.condition = dice
+            .chance(50)
+            .then(|| Expression::random(dice, columns, &ABOUT_TEXTS, &ABOUT_NUMBERS));
         mapping
     }
 
     fn names(&self, name: &str) -> bool {
-        self.rename.iter().any(|(from, _)| from == name) || self.computed.iter().any(|(computed, _)| computed == name)
+        self.rename.iter().any(|(from, _)| from == name)
+            || self.computed.iter().any(|(computed, _)| computed == name)
     }
 
     fn chooses(&self, column: &Column) -> bool {
@@ -140,14 +183,23 @@ impl Mapping {
 
     pub fn call(&self, mirror: &str, table: &str) -> String {
         let mut call = format!("CALL maniac_map({}, {}", literal(mirror), literal(table));
-        for (parameter, name) in
-            [("target", &self.target), ("history_table", &self.history), ("soft_delete_table", &self.soft_delete_table)]
-        {
+        for (parameter, name) in [
+            ("target", &self.target),
+            ("history_table", &self.history),
+            ("soft_delete_table", &self.soft_delete_table),
+        ] {
             if let Some(name) = name {
                 call += &format!(", {parameter} := {}", literal(name));
             }
         }
-        let Mapping { columns, exclude, partition_by, sort_by, indexes, .. } = self;
+        let Mapping {
+            columns,
+            exclude,
+            partition_by,
+            sort_by,
+            indexes,
+            ..
+        } = self;
         let lists = [
             ("columns", columns),
             ("exclude_columns", exclude),
@@ -159,10 +211,18 @@ impl Mapping {
             let names: Vec<String> = names.iter().map(|name| literal(name)).collect();
             call += &format!(", {parameter} := [{}]::VARCHAR[]", names.join(", "));
         }
-        let computed = self.computed.iter().map(|(name, expression)| (name.clone(), expression.text.clone()));
-        for (parameter, pairs) in [("rename", self.rename.clone()), ("computed", computed.collect())] {
-            let pairs: Vec<String> =
-                pairs.iter().map(|(name, text)| format!("{}: {}", quote(name), literal(text))).collect();
+        let computed = self
+            .computed
+            .iter()
+            .map(|(name, expression)| (name.clone(), expression.text.clone()));
+        for (parameter, pairs) in [
+            ("rename", self.rename.clone()),
+            ("computed", computed.collect()),
+        ] {
+            let pairs: Vec<String> = pairs
+                .iter()
+                .map(|(name, text)| format!("{}: {}", quote(name), literal(text)))
+                .collect();
             if !pairs.is_empty() {
                 call += &format!(", {parameter} := {{{}}}", pairs.join(", "));
             }
@@ -176,11 +236,28 @@ impl Mapping {
     /// The names and expressions of the mapped table's columns, or `None` if the mapping doesn't
     /// fit the source's.
     fn shown(&self, columns: &[Column]) -> Option<Vec<(String, String)>> {
-        let known = |name: &String| name.ends_with('*') || columns.iter().any(|column| column.name == *name);
-        let laid = self.partition_by.iter().map(|text| &text["bucket(2, ".len()..text.len() - 1]);
-        let mut laid = laid.chain(self.sort_by.iter().map(|text| &text[..text.len() - " DESC".len()]));
-        let expressions = self.computed.iter().map(|(_, expression)| expression).chain(&self.condition);
-        let mut named = self.columns.iter().chain(&self.exclude).chain(self.rename.iter().map(|(from, _)| from));
+        let known = |name: &String| {
+            name.ends_with('*') || columns.iter().any(|column| column.name == *name)
+        };
+        let laid = self
+            .partition_by
+            .iter()
+            .map(|text| &text["bucket(2, ".len()..text.len() - 1]);
+        let mut laid = laid.chain(
+            self.sort_by
+                .iter()
+                .map(|text| &text[..text.len() - " DESC".len()]),
+        );
+        let expressions = self
+            .computed
+            .iter()
+            .map(|(_, expression)| expression)
+            .chain(&self.condition);
+        let mut named = self
+            .columns
+            .iter()
+            .chain(&self.exclude)
+            .chain(self.rename.iter().map(|(from, _)| from));
         if !laid.all(|name| known(&name.to_string()))
             || !named.all(known)
             || !expressions.map(|expression| &expression.reads).all(known)
@@ -191,7 +268,11 @@ impl Mapping {
         let is_renamed = |name: &String, column: &Column| {
             !known(name) && column.name.trim_end_matches("_was") == name.trim_end_matches("_was")
         };
-        let is_revealed = |name| columns.iter().any(|column| is_renamed(name, column) && self.chooses(column));
+        let is_revealed = |name| {
+            columns
+                .iter()
+                .any(|column| is_renamed(name, column) && self.chooses(column))
+        };
         if self.computed.iter().any(|(name, _)| is_revealed(name)) {
             return None;
         }
@@ -203,7 +284,11 @@ impl Mapping {
                 (false, None) => {}
                 (true, _) => {
                     let name = renamed.map_or(&column.name, |(_, to)| to).clone();
-                    shown.push((name, quote(&column.name), renamed.is_none() && !column.in_key));
+                    shown.push((
+                        name,
+                        quote(&column.name),
+                        renamed.is_none() && !column.in_key,
+                    ));
                 }
             }
         }
@@ -211,7 +296,10 @@ impl Mapping {
             // DuckDB 1.5 may compute what expressions have in common outside of their TRY, but
             // nothing within a CASE.
             let value = format!("CASE WHEN random() >= 0 THEN TRY({}) END", expression.text);
-            match shown.iter_mut().find(|(other, _, may_be_replaced)| other == name && *may_be_replaced) {
+            match shown
+                .iter_mut()
+                .find(|(other, _, may_be_replaced)| other == name && *may_be_replaced)
+            {
                 Some(column) => *column = (name.clone(), value, false),
                 None => shown.push((name.clone(), value, false)),
             }
@@ -219,7 +307,12 @@ impl Mapping {
         let mut names: Vec<&String> = shown.iter().map(|(name, ..)| name).collect();
         names.sort();
         let is_clear = names.windows(2).all(|pair| pair[0] != pair[1]);
-        is_clear.then(|| shown.into_iter().map(|(name, expression, _)| (name, expression)).collect())
+        is_clear.then(|| {
+            shown
+                .into_iter()
+                .map(|(name, expression, _)| (name, expression))
+                .collect()
+        })
     }
 
     pub fn fits(&self, columns: &[Column]) -> bool {
@@ -227,20 +320,37 @@ impl Mapping {
     }
 
     fn where_true(&self) -> String {
-        self.condition.as_ref().map_or("true".to_string(), |condition| format!("TRY({})", condition.text))
+        self.condition
+            .as_ref()
+            .map_or("true".to_string(), |condition| {
+                format!("TRY({})", condition.text)
+            })
     }
 
     /// The names of the mapped table's columns, and its query over the source's rows.
     fn query(&self, columns: &[Column], rows: &str) -> Option<(String, String)> {
         let shown = self.shown(columns)?;
         let names: Vec<String> = shown.iter().map(|(name, _)| quote(name)).collect();
-        let values: Vec<String> = shown.iter().map(|(name, value)| format!("{value} AS {}", quote(name))).collect();
-        let query = format!("SELECT {} FROM {rows} WHERE {}", values.join(", "), self.where_true());
+        let values: Vec<String> = shown
+            .iter()
+            .map(|(name, value)| format!("{value} AS {}", quote(name)))
+            .collect();
+        let query = format!(
+            "SELECT {} FROM {rows} WHERE {}",
+            values.join(", "),
+            self.where_true()
+        );
         Some((names.join(", "), query))
     }
 
     /// The same for what the table's history has of a version, if it has one.
-    pub fn differences_in_history(&self, columns: &[Column], rows: &str, schema: &str, at: i64) -> Option<String> {
+    pub fn differences_in_history(
+        &self,
+        columns: &[Column],
+        rows: &str,
+        schema: &str,
+        at: i64,
+    ) -> Option<String> {
         let (names, expected) = self.query(columns, rows)?;
         let then = format!(
             "SELECT {names} FROM {schema}.{} WHERE from_version <= {at} AND ifnull(to_version > {at}, true)",
@@ -263,8 +373,14 @@ impl Mapping {
         at: i64,
     ) -> Option<String> {
         let (names, then) = self.query(columns, rows)?;
-        let kept = format!("SELECT {names} FROM {schema}.{} WHERE", quote(self.soft_delete_table.as_ref()?));
-        let now = format!("SELECT {names} FROM {schema}.{}", quote(self.shown_as(table)));
+        let kept = format!(
+            "SELECT {names} FROM {schema}.{} WHERE",
+            quote(self.soft_delete_table.as_ref()?)
+        );
+        let now = format!(
+            "SELECT {names} FROM {schema}.{}",
+            quote(self.shown_as(table))
+        );
         Some(format!(
             "SELECT (SELECT count(*) FROM ({kept} deleted_at IS NULL EXCEPT ALL {now})), \
              (SELECT count(*) FROM ({now} EXCEPT ALL {kept} deleted_at IS NULL)), \
@@ -276,12 +392,21 @@ impl Mapping {
     /// A query for what differs between the mapped table and the same query over the source's rows:
     /// how many rows are in one alone, and in the other, and how many more failures were reported
     /// than there are. Each is 0 in a mirror that is right.
-    pub fn differences(&self, table: &str, columns: &[Column], rows: &str, schema: &str) -> Option<String> {
+    pub fn differences(
+        &self,
+        table: &str,
+        columns: &[Column],
+        rows: &str,
+        schema: &str,
+    ) -> Option<String> {
         let (names, expected) = self.query(columns, rows)?;
         let there = format!("{schema}.{}", quote(self.shown_as(table)));
         let condition = self.where_true();
         let fails = |expression: &Expression| format!("TRY(({}) IS NULL) IS NULL", expression.text);
-        let computed = self.computed.iter().map(|(_, expression)| format!("{} AND {condition}", fails(expression)));
+        let computed = self
+            .computed
+            .iter()
+            .map(|(_, expression)| format!("{} AND {condition}", fails(expression)));
         let failures: Vec<String> = computed
             .chain(self.condition.iter().map(fails))
             .map(|fails| format!("(SELECT count(*) FROM {rows} WHERE {fails})"))
@@ -299,12 +424,21 @@ impl Mapping {
 
 /// The columns that a table has in SQLite, as a mirror's user sees them.
 pub fn columns(session: &mut Session, table: &str) -> Result<Vec<Column>, Failure> {
-    let rows = session.run(&format!("SELECT name, type, pk > 0 FROM pragma_table_info({})", literal(table)))?;
-    let column = |name: &str, declared: &str, in_key| Column { name: name.into(), declared: declared.into(), in_key };
+    let rows = session.run(&format!(
+        "SELECT name, type, pk > 0 FROM pragma_table_info({})",
+        literal(table)
+    ))?;
+    let column = |name: &str, declared: &str, in_key| Column {
+        name: name.into(),
+        declared: declared.into(),
+        in_key,
+    };
     let columns = rows.iter().filter_map(|row| match row.as_slice() {
-        [Value::Text(name), Value::Text(declared), in_key] => {
-            Some(column(name, declared, *in_key == Value::Integer("1".into())))
-        }
+        [Value::Text(name), Value::Text(declared), in_key] => Some(column(
+            name,
+            declared,
+            *in_key == Value::Integer("1".into()),
+        )),
         _ => None,
     });
     let mut columns: Vec<Column> = columns.collect();

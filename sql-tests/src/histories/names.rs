@@ -64,12 +64,18 @@ pub fn column(dice: &mut Dice, taken: &[&str]) -> String {
 }
 
 fn fresh(dice: &mut Dice, names: &[&str], taken: &[&str]) -> String {
-    let free: Vec<&&str> =
-        names.iter().filter(|name| !taken.iter().any(|other| other.eq_ignore_ascii_case(name))).collect();
+    let free: Vec<&&str> = names
+        .iter()
+        .filter(|name| !taken.iter().any(|other| other.eq_ignore_ascii_case(name)))
+        .collect();
     if free.is_empty() {
         return format!("n{}", dice.below(1 << 40));
     }
     let name = dice.pick(&free).to_string();
     // The same name in other letters is another spelling to both programs.
-    if dice.chance(10) { name.to_ascii_uppercase() } else { name }
+    if dice.chance(10) {
+        name.to_ascii_uppercase()
+    } else {
+        name
+    }
 }

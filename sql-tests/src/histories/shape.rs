@@ -30,15 +30,25 @@ impl Shape {
 
     /// A name under which SQLite gives the rowid, if a column doesn't hide all of them.
     pub fn rowid(&self) -> Option<&'static str> {
-        let hidden = |alias: &str| self.columns.iter().any(|column| column.name.eq_ignore_ascii_case(alias));
-        ["_rowid_", "rowid", "oid"].into_iter().find(|alias| !self.without_rowid && !hidden(alias))
+        let hidden = |alias: &str| {
+            self.columns
+                .iter()
+                .any(|column| column.name.eq_ignore_ascii_case(alias))
+        };
+        ["_rowid_", "rowid", "oid"]
+            .into_iter()
+            .find(|alias| !self.without_rowid && !hidden(alias))
     }
 
     /// The column that is the rowid by another name.
     pub fn rowid_column(&self) -> Option<&Column> {
         let mut keys = self.columns.iter().filter(|column| column.key.is_some());
-        let only = keys.next().filter(|_| keys.next().is_none() && !self.without_rowid)?;
-        only.declared.eq_ignore_ascii_case("INTEGER").then_some(only)
+        let only = keys
+            .next()
+            .filter(|_| keys.next().is_none() && !self.without_rowid)?;
+        only.declared
+            .eq_ignore_ascii_case("INTEGER")
+            .then_some(only)
     }
 }
 
@@ -51,19 +61,39 @@ pub fn shapes(session: &mut Session) -> Result<Vec<Shape>, Failure> {
     )?;
     let mut shapes: Vec<Shape> = Vec::new();
     for row in rows {
-        let [Value::Text(table), without_rowid, strict, Value::Text(name), Value::Text(declared), key, hidden] =
-            row.as_slice()
+        let [
+            Value::Text(table),
+            without_rowid,
+            strict,
+            Value::Text(name),
+            Value::Text(declared),
+            key,
+            hidden,
+        ] = row.as_slice()
         else {
             return Err(Failure::Usage(format!("no column of a table: {row:?}")));
         };
         if shapes.last().is_none_or(|shape| shape.name != *table) {
             let (without_rowid, strict) = (number(without_rowid) == 1, number(strict) == 1);
-            shapes.push(Shape { name: table.clone(), without_rowid, strict, columns: Vec::new() });
+            shapes.push(Shape {
+                name: table.clone(),
+                without_rowid,
+                strict,
+                columns: Vec::new(),
+            });
         }
-        let key = usize::try_from(number(key)).ok().filter(|position| *position > 0);
+        let key = usize::try_from(number(key))
+            .ok()
+            .filter(|position| *position > 0);
         let (generated, is_virtual) = (number(hidden) >= 2, number(hidden) == 2);
         if let Some(shape) = shapes.last_mut() {
-            shape.columns.push(Column { name: name.clone(), declared: declared.clone(), key, generated, is_virtual });
+            shape.columns.push(Column {
+                name: name.clone(),
+                declared: declared.clone(),
+                key,
+                generated,
+                is_virtual,
+            });
         }
     }
     Ok(shapes)
@@ -71,11 +101,15 @@ pub fn shapes(session: &mut Session) -> Result<Vec<Shape>, Failure> {
 
 /// The statement that made a table.
 pub fn definition(session: &mut Session, table: &str) -> Result<String, Failure> {
-    let rows =
-        session.run(&format!("SELECT sql FROM sqlite_schema WHERE type = 'table' AND name = {}", literal(table)))?;
+    let rows = session.run(&format!(
+        "SELECT sql FROM sqlite_schema WHERE type = 'table' AND name = {}",
+        literal(table)
+    ))?;
     match rows.into_iter().flatten().next() {
         Some(Value::Text(sql)) => Ok(sql),
-        other => Err(Failure::Usage(format!("no definition of {table}: {other:?}"))),
+        other => Err(Failure::Usage(format!(
+            "no definition of {table}: {other:?}"
+        ))),
     }
 }
 

@@ -66,7 +66,9 @@ impl Historian {
                 log.add(format!("{sql};"));
                 Some(rows)
             }
-            Err(Failure::Refused(message)) if REFUSALS.iter().any(|refusal| message.contains(refusal)) => {
+            Err(Failure::Refused(message))
+                if REFUSALS.iter().any(|refusal| message.contains(refusal)) =>
+            {
                 self.refused += 1;
                 log.add(format!("{sql}; -- {message}"));
                 None
@@ -99,7 +101,11 @@ impl Historian {
                 _ => self.statement(session, log, ddl),
             }
         }
-        let end = if self.dice.chance(90) { "COMMIT" } else { "ROLLBACK" };
+        let end = if self.dice.chance(90) {
+            "COMMIT"
+        } else {
+            "ROLLBACK"
+        };
         self.run(session, log, end);
     }
 
@@ -127,7 +133,11 @@ impl Historian {
     }
 
     fn fresh_column(&mut self, shape: &Shape) -> String {
-        let taken: Vec<&str> = shape.columns.iter().map(|column| column.name.as_str()).collect();
+        let taken: Vec<&str> = shape
+            .columns
+            .iter()
+            .map(|column| column.name.as_str())
+            .collect();
         names::column(&mut self.dice, &taken)
     }
 
@@ -152,42 +162,90 @@ impl Historian {
             2 => {
                 let other = quote(&self.dice.pick(shapes).name.clone());
                 let alter = |from: &str, to: &str| format!("ALTER TABLE {from} RENAME TO {to}");
-                all(self, &[alter(&table, "swap"), alter(&other, &table), alter("swap", &other)]);
+                all(
+                    self,
+                    &[
+                        alter(&table, "swap"),
+                        alter(&other, &table),
+                        alter("swap", &other),
+                    ],
+                );
             }
             3..=5 => {
                 let name = quote(&self.fresh_column(&shape));
-                let declared = if shape.strict { "TEXT" } else { self.mismatches.declared(&mut self.dice) };
+                let declared = if shape.strict {
+                    "TEXT"
+                } else {
+                    self.mismatches.declared(&mut self.dice)
+                };
                 let mut default = default(&mut self.dice, mirror_type(declared), self.mismatches);
                 if is_read_by_version(declared, &default) {
                     default.clear();
                 }
-                let not_null = if self.dice.chance(20) { " NOT NULL" } else { "" };
-                all(self, &[format!("ALTER TABLE {table} ADD COLUMN {name} {declared}{not_null}{default}")]);
+                let not_null = if self.dice.chance(20) {
+                    " NOT NULL"
+                } else {
+                    ""
+                };
+                all(
+                    self,
+                    &[format!(
+                        "ALTER TABLE {table} ADD COLUMN {name} {declared}{not_null}{default}"
+                    )],
+                );
             }
             6 | 7 => {
                 let to = quote(&self.fresh_column(&shape));
-                all(self, &[format!("ALTER TABLE {table} RENAME COLUMN {} TO {to}", quote(&column.name))]);
+                all(
+                    self,
+                    &[format!(
+                        "ALTER TABLE {table} RENAME COLUMN {} TO {to}",
+                        quote(&column.name)
+                    )],
+                );
             }
             8 => {
-                let (one, two) = (quote(&column.name), quote(&self.dice.pick(&shape.columns).name.clone()));
-                let rename = |from: &str, to: &str| format!("ALTER TABLE {table} RENAME COLUMN {from} TO {to}");
-                all(self, &[rename(&one, "swap"), rename(&two, &one), rename("swap", &two)]);
+                let (one, two) = (
+                    quote(&column.name),
+                    quote(&self.dice.pick(&shape.columns).name.clone()),
+                );
+                let rename = |from: &str, to: &str| {
+                    format!("ALTER TABLE {table} RENAME COLUMN {from} TO {to}")
+                };
+                all(
+                    self,
+                    &[
+                        rename(&one, "swap"),
+                        rename(&two, &one),
+                        rename("swap", &two),
+                    ],
+                );
             }
-            9 | 10 => all(self, &[format!("ALTER TABLE {table} DROP COLUMN {}", quote(&column.name))]),
+            9 | 10 => all(
+                self,
+                &[format!(
+                    "ALTER TABLE {table} DROP COLUMN {}",
+                    quote(&column.name)
+                )],
+            ),
             11 => {
                 let recreate = create_table(&mut self.dice, &shape.name, self.mismatches);
                 all(self, &[format!("DROP TABLE {table}"), recreate]);
             }
             12 => {
                 // As SQLite's documentation of ALTER TABLE says to make any other change.
-                let sql = definition(session, &shape.name).unwrap_or_else(|error| panic!("{table}: {error}"));
+                let sql = definition(session, &shape.name)
+                    .unwrap_or_else(|error| panic!("{table}: {error}"));
                 let to = quote(&self.fresh_name(shapes));
                 let mut statements = match sql.split_once('(') {
                     // A table that is made from a query has other types, which its values may not
                     // fit.
                     Some((_, columns)) if self.mismatches.percent == 0 || self.dice.chance(50) => {
                         let settable = shape.columns.iter().filter(|column| !column.generated);
-                        let names = settable.map(|column| quote(&column.name)).collect::<Vec<_>>().join(", ");
+                        let names = settable
+                            .map(|column| quote(&column.name))
+                            .collect::<Vec<_>>()
+                            .join(", ");
                         let copy = format!("INSERT INTO {to}({names}) SELECT {names} FROM {table}");
                         vec![format!("CREATE TABLE {to}({columns}"), copy]
                     }
@@ -195,7 +253,9 @@ impl Historian {
                 };
                 statements.push(format!("DROP TABLE {table}"));
                 statements.push(format!("ALTER TABLE {to} RENAME TO {table}"));
-                statements.iter().for_each(|sql| drop(self.run(session, log, sql)));
+                statements
+                    .iter()
+                    .for_each(|sql| drop(self.run(session, log, sql)));
             }
             _ => {
                 let name = format!("made_{}", self.dice.below(1000));
@@ -239,21 +299,33 @@ impl Historian {
                 )
             }
             17 => match shape.rowid().filter(|_| !shape.has_key()) {
-                Some(rowid) => format!("UPDATE OR IGNORE {table} SET {rowid} = {rowid} + 3 WHERE {filter}"),
-                None => format!("UPDATE OR REPLACE {table} SET {}", self.sets(shape, |_| true)),
+                Some(rowid) => {
+                    format!("UPDATE OR IGNORE {table} SET {rowid} = {rowid} + 3 WHERE {filter}")
+                }
+                None => format!(
+                    "UPDATE OR REPLACE {table} SET {}",
+                    self.sets(shape, |_| true)
+                ),
             },
             18 | 19 => format!("DELETE FROM {table} WHERE {filter}"),
             20 if self.dice.chance(40) => format!("DELETE FROM {table}"),
             _ => {
                 let column = quote(&self.dice.pick(&shape.columns).name.clone());
-                format!("UPDATE OR IGNORE {table} SET {} WHERE {column} IS NOT NULL", self.sets(shape, |_| true))
+                format!(
+                    "UPDATE OR IGNORE {table} SET {} WHERE {column} IS NOT NULL",
+                    self.sets(shape, |_| true)
+                )
             }
         };
         self.run(session, log, &sql);
     }
 
     fn insert(&mut self, shape: &Shape, verb: &str, rows: u64) -> String {
-        let mut columns: Vec<&Column> = shape.columns.iter().filter(|column| !column.generated).collect();
+        let mut columns: Vec<&Column> = shape
+            .columns
+            .iter()
+            .filter(|column| !column.generated)
+            .collect();
         let rowid = shape.rowid_column();
         // Rowids are sometimes, and other columns now and then left to SQLite.
         columns.retain(|column| {
@@ -270,12 +342,20 @@ impl Historian {
         }
         let rows: Vec<String> = (0..1 + self.dice.below(rows))
             .map(|_| {
-                let values: Vec<String> = columns.iter().map(|column| self.value(shape, column)).collect();
+                let values: Vec<String> = columns
+                    .iter()
+                    .map(|column| self.value(shape, column))
+                    .collect();
                 format!("({})", values.join(", "))
             })
             .collect();
         let names: Vec<String> = columns.iter().map(|column| quote(&column.name)).collect();
-        format!("{verb} INTO {}({}) VALUES {}", quote(&shape.name), names.join(", "), rows.join(", "))
+        format!(
+            "{verb} INTO {}({}) VALUES {}",
+            quote(&shape.name),
+            names.join(", "),
+            rows.join(", ")
+        )
     }
 
     /// Thousands of rows, unless the table has many already; some of them with a value of their
@@ -322,14 +402,30 @@ impl Historian {
 
     /// New values for one or some of the columns that are wanted, or of all if there is none.
     fn sets(&mut self, shape: &Shape, wanted: impl Fn(&Column) -> bool) -> String {
-        let settable: Vec<&Column> = shape.columns.iter().filter(|column| !column.generated).collect();
-        let fitting: Vec<&Column> = settable.iter().copied().filter(|column| wanted(column)).collect();
-        let from = if fitting.is_empty() { settable } else { fitting };
+        let settable: Vec<&Column> = shape
+            .columns
+            .iter()
+            .filter(|column| !column.generated)
+            .collect();
+        let fitting: Vec<&Column> = settable
+            .iter()
+            .copied()
+            .filter(|column| wanted(column))
+            .collect();
+        let from = if fitting.is_empty() {
+            settable
+        } else {
+            fitting
+        };
         let certain = self.dice.below(from.len() as u64) as usize;
         let mut sets = Vec::new();
         for (position, column) in from.iter().enumerate() {
             if position == certain || self.dice.chance(25) {
-                sets.push(format!("{} = {}", quote(&column.name), self.value(shape, column)));
+                sets.push(format!(
+                    "{} = {}",
+                    quote(&column.name),
+                    self.value(shape, column)
+                ));
             }
         }
         sets.join(", ")
@@ -351,13 +447,21 @@ impl Historian {
 
     /// A condition that a few rows meet.
     fn filter(&mut self, shape: &Shape) -> String {
-        let keys: Vec<&Column> = shape.columns.iter().filter(|column| column.key.is_some()).collect();
+        let keys: Vec<&Column> = shape
+            .columns
+            .iter()
+            .filter(|column| column.key.is_some())
+            .collect();
         let rowid = shape.rowid().filter(|_| self.dice.chance(30));
         match (rowid, keys.as_slice()) {
             (Some(rowid), _) => format!("{rowid} % 7 = {}", self.dice.below(7)),
             (None, []) => {
                 let column = self.dice.pick(&shape.columns);
-                format!("length({}) % 3 = {}", quote(&column.name), self.dice.below(3))
+                format!(
+                    "length({}) % 3 = {}",
+                    quote(&column.name),
+                    self.dice.below(3)
+                )
             }
             (None, keys) => {
                 let column = *self.dice.pick(keys);

@@ -31,8 +31,13 @@ pub const DECLARED: &[(&str, &str)] = &[
 const OTHERS: &[(&str, &str)] = &[("INT", "BIGINT"), ("NUM", "DOUBLE"), ("ANY", "VARCHAR")];
 
 pub fn mirror_type(declared: &str) -> &'static str {
-    let found = DECLARED.iter().chain(OTHERS).find(|(name, _)| name.eq_ignore_ascii_case(declared));
-    found.unwrap_or_else(|| panic!("no random table declares {declared:?}")).1
+    let found = DECLARED
+        .iter()
+        .chain(OTHERS)
+        .find(|(name, _)| name.eq_ignore_ascii_case(declared));
+    found
+        .unwrap_or_else(|| panic!("no random table declares {declared:?}"))
+        .1
 }
 
 /// Whether a column of a mirror's type may be widened to another one: numbers stay numbers, dates
@@ -50,24 +55,64 @@ pub fn may_become(mirror: &str, wider: &str) -> bool {
 }
 
 /// A text that is a date or a time: as DATE, as TIME, as TIMESTAMP.
-type Moment = (&'static str, Option<&'static str>, Option<&'static str>, Option<&'static str>);
+type Moment = (
+    &'static str,
+    Option<&'static str>,
+    Option<&'static str>,
+    Option<&'static str>,
+);
 
 const MOMENTS: &[Moment] = &[
-    ("2024-02-29", Some("2024-02-29"), None, Some("2024-02-29 00:00:00")),
+    (
+        "2024-02-29",
+        Some("2024-02-29"),
+        None,
+        Some("2024-02-29 00:00:00"),
+    ),
     ("2024-02-29 00:00", None, None, Some("2024-02-29 00:00:00")),
-    ("1969-07-20", Some("1969-07-20"), None, Some("1969-07-20 00:00:00")),
-    ("9999-12-31", Some("9999-12-31"), None, Some("9999-12-31 00:00:00")),
+    (
+        "1969-07-20",
+        Some("1969-07-20"),
+        None,
+        Some("1969-07-20 00:00:00"),
+    ),
+    (
+        "9999-12-31",
+        Some("9999-12-31"),
+        None,
+        Some("9999-12-31 00:00:00"),
+    ),
     ("2024-02-29 12:30", None, None, Some("2024-02-29 12:30:00")),
-    ("2024-02-29T23:59:59.123456Z", None, None, Some("2024-02-29 23:59:59.123456")),
-    ("2024-03-01 00:15:00+02:00", None, None, Some("2024-02-29 22:15:00")),
-    ("1969-12-31 23:59:59.5", None, None, Some("1969-12-31 23:59:59.5")),
+    (
+        "2024-02-29T23:59:59.123456Z",
+        None,
+        None,
+        Some("2024-02-29 23:59:59.123456"),
+    ),
+    (
+        "2024-03-01 00:15:00+02:00",
+        None,
+        None,
+        Some("2024-02-29 22:15:00"),
+    ),
+    (
+        "1969-12-31 23:59:59.5",
+        None,
+        None,
+        Some("1969-12-31 23:59:59.5"),
+    ),
     ("00:00", None, Some("00:00:00"), None),
     ("23:59:59", None, Some("23:59:59"), None),
     ("12:30:00.001", None, Some("12:30:00.001"), None),
 ];
 
 /// A timestamp among the `ODD` values, which a mirror truncates to microseconds.
-const TRUNCATED: Moment = ("2024-02-29 12:30:00.1234567", None, None, Some("2024-02-29 12:30:00.123456"));
+const TRUNCATED: Moment = (
+    "2024-02-29 12:30:00.1234567",
+    None,
+    None,
+    Some("2024-02-29 12:30:00.123456"),
+);
 
 /// Numbers that SQLite's modifier `auto` reads as times of the years 1 to 9999: as TIMESTAMP, as
 /// DATE. There are no others here, whatever they stand for.
@@ -89,7 +134,14 @@ const NUMBERED: &[(f64, &str, Option<&str>)] = &[
     (-0.01, "1969-12-31 23:59:59.99", None),
 ];
 
-const JSON: &[&str] = &["{}", "[1, 2.5, null]", "{\"a\": {\"b\": \"c d\"}}", "\"text\"", "null", "true"];
+const JSON: &[&str] = &[
+    "{}",
+    "[1, 2.5, null]",
+    "{\"a\": {\"b\": \"c d\"}}",
+    "\"text\"",
+    "null",
+    "true",
+];
 
 const UUIDS: &[&str] = &[
     "00112233-4455-6677-8899-aabbccddeeff",
@@ -99,8 +151,16 @@ const UUIDS: &[&str] = &[
 ];
 
 /// The declared types among them that are for numbers.
-const NUMBERS: &[&str] =
-    &["INTEGER", "BIGINT", "REAL", "NUMERIC", "BOOLEAN", "DECIMAL(9, 2)", "NUMERIC(30,4)", "DECIMAL(4)"];
+const NUMBERS: &[&str] = &[
+    "INTEGER",
+    "BIGINT",
+    "REAL",
+    "NUMERIC",
+    "BOOLEAN",
+    "DECIMAL(9, 2)",
+    "NUMERIC(30,4)",
+    "DECIMAL(4)",
+];
 
 /// Numbers that hardly any type takes.
 const ODD_NUMBERS: &[&str] = &[
@@ -148,27 +208,64 @@ const TEXTS: &[&str] = &[
 /// A literal of a value that a column of that mirror type holds.
 pub fn fitting(dice: &mut Dice, mirror: &str) -> String {
     let moment = |dice: &mut Dice, fits: fn(&Moment) -> bool| {
-        let fitting: Vec<&str> = MOMENTS.iter().filter(|moment| fits(moment)).map(|moment| moment.0).collect();
+        let fitting: Vec<&str> = MOMENTS
+            .iter()
+            .filter(|moment| fits(moment))
+            .map(|moment| moment.0)
+            .collect();
         format!("'{}'", dice.pick(&fitting))
     };
     let literal = match mirror {
         "BIGINT" if dice.chance(80) => return (dice.below(30) as i64 - 3).to_string(),
-        "BIGINT" => dice.pick(&["9223372036854775807", "-9223372036854775808", "4294967296", "'17'", "3.0"]),
-        "DOUBLE" => dice.pick(&["0.5", "-1.25", "0.1", "7", "0", "1e300", "5e-324", "9007199254740992", "9e999"]),
+        "BIGINT" => dice.pick(&[
+            "9223372036854775807",
+            "-9223372036854775808",
+            "4294967296",
+            "'17'",
+            "3.0",
+        ]),
+        "DOUBLE" => dice.pick(&[
+            "0.5",
+            "-1.25",
+            "0.1",
+            "7",
+            "0",
+            "1e300",
+            "5e-324",
+            "9007199254740992",
+            "9e999",
+        ]),
         "BOOLEAN" => dice.pick(&["0", "1", "TRUE", "FALSE"]),
-        "BLOB" => dice.pick(&["x''", "x'00'", "x'00ff27225c'", "zeroblob(3000)", "CAST('abc' AS BLOB)"]),
-        "DECIMAL(9,2)" | "DECIMAL(30,4)" => {
-            dice.pick(&["0", "1.25", "-7", "1234567.89", "0.1", "-0.01", "0.30000000000000004", "46929.479999999996"])
-        }
+        "BLOB" => dice.pick(&[
+            "x''",
+            "x'00'",
+            "x'00ff27225c'",
+            "zeroblob(3000)",
+            "CAST('abc' AS BLOB)",
+        ]),
+        "DECIMAL(9,2)" | "DECIMAL(30,4)" => dice.pick(&[
+            "0",
+            "1.25",
+            "-7",
+            "1234567.89",
+            "0.1",
+            "-0.01",
+            "0.30000000000000004",
+            "46929.479999999996",
+        ]),
         "DECIMAL(4,0)" => dice.pick(&["0", "9999", "-1", "12.0"]),
         "DATE" if dice.chance(20) => dice.pick(&["2460369.5", "1721425.5", "1709164800", "-86400"]),
         "DATE" => return moment(dice, |moment| moment.1.is_some()),
         "TIME" => return moment(dice, |moment| moment.2.is_some()),
-        "TIMESTAMP" if dice.chance(20) => dice.pick(&["2460370.25", "1709210096.125", "1709164800", "-86400"]),
+        "TIMESTAMP" if dice.chance(20) => {
+            dice.pick(&["2460370.25", "1709210096.125", "1709164800", "-86400"])
+        }
         "TIMESTAMP" => return moment(dice, |moment| moment.3.is_some()),
         "JSON" if dice.chance(20) => dice.pick(&["12", "0.5", "-1e300"]),
         "JSON" => return format!("'{}'", dice.pick(JSON)),
-        "UUID" if dice.chance(20) => dice.pick(&["x'00112233445566778899aabbccddee11'", "zeroblob(16)"]),
+        "UUID" if dice.chance(20) => {
+            dice.pick(&["x'00112233445566778899aabbccddee11'", "zeroblob(16)"])
+        }
         "UUID" => return format!("'{}'", dice.pick(UUIDS)),
         _ => dice.pick(TEXTS),
     };
@@ -185,7 +282,10 @@ pub struct Mismatches {
 }
 
 impl Mismatches {
-    pub const NONE: Mismatches = Mismatches { percent: 0, numbers: false };
+    pub const NONE: Mismatches = Mismatches {
+        percent: 0,
+        numbers: false,
+    };
 
     /// A literal of some value, which most columns can't hold.
     pub fn odd(self, dice: &mut Dice) -> String {
@@ -200,7 +300,11 @@ impl Mismatches {
 
     /// The declared type of a column.
     pub fn declared(self, dice: &mut Dice) -> &'static str {
-        if self.numbers && dice.chance(80) { dice.pick::<&str>(NUMBERS) } else { dice.pick(DECLARED).0 }
+        if self.numbers && dice.chance(80) {
+            dice.pick::<&str>(NUMBERS)
+        } else {
+            dice.pick(DECLARED).0
+        }
     }
 }
 
@@ -211,10 +315,23 @@ pub fn key(dice: &mut Dice, mirror: &str) -> String {
         "BIGINT" => return dice.below(25).to_string(),
         "DOUBLE" => dice.pick(&["0.5", "-1.25", "0.1", "7", "0", "1e300"]),
         "VARCHAR" if dice.chance(70) => return format!("'k{}'", dice.below(20)),
-        "VARCHAR" => dice.pick(&["'K1'", "'K2'", "''", "'ä'", "'it''s'", "'a' || char(0) || 'b'", "'k1 '"]),
+        "VARCHAR" => dice.pick(&[
+            "'K1'",
+            "'K2'",
+            "''",
+            "'ä'",
+            "'it''s'",
+            "'a' || char(0) || 'b'",
+            "'k1 '",
+        ]),
         "BLOB" => dice.pick(&["x''", "x'00'", "x'00ff27225c'", "x'6b31'", "zeroblob(30)"]),
         "DATE" => dice.pick(&["'2024-02-29'", "'1969-07-20'", "'9999-12-31'", "-86400"]),
-        "TIMESTAMP" => dice.pick(&["'2024-02-29'", "'2024-02-29 12:30'", "'1969-12-31 23:59:59.5'", "'9999-12-31'"]),
+        "TIMESTAMP" => dice.pick(&[
+            "'2024-02-29'",
+            "'2024-02-29 12:30'",
+            "'1969-12-31 23:59:59.5'",
+            "'9999-12-31'",
+        ]),
         "UUID" => return format!("'{}'", dice.pick(UUIDS)),
         _ => return fitting(dice, mirror),
     };
@@ -274,7 +391,9 @@ impl Cell {
         match self {
             Cell::Null => b"NULL".to_vec(),
             Cell::Integer(number) => number.to_string().into_bytes(),
-            Cell::Real(number) if number.is_infinite() => if *number > 0.0 { "Inf" } else { "-Inf" }.into(),
+            Cell::Real(number) if number.is_infinite() => {
+                if *number > 0.0 { "Inf" } else { "-Inf" }.into()
+            }
             Cell::Real(number) => format!("{number:?}").into_bytes(),
             Cell::Text(text) if std::str::from_utf8(text).is_ok() => text.clone(),
             Cell::Text(bytes) | Cell::Blob(bytes) => {
@@ -295,14 +414,21 @@ impl Cell {
             Cell::Text(bytes) => std::str::from_utf8(bytes).ok(),
             _ => None,
         };
-        let moment = || MOMENTS.iter().chain([&TRUNCATED]).find(|moment| Some(moment.0) == text);
+        let moment = || {
+            MOMENTS
+                .iter()
+                .chain([&TRUNCATED])
+                .find(|moment| Some(moment.0) == text)
+        };
         let numbered = |number: f64| NUMBERED.iter().find(|numbered| numbered.0 == number);
         let shown = match (mirror, self) {
             ("VARCHAR", _) => return Some(self.as_text()),
             ("BLOB", Cell::Blob(bytes)) => return Some(bytes.clone()),
             ("BIGINT", Cell::Integer(number)) => number.to_string(),
             ("DOUBLE", Cell::Real(number)) => format!("{number:?}"),
-            ("DOUBLE", Cell::Integer(number)) if number.unsigned_abs() <= 1 << 53 => format!("{:?}", *number as f64),
+            ("DOUBLE", Cell::Integer(number)) if number.unsigned_abs() <= 1 << 53 => {
+                format!("{:?}", *number as f64)
+            }
             ("HUGEINT", Cell::Integer(_) | Cell::Real(_)) => self.decimal("DECIMAL(38,0)")?,
             ("BOOLEAN", Cell::Integer(0)) => "false".to_string(),
             ("BOOLEAN", Cell::Integer(1)) => "true".to_string(),
@@ -316,12 +442,23 @@ impl Cell {
             ("JSON", Cell::Text(_)) => text.filter(|text| JSON.contains(text))?.to_string(),
             ("JSON", Cell::Integer(number)) => number.to_string(),
             ("JSON", Cell::Real(number)) if number.is_finite() => format!("{number:?}"),
-            ("UUID", Cell::Text(_)) => text.map(str::to_lowercase).filter(|text| UUIDS.contains(&text.as_str()))?,
+            ("UUID", Cell::Text(_)) => text
+                .map(str::to_lowercase)
+                .filter(|text| UUIDS.contains(&text.as_str()))?,
             ("UUID", Cell::Blob(bytes)) if bytes.len() == 16 => {
                 let hex: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
-                format!("{}-{}-{}-{}-{}", &hex[..8], &hex[8..12], &hex[12..16], &hex[16..20], &hex[20..])
+                format!(
+                    "{}-{}-{}-{}-{}",
+                    &hex[..8],
+                    &hex[8..12],
+                    &hex[12..16],
+                    &hex[16..20],
+                    &hex[20..]
+                )
             }
-            (decimal, Cell::Integer(_) | Cell::Real(_)) if decimal.starts_with("DECIMAL") => self.decimal(decimal)?,
+            (decimal, Cell::Integer(_) | Cell::Real(_)) if decimal.starts_with("DECIMAL") => {
+                self.decimal(decimal)?
+            }
             _ => return None,
         };
         Some(shown.into_bytes())
@@ -330,35 +467,58 @@ impl Cell {
     /// What a DECIMAL column shows of a number that it can't hold, if its values are rounded: half
     /// away from zero.
     pub fn rounded(&self, mirror: &str) -> Option<Vec<u8>> {
-        let (_, scale) = mirror.strip_prefix("DECIMAL(")?.strip_suffix(')')?.split_once(',')?;
-        let Cell::Real(number) = self else { return None };
+        let (_, scale) = mirror
+            .strip_prefix("DECIMAL(")?
+            .strip_suffix(')')?
+            .split_once(',')?;
+        let Cell::Real(number) = self else {
+            return None;
+        };
         let text = shown_decimal(*number);
         let (whole, fraction) = text.split_once('.')?;
         let (kept, rest) = fraction.split_at_checked(scale.parse().ok()?)?;
-        let units = format!("{whole}{kept}").trim_start_matches('-').parse::<i128>().ok()?;
+        let units = format!("{whole}{kept}")
+            .trim_start_matches('-')
+            .parse::<i128>()
+            .ok()?;
         let units = units + i128::from(rest.as_bytes().first()? >= &b'5');
         let digits = format!("{:0>1$}", units, kept.len() + 1);
         let (whole, kept) = digits.split_at(digits.len() - kept.len());
         let sign = if text.starts_with('-') { "-" } else { "" };
-        Cell::Real(format!("{sign}{whole}.{kept}0").parse().ok()?).decimal(mirror).map(String::into_bytes)
+        Cell::Real(format!("{sign}{whole}.{kept}0").parse().ok()?)
+            .decimal(mirror)
+            .map(String::into_bytes)
     }
 
     /// A number as DECIMAL(p,s), if that has all the digits that SQLite shows.
     fn decimal(&self, mirror: &str) -> Option<String> {
-        let (width, scale) = mirror.strip_prefix("DECIMAL(")?.strip_suffix(')')?.split_once(',')?;
+        let (width, scale) = mirror
+            .strip_prefix("DECIMAL(")?
+            .strip_suffix(')')?
+            .split_once(',')?;
         let (width, scale): (usize, usize) = (width.parse().ok()?, scale.parse().ok()?);
         let text = match self {
             Cell::Integer(number) => number.to_string(),
             Cell::Real(number) if number.is_finite() => shown_decimal(*number),
             _ => return None,
         };
-        let (sign, digits) = text.strip_prefix('-').map_or(("", text.as_str()), |digits| ("-", digits));
+        let (sign, digits) = text
+            .strip_prefix('-')
+            .map_or(("", text.as_str()), |digits| ("-", digits));
         let (whole, fraction) = digits.split_once('.').unwrap_or((digits, ""));
         if fraction.len() > scale || whole.trim_start_matches('0').len() > width - scale {
             return None;
         }
         let point = if scale > 0 { "." } else { "" };
-        let sign = if whole.bytes().chain(fraction.bytes()).all(|digit| digit == b'0') { "" } else { sign };
+        let sign = if whole
+            .bytes()
+            .chain(fraction.bytes())
+            .all(|digit| digit == b'0')
+        {
+            ""
+        } else {
+            sign
+        };
         Some(format!("{sign}{whole}{point}{fraction:0<scale$}"))
     }
 }

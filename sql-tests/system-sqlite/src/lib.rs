@@ -12,11 +12,17 @@ use std::sync::Once;
 use rusqlite::{Connection, ffi};
 
 /// The entry point of an extension.
-pub type EntryPoint =
-    unsafe extern "C" fn(*mut ffi::sqlite3, *mut *mut c_char, *mut ffi::sqlite3_api_routines) -> c_int;
+pub type EntryPoint = unsafe extern "C" fn(
+    *mut ffi::sqlite3,
+    *mut *mut c_char,
+    *mut ffi::sqlite3_api_routines,
+) -> c_int;
 
 // The name without a version exists only if the development package is installed.
-#[cfg_attr(target_os = "linux", link(name = "libsqlite3.so.0", kind = "dylib", modifiers = "+verbatim"))]
+#[cfg_attr(
+    target_os = "linux",
+    link(name = "libsqlite3.so.0", kind = "dylib", modifiers = "+verbatim")
+)]
 #[cfg_attr(target_os = "macos", link(name = "sqlite3"))]
 unsafe extern "C" {
     fn sqlite3_auto_extension(entry_point: EntryPoint) -> c_int;

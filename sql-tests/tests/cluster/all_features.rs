@@ -11,7 +11,8 @@ use maniac_sql_tests::{Expect, Kind, Session, Tools};
 
 const KEY: &str = "&keyfile=key";
 const SETTINGS: &str = "PRAGMA busy_timeout = 20000; PRAGMA maniac_read = 'linearizable'";
-const SCHEMA: &str = "CREATE TABLE t(k INTEGER PRIMARY KEY, x); CREATE TABLE steps(n INTEGER PRIMARY KEY)";
+const SCHEMA: &str =
+    "CREATE TABLE t(k INTEGER PRIMARY KEY, x); CREATE TABLE steps(n INTEGER PRIMARY KEY)";
 const DIGEST: &str = "SELECT hex(sha3_query('SELECT name, sql FROM sqlite_schema ORDER BY name; \
                       SELECT * FROM t ORDER BY k; SELECT * FROM steps ORDER BY n')); PRAGMA integrity_check";
 
@@ -34,11 +35,17 @@ fn change(dice: &mut Dice, step: u64) -> String {
 fn retry(bucket: &Bucket, node: &Node, branch: &str, sql: &str) {
     let mut pause = pauses(sql);
     while let Err(error) = bucket
-        .open(&format!("{}.maniac", node.id), &format!("{KEY}&branch={branch}"))
+        .open(
+            &format!("{}.maniac", node.id),
+            &format!("{KEY}&branch={branch}"),
+        )
         .run(&format!("{SETTINGS}; {sql}"))
     {
         println!("  {error}");
-        if ["UNIQUE constraint failed: steps", "already"].iter().any(|done| error.to_string().contains(done)) {
+        if ["UNIQUE constraint failed: steps", "already"]
+            .iter()
+            .any(|done| error.to_string().contains(done))
+        {
             return;
         }
         pause();
@@ -58,26 +65,49 @@ fn every_copy_has_every_branch_and_tag() {
     let (mut dice, bucket) = (Dice::new("all_features", 1), Bucket::new("all-features"));
     let home = bucket.home();
     std::fs::write(home.join("key"), "5a".repeat(32)).unwrap();
-    let mut nodes: Vec<Node> = (1..=3).map(|id| Node::with(&Tools::find(), home, id, KEY)).collect();
+    let mut nodes: Vec<Node> = (1..=3)
+        .map(|id| Node::with(&Tools::find(), home, id, KEY))
+        .collect();
     nodes[0].text(&format!("{SCHEMA}; SELECT maniac_retain(3)"));
     unite(&mut nodes, "");
     nodes[0].text(&bucket.connect());
     let mut expected = Expected::from([("&branch=main".into(), model(home, "main", SCHEMA))]);
     let (mut branches, mut copies) = (vec!["main".to_string()], Vec::new());
     for step in 0..number("MANIAC_STEPS", 20) {
-        let (index, branch, action) = (dice.below(3) as usize, dice.pick(&branches).clone(), dice.below(12));
-        println!("step {step}: action {action} on node {} and branch {branch}", index + 1);
-        let (run, selector) = (|sql: &str| retry(&bucket, &nodes[index], &branch, sql), format!("&branch={branch}"));
+        let (index, branch, action) = (
+            dice.below(3) as usize,
+            dice.pick(&branches).clone(),
+            dice.below(12),
+        );
+        println!(
+            "step {step}: action {action} on node {} and branch {branch}",
+            index + 1
+        );
+        let (run, selector) = (
+            |sql: &str| retry(&bucket, &nodes[index], &branch, sql),
+            format!("&branch={branch}"),
+        );
         match action {
             0 => {
-                run(&format!("SELECT count(*) FROM t; SELECT maniac_branch_create('b{step}')"));
-                std::fs::copy(home.join(format!("{branch}.db")), home.join(format!("b{step}.db"))).unwrap();
+                run(&format!(
+                    "SELECT count(*) FROM t; SELECT maniac_branch_create('b{step}')"
+                ));
+                std::fs::copy(
+                    home.join(format!("{branch}.db")),
+                    home.join(format!("b{step}.db")),
+                )
+                .unwrap();
                 expected.insert(format!("&branch=b{step}"), expected[&selector].clone());
                 branches.push(format!("b{step}"));
             }
             1 => {
-                run(&format!("SELECT count(*) FROM t; SELECT maniac_tag('t{step}')"));
-                expected.insert(format!("{selector}&at=t{step}"), expected[&selector].clone());
+                run(&format!(
+                    "SELECT count(*) FROM t; SELECT maniac_tag('t{step}')"
+                ));
+                expected.insert(
+                    format!("{selector}&at=t{step}"),
+                    expected[&selector].clone(),
+                );
             }
             2 | 3 => run("SELECT maniac_gc()"),
             4 => {
@@ -104,15 +134,30 @@ fn every_copy_has_every_branch_and_tag() {
         }
     }
     for node in &nodes {
-        retry(&bucket, node, "main", "SELECT count(*) FROM t; SELECT maniac_wait_remote(NULL, '1 minute')");
+        retry(
+            &bucket,
+            node,
+            "main",
+            "SELECT count(*) FROM t; SELECT maniac_wait_remote(NULL, '1 minute')",
+        );
         copies.push((format!("{}.maniac", node.id), expected.clone()));
     }
     bucket.restore("restored", KEY);
     copies.push(("restored".into(), expected));
     for (store, expected) in copies {
-        assert_eq!(bucket.open(&store, KEY).text("SELECT * FROM maniac_fsck"), "", "{store}");
+        assert_eq!(
+            bucket.open(&store, KEY).text("SELECT * FROM maniac_fsck"),
+            "",
+            "{store}"
+        );
         for (selector, digest) in expected {
-            assert_eq!(bucket.open(&store, &format!("{KEY}{selector}")).text(DIGEST), digest, "{store}{selector}");
+            assert_eq!(
+                bucket
+                    .open(&store, &format!("{KEY}{selector}"))
+                    .text(DIGEST),
+                digest,
+                "{store}{selector}"
+            );
         }
     }
 }

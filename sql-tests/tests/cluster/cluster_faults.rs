@@ -37,18 +37,27 @@ const PATHS: [&str; 19] = [
 fn request(address: &str, path: &str, protocol: u32, headers: &[String]) -> Command {
     let mut curl = Command::new("curl");
     curl.args(["-s", "--http2-prior-knowledge", "-X", "POST"]);
-    let always = ["content-type: application/grpc", "te: trailers", &format!("maniac-protocol: {protocol}")];
+    let always = [
+        "content-type: application/grpc",
+        "te: trailers",
+        &format!("maniac-protocol: {protocol}"),
+    ];
     for header in always.into_iter().chain(headers.iter().map(String::as_str)) {
         curl.args(["-H", header]);
     }
-    curl.arg(format!("http://{address}/maniac.Node/{path}")).stdin(Stdio::piped()).stdout(Stdio::piped());
+    curl.arg(format!("http://{address}/maniac.Node/{path}"))
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped());
     curl
 }
 
 /// Sends any message, and gives what is answered within so many seconds.
 fn ask(address: &str, path: &str, headers: &[String], message: &[u8], seconds: &str) -> Vec<u8> {
     let mut curl = request(address, path, 6, headers);
-    let mut curl = curl.args(["--max-time", seconds, "--data-binary", "@-"]).spawn().expect("curl");
+    let mut curl = curl
+        .args(["--max-time", seconds, "--data-binary", "@-"])
+        .spawn()
+        .expect("curl");
     // A node may have closed the connection before it has everything.
     let _ = curl.stdin.take().expect("a pipe").write_all(message);
     curl.wait_with_output().expect("curl").stdout
@@ -65,31 +74,62 @@ fn invalid_requests_do_no_harm() {
     let mut dice = Dice::new("invalid_requests_do_no_harm", 20_261_222);
     let [mut node, mut other] = [1, 2].map(|id| Node::new(&tools, directory.path(), id));
     for node in [&mut node, &mut other] {
-        node.session.run("CREATE TABLE t(k INTEGER PRIMARY KEY, x)").unwrap();
+        node.session
+            .run("CREATE TABLE t(k INTEGER PRIMARY KEY, x)")
+            .unwrap();
         node.start(None);
     }
-    let mut random = |most: u64| (0..dice.below(most)).map(|_| dice.below(256) as u8).collect::<Vec<u8>>();
+    let mut random = |most: u64| {
+        (0..dice.below(most))
+            .map(|_| dice.below(256) as u8)
+            .collect::<Vec<u8>>()
+    };
     for _ in 0..20 {
         let mut stream = TcpStream::connect(&node.address).unwrap();
         // It may hang up at any time.
         let _ = stream.write_all(&random(5_000));
     }
     let known = ask(&node.address, "Identify", &[], &framed(&[]), "60");
-    let store: String = known[7..23].iter().map(|byte| format!("{byte:02x}")).collect();
-    let headers = [format!("maniac-store: {store}"), "maniac-node: 1".to_owned()];
+    let store: String = known[7..23]
+        .iter()
+        .map(|byte| format!("{byte:02x}"))
+        .collect();
+    let headers = [
+        format!("maniac-store: {store}"),
+        "maniac-node: 1".to_owned(),
+    ];
     // The reason is in the answer's headers. curl drops an answer that comes while it still sends,
     // so it sends no message.
-    let refusal = request(&node.address, "Nodes", 999, &headers).arg("--include").output().expect("curl").stdout;
+    let refusal = request(&node.address, "Nodes", 999, &headers)
+        .arg("--include")
+        .output()
+        .expect("curl")
+        .stdout;
     let refusal = String::from_utf8_lossy(&refusal);
-    assert!(refusal.contains("grpc-message") && refusal.contains("protocol"), "{refusal}");
+    assert!(
+        refusal.contains("grpc-message") && refusal.contains("protocol"),
+        "{refusal}"
+    );
     for path in PATHS {
         for _ in 0..5 {
             ask(&node.address, path, &headers, &framed(&random(200)), "1");
         }
         ask(&node.address, path, &headers, &random(200), "1");
         // It says that it has 4 GB.
-        ask(&node.address, path, &headers, &[&[0, 255, 255, 255, 255], &random(200)[..]].concat(), "1");
-        ask(&node.address, path, &headers[1..], &framed(&random(200)), "1");
+        ask(
+            &node.address,
+            path,
+            &headers,
+            &[&[0, 255, 255, 255, 255], &random(200)[..]].concat(),
+            "1",
+        );
+        ask(
+            &node.address,
+            path,
+            &headers[1..],
+            &framed(&random(200)),
+            "1",
+        );
     }
     // A leader with the maximum term would prevent all later elections.
     let last_term = [&[10, 15, 8][..], &[255; 9], &[1, 16, 2, 24, 1]].concat();
@@ -115,7 +155,9 @@ fn invalid_requests_do_no_harm() {
 fn a_spare_follower_replaces_a_frozen_one() {
     let directory = tempfile::tempdir().unwrap();
     let mut nodes = cluster_of(3, directory.path(), "SELECT 1", STEADY);
-    let (mut keys, [leader, followers @ ..]) = (BTreeSet::new(), &mut nodes[..]) else { unreachable!() };
+    let (mut keys, [leader, followers @ ..]) = (BTreeSet::new(), &mut nodes[..]) else {
+        unreachable!()
+    };
     under_load(leader, &mut keys, || {
         for (stopped, other) in [(0, 1), (1, 0), (0, 1)] {
             followers[stopped].signal("STOP");
@@ -130,13 +172,18 @@ fn a_spare_follower_replaces_a_frozen_one() {
 
 #[test]
 fn a_large_transaction_commits_from_any_node() {
-    let (directory, megabytes) = (tempfile::tempdir().unwrap(), maniac_sql_tests::dice::number("MANIAC_MEGABYTES", 80));
+    let (directory, megabytes) = (
+        tempfile::tempdir().unwrap(),
+        maniac_sql_tests::dice::number("MANIAC_MEGABYTES", 80),
+    );
     let mut nodes = cluster_of(3, directory.path(), "CREATE TABLE large(x)", "");
     for node in &mut nodes[..2] {
         node.text(&format!("PRAGMA busy_timeout = 200000; INSERT INTO large SELECT randomblob(1000000) FROM generate_series(1, {megabytes})"));
     }
     for node in &mut nodes {
-        node.comes_to(&format!("SELECT sum(length(x)) / 2000000 = {megabytes} FROM large"));
+        node.comes_to(&format!(
+            "SELECT sum(length(x)) / 2000000 = {megabytes} FROM large"
+        ));
     }
 }
 
@@ -153,17 +200,34 @@ fn a_node_continues_when_its_disk_has_room_again_in_a_namespace() {
     );
     std::fs::write(&program, script).unwrap();
     std::fs::set_permissions(&program, std::fs::Permissions::from_mode(0o755)).unwrap();
-    let small = Tools { sqlite3: program, ..tools.clone() };
+    let small = Tools {
+        sqlite3: program,
+        ..tools.clone()
+    };
 
-    let mut nodes = [(1, &tools), (2, &tools), (3, &small)].map(|(id, tools)| Node::new(tools, directory, id));
-    nodes[0].session.run("CREATE TABLE t(k INTEGER PRIMARY KEY, x)").unwrap();
+    let mut nodes =
+        [(1, &tools), (2, &tools), (3, &small)].map(|(id, tools)| Node::new(tools, directory, id));
+    nodes[0]
+        .session
+        .run("CREATE TABLE t(k INTEGER PRIMARY KEY, x)")
+        .unwrap();
     unite(&mut nodes, "");
     nodes[2].insert(0);
-    nodes[2].session.run(".shell head -c 30000000 /dev/zero 2>/dev/null >filler || true").unwrap();
+    nodes[2]
+        .session
+        .run(".shell head -c 30000000 /dev/zero 2>/dev/null >filler || true")
+        .unwrap();
     for key in 1..=30 {
-        nodes[0].session.run(&format!("INSERT INTO t VALUES ({key}, hex(randomblob(100000)))")).unwrap();
+        nodes[0]
+            .session
+            .run(&format!(
+                "INSERT INTO t VALUES ({key}, hex(randomblob(100000)))"
+            ))
+            .unwrap();
     }
-    let heads = nodes.each_mut().map(|node| number(&mut node.session, "SELECT maniac_head()").unwrap());
+    let heads = nodes
+        .each_mut()
+        .map(|node| number(&mut node.session, "SELECT maniac_head()").unwrap());
     assert!(heads[2] < heads[0], "the disk was not full: {heads:?}");
     nodes[2].session.run(".shell rm filler").unwrap();
     let mut keys: BTreeSet<usize> = (0..=30).collect();
@@ -177,12 +241,23 @@ fn a_node_continues_when_its_disk_has_room_again_in_a_namespace() {
 fn a_store_without_a_cluster_has_no_thread_and_no_socket() {
     let directory = tempfile::tempdir().unwrap();
     let mut node = Node::new(&Tools::find(), directory.path(), 1);
-    node.session.run("CREATE TABLE t(k INTEGER PRIMARY KEY, x); INSERT INTO t VALUES (1, 1)").unwrap();
+    node.session
+        .run("CREATE TABLE t(k INTEGER PRIMARY KEY, x); INSERT INTO t VALUES (1, 1)")
+        .unwrap();
     let process = node.session.process_id().unwrap();
     let counts = || {
-        let list = |folder: &str| std::fs::read_dir(format!("/proc/{process}/{folder}")).unwrap().flatten();
+        let list = |folder: &str| {
+            std::fs::read_dir(format!("/proc/{process}/{folder}"))
+                .unwrap()
+                .flatten()
+        };
         let files = list("fd").filter_map(|file| std::fs::read_link(file.path()).ok());
-        (list("task").count(), files.filter(|file| file.to_string_lossy().starts_with("socket:")).count())
+        (
+            list("task").count(),
+            files
+                .filter(|file| file.to_string_lossy().starts_with("socket:"))
+                .count(),
+        )
     };
     assert_eq!(counts(), (1, 0));
     node.start(None);

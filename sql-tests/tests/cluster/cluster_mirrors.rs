@@ -4,7 +4,9 @@
 use std::collections::BTreeSet;
 use std::thread::sleep;
 
-use maniac_sql_tests::cluster::{Node, PAUSE, agree, certificates, leader, log_start, number, pauses, unite};
+use maniac_sql_tests::cluster::{
+    Node, PAUSE, agree, certificates, leader, log_start, number, pauses, unite,
+};
 use maniac_sql_tests::{Expect, Kind, Session, Tools, Value, compare};
 use rustix::process::{Pid, Signal, kill_process};
 
@@ -24,17 +26,29 @@ fn nodes(tools: &Tools, directory: &std::path::Path) -> (Vec<Node>, String) {
 fn mirror(tools: &Tools, directory: &std::path::Path, file: &str, location: &str) -> Session {
     let mut duckdb = Session::new(Kind::Duckdb, tools, directory);
     duckdb.open(file).unwrap();
-    duckdb.run(&format!("CALL maniac_attach('{location}', schema := 'shop', mode := 'streaming')")).unwrap();
+    duckdb
+        .run(&format!(
+            "CALL maniac_attach('{location}', schema := 'shop', mode := 'streaming')"
+        ))
+        .unwrap();
     duckdb
 }
 
 /// Compares a mirror with a node, and looks whether it came to this by the stream alone.
 fn equal(node: &mut Node, duckdb: &mut Session) {
-    node.session.run("PRAGMA maniac_read = 'linearizable'").unwrap();
+    node.session
+        .run("PRAGMA maniac_read = 'linearizable'")
+        .unwrap();
     duckdb.run("CALL maniac_wait('shop')").unwrap();
     assert_eq!(compare::all(&mut node.session, duckdb, "shop").unwrap(), 2);
-    let status = duckdb.run("SELECT repaired_tables, errors, last_error FROM maniac_status()").unwrap();
-    assert_eq!(status[0][..2], [Value::Integer("0".into()), Value::Integer("0".into())], "{status:?}");
+    let status = duckdb
+        .run("SELECT repaired_tables, errors, last_error FROM maniac_status()")
+        .unwrap();
+    assert_eq!(
+        status[0][..2],
+        [Value::Integer("0".into()), Value::Integer("0".into())],
+        "{status:?}"
+    );
 }
 
 #[test]
@@ -48,7 +62,10 @@ fn a_mirror_has_every_commit_once_whichever_process_is_killed() {
     for key in 1..=60 {
         nodes[key % 3].insert(key);
         duckdb.run("CALL maniac_wait('shop')").unwrap();
-        assert_eq!(number(&mut duckdb, "SELECT count(*) FROM shop.t").unwrap(), key as i64 + 1);
+        assert_eq!(
+            number(&mut duckdb, "SELECT count(*) FROM shop.t").unwrap(),
+            key as i64 + 1
+        );
     }
     equal(&mut nodes[1], &mut duckdb);
     let mut other = mirror(&tools, directory, "two.db", &location);
@@ -86,7 +103,10 @@ fn a_mirror_leaves_a_node_that_was_taken_out() {
     let (mut nodes, _) = nodes(&tools, directory);
     let gone = (leader(&mut nodes) + 1) % 3;
     let stays = (gone + 1) % 3;
-    let location = format!("maniac://{},{}/main?cache_dir=copies", nodes[gone].address, nodes[stays].address);
+    let location = format!(
+        "maniac://{},{}/main?cache_dir=copies",
+        nodes[gone].address, nodes[stays].address
+    );
     let mut duckdb = mirror(&tools, directory, "one.db", &location);
     nodes[(gone + 2) % 3].text(&format!("SELECT maniac_cluster_remove({})", gone + 1));
     for key in 0..2 {
@@ -99,8 +119,14 @@ fn a_mirror_leaves_a_node_that_was_taken_out() {
 
 /// Memory of a node's process that is in no file, in bytes.
 fn memory(node: &Node) -> u64 {
-    let status = std::fs::read_to_string(format!("/proc/{}/status", node.session.process_id().unwrap())).unwrap();
-    let kilobytes = status.lines().find_map(|line| line.strip_prefix("RssAnon:")?.trim().strip_suffix(" kB"));
+    let status = std::fs::read_to_string(format!(
+        "/proc/{}/status",
+        node.session.process_id().unwrap()
+    ))
+    .unwrap();
+    let kilobytes = status
+        .lines()
+        .find_map(|line| line.strip_prefix("RssAnon:")?.trim().strip_suffix(" kB"));
     kilobytes.unwrap().parse::<u64>().unwrap() << 10
 }
 
@@ -112,10 +138,17 @@ fn a_mirror_that_is_frozen_costs_no_memory_and_continues_when_its_log_is_gone() 
     node.text(
         "CREATE TABLE t(k INTEGER PRIMARY KEY, x BLOB); CREATE TABLE notes(n INTEGER); INSERT INTO t VALUES (0, NULL)",
     );
-    node.try_start(None, r#", "timeout": "60 seconds""#).unwrap();
-    let mut duckdb = mirror(&tools, directory, "one.db", &format!("maniac://{}/main?cache_dir=copies", node.address));
+    node.try_start(None, r#", "timeout": "60 seconds""#)
+        .unwrap();
+    let mut duckdb = mirror(
+        &tools,
+        directory,
+        "one.db",
+        &format!("maniac://{}/main?cache_dir=copies", node.address),
+    );
     let process = Pid::from_raw(duckdb.process_id().unwrap() as i32).unwrap();
-    let write = |node: &mut Node, times| node.text(&"UPDATE t SET x = randomblob(300000);".repeat(times));
+    let write =
+        |node: &mut Node, times| node.text(&"UPDATE t SET x = randomblob(300000);".repeat(times));
 
     write(&mut node, 10);
     kill_process(process, Signal::STOP).unwrap();
@@ -135,7 +168,12 @@ fn a_mirror_that_is_frozen_costs_no_memory_and_continues_when_its_log_is_gone() 
         pause();
     }
     node.text("INSERT INTO notes VALUES (2)");
-    let mut duckdb = mirror(&tools, directory, "one.db", &format!("maniac://{}/main?cache_dir=copies", node.address));
+    let mut duckdb = mirror(
+        &tools,
+        directory,
+        "one.db",
+        &format!("maniac://{}/main?cache_dir=copies", node.address),
+    );
     equal(&mut node, &mut duckdb);
 }
 
@@ -145,28 +183,50 @@ fn invalid_replica_requests_are_reported() {
     let (directory, tools) = (directory.path(), Tools::find());
     let mut duckdb = Session::new(Kind::Duckdb, &tools, directory);
     let mut refused = |location: &str, schema: &str, reason: &str| {
-        let error = duckdb.run(&format!("CALL maniac_attach('{location}'{schema})")).unwrap_err().to_string();
+        let error = duckdb
+            .run(&format!("CALL maniac_attach('{location}'{schema})"))
+            .unwrap_err()
+            .to_string();
         assert!(error.contains(reason), "{error}");
     };
     let schema = ", schema := 'shop'";
-    refused("maniac://127.0.0.1:1/main?cache_dir=copies", schema, "no node of the cluster answers at 127.0.0.1:1");
+    refused(
+        "maniac://127.0.0.1:1/main?cache_dir=copies",
+        schema,
+        "no node of the cluster answers at 127.0.0.1:1",
+    );
     refused("maniac://127.0.0.1/main", schema, "has no port");
 
     let mut node = Node::new(&tools, directory, 1);
-    node.session.run("CREATE TABLE t(k INTEGER PRIMARY KEY, x)").unwrap();
+    node.session
+        .run("CREATE TABLE t(k INTEGER PRIMARY KEY, x)")
+        .unwrap();
     node.start(None);
     node.insert(1);
     let location = format!("maniac://{}/main?cache_dir=copies", node.address);
     refused(&location, "", "gives no name for the mirror");
     refused(&location.replace("main", "dev"), schema, "no branch");
     let mut reader = mirror(&tools, directory, "one.db", &location);
-    assert_eq!(number(&mut reader, "SELECT count(*) FROM shop.t").unwrap(), 1);
-    let error = reader.run(&format!("FROM maniac_fsck('{location}')")).unwrap_err().to_string();
+    assert_eq!(
+        number(&mut reader, "SELECT count(*) FROM shop.t").unwrap(),
+        1
+    );
+    let error = reader
+        .run(&format!("FROM maniac_fsck('{location}')"))
+        .unwrap_err()
+        .to_string();
     assert!(error.contains("run it on a node's machine"), "{error}");
     // A read replica rejects writes.
-    let copy = std::fs::read_dir(directory.join("copies")).unwrap().next().unwrap().unwrap().path();
+    let copy = std::fs::read_dir(directory.join("copies"))
+        .unwrap()
+        .next()
+        .unwrap()
+        .unwrap()
+        .path();
     let mut sqlite = Session::new(Kind::Sqlite, &tools, directory);
-    sqlite.open(&format!("file:{}?vfs=maniac", copy.display())).unwrap();
+    sqlite
+        .open(&format!("file:{}?vfs=maniac", copy.display()))
+        .unwrap();
     while number(&mut sqlite, "SELECT count(*) FROM t").unwrap() < 1 {
         sleep(PAUSE);
     }
@@ -182,29 +242,45 @@ fn smoke_an_encrypted_cluster_is_followed_with_its_key() {
     }
     let mut nodes: Vec<Node> = (1..=3).map(|id| Node::new(&tools, directory, id)).collect();
     for node in &mut nodes {
-        node.session.open(&format!("file:safe{}.maniac?vfs=maniac&keyfile=right.key", node.id)).unwrap();
+        node.session
+            .open(&format!(
+                "file:safe{}.maniac?vfs=maniac&keyfile=right.key",
+                node.id
+            ))
+            .unwrap();
     }
-    let tables =
-        "CREATE TABLE t(k INTEGER PRIMARY KEY, x); CREATE TABLE notes(x); INSERT INTO notes VALUES ('secret 1')";
+    let tables = "CREATE TABLE t(k INTEGER PRIMARY KEY, x); CREATE TABLE notes(x); INSERT INTO notes VALUES ('secret 1')";
     nodes[0].session.run(tables).unwrap();
     unite(&mut nodes, "");
-    let location = format!("maniac://{},{}/main?cache_dir=copies", nodes[0].address, nodes[1].address);
+    let location = format!(
+        "maniac://{},{}/main?cache_dir=copies",
+        nodes[0].address, nodes[1].address
+    );
     let attach = |duckdb: &mut Session, key: &str| {
         duckdb
-            .run(&format!("CALL maniac_attach('{location}', schema := 'shop'{key})"))
+            .run(&format!(
+                "CALL maniac_attach('{location}', schema := 'shop'{key})"
+            ))
             .map_err(|error| error.to_string())
     };
     // Before there is a copy, and when there is one.
     for round in 2..4 {
         let mut duckdb = Session::new(Kind::Duckdb, &tools, directory);
-        for (key, reason) in
-            [("", "is encrypted with key"), (", keyfile := 'wrong.key'", "give the key that encrypts the store")]
-        {
+        for (key, reason) in [
+            ("", "is encrypted with key"),
+            (
+                ", keyfile := 'wrong.key'",
+                "give the key that encrypts the store",
+            ),
+        ] {
             let error = attach(&mut duckdb, key).unwrap_err();
             assert!(error.contains(reason), "{error}");
         }
         attach(&mut duckdb, ", keyfile := 'right.key'").unwrap();
-        nodes[2].session.run(&format!("INSERT INTO notes VALUES ('secret {round}')")).unwrap();
+        nodes[2]
+            .session
+            .run(&format!("INSERT INTO notes VALUES ('secret {round}')"))
+            .unwrap();
         if round == 2 {
             nodes[0].session.kill().unwrap();
         }
@@ -212,7 +288,10 @@ fn smoke_an_encrypted_cluster_is_followed_with_its_key() {
         equal(&mut nodes[2], &mut duckdb);
         duckdb.exit().unwrap();
     }
-    let grep = std::process::Command::new("grep").args(["-rl", "secret", "copies"]).current_dir(directory).output();
+    let grep = std::process::Command::new("grep")
+        .args(["-rl", "secret", "copies"])
+        .current_dir(directory)
+        .output();
     assert_eq!(grep.unwrap().status.code(), Some(1));
 }
 
@@ -222,19 +301,31 @@ fn only_mirrors_with_a_certificate_of_the_authority_get_anything() {
     let (directory, tools) = (directory.path(), Tools::find());
     certificates(directory);
     fn files<'a>(name: &'a str, authority: &'a str) -> [(&'static str, &'a str, &'static str); 3] {
-        [("tls_cert", name, "pem"), ("tls_key", name, "key"), ("tls_ca", authority, "pem")]
+        [
+            ("tls_cert", name, "pem"),
+            ("tls_key", name, "key"),
+            ("tls_ca", authority, "pem"),
+        ]
     }
     let start = |id: usize, name: &str| {
         let mut node = Node::new(&tools, directory, id);
-        node.session.run("CREATE TABLE t(k INTEGER PRIMARY KEY, x); CREATE TABLE notes(n INTEGER)").unwrap();
-        let settings = files(name, "ca").map(|(setting, name, kind)| format!(r#", "{setting}": "{name}.{kind}""#));
+        node.session
+            .run("CREATE TABLE t(k INTEGER PRIMARY KEY, x); CREATE TABLE notes(n INTEGER)")
+            .unwrap();
+        let settings = files(name, "ca")
+            .map(|(setting, name, kind)| format!(r#", "{setting}": "{name}.{kind}""#));
         node.try_start(None, &settings.concat()).unwrap();
         node.insert(1);
         node
     };
     let location = |node: &Node, name: &str, authority: &str| {
-        let settings = files(name, authority).map(|(setting, name, kind)| format!("&{setting}={name}.{kind}"));
-        format!("maniac://{}/main?cache_dir=copies{}", node.address, settings.concat())
+        let settings =
+            files(name, authority).map(|(setting, name, kind)| format!("&{setting}={name}.{kind}"));
+        format!(
+            "maniac://{}/main?cache_dir=copies{}",
+            node.address,
+            settings.concat()
+        )
     };
     let mut node = start(1, "by-ca");
     let mut duckdb = mirror(&tools, directory, "one.db", &location(&node, "by-ca", "ca"));
@@ -242,16 +333,30 @@ fn only_mirrors_with_a_certificate_of_the_authority_get_anything() {
 
     let refused = |location: &str, reason: &str| {
         let mut duckdb = Session::new(Kind::Duckdb, &tools, directory);
-        let error = duckdb.run(&format!("CALL maniac_attach('{location}', schema := 'shop')")).unwrap_err().to_string();
+        let error = duckdb
+            .run(&format!(
+                "CALL maniac_attach('{location}', schema := 'shop')"
+            ))
+            .unwrap_err()
+            .to_string();
         assert!(error.contains(reason), "{location}: {error}");
     };
-    refused(&format!("maniac://{}/main?cache_dir=copies", node.address), "or requires a client certificate");
+    refused(
+        &format!("maniac://{}/main?cache_dir=copies", node.address),
+        "or requires a client certificate",
+    );
     refused(&location(&node, "none", "ca"), "cannot read none.pem");
     for (name, authority) in [("by-other", "ca"), ("old", "ca"), ("by-ca", "other")] {
-        refused(&location(&node, name, authority), &format!("{name}.pem, which fails verification against"));
+        refused(
+            &location(&node, name, authority),
+            &format!("{name}.pem, which fails verification against"),
+        );
     }
     refused(&location(&node, "by-ca", "other"), "UnknownIssuer");
-    for (id, name, reason) in [(2, "far", "certificate not valid for name"), (3, "old", "xpired")] {
+    for (id, name, reason) in [
+        (2, "far", "certificate not valid for name"),
+        (3, "old", "xpired"),
+    ] {
         refused(&location(&start(id, name), "by-ca", "ca"), reason);
     }
 }
@@ -283,8 +388,16 @@ fn a_cluster_from_a_backup_is_not_taken_for_its_original() {
     (10..20).for_each(|key| original.insert(key));
     twin.insert(100);
     let mut duckdb = mirror(&tools, directory, "one.db", &location_of(&original));
-    duckdb.run(&format!("CALL maniac_attach('{}', schema := 'twin')", location_of(&twin))).unwrap();
-    assert_eq!(compare::all(&mut twin.session, &mut duckdb, "twin").unwrap(), 2);
+    duckdb
+        .run(&format!(
+            "CALL maniac_attach('{}', schema := 'twin')",
+            location_of(&twin)
+        ))
+        .unwrap();
+    assert_eq!(
+        compare::all(&mut twin.session, &mut duckdb, "twin").unwrap(),
+        2
+    );
     equal(&mut original, &mut duckdb);
 }
 
@@ -296,7 +409,14 @@ fn a_copy_gets_a_branch_of_a_version_from_before_its_beginning() {
     let mut duckdb = mirror(&tools, directory, "one.db", &location_of(&node));
     node.text("SELECT maniac_branch_create('old', 'main', maniac_head() - 2)");
     let old = location_of(&node).replace("/main", "/old");
-    assert_eq!(number(&mut duckdb, &format!("SELECT count(*) FROM maniac_scan('{old}', 't')")).unwrap(), 3);
+    assert_eq!(
+        number(
+            &mut duckdb,
+            &format!("SELECT count(*) FROM maniac_scan('{old}', 't')")
+        )
+        .unwrap(),
+        3
+    );
     node.insert(5);
     equal(&mut node, &mut duckdb);
 }
@@ -312,7 +432,10 @@ fn a_mirror_begins_before_the_first_table() {
     node.text(TABLES);
     node.insert(1);
     equal(&mut node, &mut duckdb);
-    let branches = format!("SELECT count(*) FROM maniac_branches('{}')", location_of(&node));
+    let branches = format!(
+        "SELECT count(*) FROM maniac_branches('{}')",
+        location_of(&node)
+    );
     assert_eq!(number(&mut duckdb, &branches).unwrap(), 2);
 }
 
@@ -330,7 +453,10 @@ fn a_wait_ends_while_the_writer_of_the_copy_is_frozen() {
     let waited = second.run("CALL maniac_wait('shop')");
     kill_process(process, Signal::CONT).unwrap();
     let error = waited.unwrap_err().to_string();
-    assert!(error.contains("the process that updates it makes no progress"), "{error}");
+    assert!(
+        error.contains("the process that updates it makes no progress"),
+        "{error}"
+    );
     equal(&mut node, &mut second);
 }
 
@@ -344,7 +470,10 @@ fn a_copy_continues_with_the_addresses_of_later_calls() {
     nodes[2].session.kill().unwrap();
     nodes[0].insert(1);
     equal(&mut nodes[0], &mut second);
-    let count = format!("SELECT count(*) FROM maniac_scan('{}', 't')", location_of(&nodes[0]));
+    let count = format!(
+        "SELECT count(*) FROM maniac_scan('{}', 't')",
+        location_of(&nodes[0])
+    );
     assert_eq!(number(&mut first, &count).unwrap(), 1);
     equal(&mut nodes[0], &mut first);
 }
@@ -359,7 +488,8 @@ fn a_mirror_that_is_cut_off_says_so_and_one_of_a_quiet_cluster_does_not() {
     quiet.start(None);
     let mut content = mirror(&tools, directory, "quiet.db", &location_of(&quiet));
     // One writes to the copy, and the other one only reads it.
-    let mut mirrors = ["one.db", "two.db"].map(|file| mirror(&tools, directory, file, &location_of(&node)));
+    let mut mirrors =
+        ["one.db", "two.db"].map(|file| mirror(&tools, directory, file, &location_of(&node)));
     let process = Pid::from_raw(node.session.process_id().unwrap() as i32).unwrap();
     kill_process(process, Signal::STOP).unwrap();
     for duckdb in &mut mirrors {
@@ -368,10 +498,15 @@ fn a_mirror_that_is_cut_off_says_so_and_one_of_a_quiet_cluster_does_not() {
         );
         assert_eq!(number(duckdb, "SELECT count(*) FROM shop.t").unwrap(), 5);
     }
-    let streams = "SELECT (state = 'Streaming' AND last_error IS NULL)::INTEGER FROM maniac_status()";
+    let streams =
+        "SELECT (state = 'Streaming' AND last_error IS NULL)::INTEGER FROM maniac_status()";
     assert_eq!(number(&mut content, streams).unwrap(), 1);
     kill_process(process, Signal::CONT).unwrap();
-    mirrors.iter_mut().for_each(|duckdb| duckdb.comes_to(streams));
+    mirrors
+        .iter_mut()
+        .for_each(|duckdb| duckdb.comes_to(streams));
     node.insert(5);
-    mirrors.iter_mut().for_each(|duckdb| equal(&mut node, duckdb));
+    mirrors
+        .iter_mut()
+        .for_each(|duckdb| equal(&mut node, duckdb));
 }

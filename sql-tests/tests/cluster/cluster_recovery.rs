@@ -9,7 +9,14 @@ use maniac_sql_tests::{Expect, Tools};
 const COUNT: &str = "SELECT count(*) FROM t";
 
 fn shell(directory: &Path, command: &str) {
-    assert!(Command::new("sh").args(["-ec", command]).current_dir(directory).status().unwrap().success());
+    assert!(
+        Command::new("sh")
+            .args(["-ec", command])
+            .current_dir(directory)
+            .status()
+            .unwrap()
+            .success()
+    );
 }
 
 #[test]
@@ -17,11 +24,19 @@ fn only_an_explicit_call_founds_a_cluster() {
     let directory = tempfile::tempdir().unwrap();
     let mut node = Node::new(&Tools::find(), directory.path(), 1);
     node.text("CREATE TABLE IF NOT EXISTS t(x)");
-    assert!(node.call("maniac_cluster_start", None, "").unwrap_err().contains("is not a node of a cluster"));
+    assert!(
+        node.call("maniac_cluster_start", None, "")
+            .unwrap_err()
+            .contains("is not a node of a cluster")
+    );
     assert!(!directory.path().join("1.maniac/RAFT").exists());
     node.call("maniac_cluster_create", None, "").unwrap();
     node.session.kill().unwrap();
-    assert!(node.call("maniac_cluster_create", None, "").unwrap_err().contains("is a node already"));
+    assert!(
+        node.call("maniac_cluster_create", None, "")
+            .unwrap_err()
+            .contains("is a node already")
+    );
     node.call("maniac_cluster_start", None, "").unwrap();
 }
 
@@ -33,12 +48,19 @@ fn a_copy_of_a_node_shows_every_commit_or_refuses() {
     (0..10).for_each(|key| nodes[0].insert(key));
     shell(directory, "cp 1.maniac/HEAD older");
     (10..20).for_each(|key| nodes[0].insert(key));
-    shell(directory, "for n in 5 6 7; do cp -r 1.maniac $n.maniac; done; rm 6.maniac/HEAD; cp older 7.maniac/HEAD");
+    shell(
+        directory,
+        "for n in 5 6 7; do cp -r 1.maniac $n.maniac; done; rm 6.maniac/HEAD; cp older 7.maniac/HEAD",
+    );
     assert_eq!(Node::new(&tools, directory, 5).text(COUNT), "20");
     for id in [6, 7] {
         let mut copy = Node::new(&tools, directory, id);
         copy.refuses(COUNT, "disk I/O error");
-        assert!(copy.last_error().contains("maniac_cluster_recover"), "{}", copy.last_error());
+        assert!(
+            copy.last_error().contains("maniac_cluster_recover"),
+            "{}",
+            copy.last_error()
+        );
         copy.session.exit().unwrap();
         copy.refuses(COUNT, "disk I/O error");
         copy.refuses("SELECT maniac_backup('backup')", "maniac_cluster_recover");
@@ -51,14 +73,22 @@ fn a_copy_of_a_node_shows_every_commit_or_refuses() {
 fn a_cluster_is_recovered_from_one_survivor_with_all_of_its_log() {
     let directory = tempfile::tempdir().unwrap();
     let directory = directory.path();
-    let mut nodes = cluster_of(2, directory, "SELECT 1", &format!(r#"{STEADY}, "timeout": "1 second""#));
+    let mut nodes = cluster_of(
+        2,
+        directory,
+        "SELECT 1",
+        &format!(r#"{STEADY}, "timeout": "1 second""#),
+    );
     (0..10).for_each(|key| nodes[0].insert(key));
     nodes[0].text("BEGIN IMMEDIATE; INSERT INTO t VALUES (10, 'in doubt')");
     nodes[1].session.kill().unwrap();
     let survivor = &mut nodes[0];
     survivor.refuses("COMMIT", "disk I/O error");
     survivor.refuses("SELECT maniac_backup('backup')", "maniac_cluster_recover");
-    survivor.refuses("SELECT maniac_cluster_recover('3.maniac')", "maniac_cluster_stop");
+    survivor.refuses(
+        "SELECT maniac_cluster_recover('3.maniac')",
+        "maniac_cluster_stop",
+    );
     survivor.text("SELECT maniac_cluster_stop()");
     survivor.refuses("SELECT maniac_backup('backup')", "maniac_cluster_recover");
     survivor.text("SELECT maniac_cluster_recover('3.maniac')");
@@ -79,11 +109,18 @@ fn an_older_copy_of_a_node_is_refused() {
     nodes[0].insert(1);
     nodes[1].session.kill().unwrap();
     shell(directory.path(), "mv 2.maniac newer; mv older 2.maniac");
-    let error = nodes[1].call("maniac_cluster_start", None, STEADY).unwrap_err();
+    let error = nodes[1]
+        .call("maniac_cluster_start", None, STEADY)
+        .unwrap_err();
     assert!(error.contains("is an older copy of node 2"), "{error}");
     // The leader's evidence is gone after its restart.
     nodes[0].session.kill().unwrap();
-    assert!(nodes[1].call("maniac_cluster_start", None, STEADY).unwrap_err().contains("is an older copy of node 2"));
+    assert!(
+        nodes[1]
+            .call("maniac_cluster_start", None, STEADY)
+            .unwrap_err()
+            .contains("is an older copy of node 2")
+    );
     nodes[0].call("maniac_cluster_start", None, STEADY).unwrap();
     nodes[1].session.kill().unwrap();
     shell(directory.path(), "rm -r 2.maniac; mv newer 2.maniac");

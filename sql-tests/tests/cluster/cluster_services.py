@@ -10,12 +10,25 @@ import sqlite3
 import ssl
 import subprocess
 
-from example_cluster import EXAMPLE, NAMES, Cluster, await_problem, commit, open_node, problem, query, store
+from example_cluster import (
+    EXAMPLE,
+    NAMES,
+    Cluster,
+    await_problem,
+    commit,
+    open_node,
+    problem,
+    query,
+    store,
+)
 from following import fails, maniac, run_case, value
 from polling import eventually
 from wide_network import Network
 
-CREATE, ROWS = "CREATE TABLE IF NOT EXISTS t(k INTEGER PRIMARY KEY, v)", "SELECT k FROM t ORDER BY k"
+CREATE, ROWS = (
+    "CREATE TABLE IF NOT EXISTS t(k INTEGER PRIMARY KEY, v)",
+    "SELECT k FROM t ORDER BY k",
+)
 OWN_ID = "SELECT node FROM maniac_cluster WHERE is_local"
 
 
@@ -42,7 +55,12 @@ def example():
     early = open_node("c")
     fails(lambda: query("c", CREATE), "waits for its cluster")
     # A process that is killed while it takes the cluster's identity leaves no log.
-    await_problem("b", "waits"), cluster.kill("b"), os.remove(f"{store('b')}/HEAD"), shutil.rmtree(f"{store('b')}/log")
+    (
+        await_problem("b", "waits"),
+        cluster.kill("b"),
+        os.remove(f"{store('b')}/HEAD"),
+        shutil.rmtree(f"{store('b')}/log"),
+    )
     cluster.start("ba").await_health()
     commit("b", CREATE), write("a", 1), have(1)
     assert value(early, ROWS) == 1
@@ -96,7 +114,9 @@ def bucket():
     write("b", 2)
     application = open_node("b")
     eventually(lambda: value(application, "SELECT maniac_wait_remote()"), retried=Exception)
-    assert "upload" not in "".join(path.read_text() for path in pathlib.Path("/proc/self/task").glob("*/comm"))
+    assert "upload" not in "".join(
+        path.read_text() for path in pathlib.Path("/proc/self/task").glob("*/comm")
+    )
     application.close()
     for name in NAMES:
         cluster.wipe(name)
@@ -125,7 +145,9 @@ def rolling_restart():
     maniac("cluster", "remove", store(asked), query(removed, OWN_ID)[0][0])
     cluster.stop(removed), cluster.start(removed)
     fails(lambda: query(removed, "DELETE FROM t"))
-    assert problem(removed) and query(cluster.leader(), "SELECT count(*) FROM maniac_cluster") == [(2,)]
+    assert problem(removed) and query(cluster.leader(), "SELECT count(*) FROM maniac_cluster") == [
+        (2,)
+    ]
 
 
 def moved_directory():
@@ -145,7 +167,9 @@ def moved_directory():
 
 def corrupt_leader():
     mark = os.urandom(16)
-    cluster = seeded(f"x'{(os.urandom(9000) + mark + os.urandom(9000)).hex()}'").start().await_health()
+    cluster = (
+        seeded(f"x'{(os.urandom(9000) + mark + os.urandom(9000)).hex()}'").start().await_health()
+    )
     corrupt = cluster.leader()
     wiped = NAMES.replace(corrupt, "")[0]
     for path in pathlib.Path(store(corrupt)).glob("chunks/*.pack"):
@@ -155,7 +179,9 @@ def corrupt_leader():
     cluster.wipe(wiped), cluster.start(wiped)
     await_problem(corrupt, "copy is corrupt")
     assert cluster.get(corrupt, "/healthz")[0] == 503
-    assert re.search(r"^maniac_cluster_is_healthy\S* 0", cluster.get(corrupt, "/metrics")[1], re.MULTILINE)
+    assert re.search(
+        r"^maniac_cluster_is_healthy\S* 0", cluster.get(corrupt, "/metrics")[1], re.MULTILINE
+    )
     eventually(lambda: not problem(wiped), interval=0.3)
     assert cluster.leader() != corrupt and mark in query(wiped, "SELECT v FROM t")[0][0]
     cluster.wipe(corrupt), cluster.start(corrupt).await_health()
@@ -165,13 +191,22 @@ def corrupt_leader():
 def renewed_certificates():
     """After a change of the authority, nothing works unless both sides have read the new files."""
     cluster = seeded().start().await_health()
-    seconds = re.search(r"^maniac_cluster_certificate_expires_in_seconds\S* (\S+)", cluster.get("a", "/metrics")[1], re.MULTILINE)
+    seconds = re.search(
+        r"^maniac_cluster_certificate_expires_in_seconds\S* (\S+)",
+        cluster.get("a", "/metrics")[1],
+        re.MULTILINE,
+    )
     assert round(float(seconds[1]) / 86400) == 90
     shutil.rmtree("tls"), os.remove("ca.key"), cluster.renew()
     context = ssl.create_default_context(cafile="tls/ca.pem")
     context.verify_flags &= ~ssl.VERIFY_X509_STRICT
     for address in cluster.addresses.values():
-        eventually(lambda: context.wrap_socket(socket.create_connection(address.split(":")), server_hostname="127.0.0.1"), retried=OSError)
+        eventually(
+            lambda: context.wrap_socket(
+                socket.create_connection(address.split(":")), server_hostname="127.0.0.1"
+            ),
+            retried=OSError,
+        )
     cluster.kill(leader := cluster.leader())
     cluster.start(leader).await_health()
     write(leader, 2), have(1, 2)
@@ -181,13 +216,18 @@ def mistakes():
     """Neither a certificate for another host nor a misspelled setting stops a running node."""
     os.environ["MANIAC_LOG"] = "error"
     cluster, config = seeded().start().await_health(), pathlib.Path("a.toml")
-    subprocess.run([EXAMPLE / "certificates.sh", "DNS:other.example"], check=True, capture_output=True)
+    subprocess.run(
+        [EXAMPLE / "certificates.sh", "DNS:other.example"], check=True, capture_output=True
+    )
     eventually(lambda: "cannot reload the TLS files" in cluster.log("a"))
     config.write_text(config.read_text().replace("seed =", "sed ="))
     cluster.processes["a"].send_signal(signal.SIGHUP)
     eventually(lambda: "the previous configuration stays in effect" in cluster.log("a"))
     cluster.kill("c"), write("a", 2), write("b", 3)
-    eventually(lambda: f"cannot be reached at {cluster.addresses['c']}" in maniac("status", store("a")), retried=AssertionError)
+    eventually(
+        lambda: f"cannot be reached at {cluster.addresses['c']}" in maniac("status", store("a")),
+        retried=AssertionError,
+    )
 
 
 def new_key_and_erased_history():

@@ -39,12 +39,18 @@ fn a_corrupt_leader_resigns_and_infects_no_new_node() {
 
 #[test]
 fn renewed_certificates_are_read() {
-    run_cases("cluster/cluster_services.py", &["renewed_certificates", "mistakes"]);
+    run_cases(
+        "cluster/cluster_services.py",
+        &["renewed_certificates", "mistakes"],
+    );
 }
 
 #[test]
 fn a_cluster_changes_its_key_and_erases_its_history() {
-    run_cases("cluster/cluster_services.py", &["new_key_and_erased_history"]);
+    run_cases(
+        "cluster/cluster_services.py",
+        &["new_key_and_erased_history"],
+    );
 }
 
 #[test]

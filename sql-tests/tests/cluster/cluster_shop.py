@@ -8,14 +8,23 @@ from django.db import connection, transaction
 from django.http import HttpResponse
 from django.urls import path
 
-DATABASE = {"ENGINE": "sqlite_maniac.django", "NAME": os.environ["STORE"], "OPTIONS": {"mode": "rw"}, "CONN_MAX_AGE": 10}
+DATABASE = {
+    "ENGINE": "sqlite_maniac.django",
+    "NAME": os.environ["STORE"],
+    "OPTIONS": {"mode": "rw"},
+    "CONN_MAX_AGE": 10,
+}
 settings.configure(ROOT_URLCONF=__name__, ALLOWED_HOSTS=["*"], DATABASES={"default": DATABASE})
 
 
 def order(request, key):
     with connection.cursor() as cursor:
         if request.method == "GET":
-            return HttpResponse(str(cursor.execute("SELECT count(*) FROM orders WHERE id = %s", [key]).fetchone()[0]))
+            return HttpResponse(
+                str(
+                    cursor.execute("SELECT count(*) FROM orders WHERE id = %s", [key]).fetchone()[0]
+                )
+            )
         with transaction.atomic():
             [sold] = cursor.execute("SELECT sold FROM stock").fetchone()
             cursor.execute("INSERT INTO orders VALUES (%s, %s)", [key, sold])

@@ -28,15 +28,34 @@ class Shop:
     """Two workers on each member, and customers who look for each order on another member."""
 
     def __init__(self, network):
-        self.network, self.servers, self.keys, self.closed = network, {}, itertools.count(), threading.Event()
+        self.network, self.servers, self.keys, self.closed = (
+            network,
+            {},
+            itertools.count(),
+            threading.Event(),
+        )
         self.acknowledged, self.reads = set(), collections.Counter()
         shutil.copytree(ROOT / "clients/python/sqlite_maniac", "sqlite_maniac")
         os.symlink(DIST, "sqlite_maniac/lib")
         atexit.register(lambda: [self.kill(name) for name in list(self.servers)])
 
     def start(self, name):
-        command = [*self.network.prefix(name), sys.executable, "-m", "gunicorn", "-w2", "-b:8000", f"--log-file={name}-web.log", "cluster_shop"]
-        environment = {**os.environ, "STORE": store(name), "PYTHONPATH": f"{ROOT}/.venv/hosts/orms:{ROOT}/sql-tests/tests/cluster", "MANIAC_LOG": "off"}
+        command = [
+            *self.network.prefix(name),
+            sys.executable,
+            "-m",
+            "gunicorn",
+            "-w2",
+            "-b:8000",
+            f"--log-file={name}-web.log",
+            "cluster_shop",
+        ]
+        environment = {
+            **os.environ,
+            "STORE": store(name),
+            "PYTHONPATH": f"{ROOT}/.venv/hosts/orms:{ROOT}/sql-tests/tests/cluster",
+            "MANIAC_LOG": "off",
+        }
         self.servers[name] = subprocess.Popen(command, env=environment, start_new_session=True)
 
     def kill(self, name):
@@ -45,8 +64,14 @@ class Shop:
 
     def request(self, name, method, key):
         with contextlib.suppress(OSError, http.client.HTTPException):
-            request = urllib.request.Request(f"http://{self.network.host(name)}:8000/{key}", method=method)
-            return urllib.request.build_opener(urllib.request.ProxyHandler({})).open(request, timeout=40).read()
+            request = urllib.request.Request(
+                f"http://{self.network.host(name)}:8000/{key}", method=method
+            )
+            return (
+                urllib.request.build_opener(urllib.request.ProxyHandler({}))
+                .open(request, timeout=40)
+                .read()
+            )
 
     def place(self, name):
         if self.request(name, "PUT", key := next(self.keys)) == b"placed":
@@ -60,14 +85,20 @@ class Shop:
 
 
 def soak():
-    rng, network, faults = random.Random(os.environ.get("MANIAC_SEED", "1")), Network(), collections.Counter()
+    rng, network, faults = (
+        random.Random(os.environ.get("MANIAC_SEED", "1")),
+        Network(),
+        collections.Counter(),
+    )
     network.round_trip.value = 0.08
     cluster, shop = Cluster(network).start(["lake", *NAMES]).await_health(), Shop(network)
     commit("a", "CREATE TABLE IF NOT EXISTS orders(id INTEGER PRIMARY KEY, serial INTEGER)")
     commit("a", "CREATE TABLE IF NOT EXISTS stock AS SELECT CAST(0 AS INTEGER) AS sold")
     for name in NAMES:
         shop.start(name)
-    customers = [threading.Thread(target=shop.customer, args=[name], daemon=True) for name in 2 * NAMES]
+    customers = [
+        threading.Thread(target=shop.customer, args=[name], daemon=True) for name in 2 * NAMES
+    ]
     for customer in customers:
         customer.start()
 
@@ -109,7 +140,9 @@ def soak():
     cluster.compare_lake(everything)
     for name in NAMES:
         maniac("fsck", store(name))
-    print(f"{dict(faults)}: {len(shop.acknowledged)} of {next(shop.keys)} orders acknowledged, {len(rows)} stored, {shop.reads[b'1']} read elsewhere")
+    print(
+        f"{dict(faults)}: {len(shop.acknowledged)} of {next(shop.keys)} orders acknowledged, {len(rows)} stored, {shop.reads[b'1']} read elsewhere"
+    )
 
 
 if __name__ == "__main__":

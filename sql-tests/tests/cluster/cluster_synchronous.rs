@@ -18,9 +18,16 @@ fn a_read_after_a_commit_sees_it() {
     for (level, n) in [("NORMAL", 0), ("NORMAL", 1), ("OFF", 0), ("OFF", 1)] {
         let [host, far] = nodes.get_disjoint_mut([n, 2]).unwrap();
         let mut guest = Node::new(&tools, directory.path(), host.id);
-        let scan = format!("SELECT count(*) FROM maniac_scan('{}.maniac', 't')", host.id);
+        let scan = format!(
+            "SELECT count(*) FROM maniac_scan('{}.maniac', 't')",
+            host.id
+        );
         for round in 0..40 {
-            let (writer, reader) = if round % 2 == 0 { (&mut *host, &mut guest) } else { (&mut guest, &mut *host) };
+            let (writer, reader) = if round % 2 == 0 {
+                (&mut *host, &mut guest)
+            } else {
+                (&mut guest, &mut *host)
+            };
             let (key, count) = (keys.len(), (keys.len() + 2).to_string());
             keys.extend([key, key + 1]);
             writer.text(&format!(
@@ -47,16 +54,35 @@ fn a_read_after_a_commit_sees_it() {
 #[test]
 fn only_off_commits_without_a_quorum_and_only_briefly() {
     let directory = tempfile::tempdir().unwrap();
-    let mut nodes = cluster_of(3, directory.path(), "SELECT maniac_branch_create('side')", IMPATIENT);
+    let mut nodes = cluster_of(
+        3,
+        directory.path(),
+        "SELECT maniac_branch_create('side')",
+        IMPATIENT,
+    );
     let mut side = Node::new(&Tools::find(), directory.path(), 1);
-    side.session.open("file:1.maniac?vfs=maniac&branch=side").unwrap();
+    side.session
+        .open("file:1.maniac?vfs=maniac&branch=side")
+        .unwrap();
     nodes[0].insert(0);
     nodes[1..].iter().for_each(|node| node.signal("STOP"));
-    side.refuses("PRAGMA synchronous = NORMAL; INSERT INTO t VALUES (1, 0)", "I/O error");
+    side.refuses(
+        "PRAGMA synchronous = NORMAL; INSERT INTO t VALUES (1, 0)",
+        "I/O error",
+    );
     nodes[0].text("PRAGMA synchronous = OFF");
-    let refused = (1..100).find(|key| nodes[0].session.run(&format!("INSERT INTO t VALUES ({key}, 0)")).is_err());
+    let refused = (1..100).find(|key| {
+        nodes[0]
+            .session
+            .run(&format!("INSERT INTO t VALUES ({key}, 0)"))
+            .is_err()
+    });
     assert_eq!(refused, Some(64));
-    assert!(nodes[0].last_error().contains("may be committed"), "{}", nodes[0].last_error());
+    assert!(
+        nodes[0].last_error().contains("may be committed"),
+        "{}",
+        nodes[0].last_error()
+    );
     nodes[1..].iter().for_each(|node| node.signal("CONT"));
     nodes[2].comes_to("SELECT count(*) = 65 FROM t");
 }
@@ -64,18 +90,33 @@ fn only_off_commits_without_a_quorum_and_only_briefly() {
 #[test]
 fn what_is_lost_with_the_leader_leaves_no_trace() {
     let directory = tempfile::tempdir().unwrap();
-    let mut nodes = cluster_of(3, directory.path(), "INSERT INTO t VALUES (1, 'old'), (2, 'old')", STEADY);
+    let mut nodes = cluster_of(
+        3,
+        directory.path(),
+        "INSERT INTO t VALUES (1, 'old'), (2, 'old')",
+        STEADY,
+    );
     let mut writer = Node::new(&Tools::find(), directory.path(), 1);
     writer.text("PRAGMA busy_timeout = 60000; UPDATE t SET x = 'older' WHERE k = 1; PRAGMA synchronous = OFF");
-    nodes.iter_mut().for_each(|node| node.comes_to("SELECT count(*) FROM t WHERE x = 'older'"));
-    nodes[1..].iter_mut().for_each(|node| node.session.kill().unwrap());
-    assert_eq!(writer.text("UPDATE t SET x = 'ghost' WHERE k = 1; SELECT group_concat(x) FROM t"), "ghost,old");
+    nodes
+        .iter_mut()
+        .for_each(|node| node.comes_to("SELECT count(*) FROM t WHERE x = 'older'"));
+    nodes[1..]
+        .iter_mut()
+        .for_each(|node| node.session.kill().unwrap());
+    assert_eq!(
+        writer.text("UPDATE t SET x = 'ghost' WHERE k = 1; SELECT group_concat(x) FROM t"),
+        "ghost,old"
+    );
     nodes[0].signal("STOP");
     nodes[1..].iter_mut().for_each(|node| node.start(None));
     nodes[1].text("PRAGMA busy_timeout = 60000; UPDATE t SET x = 'new' WHERE k = 2");
     nodes[0].signal("CONT");
     nodes[0].comes_to("SELECT count(*) FROM t WHERE x = 'new'");
-    assert_eq!(writer.text("INSERT INTO t VALUES (3, 'last'); SELECT group_concat(x) FROM t"), "older,new,last");
+    assert_eq!(
+        writer.text("INSERT INTO t VALUES (3, 'last'); SELECT group_concat(x) FROM t"),
+        "older,new,last"
+    );
     agree(&mut nodes, &BTreeSet::from([1, 2, 3]));
 }
 
@@ -84,7 +125,9 @@ fn a_change_of_the_schema_waits_for_its_majority() {
     let directory = tempfile::tempdir().unwrap();
     let mut nodes = cluster_of(3, directory.path(), "SELECT 1", IMPATIENT);
     nodes[0].insert(0);
-    nodes[1..].iter_mut().for_each(|node| node.session.kill().unwrap());
+    nodes[1..]
+        .iter_mut()
+        .for_each(|node| node.session.kill().unwrap());
     nodes[0].refuses("PRAGMA synchronous = OFF; CREATE TABLE u(x)", "I/O error");
 }
 
@@ -92,12 +135,19 @@ fn a_change_of_the_schema_waits_for_its_majority() {
 fn nothing_is_lost_when_the_lead_is_handed_over_or_the_leader_leaves() {
     let directory = tempfile::tempdir().unwrap();
     let mut nodes = cluster_of(3, directory.path(), "SELECT 1", "");
-    let (mut writer, mut keys) = (Node::new(&Tools::find(), directory.path(), 2), BTreeSet::new());
+    let (mut writer, mut keys) = (
+        Node::new(&Tools::find(), directory.path(), 2),
+        BTreeSet::new(),
+    );
     writer.text("PRAGMA busy_timeout = 60000; PRAGMA synchronous = NORMAL");
     under_load(&mut writer, &mut keys, || {
         for change in ["transfer_leader(2)", "transfer_leader(3)", "remove(3)"] {
             let mut pause = pauses("a change");
-            while !nodes.iter_mut().any(|node| node.session.run(&format!("SELECT maniac_cluster_{change}")).is_ok()) {
+            while !nodes.iter_mut().any(|node| {
+                node.session
+                    .run(&format!("SELECT maniac_cluster_{change}"))
+                    .is_ok()
+            }) {
                 pause();
             }
             let count = nodes[1].text("SELECT count(*) FROM t");

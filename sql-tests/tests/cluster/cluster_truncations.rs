@@ -17,14 +17,25 @@ fn let_it_wait() {
 /// that one, which has been next in line to write and has tried to `read` it. The two others have a
 /// leader of their own.
 fn after_losing(directory: &Path, change: &str, read: &str) -> (Vec<Node>, Node) {
-    let mut nodes = cluster_of(3, directory, "INSERT INTO t VALUES (1, 'old'), (2, 'old'), (3, 'old')", STEADY);
+    let mut nodes = cluster_of(
+        3,
+        directory,
+        "INSERT INTO t VALUES (1, 'old'), (2, 'old'), (3, 'old')",
+        STEADY,
+    );
     let [mut writer, mut next] = [1, 1].map(|id| Node::new(&Tools::find(), directory, id));
     next.text("PRAGMA busy_timeout = 3000; UPDATE t SET x = 'older' WHERE k = 3");
-    nodes.iter_mut().for_each(|node| node.comes_to("SELECT count(*) FROM t WHERE x = 'older'"));
+    nodes
+        .iter_mut()
+        .for_each(|node| node.comes_to("SELECT count(*) FROM t WHERE x = 'older'"));
     writer.text(&format!("BEGIN IMMEDIATE; {change}"));
-    next.session.send(&format!("BEGIN IMMEDIATE; {read}")).unwrap();
+    next.session
+        .send(&format!("BEGIN IMMEDIATE; {read}"))
+        .unwrap();
     let_it_wait();
-    nodes[1..].iter_mut().for_each(|node| node.session.kill().unwrap());
+    nodes[1..]
+        .iter_mut()
+        .for_each(|node| node.session.kill().unwrap());
     writer.session.send("COMMIT").unwrap();
     // It may have been refused its turn.
     drop((next.session.receive(), next.session.run("ROLLBACK")));
@@ -38,45 +49,76 @@ fn after_losing(directory: &Path, change: &str, read: &str) -> (Vec<Node>, Node)
 #[test]
 fn a_lost_schema_is_not_taken_for_the_next_one() {
     let directory = tempfile::tempdir().unwrap();
-    let (mut nodes, mut next) = after_losing(directory.path(), "CREATE TABLE ghost(x)", "SELECT count(*) FROM ghost");
+    let (mut nodes, mut next) = after_losing(
+        directory.path(),
+        "CREATE TABLE ghost(x)",
+        "SELECT count(*) FROM ghost",
+    );
     nodes[1].text("BEGIN IMMEDIATE; CREATE TABLE orders(x); INSERT INTO orders VALUES (1); COMMIT");
     nodes[0].signal("CONT");
     nodes[0].comes_to("SELECT count(*) FROM sqlite_schema WHERE name = 'orders'");
-    let error = next.session.run("DELETE FROM ghost").unwrap_err().to_string();
+    let error = next
+        .session
+        .run("DELETE FROM ghost")
+        .unwrap_err()
+        .to_string();
     assert!(error.contains("no such table"), "{error}");
 }
 
 #[test]
 fn truncated_pages_are_not_served_from_the_cache() {
     let directory = tempfile::tempdir().unwrap();
-    let (mut nodes, mut next) =
-        after_losing(directory.path(), "UPDATE t SET x = 'ghost' WHERE k = 1", "SELECT * FROM t");
+    let (mut nodes, mut next) = after_losing(
+        directory.path(),
+        "UPDATE t SET x = 'ghost' WHERE k = 1",
+        "SELECT * FROM t",
+    );
     nodes[1].text("UPDATE t SET x = 'new' WHERE k = 2");
-    next.session.send("PRAGMA maniac_read = linearizable; SELECT group_concat(x) FROM t").unwrap();
+    next.session
+        .send("PRAGMA maniac_read = linearizable; SELECT group_concat(x) FROM t")
+        .unwrap();
     let_it_wait();
     nodes[0].signal("CONT");
-    assert_eq!(next.session.receive().unwrap().pop().unwrap()[0].to_string(), "old,new,older");
+    assert_eq!(
+        next.session.receive().unwrap().pop().unwrap()[0].to_string(),
+        "old,new,older"
+    );
 }
 
 #[test]
 fn of_two_first_commits_with_different_page_sizes_one_counts() {
     let (tools, directory) = (Tools::find(), tempfile::tempdir().unwrap());
-    let mut nodes: Vec<Node> = (1..=3).map(|id| Node::new(&tools, directory.path(), id)).collect();
+    let mut nodes: Vec<Node> = (1..=3)
+        .map(|id| Node::new(&tools, directory.path(), id))
+        .collect();
     unite(&mut nodes, STEADY);
     nodes[0].text("SELECT maniac_branch_create('side')");
     nodes[2].comes_to("SELECT count(*) = 2 FROM maniac_branches");
     let mut writers = [2, 3].map(|id| Node::new(&tools, directory.path(), id));
-    writers[1].session.open("file:3.maniac?vfs=maniac&branch=side").unwrap();
+    writers[1]
+        .session
+        .open("file:3.maniac?vfs=maniac&branch=side")
+        .unwrap();
     for (writer, size) in writers.iter_mut().zip([4096, 8192]) {
-        writer.text(&format!("PRAGMA page_size = {size}; BEGIN IMMEDIATE; CREATE TABLE t(x)"));
+        writer.text(&format!(
+            "PRAGMA page_size = {size}; BEGIN IMMEDIATE; CREATE TABLE t(x)"
+        ));
     }
     nodes[0].signal("STOP");
-    writers.iter_mut().for_each(|writer| writer.session.send("COMMIT").unwrap());
+    writers
+        .iter_mut()
+        .for_each(|writer| writer.session.send("COMMIT").unwrap());
     let_it_wait();
     nodes[0].signal("CONT");
-    let refused = writers.iter_mut().filter_map(|writer| writer.session.receive().err().map(|_| writer.last_error()));
-    assert!(matches!(&refused.collect::<Vec<_>>()[..], [why] if why.contains("pages of this store have")));
-    nodes.iter_mut().for_each(|node| assert_eq!(node.text("SELECT count(*) FROM maniac_fsck"), "0"));
+    let refused = writers
+        .iter_mut()
+        .filter_map(|writer| writer.session.receive().err().map(|_| writer.last_error()));
+    assert!(
+        matches!(&refused.collect::<Vec<_>>()[..], [why] if why.contains("pages of this store have"))
+    );
+    nodes
+        .iter_mut()
+        .for_each(|node| assert_eq!(node.text("SELECT count(*) FROM maniac_fsck"), "0"));
 }
 
 #[test]
@@ -85,7 +127,9 @@ fn branches_that_no_checkpoint_could_bring_to_others_start_no_cluster() {
     let mut node = Node::new(&Tools::find(), directory.path(), 1);
     node.text("SELECT maniac_branch_create('side')");
     assert!(
-        node.try_start(None, "").unwrap_err().contains("but no table: create a table before you create the cluster")
+        node.try_start(None, "")
+            .unwrap_err()
+            .contains("but no table: create a table before you create the cluster")
     );
     node.text("CREATE TABLE t(x)");
     node.start(None);
@@ -101,5 +145,8 @@ fn a_transaction_that_has_lost_its_lease_is_in_no_other_store() {
     nodes[0].text("SELECT maniac_cluster_transfer_leader(2)");
     nodes[1].insert(2);
     both.refuses("COMMIT", "locked");
-    assert_eq!(Node::new(&Tools::find(), directory.path(), 9).text("SELECT count(*) FROM own"), "0");
+    assert_eq!(
+        Node::new(&Tools::find(), directory.path(), 9).text("SELECT count(*) FROM own"),
+        "0"
+    );
 }

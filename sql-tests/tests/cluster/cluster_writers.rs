@@ -13,8 +13,14 @@ const LINEARIZABLE: &str = "PRAGMA maniac_read = 'linearizable'";
 /// Runs a function on all nodes concurrently.
 fn all<T: Send>(nodes: &mut [Node], run: impl Fn(&mut Node) -> T + Sync) -> Vec<T> {
     std::thread::scope(|scope| {
-        let threads: Vec<_> = nodes.iter_mut().map(|node| scope.spawn(|| run(node))).collect();
-        threads.into_iter().map(|thread| thread.join().unwrap()).collect()
+        let threads: Vec<_> = nodes
+            .iter_mut()
+            .map(|node| scope.spawn(|| run(node)))
+            .collect();
+        threads
+            .into_iter()
+            .map(|thread| thread.join().unwrap())
+            .collect()
     })
 }
 
@@ -28,20 +34,41 @@ fn writers_of_all_nodes_take_turns() {
     let before = nodes[0].text(term);
     let refused = all(&mut nodes, |node| {
         node.session.run("PRAGMA busy_timeout = 60000").unwrap();
-        let forms = ["UPDATE t SET x = x + 1", "BEGIN IMMEDIATE; UPDATE t SET x = x + 1; COMMIT"];
-        (0..60).filter_map(|n| node.session.run(forms[n % 2]).err().map(|_| node.last_error())).collect::<Vec<_>>()
+        let forms = [
+            "UPDATE t SET x = x + 1",
+            "BEGIN IMMEDIATE; UPDATE t SET x = x + 1; COMMIT",
+        ];
+        (0..60)
+            .filter_map(|n| {
+                node.session
+                    .run(forms[n % 2])
+                    .err()
+                    .map(|_| node.last_error())
+            })
+            .collect::<Vec<_>>()
     });
     let refused = refused.concat();
     nodes[2].session.run(LINEARIZABLE).unwrap();
-    assert_eq!(nodes[2].text("SELECT x FROM t"), (300 - refused.len()).to_string());
+    assert_eq!(
+        nodes[2].text("SELECT x FROM t"),
+        (300 - refused.len()).to_string()
+    );
     // Only a change of leader may revoke a lease.
-    assert!(refused.is_empty() || nodes[2].text(term) != before, "{refused:?}");
+    assert!(
+        refused.is_empty() || nodes[2].text(term) != before,
+        "{refused:?}"
+    );
 }
 
 #[test]
 fn a_write_lease_ends_with_its_transaction_or_process() {
     let directory = tempfile::tempdir().unwrap();
-    let mut nodes = cluster_of(3, directory.path(), "SELECT maniac_branch_create('dev')", STEADY);
+    let mut nodes = cluster_of(
+        3,
+        directory.path(),
+        "SELECT maniac_branch_create('dev')",
+        STEADY,
+    );
     nodes[1].session.run("BEGIN IMMEDIATE").unwrap();
     nodes[0].refuses("INSERT INTO t VALUES (1, 'early')", "locked");
     nodes[2].refuses("INSERT INTO t VALUES (1, 'early')", "locked");
@@ -50,9 +77,15 @@ fn a_write_lease_ends_with_its_transaction_or_process() {
         .run("ATTACH 'file:3.maniac?branch=dev' AS dev; INSERT INTO dev.t VALUES (1, 'free'); DETACH dev")
         .unwrap();
     nodes[1].session.run("ROLLBACK").unwrap();
-    nodes[2].session.run("PRAGMA busy_timeout = 60000; BEGIN IMMEDIATE").unwrap();
+    nodes[2]
+        .session
+        .run("PRAGMA busy_timeout = 60000; BEGIN IMMEDIATE")
+        .unwrap();
     nodes[2].session.kill().unwrap();
-    nodes[0].session.run("PRAGMA busy_timeout = 60000; INSERT INTO t VALUES (1, 'late')").unwrap();
+    nodes[0]
+        .session
+        .run("PRAGMA busy_timeout = 60000; INSERT INTO t VALUES (1, 'late')")
+        .unwrap();
     agree(&mut nodes[..2], &BTreeSet::from([1]));
 }
 
@@ -63,9 +96,15 @@ fn branches_are_made_on_all_nodes_at_once() {
     for round in 0..10 {
         let won = all(&mut nodes, |node| {
             let own = format!("b{round}-{}", node.id);
-            node.session.run(&format!("SELECT maniac_branch_create('{own}')")).unwrap();
-            let renamed = node.session.run(&format!("SELECT maniac_branch_rename('{own}', 'won{round}')"));
-            renamed.inspect_err(|error| assert!(error.to_string().contains("already"), "{error}")).is_ok()
+            node.session
+                .run(&format!("SELECT maniac_branch_create('{own}')"))
+                .unwrap();
+            let renamed = node.session.run(&format!(
+                "SELECT maniac_branch_rename('{own}', 'won{round}')"
+            ));
+            renamed
+                .inspect_err(|error| assert!(error.to_string().contains("already"), "{error}"))
+                .is_ok()
         });
         assert_eq!(won.iter().filter(|won| **won).count(), 1, "round {round}");
     }
@@ -78,7 +117,11 @@ fn branches_are_made_on_all_nodes_at_once() {
 
 /// Starts a commit on a leader without a quorum, and returns the call that reports its outcome.
 fn commit_alone(node: &mut Node, key: usize) -> Option<String> {
-    let refusal = node.session.run(&format!("INSERT INTO t VALUES ({key}, 'open')")).unwrap_err().to_string();
+    let refusal = node
+        .session
+        .run(&format!("INSERT INTO t VALUES ({key}, 'open')"))
+        .unwrap_err()
+        .to_string();
     let error = node.last_error();
     // It may have noticed first that it is alone.
     if error.contains("nothing was committed") {
@@ -101,7 +144,9 @@ fn the_outcome_of_a_commit_can_be_queried() {
             let first = leader(&mut nodes);
             nodes.swap(0, first);
             nodes[0].insert(key);
-            nodes[1..].iter_mut().for_each(|node| node.session.kill().unwrap());
+            nodes[1..]
+                .iter_mut()
+                .for_each(|node| node.session.kill().unwrap());
             match commit_alone(&mut nodes[0], key + 1) {
                 Some(call) => break (call, key + 1),
                 None => nodes[1..].iter_mut().for_each(|node| node.start(None)),
@@ -120,7 +165,12 @@ fn the_outcome_of_a_commit_can_be_queried() {
         nodes[if survives { 2 } else { 0 }].start(None);
         for node in &mut nodes {
             node.comes_to(&format!("SELECT ({call} IS NOT NULL) = {survives}"));
-            assert_eq!(node.text(&format!("SELECT count(*) = {survives} FROM t WHERE k = {key}")), "1");
+            assert_eq!(
+                node.text(&format!(
+                    "SELECT count(*) = {survives} FROM t WHERE k = {key}"
+                )),
+                "1"
+            );
             node.comes_to("SELECT written_version = committed_version FROM maniac_durability");
         }
     }
@@ -131,8 +181,16 @@ fn the_outcome_of_a_commit_can_be_queried() {
 #[test]
 fn commits_are_acknowledged_during_garbage_collection() {
     let directory = tempfile::tempdir().unwrap();
-    let mut nodes = cluster_of(1, directory.path(), "SELECT maniac_retain(0)", r#", "timeout": "60 seconds""#);
-    let (mut guest, ends) = (Node::new(&Tools::find(), directory.path(), 1), AtomicBool::new(false));
+    let mut nodes = cluster_of(
+        1,
+        directory.path(),
+        "SELECT maniac_retain(0)",
+        r#", "timeout": "60 seconds""#,
+    );
+    let (mut guest, ends) = (
+        Node::new(&Tools::find(), directory.path(), 1),
+        AtomicBool::new(false),
+    );
     std::thread::scope(|scope| {
         scope.spawn(|| {
             while !ends.load(Ordering::Acquire) {
@@ -142,7 +200,9 @@ fn commits_are_acknowledged_during_garbage_collection() {
         let _ends = SetOnDrop(&ends);
         guest.text("PRAGMA busy_timeout = 60000");
         for key in 0..500 {
-            let done = guest.session.run(&format!("INSERT INTO t VALUES ({key}, 0)"));
+            let done = guest
+                .session
+                .run(&format!("INSERT INTO t VALUES ({key}, 0)"));
             assert!(done.is_ok(), "{key}: {}", guest.last_error());
         }
     });
@@ -155,21 +215,39 @@ fn a_node_reports_its_address_and_checkpoint() {
     let [first, second] = &mut nodes;
     let by_name = first.address.replace("127.0.0.1", "localhost");
     first.text("CREATE TABLE t(k INTEGER PRIMARY KEY, x); SELECT maniac_branch_create('dev')");
-    first.try_start(None, &format!(r#"{STEADY}, "advertise": "{by_name}""#)).unwrap();
+    first
+        .try_start(None, &format!(r#"{STEADY}, "advertise": "{by_name}""#))
+        .unwrap();
     first.text("SELECT maniac_cluster_transfer_leader(1); CREATE TABLE still_written(x)");
     second.try_start(Some(&by_name), STEADY).unwrap();
-    first.text(&format!("SELECT maniac_cluster_add(2, '{}')", second.address));
+    first.text(&format!(
+        "SELECT maniac_cluster_add(2, '{}')",
+        second.address
+    ));
     second.insert(1);
-    assert_eq!(second.text("SELECT address FROM maniac_cluster WHERE node = 1"), by_name);
+    assert_eq!(
+        second.text("SELECT address FROM maniac_cluster WHERE node = 1"),
+        by_name
+    );
     let at_rest = "SELECT checkpoint_version IS committed_version FROM maniac_durability WHERE branch = 'main'";
     assert_eq!(second.text(at_rest), "0");
     second.text("SELECT maniac_checkpoint()");
     assert_eq!(second.text(at_rest), "1");
 
     first.text("ATTACH 'file:1.maniac?branch=dev' AS dev");
-    first.refuses("BEGIN; INSERT INTO t VALUES (2, 0); INSERT INTO dev.t VALUES (2, 0); COMMIT", "disk I/O error");
-    assert!(first.last_error().contains("over several branches"), "{}", first.last_error());
-    assert_eq!(first.text("SELECT (SELECT count(*) FROM t), (SELECT count(*) FROM dev.t)"), "1|0");
+    first.refuses(
+        "BEGIN; INSERT INTO t VALUES (2, 0); INSERT INTO dev.t VALUES (2, 0); COMMIT",
+        "disk I/O error",
+    );
+    assert!(
+        first.last_error().contains("over several branches"),
+        "{}",
+        first.last_error()
+    );
+    assert_eq!(
+        first.text("SELECT (SELECT count(*) FROM t), (SELECT count(*) FROM dev.t)"),
+        "1|0"
+    );
 }
 
 #[test]
@@ -179,7 +257,9 @@ fn writers_take_turns_across_an_election() {
     let mut nodes = cluster_of(3, directory.path(), "INSERT INTO t VALUES (1, 0)", settings);
     let first = leader(&mut nodes);
     nodes.remove(first).session.kill().unwrap();
-    all(&mut nodes, |node| node.text("PRAGMA busy_timeout = 60000; UPDATE t SET x = x + 1"));
+    all(&mut nodes, |node| {
+        node.text("PRAGMA busy_timeout = 60000; UPDATE t SET x = x + 1")
+    });
     nodes[0].comes_to("SELECT x = 2 FROM t");
 }
 
@@ -194,13 +274,25 @@ fn a_writer_waits_for_a_majority_as_long_as_its_busy_timeout_says() {
         let (alone, others) = nodes.split_first_mut().unwrap();
         others.iter().for_each(|node| node.signal("STOP"));
         let mut pause = maniac_sql_tests::cluster::pauses("the node to notice that it is alone");
-        while alone.session.run("PRAGMA busy_timeout = 500; BEGIN IMMEDIATE").is_ok() {
+        while alone
+            .session
+            .run("PRAGMA busy_timeout = 500; BEGIN IMMEDIATE")
+            .is_ok()
+        {
             alone.text("ROLLBACK");
             pause();
         }
         for node in [&mut *alone, &mut guest] {
-            node.refuses("PRAGMA busy_timeout = 500; INSERT INTO t VALUES (1, 1)", "locked");
-            assert!(node.last_error().contains("the cluster granted no write lock"), "{}", node.last_error());
+            node.refuses(
+                "PRAGMA busy_timeout = 500; INSERT INTO t VALUES (1, 1)",
+                "locked",
+            );
+            assert!(
+                node.last_error()
+                    .contains("the cluster granted no write lock"),
+                "{}",
+                node.last_error()
+            );
         }
         std::thread::scope(|scope| {
             scope.spawn(|| alone.text("PRAGMA busy_timeout = 120000; BEGIN IMMEDIATE; ROLLBACK"));
@@ -216,10 +308,18 @@ fn a_writer_waits_for_a_majority_as_long_as_its_busy_timeout_says() {
 #[test]
 fn a_change_of_branches_that_takes_long_is_proposed_once() {
     let directory = tempfile::tempdir().unwrap();
-    let mut nodes = cluster_of(4, directory.path(), "SELECT 1", &format!(r#"{STEADY}, "timeout": "60 seconds""#));
+    let mut nodes = cluster_of(
+        4,
+        directory.path(),
+        "SELECT 1",
+        &format!(r#"{STEADY}, "timeout": "60 seconds""#),
+    );
     nodes[3].session.kill().unwrap();
     nodes[2].session.kill().unwrap();
-    nodes[1].session.send("SELECT maniac_branch_create('slow')").unwrap();
+    nodes[1]
+        .session
+        .send("SELECT maniac_branch_create('slow')")
+        .unwrap();
     std::thread::sleep(std::time::Duration::from_secs(3));
     nodes[2].try_start(None, STEADY).unwrap();
     nodes[1].session.receive().unwrap();
@@ -247,16 +347,31 @@ fn a_follower_compacts_its_newest_checkpoint() {
 #[test]
 fn a_writer_that_has_lost_its_lease_gets_an_error() {
     let directory = tempfile::tempdir().unwrap();
-    let mut nodes = cluster_of(3, directory.path(), "INSERT INTO t VALUES (1, 'old'), (2, 'old')", STEADY);
+    let mut nodes = cluster_of(
+        3,
+        directory.path(),
+        "INSERT INTO t VALUES (1, 'old'), (2, 'old')",
+        STEADY,
+    );
     let mut beside = Node::new(&Tools::find(), directory.path(), 3);
     nodes[2].comes_to("SELECT count(*) = 2 FROM t");
-    nodes[2].session.run("BEGIN; UPDATE t SET x = 'one' WHERE rowid = 1").unwrap();
+    nodes[2]
+        .session
+        .run("BEGIN; UPDATE t SET x = 'one' WHERE rowid = 1")
+        .unwrap();
     nodes[0].text("SELECT maniac_cluster_transfer_leader(2)");
-    nodes[1].session.run("PRAGMA busy_timeout = 60000; UPDATE t SET x = 'two' WHERE rowid = 2").unwrap();
+    nodes[1]
+        .session
+        .run("PRAGMA busy_timeout = 60000; UPDATE t SET x = 'two' WHERE rowid = 2")
+        .unwrap();
     beside.comes_to("SELECT count(*) FROM t WHERE x = 'two'");
     // A reader in the writer's own process brings its index up to date.
     nodes[2].text("SELECT count(*) FROM maniac_branches");
     nodes[2].refuses("COMMIT", "locked");
-    assert!(nodes[2].last_error().contains("has moved on"), "{}", nodes[2].last_error());
+    assert!(
+        nodes[2].last_error().contains("has moved on"),
+        "{}",
+        nodes[2].last_error()
+    );
     assert_eq!(nodes[1].text("SELECT group_concat(x) FROM t"), "old,two");
 }

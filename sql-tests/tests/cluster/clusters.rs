@@ -6,16 +6,23 @@ use std::process::Command;
 use std::thread::sleep;
 use std::time::Duration;
 
-use maniac_sql_tests::cluster::{self, Node, PAUSE, STEADY, agree, certificates, number, pauses, unite};
+use maniac_sql_tests::cluster::{
+    self, Node, PAUSE, STEADY, agree, certificates, number, pauses, unite,
+};
 use maniac_sql_tests::{Expect, Kind, Session, Tools, Value};
 
 #[test]
 fn smoke_three_processes_agree_whichever_process_is_killed() {
     let directory = tempfile::tempdir().unwrap();
     let tools = Tools::find();
-    let mut nodes: Vec<Node> = (1..=3).map(|id| Node::new(&tools, directory.path(), id)).collect();
+    let mut nodes: Vec<Node> = (1..=3)
+        .map(|id| Node::new(&tools, directory.path(), id))
+        .collect();
     // What a store has before there is a cluster, the others get too.
-    nodes[0].session.run("CREATE TABLE t(k INTEGER PRIMARY KEY, x); INSERT INTO t VALUES (0, 'before')").unwrap();
+    nodes[0]
+        .session
+        .run("CREATE TABLE t(k INTEGER PRIMARY KEY, x); INSERT INTO t VALUES (0, 'before')")
+        .unwrap();
     unite(&mut nodes, "");
     let mut keys = BTreeSet::from([0]);
     agree(&mut nodes, &keys);
@@ -40,9 +47,14 @@ fn smoke_three_processes_agree_whichever_process_is_killed() {
     let heir = (leader + 1) % 3;
     let (leads, id) = (cluster::leader(&mut nodes), nodes[heir].id);
     if leads != heir
-        && let Err(error) = nodes[leads].session.run(&format!("SELECT maniac_cluster_transfer_leader({id})"))
+        && let Err(error) = nodes[leads]
+            .session
+            .run(&format!("SELECT maniac_cluster_transfer_leader({id})"))
     {
-        assert!(!nodes[leads].leads(), "no election has come in between: {error}");
+        assert!(
+            !nodes[leads].leads(),
+            "no election has come in between: {error}"
+        );
     }
     nodes[heir].insert(62);
     keys.insert(62);
@@ -53,8 +65,13 @@ fn smoke_three_processes_agree_whichever_process_is_killed() {
 fn a_writer_begins_with_what_others_have_committed() {
     let directory = tempfile::tempdir().unwrap();
     let tools = Tools::find();
-    let mut nodes: Vec<Node> = (1..=3).map(|id| Node::new(&tools, directory.path(), id)).collect();
-    nodes[0].session.run("CREATE TABLE t(k INTEGER PRIMARY KEY, x)").unwrap();
+    let mut nodes: Vec<Node> = (1..=3)
+        .map(|id| Node::new(&tools, directory.path(), id))
+        .collect();
+    nodes[0]
+        .session
+        .run("CREATE TABLE t(k INTEGER PRIMARY KEY, x)")
+        .unwrap();
     unite(&mut nodes, STEADY);
     nodes.extend([1, 2].map(|id| Node::new(&tools, directory.path(), id)));
     for node in &mut nodes {
@@ -66,11 +83,19 @@ fn a_writer_begins_with_what_others_have_committed() {
     for n in 0..60 {
         let session = &mut nodes[n * 3 % 5].session;
         match n % 2 {
-            0 => session.run(&format!("INSERT INTO t VALUES ({n}, 'alone')")).map(drop).unwrap(),
+            0 => session
+                .run(&format!("INSERT INTO t VALUES ({n}, 'alone')"))
+                .map(drop)
+                .unwrap(),
             _ => {
                 session.run("BEGIN IMMEDIATE").unwrap();
-                assert_eq!(number(session, "SELECT count(*) FROM t").unwrap(), before + n as i64);
-                session.run(&format!("INSERT INTO t VALUES ({n}, 'at once'); COMMIT")).unwrap();
+                assert_eq!(
+                    number(session, "SELECT count(*) FROM t").unwrap(),
+                    before + n as i64
+                );
+                session
+                    .run(&format!("INSERT INTO t VALUES ({n}, 'at once'); COMMIT"))
+                    .unwrap();
             }
         }
     }
@@ -80,20 +105,35 @@ fn a_writer_begins_with_what_others_have_committed() {
 fn reads_are_as_fresh_as_a_connection_asks() {
     let directory = tempfile::tempdir().unwrap();
     let tools = Tools::find();
-    let mut nodes: Vec<Node> = (1..=3).map(|id| Node::new(&tools, directory.path(), id)).collect();
-    nodes[0].session.run("CREATE TABLE t(k INTEGER PRIMARY KEY, x)").unwrap();
+    let mut nodes: Vec<Node> = (1..=3)
+        .map(|id| Node::new(&tools, directory.path(), id))
+        .collect();
+    nodes[0]
+        .session
+        .run("CREATE TABLE t(k INTEGER PRIMARY KEY, x)")
+        .unwrap();
     unite(&mut nodes, r#", "timeout": "1 second""#);
     let mut guest = Node::new(&tools, directory.path(), 2);
     let count = |node: &mut Node| number(&mut node.session, "SELECT count(*) FROM t");
-    nodes[1].session.run("PRAGMA maniac_read = linearizable").unwrap();
-    guest.session.run("PRAGMA maniac_read = 'linearizable'").unwrap();
+    nodes[1]
+        .session
+        .run("PRAGMA maniac_read = linearizable")
+        .unwrap();
+    guest
+        .session
+        .run("PRAGMA maniac_read = 'linearizable'")
+        .unwrap();
     nodes[2].session.run("PRAGMA maniac_read = 1").unwrap();
     // On a machine that stalls, a read may report a timeout. It may never give an old answer.
     let mut pause = pauses("an answer");
     let mut answer = |node: &mut Node| loop {
         match count(node) {
             Ok(count) => break count,
-            Err(error) => assert!(node.last_error().contains("cannot confirm the latest commit within"), "{error}"),
+            Err(error) => assert!(
+                node.last_error()
+                    .contains("cannot confirm the latest commit within"),
+                "{error}"
+            ),
         }
         pause();
     };
@@ -108,22 +148,38 @@ fn reads_are_as_fresh_as_a_connection_asks() {
     assert_eq!(says(&mut nodes[0]), Value::Text("local".into()));
     assert_eq!(says(&mut nodes[1]), Value::Text("linearizable".into()));
     assert_eq!(says(&mut nodes[2]), Value::Text("1".into()));
-    let error = guest.session.run("PRAGMA maniac_read = 'fresh'").unwrap_err().to_string();
-    assert!(error.contains("a duration such as '500 ms', not 'fresh'"), "{error}");
+    let error = guest
+        .session
+        .run("PRAGMA maniac_read = 'fresh'")
+        .unwrap_err()
+        .to_string();
+    assert!(
+        error.contains("a duration such as '500 ms', not 'fresh'"),
+        "{error}"
+    );
 
     // One alone doesn't know what is committed, and says so.
     for other in nodes[1..].iter_mut().chain([&mut guest]) {
         other.session.kill().unwrap();
     }
     assert_eq!(count(&mut nodes[0]).unwrap(), 100);
-    nodes[0].session.run("PRAGMA maniac_read = 'linearizable'").unwrap();
+    nodes[0]
+        .session
+        .run("PRAGMA maniac_read = 'linearizable'")
+        .unwrap();
     let error = count(&mut nodes[0]).unwrap_err();
     assert!(error.contains("disk I/O error"), "{error}");
     match &nodes[0].session.run("SELECT maniac_last_error()").unwrap()[0][0] {
-        Value::Text(reason) => assert!(reason.contains("cannot confirm the latest commit within 1000 ms"), "{reason}"),
+        Value::Text(reason) => assert!(
+            reason.contains("cannot confirm the latest commit within 1000 ms"),
+            "{reason}"
+        ),
         other => panic!("{other:?}"),
     }
-    nodes[0].session.run("PRAGMA maniac_read = 'local'").unwrap();
+    nodes[0]
+        .session
+        .run("PRAGMA maniac_read = 'local'")
+        .unwrap();
     assert_eq!(count(&mut nodes[0]).unwrap(), 100);
 }
 
@@ -131,11 +187,19 @@ fn reads_are_as_fresh_as_a_connection_asks() {
 fn a_read_within_its_staleness_bound_is_local() {
     let directory = tempfile::tempdir().unwrap();
     let mut nodes = cluster::cluster_of(3, directory.path(), "INSERT INTO t VALUES (1, 1)", STEADY);
-    assert_eq!(nodes[2].text("PRAGMA maniac_read = '1 hour'; SELECT count(*) FROM t"), "3600000|1");
-    nodes[..2].iter_mut().for_each(|node| node.session.kill().unwrap());
+    assert_eq!(
+        nodes[2].text("PRAGMA maniac_read = '1 hour'; SELECT count(*) FROM t"),
+        "3600000|1"
+    );
+    nodes[..2]
+        .iter_mut()
+        .for_each(|node| node.session.kill().unwrap());
     assert_eq!(nodes[2].text("SELECT count(*) FROM t"), "1");
     std::thread::sleep(cluster::PAUSE);
-    nodes[2].refuses("PRAGMA maniac_read = 1; SELECT count(*) FROM t", "disk I/O error");
+    nodes[2].refuses(
+        "PRAGMA maniac_read = 1; SELECT count(*) FROM t",
+        "disk I/O error",
+    );
 }
 
 #[test]
@@ -161,17 +225,36 @@ fn the_process_that_takes_a_leader_over_waits_for_no_election() {
 fn an_idle_branch_accepts_writes() {
     let directory = tempfile::tempdir().unwrap();
     let mut node = Node::new(&Tools::find(), directory.path(), 1);
-    node.session.run("CREATE TABLE t(k INTEGER PRIMARY KEY, x)").unwrap();
+    node.session
+        .run("CREATE TABLE t(k INTEGER PRIMARY KEY, x)")
+        .unwrap();
     for branch in ["a", "b"] {
-        node.session.run(&format!("SELECT maniac_branch_create('{branch}')")).unwrap();
-        node.session.run(&format!("ATTACH 'file:1.maniac?vfs=maniac&branch={branch}' AS {branch}")).unwrap();
+        node.session
+            .run(&format!("SELECT maniac_branch_create('{branch}')"))
+            .unwrap();
+        node.session
+            .run(&format!(
+                "ATTACH 'file:1.maniac?vfs=maniac&branch={branch}' AS {branch}"
+            ))
+            .unwrap();
     }
     node.start(None);
     for n in 0..4 {
         for branch in ["main", "a", "b"] {
             // The others' newest versions are older than the checkpoint.
-            node.session.run(&format!("INSERT INTO {branch}.t VALUES ({n}, 'x'); SELECT maniac_checkpoint()")).unwrap();
-            assert_eq!(number(&mut node.session, &format!("SELECT count(*) FROM {branch}.t")).unwrap(), n + 1);
+            node.session
+                .run(&format!(
+                    "INSERT INTO {branch}.t VALUES ({n}, 'x'); SELECT maniac_checkpoint()"
+                ))
+                .unwrap();
+            assert_eq!(
+                number(
+                    &mut node.session,
+                    &format!("SELECT count(*) FROM {branch}.t")
+                )
+                .unwrap(),
+                n + 1
+            );
         }
     }
 }
@@ -184,7 +267,11 @@ fn a_branch_is_written_to_whose_past_is_gone() {
     node.session.run(sql).unwrap();
     node.start(None);
     for n in 0..3 {
-        node.session.run(&format!("INSERT INTO t VALUES ({n}, 'once'); SELECT maniac_gc() IS NOT NULL")).unwrap();
+        node.session
+            .run(&format!(
+                "INSERT INTO t VALUES ({n}, 'once'); SELECT maniac_gc() IS NOT NULL"
+            ))
+            .unwrap();
     }
     assert_eq!(number(&mut node.session, "SELECT count(*) FROM t"), Ok(3));
 }
@@ -195,22 +282,38 @@ fn runs_here(node: &mut Node) -> bool {
     const LISTENING: &str = "00010000";
     let process = node.session.process_id().expect("the session has started");
     let sockets = std::fs::read_to_string("/proc/net/unix").unwrap();
-    let rows = sockets.lines().map(|line| line.split_whitespace().collect::<Vec<_>>());
-    let listeners: Vec<_> =
-        rows.filter(|row| row.get(3) == Some(&LISTENING)).map(|row| format!("socket:[{}]", row[6])).collect();
-    let descriptors = std::fs::read_dir(format!("/proc/{process}/fd")).unwrap().flatten();
-    let mut targets = descriptors.filter_map(|descriptor| std::fs::read_link(descriptor.path()).ok());
-    targets.any(|target| listeners.iter().any(|listener| target.as_os_str() == listener.as_str()))
+    let rows = sockets
+        .lines()
+        .map(|line| line.split_whitespace().collect::<Vec<_>>());
+    let listeners: Vec<_> = rows
+        .filter(|row| row.get(3) == Some(&LISTENING))
+        .map(|row| format!("socket:[{}]", row[6]))
+        .collect();
+    let descriptors = std::fs::read_dir(format!("/proc/{process}/fd"))
+        .unwrap()
+        .flatten();
+    let mut targets =
+        descriptors.filter_map(|descriptor| std::fs::read_link(descriptor.path()).ok());
+    targets.any(|target| {
+        listeners
+            .iter()
+            .any(|listener| target.as_os_str() == listener.as_str())
+    })
 }
 
 #[test]
 fn every_process_on_a_nodes_machine_writes_and_one_standby_takes_over() {
     let directory = tempfile::tempdir().unwrap();
     let tools = Tools::find();
-    let mut owners: Vec<Node> = (1..=3).map(|id| Node::new(&tools, directory.path(), id)).collect();
+    let mut owners: Vec<Node> = (1..=3)
+        .map(|id| Node::new(&tools, directory.path(), id))
+        .collect();
     // One has the store open before there is a cluster.
     let early = Node::new(&tools, directory.path(), 1);
-    owners[0].session.run("CREATE TABLE t(k INTEGER PRIMARY KEY, x)").unwrap();
+    owners[0]
+        .session
+        .run("CREATE TABLE t(k INTEGER PRIMARY KEY, x)")
+        .unwrap();
     unite(&mut owners, "");
     let first = owners[0].address.clone();
     let mut guests = vec![early];
@@ -218,7 +321,10 @@ fn every_process_on_a_nodes_machine_writes_and_one_standby_takes_over() {
     // Each writes, and sees at once what it has written.
     for (key, guest) in guests.iter_mut().enumerate() {
         guest.insert(key);
-        let found = number(&mut guest.session, &format!("SELECT count(*) FROM t WHERE k = {key}"));
+        let found = number(
+            &mut guest.session,
+            &format!("SELECT count(*) FROM t WHERE k = {key}"),
+        );
         assert_eq!(found.unwrap(), 1);
         guest.address.clone_from(&owners[guest.id - 1].address);
         guest.start(None);
@@ -241,7 +347,10 @@ fn every_process_on_a_nodes_machine_writes_and_one_standby_takes_over() {
         sleep(PAUSE * 10);
         owner.session.kill().unwrap();
     }
-    let mut guests: Vec<Node> = writers.into_iter().map(|writer| writer.join().unwrap()).collect();
+    let mut guests: Vec<Node> = writers
+        .into_iter()
+        .map(|writer| writer.join().unwrap())
+        .collect();
     keys.extend((1..=4).flat_map(|n| (100 * n..).take(60)));
     for two in guests.chunks_mut(2) {
         // The writers may have been done before.
@@ -249,7 +358,12 @@ fn every_process_on_a_nodes_machine_writes_and_one_standby_takes_over() {
         while !two.iter_mut().any(runs_here) {
             pause();
         }
-        assert_eq!(two.iter_mut().filter_map(|guest| runs_here(guest).then_some(())).count(), 1);
+        assert_eq!(
+            two.iter_mut()
+                .filter_map(|guest| runs_here(guest).then_some(()))
+                .count(),
+            1
+        );
     }
     guests.push(owners.pop().unwrap());
     agree(&mut guests, &keys);
@@ -276,13 +390,23 @@ fn no_process_takes_over_a_stopped_node_or_a_copy() {
     let directory = tempfile::tempdir().unwrap();
     let tools = Tools::find();
     let [mut owner, mut guest] = [1, 1].map(|id| Node::new(&tools, directory.path(), id));
-    owner.session.run("CREATE TABLE t(k INTEGER PRIMARY KEY, x)").unwrap();
+    owner
+        .session
+        .run("CREATE TABLE t(k INTEGER PRIMARY KEY, x)")
+        .unwrap();
     owner.try_start(None, r#", "timeout": "700 ms""#).unwrap();
     guest.insert(1);
-    let copied = Command::new("cp").args(["-r", "1.maniac", "2.maniac"]).current_dir(directory.path()).status();
+    let copied = Command::new("cp")
+        .args(["-r", "1.maniac", "2.maniac"])
+        .current_dir(directory.path())
+        .status();
     assert!(copied.unwrap().success());
     let refused = |node: &mut Node| {
-        let error = node.session.run("INSERT INTO t VALUES (2, 'nobody runs this')").unwrap_err().to_string();
+        let error = node
+            .session
+            .run("INSERT INTO t VALUES (2, 'nobody runs this')")
+            .unwrap_err()
+            .to_string();
         assert!(error.contains("disk I/O error"), "{error}");
         match &node.session.run("SELECT maniac_last_error()").unwrap()[0][0] {
             Value::Text(reason) => reason.clone(),
@@ -307,57 +431,108 @@ fn only_nodes_with_a_certificate_of_the_authority_get_in() {
     let directory = tempfile::tempdir().unwrap();
     certificates(directory.path());
     let tools = Tools::find();
-    let mut nodes: Vec<Node> = (1..=5).map(|id| Node::new(&tools, directory.path(), id)).collect();
+    let mut nodes: Vec<Node> = (1..=5)
+        .map(|id| Node::new(&tools, directory.path(), id))
+        .collect();
     let with = |name: &str, authority: &str| {
-        format!(r#", "tls_cert": "{name}.pem", "tls_key": "{name}.key", "tls_ca": "{authority}.pem""#)
+        format!(
+            r#", "tls_cert": "{name}.pem", "tls_key": "{name}.key", "tls_ca": "{authority}.pem""#
+        )
     };
-    nodes[0].session.run("CREATE TABLE t(k INTEGER PRIMARY KEY, x)").unwrap();
+    nodes[0]
+        .session
+        .run("CREATE TABLE t(k INTEGER PRIMARY KEY, x)")
+        .unwrap();
     nodes[0].try_start(None, &with("by-ca", "ca")).unwrap();
     let first = nodes[0].address.clone();
     for (n, more, why) in [
         (2, String::new(), "requires a client certificate"),
-        (3, with("by-other", "ca"), "/ca.pem (invalid peer certificate: UnknownIssuer)"),
-        (3, with("old", "ca"), "old.pem, which fails verification against"),
-        (4, with("by-other", "other"), "invalid peer certificate: UnknownIssuer"),
+        (
+            3,
+            with("by-other", "ca"),
+            "/ca.pem (invalid peer certificate: UnknownIssuer)",
+        ),
+        (
+            3,
+            with("old", "ca"),
+            "old.pem, which fails verification against",
+        ),
+        (
+            4,
+            with("by-other", "other"),
+            "invalid peer certificate: UnknownIssuer",
+        ),
     ] {
         let error = nodes[n].try_start(Some(&first), &more).unwrap_err();
         assert!(error.contains(why), "{error}");
-        assert_eq!(more.contains("old"), error.to_lowercase().contains("expired"), "{error}");
+        assert_eq!(
+            more.contains("old"),
+            error.to_lowercase().contains("expired"),
+            "{error}"
+        );
     }
     let mut far = Node::new(&tools, directory.path(), 6);
     far.try_start(None, &with("far", "ca")).unwrap();
-    let error = nodes[3].try_start(Some(&far.address), &with("by-ca", "ca")).unwrap_err();
+    let error = nodes[3]
+        .try_start(Some(&far.address), &with("by-ca", "ca"))
+        .unwrap_err();
     assert!(error.contains("certificate not valid for name"), "{error}");
     // A client that presents no certificate is disconnected.
     let mut silent = std::net::TcpStream::connect(&first).unwrap();
-    silent.set_read_timeout(Some(std::time::Duration::from_secs(80))).unwrap();
+    silent
+        .set_read_timeout(Some(std::time::Duration::from_secs(80)))
+        .unwrap();
     std::io::Read::read_to_end(&mut silent, &mut Vec::new()).unwrap();
     // What another process wrote to the empty store afterwards would be lost.
     let mut other = Session::new(Kind::Sqlite, &tools, directory.path());
     other.open("file:2.maniac?vfs=maniac").unwrap();
-    nodes[1].try_start(Some(&first), &with("by-ca", "ca")).unwrap();
+    nodes[1]
+        .try_start(Some(&first), &with("by-ca", "ca"))
+        .unwrap();
     other.run("CREATE TABLE lost(x)").unwrap_err();
     // Before it is taken in, it doesn't become a cluster of its own by mistake.
-    nodes[1].session.run("SELECT maniac_cluster_stop()").unwrap();
+    nodes[1]
+        .session
+        .run("SELECT maniac_cluster_stop()")
+        .unwrap();
     let error = nodes[1].try_start(None, &with("by-ca", "ca")).unwrap_err();
-    assert!(error.contains("has not been added to its cluster yet"), "{error}");
-    nodes[1].try_start(Some(&first), &with("by-ca", "ca")).unwrap();
+    assert!(
+        error.contains("has not been added to its cluster yet"),
+        "{error}"
+    );
+    nodes[1]
+        .try_start(Some(&first), &with("by-ca", "ca"))
+        .unwrap();
     let add = format!("SELECT maniac_cluster_add(2, '{}')", nodes[1].address);
     nodes[0].session.run(&add).unwrap();
     nodes[0].insert(1);
     agree(&mut nodes[..2], &BTreeSet::from([1]));
     // A node that has stopped writes nothing, and continues when it starts again.
-    nodes[1].session.run("SELECT maniac_cluster_stop()").unwrap();
-    let error = nodes[1].session.run("INSERT INTO t VALUES (2, 'alone')").unwrap_err().to_string();
+    nodes[1]
+        .session
+        .run("SELECT maniac_cluster_stop()")
+        .unwrap();
+    let error = nodes[1]
+        .session
+        .run("INSERT INTO t VALUES (2, 'alone')")
+        .unwrap_err()
+        .to_string();
     assert!(error.contains("disk I/O error"), "{error}");
     nodes[1].try_start(None, &with("by-ca", "ca")).unwrap();
     nodes[1].insert(2);
     agree(&mut nodes[..2], &BTreeSet::from([1, 2]));
     // Nothing leaves the machine without.
     nodes[2].address = "0.0.0.0:0".into();
-    let error = nodes[2].try_start(None, r#", "advertise": "node-3.example:5001""#).unwrap_err();
+    let error = nodes[2]
+        .try_start(None, r#", "advertise": "node-3.example:5001""#)
+        .unwrap_err();
     assert!(error.contains("nodes need a certificate"), "{error}");
     // Nor does anything come in.
-    let error = nodes[2].try_start(None, r#", "advertise": "localhost:5001""#).unwrap_err();
-    assert!(error.contains("0.0.0.0:0 is not on this machine"), "{error}");
+    let error = nodes[2]
+        .try_start(None, r#", "advertise": "localhost:5001""#)
+        .unwrap_err();
+    assert!(
+        error.contains("0.0.0.0:0 is not on this machine"),
+        "{error}"
+    );
 }

@@ -37,20 +37,39 @@ class Cluster:
             proxy, port = socket.create_server(("127.0.0.1", 0)), free_port()
             addresses[node] = f"127.0.0.1:{proxy.getsockname()[1]}"
             spawn(self.accept, proxy, node, port)
-            options = {"advertise": addresses[node], "timeout": "1 second", "election_timeout": election_timeout}
+            options = {
+                "advertise": addresses[node],
+                "timeout": "1 second",
+                "election_timeout": election_timeout,
+            }
             verb = ["create"] if node == 1 else ["start", "--join", addresses[1]]
-            service = Service("cluster", *verb, f"{node}.maniac", f"--id={node}", f"--listen=127.0.0.1:{port}", "--options", json.dumps(options))
+            service = Service(
+                "cluster",
+                *verb,
+                f"{node}.maniac",
+                f"--id={node}",
+                f"--listen=127.0.0.1:{port}",
+                "--options",
+                json.dumps(options),
+            )
             stack.callback(service.kill)
             self.processes[node] = service.process.pid
             if node > 1:
-                eventually(lambda: maniac("cluster", "add", "1.maniac", node, addresses[node]) is not None, retried=AssertionError)
+                eventually(
+                    lambda: maniac("cluster", "add", "1.maniac", node, addresses[node]) is not None,
+                    retried=AssertionError,
+                )
         self.db = {node: connect(f"{node}.maniac?vfs=maniac", timeout=1) for node in NODES}
         self.write(*NODES)
 
     def owner(self, *ports):
         """Returns the node that has the socket with this local and remote port."""
         rows = [line.split() for line in pathlib.Path("/proc/net/tcp").read_text().splitlines()[1:]]
-        sockets = {f"socket:[{row[9]}]" for row in rows if tuple(int(end[-4:], 16) for end in row[1:3]) == ports}
+        sockets = {
+            f"socket:[{row[9]}]"
+            for row in rows
+            if tuple(int(end[-4:], 16) for end in row[1:3]) == ports
+        }
         for node, process in list(self.processes.items()):
             if sockets.intersection(open_paths(process)):
                 return node
@@ -61,7 +80,11 @@ class Cluster:
             with contextlib.suppress(OSError):
                 sender = self.owner(client_port, proxy.getsockname()[1])
                 # The sender is unknown while it joins, and if it has closed the socket.
-                if sender is None and len(self.processes) == len(NODES) or (sender, node, "connections") in self.blocked:
+                if (
+                    sender is None
+                    and len(self.processes) == len(NODES)
+                    or (sender, node, "connections") in self.blocked
+                ):
                     client.close()
                     continue
                 server = socket.create_connection(("127.0.0.1", port))
@@ -85,7 +108,10 @@ class Cluster:
     def write(self, *nodes):
         for node in nodes:
             self.keys += 1
-            eventually(lambda: self.db[node].execute("REPLACE INTO t VALUES (?)", [self.keys]), retried=sqlite3.OperationalError)
+            eventually(
+                lambda: self.db[node].execute("REPLACE INTO t VALUES (?)", [self.keys]),
+                retried=sqlite3.OperationalError,
+            )
 
     def leader(self, node):
         return value(self.db[node], "SELECT max(node) FROM maniac_cluster WHERE role = 'leader'")
@@ -97,7 +123,9 @@ class Cluster:
 
     def only_healthy(self, *nodes):
         for node in sorted(NODES, key=nodes.__contains__):
-            status = lambda: subprocess.run([MANIAC, "status", f"{node}.maniac"], capture_output=True).returncode
+            status = lambda: (
+                subprocess.run([MANIAC, "status", f"{node}.maniac"], capture_output=True).returncode
+            )
             eventually(lambda: (status() == 0) == (node in nodes), interval=0.5)
         self.write(*nodes)
 
@@ -111,7 +139,12 @@ def cluster(election_timeout="1500 ms"):
         nodes.block()
         nodes.only_healthy(*NODES)
         for db in nodes.db.values():
-            eventually(lambda: [key for key, in db.execute("SELECT k FROM t")] == list(range(1, nodes.keys + 1)))
+            eventually(
+                lambda: (
+                    [key for (key,) in db.execute("SELECT k FROM t")]
+                    == list(range(1, nodes.keys + 1))
+                )
+            )
 
 
 def follower_cannot_connect():

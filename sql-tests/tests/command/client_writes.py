@@ -6,14 +6,23 @@ import pathlib
 from following import duckdb, maniac, run_case
 from polling import eventually
 
-NUMBERS = "(WITH RECURSIVE s(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM s LIMIT 120000) SELECT i FROM s)"
+NUMBERS = (
+    "(WITH RECURSIVE s(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM s LIMIT 120000) SELECT i FROM s)"
+)
 
 
 def large_tables_and_views():
     os.environ.update(MANIAC_COMPARE_AT_ATTACH="on", MANIAC_LOG="info", MANIAC_LOG_FILE="log")
-    table = "CREATE TABLE {0}(id INTEGER PRIMARY KEY, n INT); INSERT INTO {0} SELECT i, 1 FROM " + NUMBERS + ";"
+    table = (
+        "CREATE TABLE {0}(id INTEGER PRIMARY KEY, n INT); INSERT INTO {0} SELECT i, 1 FROM "
+        + NUMBERS
+        + ";"
+    )
     maniac("sql", "shop.maniac", "--create", table.format("a") + table.format("b"))
-    run = duckdb("CALL maniac_attach('shop.maniac'); CALL maniac_view('shop', 'few', 'FROM b WHERE id < 4')", "olap.db")
+    run = duckdb(
+        "CALL maniac_attach('shop.maniac'); CALL maniac_view('shop', 'few', 'FROM b WHERE id < 4')",
+        "olap.db",
+    )
     log = pathlib.Path("log")
 
     def attach_again():
@@ -29,7 +38,9 @@ def large_tables_and_views():
 
         eventually(has_ended)
         has_ended()
-        return int(*run("SELECT repaired_tables FROM maniac_status()")), log.read_text().count("comparison has failed")
+        return int(*run("SELECT repaired_tables FROM maniac_status()")), log.read_text().count(
+            "comparison has failed"
+        )
 
     assert attach_again() == (0, 0)
     run("UPDATE shop.a SET n = 0 WHERE id = 77777; DELETE FROM shop.few WHERE id = 1")

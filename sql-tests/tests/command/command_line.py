@@ -29,17 +29,31 @@ def branches_and_history():
     assert maniac("sql", "shop.maniac", "SELECT * FROM t") == "id  v\n1   one\n2   x'00FF'\n"
     maniac("tag", "shop.maniac", "start")
     maniac("branch", "shop.maniac", "dev")
-    maniac("sql", "shop.maniac", "-b", "dev", stdin="UPDATE t SET v = 'dev' WHERE id = 1; INSERT INTO t VALUES (3, 3.5)")
+    maniac(
+        "sql",
+        "shop.maniac",
+        "-b",
+        "dev",
+        stdin="UPDATE t SET v = 'dev' WHERE id = 1; INSERT INTO t VALUES (3, 3.5)",
+    )
     assert maniac_json("diff", "shop.maniac", "main", "dev")[0] == {
-        "table_name": "t", "op": "UPDATE", "key": {"id": 1}, "old": {"v": "one"}, "new": {"v": "dev"}
+        "table_name": "t",
+        "op": "UPDATE",
+        "key": {"id": 1},
+        "old": {"v": "one"},
+        "new": {"v": "dev"},
     }
     maniac("sql", "shop.maniac", "UPDATE t SET v = 'main' WHERE id = 1")
-    assert [row["current"] for row in maniac_json("merge", "shop.maniac", "dev", code=3)] == [{"v": "main"}]
+    assert [row["current"] for row in maniac_json("merge", "shop.maniac", "dev", code=3)] == [
+        {"v": "main"}
+    ]
     merged = maniac_json("merge", "shop.maniac", "dev", "--on-conflict", "theirs")["version"]
     assert len(maniac_json("diff", "shop.maniac", "start")) == 2
     maniac("sql", "shop.maniac", "-b", "dev", "UPDATE t SET v = v + 1 WHERE id = 3;" * 40)
     last = maniac_json("log", "shop.maniac", "-n", 2)
-    assert [row["version"] for row in last] == [merged, merged - 1] and last[0]["tables"] == {"t": 2}
+    assert [row["version"] for row in last] == [merged, merged - 1] and last[0]["tables"] == {
+        "t": 2
+    }
     assert maniac_json("log", "shop.maniac", "-b", "dev", "-n", 100)[-1]["version"] == 1
     maniac("branch", "shop.maniac", "dev", "-m", "done")
     assert [row["name"] for row in maniac_json("branch", "shop.maniac")] == ["main", "done"]
@@ -58,14 +72,23 @@ def branches_and_history():
 
 def errors():
     assert "there is no store or file none" in maniac("log", "none", code=4)
-    maniac("sql", "s.maniac", "--create", "CREATE TABLE t(x); CREATE TABLE u(x REFERENCES t ON DELETE CASCADE)")
+    maniac(
+        "sql",
+        "s.maniac",
+        "--create",
+        "CREATE TABLE t(x); CREATE TABLE u(x REFERENCES t ON DELETE CASCADE)",
+    )
     error = maniac_json("sql", "s.maniac", "-b", "none", "SELECT 1", code=4)["error"]
     assert error["kind"] == "not found" and error["message"].endswith("its branches are: main")
-    assert maniac("sql", "s.maniac", "SELECT y FROM t", code=1) == "maniac: sql: no such column: y\n"
+    assert (
+        maniac("sql", "s.maniac", "SELECT y FROM t", code=1) == "maniac: sql: no such column: y\n"
+    )
     assert "add COMMIT" in maniac("sql", "s.maniac", "BEGIN; INSERT INTO t VALUES (1)", code=1)
     assert rows("s.maniac", "PRAGMA foreign_keys") == [(0,)]
     assert maniac_json("branch", "s.maniac", "--delete", code=2)["error"]["kind"] == "usage"
-    assert maniac_json("diff", "s.maniac", "none", code=4)["error"], "a failed query prints no part of an array"
+    assert maniac_json("diff", "s.maniac", "none", code=4)["error"], (
+        "a failed query prints no part of an array"
+    )
     maniac("branch", "s.maniac", "1")
     assert maniac_json("diff", "s.maniac", 1, 2), "a number is a version, and not a branch"
     pathlib.Path("text").write_text("not a database")
@@ -73,9 +96,14 @@ def errors():
     assert not os.path.exists("new.maniac")
     assert "maniac follow text" in maniac("log", "text", code=4)
     many = "WITH RECURSIVE s(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM s) SELECT i FROM s"
-    piped = subprocess.run(["bash", "-o", "pipefail", "-c", f"'{MANIAC}' sql s.maniac '{many}' | head -1"], capture_output=True)
+    piped = subprocess.run(
+        ["bash", "-o", "pipefail", "-c", f"'{MANIAC}' sql s.maniac '{many}' | head -1"],
+        capture_output=True,
+    )
     assert (piped.returncode, piped.stdout, piped.stderr) == (0, b"i\n", b"")
-    maniac("sql", "s.maniac", "INSERT INTO t VALUES (randomblob(100000)); SELECT maniac_checkpoint()")
+    maniac(
+        "sql", "s.maniac", "INSERT INTO t VALUES (randomblob(100000)); SELECT maniac_checkpoint()"
+    )
     assert maniac_json("fsck", "s.maniac") == []
     with open(next(pathlib.Path("s.maniac/chunks").glob("*.pack")), "r+b") as pack:
         pack.seek(50_000)
@@ -97,7 +125,9 @@ def help_and_completions():
 def with_frames(file):
     """Returns the bytes of a file, followed by the content of the Zstandard frames in it."""
     zstd, data = ctypes.CDLL("libzstd.so.1"), file.read_bytes()
-    for rest in [data[magic.start():] for magic in re.finditer(re.escape(b"\x28\xb5\x2f\xfd"), data)]:
+    for rest in [
+        data[magic.start() :] for magic in re.finditer(re.escape(b"\x28\xb5\x2f\xfd"), data)
+    ]:
         length = max(0, zstd.ZSTD_findFrameCompressedSize(rest, ctypes.c_size_t(len(rest))))
         content = ctypes.create_string_buffer(1 << 20)
         zstd.ZSTD_decompress(content, ctypes.c_size_t(len(content)), rest, ctypes.c_size_t(length))
@@ -114,7 +144,11 @@ def a_lost_machine():
                 db.execute("INSERT INTO t VALUES (?, 'secret')", [n])
             assert "follows" in maniac("sql", "app.db", "DELETE FROM t", *key, code=1)
         db.close()
-        assert any(b"secret" in with_frames(file) for file in pathlib.Path("bucket").rglob("*") if file.is_file()) != bool(key)
+        assert any(
+            b"secret" in with_frames(file)
+            for file in pathlib.Path("bucket").rglob("*")
+            if file.is_file()
+        ) != bool(key)
         subprocess.run("rm -r app.db*", shell=True, check=True)
 
         pathlib.Path("app.db-wal").touch()
@@ -124,7 +158,10 @@ def a_lost_machine():
         assert maniac_json("restore", BUCKET, "app.db", "--if-missing", *key) == {"version": None}
         maniac("restore", BUCKET, "app.db", *key, code=1)
         with contextlib.closing(connect()) as db:
-            assert (value(db, "PRAGMA journal_mode"), value(db, "SELECT count(*) FROM t")) == ("wal", 5)
+            assert (value(db, "PRAGMA journal_mode"), value(db, "SELECT count(*) FROM t")) == (
+                "wal",
+                5,
+            )
             db.execute("DELETE FROM t WHERE id > 0")
         maniac("follow", "app.db", "--remote", BUCKET, "--once", *key)
         maniac("restore", BUCKET, "new.maniac", *key)
@@ -145,12 +182,17 @@ def backups():
     assert "can have one bucket" in maniac("backup", "app.db", BUCKET + "2", code=1)
     for number, source in enumerate([BUCKET, "copy.maniac"]):
         maniac("restore", source, f"{number}.db")
-        assert value(connect(f"{number}.db"), "SELECT count(*) FROM t") == 2, "a backup has the file's newest commit"
+        assert value(connect(f"{number}.db"), "SELECT count(*) FROM t") == 2, (
+            "a backup has the file's newest commit"
+        )
     assert not os.stat("copy.maniac").st_mode & 0o077
     assert os.stat("0.db").st_mode == os.stat("1.db").st_mode == os.stat("app.db").st_mode
     maniac("restore", "copy.maniac", "again.maniac")
     maniac("sql", "again.maniac", "DELETE FROM t")
-    assert "no process is following" in subprocess.run([MANIAC, "status", "app.db"], capture_output=True, text=True).stderr
+    assert (
+        "no process is following"
+        in subprocess.run([MANIAC, "status", "app.db"], capture_output=True, text=True).stderr
+    )
 
 
 def serve():
@@ -170,18 +212,26 @@ def serve():
         eventually(lambda: os.path.exists("late.db.maniac/SOURCE"))
         db.execute("INSERT INTO t VALUES (1, 1)")
     assert maniac_json("status", "app.db", code=3)["store"]["retention"] == "30 days"
-    assert rows(BUCKET, "SELECT count(*) FROM t") == [(1,)], "the service has uploaded its last commit"
+    assert rows(BUCKET, "SELECT count(*) FROM t") == [(1,)], (
+        "the service has uploaded its last commit"
+    )
 
 
 def cluster():
     with contextlib.ExitStack() as probes:
-        one, two = ["127.0.0.1:%d" % probes.enter_context(socket.create_server(("127.0.0.1", 0))).getsockname()[1] for _ in range(2)]
+        one, two = [
+            "127.0.0.1:%d"
+            % probes.enter_context(socket.create_server(("127.0.0.1", 0))).getsockname()[1]
+            for _ in range(2)
+        ]
     roles = lambda name: [node["role"] for node in maniac_json("cluster", "status", name)]
     slow = ["--options", '{"election_timeout": "20 seconds", "timeout": "60 seconds"}']
     maniac("sql", "one.maniac", "--create", "CREATE TABLE t(x)")
     assert "no process runs" in maniac("cluster", "add", "one.maniac", 2, two, code=1)
     with Service("cluster", "create", "one.maniac", "--id", "1", "--listen", one, *slow):
-        with Service("cluster", "start", "two.maniac", "--id", "2", "--listen", two, "--join", one, *slow):
+        with Service(
+            "cluster", "start", "two.maniac", "--id", "2", "--listen", two, "--join", one, *slow
+        ):
             maniac("cluster", "add", "one.maniac", 2, two, "--learner")
             assert roles("one.maniac") == ["leader", "learner"]
             maniac("cluster", "promote", "one.maniac", 2)
@@ -197,13 +247,21 @@ def cluster():
 def progress_and_signals():
     """The command is suspended while it copies, so that it takes long enough to show its bar."""
     with contextlib.closing(create(name="large.db", journal_mode="off")) as db:
-        db.execute("WITH RECURSIVE s(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM s WHERE i < 300) INSERT INTO t SELECT i, zeroblob(1e6) FROM s")
+        db.execute(
+            "WITH RECURSIVE s(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM s WHERE i < 300) INSERT INTO t SELECT i, zeroblob(1e6) FROM s"
+        )
     maniac("import", "large.db", "large.maniac")
     for number in signal.SIGINT, signal.SIGTERM:
         terminal, attached = pty.openpty()
-        export = subprocess.Popen([MANIAC, "export", "large.maniac", "copy.db"], stderr=attached, env={**os.environ, "TERM": "xterm"})
+        export = subprocess.Popen(
+            [MANIAC, "export", "large.maniac", "copy.db"],
+            stderr=attached,
+            env={**os.environ, "TERM": "xterm"},
+        )
         os.close(attached)
-        eventually(lambda: any(file.stat().st_size for file in pathlib.Path().glob(".maniac-*.partial")))
+        eventually(
+            lambda: any(file.stat().st_size for file in pathlib.Path().glob(".maniac-*.partial"))
+        )
         export.send_signal(signal.SIGSTOP)
         time.sleep(1.1)
         export.send_signal(signal.SIGCONT)
@@ -222,7 +280,11 @@ def clients_share_their_rules():
     with contextlib.closing(create(name="app.db")) as db:
         db.execute("INSERT INTO t VALUES (1, x'0aff'), (2, 9e999), (3, -9e999), (4, 1.0 / 11)")
     maniac("follow", "app.db", "--once")
-    changed = [row["new"] for row in maniac_json("diff", "app.db", 0, 1) if row["op"] == "INSERT" and row["table_name"] == "t"]
+    changed = [
+        row["new"]
+        for row in maniac_json("diff", "app.db", 0, 1)
+        if row["op"] == "INSERT" and row["table_name"] == "t"
+    ]
     assert changed == maniac_json("sql", "app.db", "SELECT * FROM t")
     assert [row["v"] for row in changed] == ["x'0AFF'", "Infinity", "-Infinity", 1 / 11]
 
@@ -235,7 +297,9 @@ def clients_share_their_rules():
         ((store,),) = rows("app.db", f"SELECT _maniac_store_of('{path}')")
         assert (store and os.path.relpath(store)) == stores.get(path), path
         assert os.path.relpath(sqlite_maniac._store_of(path)) == stores.get(path, path), path
-    assert rows("app.db", "SELECT _maniac_store_of('a', 'new'), _maniac_store_of(x'ff', 'new')") == [("a.maniac", "x'FF2E6D616E696163'")]
+    assert rows(
+        "app.db", "SELECT _maniac_store_of('a', 'new'), _maniac_store_of(x'ff', 'new')"
+    ) == [("a.maniac", "x'FF2E6D616E696163'")]
 
 
 run_case(globals())

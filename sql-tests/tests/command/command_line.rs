@@ -4,12 +4,18 @@ use maniac_sql_tests::python::run_cases;
 
 #[test]
 fn branches_are_made_compared_and_merged() {
-    run_cases("command/command_line.py", &["branches_and_history", "clients_share_their_rules"]);
+    run_cases(
+        "command/command_line.py",
+        &["branches_and_history", "clients_share_their_rules"],
+    );
 }
 
 #[test]
 fn errors_have_reasons_and_exit_codes() {
-    run_cases("command/command_line.py", &["errors", "help_and_completions"]);
+    run_cases(
+        "command/command_line.py",
+        &["errors", "help_and_completions"],
+    );
 }
 
 #[test]

@@ -36,11 +36,18 @@ class Browser:
     def __init__(self, driver):
         self.url = f"{driver}/session"
         options = {"args": ARGUMENTS.split() + ["--no-sandbox"] * (os.geteuid() == 0)}
-        self.url += "/" + self.call("", capabilities={"alwaysMatch": {"goog:chromeOptions": options}})["sessionId"]
+        self.url += (
+            "/"
+            + self.call("", capabilities={"alwaysMatch": {"goog:chromeOptions": options}})[
+                "sessionId"
+            ]
+        )
 
     def call(self, path, method="POST", **body):
         opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
-        with opener.open(urllib.request.Request(self.url + path, json.dumps(body).encode(), method=method)) as response:
+        with opener.open(
+            urllib.request.Request(self.url + path, json.dumps(body).encode(), method=method)
+        ) as response:
             return json.load(response)["value"]
 
     def evaluate(self, expression):
@@ -67,14 +74,35 @@ class Browser:
 
     def look(self, name, width, scheme):
         """Checks the page at a width and with a colour scheme, and returns its background."""
-        self.devtools("Emulation.setDeviceMetricsOverride", width=width, height=600, deviceScaleFactor=1, mobile=False)
-        self.devtools("Emulation.setEmulatedMedia", features=[{"name": "prefers-color-scheme", "value": scheme}])
+        self.devtools(
+            "Emulation.setDeviceMetricsOverride",
+            width=width,
+            height=600,
+            deviceScaleFactor=1,
+            mobile=False,
+        )
+        self.devtools(
+            "Emulation.setEmulatedMedia",
+            features=[{"name": "prefers-color-scheme", "value": scheme}],
+        )
         eventually(lambda: self.evaluate("document.documentElement.dataset.theme") == scheme)
-        assert self.evaluate("document.documentElement.scrollWidth") <= width, "the page scrolls sideways"
+        assert self.evaluate("document.documentElement.scrollWidth") <= width, (
+            "the page scrolls sideways"
+        )
         if directory := os.environ.get("MANIAC_SCREENSHOTS"):
-            clip = {"x": 0, "y": 0, "width": width, "height": self.evaluate("document.body.scrollHeight"), "scale": 1}
-            image = self.devtools("Page.captureScreenshot", clip=clip, captureBeyondViewport=True)["data"]
-            pathlib.Path(directory, f"{name}-{width}-{scheme}.png").write_bytes(base64.b64decode(image))
+            clip = {
+                "x": 0,
+                "y": 0,
+                "width": width,
+                "height": self.evaluate("document.body.scrollHeight"),
+                "scale": 1,
+            }
+            image = self.devtools("Page.captureScreenshot", clip=clip, captureBeyondViewport=True)[
+                "data"
+            ]
+            pathlib.Path(directory, f"{name}-{width}-{scheme}.png").write_bytes(
+                base64.b64decode(image)
+            )
         return self.evaluate("getComputedStyle(document.body).backgroundColor")
 
 
@@ -115,10 +143,17 @@ def mirrors_and_history(browser):
 
     db.execute(f"INSERT INTO t VALUES (2, '{MARKUP}', '')")
     browser.shows("problems", f"cannot hold the value '{MARKUP}'", "What to do")
-    eventually(lambda: "max lag 0 ms" not in browser.evaluate("document.querySelector('#mirrors article').innerText"))
+    eventually(
+        lambda: (
+            "max lag 0 ms"
+            not in browser.evaluate("document.querySelector('#mirrors article').innerText")
+        )
+    )
     assert browser.focused() == f"version {version}", "updates keep the focus"
     assert browser.evaluate("document.querySelectorAll('i').length") == 0
-    requested = browser.evaluate("performance.getEntriesByType('resource').map((entry) => new URL(entry.name).origin)")
+    requested = browser.evaluate(
+        "performance.getEntriesByType('resource').map((entry) => new URL(entry.name).origin)"
+    )
     assert set(requested) == {url}, requested
     assert browser.look("mirrors", 1200, "light") != browser.look("mirrors", 360, "dark")
 
@@ -139,19 +174,27 @@ def service_without_token(browser):
 
 def finding_a_mistake(browser):
     db = create()
-    db.executescript(f"CREATE TABLE sessions(id INTEGER PRIMARY KEY); INSERT INTO t SELECT value, 0 FROM json_each('{list(range(5000))}')")
+    db.executescript(
+        f"CREATE TABLE sessions(id INTEGER PRIMARY KEY); INSERT INTO t SELECT value, 0 FROM json_each('{list(range(5000))}')"
+    )
     maniac("follow", "app.db", "--once")
     with serving('[[database]]\nfile = "app.db"', f'token_file = "{token_file()}"') as url:
         eventually(lambda: request(f"{url}/healthz", headers=BEARER).status == 200)
         for n in range(60):
-            db.executescript(f"UPDATE t SET v = {n} WHERE id = {n % 10}; INSERT INTO sessions VALUES ({n}); DELETE FROM sessions WHERE id < {n - 5}")
+            db.executescript(
+                f"UPDATE t SET v = {n} WHERE id = {n % 10}; INSERT INTO sessions VALUES ({n}); DELETE FROM sessions WHERE id < {n - 5}"
+            )
             catch_up()
             if n == 40:
                 db.execute("DELETE FROM t WHERE id BETWEEN 5 AND 4004")
                 version = catch_up()
         browser.call("/url", url=url.replace("//", f"//user:{TOKEN}@"))
         browser.shows("timeline", "sessions", "4,000")
-        heights = sorted(browser.evaluate("[...document.querySelectorAll('.lane .bad')].map((bar) => bar.height.baseVal.value)"))
+        heights = sorted(
+            browser.evaluate(
+                "[...document.querySelectorAll('.lane .bad')].map((bar) => bar.height.baseVal.value)"
+            )
+        )
         assert heights[-1] > 5 * heights[-2], "the mass delete stands out"
         browser.activate(f"delete from t {version}")
         browser.shows("changes", f"maniac revert {os.getcwd()}/app.db {version}", "--apply")

@@ -20,20 +20,37 @@ fn log_of_workload(level: Option<&str>) -> Option<String> {
         session
     });
     sqlite.open("file:shop.maniac?vfs=maniac").unwrap();
-    sqlite.run("CREATE TABLE orders(id TEXT PRIMARY KEY, amount INTEGER, note TEXT)").unwrap();
-    sqlite.run("INSERT INTO orders VALUES ('confidential key', 918273645546, 'confidential note')").unwrap();
+    sqlite
+        .run("CREATE TABLE orders(id TEXT PRIMARY KEY, amount INTEGER, note TEXT)")
+        .unwrap();
+    sqlite
+        .run("INSERT INTO orders VALUES ('confidential key', 918273645546, 'confidential note')")
+        .unwrap();
     sqlite.run("SELECT maniac_checkpoint()").unwrap();
     let attach = |schema: &str, policy: &str| {
-        format!("CALL maniac_attach('shop.maniac', schema := '{schema}', on_mismatch := '{policy}')")
+        format!(
+            "CALL maniac_attach('shop.maniac', schema := '{schema}', on_mismatch := '{policy}')"
+        )
     };
-    for (schema, policy) in [("widened", "widen"), ("nulled", "null"), ("stopped", "error")] {
+    for (schema, policy) in [
+        ("widened", "widen"),
+        ("nulled", "null"),
+        ("stopped", "error"),
+    ] {
         duckdb.run(&attach(schema, policy)).unwrap();
     }
-    sqlite.run("INSERT INTO orders VALUES ('confidential key 2', 'confidential mismatch', NULL)").unwrap();
-    duckdb.run("CALL maniac_wait('widened'); CALL maniac_wait('nulled')").unwrap();
+    sqlite
+        .run("INSERT INTO orders VALUES ('confidential key 2', 'confidential mismatch', NULL)")
+        .unwrap();
+    duckdb
+        .run("CALL maniac_wait('widened'); CALL maniac_wait('nulled')")
+        .unwrap();
     for sql in ["CALL maniac_wait('stopped')", &attach("failed", "error")] {
         let error = duckdb.run(sql).unwrap_err().to_string();
-        assert!(error.contains("confidential"), "the caller is given the value: {error}");
+        assert!(
+            error.contains("confidential"),
+            "the caller is given the value: {error}"
+        );
     }
     duckdb.exit().unwrap();
     sqlite.exit().unwrap();
@@ -43,22 +60,42 @@ fn log_of_workload(level: Option<&str>) -> Option<String> {
 #[test]
 fn smoke_only_errors_are_logged_by_default() {
     let log = log_of_workload(None).unwrap();
-    assert!(log.lines().all(|line| line.contains(" ERROR ") && line.contains("mirror=\"stopped\"")), "{log}");
-    assert!(log.contains("column amount of table orders") && !log.contains("confidential"), "{log}");
+    assert!(
+        log.lines()
+            .all(|line| line.contains(" ERROR ") && line.contains("mirror=\"stopped\"")),
+        "{log}"
+    );
+    assert!(
+        log.contains("column amount of table orders") && !log.contains("confidential"),
+        "{log}"
+    );
     assert_eq!(log_of_workload(Some("off")), None);
 }
 
 #[test]
 fn checkpoints_and_table_loads_are_logged_without_keys_or_values() {
     let log = log_of_workload(Some("trace")).unwrap();
-    for words in [["maniac_store", "checkpoint finished", "version="], ["load", "orders", "mirror=\"nulled\""]] {
-        let is_match = |line: &str| line.contains(" INFO ") && words.iter().all(|word| line.contains(word));
+    for words in [
+        ["maniac_store", "checkpoint finished", "version="],
+        ["load", "orders", "mirror=\"nulled\""],
+    ] {
+        let is_match =
+            |line: &str| line.contains(" INFO ") && words.iter().all(|word| line.contains(word));
         assert!(log.lines().any(is_match), "no line has {words:?}:\n{log}");
     }
     // `Debug` prints bytes as a list of numbers, so the start of the key and of the texts is also
     // searched for in that form.
-    for secret in [&KEY[..12], "94, 194, 231", "confidential", "99, 111, 110, 102", "918273645546"] {
-        assert!(!log.to_lowercase().contains(secret), "{secret} is in the log:\n{log}");
+    for secret in [
+        &KEY[..12],
+        "94, 194, 231",
+        "confidential",
+        "99, 111, 110, 102",
+        "918273645546",
+    ] {
+        assert!(
+            !log.to_lowercase().contains(secret),
+            "{secret} is in the log:\n{log}"
+        );
     }
 }
 
@@ -72,7 +109,12 @@ fn standard_error_receives_events_and_invalid_settings() {
         let (tools, directory) = (Tools::find(), tempfile::tempdir().unwrap());
         let load = format!(".load '{}'", tools.sqlite_extension().display());
         let output = Command::new(&tools.sqlite3)
-            .args([":memory:", &load, ".open file:shop.maniac?vfs=maniac", "CREATE TABLE t(a)"])
+            .args([
+                ":memory:",
+                &load,
+                ".open file:shop.maniac?vfs=maniac",
+                "CREATE TABLE t(a)",
+            ])
             .envs([("MANIAC_LOG", level), ("MANIAC_LOG_FILE", file)])
             .current_dir(directory.path())
             .output()

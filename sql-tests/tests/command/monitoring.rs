@@ -4,12 +4,18 @@ use maniac_sql_tests::python::{Host, VERSIONS, prints, run_cases, run_cases_with
 
 #[test]
 fn smoke_metrics_and_health_follow_the_mirrors() {
-    run_cases("command/monitoring.py", &["mirror_metrics", "mirror_health"]);
+    run_cases(
+        "command/monitoring.py",
+        &["mirror_metrics", "mirror_health"],
+    );
 }
 
 #[test]
 fn health_fails_while_a_backup_fails() {
-    run_cases("command/monitoring.py", &["service_health", "bucket_mirror_health"]);
+    run_cases(
+        "command/monitoring.py",
+        &["service_health", "bucket_mirror_health"],
+    );
 }
 
 #[test]
@@ -19,8 +25,18 @@ fn health_fails_without_a_quorum() {
 
 #[test]
 fn prometheus_scrapes_both_servers() {
-    let cases = ["real_prometheus", "mirror_metrics", "mirror_health", "service_health", "cluster_health"];
-    run_cases_with("command/monitoring.py", &cases, &[("MANIAC_PROMTOOL", "1".as_ref())]);
+    let cases = [
+        "real_prometheus",
+        "mirror_metrics",
+        "mirror_health",
+        "service_health",
+        "cluster_health",
+    ];
+    run_cases_with(
+        "command/monitoring.py",
+        &cases,
+        &[("MANIAC_PROMTOOL", "1".as_ref())],
+    );
 }
 
 #[test]

@@ -10,7 +10,17 @@ import signal
 import subprocess
 from unittest import mock
 
-from following import IS_PORTABLE, MANIAC, ROOT, STORE, create, duckdb, maniac, maniac_json, run_case
+from following import (
+    IS_PORTABLE,
+    MANIAC,
+    ROOT,
+    STORE,
+    create,
+    duckdb,
+    maniac,
+    maniac_json,
+    run_case,
+)
 from monitored import TOKEN, free_port, request, scrape, token_file
 from polling import eventually
 
@@ -53,7 +63,10 @@ def children(process):
     found = set()
     for pid in filter(str.isdigit, os.listdir("/proc")):
         with contextlib.suppress(OSError):
-            if f"PPid:\t{process.pid}\n".encode() in pathlib.Path(f"/proc/{pid}/status").read_bytes():
+            if (
+                f"PPid:\t{process.pid}\n".encode()
+                in pathlib.Path(f"/proc/{pid}/status").read_bytes()
+            ):
                 found.add(int(pid))
     return found
 
@@ -62,7 +75,12 @@ def children(process):
 def serving(text, *names):
     """Runs the service as systemd does, and waits for the named mirrors."""
     configure(text)
-    with LOG.open("w") as log, subprocess.Popen([MANIAC, "serve", CONFIG.absolute()], cwd="/", stdin=subprocess.DEVNULL, stderr=log) as process:
+    with (
+        LOG.open("w") as log,
+        subprocess.Popen(
+            [MANIAC, "serve", CONFIG.absolute()], cwd="/", stdin=subprocess.DEVNULL, stderr=log
+        ) as process,
+    ):
         try:
             for name in names:
                 logged(f"mirror {name}: running")
@@ -79,16 +97,32 @@ def serving(text, *names):
 def formats_and_errors():
     application().execute("""INSERT INTO t VALUES (2, 'a,"b"' || char(10)), (3, ''), (4, NULL)""")
     assert maniac("query", "app.db", "FROM t WHERE id = 1; -- one") == "id  v\n1   one\n"
-    assert maniac("query", "app.db", "--csv", stdin="FROM app.t ORDER BY id DESC") == 'id,v\n4,\n3,""\n2,"a,""b""\n"\n1,one\n'
+    assert (
+        maniac("query", "app.db", "--csv", stdin="FROM app.t ORDER BY id DESC")
+        == 'id,v\n4,\n3,""\n2,"a,""b""\n"\n1,one\n'
+    )
     assert maniac("query", STORE, "FROM t LIMIT 0", "--csv") == "id,v\n"
-    values = {"sum(id)": 10, "true": True, "1.50": 1.5, "1 / 4": 0.25, "'7'": "7", "'nan'::DOUBLE": "nan", "[1]": "[1]", "NULL": None}
+    values = {
+        "sum(id)": 10,
+        "true": True,
+        "1.50": 1.5,
+        "1 / 4": 0.25,
+        "'7'": "7",
+        "'nan'::DOUBLE": "nan",
+        "[1]": "[1]",
+        "NULL": None,
+    }
     values |= {text: text for text in (str(2**100), "1234567890.1234567891")}
-    assert list(maniac_json("query", "app.db", f"SELECT {', '.join(values)} FROM t")[0].values()) == list(values.values())
+    assert list(
+        maniac_json("query", "app.db", f"SELECT {', '.join(values)} FROM t")[0].values()
+    ) == list(values.values())
     sums = "SELECT *, sum(id + 9007199254740992) AS s FROM t GROUP BY 1, 2 ORDER BY 1"
     with open("t.parquet", "wb") as file:
         subprocess.run([MANIAC, "query", "app.db", sums, "--parquet"], stdout=file, check=True)
     assert maniac_json("query", "app.db", "FROM 't.parquet'") == maniac_json("sql", "app.db", sums)
-    assert maniac("query", "app.db", "FROM range(300000) ORDER BY 1 DESC", "--csv").split()[:0:-1] == [*map(str, range(300000))]
+    assert maniac("query", "app.db", "FROM range(300000) ORDER BY 1 DESC", "--csv").split()[
+        :0:-1
+    ] == [*map(str, range(300000))]
     assert maniac_json("query", "app.db", "FROM t LIMIT 0") == []
     assert "single SELECT" in maniac("query", "app.db", "DELETE FROM t", code=1)
     assert maniac_json("query", "app.db", "FROM none", code=1)["error"]["kind"] == "sql"
@@ -102,11 +136,20 @@ def formats_and_errors():
 
 def warnings_and_size():
     db = application(name := 'a "b.db')
-    db.executescript("CREATE TABLE prices(price REAL); INSERT INTO prices VALUES (9.5), (120), ('')")
-    db.executescript("".join(f"CREATE TABLE t{n} AS SELECT hex(randomblob(9000)) AS v;" for n in range(20)))
-    for sql, answer, is_warned in [("SELECT min(price) FROM prices", "9.5", True)] * 2 + [(COUNT, "1", False)]:
+    db.executescript(
+        "CREATE TABLE prices(price REAL); INSERT INTO prices VALUES (9.5), (120), ('')"
+    )
+    db.executescript(
+        "".join(f"CREATE TABLE t{n} AS SELECT hex(randomblob(9000)) AS v;" for n in range(20))
+    )
+    for sql, answer, is_warned in [("SELECT min(price) FROM prices", "9.5", True)] * 2 + [
+        (COUNT, "1", False)
+    ]:
         done = subprocess.run([MANIAC, "query", name, sql], capture_output=True, text=True)
-        assert (done.stdout.split()[1:], "prices.price has NULL" in done.stderr) == ([answer], is_warned), done
+        assert (done.stdout.split()[1:], "prices.price has NULL" in done.stderr) == (
+            [answer],
+            is_warned,
+        ), done
     assert os.path.getsize(f"{name}.maniac-mirrors/query-main.duckdb") < 2 << 20
 
 
@@ -121,10 +164,14 @@ def with_the_newest_shell():
 
 def a_silent_shell():
     application().close()
-    (shell := pathlib.Path("duckdb")).write_text("#!/bin/sh\necho Accept the licence?\nexec cat 3>&1 >/dev/null")
+    (shell := pathlib.Path("duckdb")).write_text(
+        "#!/bin/sh\necho Accept the licence?\nexec cat 3>&1 >/dev/null"
+    )
     shell.chmod(0o755)
     os.environ["MANIAC_DUCKDB"] = str(shell)
-    assert "is not ready after 20 s: Accept the licence?" in maniac("query", "app.db", COUNT, code=1)
+    assert "is not ready after 20 s: Accept the licence?" in maniac(
+        "query", "app.db", COUNT, code=1
+    )
 
 
 def the_kept_mirror():
@@ -134,7 +181,10 @@ def the_kept_mirror():
     assert MIRRORS.stat().st_mode & 0o777 == 0o700
     maniac("branch", "app.db", "dev/1")
     assert insert(db) == 2 and one("SELECT transactions FROM maniac_status()") == 1, "it resumes"
-    assert (one(COUNT, "-b", "dev/1"), one(f"FROM maniac_query_at('app', '{COUNT}', at := 1)")) == (1, 1)
+    assert (one(COUNT, "-b", "dev/1"), one(f"FROM maniac_query_at('app', '{COUNT}', at := 1)")) == (
+        1,
+        1,
+    )
     shutil.rmtree(STORE)
     assert insert(db) == one(COUNT), "another store"
     (MIRRORS / "query-main.duckdb").write_text("no database")
@@ -162,13 +212,20 @@ def crashes_and_reloads():
         for path in ["app.db", "elsewhere"] * 3:
             assert insert(db) == one(COUNT, path=path)
         assert one("SELECT current_database()") == "served-app" and not os.path.exists(STORE)
-        assert "Out of Memory" in maniac("query", "app.db", "SELECT list(range) FROM range(20000000)", code=1)
+        assert "Out of Memory" in maniac(
+            "query", "app.db", "SELECT list(range) FROM range(20000000)", code=1
+        )
         (child,) = children(service)
         assert IS_PORTABLE or pathlib.Path(f"/proc/{child}/oom_score_adj").read_text() == "1000\n"
         os.kill(child, signal.SIGSTOP)
         try:
             rows = insert(db)
-            eventually(lambda: maniac("sql", f"file://{os.getcwd()}/bucket", COUNT).split()[1] == str(rows), retried=AssertionError)
+            eventually(
+                lambda: (
+                    maniac("sql", f"file://{os.getcwd()}/bucket", COUNT).split()[1] == str(rows)
+                ),
+                retried=AssertionError,
+            )
             assert "mirror app" in request(f"{URL}/healthz").text
         finally:
             os.kill(child, signal.SIGKILL)
@@ -193,12 +250,19 @@ def crashes_and_reloads():
 
 def out_of_memory():
     db = application()
-    with serving(f"{DATABASE}{MIRROR}memory_limit = '16MB'\nsetup = [\"SET temp_directory = ''\"]", "app"):
-        db.execute("WITH n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT 8000) INSERT INTO t(v) SELECT hex(zeroblob(2000)) FROM n")
+    with serving(
+        f"{DATABASE}{MIRROR}memory_limit = '16MB'\nsetup = [\"SET temp_directory = ''\"]", "app"
+    ):
+        db.execute(
+            "WITH n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT 8000) INSERT INTO t(v) SELECT hex(zeroblob(2000)) FROM n"
+        )
         logged("error: mirror app: unavailable")
         assert scrape(URL)["capture_up"] == [1]
         db.execute("DELETE FROM t WHERE id > 2")
-        assert eventually(lambda: one(COUNT, "--mirror", "app"), retried=AssertionError, interval=0.5) == 2
+        assert (
+            eventually(lambda: one(COUNT, "--mirror", "app"), retried=AssertionError, interval=0.5)
+            == 2
+        )
 
 
 def cancellation():
@@ -215,7 +279,9 @@ def cancellation():
 
 def the_manuals_lake():
     db, port = application(), free_port()
-    text = "".join(re.findall(r"```toml\n(.*?)```", (ROOT / "docs/guides/query.md").read_text(), re.DOTALL)[:2])
+    text = "".join(
+        re.findall(r"```toml\n(.*?)```", (ROOT / "docs/guides/query.md").read_text(), re.DOTALL)[:2]
+    )
     with serving(text.replace("8181", str(port)), "app", "archive"):
         assert insert(db) == one(COUNT, "--mirror", "archive") == one(COUNT)
         assert one("SELECT table_name FROM maniac_iceberg('archive')", "--mirror", "archive") == "t"
@@ -225,13 +291,17 @@ def the_manuals_lake():
         eventually(lambda: len(scrape(URL)["storage_bytes"]) == 3)
         eventually(lambda: len(scrape(URL).get("lake_snapshots", [])) == 1)
         attach = f"ATTACH 'ducklake:sqlite:{os.getcwd()}/lake.sqlite' AS lake (READ_ONLY)"
-        assert duckdb(load("sqlite_scanner", "ducklake") + attach, "-cmd", ".cd /")("SELECT max(v) FROM lake.archive.t") == ["one"]
+        assert duckdb(load("sqlite_scanner", "ducklake") + attach, "-cmd", ".cd /")(
+            "SELECT max(v) FROM lake.archive.t"
+        ) == ["one"]
 
 
 def tenants():
     os.mkdir("shops")
     first, _ = application("shops/a.db"), application("shops/b.db")
-    text = (DATABASE + MIRROR).replace("app.db", "shops/*.db") + "name = 'shops'\ndatabase = 'all.duckdb'\noptions = { combine = true }\n"
+    text = (DATABASE + MIRROR).replace(
+        "app.db", "shops/*.db"
+    ) + "name = 'shops'\ndatabase = 'all.duckdb'\noptions = { combine = true }\n"
     with serving(text + "[[mirror]]\nfile = 'shops/a.db'\nlake = 'a.ducklake'", "shops", "a"):
         logged("following", 2)
         assert insert(first) + 1 == one(COUNT, path="shops/*.db")
@@ -239,8 +309,19 @@ def tenants():
 
 
 def settings():
-    parameters = duckdb("SELECT 1")("SELECT parameters FROM maniac_functions() WHERE name LIKE 'maniac_attach%'")
-    for name in set(re.findall(r"(\w+) :=", str(parameters))) - {"schema", "lake", "database", "branch", "keyfile", "config", "store_dir", "base_mirror"}:
+    parameters = duckdb("SELECT 1")(
+        "SELECT parameters FROM maniac_functions() WHERE name LIKE 'maniac_attach%'"
+    )
+    for name in set(re.findall(r"(\w+) :=", str(parameters))) - {
+        "schema",
+        "lake",
+        "database",
+        "branch",
+        "keyfile",
+        "config",
+        "store_dir",
+        "base_mirror",
+    }:
         configure(f"{DATABASE}{MIRROR}options = {{ {name} = 0.5 }}")
         assert "must be" in maniac("serve", CONFIG, "--check", code=1), name
 
@@ -250,32 +331,71 @@ def quack():
     attach = load("httpfs", "quack") + f"ATTACH '{uri}' AS r (TOKEN '{TOKEN}');"
 
     def client(script):
-        return subprocess.run([TOOLS / "duckdb", "-no-init", "-csv", "-noheader"], input=script, capture_output=True, text=True)
+        return subprocess.run(
+            [TOOLS / "duckdb", "-no-init", "-csv", "-noheader"],
+            input=script,
+            capture_output=True,
+            text=True,
+        )
 
     text = f"{DATABASE}{MIRROR}name = 'main'\nconfig = 'app.toml'\nquack = {{ port = {port}, token_file = '{token_file()}', timeout = '4 seconds' }}"
     pathlib.Path("app.toml").write_text(f"[views.total]\nquery = '{COUNT}'")
     with serving(text, "main"):
         assert "Authentication failed" in client(attach.replace(TOKEN, "wrong")).stderr
         refused = [
-            "DELETE FROM t", "SELECT 1; DELETE FROM t", "BEGIN", "CREATE TEMP TABLE u(x INT)", "SET threads = 1", "LOAD json",
-            "ATTACH ':memory:' AS m", "COPY t TO 'out'", "EXPLAIN ANALYZE DELETE FROM t", "PRAGMA version", "FROM checkpoint()",
-            "FROM read_text('token')", "FROM duckdb_secrets()", "FROM quack_server_list()", "FROM query('SELECT 1')",
-            "SELECT (SELECT state FROM system.main.\"MANIAC_pause\"('main'))", "DESCRIBE FROM glob('*')", "FROM PG_settings",
-            "WITH c AS (FROM enable_logging()) FROM c", "SELECT getenv('HOME')", "SELECT ('threads').current_setting()",
-            "SELECT json_serialize_plan('SELECT 1')", f"FROM '{MIRRORS}/served-main.duckdb'",
+            "DELETE FROM t",
+            "SELECT 1; DELETE FROM t",
+            "BEGIN",
+            "CREATE TEMP TABLE u(x INT)",
+            "SET threads = 1",
+            "LOAD json",
+            "ATTACH ':memory:' AS m",
+            "COPY t TO 'out'",
+            "EXPLAIN ANALYZE DELETE FROM t",
+            "PRAGMA version",
+            "FROM checkpoint()",
+            "FROM read_text('token')",
+            "FROM duckdb_secrets()",
+            "FROM quack_server_list()",
+            "FROM query('SELECT 1')",
+            "SELECT (SELECT state FROM system.main.\"MANIAC_pause\"('main'))",
+            "DESCRIBE FROM glob('*')",
+            "FROM PG_settings",
+            "WITH c AS (FROM enable_logging()) FROM c",
+            "SELECT getenv('HOME')",
+            "SELECT ('threads').current_setting()",
+            "SELECT json_serialize_plan('SELECT 1')",
+            f"FROM '{MIRRORS}/served-main.duckdb'",
         ]
-        done = client(attach + "\nINSERT INTO r.t VALUES (9, 'x');\n" + "".join(f"FROM r.query($${sql}$$);\n" for sql in refused))
-        assert (done.stdout, done.stderr.count("Authorization failed")) == ("", len(refused) + 1), done
+        done = client(
+            attach
+            + "\nINSERT INTO r.t VALUES (9, 'x');\n"
+            + "".join(f"FROM r.query($${sql}$$);\n" for sql in refused)
+        )
+        assert (done.stdout, done.stderr.count("Authorization failed")) == ("", len(refused) + 1), (
+            done
+        )
         pathlib.Path("private.csv").write_text("a\n1\n")
-        assert "disabled by configuration" in client(attach + "FROM r.query($$FROM 'private.csv'$$)").stderr
-        db.executescript("ALTER TABLE t ADD COLUMN n INTEGER DEFAULT 5; CREATE TABLE later(x); CREATE VIEW w AS SELECT n FROM t")
+        assert (
+            "disabled by configuration"
+            in client(attach + "FROM r.query($$FROM 'private.csv'$$)").stderr
+        )
+        db.executescript(
+            "ALTER TABLE t ADD COLUMN n INTEGER DEFAULT 5; CREATE TABLE later(x); CREATE VIEW w AS SELECT n FROM t"
+        )
         assert insert(db) == one(COUNT) == one("FROM total")
         run = duckdb(attach)
-        assert run("SELECT count(*) FROM r.t; FROM r.query('SELECT sum(n) FROM w, range(2)')") == ["2", "20"]
+        assert run("SELECT count(*) FROM r.t; FROM r.query('SELECT sum(n) FROM w, range(2)')") == [
+            "2",
+            "20",
+        ]
         # The client stops reading, which leaves a transaction open.
         assert run("FROM r.query('SELECT n FROM t, range(3000000)') LIMIT 1") == ["5"]
         run("SELECT 1;\n.bail off\nFROM r.query('BEGIN')")
-        assert maniac("query", "app.db", """SELECT 1 AS "a,", '' AS b, NULL AS c, '"' AS d""", "--csv") == '"a,",b,c,d\n1,"",,""""\n'
+        assert (
+            maniac("query", "app.db", """SELECT 1 AS "a,", '' AS b, NULL AS c, '"' AS d""", "--csv")
+            == '"a,",b,c,d\n1,"",,""""\n'
+        )
         assert "cannot write Parquet" in maniac("query", "app.db", "FROM t", "--parquet", code=1)
         db.execute("UPDATE t SET n = 6")
         logged("disconnected Quack's clients")

@@ -4,17 +4,26 @@ use maniac_sql_tests::python::run_cases;
 
 #[test]
 fn smoke_a_query_needs_no_service() {
-    run_cases("command/served_mirrors.py", &["formats_and_errors", "warnings_and_size", "the_kept_mirror"]);
+    run_cases(
+        "command/served_mirrors.py",
+        &["formats_and_errors", "warnings_and_size", "the_kept_mirror"],
+    );
 }
 
 #[test]
 fn queries_run_in_the_newest_shell_and_fail_in_a_silent_one() {
-    run_cases("command/served_mirrors.py", &["with_the_newest_shell", "a_silent_shell"]);
+    run_cases(
+        "command/served_mirrors.py",
+        &["with_the_newest_shell", "a_silent_shell"],
+    );
 }
 
 #[test]
 fn a_failed_mirror_is_restarted_and_stops_no_backup() {
-    run_cases("command/served_mirrors.py", &["without_duckdb", "crashes_and_reloads", "out_of_memory"]);
+    run_cases(
+        "command/served_mirrors.py",
+        &["without_duckdb", "crashes_and_reloads", "out_of_memory"],
+    );
 }
 
 #[test]
@@ -24,7 +33,10 @@ fn a_query_ends_with_its_command() {
 
 #[test]
 fn each_kind_of_mirror_is_served() {
-    run_cases("command/served_mirrors.py", &["settings", "the_manuals_lake", "tenants"]);
+    run_cases(
+        "command/served_mirrors.py",
+        &["settings", "the_manuals_lake", "tenants"],
+    );
 }
 
 #[test]

@@ -15,7 +15,19 @@ import subprocess
 import threading
 from urllib.parse import parse_qs, urlsplit
 
-from following import MANIAC, ROOT, STORE, catch_up, connect, create, maniac, maniac_json, run_case, store, value
+from following import (
+    MANIAC,
+    ROOT,
+    STORE,
+    catch_up,
+    connect,
+    create,
+    maniac,
+    maniac_json,
+    run_case,
+    store,
+    value,
+)
 from monitored import request, scrape
 from polling import eventually
 
@@ -32,7 +44,10 @@ def set_reachable(is_reachable):
 
 @contextlib.contextmanager
 def running(*arguments, code=0, prefix=()):
-    with LOG.open("w") as log, subprocess.Popen([*prefix, MANIAC, *arguments], stderr=log) as process:
+    with (
+        LOG.open("w") as log,
+        subprocess.Popen([*prefix, MANIAC, *arguments], stderr=log) as process,
+    ):
         try:
             yield process
             process.terminate()
@@ -66,7 +81,7 @@ def insert(number, name="app.db"):
 
 def ids(name):
     with contextlib.closing(connect(name)) as db:
-        return [number for number, in db.execute("SELECT id FROM t")]
+        return [number for (number,) in db.execute("SELECT id FROM t")]
 
 
 def remove(pattern):
@@ -124,7 +139,9 @@ def a_failed_last_upload():
 def a_deleted_working_directory():
     os.mkdir("gone")
     create(name="gone/app.db").close()
-    with subprocess.Popen([MANIAC, "follow", "app.db"], cwd="gone", stderr=subprocess.PIPE) as capture:
+    with subprocess.Popen(
+        [MANIAC, "follow", "app.db"], cwd="gone", stderr=subprocess.PIPE
+    ) as capture:
         try:
             capture.stderr.readline()
             eventually(lambda: not shutil.rmtree("gone"), retried=OSError)
@@ -147,7 +164,9 @@ def patterns():
         await_health("ok\n")
         insert(3, "runs/last.db")
     assert sorted(os.listdir("real/bucket")) == ["a.db", "deep", "gone.db", "last.db"]
-    assert [uploaded(f"{BUCKET}/{name}") for name in ("a.db", "deep/b%20c.db", "gone.db", "last.db")] == [[0], [1], [2], [3]]
+    assert [
+        uploaded(f"{BUCKET}/{name}") for name in ("a.db", "deep/b%20c.db", "gone.db", "last.db")
+    ] == [[0], [1], [2], [3]]
 
 
 def reloads():
@@ -158,7 +177,12 @@ def reloads():
     remote = f'remote = "{BUCKET}"\n'
     with running("serve", configure(kept + changed + removed)) as process:
         logged("following", 3)
-        mistakes = ["[[", 'retention = "long"', 'keyfile = "absent"', remote + "remote_options = { typo = 1 }"]
+        mistakes = [
+            "[[",
+            'retention = "long"',
+            'keyfile = "absent"',
+            remote + "remote_options = { typo = 1 }",
+        ]
         for count, mistake in enumerate(mistakes, 1):
             configure(kept + mistake)
             process.send_signal(signal.SIGHUP)
@@ -167,7 +191,9 @@ def reloads():
         configure(kept + changed + remote + added)
         process.send_signal(signal.SIGHUP)
         logged("following", 5)
-        eventually(lambda: subprocess.run([MANIAC, "status", "c.db"], capture_output=True).returncode == 3)
+        eventually(
+            lambda: subprocess.run([MANIAC, "status", "c.db"], capture_output=True).returncode == 3
+        )
         await_health("ok\n")
     assert [LOG.read_text().count(f"following {name}.db") for name in "abcd"] == [1, 2, 1, 1]
     assert uploaded() == [1]
@@ -175,7 +201,9 @@ def reloads():
 
 def publishers():
     pathlib.Path("key").write_bytes(os.urandom(32))
-    config = configure('[[database]]\nfile = "app.db"\nkeyfile = "key"\n[[publish]]\nfile = "app.db"\nurl = "sink/events"')
+    config = configure(
+        '[[database]]\nfile = "app.db"\nkeyfile = "key"\n[[publish]]\nfile = "app.db"\nurl = "sink/events"'
+    )
     insert(1)
     events = pathlib.Path("sink/events")
     for number in 2, 3:
@@ -190,10 +218,21 @@ def publishers():
             version = maniac_json("log", "app.db", "--keyfile", "key")[0]["version"]
             eventually(lambda: scrape(dashboard_url())["publisher_version"] == [version])
             values = scrape(dashboard_url())
-            assert values["publisher_lag_seconds"] == [0] and values["publisher_events_total"] > [0], values
-            assert json.loads(request(f"{dashboard_url()}/api/overview").text)["publishers"][0]["version"] == version
+            assert values["publisher_lag_seconds"] == [0] and values["publisher_events_total"] > [
+                0
+            ], values
+            assert (
+                json.loads(request(f"{dashboard_url()}/api/overview").text)["publishers"][0][
+                    "version"
+                ]
+                == version
+            )
     lines = map(json.loads, events.read_text().splitlines())
-    assert [line["key"]["payload"]["id"] for line in lines if line["topic"].endswith(".t")] == [1, 2, 3]
+    assert [line["key"]["payload"]["id"] for line in lines if line["topic"].endswith(".t")] == [
+        1,
+        2,
+        3,
+    ]
     with running("serve", config):
         await_health("ok\n")
         events.rename("sink/rotated")
@@ -257,7 +296,12 @@ class Handler(http.server.BaseHTTPRequestHandler):
 
     def answer(self, status, body=b"", headers=()):
         self.send_response(status)
-        for header in ("Content-Length", len(body)), ("ETag", self.etag()), ("Last-Modified", self.date_time_string()), *headers:
+        for header in (
+            ("Content-Length", len(body)),
+            ("ETag", self.etag()),
+            ("Last-Modified", self.date_time_string()),
+            *headers,
+        ):
             self.send_header(*header)
         self.end_headers()
         self.wfile.write(b"" if self.command == "HEAD" else body)
@@ -278,16 +322,27 @@ class Handler(http.server.BaseHTTPRequestHandler):
             self.answer(404)
         elif wanted := self.headers["Range"]:
             first, last = wanted.removeprefix("bytes=").split("-")
-            part = range(len(body))[slice(int(first), int(last or len(body)) + 1) if first else slice(-int(last), None)]
-            self.answer(206, body[part.start : part.stop], [("Content-Range", f"bytes {part[0]}-{part[-1]}/{len(body)}")])
+            part = range(len(body))[
+                slice(int(first), int(last or len(body)) + 1) if first else slice(-int(last), None)
+            ]
+            self.answer(
+                206,
+                body[part.start : part.stop],
+                [("Content-Range", f"bytes {part[0]}-{part[-1]}/{len(body)}")],
+            )
         else:
             self.answer(200, body)
 
     def list_objects(self):
         prefix = parse_qs(urlsplit(self.path).query).get("prefix", [""])[0]
         row = "<Contents><Key>{}</Key><Size>{}</Size><LastModified>2099-01-01T00:00:00Z</LastModified></Contents>"
-        sizes = {path.removeprefix("/bucket/"): len(body) for path, body in sorted(self.server.objects.items())}
-        rows = "".join(row.format(key, size) for key, size in sizes.items() if key.startswith(prefix))
+        sizes = {
+            path.removeprefix("/bucket/"): len(body)
+            for path, body in sorted(self.server.objects.items())
+        }
+        rows = "".join(
+            row.format(key, size) for key, size in sizes.items() if key.startswith(prefix)
+        )
         self.answer(200, f"<ListBucketResult>{rows}</ListBucketResult>".encode())
 
     def put(self, body):
@@ -296,7 +351,11 @@ class Handler(http.server.BaseHTTPRequestHandler):
             self.connection.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
             os.close(self.connection.detach())
             self.close_connection = True
-        elif self.headers["If-None-Match"] and self.path in self.server.objects or self.headers["If-Match"] not in (None, self.etag()):
+        elif (
+            self.headers["If-None-Match"]
+            and self.path in self.server.objects
+            or self.headers["If-Match"] not in (None, self.etag())
+        ):
             self.answer(412)
         else:
             self.server.objects[self.path] = body
@@ -318,13 +377,19 @@ class Server(http.server.ThreadingHTTPServer):
         for name in [name for name in os.environ if name.startswith("AWS_")]:
             del os.environ[name]
         endpoint = f"{'https' if tls else 'http'}://127.0.0.1:{self.server_port}"
-        os.environ.update(AWS_ENDPOINT_URL_S3=endpoint, AWS_SHARED_CREDENTIALS_FILE="credentials", AWS_CONFIG_FILE="/dev/null")
+        os.environ.update(
+            AWS_ENDPOINT_URL_S3=endpoint,
+            AWS_SHARED_CREDENTIALS_FILE="credentials",
+            AWS_CONFIG_FILE="/dev/null",
+        )
         # As in an image without certificates.
         os.environ.update(SSL_CERT_FILE="/dev/null", SSL_CERT_DIR="absent")
         threading.Thread(target=self.serve_forever, daemon=True).start()
 
     def rotate(self, key):
-        pathlib.Path("credentials").write_text(f"[default]\naws_access_key_id = {key}\naws_secret_access_key = made-up")
+        pathlib.Path("credentials").write_text(
+            f"[default]\naws_access_key_id = {key}\naws_secret_access_key = made-up"
+        )
         self.key = key
 
 
@@ -352,7 +417,12 @@ def causes_and_remedies():
 def a_frozen_server_and_rotated_credentials():
     server = Server()
     insert(1)
-    with running("serve", configure(f'[[database]]\nfile = "app.db"\nremote = "{S3}"\nremote_options = {{ timeout = "1h" }}')):
+    with running(
+        "serve",
+        configure(
+            f'[[database]]\nfile = "app.db"\nremote = "{S3}"\nremote_options = {{ timeout = "1h" }}'
+        ),
+    ):
         await_health("ok\n")
         server.thawed.clear()
         insert(2)
@@ -369,7 +439,10 @@ def a_killed_restore_resumes():
     with contextlib.closing(create()) as db:
         db.execute("INSERT INTO t VALUES (1, randomblob(500000))")
     maniac("follow", "app.db", "--remote", S3, "--once")
-    subprocess.run(["cc", "-shared", "-fPIC", "-o", "renames.so", ROOT / "sql-tests/support/renames.c"], check=True)
+    subprocess.run(
+        ["cc", "-shared", "-fPIC", "-o", "renames.so", ROOT / "sql-tests/support/renames.c"],
+        check=True,
+    )
     command, number, code = ["restore", S3, "volume/app.db", "--if-missing"], 0, None
     while code != 0:
         os.mkdir("volume")
@@ -380,7 +453,9 @@ def a_killed_restore_resumes():
         server.paths.clear()
         maniac(*command)
         assert not [path for path in server.paths if "/log/" in path], (number, server.paths)
-        assert sorted(os.listdir("volume")) == ["app.db", STORE] and ids("volume/app.db") == [1], number
+        assert sorted(os.listdir("volume")) == ["app.db", STORE] and ids("volume/app.db") == [1], (
+            number
+        )
         assert maniac_json("follow", "volume/app.db", "--once") == {"version": 1}
         shutil.rmtree("volume")
     assert number > 2

@@ -80,10 +80,15 @@ rng = random.Random(int(os.environ.get("MANIAC_SEED", 1)))
 
 def blog(request):
     """Each step replaces the oldest of 500 posts, and updates another."""
-    fields = [{"name": name, "type": "text" if name == "body" else "number"} for name in ("body", "topic", "likes")]
+    fields = [
+        {"name": name, "type": "text" if name == "body" else "number"}
+        for name in ("body", "topic", "likes")
+    ]
     request("POST", "collections", name="posts", fields=fields)
     path = "collections/posts/records"
-    create = lambda: request("POST", path, body=rng.randbytes(300).hex(), topic=rng.randrange(20), likes=0)["id"]
+    create = lambda: request(
+        "POST", path, body=rng.randbytes(300).hex(), topic=rng.randrange(20), likes=0
+    )["id"]
     posts = collections.deque(create() for _ in range(500))
     while True:
         yield
@@ -107,14 +112,23 @@ def tracker(request):
 
 def saturate_mirrors(deadline):
     """Updates both files until `deadline`. A query makes the lake write a batch without its usual delay."""
-    connect = lambda file: contextlib.closing(sqlite3.connect(file, timeout=60, isolation_level=None))
+    connect = lambda file: contextlib.closing(
+        sqlite3.connect(file, timeout=60, isolation_level=None)
+    )
     with connect("app.db") as gitea, connect("data.db") as pocketbase:
         while time.monotonic() < deadline:
             for table in "issue", "comment":
-                gitea.execute(f"UPDATE {table} SET updated_unix = updated_unix + 1 WHERE id = (SELECT max(id) FROM {table})")
-            with subprocess.Popen([MANIAC, "query", "app.db", "--mirror", "archive", "SELECT 1"], stdout=subprocess.DEVNULL) as query:
+                gitea.execute(
+                    f"UPDATE {table} SET updated_unix = updated_unix + 1 WHERE id = (SELECT max(id) FROM {table})"
+                )
+            with subprocess.Popen(
+                [MANIAC, "query", "app.db", "--mirror", "archive", "SELECT 1"],
+                stdout=subprocess.DEVNULL,
+            ) as query:
                 while query.poll() is None:
-                    pocketbase.execute("UPDATE posts SET likes = (likes + 1) % 1000 WHERE rowid = (SELECT max(rowid) FROM posts)")
+                    pocketbase.execute(
+                        "UPDATE posts SET likes = (likes + 1) % 1000 WHERE rowid = (SELECT max(rowid) FROM posts)"
+                    )
                     time.sleep(0.03)
             assert query.returncode == 0
 
@@ -147,24 +161,38 @@ def megabytes(pattern):
 def measure(processes, s3):
     figures = {}
     for name, pid in processes.items():
-        status = dict(line.split(":", 1) for line in pathlib.Path(f"/proc/{pid}/status").read_text().splitlines())
+        status = dict(
+            line.split(":", 1)
+            for line in pathlib.Path(f"/proc/{pid}/status").read_text().splitlines()
+        )
         figures[f"memory in MB: {name}"] = int(status["RssAnon"].split()[0]) / 1e3
         figures[f"descriptors: {name}"] = len(os.listdir(f"/proc/{pid}/fd"))
     wal = sum(file.stat().st_size for file in pathlib.Path().glob("*-mirrors/*.wal")) / 1e6
     assert wal < 2 * 64, "a mirror checkpoints DuckDB's write-ahead log at 64 MiB"
-    for name, pattern in ("stores", "*.maniac"), ("native mirror", "data.db.maniac-mirrors"), ("lake", "lake"):
+    for name, pattern in (
+        ("stores", "*.maniac"),
+        ("native mirror", "data.db.maniac-mirrors"),
+        ("lake", "lake"),
+    ):
         figures[f"disk in MB: {name}"] = megabytes(pattern)
     pages = s3.get_paginator("list_objects_v2").paginate(Bucket="soak")
     sizes = [item["Size"] for page in pages for item in page.get("Contents", [])]
-    return figures | {"bucket in MB: both prefixes": sum(sizes) / 1e6, "objects: both prefixes": len(sizes)}
+    return figures | {
+        "bucket in MB: both prefixes": sum(sizes) / 1e6,
+        "objects: both prefixes": len(sizes),
+    }
 
 
 def processes_of(service):
     """Returns the service and its mirrors. One that has been restarted fails the next measurement."""
     tasks = pathlib.Path(f"/proc/{service.pid}/task").iterdir()
     children = [pid for task in tasks for pid in (task / "children").read_text().split()]
-    is_native = lambda pid: "data.db.maniac-mirrors/" in pathlib.Path(f"/proc/{pid}/cmdline").read_text()
-    found = {"service": service.pid} | {"native mirror" if is_native(pid) else "lake": pid for pid in children}
+    is_native = lambda pid: (
+        "data.db.maniac-mirrors/" in pathlib.Path(f"/proc/{pid}/cmdline").read_text()
+    )
+    found = {"service": service.pid} | {
+        "native mirror" if is_native(pid) else "lake": pid for pid in children
+    }
     assert len(found) == 3, children
     return found
 
@@ -174,10 +202,16 @@ def plot(samples):
     for name in list(samples[0])[1:]:
         groups[name.split(": ")[0]].append(name)
     pyplot.rcParams.update({"svg.fonttype": "none"})
-    figure, charts = pyplot.subplots(len(groups), sharex=True, figsize=(9, 10), layout="constrained")
+    figure, charts = pyplot.subplots(
+        len(groups), sharex=True, figsize=(9, 10), layout="constrained"
+    )
     for axes, (unit, names) in zip(charts, groups.items()):
         for name in names:
-            axes.plot([row["minute"] for row in samples], [row[name] for row in samples], label=name.split(": ")[1])
+            axes.plot(
+                [row["minute"] for row in samples],
+                [row[name] for row in samples],
+                label=name.split(": ")[1],
+            )
         axes.set(ylabel=unit, ylim=(0, None))
         axes.legend(loc="center left", bbox_to_anchor=(1, 0.5))
     charts[-1].set(xlabel="minute")
@@ -187,13 +221,25 @@ def plot(samples):
 def growing(samples):
     """Returns the last two peaks of each figure that has not levelled off."""
     quarter = max(1, len(samples) // 4)
-    peaks = {name: [max(row[name] for row in rows) for rows in (samples[-2 * quarter : -quarter], samples[-quarter:])] for name in list(samples[0])[1:]}
+    peaks = {
+        name: [
+            max(row[name] for row in rows)
+            for rows in (samples[-2 * quarter : -quarter], samples[-quarter:])
+        ]
+        for name in list(samples[0])[1:]
+    }
     # A request that is in flight has a few descriptors.
-    return {name: pair for name, pair in peaks.items() if pair[1] > MAX_GROWTH * pair[0] + 4 * name.startswith("descriptors")}
+    return {
+        name: pair
+        for name, pair in peaks.items()
+        if pair[1] > MAX_GROWTH * pair[0] + 4 * name.startswith("descriptors")
+    }
 
 
 def soak():
-    os.environ.update(AWS_ACCESS_KEY_ID="test", AWS_SECRET_ACCESS_KEY="test", AWS_REGION="us-east-1")
+    os.environ.update(
+        AWS_ACCESS_KEY_ID="test", AWS_SECRET_ACCESS_KEY="test", AWS_REGION="us-east-1"
+    )
     pathlib.Path("maniac.toml").write_text(CONFIG)
     pathlib.Path("views.toml").write_text(VIEWS)
     os.mkdir("lake")
@@ -201,17 +247,32 @@ def soak():
     with contextlib.ExitStack() as stack:
 
         def start(log, *command):
-            process = stack.enter_context(subprocess.Popen(command, stderr=stack.enter_context(open(log, "w"))))
+            process = stack.enter_context(
+                subprocess.Popen(command, stderr=stack.enter_context(open(log, "w")))
+            )
             stack.callback(process.terminate)
             return process
 
-        start(os.devnull, ROOT / ".venv/bin/python", ROOT / "sql-tests/support/s3_server.py", S3.rsplit(":")[-1])
+        start(
+            os.devnull,
+            ROOT / ".venv/bin/python",
+            ROOT / "sql-tests/support/s3_server.py",
+            S3.rsplit(":")[-1],
+        )
         s3 = boto3.client("s3", endpoint_url=S3, region_name="us-east-1")
         eventually(lambda: s3.create_bucket(Bucket="soak"), retried=Exception)
-        posting, tracking = blog(stack.enter_context(applications.pocketbase())[1]), tracker(stack.enter_context(applications.gitea())[1])
+        posting, tracking = (
+            blog(stack.enter_context(applications.pocketbase())[1]),
+            tracker(stack.enter_context(applications.gitea())[1]),
+        )
         next(posting), next(tracking)
         service = start("service.log", MANIAC, "serve", "maniac.toml")
-        eventually(lambda: all(f"mirror {name}: running" in pathlib.Path("service.log").read_text() for name in ("data", "archive")))
+        eventually(
+            lambda: all(
+                f"mirror {name}: running" in pathlib.Path("service.log").read_text()
+                for name in ("data", "archive")
+            )
+        )
         processes, began, samples, posts = processes_of(service), time.monotonic(), [], {}
         with open("soak.csv", "w", buffering=1) as table:
             for step in range(int(MINUTES * 30)):
@@ -224,13 +285,21 @@ def soak():
                     next(tracking)
                 if step % 15 == 0:
                     consume_events(posts)
-                    samples.append({"minute": (time.monotonic() - began) / 60} | measure(processes, s3))
-                    csv.writer(table).writerows([samples[0]] * (step == 0) + [[round(value, 2) for value in samples[-1].values()]])
+                    samples.append(
+                        {"minute": (time.monotonic() - began) / 60} | measure(processes, s3)
+                    )
+                    csv.writer(table).writerows(
+                        [samples[0]] * (step == 0)
+                        + [[round(value, 2) for value in samples[-1].values()]]
+                    )
         plot(samples)
         report = maniac("verify", "maniac.toml")
         print(report)
         assert report.count(" equal") == 6
-        expected = {row["id"]: row["likes"] for row in maniac_json("sql", "data.db", "SELECT id, likes FROM posts")}
+        expected = {
+            row["id"]: row["likes"]
+            for row in maniac_json("sql", "data.db", "SELECT id, likes FROM posts")
+        }
         eventually(lambda: consume_events(posts) or posts == expected, interval=1)
         service.terminate()
         assert service.wait() == 0

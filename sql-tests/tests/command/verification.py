@@ -25,7 +25,9 @@ def beside_a_writer(journal_mode="wal"):
 
     def write():
         db = connect()
-        db.executescript("PRAGMA cache_size = 5; PRAGMA wal_autocheckpoint = 20; PRAGMA secure_delete = OFF")
+        db.executescript(
+            "PRAGMA cache_size = 5; PRAGMA wal_autocheckpoint = 20; PRAGMA secure_delete = OFF"
+        )
         while not done.wait(0.03):
             db.executescript(f"BEGIN; {FILL}; ROLLBACK; {FILL}; DELETE FROM t WHERE random() % 2")
 
@@ -59,7 +61,9 @@ def a_lost_object():
 
 def a_page_changes_without_a_transaction():
     db = create()
-    db.executescript("INSERT INTO t VALUES (1, 'original'); PRAGMA wal_checkpoint(TRUNCATE); CREATE TABLE other(v)")
+    db.executescript(
+        "INSERT INTO t VALUES (1, 'original'); PRAGMA wal_checkpoint(TRUNCATE); CREATE TABLE other(v)"
+    )
     # A write to a page that is already dirty in a mapping changes no time, and causes no event.
     pages = mmap.mmap(os.open("app.db", os.O_RDWR), 0)
     pages[-8:] = b"original"
@@ -76,7 +80,10 @@ def a_changed_mirror():
     create().execute(FILL)
     maniac("query", "app.db", "FROM t LIMIT 1")
     [database] = pathlib.Path(f"{STORE}-mirrors").glob("*.duckdb")
-    subprocess.run([ROOT / ".venv/tools/duckdb", database, "UPDATE app.t SET v = NULL WHERE id = 7"], check=True)
+    subprocess.run(
+        [ROOT / ".venv/tools/duckdb", database, "UPDATE app.t SET v = NULL WHERE id = 7"],
+        check=True,
+    )
     assert results("app.db", code=3) == [("file", "equal"), ("mirror", "t reloaded")]
     assert maniac_json("query", "app.db", "SELECT count(v) AS n FROM t") == [{"n": 300}]
 
@@ -88,13 +95,21 @@ def on_a_schedule():
         [[mirror]]\nfile = "tenants/*.db"\nname = "every"\ndatabase = "m.duckdb"\n[verify]\ninterval = """
 
     def metric(name):
-        text = urllib.request.urlopen(service.first_line.split()[-1].rstrip("/") + "/metrics").read().decode()
+        text = (
+            urllib.request.urlopen(service.first_line.split()[-1].rstrip("/") + "/metrics")
+            .read()
+            .decode()
+        )
         return float(re.search(rf"^maniac_verify_{name} (.*)", text, re.MULTILINE)[1])
 
     pathlib.Path("maniac.toml").write_text(config + '"2 seconds"')
     with Service("serve", "maniac.toml") as service:
         success = eventually(lambda: metric("last_success_timestamp_seconds"))
-        assert results("maniac.toml") == [("file", "equal"), ("bucket", "equal"), ("mirror", "equal")]
+        assert results("maniac.toml") == [
+            ("file", "equal"),
+            ("bucket", "equal"),
+            ("mirror", "equal"),
+        ]
     assert results("maniac.toml", code=1) == [("file", "equal"), ("bucket", "equal")]
     pathlib.Path("maniac.toml").write_text(config + '"1 second"\ndirectory = "missing"')
     with Service("serve", "maniac.toml") as service:

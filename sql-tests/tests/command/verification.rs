@@ -4,12 +4,22 @@ use maniac_sql_tests::python::run_cases;
 
 #[test]
 fn a_sound_backup_passes_beside_a_writer() {
-    run_cases("command/verification.py", &["beside_a_writer", "beside_a_writer_with_a_journal"]);
+    run_cases(
+        "command/verification.py",
+        &["beside_a_writer", "beside_a_writer_with_a_journal"],
+    );
 }
 
 #[test]
 fn smoke_each_kind_of_difference_is_found() {
-    run_cases("command/verification.py", &["a_lost_object", "a_page_changes_without_a_transaction", "a_changed_mirror"]);
+    run_cases(
+        "command/verification.py",
+        &[
+            "a_lost_object",
+            "a_page_changes_without_a_transaction",
+            "a_changed_mirror",
+        ],
+    );
 }
 
 #[test]

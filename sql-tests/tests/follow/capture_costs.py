@@ -36,14 +36,18 @@ CHECKPOINT_LOCK, PACK_NUMBER_LOCKS = (1, 4), (1000, 1 << 43)
 
 
 def fill(db, megabytes):
-    db.execute("INSERT INTO t(v) SELECT randomblob(3000) FROM json_each(?)", [str([0] * 256 * megabytes)])
+    db.execute(
+        "INSERT INTO t(v) SELECT randomblob(3000) FROM json_each(?)", [str([0] * 256 * megabytes)]
+    )
     return db
 
 
 def resumes(prefix=()):
     """Follows the file once, and returns true if that has skipped the comparison."""
     command = [*prefix, MANIAC, "follow", "app.db", "--once"]
-    log = subprocess.run(command, env=os.environ | {"MANIAC_LOG": "info"}, check=True, capture_output=True, text=True).stderr
+    log = subprocess.run(
+        command, env=os.environ | {"MANIAC_LOG": "info"}, check=True, capture_output=True, text=True
+    ).stderr
     assert "warn" not in log.lower(), log
     return "resuming" in log
 
@@ -72,20 +76,38 @@ def only_the_wal_is_read():
     fill(create(), 2).close()
     db = connect()
     assert not resumes()
-    for sql in "UPDATE t SET v = 1 WHERE id = 7", "CREATE TABLE u AS SELECT zeroblob(99999)", "DELETE FROM t WHERE id > 400", "VACUUM":
+    for sql in (
+        "UPDATE t SET v = 1 WHERE id = 7",
+        "CREATE TABLE u AS SELECT zeroblob(99999)",
+        "DELETE FROM t WHERE id > 400",
+        "VACUUM",
+    ):
         db.execute(sql)
         assert resumes()
         assert_equal_to_file()
     for mode in "PASSIVE", "TRUNCATE":
-        db.executescript(f"UPDATE t SET v = random() WHERE id = 100; PRAGMA wal_checkpoint({mode}); UPDATE t SET v = random() WHERE id = 300")
+        db.executescript(
+            f"UPDATE t SET v = random() WHERE id = 100; PRAGMA wal_checkpoint({mode}); UPDATE t SET v = random() WHERE id = 300"
+        )
         assert not resumes() and resumes()
         assert_equal_to_file()
 
 
 def a_lost_wal_takes_its_commits_back():
     fill(create("auto_vacuum = 1"), 2).close()
-    for sql in "UPDATE t SET v = 1 WHERE id % 3", "DELETE FROM t WHERE id > 9", "INSERT INTO t(v) VALUES (zeroblob(99999))":
-        subprocess.run([sys.executable, "-c", f"import os, sqlite3; db = sqlite3.connect('app.db'); db.executescript('{sql}'); os._exit(0)"], check=True)
+    for sql in (
+        "UPDATE t SET v = 1 WHERE id % 3",
+        "DELETE FROM t WHERE id > 9",
+        "INSERT INTO t(v) VALUES (zeroblob(99999))",
+    ):
+        subprocess.run(
+            [
+                sys.executable,
+                "-c",
+                f"import os, sqlite3; db = sqlite3.connect('app.db'); db.executescript('{sql}'); os._exit(0)",
+            ],
+            check=True,
+        )
         resumes()
         os.remove("app.db-wal")
         assert resumes()
@@ -101,7 +123,9 @@ def another_head_is_compared():
     for row in 100, 200:
         shutil.rmtree(STORE) if row == 100 else os.rename(STORE, "diverged")
         shutil.copytree("older", STORE)
-        db.executescript(f"UPDATE t SET v = randomblob(3000) WHERE id = {row}; PRAGMA wal_checkpoint(TRUNCATE)")
+        db.executescript(
+            f"UPDATE t SET v = randomblob(3000) WHERE id = {row}; PRAGMA wal_checkpoint(TRUNCATE)"
+        )
         resumes()
     proof = RESUME.read_bytes()
     for other in "older", "diverged":
@@ -110,7 +134,11 @@ def another_head_is_compared():
         RESUME.write_bytes(proof)
         assert not resumes()
         assert_equal_to_file()
-    for edit in lambda data: data[:-1], lambda data: b"", lambda data: data[:200] + b"\xff" + data[201:]:
+    for edit in (
+        lambda data: data[:-1],
+        lambda data: b"",
+        lambda data: data[:200] + b"\xff" + data[201:],
+    ):
         assert resumes()
         RESUME.write_bytes(edit(RESUME.read_bytes()))
         assert not resumes()
@@ -119,14 +147,28 @@ def another_head_is_compared():
 def a_reboot_is_compared():
     fill(create(), 2).close()
     pathlib.Path("boot_id").write_text("1" * 32)
-    rebooted = ["unshare", "-rm", "sh", "-c", 'mount --bind boot_id /proc/sys/kernel/random/boot_id && exec "$@"', "-"]
-    assert [resumes(), resumes(), resumes(rebooted), resumes(rebooted)] == [False, True, False, True]
+    rebooted = [
+        "unshare",
+        "-rm",
+        "sh",
+        "-c",
+        'mount --bind boot_id /proc/sys/kernel/random/boot_id && exec "$@"',
+        "-",
+    ]
+    assert [resumes(), resumes(), resumes(rebooted), resumes(rebooted)] == [
+        False,
+        True,
+        False,
+        True,
+    ]
 
 
 def a_write_through_a_mapping_is_found():
     """Only the first write to a mapped page changes the file's time."""
     for journal_mode in "wal", "delete":
-        fill(create(journal_mode=journal_mode), 3).execute("INSERT INTO t VALUES (9999, 'needle 0')").connection.close()
+        fill(create(journal_mode=journal_mode), 3).execute(
+            "INSERT INTO t VALUES (9999, 'needle 0')"
+        ).connection.close()
         with open("app.db", "r+b") as file, mmap.mmap(file.fileno(), 0) as pages:
             digit = pages.find(b"needle 0") + 7
             pages[digit] = ord("1")
@@ -143,11 +185,18 @@ def the_background_comparison_survives_commits():
         resumes()
         db, log = connect(), pathlib.Path("log")
         value(db, "SELECT count(*) FROM t")
-        with log.open("w") as file, subprocess.Popen([MANIAC, "follow", "app.db"], stderr=file, env=os.environ | {"MANIAC_LOG": "info"}) as process:
+        with (
+            log.open("w") as file,
+            subprocess.Popen(
+                [MANIAC, "follow", "app.db"], stderr=file, env=os.environ | {"MANIAC_LOG": "info"}
+            ) as process,
+        ):
             try:
                 eventually(lambda: "at version" in log.read_text())
                 while "background comparison finished" not in log.read_text():
-                    db.executescript("BEGIN; UPDATE t SET v = randomblob(3000) WHERE random() % 200 = 0")
+                    db.executescript(
+                        "BEGIN; UPDATE t SET v = randomblob(3000) WHERE random() % 200 = 0"
+                    )
                     catch_up()
                     db.execute("COMMIT")
                     assert "resuming" in log.read_text() and "resync" not in kinds()
@@ -162,7 +211,9 @@ def corruption_is_found_after_a_restart():
     fill(create(), 2).execute("CREATE TABLE other(v)").connection.close()
     resumes()
     db = connect()
-    db.executescript("PRAGMA writable_schema = ON; UPDATE sqlite_schema SET rootpage = 10 WHERE name = 'other'")
+    db.executescript(
+        "PRAGMA writable_schema = ON; UPDATE sqlite_schema SET rootpage = 10 WHERE name = 'other'"
+    )
     for _ in range(2):
         assert "last-sound-1" in maniac("follow", "app.db", "--once", code=3)
 
@@ -171,7 +222,9 @@ def corruption_is_found_after_a_restart():
 def locked(length, start):
     """Locks bytes of the store in another process, because any close here would release them."""
     program = f"import fcntl; file = open('{STORE}/LOCK', 'r+'); fcntl.lockf(file, {fcntl.LOCK_EX}, {length}, {start}); print(flush=True); open(0).read()"
-    with subprocess.Popen([sys.executable, "-c", program], stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process:
+    with subprocess.Popen(
+        [sys.executable, "-c", program], stdin=subprocess.PIPE, stdout=subprocess.PIPE
+    ) as process:
         process.stdout.readline()
         yield
 
@@ -185,7 +238,10 @@ def waiting_for_a_checkpoint_is_no_hang():
             db.execute("CREATE TABLE large AS SELECT zeroblob(20000000)")
             waiter = pool.submit(run, "CALL maniac_wait('app', timeout := '15 seconds')")
             time.sleep(18)
-            assert not waiter.done() and value(store(), "SELECT state FROM maniac_capture") in ("following", "waiting")
+            assert not waiter.done() and value(store(), "SELECT state FROM maniac_capture") in (
+                "following",
+                "waiting",
+            )
             eventually(lambda: value(store(), "SELECT state FROM maniac_capture") == "waiting")
             maniac("status", "app.db", code=3)
         assert_equal_to_file()
@@ -204,12 +260,22 @@ def a_stuck_thread_is_reported():
 def an_interrupted_first_copy():
     """The process is killed, or fails, at the renames that make the first copy visible."""
     fill(create(), 18).close()
-    subprocess.run(["cc", "-shared", "-fPIC", "-o", "renames.so", ROOT / "sql-tests/support/renames.c"], check=True)
-    for fault, step in ("KILL_AT_RENAME", int(os.environ.get("MANIAC_STRIDE", 3))), ("FAIL_FROM_RENAME", 3):
+    subprocess.run(
+        ["cc", "-shared", "-fPIC", "-o", "renames.so", ROOT / "sql-tests/support/renames.c"],
+        check=True,
+    )
+    for fault, step in (
+        ("KILL_AT_RENAME", int(os.environ.get("MANIAC_STRIDE", 3))),
+        ("FAIL_FROM_RENAME", 3),
+    ):
         for number in itertools.count(4, step):
             environment = os.environ | {"LD_PRELOAD": "./renames.so", fault: str(number)}
-            code = subprocess.run([MANIAC, "follow", "app.db", "--once"], env=environment, capture_output=True).returncode
-            assert code <= 0 or not os.path.exists(f"{STORE}/SOURCE"), f"failure {number} has left a store"
+            code = subprocess.run(
+                [MANIAC, "follow", "app.db", "--once"], env=environment, capture_output=True
+            ).returncode
+            assert code <= 0 or not os.path.exists(f"{STORE}/SOURCE"), (
+                f"failure {number} has left a store"
+            )
             maniac("follow", "app.db", "--once")
             assert_equal_to_file()
             assert "resync" not in kinds() and not list(pathlib.Path(STORE).glob("chunks/*.bulk"))
@@ -235,7 +301,10 @@ def history_of_many_indexes():
 
     def record(commits):
         for _ in range(commits):
-            db.execute("INSERT INTO r VALUES " + ",".join(str(tuple(dice.sample(range(10**6), 5))) for _ in range(10)))
+            db.execute(
+                "INSERT INTO r VALUES "
+                + ",".join(str(tuple(dice.sample(range(10**6), 5))) for _ in range(10))
+            )
 
     record(1000)
     with Service():

@@ -42,10 +42,18 @@ def on_disk(megabytes):
 
     def run(case):
         if "HAS_MOUNT_NAMESPACE" not in os.environ:
-            assert subprocess.run(["unshare", "-rm", "true"]).returncode == 0, "this test needs `unshare -rm`"
-            os.execvpe("unshare", ["unshare", "-rm", sys.executable, "-B", *sys.argv], {**os.environ, "HAS_MOUNT_NAMESPACE": "1"})
+            assert subprocess.run(["unshare", "-rm", "true"]).returncode == 0, (
+                "this test needs `unshare -rm`"
+            )
+            os.execvpe(
+                "unshare",
+                ["unshare", "-rm", sys.executable, "-B", *sys.argv],
+                {**os.environ, "HAS_MOUNT_NAMESPACE": "1"},
+            )
         os.mkdir("disk")
-        subprocess.run(["mount", "-t", "tmpfs", "-o", f"size={megabytes}m", "tmpfs", "disk"], check=True)
+        subprocess.run(
+            ["mount", "-t", "tmpfs", "-o", f"size={megabytes}m", "tmpfs", "disk"], check=True
+        )
         os.chdir("disk")
         case()
 
@@ -106,11 +114,15 @@ def a_first_copy_that_does_not_fit():
     set_bucket_reachable(True)
     with free_space_stays_above(free() - MB):
         assert "min_free" in maniac("follow", "app.db", "--once", code=1)
-        process = subprocess.Popen([MANIAC, "follow", "app.db", "--remote", BUCKET], stderr=subprocess.PIPE, text=True)
+        process = subprocess.Popen(
+            [MANIAC, "follow", "app.db", "--remote", BUCKET], stderr=subprocess.PIPE, text=True
+        )
         read_log_until(process, "following is paused")
     try:
         assert "paused" in maniac("status", "app.db", code=3)
-        subprocess.run(["mount", "--options-mode=ignore", "-o", "remount,size=400m", "."], check=True)
+        subprocess.run(
+            ["mount", "--options-mode=ignore", "-o", "remount,size=400m", "."], check=True
+        )
         read_log_until(process, "recovered")
         assert query("SELECT maniac_wait_remote(NULL, '2 minutes')") == 2
         assert_equal_to_file()
@@ -137,7 +149,9 @@ def history_at_the_limit_is_pruned():
 def a_rewrite_that_barely_fits():
     """It needs the space of the first copy's log, and leaves none for its changeset."""
     app = create(journal_mode="memory")
-    app.execute("INSERT INTO t(v) SELECT randomblob(950) FROM json_each(?)", [json.dumps([0] * 10_000)])
+    app.execute(
+        "INSERT INTO t(v) SELECT randomblob(950) FROM json_each(?)", [json.dumps([0] * 10_000)]
+    )
 
     def is_recorded():
         with contextlib.suppress(sqlite3.OperationalError):
@@ -153,7 +167,10 @@ def a_rewrite_that_barely_fits():
 def an_outage_pauses_the_capture():
     app = create("wal_autocheckpoint = 50")
     set_bucket_reachable(True)
-    with Service("follow", "app.db", "--remote", BUCKET) as service, contextlib.closing(store()) as db:
+    with (
+        Service("follow", "app.db", "--remote", BUCKET) as service,
+        contextlib.closing(store()) as db,
+    ):
         set_bucket_reachable(False)
 
         def write():
@@ -212,7 +229,9 @@ def overwrite(page, content, size=4096):
 def with_rows(journal_mode="delete"):
     app = create(journal_mode=journal_mode)
     app.execute("CREATE TABLE other(v)")
-    app.execute("INSERT INTO t(v) SELECT hex(randomblob(200)) FROM json_each(?)", [json.dumps([0] * 300)])
+    app.execute(
+        "INSERT INTO t(v) SELECT hex(randomblob(200)) FROM json_each(?)", [json.dumps([0] * 300)]
+    )
     return app
 
 
@@ -226,7 +245,10 @@ def the_last_sound_version_is_kept():
     set_bucket_reachable(True)
     with Service("follow", "app.db", "--remote", BUCKET, "--retention", "0 seconds") as service:
         sound = overwrite(10, bytes(4096))
-        read_log_until(service.process, "is corrupt (page 10, offset 0: not a b-tree page). The tag last-sound-1")
+        read_log_until(
+            service.process,
+            "is corrupt (page 10, offset 0: not a b-tree page). The tag last-sound-1",
+        )
         # This is enough log for the bucket to get a checkpoint, and to drop what precedes it.
         for size in 70 * MB, 1, 1:
             app.execute("INSERT INTO other VALUES (zeroblob(?))", [size])
@@ -234,7 +256,9 @@ def the_last_sound_version_is_kept():
             maniac("gc", STORE)
             query("SELECT maniac_wait_remote(NULL, '2 minutes')")
     assert "last-sound-1" in maniac("follow", "app.db", "--once", code=3)
-    assert "the log in the bucket begins" in maniac("restore", BUCKET, "old.maniac", "--at", "last-sound-1", code=1)
+    assert "the log in the bucket begins" in maniac(
+        "restore", BUCKET, "old.maniac", "--at", "last-sound-1", code=1
+    )
     maniac("restore", BUCKET, "restored.maniac")
     for source in STORE, "restored.maniac":
         maniac("export", source, f"{source}.db", "--at", "last-sound-1")
@@ -267,7 +291,9 @@ def corruption_without_a_capture():
     assert "last-sound-1" in maniac("follow", "app.db", "--once", code=3)
     query("SELECT maniac_untag('last-sound-1')")
     assert "no tag keeps a sound version" in corruption()
-    assert "no tag keeps a sound version" in maniac("follow", "app.db", "--once", "--store", "new.maniac", code=3)
+    assert "no tag keeps a sound version" in maniac(
+        "follow", "app.db", "--once", "--store", "new.maniac", code=3
+    )
 
 
 def the_check_follows_each_change():
@@ -277,13 +303,24 @@ def the_check_follows_each_change():
         os.mkdir(OUTSIDE / str(seed))
         os.chdir(OUTSIDE / str(seed))
         rng = random.Random(seed)
-        app = create("page_size = 512", f"auto_vacuum = {seed % 3}", f"secure_delete = {seed % 2}", journal_mode="delete")
+        app = create(
+            "page_size = 512",
+            f"auto_vacuum = {seed % 3}",
+            f"secure_delete = {seed % 2}",
+            journal_mode="delete",
+        )
         app.execute("PRAGMA synchronous = OFF")
         with Service() as service, contextlib.closing(store()) as db:
             for _ in range(100):
-                table, size, step = rng.choice("abcw"), rng.choice([5, 100, 3000]), rng.randint(1, 9)
+                table, size, step = (
+                    rng.choice("abcw"),
+                    rng.choice([5, 100, 3000]),
+                    rng.randint(1, 9),
+                )
                 options = "WITHOUT ROWID" * (table == "w")
-                app.execute(f"CREATE TABLE IF NOT EXISTS {table}(k INTEGER PRIMARY KEY, v /*{'x' * size}*/) {options}")
+                app.execute(
+                    f"CREATE TABLE IF NOT EXISTS {table}(k INTEGER PRIMARY KEY, v /*{'x' * size}*/) {options}"
+                )
                 insert = f"REPLACE INTO {table} SELECT value, randomblob({size}) FROM json_each('{rng.sample(range(999), 15 * step)}')"
                 others = [
                     f"UPDATE {table} SET v = randomblob({size}) WHERE k % {step} = 0",
@@ -308,7 +345,12 @@ def the_check_follows_each_change():
 @on_disk(1)
 def a_publisher_waits_for_space():
     shop, events = OUTSIDE / "shop.maniac", pathlib.Path("events")
-    maniac("sql", shop, "--create", "CREATE TABLE t(v); INSERT INTO t VALUES " + ", ".join(["(hex(zeroblob(50000)))"] * 15))
+    maniac(
+        "sql",
+        shop,
+        "--create",
+        "CREATE TABLE t(v); INSERT INTO t VALUES " + ", ".join(["(hex(zeroblob(50000)))"] * 15),
+    )
     expected = maniac("publish", shop, "-", "--once")
     assert "No space" in maniac("publish", shop, events, "--once", code=1)
     with Service("publish", shop, events) as publisher:
@@ -322,8 +364,12 @@ def a_publisher_waits_for_space():
 
 def unknown_strict_types():
     app = create()
-    app.executescript("CREATE TABLE prices(id INTEGER PRIMARY KEY, amount hundredths); INSERT INTO t VALUES (1, 7)")
-    app.executescript("PRAGMA writable_schema = ON; UPDATE sqlite_schema SET sql = sql || ' STRICT' WHERE name = 'prices'")
+    app.executescript(
+        "CREATE TABLE prices(id INTEGER PRIMARY KEY, amount hundredths); INSERT INTO t VALUES (1, 7)"
+    )
+    app.executescript(
+        "PRAGMA writable_schema = ON; UPDATE sqlite_schema SET sql = sql || ' STRICT' WHERE name = 'prices'"
+    )
     mirror = duckdb("CALL maniac_attach('app.db', tables := ['t'])")
     app.executescript("INSERT INTO prices VALUES (1, 987654); INSERT INTO t VALUES (2, 8)")
     assert mirror("CALL maniac_wait('app'); SELECT count(*) FROM app.t")[-1] == "2"
@@ -337,13 +383,19 @@ def unknown_strict_types():
         "maniac_events('app.db')",
     ):
         script = f"LOAD '{DIST}/maniac.duckdb_extension'; FROM {call}"
-        done = subprocess.run([ROOT / ".venv/tools/duckdb", "-unsigned", "-csv", "-c", script], capture_output=True, text=True)
+        done = subprocess.run(
+            [ROOT / ".venv/tools/duckdb", "-unsigned", "-csv", "-c", script],
+            capture_output=True,
+            text=True,
+        )
         output = done.stdout + done.stderr
         assert "unknown STRICT type hundredths" in output and "987654" not in output, (call, output)
 
 
 def connections_stay_current():
-    shutil.copytree(ROOT / "clients/python/sqlite_maniac", "sqlite_maniac", ignore=shutil.ignore_patterns("lib"))
+    shutil.copytree(
+        ROOT / "clients/python/sqlite_maniac", "sqlite_maniac", ignore=shutil.ignore_patterns("lib")
+    )
     os.symlink(DIST, "sqlite_maniac/lib")
     sys.path.insert(0, os.getcwd())
     import sqlite_maniac
@@ -380,13 +432,21 @@ def idle_stores_share_threads():
     with open("maniac.toml", "w") as config:
         for number in range(40):
             create(name=f"{number}.maniac?vfs=maniac").close()
-            print(f'[[database]]\nstore = "{number}.maniac"\nremote = "file://{OUTSIDE}/bucket/{number}"', file=config)
+            print(
+                f'[[database]]\nstore = "{number}.maniac"\nremote = "file://{OUTSIDE}/bucket/{number}"',
+                file=config,
+            )
     with Service("serve", "maniac.toml") as service:
         for _ in range(39):
             read_log_until(service.process, "running at version 1")
         eventually(lambda: len(os.listdir(f"/proc/{service.process.pid}/task")) < 12)
         # The writer is killed, so the service has to upload its commit.
-        script = [f".load {sys.argv[1]}", ".open file:39.maniac?vfs=maniac", "INSERT INTO t VALUES (1, 1)", ".shell kill -9 $PPID"]
+        script = [
+            f".load {sys.argv[1]}",
+            ".open file:39.maniac?vfs=maniac",
+            "INSERT INTO t VALUES (1, 1)",
+            ".shell kill -9 $PPID",
+        ]
         subprocess.run(["sqlite3", ":memory:", *script])
         eventually(lambda: "version 2\n" in pathlib.Path("39.maniac/SHIPPED").read_text())
 
@@ -398,10 +458,15 @@ def a_fuse_mount():
     try:
         with contextlib.closing(create(name="share/app.db")) as app:
             with Service("follow", "share/app.db", prefix=["env"]) as capture:
-                assert capture.first_line.startswith("maniac: warning:") and "is on FUSE" in capture.first_line
+                assert (
+                    capture.first_line.startswith("maniac: warning:")
+                    and "is on FUSE" in capture.first_line
+                )
                 assert "is on FUSE" in maniac("status", "share/app.db")
             app.execute("INSERT INTO t VALUES (1, 'mistake')")
-            assert "--assume-locks" in maniac("revert", "share/app.db", 2, "--apply", "--yes", code=1)
+            assert "--assume-locks" in maniac(
+                "revert", "share/app.db", 2, "--apply", "--yes", code=1
+            )
             assert value(app, "SELECT count(*) FROM t") == 1
             maniac("revert", "share/app.db", 2, "--apply", "--yes", "--assume-locks")
             assert value(app, "SELECT count(*) FROM t") == 0

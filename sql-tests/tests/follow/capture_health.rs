@@ -5,14 +5,24 @@ use maniac_sql_tests::python::run_cases;
 
 #[test]
 fn the_application_gets_the_last_free_space_in_a_namespace() {
-    run_cases("follow/capture_health.py", &["a_first_copy_that_does_not_fit", "an_outage_pauses_the_capture"]);
+    run_cases(
+        "follow/capture_health.py",
+        &[
+            "a_first_copy_that_does_not_fit",
+            "an_outage_pauses_the_capture",
+        ],
+    );
 }
 
 #[test]
 fn history_makes_way_in_a_namespace() {
     run_cases(
         "follow/capture_health.py",
-        &["history_at_the_limit_is_pruned", "a_rewrite_that_barely_fits", "a_store_records_uploads_on_a_full_disk"],
+        &[
+            "history_at_the_limit_is_pruned",
+            "a_rewrite_that_barely_fits",
+            "a_store_records_uploads_on_a_full_disk",
+        ],
     );
 }
 
@@ -20,13 +30,20 @@ fn history_makes_way_in_a_namespace() {
 fn corruption_is_reported() {
     run_cases(
         "follow/capture_health.py",
-        &["the_last_sound_version_is_kept", "corruption_in_a_transaction", "corruption_without_a_capture"],
+        &[
+            "the_last_sound_version_is_kept",
+            "corruption_in_a_transaction",
+            "corruption_without_a_capture",
+        ],
     );
 }
 
 #[test]
 fn the_check_follows_each_change() {
-    run_cases("follow/capture_health.py", &["the_check_follows_each_change"]);
+    run_cases(
+        "follow/capture_health.py",
+        &["the_check_follows_each_change"],
+    );
 }
 
 #[test]

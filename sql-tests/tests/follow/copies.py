@@ -97,7 +97,9 @@ def journal_mode_and_file_mode():
         assert catch_up() == version
         assert maniac_json("follow", f"{version}-bucket.db", "--once") == {"version": version}
     maniac("export", "app.db", "old.db", "--at", 2)
-    assert (read("old.db")[18], mode("old.db")) == (2, 0o600), "the newest mode counts for old versions"
+    assert (read("old.db")[18], mode("old.db")) == (2, 0o600), (
+        "the newest mode counts for old versions"
+    )
 
 
 def a_file_becomes_private():
@@ -110,8 +112,14 @@ def a_file_becomes_private():
         eventually(lambda: mode(STORE) == mode("bucket") == 0o700)
     os.chmod("app.db", 0o644)
     maniac("follow", "app.db", "--once")
-    maniac("sql", STORE, "SELECT maniac_follow(NULL); INSERT INTO t VALUES (2, 2); SELECT maniac_export('own.db')")
-    assert (mode(STORE), mode("own.db")) == (0o700, 0o600), "the file's mode does not count for later data"
+    maniac(
+        "sql",
+        STORE,
+        "SELECT maniac_follow(NULL); INSERT INTO t VALUES (2, 2); SELECT maniac_export('own.db')",
+    )
+    assert (mode(STORE), mode("own.db")) == (0o700, 0o600), (
+        "the file's mode does not count for later data"
+    )
 
 
 def page_checksums():
@@ -129,7 +137,9 @@ def page_checksums():
         db.execute("INSERT INTO t VALUES (randomblob(3000000))")
         names = copies("checked")
     for name in names:
-        assert len(read(name)) > 3000000 and read(name) == b"".join(with_checksums(read(name))), name
+        assert len(read(name)) > 3000000 and read(name) == b"".join(with_checksums(read(name))), (
+            name
+        )
     version = catch_up()
     pathlib.Path("app.db").write_bytes(b"".join(with_checksums(read("app.db"))))
     assert catch_up() == version, "the checksums that a checkpoint adds are no change"
@@ -142,12 +152,16 @@ def a_schema_of_another_dialect():
         assert maniac_json("log", "app.db")[0]["version"] == 2
         assert maniac_json("status", "app.db")["capture"]["state"] == "following"
     assert all(read(name)[100:] == read("app.db")[100:] for name in copies("foreign"))
-    pathlib.Path("maniac.toml").write_text(f'[[database]]\nfile = "app.db"\nretention = "3 days"\nremote = "{BUCKET}"')
+    pathlib.Path("maniac.toml").write_text(
+        f'[[database]]\nfile = "app.db"\nretention = "3 days"\nremote = "{BUCKET}"'
+    )
     with Service("serve", "maniac.toml") as service:
         assert "following" in service.first_line, service.first_line
     maniac("backup", "app.db", BUCKET)
     assert "malformed" in maniac("sql", "app.db", "SELECT * FROM sqlite_schema", code=1)
-    error = maniac("restore", BUCKET, "drill.maniac", "--options", '{"integrity_check": true}', code=1)
+    error = maniac(
+        "restore", BUCKET, "drill.maniac", "--options", '{"integrity_check": true}', code=1
+    )
     assert "cannot be checked" in error and "corrupt" not in error, error
 
 
@@ -168,9 +182,18 @@ def a_drill_without_the_applications_collation():
         )
     maniac("import", "app.db", "shop.maniac")
     code, said = drill("sound.maniac")
-    assert code == 0 and '"decks"' in said and '"f"' in said and '"plain"' not in said and "corrupt" not in said, said
+    assert (
+        code == 0
+        and '"decks"' in said
+        and '"f"' in said
+        and '"plain"' not in said
+        and "corrupt" not in said
+    ), said
     sound = read("app.db")
-    for table, damaged in ("plain", sound.replace(b"/*T NU*/", b"NOT NULL")), ("decks", sound[:8192] + b"?" + sound[8193:]):
+    for table, damaged in (
+        ("plain", sound.replace(b"/*T NU*/", b"NOT NULL")),
+        ("decks", sound[:8192] + b"?" + sound[8193:]),
+    ):
         pathlib.Path("app.db").write_bytes(damaged)
         maniac("import", "app.db", "shop.maniac")
         code, said = drill(f"{table}.maniac")
@@ -187,8 +210,16 @@ def commit_pages(uri, pages):
     method = lambda index, *types: ctypes.CFUNCTYPE(ctypes.c_int, pointer, *types)(file[0][index])
     assert all(method(x_lock, ctypes.c_int)(file, level) == 0 for level in (1, 2, 4))
     for index, page in enumerate(pages):
-        assert method(x_write, pointer, ctypes.c_int, ctypes.c_int64)(file, page, len(page), index * len(page)) == 0
-    assert all(library.sqlite3_file_control(db, b"main", step, None) == 0 for step in (sync, commit_phase_two))
+        assert (
+            method(x_write, pointer, ctypes.c_int, ctypes.c_int64)(
+                file, page, len(page), index * len(page)
+            )
+            == 0
+        )
+    assert all(
+        library.sqlite3_file_control(db, b"main", step, None) == 0
+        for step in (sync, commit_phase_two)
+    )
     assert library.sqlite3_close(db) == 0
 
 
@@ -215,7 +246,10 @@ def foreign_files_stay():
     maniac("follow", "app.db", "--once", "--remote", BUCKET)
     maniac("push", "app.db", "origin")
     for name, command in (
-        *((f"new.db{suffix}", ["export", "app.db", "new.db"]) for suffix in ("-wal", "-shm", "-journal")),
+        *(
+            (f"new.db{suffix}", ["export", "app.db", "new.db"])
+            for suffix in ("-wal", "-shm", "-journal")
+        ),
         ("new.maniac.cloning/notes", ["clone", "origin", "new.maniac"]),
         (".new.maniac.restore/notes", ["restore", BUCKET, "new.maniac"]),
         (".new.maniac.tags/notes", ["restore", BUCKET, "new.maniac", "--at", "tag"]),
@@ -225,7 +259,9 @@ def foreign_files_stay():
         assert "move it away" in maniac(*command, code=1) and read(name) == b"kept"
         os.remove(name)
     os.symlink("nowhere", "new.db")
-    assert "exists" in maniac("export", "app.db", "new.db", code=1) and not os.path.exists("nowhere")
+    assert "exists" in maniac("export", "app.db", "new.db", code=1) and not os.path.exists(
+        "nowhere"
+    )
 
 
 def copies_are_private():
@@ -236,7 +272,9 @@ def copies_are_private():
     copies("private")
     maniac("follow", "app.db", "--store", "volume", "--once")
     run("SELECT maniac_follow('app.db'), maniac_backup('backup')", "followed.maniac?vfs=maniac")
-    run("SELECT maniac_import('app.db'), maniac_export('exported.db')", "imported.maniac?vfs=maniac")
+    run(
+        "SELECT maniac_import('app.db'), maniac_export('exported.db')", "imported.maniac?vfs=maniac"
+    )
     duckdb("CALL maniac_attach('app.db', store_dir := 'attached')")
     maniac("push", "app.db", "origin")
     maniac("clone", "origin", "clone.maniac")
@@ -252,7 +290,9 @@ def copies_are_private():
     os.mkdir("tmp")
     os.chmod("tmp", 0o1777)
     for folder, unchanged in ("shared", 0o755), ("tmp", 0o1777):
-        assert "could read this copy" in maniac("backup", "imported.maniac", f"file://{os.getcwd()}/{folder}", code=1)
+        assert "could read this copy" in maniac(
+            "backup", "imported.maniac", f"file://{os.getcwd()}/{folder}", code=1
+        )
         assert mode(folder) == unchanged and not os.path.exists(f"{folder}/root")
 
 
@@ -263,7 +303,12 @@ def a_private_directory():
     maniac("follow", "home/app.db", "--once", "--store", "outside")
     for name in "home/copy.db", "copy.db":
         maniac("export", "home/app.db", name)
-    assert [mode(name) for name in ("bucket", "outside", "copy.db", "home/copy.db")] == [0o700, 0o700, 0o600, 0o644]
+    assert [mode(name) for name in ("bucket", "outside", "copy.db", "home/copy.db")] == [
+        0o700,
+        0o700,
+        0o600,
+        0o644,
+    ]
     os.umask(0o077)
     with tempfile.TemporaryDirectory(dir="/tmp") as target:
         for directory_mode, file_mode in (0o700, 0o644), (0o755, 0o600):
@@ -286,7 +331,16 @@ def root_keeps_the_owner():
     maniac("clone", "origin", "clone.maniac")
     run("DELETE FROM t WHERE id = 2")
     maniac("publish", "app.db", "events", "--once")
-    for name in *names, STORE, "bucket", "root.maniac", "followed.maniac", "origin", "clone.maniac", "events":
+    for name in (
+        *names,
+        STORE,
+        "bucket",
+        "root.maniac",
+        "followed.maniac",
+        "origin",
+        "clone.maniac",
+        "events",
+    ):
         assert owners(name) == {(OWNER, GROUP)}, name
     run("INSERT INTO t VALUES (3, 3)")
     as_user(OWNER, "follow", "app.db", "--once", "--remote", BUCKET)
@@ -294,7 +348,9 @@ def root_keeps_the_owner():
     # Like object storage, this folder says nothing about the owner.
     shutil.copytree("bucket", "moved")
     maniac("restore", f"file://{os.getcwd()}/moved", "new.db")
-    assert owners("new.db") == owners("new.db.maniac") == {(OWNER, GROUP)} and mode("new.db") == 0o640
+    assert (
+        owners("new.db") == owners("new.db.maniac") == {(OWNER, GROUP)} and mode("new.db") == 0o640
+    )
     duckdb("CALL maniac_attach('app.db', store_dir := 'attached')")
     assert owners("attached") == {(OWNER, GROUP)}
 
@@ -304,7 +360,15 @@ def root_gives_nothing_else_away():
     os.mkdir("home")
     os.chown("home", OWNER, GROUP)
     application(0o600)
-    maniac("follow", "app.db", "--once", "--store", "home/store", "--remote", f"file://{os.getcwd()}/home/bucket")
+    maniac(
+        "follow",
+        "app.db",
+        "--once",
+        "--store",
+        "home/store",
+        "--remote",
+        f"file://{os.getcwd()}/home/bucket",
+    )
     maniac("export", "home/store", "home/copy.db")
     maniac("backup", "home/store", "home/backup")
     assert all(owners(f"home/{name}") == {(0, 0)} for name in os.listdir("home"))
@@ -325,14 +389,21 @@ def other_users():
         assert "(following," in as_user(OTHER, "status", "app.db", groups=[GROUP])
         assert "Permission denied" in as_user(OTHER, "status", "app.db", code=4)
     assert "(stopped," in as_user(OTHER, "status", "app.db", groups=[GROUP], code=3)
-    for user, groups, group, modes in (OTHER, [GROUP], GROUP, [0o750, 0o640]), (OWNER, [], OWNER, [0o700, 0o600]):
+    for user, groups, group, modes in (
+        (OTHER, [GROUP], GROUP, [0o750, 0o640]),
+        (OWNER, [], OWNER, [0o700, 0o600]),
+    ):
         names = f"{user}.maniac", f"{user}.db"
         as_user(user, "follow", "app.db", "--once", "--store", names[0], groups=groups)
         as_user(user, "export", *names, groups=groups)
-        assert [(os.stat(name).st_gid, mode(name)) for name in names] == [(group, bits) for bits in modes]
+        assert [(os.stat(name).st_gid, mode(name)) for name in names] == [
+            (group, bits) for bits in modes
+        ]
     os.mkdir("volume")
     os.chmod("volume", 0o777)
-    assert "could read this copy" in as_user(OWNER, "follow", "app.db", "--once", "--store", "volume", code=1)
+    assert "could read this copy" in as_user(
+        OWNER, "follow", "app.db", "--once", "--store", "volume", code=1
+    )
     assert not os.listdir("volume")
 
 

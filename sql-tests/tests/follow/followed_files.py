@@ -51,7 +51,11 @@ def read(path):
 
 
 def overwrite(path, data, offset=0):
-    subprocess.run(["dd", f"of={path}", "bs=1", f"seek={offset}", "conv=notrunc", "status=none"], input=data, check=True)
+    subprocess.run(
+        ["dd", f"of={path}", "bs=1", f"seek={offset}", "conv=notrunc", "status=none"],
+        input=data,
+        check=True,
+    )
 
 
 def checkpoints():
@@ -93,7 +97,9 @@ def a_long_reader():
 def a_connection_per_request():
     create().close()
     with Service():
-        assert not WAL.exists() and not SHM.exists(), "the capture creates none of the application's files"
+        assert not WAL.exists() and not SHM.exists(), (
+            "the capture creates none of the application's files"
+        )
         for _ in range(300):
             with contextlib.closing(connect()) as db:
                 db.execute(fill(10, 3000))
@@ -157,7 +163,9 @@ def a_wal_that_is_deleted_in_use():
 def the_closed_file_is_the_applications():
     def use():
         db = connect(timeout=0)
-        db.executescript(f"PRAGMA journal_mode = wal; CREATE TABLE IF NOT EXISTS t(id INTEGER PRIMARY KEY, v); {fill(50)}")
+        db.executescript(
+            f"PRAGMA journal_mode = wal; CREATE TABLE IF NOT EXISTS t(id INTEGER PRIMARY KEY, v); {fill(50)}"
+        )
         catch_up()
         return db
 
@@ -172,7 +180,9 @@ def the_closed_file_is_the_applications():
             db = use()
             with capture.suspended():
                 db.close()
-                assert sorted(pathlib.Path().glob("app.db-*")) == [] and elsewhere(step).stderr == b""
+                assert (
+                    sorted(pathlib.Path().glob("app.db-*")) == [] and elsewhere(step).stderr == b""
+                )
             assert_equal_to_file()
 
 
@@ -193,7 +203,13 @@ def a_comparison_beside_commits():
             assert writer.result().stderr == b""
         # A large first copy is version 2.
         for version in range(2, 22):
-            assert value(connect(f"{STORE}?vfs=maniac&at={version}"), "SELECT count(DISTINCT v) FROM t WHERE id IN (1, 12000)") == 1
+            assert (
+                value(
+                    connect(f"{STORE}?vfs=maniac&at={version}"),
+                    "SELECT count(DISTINCT v) FROM t WHERE id IN (1, 12000)",
+                )
+                == 1
+            )
         assert_equal_to_file()
         subprocess.run("rm -r app.db* stop", shell=True, check=True)
 
@@ -215,11 +231,15 @@ def a_commit_whose_fsync_failed():
 def a_reset_index_without_events():
     """The commit counter starts again at 0, and then seems to account for every commit."""
     create().executescript("CREATE TABLE missed(v)").connection.close()
-    reader = subprocess.Popen(["sqlite3", "app.db"], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
+    reader = subprocess.Popen(
+        ["sqlite3", "app.db"], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
+    )
     print("SELECT count(*) FROM t;", file=reader.stdin, flush=True)
     reader.stdout.readline()
     with Service(prefix=WITHOUT_INOTIFY) as capture:
-        assert "maniac: info:" in capture.first_line or any("maniac: info:" in line for line in capture.process.stderr)
+        assert "maniac: info:" in capture.first_line or any(
+            "maniac: info:" in line for line in capture.process.stderr
+        )
         catch_up()
         with capture.suspended():
             reader.kill()
@@ -235,7 +255,9 @@ def spills_and_savepoints():
     db = create("cache_size = 20")
     with Service():
         db.executescript(f"BEGIN; {fill(500)}; UPDATE t SET v = randomblob(900)")
-        assert WAL.stat().st_size > 100 * FRAME and kinds(1) == [], "spilled frames are not committed"
+        assert WAL.stat().st_size > 100 * FRAME and kinds(1) == [], (
+            "spilled frames are not committed"
+        )
         db.execute("ROLLBACK")
         db.executescript(
             f"BEGIN; {fill(2500)}; SAVEPOINT s; {fill(300)}; UPDATE t SET v = randomblob(900) WHERE id > 2600; "
@@ -263,7 +285,13 @@ def a_shrinking_file():
     other = create("auto_vacuum = 1", name="other.db")
     other.execute("CREATE TABLE u AS SELECT 'restored' AS v")
     with Service():
-        for sql in [fill(500), "DELETE FROM t WHERE id > 3", f"BEGIN; {fill(300)}; DELETE FROM t; COMMIT", fill(50), "VACUUM"]:
+        for sql in [
+            fill(500),
+            "DELETE FROM t WHERE id > 3",
+            f"BEGIN; {fill(300)}; DELETE FROM t; COMMIT",
+            fill(50),
+            "VACUUM",
+        ]:
             db.executescript(sql)
             assert_equal_to_file()
         other.backup(db)
@@ -279,7 +307,9 @@ def commits_that_change_nothing():
         size = WAL.stat().st_size
         db.execute("INSERT INTO t VALUES (2, 2)")
         assert WAL.stat().st_size - size > FRAME, "the commit frame is repeated"
-        db.executescript("UPDATE t SET v = v; BEGIN; SAVEPOINT s; UPDATE t SET v = 7; ROLLBACK TO s; COMMIT")
+        db.executescript(
+            "UPDATE t SET v = v; BEGIN; SAVEPOINT s; UPDATE t SET v = 7; ROLLBACK TO s; COMMIT"
+        )
         assert kinds(1) == ["transaction"]
 
 
@@ -295,10 +325,15 @@ def commits_while_the_capture_is_down():
     db = create()
     with Service() as capture:
         capture.kill()
-    db.executescript("INSERT INTO t VALUES (1, 1); PRAGMA wal_checkpoint(TRUNCATE); INSERT INTO t VALUES (2, 2)")
+    db.executescript(
+        "INSERT INTO t VALUES (1, 1); PRAGMA wal_checkpoint(TRUNCATE); INSERT INTO t VALUES (2, 2)"
+    )
     with Service():
         assert kinds() == ["schema", "resync"]
-        assert store().execute("SELECT op, key FROM maniac_changes(1)").fetchall() == [("INSERT", '{"id":1}'), ("INSERT", '{"id":2}')]
+        assert store().execute("SELECT op, key FROM maniac_changes(1)").fetchall() == [
+            ("INSERT", '{"id":1}'),
+            ("INSERT", '{"id":2}'),
+        ]
     db.close()
     with Service():
         assert kinds() == ["schema", "resync"], "an unchanged file makes no version"
@@ -321,17 +356,27 @@ def a_replaced_file():
 
     def prepare(table):
         with contextlib.closing(connect("new.db")) as db:
-            db.executescript(f"PRAGMA journal_mode = wal; CREATE TABLE {table} AS SELECT '{table}' AS v")
+            db.executescript(
+                f"PRAGMA journal_mode = wal; CREATE TABLE {table} AS SELECT '{table}' AS v"
+            )
 
     create().close()
     with Service() as capture, contextlib.closing(store()) as reader:
         assert value(reader, "SELECT count(*) FROM t") == 0
-        for table, replace in ("renamed", os.rename), ("overwritten", shutil.move), ("in_place", None):
+        for table, replace in (
+            ("renamed", os.rename),
+            ("overwritten", shutil.move),
+            ("in_place", None),
+        ):
             prepare(table)
             with capture.suspended():
                 if replace:
                     subprocess.run("rm -f app.db-wal app.db-shm", shell=True, check=True)
-                subprocess.run("mv new.db app.db" if replace is os.rename else "cp new.db app.db; rm new.db", shell=True, check=True)
+                subprocess.run(
+                    "mv new.db app.db" if replace is os.rename else "cp new.db app.db; rm new.db",
+                    shell=True,
+                    check=True,
+                )
             assert kinds()[-1] == "resync"
             assert value(reader, f"SELECT v FROM {table}") == table
             assert_equal_to_file()
@@ -421,7 +466,9 @@ def a_crashed_application():
     with Service():
         assert value(store(), "SELECT count(*) FROM t") == 2
         db = connect()
-        assert value(db, "SELECT count(*) FROM t") == 2, "the capture must not make SQLite trust the old index"
+        assert value(db, "SELECT count(*) FROM t") == 2, (
+            "the capture must not make SQLite trust the old index"
+        )
         db.execute(fill(1))
         assert kinds(1) == ["transaction"]
         assert_equal_to_file()
@@ -451,7 +498,9 @@ def a_recovery_that_takes_commits_back():
         with capture.suspended():
             overwrite(WAL, bytes(16), end + 8)
             overwrite(SHM, bytes(96))
-            elsewhere("c = db(); c.execute('INSERT INTO t VALUES (2, 2)'); c.execute('INSERT INTO t VALUES (3, 3)')")
+            elsewhere(
+                "c = db(); c.execute('INSERT INTO t VALUES (2, 2)'); c.execute('INSERT INTO t VALUES (3, 3)')"
+            )
         assert kinds(1) == ["transaction", "resync"]
         assert store().execute("SELECT id FROM t").fetchall() == [(2,), (3,)]
 
@@ -463,7 +512,9 @@ def the_same_process_has_the_file_open():
         for _ in range(20):
             with contextlib.closing(connect(f"{STORE}?vfs=maniac")) as capture:
                 value(capture, "SELECT maniac_follow('app.db')")
-        assert b"locked" in elsewhere("db().execute('BEGIN IMMEDIATE')").stderr, "this process has kept its locks"
+        assert b"locked" in elsewhere("db().execute('BEGIN IMMEDIATE')").stderr, (
+            "this process has kept its locks"
+        )
         assert open_paths().count(os.path.realpath("app.db")) <= 3, "descriptors are reused"
         db.execute("COMMIT")
         db.close()
@@ -480,7 +531,9 @@ def nothing_is_written():
     with Service() as capture:
         catch_up()
         written = set(map(os.path.basename, open_paths(capture.process.pid, writable=True)))
-        assert written and not written & {"app.db", WAL.name, SHM.name}, f"these are open for writing: {written}"
+        assert written and not written & {"app.db", WAL.name, SHM.name}, (
+            f"these are open for writing: {written}"
+        )
     assert before == [(read(name), os.stat(name).st_mtime_ns) for name in ("app.db", WAL, SHM)]
     assert os.stat(STORE).st_mode & 0o027 == 0, "the store is as private as the file"
 
@@ -494,10 +547,14 @@ def a_rollback_journal():
         db.executescript(f"BEGIN; {fill(500)}; UPDATE t SET v = 0")
         assert kinds(1) == ["transaction"] * 3, "spilled pages are not committed"
         db.execute("ROLLBACK")
-        elsewhere(f"c = db(); c.executescript('PRAGMA cache_size = 20; BEGIN; UPDATE t SET v = 0; {fill(500)}'); os._exit(0)")
+        elsewhere(
+            f"c = db(); c.executescript('PRAGMA cache_size = 20; BEGIN; UPDATE t SET v = 0; {fill(500)}'); os._exit(0)"
+        )
         assert kinds(1) == ["transaction"] * 3
         maniac("follow", "app.db", "--once", "--store", "new.maniac")
-        assert contents(connect("new.maniac?vfs=maniac")) == contents(store()) and os.path.exists("app.db-journal")
+        assert contents(connect("new.maniac?vfs=maniac")) == contents(store()) and os.path.exists(
+            "app.db-journal"
+        )
         assert value(db, "SELECT count(*) FROM t") == 3
         assert kinds(1) == ["transaction"] * 3
         db.executescript(f"PRAGMA journal_mode = wal; {fill(1)}")
@@ -514,7 +571,10 @@ def a_journal_says_what_to_read():
         db.executescript(f"{fill(4000, 3000)}; DELETE FROM t WHERE id > 3000")
         with Service() as capture:
             before = bytes_read()
-            for sql in [fill(2, 20_000), "DELETE FROM t WHERE id >= (SELECT max(id) - 2 FROM t)"] * 10:
+            for sql in [
+                fill(2, 20_000),
+                "DELETE FROM t WHERE id >= (SELECT max(id) - 2 FROM t)",
+            ] * 10:
                 db.executescript(f"BEGIN; {sql}")
                 catch_up()
                 db.execute("COMMIT")
@@ -570,7 +630,12 @@ def the_checks_are_repeated():
             subprocess.run(change, shell=True, check=True)
             eventually(lambda: text in (value(db, "SELECT last_error FROM maniac_capture") or ""))
             maniac("status", STORE, code=3)
-            subprocess.run("rm -f app.db-tshm; ln -sf app.db link.db; cat >app.db", shell=True, input=original, check=True)
+            subprocess.run(
+                "rm -f app.db-tshm; ln -sf app.db link.db; cat >app.db",
+                shell=True,
+                input=original,
+                check=True,
+            )
             assert kinds(1) == []
 
 

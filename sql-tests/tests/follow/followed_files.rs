@@ -5,7 +5,15 @@ use maniac_sql_tests::python::run_cases;
 
 #[test]
 fn checkpoints_proceed_and_lose_nothing() {
-    run_cases("follow/followed_files.py", &["checkpoints", "the_wal_restarts", "a_long_reader", "a_connection_per_request"]);
+    run_cases(
+        "follow/followed_files.py",
+        &[
+            "checkpoints",
+            "the_wal_restarts",
+            "a_long_reader",
+            "a_connection_per_request",
+        ],
+    );
 }
 
 #[test]
@@ -23,7 +31,10 @@ fn only_the_index_says_what_is_committed() {
 
 #[test]
 fn files_change_their_size() {
-    run_cases("follow/followed_files.py", &["a_shrinking_file", "page_sizes", "another_page_size"]);
+    run_cases(
+        "follow/followed_files.py",
+        &["a_shrinking_file", "page_sizes", "another_page_size"],
+    );
 }
 
 #[test]
@@ -44,14 +55,22 @@ fn a_gap_is_one_marked_version() {
 
 #[test]
 fn smoke_crashes_of_the_application_are_followed() {
-    run_cases("follow/followed_files.py", &["a_crashed_application", "a_torn_index_header"]);
+    run_cases(
+        "follow/followed_files.py",
+        &["a_crashed_application", "a_torn_index_header"],
+    );
 }
 
 #[test]
 fn the_application_is_not_harmed() {
     run_cases(
         "follow/followed_files.py",
-        &["a_suspended_capture", "the_same_process_has_the_file_open", "nothing_is_written", "a_deleted_store"],
+        &[
+            "a_suspended_capture",
+            "the_same_process_has_the_file_open",
+            "nothing_is_written",
+            "a_deleted_store",
+        ],
     );
 }
 
@@ -59,18 +78,34 @@ fn the_application_is_not_harmed() {
 fn smoke_a_rollback_journal_is_followed() {
     run_cases(
         "follow/followed_files.py",
-        &["a_rollback_journal", "a_journal_says_what_to_read", "exclusive_locking_with_a_journal"],
+        &[
+            "a_rollback_journal",
+            "a_journal_says_what_to_read",
+            "exclusive_locking_with_a_journal",
+        ],
     );
 }
 
 #[test]
 fn the_last_close_deletes_the_wal() {
-    run_cases("follow/followed_files.py", &["a_deleted_wal_is_read", "the_closed_file_is_the_applications"]);
+    run_cases(
+        "follow/followed_files.py",
+        &[
+            "a_deleted_wal_is_read",
+            "the_closed_file_is_the_applications",
+        ],
+    );
 }
 
 #[test]
 fn a_wal_needs_no_index() {
-    run_cases("follow/followed_files.py", &["a_wal_without_an_index", "an_invalid_commit_without_an_index"]);
+    run_cases(
+        "follow/followed_files.py",
+        &[
+            "a_wal_without_an_index",
+            "an_invalid_commit_without_an_index",
+        ],
+    );
 }
 
 #[test]
@@ -80,12 +115,22 @@ fn a_comparison_survives_commits() {
 
 #[test]
 fn a_stale_store_is_unhealthy() {
-    run_cases("follow/followed_files.py", &["an_unprovable_state", "a_wal_that_is_deleted_in_use", "the_checks_are_repeated"]);
+    run_cases(
+        "follow/followed_files.py",
+        &[
+            "an_unprovable_state",
+            "a_wal_that_is_deleted_in_use",
+            "the_checks_are_repeated",
+        ],
+    );
 }
 
 #[test]
 fn a_file_has_several_paths() {
-    run_cases("follow/followed_files.py", &["a_write_without_an_event", "a_replaced_directory"]);
+    run_cases(
+        "follow/followed_files.py",
+        &["a_write_without_an_event", "a_replaced_directory"],
+    );
 }
 
 #[test]
@@ -120,7 +165,14 @@ fn a_suspended_capture_is_reported() {
 
 #[test]
 fn unsuitable_files_are_refused() {
-    run_cases("follow/followed_files.py", &["refusals", "an_unfinished_copy", "an_unrecorded_last_commit"]);
+    run_cases(
+        "follow/followed_files.py",
+        &[
+            "refusals",
+            "an_unfinished_copy",
+            "an_unrecorded_last_commit",
+        ],
+    );
 }
 
 #[test]
@@ -150,7 +202,10 @@ fn pocketbase_is_mirrored() {
 
 #[test]
 fn other_mounts_and_missing_events_lose_nothing_in_a_namespace() {
-    run_cases("follow/followed_files.py", &["another_mount_point", "a_reset_index_without_events"]);
+    run_cases(
+        "follow/followed_files.py",
+        &["another_mount_point", "a_reset_index_without_events"],
+    );
 }
 
 #[test]
@@ -187,13 +242,19 @@ fn a_reboot_is_compared_in_a_namespace() {
 fn a_restart_is_verified_in_the_background() {
     run_cases(
         "follow/capture_costs.py",
-        &["a_write_through_a_mapping_is_found", "the_background_comparison_survives_commits"],
+        &[
+            "a_write_through_a_mapping_is_found",
+            "the_background_comparison_survives_commits",
+        ],
     );
 }
 
 #[test]
 fn a_long_step_is_no_hang() {
-    run_cases("follow/capture_costs.py", &["waiting_for_a_checkpoint_is_no_hang"]);
+    run_cases(
+        "follow/capture_costs.py",
+        &["waiting_for_a_checkpoint_is_no_hang"],
+    );
 }
 
 #[test]
@@ -208,5 +269,8 @@ fn an_interrupted_first_copy_leaves_no_waste() {
 
 #[test]
 fn the_history_is_compressed() {
-    run_cases("follow/capture_costs.py", &["history_of_many_indexes", "commands_compress_the_history"]);
+    run_cases(
+        "follow/capture_costs.py",
+        &["history_of_many_indexes", "commands_compress_the_history"],
+    );
 }

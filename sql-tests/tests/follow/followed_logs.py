@@ -22,7 +22,11 @@ PAGE = 512
 
 def crash(journal_mode, suffix, synchronous):
     """Returns the bytes of a database and of its log during a transaction that has spilled."""
-    with contextlib.closing(create(f"page_size = {PAGE}", "cache_size = 5", "secure_delete = 0", journal_mode=journal_mode)) as db:
+    with contextlib.closing(
+        create(
+            f"page_size = {PAGE}", "cache_size = 5", "secure_delete = 0", journal_mode=journal_mode
+        )
+    ) as db:
         db.executescript(f"PRAGMA synchronous = {synchronous}; PRAGMA wal_checkpoint(TRUNCATE)")
         db.executemany("INSERT INTO t(v) VALUES (?)", [[str(n) * 150] for n in range(30)])
         db.executescript("DELETE FROM t WHERE id > 20; BEGIN; UPDATE t SET v = v || v")
@@ -33,7 +37,10 @@ def crash(journal_mode, suffix, synchronous):
 
 def repair_checksums(wal):
     a = b = 0
-    parts = [(wal[:24], 24)] + [(wal[at : at + 8] + wal[at + 24 : at + 24 + PAGE], at + 16) for at in range(32, len(wal) - PAGE - 23, PAGE + 24)]
+    parts = [(wal[:24], 24)] + [
+        (wal[at : at + 8] + wal[at + 24 : at + 24 + PAGE], at + 16)
+        for at in range(32, len(wal) - PAGE - 23, PAGE + 24)
+    ]
     for data, at in parts if len(wal) >= 32 else []:
         for x, y in struct.iter_unpack("=II", data):
             a = (a + x + b) % 2**32
@@ -43,10 +50,16 @@ def repair_checksums(wal):
 
 def edit(dice, log, is_wal):
     log = bytearray(log)
-    headers = [0, *range(32, len(log), PAGE + 24)] if is_wal else [0, 0, *range(0, len(log), PAGE), *range(PAGE, len(log), PAGE + 8)]
+    headers = (
+        [0, *range(32, len(log), PAGE + 24)]
+        if is_wal
+        else [0, 0, *range(0, len(log), PAGE), *range(PAGE, len(log), PAGE + 8)]
+    )
     for _ in range(dice.randint(1, 3)):
         at = dice.choice(headers) + 4 * dice.choice([0, 1, dice.randrange(7)])
-        log[at : at + 4] = struct.pack(">I", dice.choice([0, 1, dice.randrange(40), 512, 4096, 70_000]))
+        log[at : at + 4] = struct.pack(
+            ">I", dice.choice([0, 1, dice.randrange(40), 512, 4096, 70_000])
+        )
     if dice.random() < 0.2:
         del log[dice.randrange(len(log)) :]
     if is_wal and dice.random() < 0.5:
@@ -58,7 +71,10 @@ def read(name):
     with contextlib.closing(connect(name)) as db:
         db.text_factory = bytes
         with contextlib.suppress(sqlite3.DatabaseError, UnicodeDecodeError):
-            return value(db, "PRAGMA integrity_check") == b"ok" and db.execute("SELECT * FROM t").fetchall()
+            return (
+                value(db, "PRAGMA integrity_check") == b"ok"
+                and db.execute("SELECT * FROM t").fetchall()
+            )
 
 
 def check(journal_mode, suffix):
@@ -72,7 +88,9 @@ def check(journal_mode, suffix):
         done = subprocess.run([MANIAC, "follow", name, "--once"], capture_output=True, text=True)
         assert done.returncode in (0, 1, 3, 5) and "panicked" not in done.stderr, (number, done)
         recovered = done.returncode == 0 and read(name)
-        assert not recovered or recovered == read(f"{name}.maniac?vfs=maniac"), f"input {number} differs"
+        assert not recovered or recovered == read(f"{name}.maniac?vfs=maniac"), (
+            f"input {number} differs"
+        )
         return bool(recovered)
 
     # A refusal takes five seconds, in which the capture sleeps.

@@ -8,13 +8,24 @@ import pathlib
 import subprocess
 
 import applications
-from following import STORE, Service, assert_equal_to_file, catch_up, duckdb, maniac, maniac_json, run_case
+from following import (
+    STORE,
+    Service,
+    assert_equal_to_file,
+    catch_up,
+    duckdb,
+    maniac,
+    maniac_json,
+    run_case,
+)
 
 
 def fossil():
     def run(*arguments):
         environment = {**os.environ, "USER": "ada", "FOSSIL_HOME": os.getcwd()}
-        subprocess.run(["fossil", *arguments], cwd="checkout", env=environment, check=True, capture_output=True)
+        subprocess.run(
+            ["fossil", *arguments], cwd="checkout", env=environment, check=True, capture_output=True
+        )
 
     os.mkdir("checkout")
     run("init", "../app.db")
@@ -27,7 +38,9 @@ def fossil():
         run("add", f"{number}.txt")
         run("commit", "-m", f"change {number}")
         mirror("CALL maniac_wait('app')")
-        assert mirror("SELECT count(*) FROM app.event WHERE comment LIKE 'change %'") == [str(number + 1)]
+        assert mirror("SELECT count(*) FROM app.event WHERE comment LIKE 'change %'") == [
+            str(number + 1)
+        ]
     assert mirror("SELECT journal_mode, state FROM maniac_capture('app')") == ["wal,following"]
     assert mirror("SELECT errors FROM maniac_status()") == ["0"]
     assert_equal_to_file()
@@ -44,15 +57,30 @@ def pocketbase():
     os.symlink("data.db", "app.db")
     with applications.pocketbase() as (server, request):
         mirror = duckdb(f"CALL maniac_attach('app.db', store_dir := '{STORE}')")
-        request("POST", "collections", name="posts", fields=[{"name": "title", "type": "text"}, {"name": "likes", "type": "number"}])
-        posts = [request("POST", "collections/posts/records", title=f"post {n}", likes=n)["id"] for n in range(200)]
+        request(
+            "POST",
+            "collections",
+            name="posts",
+            fields=[{"name": "title", "type": "text"}, {"name": "likes", "type": "number"}],
+        )
+        posts = [
+            request("POST", "collections/posts/records", title=f"post {n}", likes=n)["id"]
+            for n in range(200)
+        ]
         request("PATCH", f"collections/posts/records/{posts[1]}", likes=1001)
         request("DELETE", f"collections/posts/records/{posts[199]}")
         mirror("CALL maniac_wait('app')")
-        assert mirror("SELECT count(*), sum(likes)::INT FROM app.posts") == [f"199,{sum(range(199)) + 1000}"]
+        assert mirror("SELECT count(*), sum(likes)::INT FROM app.posts") == [
+            f"199,{sum(range(199)) + 1000}"
+        ]
         changes = "SELECT count(*), count(DISTINCT version) FROM maniac_changes('app') WHERE table_name = 'posts'"
         assert mirror(changes) == ["202,202"], "each request is a version"
-        parent = {"name": "post", "type": "relation", "collectionId": request("GET", "collections/posts")["id"], "cascadeDelete": True}
+        parent = {
+            "name": "post",
+            "type": "relation",
+            "collectionId": request("GET", "collections/posts")["id"],
+            "cascadeDelete": True,
+        }
         request("POST", "collections", name="comments", fields=[parent])
         comment = request("POST", "collections/comments/records", post=posts[1])
         request("DELETE", f"collections/posts/records/{posts[1]}")
@@ -72,17 +100,32 @@ def gitea():
         request("POST", "v1/user/repos", name="shop")
         repo = "v1/repos/ada/shop"
         label = request("POST", f"{repo}/labels", name="bug", color="#ff0000")["id"]
-        request("POST", f"{repo}/issues", title="first", body="text", labels=[label], assignees=["ada"])
+        request(
+            "POST", f"{repo}/issues", title="first", body="text", labels=[label], assignees=["ada"]
+        )
         request("POST", f"{repo}/issues/1/comments", body="a comment")
         request("POST", f"{repo}/issues", title="second")
-        issue = lambda number: [request("GET", f"{repo}/issues/{number}{part}") for part in ("", "/comments", "/timeline")]
+        issue = lambda number: [
+            request("GET", f"{repo}/issues/{number}{part}")
+            for part in ("", "/comments", "/timeline")
+        ]
         with Service():
             first = issue(1)
             request("DELETE", f"{repo}/issues/1")
             catch_up()
             request("POST", f"{repo}/issues", title="later", assignees=["ada"])
             later = issue(3)
-            print(undo_deletion("app.db", "issue", "--rule", "repository.num_issues=sum", "--yes", "--assume-locks"), "rows")
+            print(
+                undo_deletion(
+                    "app.db",
+                    "issue",
+                    "--rule",
+                    "repository.num_issues=sum",
+                    "--yes",
+                    "--assume-locks",
+                ),
+                "rows",
+            )
             assert (issue(1), issue(3)) == (first, later)
             assert request("GET", repo)["open_issues_count"] == 3
             assert request("POST", f"{repo}/issues", title="last")["number"] == 4

@@ -18,7 +18,18 @@ import subprocess
 import sys
 import threading
 
-from following import IS_PORTABLE, MANIAC, ROOT, STORE, WITHOUT_INOTIFY, catch_up, connect, run_case, store, value
+from following import (
+    IS_PORTABLE,
+    MANIAC,
+    ROOT,
+    STORE,
+    WITHOUT_INOTIFY,
+    catch_up,
+    connect,
+    run_case,
+    store,
+    value,
+)
 from twin_application import digest
 
 SEED = int(os.environ.get("MANIAC_SEED", 1))
@@ -27,9 +38,20 @@ RUNS = 10 * int(os.environ.get("MANIAC_SCALE", 1))
 
 def run(number, modes, directory, states="", before_exit=lambda mode: None):
     """Returns the lines that one run prints, and the files that it leaves."""
-    library, python = random.Random(f"{SEED} {number}").choice([("sqlite3", sys.executable), ("apsw", ROOT / ".venv/bin/python")])
-    command = [python, ROOT / "sql-tests/tests/follow/twin_application.py", library, f"{number} {SEED}", modes, states]
-    with subprocess.Popen(command, cwd=directory, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as process:
+    library, python = random.Random(f"{SEED} {number}").choice(
+        [("sqlite3", sys.executable), ("apsw", ROOT / ".venv/bin/python")]
+    )
+    command = [
+        python,
+        ROOT / "sql-tests/tests/follow/twin_application.py",
+        library,
+        f"{number} {SEED}",
+        modes,
+        states,
+    ]
+    with subprocess.Popen(
+        command, cwd=directory, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
+    ) as process:
         lines = []
         while not (line := process.stdout.readline()).startswith("end"):
             assert line, "the application has failed"
@@ -41,12 +63,26 @@ def run(number, modes, directory, states="", before_exit=lambda mode: None):
 class DisturbedCapture:
     def __init__(self, prefix):
         self.command = [*prefix, MANIAC, "follow", "app.db"]
-        subprocess.run(["cc", "-shared", "-fPIC", "-o", "../stalls.so", ROOT / "sql-tests/tests/follow/stalls.c"], check=True)
-        self.environments = itertools.cycle([os.environ | {"LD_PRELOAD": "../stalls.so"}, os.environ])
+        subprocess.run(
+            [
+                "cc",
+                "-shared",
+                "-fPIC",
+                "-o",
+                "../stalls.so",
+                ROOT / "sql-tests/tests/follow/stalls.c",
+            ],
+            check=True,
+        )
+        self.environments = itertools.cycle(
+            [os.environ | {"LD_PRELOAD": "../stalls.so"}, os.environ]
+        )
         self.start()
 
     def start(self):
-        self.process = subprocess.Popen(self.command, stderr=subprocess.DEVNULL, env=next(self.environments))
+        self.process = subprocess.Popen(
+            self.command, stderr=subprocess.DEVNULL, env=next(self.environments)
+        )
 
     def stop(self):
         self.process.kill()
@@ -54,7 +90,9 @@ class DisturbedCapture:
 
     def disturb(self, dice, done):
         kind = dice.choice(["none", "none", "stutter", "stutter", "freeze", "kill"])
-        while kind != "none" and not done.wait(dice.random() * (0.004 if kind == "stutter" else 0.08)):
+        while kind != "none" and not done.wait(
+            dice.random() * (0.004 if kind == "stutter" else 0.08)
+        ):
             if kind == "kill" or self.process.poll() is not None:
                 self.stop()
                 self.start()
@@ -69,7 +107,9 @@ class RestartedCapture(DisturbedCapture):
 
     def start(self):
         with open("../capture.log", "a") as log:
-            self.process = subprocess.Popen(self.command, stderr=log, env=next(self.environments) | {"MANIAC_LOG": "info"})
+            self.process = subprocess.Popen(
+                self.command, stderr=log, env=next(self.environments) | {"MANIAC_LOG": "info"}
+            )
 
     def restart(self, how, pause):
         self.process.send_signal(how)
@@ -79,7 +119,10 @@ class RestartedCapture(DisturbedCapture):
 
     def disturb(self, dice, done):
         while not done.wait(dice.random() * 0.25):
-            self.restart(dice.choice([signal.SIGTERM] * 5 + [signal.SIGKILL]), lambda: done.wait(dice.choice([0, 0, 0.1])))
+            self.restart(
+                dice.choice([signal.SIGTERM] * 5 + [signal.SIGKILL]),
+                lambda: done.wait(dice.choice([0, 0, 0.1])),
+            )
 
 
 def check_restarts(modes, prefix=()):
@@ -89,10 +132,17 @@ def check_restarts(modes, prefix=()):
     connect().executescript("SELECT count(*) FROM t").connection.close()
     with open("../capture.log", "a") as log:
         for _ in range(2):
-            subprocess.run([*prefix, MANIAC, "follow", "app.db", "--once"], check=True, stderr=log, env=os.environ | {"MANIAC_LOG": "info"})
+            subprocess.run(
+                [*prefix, MANIAC, "follow", "app.db", "--once"],
+                check=True,
+                stderr=log,
+                env=os.environ | {"MANIAC_LOG": "info"},
+            )
     log = pathlib.Path("../capture.log").read_text()
     print(log.count("resuming"), "of", log.count("following started"), "starts have resumed")
-    assert "resuming" in log and "differs from its store" not in log and "checked in full" not in log
+    assert (
+        "resuming" in log and "differs from its store" not in log and "checked in full" not in log
+    )
 
 
 def check(modes, prefix=(), capture_type=DisturbedCapture):
@@ -102,10 +152,18 @@ def check(modes, prefix=(), capture_type=DisturbedCapture):
     dice, states, run_ends = random.Random(SEED), [], []
 
     def twins(number, before_exit=lambda mode: None):
-        states.extend(line.split()[1] for line in run(number, modes, "../oracle", "states") if line.startswith("state"))
+        states.extend(
+            line.split()[1]
+            for line in run(number, modes, "../oracle", "states")
+            if line.startswith("state")
+        )
         run_ends.append(len(states))
         expected = run(number, modes, "../alone")
-        return lambda: [pair for pair in zip(expected, run(number, modes, ".", "", before_exit), strict=True) if pair[0] != pair[1]]
+        return lambda: [
+            pair
+            for pair in zip(expected, run(number, modes, ".", "", before_exit), strict=True)
+            if pair[0] != pair[1]
+        ]
 
     def assert_current():
         catch_up()
@@ -116,7 +174,9 @@ def check(modes, prefix=(), capture_type=DisturbedCapture):
         done.set()
         disturbance.result()
         # Nothing proves the state of a file that stays locked and has no journal file.
-        if dice.random() < 0.5 and (os.path.exists("app.db-wal") or mode != "memory" and os.path.exists("app.db-journal")):
+        if dice.random() < 0.5 and (
+            os.path.exists("app.db-wal") or mode != "memory" and os.path.exists("app.db-journal")
+        ):
             assert_current()
 
     assert not twins(0)()
@@ -147,7 +207,13 @@ def check(modes, prefix=(), capture_type=DisturbedCapture):
     counts = collections.Counter(kind for _, kind in log)
     print(len(set(states)), "states,", dict(counts))
     # A capture that polls can miss every journal that is deleted, and then records comparisons.
-    assert counts["transaction"] > 0 or capture_type is RestartedCapture or IS_PORTABLE and modes == "delete" and len(log) > 1
+    assert (
+        counts["transaction"] > 0
+        or capture_type is RestartedCapture
+        or IS_PORTABLE
+        and modes == "delete"
+        and len(log) > 1
+    )
 
 
 run_case(

@@ -10,7 +10,17 @@ import random
 import subprocess
 import time
 
-from following import ROOT, STORE, Service, assert_equal_to_file, connect, create, run_case, store, value
+from following import (
+    ROOT,
+    STORE,
+    Service,
+    assert_equal_to_file,
+    connect,
+    create,
+    run_case,
+    store,
+    value,
+)
 from polling import eventually
 
 SEED = int(os.environ.get("MANIAC_SEED", 1))
@@ -71,7 +81,12 @@ def check(journal_mode, kills_capture):
     try:
         for _ in range(12):
             version = value(reader, "SELECT maniac_head()")
-            eventually(lambda: value(reader, "SELECT maniac_head()") > version + (150 if journal_mode == "wal" else 10))
+            eventually(
+                lambda: (
+                    value(reader, "SELECT maniac_head()")
+                    > version + (150 if journal_mode == "wal" else 10)
+                )
+            )
             assert all(writer.poll() is None for writer in writers), "a writer has failed"
             if kills_capture and (dice.random() < 0.5 or not restarts):
                 capture.kill()
@@ -93,14 +108,18 @@ def check(journal_mode, kills_capture):
     log, commits = reader.execute("SELECT version, kind FROM maniac_log").fetchall(), 0
     for version, kind in log:
         with contextlib.closing(connect(f"{STORE}?vfs=maniac&at={version}")) as old:
-            (counter, digest), = old.execute("SELECT * FROM n").fetchall()
+            ((counter, digest),) = old.execute("SELECT * FROM n").fetchall()
             assert digest == value(old, DIGEST), f"version {version} was never committed"
             # VACUUM is a version without an increment.
-            assert counter - commits in (0, 1) or kind == "resync" and counter > commits, f"commits are missing before {version}"
+            assert counter - commits in (0, 1) or kind == "resync" and counter > commits, (
+                f"commits are missing before {version}"
+            )
             assert kind != "resync" and version % 50 or value(old, "PRAGMA integrity_check") == "ok"
             commits = counter
     resyncs = [kind for _, kind in log].count("resync")
-    assert journal_mode != "wal" or resyncs <= restarts, f"{resyncs} resyncs after {restarts} restarts"
+    assert journal_mode != "wal" or resyncs <= restarts, (
+        f"{resyncs} resyncs after {restarts} restarts"
+    )
 
 
 run_case(

@@ -14,14 +14,25 @@ import time
 
 
 def digest(db):
-    tables = [name for name, in db.execute("SELECT name FROM sqlite_schema WHERE type = 'table' AND name != 'ballast' ORDER BY 1").fetchall()]
-    rows = [(name, db.execute(f"SELECT * FROM {name} ORDER BY rowid").fetchall()) for name in tables]
+    tables = [
+        name
+        for (name,) in db.execute(
+            "SELECT name FROM sqlite_schema WHERE type = 'table' AND name != 'ballast' ORDER BY 1"
+        ).fetchall()
+    ]
+    rows = [
+        (name, db.execute(f"SELECT * FROM {name} ORDER BY rowid").fetchall()) for name in tables
+    ]
     return hashlib.md5(repr(rows).encode()).hexdigest()
 
 
 class Application:
     def __init__(self, library, seed, modes, prints_states):
-        self.library, self.dice, self.prints_states = __import__(library), random.Random(seed), prints_states
+        self.library, self.dice, self.prints_states = (
+            __import__(library),
+            random.Random(seed),
+            prints_states,
+        )
         self.is_apsw, self.modes = library == "apsw", modes.split(",")
         self.mode = self.dice.choice(self.modes)
         self.pause = self.dice.choice([0, 0, 0.001, 0.004])
@@ -42,7 +53,11 @@ class Application:
 
     def open(self):
         choice = self.dice.choice
-        self.db = self.library.Connection("app.db") if self.is_apsw else self.library.connect("app.db", 0, isolation_level=None)
+        self.db = (
+            self.library.Connection("app.db")
+            if self.is_apsw
+            else self.library.connect("app.db", 0, isolation_level=None)
+        )
         self.run(
             f"PRAGMA locking_mode = {choice(['NORMAL'] * 5 + ['EXCLUSIVE'])}",
             f"PRAGMA synchronous = {choice(['OFF', 'OFF', 'NORMAL', 'FULL'])}",
@@ -60,14 +75,20 @@ class Application:
         if self.is_apsw and self.dice.random() < 0.2:
             ctypes = __import__("ctypes")
             enabled = ctypes.c_int(1)
-            self.db.file_control("main", self.library.SQLITE_FCNTL_PERSIST_WAL, ctypes.addressof(enabled))
+            self.db.file_control(
+                "main", self.library.SQLITE_FCNTL_PERSIST_WAL, ctypes.addressof(enabled)
+            )
 
     def close(self):
         self.db.close()
         print("files", sorted(name for name in os.listdir() if "maniac" not in name))
 
     def change(self, rows):
-        first, key, size = self.dice.randrange(80), self.dice.randrange(10**9), self.dice.choice([3, 90, 500])
+        first, key, size = (
+            self.dice.randrange(80),
+            self.dice.randrange(10**9),
+            self.dice.choice([3, 90, 500]),
+        )
         return (
             f"WITH RECURSIVE s(i) AS (SELECT {first} UNION ALL SELECT i + 1 FROM s LIMIT {rows}) "
             f"REPLACE INTO t SELECT i, {key} + i, replace(hex(zeroblob({size})), '00', {key} + i) FROM s"
@@ -92,14 +113,26 @@ class Application:
         self.run("SELECT count(*), total(k), total(length(v)) FROM t", "PRAGMA integrity_check")
 
     def vacuum(self):
-        self.run(*self.dice.choice([[f"PRAGMA auto_vacuum = {self.dice.randrange(3)}", "VACUUM"], ["PRAGMA incremental_vacuum"]]))
+        self.run(
+            *self.dice.choice(
+                [
+                    [f"PRAGMA auto_vacuum = {self.dice.randrange(3)}", "VACUUM"],
+                    ["PRAGMA incremental_vacuum"],
+                ]
+            )
+        )
 
     def checkpoint(self):
-        self.run(f"PRAGMA wal_checkpoint({self.dice.choice(['PASSIVE', 'FULL', 'RESTART', 'TRUNCATE'])})")
+        self.run(
+            f"PRAGMA wal_checkpoint({self.dice.choice(['PASSIVE', 'FULL', 'RESTART', 'TRUNCATE'])})"
+        )
 
     def switch_mode(self):
         self.mode = self.dice.choice(self.modes)
-        self.run(f"PRAGMA journal_mode = {self.mode}", f"PRAGMA locking_mode = {self.dice.choice(['NORMAL', 'NORMAL', 'EXCLUSIVE'])}")
+        self.run(
+            f"PRAGMA journal_mode = {self.mode}",
+            f"PRAGMA locking_mode = {self.dice.choice(['NORMAL', 'NORMAL', 'EXCLUSIVE'])}",
+        )
 
     def reopen(self):
         self.close()
@@ -110,7 +143,9 @@ class Application:
         self.close()
         # A persistent WAL belongs to the old file.
         if not os.path.exists("app.db-wal"):
-            self.dice.choice([os.rename, shutil.copyfile, lambda _, old: os.remove(old)])("new.db", "app.db")
+            self.dice.choice([os.rename, shutil.copyfile, lambda _, old: os.remove(old)])(
+                "new.db", "app.db"
+            )
         if os.path.exists("new.db"):
             os.remove("new.db")
         self.open()
@@ -118,7 +153,9 @@ class Application:
     def live(self):
         weights = {self.write: 40, self.delete: 12, self.reopen: 10, self.spill: 4, self.read: 3}
         weights |= {self.checkpoint: 3, self.vacuum: 2, self.switch_mode: 1, self.replace: 0.5}
-        for step in self.dice.choices(list(weights), weights.values(), k=self.dice.choice([2, 10, 60])):
+        for step in self.dice.choices(
+            list(weights), weights.values(), k=self.dice.choice([2, 10, 60])
+        ):
             step()
             if self.pause:
                 time.sleep(self.pause)

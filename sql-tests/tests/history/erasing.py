@@ -48,7 +48,9 @@ def contains_marker(data):
         frame = ctypes.c_void_p(start + found.start())
         length = ZSTD.ZSTD_findFrameCompressedSize(frame, size(len(data) - found.start()))
         for words in list(DICTIONARIES) if length > 0 else []:
-            plain = ZSTD.ZSTD_decompress_usingDict(DECODER, BUFFER, size(len(BUFFER)), frame, size(length), words, size(len(words)))
+            plain = ZSTD.ZSTD_decompress_usingDict(
+                DECODER, BUFFER, size(len(BUFFER)), frame, size(length), words, size(len(words))
+            )
             if plain > 0 and contains_marker(ctypes.string_at(BUFFER, plain)):
                 return True
     return False
@@ -57,7 +59,11 @@ def contains_marker(data):
 def marked():
     """Returns the files with the marker. Another process reads them, so that this one keeps its locks."""
     files = [path for path in sorted(pathlib.Path().glob("*/**/*")) if path.is_file()]
-    return [str(path) for path in files if contains_marker(subprocess.run(["cat", path], capture_output=True).stdout)]
+    return [
+        str(path)
+        for path in files
+        if contains_marker(subprocess.run(["cat", path], capture_output=True).stdout)
+    ]
 
 
 def fill(rows, expression):
@@ -77,7 +83,9 @@ def history(first, last=None, path=STORE):
     """Returns the pages of each version from `first` on, and the changes between them."""
     with contextlib.closing(connect(f"{path}?vfs=maniac&mode=ro")) as db:
         last = last or value(db, "SELECT maniac_head()")
-        changes = db.execute("SELECT * FROM maniac_log WHERE version > ? AND version <= ?", [first, last]).fetchall()
+        changes = db.execute(
+            "SELECT * FROM maniac_log WHERE version > ? AND version <= ?", [first, last]
+        ).fetchall()
         return last, [state(version, path) for version in range(first, last + 1)], changes
 
 
@@ -94,7 +102,9 @@ def assert_kept(first, expected):
 
 
 def remaining(*options, path=STORE):
-    return {(item["kind"], item["name"]) for item in maniac_json("erase", path, *options)["remaining"]}
+    return {
+        (item["kind"], item["name"]) for item in maniac_json("erase", path, *options)["remaining"]
+    }
 
 
 def beside_a_service():
@@ -116,11 +126,20 @@ def beside_a_service():
         sql("SELECT count(*) FROM t", path=URL)
         maniac("query", "app.db", "SELECT count(*) FROM t")
         identity = next(pathlib.Path(STORE).glob("log/*.wals")).read_bytes()[8:24].hex()
-        for name in [f"{STORE}/verify-{identity}/a", f"{STORE}/log/compressed.new", ".app.db.restoring/restore.lock", ".app.db.restoring/store/a", "bucket/root#9"]:
+        for name in [
+            f"{STORE}/verify-{identity}/a",
+            f"{STORE}/log/compressed.new",
+            ".app.db.restoring/restore.lock",
+            ".app.db.restoring/store/a",
+            "bucket/root#9",
+        ]:
             pathlib.Path(name).parent.mkdir(exist_ok=True)
             pathlib.Path(name).write_text(MARKER)
         before, expected = marked(), history(first)
-        assert all(any(name.startswith(part) for name in before) for part in [f"{STORE}/log/0", f"{STORE}/chunks", "bucket/log", "cache"]), before
+        assert all(
+            any(name.startswith(part) for name in before)
+            for part in [f"{STORE}/log/0", f"{STORE}/chunks", "bucket/log", "cache"]
+        ), before
         assert any(b"made-up" in words for words in DICTIONARIES)
         assert "--yes" in maniac("erase", "app.db") and state(first - 1)
         (writer := threading.Thread(target=write, daemon=True)).start()
@@ -137,19 +156,37 @@ def beside_a_service():
 
 def small_history():
     """Creates a store whose marker is deleted in the middle of a segment, and returns that version."""
-    sql(f"""PRAGMA secure_delete = ON; CREATE TABLE t(v); INSERT INTO t VALUES ('{MARKER}');
+    sql(
+        f"""PRAGMA secure_delete = ON; CREATE TABLE t(v); INSERT INTO t VALUES ('{MARKER}');
         SELECT maniac_remote('{URL}'), maniac_checkpoint(); DELETE FROM t; INSERT INTO t VALUES (1);
-        SELECT maniac_checkpoint(); INSERT INTO t VALUES (2)""", "--create")
+        SELECT maniac_checkpoint(); INSERT INTO t VALUES (2)""",
+        "--create",
+    )
     return 3
 
 
 def killed_at_each_step():
-    subprocess.run(["cc", "-shared", "-fPIC", "-o", "kill.so", ROOT / "sql-tests/tests/history/kill_at.c", "-ldl"], check=True)
+    subprocess.run(
+        [
+            "cc",
+            "-shared",
+            "-fPIC",
+            "-o",
+            "kill.so",
+            ROOT / "sql-tests/tests/history/kill_at.c",
+            "-ldl",
+        ],
+        check=True,
+    )
     stride = int(os.environ.get("MANIAC_STRIDE", 5))
     for step in itertools.count(stride, stride):
         first = small_history()
         expected, killer = history(first), {"LD_PRELOAD": "./kill.so", "KILL_AT": str(step)}
-        code = subprocess.run([MANIAC, "erase", STORE, "--before", str(first), "--yes"], env=os.environ | killer, capture_output=True).returncode
+        code = subprocess.run(
+            [MANIAC, "erase", STORE, "--before", str(first), "--yes"],
+            env=os.environ | killer,
+            capture_output=True,
+        ).returncode
         assert_kept(first, expected)
         sql("INSERT INTO t VALUES (3); SELECT maniac_wait_remote(), maniac_gc()")
         remaining("--before", first, "--yes")
@@ -167,15 +204,23 @@ def holders_are_named():
     first = small_history()
     maniac("tag", STORE, "old", 2)
     maniac("branch", STORE, "dev", "--at", 2)
-    diverged = maniac_json("sql", STORE, f"SELECT _maniac_remote_upload_diverged('{URL}') ->> 'url' AS url")[0]["url"]
+    diverged = maniac_json(
+        "sql", STORE, f"SELECT _maniac_remote_upload_diverged('{URL}') ->> 'url' AS url"
+    )[0]["url"]
     holders = {("tag", "old"), ("branch", "dev"), ("diverged history", diverged)}
     assert holders < remaining("--before", first, "--yes")
-    assert MARKER in sql("SELECT v FROM t", "--at", "old") and MARKER in sql("SELECT v FROM t", "--branch", "dev", path=URL)
+    assert MARKER in sql("SELECT v FROM t", "--at", "old") and MARKER in sql(
+        "SELECT v FROM t", "--branch", "dev", path=URL
+    )
     sql("SELECT maniac_untag('old'), maniac_branch_drop('dev')")
     assert holders < remaining("--before", first, "--yes")
     shutil.rmtree("bucket/aside")
     assert not holders & remaining("--yes") and not marked()
-    for argument, reason in [("NULL", "needs a version"), (999, "newest version"), (1, "local history starts")]:
+    for argument, reason in [
+        ("NULL", "needs a version"),
+        (999, "newest version"),
+        (1, "local history starts"),
+    ]:
         fails(lambda argument=argument: value(store(), f"SELECT maniac_erase({argument})"), reason)
 
 
@@ -187,8 +232,20 @@ def branches_and_a_key():
         for name in (f"a{turn}", f"b{turn}"):
             maniac("branch", STORE, name, *choice.choice([[], ["--at", first]]))
             sql(f"CREATE TABLE {name} AS SELECT randomblob(9000)", "--branch", name)
-            sql(choice.choice(["SELECT 1", "SELECT maniac_checkpoint()", "SELECT maniac_gc()", "DELETE FROM t; VACUUM", fill(9, "randomblob(3000)")]))
-            sql(f"SELECT maniac_merge('{name}'); SELECT maniac_branch_drop('{name}'); INSERT INTO t VALUES (0)")
+            sql(
+                choice.choice(
+                    [
+                        "SELECT 1",
+                        "SELECT maniac_checkpoint()",
+                        "SELECT maniac_gc()",
+                        "DELETE FROM t; VACUUM",
+                        fill(9, "randomblob(3000)"),
+                    ]
+                )
+            )
+            sql(
+                f"SELECT maniac_merge('{name}'); SELECT maniac_branch_drop('{name}'); INSERT INTO t VALUES (0)"
+            )
         first = choice.randint(first, history(first)[0])
         expected = history(first)
         remaining("--before", first, "--yes")
@@ -197,7 +254,9 @@ def branches_and_a_key():
 
 def a_bulk_transaction_is_kept():
     first = small_history()
-    sql(f"SELECT maniac_compress('zstd'); {fill(70, 'zeroblob(1000000)')}; DELETE FROM t WHERE rowid > 3; VACUUM")
+    sql(
+        f"SELECT maniac_compress('zstd'); {fill(70, 'zeroblob(1000000)')}; DELETE FROM t WHERE rowid > 3; VACUUM"
+    )
     expected = history(first)
     remaining("--before", first, "--yes")
     assert_kept(first, expected)
@@ -215,28 +274,57 @@ def no_retention_reaches_the_bucket():
 
 
 def history_in_the_bucket(*key):
-    sql(f"CREATE TABLE t(v); SELECT maniac_remote('{URL}'); {fill(400, 'hex(randomblob(1500))')}", "--create", *key)
+    sql(
+        f"CREATE TABLE t(v); SELECT maniac_remote('{URL}'); {fill(400, 'hex(randomblob(1500))')}",
+        "--create",
+        *key,
+    )
     for turn in range(3):
         # A tag on a version before the bucket's checkpoint, like a bulk transaction, uploads a new one.
-        sql(f"INSERT INTO t VALUES ('row {turn}'); INSERT INTO t VALUES (0); SELECT maniac_checkpoint()", *key)
-        sql(f"SELECT maniac_tag('t{turn}', {turn})" if turn else f"SELECT maniac_compress('zstd'); {fill(70, 'zeroblob(1000000)')}", *key)
+        sql(
+            f"INSERT INTO t VALUES ('row {turn}'); INSERT INTO t VALUES (0); SELECT maniac_checkpoint()",
+            *key,
+        )
+        sql(
+            f"SELECT maniac_tag('t{turn}', {turn})"
+            if turn
+            else f"SELECT maniac_compress('zstd'); {fill(70, 'zeroblob(1000000)')}",
+            *key,
+        )
     maniac("restore", URL, "new.maniac", *key)
     sql(f"SELECT maniac_remote('{URL}')", *key, path="new.maniac")
     log = "SELECT version, time, rows FROM maniac_log"
     time = maniac_json("sql", STORE, log, *key)[2]["time"]
     for path in (URL, "new.maniac"):
         assert maniac_json("status", path, *key)["store"]["oldest_version"] > 6
-        for command, *rest in [("sql", log), ("diff", 2, 4), ("log", "--op", "insert"), ("show", 3), ("blame", "t", 401), ("diff", 6, 10), ("sql", "SELECT count(*) FROM t", "--at", time)]:
+        for command, *rest in [
+            ("sql", log),
+            ("diff", 2, 4),
+            ("log", "--op", "insert"),
+            ("show", 3),
+            ("blame", "t", 401),
+            ("diff", 6, 10),
+            ("sql", "SELECT count(*) FROM t", "--at", time),
+        ]:
             found, expected = (maniac_json(command, store, *rest, *key) for store in (path, STORE))
             assert found == expected, (command, path, rest, found, expected)
-    assert "local history starts" in maniac("erase", "new.maniac", "--before", 3, "--yes", *key, code=1)
+    assert "local history starts" in maniac(
+        "erase", "new.maniac", "--before", 3, "--yes", *key, code=1
+    )
     maniac("revert", "new.maniac", 3, *key)
     maniac("branch", "new.maniac", "then", "--at", 3, *key)
     assert "row 0" in sql("SELECT v FROM t WHERE rowid = 401", "--branch", "then", *key, path=URL)
     shutil.rmtree("bucket/log")
-    assert "row 0" in sql("SELECT v FROM t WHERE rowid = 401", "--branch", "then", *key, path="new.maniac")
+    assert "row 0" in sql(
+        "SELECT v FROM t WHERE rowid = 401", "--branch", "then", *key, path="new.maniac"
+    )
     maniac("fsck", "new.maniac", *key)
-    assert b"bucket with the older one" in subprocess.run([MANIAC, "diff", "new.maniac", "3", "4", *key], capture_output=True).stderr
+    assert (
+        b"bucket with the older one"
+        in subprocess.run(
+            [MANIAC, "diff", "new.maniac", "3", "4", *key], capture_output=True
+        ).stderr
+    )
     assert not list(pathlib.Path().glob("**/download"))
 
 
@@ -246,7 +334,9 @@ def history_before_a_restore():
     # A large transaction gives the bucket a checkpoint, at which a restored store begins.
     sql("SELECT maniac_compress('zstd'), maniac_gc(); CREATE TABLE large AS SELECT zeroblob(7e7)")
     maniac("restore", URL, "b.maniac")
-    assert "old" in maniac("show", "b.maniac", 2) and ("source of the restore", URL) in remaining(path="b.maniac")
+    assert "old" in maniac("show", "b.maniac", 2) and ("source of the restore", URL) in remaining(
+        path="b.maniac"
+    )
     shutil.rmtree("bucket")
     assert "has no version 2" in maniac("show", "b.maniac", 2, code=4)
 

@@ -10,7 +10,18 @@ import subprocess
 import time
 
 from event_consumer import Consumer, File, Kafka, Nats, of_lines, of_sql, tables_of
-from following import MANIAC, Service, connect, create, duckdb, fails, maniac, maniac_json, run_case, value
+from following import (
+    MANIAC,
+    Service,
+    connect,
+    create,
+    duckdb,
+    fails,
+    maniac,
+    maniac_json,
+    run_case,
+    value,
+)
 from polling import eventually
 
 SHOP = "shop.maniac"
@@ -29,7 +40,9 @@ def shop(parameters="", path=SHOP):
 
 def filled(rows=3, parameters=""):
     db = shop(parameters)
-    db.executescript(f"CREATE TABLE t(id INTEGER PRIMARY KEY, v); INSERT INTO t {ROWS.format(rows)}")
+    db.executescript(
+        f"CREATE TABLE t(id INTEGER PRIMARY KEY, v); INSERT INTO t {ROWS.format(rows)}"
+    )
     return db
 
 
@@ -39,7 +52,9 @@ def head(db):
 
 def assert_rebuilt(events, db, name="shop"):
     consumer = Consumer(name).consume(events)
-    assert consumer.open is None and consumer.contents() == tables_of(db), "the rebuilt tables differ"
+    assert consumer.open is None and consumer.contents() == tables_of(db), (
+        "the rebuilt tables differ"
+    )
     return consumer
 
 
@@ -63,26 +78,50 @@ def envelope():
     db.executescript("""CREATE TABLE "a b.é"(k TEXT, n INT, data BLOB, any, twice AS (n * 2), PRIMARY KEY (n, k));
         INSERT INTO "a b.é" VALUES ('x', 1, x'00ff', 1.5); CREATE VIRTUAL TABLE words USING fts5(word)""")
     position = of_sql(db)[-1].position
-    db.executescript("""UPDATE "a b.é" SET any = x'41'; INSERT INTO words VALUES ('a'); DELETE FROM "a b.é" """)
+    db.executescript(
+        """UPDATE "a b.é" SET any = x'41'; INSERT INTO words VALUES ('a'); DELETE FROM "a b.é" """
+    )
     events = of_sql(db, position)
-    ops = [op for op, in db.execute("SELECT op FROM maniac_events(?)", [position])]
+    ops = [op for (op,) in db.execute("SELECT op FROM maniac_events(?)", [position])]
     assert ops == ["begin", "u", "end", "heartbeat", "begin", "d", "tombstone", "end"], ops
-    time_ms = round(value(db, "SELECT (julianday(time) - 2440587.5) * 864e5 FROM maniac_log WHERE version = 4"))
+    time_ms = round(
+        value(db, "SELECT (julianday(time) - 2440587.5) * 864e5 FROM maniac_log WHERE version = 4")
+    )
     assert events[1][:2] == ("shop.main.a-20b-2E-C3-A9", {"n": 1, "k": "x"})
     assert events[1].value == {
         "before": {"k": "x", "n": 1, "data": "AP8=", "any": 1.5},
         "after": {"k": "x", "n": 1, "data": "AP8=", "any": {"blob": "QQ=="}},
         "source": {
-            "version": value(db, "SELECT maniac_version()"), "connector": "maniac", "name": "shop", "ts_ms": time_ms,
-            "db": "shop", "schema": "main", "branch": "main", "txId": 4, "snapshot": "false", "table": "a b.é",
+            "version": value(db, "SELECT maniac_version()"),
+            "connector": "maniac",
+            "name": "shop",
+            "ts_ms": time_ms,
+            "db": "shop",
+            "schema": "main",
+            "branch": "main",
+            "txId": 4,
+            "snapshot": "false",
+            "table": "a b.é",
         },
-        "op": "u", "ts_ms": time_ms, "transaction": {"id": "4", "total_order": 1, "data_collection_order": 1},
+        "op": "u",
+        "ts_ms": time_ms,
+        "transaction": {"id": "4", "total_order": 1, "data_collection_order": 1},
     }, events[1].value
-    assert [event.value["source"]["snapshot"] for event in of_sql(db, None, 3)[1:-1]] == ["true", "last"]
-    assert of_sql(db, 3) == events == of_lines(maniac(*PUBLISH, SHOP, "-", "--once", "--after", position))
+    assert [event.value["source"]["snapshot"] for event in of_sql(db, None, 3)[1:-1]] == [
+        "true",
+        "last",
+    ]
+    assert (
+        of_sql(db, 3)
+        == events
+        == of_lines(maniac(*PUBLISH, SHOP, "-", "--once", "--after", position))
+    )
     assert_rebuilt(of_sql(db, 0), db)
     db.execute("SELECT maniac_branch_create('fix/1')").fetchall()
-    assert of_lines(maniac(*PUBLISH, SHOP, "-", "--once", "-b", "fix/1"))[0].topic == "shop-fix_1.transaction"
+    assert (
+        of_lines(maniac(*PUBLISH, SHOP, "-", "--once", "-b", "fix/1"))[0].topic
+        == "shop-fix_1.transaction"
+    )
     query = "SELECT version, op, hex(topic || key || coalesce(value, '') || position) FROM maniac_events"
     in_sqlite = [",".join(map(str, row)) for row in db.execute(f"{query}(?)", [events[0].position])]
     assert duckdb("")(f"{query}('{SHOP}', from_version := '{events[0].position}')") == in_sqlite
@@ -93,14 +132,29 @@ def options():
     db.execute("CREATE TABLE secrets(password)")
     db.execute("INSERT INTO secrets VALUES ('hunter2')")
     maniac(*PUBLISH, SHOP, "t.jsonl", "--once", "--table", "T", "--name", "x")
-    db.executescript("INSERT INTO secrets VALUES ('hunter3'); ALTER TABLE secrets RENAME TO other; UPDATE t SET v = 1")
-    assert maniac_json(*PUBLISH, SHOP, "t.jsonl", "--once", "--table", "t", "--name", "x") == {"events": 7, "version": 7}
+    db.executescript(
+        "INSERT INTO secrets VALUES ('hunter3'); ALTER TABLE secrets RENAME TO other; UPDATE t SET v = 1"
+    )
+    assert maniac_json(*PUBLISH, SHOP, "t.jsonl", "--once", "--table", "t", "--name", "x") == {
+        "events": 7,
+        "version": 7,
+    }
     text = pathlib.Path("t.jsonl").read_text()
-    assert "hunter" not in text and Consumer("x").consume(of_lines(text)).contents() == {"t": tables_of(db)["t"]}
-    assert [event.topic for event in of_sql(db, None, None, None, "x", '["t"]', "no_data")] == ["x.transaction", "x", "x.transaction"]
+    assert "hunter" not in text and Consumer("x").consume(of_lines(text)).contents() == {
+        "t": tables_of(db)["t"]
+    }
+    assert [event.topic for event in of_sql(db, None, None, None, "x", '["t"]', "no_data")] == [
+        "x.transaction",
+        "x",
+        "x.transaction",
+    ]
     assert 'no ordinary table "none"' in maniac(*PUBLISH, SHOP, "-", "--table", "none", code=1)
     assert "cannot start a topic" in maniac(*PUBLISH, SHOP, "-", "--name", "a.b", code=1)
-    with subprocess.Popen([MANIAC, *PUBLISH, SHOP, "nats://user:secret@127.0.0.1:1"], stderr=subprocess.PIPE, text=True) as early:
+    with subprocess.Popen(
+        [MANIAC, *PUBLISH, SHOP, "nats://user:secret@127.0.0.1:1"],
+        stderr=subprocess.PIPE,
+        text=True,
+    ) as early:
         line = early.stderr.readline()
         early.kill()
     assert "retrying" in line and "secret" not in line, line
@@ -113,7 +167,11 @@ def options():
         pathlib.Path("notes").write_text(content)
         assert "other content" in maniac(*PUBLISH, SHOP, "notes", "--once", code=1)
         assert pathlib.Path("notes").read_text() == content
-    assert value(db, "SELECT maniac_wait_commit(7, '1 ms')") == value(db, "SELECT maniac_wait_commit(6)") == 7
+    assert (
+        value(db, "SELECT maniac_wait_commit(7, '1 ms')")
+        == value(db, "SELECT maniac_wait_commit(6)")
+        == 7
+    )
 
 
 def large_tables():
@@ -126,7 +184,7 @@ def large_tables():
     events += of_sql(db, events[-1].position)
     assert assert_rebuilt(events, db).seen["u"] == 1500
     for index in 2500, 5500, 7000, 10000:
-        assert of_sql(db, events[index].position) == events[index + 1:]
+        assert of_sql(db, events[index].position) == events[index + 1 :]
 
 
 def torn_file():
@@ -149,7 +207,9 @@ def torn_file():
 
 def rotated_file():
     db, path, events = filled(), pathlib.Path(File.url), []
-    for number, rotate in enumerate([lambda: path.rename("old"), path.unlink, lambda: path.write_text("")], 1):
+    for number, rotate in enumerate(
+        [lambda: path.rename("old"), path.unlink, lambda: path.write_text("")], 1
+    ):
         with Service(*PUBLISH, SHOP, path):
             eventually(lambda: has_reached(File(), head(db)))
             events += File().read("shop")
@@ -168,9 +228,13 @@ def rotated_file():
 def pruned_history():
     db = filled()
     untagged = of_sql(db)
-    db.executescript("UPDATE t SET v = 1; CREATE TABLE gone(x); INSERT INTO gone VALUES (1); SELECT maniac_tag('kept')")
+    db.executescript(
+        "UPDATE t SET v = 1; CREATE TABLE gone(x); INSERT INTO gone VALUES (1); SELECT maniac_tag('kept')"
+    )
     tagged = of_sql(db)
-    db.executescript("DELETE FROM t WHERE id = 1; ALTER TABLE t ADD w DEFAULT 5; UPDATE t SET w = 6 WHERE id = 2; DROP TABLE gone")
+    db.executescript(
+        "DELETE FROM t WHERE id = 1; ALTER TABLE t ADD w DEFAULT 5; UPDATE t SET w = 6 WHERE id = 2; DROP TABLE gone"
+    )
     prune(db)
     for delivered in untagged, untagged[:3]:
         fails(lambda: of_sql(db, delivered[-1].position), "pruned", "when_needed")
@@ -206,7 +270,9 @@ def unreadable_table():
     db.executescript("""UPDATE t SET v = 1; PRAGMA writable_schema = ON;
         BEGIN; DELETE FROM t WHERE id = 1; UPDATE sqlite_schema SET sql = 'CREATE TABLE t(' WHERE name = 't'; COMMIT""")
     fails(lambda: of_sql(db, events[-1].position), "stop before version 4", "table t")
-    db.execute("UPDATE sqlite_schema SET sql = 'CREATE TABLE t(id INTEGER PRIMARY KEY, v)' WHERE name = 't'")
+    db.execute(
+        "UPDATE sqlite_schema SET sql = 'CREATE TABLE t(id INTEGER PRIMARY KEY, v)' WHERE name = 't'"
+    )
     events += of_sql(db, events[-1].position)
     assert_rebuilt(events, shop())
     assert of_sql(db, events[-3].position) == events[-2:]
@@ -226,8 +292,12 @@ def followed_file():
         # No process follows this commit, so it arrives as a resync.
         db.execute("INSERT INTO t(v) VALUES (?)", [run])
         with Service(*PUBLISH, "app.db", sink.url):
-            db.executescript(f"UPDATE t SET v = v + 1; ALTER TABLE t ADD c{run}; VACUUM; INSERT INTO t(v) VALUES (7)")
-            eventually(lambda: Consumer("app").consume(sink.read("app")).contents() == tables_of(db))
+            db.executescript(
+                f"UPDATE t SET v = v + 1; ALTER TABLE t ADD c{run}; VACUUM; INSERT INTO t(v) VALUES (7)"
+            )
+            eventually(
+                lambda: Consumer("app").consume(sink.read("app")).contents() == tables_of(db)
+            )
 
 
 def bucket():
@@ -258,7 +328,9 @@ def nats_outage():
 
 def nats_limits():
     db = filled()
-    assert "secret" not in maniac(*PUBLISH, SHOP, "nats://user:secret@127.0.0.1:1", "--once", code=1)
+    assert "secret" not in maniac(
+        *PUBLISH, SHOP, "nats://user:secret@127.0.0.1:1", "--once", code=1
+    )
     with Nats() as sink:
         maniac(*PUBLISH, SHOP, sink.url, "--once")
         events = sink.read("shop")
@@ -276,10 +348,18 @@ def nats_limits():
         assert Consumer("shop").consume(sink.read("shop")).seen["u"] == 1
         sink.call(lambda jetstream: jetstream.add_stream(name="shared", subjects=["x.>", "y"]))
         assert "exactly" in maniac(*PUBLISH, SHOP, sink.url, "--once", "--name", "x", code=1)
-        db.executescript("CREATE TABLE keys(k TEXT PRIMARY KEY); INSERT INTO keys VALUES (hex(zeroblob(35000)))")
+        db.executescript(
+            "CREATE TABLE keys(k TEXT PRIMARY KEY); INSERT INTO keys VALUES (hex(zeroblob(35000)))"
+        )
         maniac(*PUBLISH, SHOP, sink.url, "--once", "--name", "large", "--table", "keys")
-        sink.call(lambda jetstream: jetstream.add_stream(name="small", subjects=["small", "small.>"], max_msg_size=5000))
-        assert "max_msg_size" in maniac(*PUBLISH, SHOP, sink.url, "--name", "small", "--table", "keys", code=1)
+        sink.call(
+            lambda jetstream: jetstream.add_stream(
+                name="small", subjects=["small", "small.>"], max_msg_size=5000
+            )
+        )
+        assert "max_msg_size" in maniac(
+            *PUBLISH, SHOP, sink.url, "--name", "small", "--table", "keys", code=1
+        )
 
 
 def nats_rivals():
@@ -291,7 +371,9 @@ def nats_rivals():
             while sum(rival.poll() is None for rival in rivals) > 1:
                 db.execute("UPDATE t SET v = random() WHERE id % 500 = 0")
                 time.sleep(0.05)
-            assert {rival.poll() for rival in rivals} == {None, 5}, [rival.poll() for rival in rivals]
+            assert {rival.poll() for rival in rivals} == {None, 5}, [
+                rival.poll() for rival in rivals
+            ]
             eventually(lambda: has_reached(sink, head(db)))
         finally:
             for rival in rivals:
@@ -308,7 +390,11 @@ def kafka_resumes():
         db.executescript("DELETE FROM t WHERE id = 2; ALTER TABLE t ADD w")
         assert publish() == 7
         assert sink.read(name) == events + of_sql(db, events[-1].position, None, None, name)
-        values = [message.value() for message in sink.messages(name) if message.topic() == f"{name}.main.t"]
+        values = [
+            message.value()
+            for message in sink.messages(name)
+            if message.topic() == f"{name}.main.t"
+        ]
         assert len(values) == 5 and values.count(None) == 1, "a tombstone is null, and not empty"
 
 
@@ -336,8 +422,24 @@ class History:
         "(id TEXT COLLATE reverse PRIMARY KEY, a, b) WITHOUT ROWID",
         "(id REAL PRIMARY KEY, g AS (1), a, b)",
     ]
-    VALUES = ["NULL", "0", "1", "1.0", "-9223372036854775808", "0.1", "9e999", "''", "'a'", "'A'", "'QQ=='", "x'41'", "x''",
-              """'"\\é' || char(10, 0, 1)""", "printf('%.5000c', 'x')", "zeroblob(3000)"]
+    VALUES = [
+        "NULL",
+        "0",
+        "1",
+        "1.0",
+        "-9223372036854775808",
+        "0.1",
+        "9e999",
+        "''",
+        "'a'",
+        "'A'",
+        "'QQ=='",
+        "x'41'",
+        "x''",
+        """'"\\é' || char(10, 0, 1)""",
+        "printf('%.5000c', 'x')",
+        "zeroblob(3000)",
+    ]
 
     def __init__(self, seed):
         self.random, self.db, self.names = random.Random(seed), shop(), 0
@@ -346,7 +448,9 @@ class History:
         self.db.execute("PRAGMA synchronous = OFF")
         self.db.execute("CREATE VIRTUAL TABLE not_published USING fts5(v UNINDEXED)")
         for number, shape in enumerate(self.SHAPES):
-            self.db.executescript(f"CREATE TABLE s{number}{shape}; INSERT INTO s{number}(id, a) {ROWS.format(20)}")
+            self.db.executescript(
+                f"CREATE TABLE s{number}{shape}; INSERT INTO s{number}(id, a) {ROWS.format(20)}"
+            )
 
     def name(self):
         self.names += 1
@@ -354,38 +458,72 @@ class History:
 
     def statements(self, db):
         choice = self.random.choice
-        tables = [name for name, in db.execute("SELECT name FROM sqlite_schema WHERE type = 'table' AND name NOT GLOB '*_*' ORDER BY 1")]
+        tables = [
+            name
+            for (name,) in db.execute(
+                "SELECT name FROM sqlite_schema WHERE type = 'table' AND name NOT GLOB '*_*' ORDER BY 1"
+            )
+        ]
         if len(tables) < 3:
             return [f"CREATE TABLE {self.name()}{choice(self.SHAPES)}"]
         table, other = self.random.sample(tables, 2)
-        columns = [name for name, in db.execute("SELECT name FROM pragma_table_info(?)", [table])]
+        columns = [name for (name,) in db.execute("SELECT name FROM pragma_table_info(?)", [table])]
         column, listed = choice(columns), ", ".join(columns)
         is_text_key = "reverse" in value(db, "SELECT sql FROM sqlite_schema WHERE name = ?", table)
         invalid_text = [] if is_text_key else ["CAST(x'ff' AS TEXT)"]
-        literal = lambda: choice([str(self.random.randrange(60)), choice(self.VALUES + invalid_text)])
+        literal = lambda: choice(
+            [str(self.random.randrange(60)), choice(self.VALUES + invalid_text)]
+        )
         some = f"length(hex({column})) % 2 = {choice([0, 1])} OR {choice(columns)} % 4 = {self.random.randrange(4)}"
         if self.random.random() < 0.7:
-            rows = ", ".join(f"({', '.join(literal() for _ in columns)})" for _ in range(choice([1, 1, 8])))
+            rows = ", ".join(
+                f"({', '.join(literal() for _ in columns)})" for _ in range(choice([1, 1, 8]))
+            )
             insert = f"REPLACE INTO {table}({listed}) VALUES {rows}"
             update = f"UPDATE OR IGNORE {table} SET {choice(columns)} = {literal()} WHERE {some}"
-            return [choice([insert, insert, update, update, f"DELETE FROM {table} WHERE {choice(columns)} % 4 = 1"])]
+            return [
+                choice(
+                    [
+                        insert,
+                        insert,
+                        update,
+                        update,
+                        f"DELETE FROM {table} WHERE {choice(columns)} % 4 = 1",
+                    ]
+                )
+            ]
         new, three = self.name(), ", ".join((columns * 3)[:3])
-        return choice([
-            [f"CREATE TABLE {new}{choice(self.SHAPES)}"],
-            [f"DROP TABLE {table}"],
-            [f"ALTER TABLE {table} RENAME TO {new}"],
-            [f"ALTER TABLE {table} ADD {new} {self.added_column()}"],
-            [f"ALTER TABLE {table} DROP {column}"],
-            [f"ALTER TABLE {table} RENAME {column} TO {new}"],
-            [f"ALTER TABLE {table} RENAME {a} TO {b}" for a, b in [(columns[0], new), (column, columns[0]), (new, column)]],
-            [f"ALTER TABLE {a} RENAME TO {b}" for a, b in [(table, new), (other, table), (new, other)]],
-            [f"CREATE INDEX {new} ON {table}({column})"],
-            [f"CREATE TABLE {new}{choice(self.SHAPES[:5])}", f"INSERT OR IGNORE INTO {new}(id, a, b) SELECT {three} FROM {table}",
-             f"DROP TABLE {table}", f"ALTER TABLE {new} RENAME TO {table}"],
-        ])
+        return choice(
+            [
+                [f"CREATE TABLE {new}{choice(self.SHAPES)}"],
+                [f"DROP TABLE {table}"],
+                [f"ALTER TABLE {table} RENAME TO {new}"],
+                [f"ALTER TABLE {table} ADD {new} {self.added_column()}"],
+                [f"ALTER TABLE {table} DROP {column}"],
+                [f"ALTER TABLE {table} RENAME {column} TO {new}"],
+                [
+                    f"ALTER TABLE {table} RENAME {a} TO {b}"
+                    for a, b in [(columns[0], new), (column, columns[0]), (new, column)]
+                ],
+                [
+                    f"ALTER TABLE {a} RENAME TO {b}"
+                    for a, b in [(table, new), (other, table), (new, other)]
+                ],
+                [f"CREATE INDEX {new} ON {table}({column})"],
+                [
+                    f"CREATE TABLE {new}{choice(self.SHAPES[:5])}",
+                    f"INSERT OR IGNORE INTO {new}(id, a, b) SELECT {three} FROM {table}",
+                    f"DROP TABLE {table}",
+                    f"ALTER TABLE {new} RENAME TO {table}",
+                ],
+            ]
+        )
 
     def added_column(self):
-        kind, default = self.random.choice(["", "REAL", "TEXT", "BLOB"]), self.random.choice(self.VALUES[:13])
+        kind, default = (
+            self.random.choice(["", "REAL", "TEXT", "BLOB"]),
+            self.random.choice(self.VALUES[:13]),
+        )
         # SQLite 3.40 is no oracle here: it reads 1 in older rows, and 3.54 reads 1.0
         # (docs/reference/types.md).
         return f"{kind} DEFAULT {'1.5' if kind in ('', 'BLOB') and default == '1.0' else default}"
@@ -400,7 +538,10 @@ class History:
         db.execute("COMMIT")
 
     def step(self):
-        kind = self.random.choices(["write", "vacuum", "checkpoint", "fast-forward", "reset", "migration"], [30, 1, 1, 2, 1, 1])[0]
+        kind = self.random.choices(
+            ["write", "vacuum", "checkpoint", "fast-forward", "reset", "migration"],
+            [30, 1, 1, 2, 1, 1],
+        )[0]
         db, name = self.db, self.name()
         if kind == "write":
             self.transaction(db)
@@ -409,7 +550,9 @@ class History:
         elif kind == "checkpoint":
             db.executescript("SELECT maniac_checkpoint(); SELECT maniac_gc()")
         elif kind == "reset":
-            with contextlib.closing(shop(f"&at={max(head(db) - self.random.randrange(6), 1)}")) as past:
+            with contextlib.closing(
+                shop(f"&at={max(head(db) - self.random.randrange(6), 1)}")
+            ) as past:
                 db.execute("SELECT maniac_reset(?)", [head(past)]).fetchall()
         elif kind == "fast-forward":
             db.execute("SELECT maniac_branch_create(?)", [name]).fetchall()
@@ -417,14 +560,18 @@ class History:
                 for _ in range(3):
                     self.transaction(branch)
                 # Only a difference of many pages is merged by a fast-forward.
-                branch.execute("REPLACE INTO not_published(rowid, v) VALUES (1, hex(randomblob(200000)))")
+                branch.execute(
+                    "REPLACE INTO not_published(rowid, v) VALUES (1, hex(randomblob(200000)))"
+                )
             try:
                 assert value(db, "SELECT maniac_merge(?) ->> 'rows'", name) is None
             except sqlite3.OperationalError as error:
                 assert "do not prove that a branch renamed" in str(error), error
             db.execute("SELECT maniac_branch_drop(?)", [name]).fetchall()
         else:
-            db.executescript(f"CREATE TABLE {name}(id INTEGER PRIMARY KEY, a); INSERT INTO {name} {ROWS.format(9)}")
+            db.executescript(
+                f"CREATE TABLE {name}(id INTEGER PRIMARY KEY, a); INSERT INTO {name} {ROWS.format(9)}"
+            )
             script = f"ALTER TABLE {name} ADD b; UPDATE {name} SET b = id * 2"
             db.execute("SELECT maniac_migration_start(?, ?)", [name, script]).fetchall()
             db.execute(f"DELETE FROM {name} WHERE id = 1")
@@ -433,7 +580,9 @@ class History:
 
 def check_version(consumer):
     with contextlib.closing(shop(f"&at={consumer.version}")) as past:
-        assert consumer.contents() == tables_of(past), f"seed {SEED}: version {consumer.version} differs"
+        assert consumer.contents() == tables_of(past), (
+            f"seed {SEED}: version {consumer.version} differs"
+        )
 
 
 def random_positions():
@@ -444,15 +593,23 @@ def random_positions():
         history.step()
     events += of_sql(history.db, events[-1].position)
     consumer = Consumer("shop", check_version).consume(events)
-    assert consumer.version == head(history.db) and consumer.seen.keys() >= set("rcud"), consumer.seen
+    assert consumer.version == head(history.db) and consumer.seen.keys() >= set("rcud"), (
+        consumer.seen
+    )
     for index in history.random.sample(range(len(events)), 30):
-        rows = history.db.execute("SELECT position FROM maniac_events(?) LIMIT 200", [events[index].position])
-        assert [position for position, in rows] == [event.position for event in events[index + 1:][:200]]
+        rows = history.db.execute(
+            "SELECT position FROM maniac_events(?) LIMIT 200", [events[index].position]
+        )
+        assert [position for (position,) in rows] == [
+            event.position for event in events[index + 1 :][:200]
+        ]
 
 
 def random_kills(sink, steps=STEPS):
     history, name, publisher = History(SEED + 1), f"shop{os.getpid()}", None
-    history.db.executescript(f"CREATE TABLE large_table(id INTEGER PRIMARY KEY, v); INSERT INTO large_table {ROWS.format(30)}")
+    history.db.executescript(
+        f"CREATE TABLE large_table(id INTEGER PRIMARY KEY, v); INSERT INTO large_table {ROWS.format(30)}"
+    )
     with sink:
         if isinstance(sink, Kafka) and sink.is_mock:
             # The mock would deliver an aborted snapshot, and its newer replacement too.
@@ -473,13 +630,19 @@ def random_kills(sink, steps=STEPS):
                 publisher.kill()
         maniac(*PUBLISH, SHOP, sink.url, "--name", name, "--once")
         consumer = Consumer(name, check_version).consume(sink.read(name))
-        assert (consumer.version, consumer.open, consumer.seen["snapshot"]) == (head(history.db), None, 1)
+        assert (consumer.version, consumer.open, consumer.seen["snapshot"]) == (
+            head(history.db),
+            None,
+            1,
+        )
 
 
 if __name__ == "__main__":
-    run_case({
-        **globals(),
-        "random_file": lambda: random_kills(File()),
-        "random_nats": lambda: random_kills(Nats()),
-        "random_kafka": lambda: random_kills(Kafka(), STEPS // 3),
-    })
+    run_case(
+        {
+            **globals(),
+            "random_file": lambda: random_kills(File()),
+            "random_nats": lambda: random_kills(Nats()),
+            "random_kafka": lambda: random_kills(Kafka(), STEPS // 3),
+        }
+    )

@@ -4,12 +4,23 @@ use maniac_sql_tests::python::run_cases;
 
 #[test]
 fn events_have_the_documented_form() {
-    run_cases("history/events.py", &["envelope", "options", "large_tables"]);
+    run_cases(
+        "history/events.py",
+        &["envelope", "options", "large_tables"],
+    );
 }
 
 #[test]
 fn smoke_events_have_what_debezium_consumers_need() {
-    run_cases("history/typed_events.py", &["declared_types", "mismatches", "other_tables_are_undisturbed", "stored_position"]);
+    run_cases(
+        "history/typed_events.py",
+        &[
+            "declared_types",
+            "mismatches",
+            "other_tables_are_undisturbed",
+            "stored_position",
+        ],
+    );
 }
 
 #[test]
@@ -35,7 +46,16 @@ fn real_consumers_rebuild_a_history() {
 
 #[test]
 fn a_lost_position_is_refused_or_replaced() {
-    run_cases("history/events.py", &["torn_file", "rotated_file", "pruned_history", "restored_store", "unreadable_table"]);
+    run_cases(
+        "history/events.py",
+        &[
+            "torn_file",
+            "rotated_file",
+            "pruned_history",
+            "restored_store",
+            "unreadable_table",
+        ],
+    );
 }
 
 #[test]
@@ -45,12 +65,18 @@ fn a_publisher_waits_for_space_in_a_namespace() {
 
 #[test]
 fn every_kind_of_store_is_published() {
-    run_cases("history/events.py", &["encrypted_store", "followed_file", "bucket"]);
+    run_cases(
+        "history/events.py",
+        &["encrypted_store", "followed_file", "bucket"],
+    );
 }
 
 #[test]
 fn nats_has_each_event_once() {
-    run_cases("history/events.py", &["nats_outage", "nats_limits", "nats_rivals"]);
+    run_cases(
+        "history/events.py",
+        &["nats_outage", "nats_limits", "nats_rivals"],
+    );
 }
 
 #[test]

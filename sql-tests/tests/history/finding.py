@@ -20,7 +20,9 @@ def new_store():
     """Returns a connection, and a function that commits a script and returns its version."""
     db = connect(f"{STORE}?vfs=maniac")
     db.execute("PRAGMA synchronous = OFF")
-    return db, lambda script: value(db.executescript(f"BEGIN; {script}; COMMIT"), "SELECT maniac_head()")
+    return db, lambda script: value(
+        db.executescript(f"BEGIN; {script}; COMMIT"), "SELECT maniac_head()"
+    )
 
 
 def versions(*options):
@@ -38,19 +40,28 @@ def filters():
     for _ in range(100):
         commit("INSERT INTO u VALUES (2)")
     last = commit("DROP TABLE t")
-    assert versions("-t", "T") == [last, 5, 4, 3, 2, 1] and versions("-t", "t", "-n", 2) == [last, 5]
+    assert versions("-t", "T") == [last, 5, 4, 3, 2, 1] and versions("-t", "t", "-n", 2) == [
+        last,
+        5,
+    ]
     assert versions("--op", "delete") == [4, 3] and versions("--op", "delete", "-t", "t") == [4]
     assert versions("--op", "schema,UPDATE") == [last, 5, 3, 1]
-    assert versions("-t", "t", "-k", 1) == [last, 3, 2] and versions("-t", "t", "-k", 2, "--op", "insert") == [2]
+    assert versions("-t", "t", "-k", 1) == [last, 3, 2] and versions(
+        "-t", "t", "-k", 2, "--op", "insert"
+    ) == [2]
     [row] = maniac_json("log", STORE, "--since", 2, "--until", 3)
     assert row["operations"] == {"t": {"update": 1}, "u": {"delete": 1}}
-    assert [row[name] for name in ("inserts", "updates", "deletes", "schema_changes", "estimated")] == [0, 1, 1, 0, 0]
+    assert [
+        row[name] for name in ("inserts", "updates", "deletes", "schema_changes", "estimated")
+    ] == [0, 1, 1, 0, 0]
     assert versions("--since", row["time"], "--until", 4) == [4, 3]
     assert versions("--since", "2001-01-01", "--until", "2999-01-01", "--op", "update") == [3]
     assert versions("--until", "2001-01-01") == versions("--since", "2999-01-01") == []
     lines = [line.split("Z  ")[1] for line in maniac("log", STORE, "-t", "t", "-n", 4).splitlines()]
     assert lines == ["drop table t  drop index i", "create index i", "t +2 -1", "u -1  t ~1"], lines
-    assert maniac_json("show", STORE, 4, "--stat") == [{"table_name": "t", "inserts": 2, "updates": 0, "deletes": 1}]
+    assert maniac_json("show", STORE, 4, "--stat") == [
+        {"table_name": "t", "inserts": 2, "updates": 0, "deletes": 1}
+    ]
     assert maniac_json("diff", STORE, 2, 4) == maniac_json("diff", STORE, "2..4")
     maniac("show", STORE, last + 1, code=4)
     fails(lambda: value(db, "SELECT 1 FROM maniac_log WHERE only_op = 'drop'"), "must be insert")
@@ -66,7 +77,14 @@ def keys():
     """Every key that a diff prints finds its row's changes again."""
     db, commit = new_store()
     db.create_collation("reversed", lambda a, b: (a < b) - (a > b))
-    for n, columns in enumerate(["(k, v)", "(k PRIMARY KEY, v)", "(k PRIMARY KEY COLLATE reversed, v)", "(v, j DEFAULT 1, k, PRIMARY KEY(k, j)) WITHOUT ROWID"]):
+    for n, columns in enumerate(
+        [
+            "(k, v)",
+            "(k PRIMARY KEY, v)",
+            "(k PRIMARY KEY COLLATE reversed, v)",
+            "(v, j DEFAULT 1, k, PRIMARY KEY(k, j)) WITHOUT ROWID",
+        ]
+    ):
         commit(f"""CREATE TABLE t{n}{columns}; INSERT OR IGNORE INTO t{n}(k) VALUES
             (1), ('1'), (1.5), (x'0A'), ('x''0A'''), (9e999), ('Infinity'), (NULL)""")
         commit(f"UPDATE t{n} SET v = 1")
@@ -76,18 +94,26 @@ def keys():
     assert len(rows) == 31
     for row in rows:
         expected = [change for change in changes if (change[2], change[4]) == row]
-        assert db.execute("SELECT * FROM maniac_row_history(?, ?)", row).fetchall() == expected[::-1], row
-        assert db.execute("SELECT version FROM maniac_log(NULL, ?, ?)", row).fetchall() == [change[:1] for change in expected]
+        assert (
+            db.execute("SELECT * FROM maniac_row_history(?, ?)", row).fetchall() == expected[::-1]
+        ), row
+        assert db.execute("SELECT version FROM maniac_log(NULL, ?, ?)", row).fetchall() == [
+            change[:1] for change in expected
+        ]
     assert versions("-t", "t3", "-k", "[1.5, 1]") == [11, 10]
     assert "is (k, j)" in maniac("log", STORE, "-t", "t3", "-k", 1, code=1)
-    version = commit("CREATE TABLE s(k TEXT PRIMARY KEY, v); INSERT INTO s VALUES ('1.50', CAST(x'ff' AS TEXT)), ('1.5', 0)")
+    version = commit(
+        "CREATE TABLE s(k TEXT PRIMARY KEY, v); INSERT INTO s VALUES ('1.50', CAST(x'ff' AS TEXT)), ('1.5', 0)"
+    )
     [change] = maniac_json("show", STORE, version, "-t", "s", "-k", "1.50")
     assert change["new"] == {"k": "1.50", "v": {"text_bytes": "x'FF'"}}
 
 
 def blame():
     db, commit = new_store()
-    commit("CREATE TABLE t(id INTEGER PRIMARY KEY, gone, a, g AS (id), b, c); INSERT INTO t VALUES (1, 0, 0, 0, 0)")
+    commit(
+        "CREATE TABLE t(id INTEGER PRIMARY KEY, gone, a, g AS (id), b, c); INSERT INTO t VALUES (1, 0, 0, 0, 0)"
+    )
     commit("DELETE FROM t")
     commit("INSERT INTO t VALUES (1, 0, 0, 0, 0), (2, 0, 0, 0, 0)")
     commit("UPDATE t SET a = 'new'")
@@ -100,13 +126,18 @@ def blame():
     db.execute("VACUUM")
 
     def blamed(*arguments):
-        return [(row["column_name"], row["version"], row["value"]) for row in maniac_json("blame", STORE, *arguments)]
+        return [
+            (row["column_name"], row["version"], row["value"])
+            for row in maniac_json("blame", STORE, *arguments)
+        ]
 
     assert blamed("u", 1) == [("id", 3, 1), ("z", 4, "new"), ("b", 6, 1), ("c", 3, 0), ("d", 5, 7)]
     assert blamed("t", 1, "--at", 5)[3] == ("b", 3, 0)
     assert value(db, "SELECT group_concat(version) FROM maniac_row_history('u', 1)") == "6,4,3,2,1"
     assert "no such row" in maniac("blame", STORE, "u", 3, code=4)
-    db.executescript("SELECT maniac_retain('0 seconds'); SELECT maniac_checkpoint(); SELECT maniac_gc()")
+    db.executescript(
+        "SELECT maniac_retain('0 seconds'); SELECT maniac_checkpoint(); SELECT maniac_gc()"
+    )
     last = commit("UPDATE u SET c = -1")
     assert [version for _, version, _ in blamed("u", 1)] == [None, None, None, last, None]
 
@@ -120,7 +151,11 @@ def mass_changes():
     commit("DELETE FROM t WHERE id % 2 = 0; INSERT INTO small VALUES (1)")
     deleted, updated, inserted = log = maniac_json("log", STORE)
     assert all(row["estimated"] and row["rows"] is None for row in log), log
-    for estimate, rows in (inserted["inserts"], 80000), (updated["updates"], 80000), (deleted["deletes"], 40000):
+    for estimate, rows in (
+        (inserted["inserts"], 80000),
+        (updated["updates"], 80000),
+        (deleted["deletes"], 40000),
+    ):
         assert math.isclose(estimate, rows, rel_tol=0.1), log
     assert updated["deletes"] == 0, "the samples miss the single delete"
     assert versions("--op", "delete") == [3, 2] and versions("--op", "update") == [2]
@@ -133,7 +168,9 @@ def mass_changes():
 def following_the_log():
     db = create()
     maniac("follow", "app.db", "--once")
-    with subprocess.Popen([MANIAC, "log", "app.db", "--follow", "--json", "-t", "t"], stdout=subprocess.PIPE) as process:
+    with subprocess.Popen(
+        [MANIAC, "log", "app.db", "--follow", "--json", "-t", "t"], stdout=subprocess.PIPE
+    ) as process:
         try:
             assert json.loads(process.stdout.readline())["version"] == 1
             db.execute("CREATE TABLE other(x)")
@@ -148,7 +185,9 @@ def on_terminal(width, *arguments):
     reader, writer = pty.openpty()
     fcntl.ioctl(writer, termios.TIOCSWINSZ, struct.pack("4H", 24, width, 0, 0))
     environment = os.environ | {"TERM": "xterm", "COLUMNS": "", "NO_COLOR": ""}
-    with subprocess.Popen(["sh", "-c", r'"$@"; printf "\0"', "-", MANIAC, *arguments], stdout=writer, env=environment):
+    with subprocess.Popen(
+        ["sh", "-c", r'"$@"; printf "\0"', "-", MANIAC, *arguments], stdout=writer, env=environment
+    ):
         return b"".join(iter(lambda: os.read(reader, 1), b"\0")).decode()
 
 
@@ -162,19 +201,45 @@ def terminal_diffs():
         coloured = on_terminal(width, "show", STORE, "2")
         text = re.sub("\x1b\\[\\d+m", "", coloured)
         assert "\x1b[31m- id=2" in coloured and "\x1b[32m+ id=3" in coloured
-        assert all(sum(1 + (unicodedata.east_asian_width(c) == "W") for c in line) <= width for line in text.splitlines()), text
-    assert all(part in text for part in ('before" (507 characters)', 'after"', "(9000 bytes)", r'v="\u0007"  w=NULL', "f_content: 1")), text
+        assert all(
+            sum(1 + (unicodedata.east_asian_width(c) == "W") for c in line) <= width
+            for line in text.splitlines()
+        ), text
+    assert all(
+        part in text
+        for part in (
+            'before" (507 characters)',
+            'after"',
+            "(9000 bytes)",
+            r'v="\u0007"  w=NULL',
+            "f_content: 1",
+        )
+    ), text
     assert "\x1b" not in maniac("show", STORE, 2)
-    commit(f"CREATE TABLE many(id INTEGER PRIMARY KEY); INSERT INTO many SELECT value FROM json_each('{list(range(130))}')")
-    assert "and 30 more" in on_terminal(72, "show", STORE, "3") and maniac("show", STORE, 3).count("+ id=") == 130
+    commit(
+        f"CREATE TABLE many(id INTEGER PRIMARY KEY); INSERT INTO many SELECT value FROM json_each('{list(range(130))}')"
+    )
+    assert (
+        "and 30 more" in on_terminal(72, "show", STORE, "3")
+        and maniac("show", STORE, 3).count("+ id=") == 130
+    )
 
 
 def dump(db):
     """Returns the schema, the header and all rows with their rowids. Texts are not decoded."""
     db.text_factory = lambda data: ("text", data)
-    schema = db.execute("SELECT name, sql, rootpage > 0 AND type = 'table' FROM sqlite_schema WHERE sql NOT NULL ORDER BY 1").fetchall()
+    schema = db.execute(
+        "SELECT name, sql, rootpage > 0 AND type = 'table' FROM sqlite_schema WHERE sql NOT NULL ORDER BY 1"
+    ).fetchall()
     rows = [
-        sorted(map(repr, db.execute(f'SELECT {"" if b"WITHOUT" in sql or b"sqlite_" in name else "oid, "}* FROM "{name.decode()}"')))
+        sorted(
+            map(
+                repr,
+                db.execute(
+                    f'SELECT {"" if b"WITHOUT" in sql or b"sqlite_" in name else "oid, "}* FROM "{name.decode()}"'
+                ),
+            )
+        )
         for (_, name), (_, sql), has_rows in schema
         if has_rows
     ]
@@ -193,17 +258,35 @@ def scripts_are_exact():
     commit("""UPDATE t SET u = -u; UPDATE t SET u = 3 + u; DELETE FROM t WHERE id = 3; UPDATE w SET c = c + 10; UPDATE w SET c = 13 - c;
         UPDATE "a b" SET k = 'y' WHERE t = 1; CREATE VIRTUAL TABLE f USING fts5(x); INSERT INTO f VALUES ('one'); PRAGMA user_version = 3""")
     generator = random.Random(1)
-    values = [-(2**63), -0.0, 5e-324, math.inf, -math.inf, "", "it's\0\r\n" * 700, b"", b"\0\xff", *struct.unpack("200d", generator.randbytes(1600))]
+    values = [
+        -(2**63),
+        -0.0,
+        5e-324,
+        math.inf,
+        -math.inf,
+        "",
+        "it's\0\r\n" * 700,
+        b"",
+        b"\0\xff",
+        *struct.unpack("200d", generator.randbytes(1600)),
+    ]
     values += [round(generator.random() * 10 ** (n % 19), n % 13) for n in range(300)]
     db.execute(f"INSERT INTO t(v) VALUES (CAST(x'ff' AS TEXT)){', (?)' * len(values)}", values)
-    commit("UPDATE t SET v = 0 WHERE id = 1; INSERT INTO f VALUES ('two'); ALTER TABLE w ADD d DEFAULT 1; DROP VIEW everything")
-    last = commit("""ALTER TABLE t RENAME TO renamed; DROP TABLE f; CREATE TABLE f(x); DROP INDEX i""")
+    commit(
+        "UPDATE t SET v = 0 WHERE id = 1; INSERT INTO f VALUES ('two'); ALTER TABLE w ADD d DEFAULT 1; DROP VIEW everything"
+    )
+    last = commit(
+        """ALTER TABLE t RENAME TO renamed; DROP TABLE f; CREATE TABLE f(x); DROP INDEX i"""
+    )
     for start in range(last + 1):
         for end in range(1, last + 1):
             name = f"{start}-{end}.db"
             if start:
                 maniac("export", STORE, name, "--at", start)
-            connect(name).executescript("PRAGMA synchronous = OFF; PRAGMA foreign_keys = ON;" + maniac("diff", STORE, start, end, "--sql"))
+            connect(name).executescript(
+                "PRAGMA synchronous = OFF; PRAGMA foreign_keys = ON;"
+                + maniac("diff", STORE, start, end, "--sql")
+            )
             assert value(connect(name), "PRAGMA integrity_check") == "ok"
             assert dump(connect(name)) == dump(connect(f"{STORE}?vfs=maniac&at={end}")), name
     assert value(connect("1-4.db"), "SELECT x FROM f('two')") == "two"

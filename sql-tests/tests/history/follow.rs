@@ -14,18 +14,34 @@ use maniac_store::{OpenOptions, Store, StoreError, Unreadable};
 
 fn sqlite(directory: &Path, branch: &str) -> Session {
     let mut session = Session::new(Kind::Sqlite, &Tools::find(), directory);
-    session.open(&format!("file:shop.maniac?vfs=maniac&branch={branch}")).unwrap();
+    session
+        .open(&format!("file:shop.maniac?vfs=maniac&branch={branch}"))
+        .unwrap();
     session
 }
 
 fn run(session: &mut Session, sql: &str) -> Vec<String> {
-    let rows = session.run(sql).unwrap_or_else(|error| panic!("{sql}: {error}"));
-    let line = |row: Vec<maniac_sql_tests::Value>| row.iter().map(ToString::to_string).collect::<Vec<_>>().join("|");
+    let rows = session
+        .run(sql)
+        .unwrap_or_else(|error| panic!("{sql}: {error}"));
+    let line = |row: Vec<maniac_sql_tests::Value>| {
+        row.iter()
+            .map(ToString::to_string)
+            .collect::<Vec<_>>()
+            .join("|")
+    };
     rows.into_iter().map(line).collect()
 }
 
 fn open(directory: &Path) -> Arc<Store> {
-    Store::open(&directory.join("shop.maniac"), OpenOptions { create: false, ..OpenOptions::default() }).unwrap()
+    Store::open(
+        &directory.join("shop.maniac"),
+        OpenOptions {
+            create: false,
+            ..OpenOptions::default()
+        },
+    )
+    .unwrap()
 }
 
 /// Everything that there is, as `maniac_changes` has it: version, op, table, key, old and new.
@@ -35,13 +51,22 @@ fn all(reader: &mut StreamReader) -> Vec<String> {
         assert_eq!(reader.last_version(), entry.version);
         for Unreadable { table, reason, .. } in &entry.unreadable {
             let table = table.as_deref().unwrap_or("NULL");
-            lines.push(format!("{}|UNREADABLE|{table}|NULL|NULL|{{\"reason\":\"{reason}\"}}", entry.version));
+            lines.push(format!(
+                "{}|UNREADABLE|{table}|NULL|NULL|{{\"reason\":\"{reason}\"}}",
+                entry.version
+            ));
         }
         for row in rows {
             let row = row.unwrap();
             let side = |side: Option<String>| side.unwrap_or_else(|| "NULL".into());
             let [old, new] = [row.old, row.new].map(side);
-            lines.push(format!("{}|{}|{}|{}|{old}|{new}", entry.version, row.op.name(), row.table, row.key));
+            lines.push(format!(
+                "{}|{}|{}|{}|{old}|{new}",
+                entry.version,
+                row.op.name(),
+                row.table,
+                row.key
+            ));
         }
     }
     lines
@@ -85,13 +110,30 @@ fn a_stream_resumes_from_every_version() {
     let sql = "SELECT version, op, coalesce(table_name, 'NULL'), coalesce(key, 'NULL'), coalesce(old, 'NULL'), \
                coalesce(new, 'NULL') FROM maniac_changes";
     assert_eq!(lines, run(&mut writer, sql));
-    assert!(lines.iter().any(|line| line.contains("UNREADABLE")), "{lines:?}");
-    assert!(lines.iter().any(|line| line.contains("{\"b\":\"one\"}|{\"b\":\"uno\"}")), "{lines:?}");
-    assert!(lines.iter().any(|line| line.contains("{\"name\":\"uno\"}|{\"name\":\"eins\"}")), "{lines:?}");
+    assert!(
+        lines.iter().any(|line| line.contains("UNREADABLE")),
+        "{lines:?}"
+    );
+    assert!(
+        lines
+            .iter()
+            .any(|line| line.contains("{\"b\":\"one\"}|{\"b\":\"uno\"}")),
+        "{lines:?}"
+    );
+    assert!(
+        lines
+            .iter()
+            .any(|line| line.contains("{\"name\":\"uno\"}|{\"name\":\"eins\"}")),
+        "{lines:?}"
+    );
     for (position, delivered) in positions {
         // With the schemas that another reader has left, and without.
         for stream in [stream.clone(), Stream::new(&store, branch)] {
-            assert_eq!(all(&mut stream.follow(position).unwrap()), lines[delivered..], "after version {position}");
+            assert_eq!(
+                all(&mut stream.follow(position).unwrap()),
+                lines[delivered..],
+                "after version {position}"
+            );
         }
     }
     writer.exit().unwrap();
@@ -99,8 +141,17 @@ fn a_stream_resumes_from_every_version() {
 
 /// Writes a page without a look at what it says; gives what it said before.
 fn put_page(store: &Arc<Store>, branch: BranchId, page: u64, bytes: &[u8]) -> Vec<u8> {
-    let target = Target { branch, at: None, read_only: false };
-    let mut database = Database::open(&Process::new(|_| ()), Arc::new(StoreCommitter), store.clone(), target);
+    let target = Target {
+        branch,
+        at: None,
+        read_only: false,
+    };
+    let mut database = Database::open(
+        &Process::new(|_| ()),
+        Arc::new(StoreCommitter),
+        store.clone(),
+        target,
+    );
     database.lock(Level::Reserved, None).unwrap();
     let mut before = vec![0; bytes.len()];
     database.read(&mut before, page * PAGE as u64).unwrap();
@@ -118,9 +169,16 @@ const PAGE: usize = 4096;
 
 /// The page, counted from 0, that has a text.
 fn page_with(store: &Arc<Store>, branch: BranchId, text: &str) -> u64 {
-    let snapshot = store.snapshot(branch, store.branch_head(branch).unwrap()).unwrap();
-    let pages = (1..=snapshot.page_count()).map(|no| (no, snapshot.page(PageNo(no)).unwrap().into_owned()));
-    let mut found = pages.filter(|(_, bytes)| bytes.windows(text.len()).any(|part| part == text.as_bytes()));
+    let snapshot = store
+        .snapshot(branch, store.branch_head(branch).unwrap())
+        .unwrap();
+    let pages =
+        (1..=snapshot.page_count()).map(|no| (no, snapshot.page(PageNo(no)).unwrap().into_owned()));
+    let mut found = pages.filter(|(_, bytes)| {
+        bytes
+            .windows(text.len())
+            .any(|part| part == text.as_bytes())
+    });
     u64::from(found.next().expect("a page with the text").0) - 1
 }
 
@@ -146,7 +204,10 @@ fn a_corrupted_leaf_is_skipped_from_everywhere() {
         positions.push((live.last_version(), lines.len()));
     };
     look(&mut lines);
-    run(&mut writer, "UPDATE t SET b = 'needle 200 before' WHERE a = 200");
+    run(
+        &mut writer,
+        "UPDATE t SET b = 'needle 200 before' WHERE a = 200",
+    );
     look(&mut lines);
     let page = page_with(&store, branch, "needle 200 before");
     let mut leaf = put_page(&store, branch, page, &[0xff; PAGE]);
@@ -154,16 +215,27 @@ fn a_corrupted_leaf_is_skipped_from_everywhere() {
     run(&mut writer, "INSERT INTO u VALUES (1, 'meanwhile')");
     look(&mut lines);
     // The leaf comes back with another value in a row.
-    let at = leaf.windows(17).position(|part| part == b"needle 200 before").unwrap();
+    let at = leaf
+        .windows(17)
+        .position(|part| part == b"needle 200 before")
+        .unwrap();
     leaf[at + 11..at + 17].copy_from_slice(b"BEHIND");
     put_page(&store, branch, page, &leaf);
     look(&mut lines);
-    run(&mut writer, "UPDATE t SET b = 'end' WHERE a = 200; DELETE FROM t WHERE a = 1");
+    run(
+        &mut writer,
+        "UPDATE t SET b = 'end' WHERE a = 200; DELETE FROM t WHERE a = 1",
+    );
     look(&mut lines);
 
     let reported = |what: &str| lines.iter().filter(|line| line.contains(what)).count();
     assert_eq!(reported("UNREADABLE|t|"), 2, "{:?}", &lines[400..]);
-    assert_eq!(reported("{\"b\":\"needle 200 before\"}|{\"b\":\"needle 200 BEHIND\"}"), 1, "{:?}", &lines[400..]);
+    assert_eq!(
+        reported("{\"b\":\"needle 200 before\"}|{\"b\":\"needle 200 BEHIND\"}"),
+        1,
+        "{:?}",
+        &lines[400..]
+    );
     assert_eq!(reported("meanwhile"), 1);
     for (position, delivered) in positions {
         let found = all(&mut Stream::new(&store, branch).follow(position).unwrap());
@@ -182,35 +254,55 @@ fn only_transactions_count_as_pending() {
     let mut reader = stream.follow(Version(0)).unwrap();
     all(&mut reader);
     let start = reader.last_version();
-    run(&mut writer, "SELECT maniac_branch_create('dev'); INSERT INTO t VALUES (1)");
-    run(&mut writer, "SELECT maniac_branch_rename('dev', 'old'); INSERT INTO t VALUES (2)");
+    run(
+        &mut writer,
+        "SELECT maniac_branch_create('dev'); INSERT INTO t VALUES (1)",
+    );
+    run(
+        &mut writer,
+        "SELECT maniac_branch_rename('dev', 'old'); INSERT INTO t VALUES (2)",
+    );
     let mut dev = sqlite(directory.path(), "old");
     run(&mut dev, "INSERT INTO t VALUES (3)");
     let (pending, since) = stream.pending(start, 100).unwrap();
     assert_eq!((pending, since.is_some()), (2, true));
     assert!(reader.wait(Some(Duration::ZERO)).unwrap());
     assert_eq!(all(&mut reader).len(), 2);
-    assert_eq!(stream.pending(reader.last_version(), 100).unwrap(), (0, None));
+    assert_eq!(
+        stream.pending(reader.last_version(), 100).unwrap(),
+        (0, None)
+    );
     assert_eq!(reader.last_version(), stream.head().unwrap());
     // Another branch's commit is none of this one's.
     run(&mut dev, "INSERT INTO t VALUES (4)");
     assert!(!reader.wait(Some(Duration::ZERO)).unwrap());
-    [writer, dev].iter_mut().for_each(|session| session.exit().unwrap());
+    [writer, dev]
+        .iter_mut()
+        .for_each(|session| session.exit().unwrap());
 }
 
 #[test]
 fn coalesced_transactions_have_their_net_changes() {
     let directory = tempfile::tempdir().unwrap();
     let mut writer = sqlite(directory.path(), "main");
-    run(&mut writer, "CREATE TABLE t(a INTEGER PRIMARY KEY, b); INSERT INTO t VALUES (1, 'one'), (2, 'two')");
+    run(
+        &mut writer,
+        "CREATE TABLE t(a INTEGER PRIMARY KEY, b); INSERT INTO t VALUES (1, 'one'), (2, 'two')",
+    );
     let store = open(directory.path());
     let stream = Stream::new(&store, store.refs().branch("main").unwrap().id);
     let start = stream.head().unwrap();
     assert!(stream.backlog(start).unwrap().is_none());
     run(&mut writer, "UPDATE t SET b = 'uno' WHERE a = 1");
     assert!(stream.backlog(start).unwrap().is_none(), "a single one");
-    run(&mut writer, "CREATE TABLE other(x); INSERT INTO t VALUES (3, 'three'); DELETE FROM t WHERE a > 1");
-    run(&mut writer, "UPDATE t SET b = 'eins' WHERE a = 1; INSERT INTO other VALUES (5)");
+    run(
+        &mut writer,
+        "CREATE TABLE other(x); INSERT INTO t VALUES (3, 'three'); DELETE FROM t WHERE a > 1",
+    );
+    run(
+        &mut writer,
+        "UPDATE t SET b = 'eins' WHERE a = 1; INSERT INTO other VALUES (5)",
+    );
     let ahead = stream.backlog(start).unwrap().unwrap();
     assert_eq!((ahead.first, ahead.transactions), (Version(start.0 + 1), 6));
     let mut asked = Vec::new();
@@ -220,14 +312,42 @@ fn coalesced_transactions_have_their_net_changes() {
     });
     let entry = joined.unwrap().unwrap();
     let head = stream.head().unwrap();
-    assert_eq!(asked, [(head, "t".to_string(), 2), (head, "other".to_string(), 1)]);
-    assert_eq!((entry.version, entry.since, &entry.left_out[..]), (head, start, &["other".to_string()][..]));
-    assert!(stream.schema_change(&entry).unwrap().unwrap().after.table("other").is_some());
-    let rows = stream.rows(entry.version, entry.changeset, None).unwrap().map(|row| row.unwrap());
+    assert_eq!(
+        asked,
+        [(head, "t".to_string(), 2), (head, "other".to_string(), 1)]
+    );
+    assert_eq!(
+        (entry.version, entry.since, &entry.left_out[..]),
+        (head, start, &["other".to_string()][..])
+    );
+    assert!(
+        stream
+            .schema_change(&entry)
+            .unwrap()
+            .unwrap()
+            .after
+            .table("other")
+            .is_some()
+    );
+    let rows = stream
+        .rows(entry.version, entry.changeset, None)
+        .unwrap()
+        .map(|row| row.unwrap());
     let reported: Vec<_> = rows.map(|row| (row.op.name(), row.key, row.new)).collect();
-    let update = ("UPDATE", "{\"a\":1}".to_string(), Some("{\"b\":\"eins\"}".to_string()));
-    assert_eq!(reported, [("DELETE", "{\"a\":2}".to_string(), None), update]);
-    let refused = stream.backlog(start).unwrap().unwrap().coalesce(&mut |_, _, _| ControlFlow::Break(()));
+    let update = (
+        "UPDATE",
+        "{\"a\":1}".to_string(),
+        Some("{\"b\":\"eins\"}".to_string()),
+    );
+    assert_eq!(
+        reported,
+        [("DELETE", "{\"a\":2}".to_string(), None), update]
+    );
+    let refused = stream
+        .backlog(start)
+        .unwrap()
+        .unwrap()
+        .coalesce(&mut |_, _, _| ControlFlow::Break(()));
     assert!(refused.unwrap().is_none());
     writer.exit().unwrap();
 }
@@ -236,17 +356,28 @@ fn coalesced_transactions_have_their_net_changes() {
 fn a_failed_read_is_retried() {
     let directory = tempfile::tempdir().unwrap();
     let mut writer = sqlite(directory.path(), "main");
-    run(&mut writer, "CREATE TABLE t(a INTEGER PRIMARY KEY, b); INSERT INTO t VALUES (1, 'needle in the log')");
+    run(
+        &mut writer,
+        "CREATE TABLE t(a INTEGER PRIMARY KEY, b); INSERT INTO t VALUES (1, 'needle in the log')",
+    );
     run(&mut writer, "INSERT INTO t VALUES (2, 'behind it')");
     let store = open(directory.path());
     let stream = Stream::new(&store, store.refs().branch("main").unwrap().id);
     let segments = fs::read_dir(directory.path().join("shop.maniac/log")).unwrap();
     let segment = segments.map(|file| file.unwrap().path()).max().unwrap();
     let whole = fs::read(&segment).unwrap();
-    let needle = whole.windows(6).rposition(|bytes| bytes == b"needle").expect("it is in the log");
+    let needle = whole
+        .windows(6)
+        .rposition(|bytes| bytes == b"needle")
+        .expect("it is in the log");
     let corrupt = |byte: u8| {
         use std::os::unix::fs::FileExt;
-        fs::OpenOptions::new().write(true).open(&segment).unwrap().write_all_at(&[byte], needle as u64).unwrap();
+        fs::OpenOptions::new()
+            .write(true)
+            .open(&segment)
+            .unwrap()
+            .write_all_at(&[byte], needle as u64)
+            .unwrap();
     };
 
     let mut reader = stream.follow(Version(0)).unwrap();
@@ -254,7 +385,11 @@ fn a_failed_read_is_retried() {
     let position = reader.last_version();
     corrupt(b'N');
     for _ in 0..2 {
-        let error = reader.poll().err().expect("a checksum that is wrong").to_string();
+        let error = reader
+            .poll()
+            .err()
+            .expect("a checksum that is wrong")
+            .to_string();
         assert!(error.contains("corrupt"), "{error}");
         assert_eq!(reader.last_version(), position);
     }
@@ -282,14 +417,20 @@ fn a_tagged_version_is_caught_up_from() {
         &mut writer,
         "UPDATE t SET b = 'uno' WHERE a = 1; UPDATE t SET b = 'eins' WHERE a = 1; DELETE FROM t WHERE a = 2",
     );
-    run(&mut writer, "INSERT INTO t VALUES (4, 'four'); SELECT maniac_retain(0); SELECT maniac_gc()");
+    run(
+        &mut writer,
+        "INSERT INTO t VALUES (4, 'four'); SELECT maniac_retain(0); SELECT maniac_gc()",
+    );
     let stream = come();
     assert!(matches!(
         stream.follow(place).unwrap().next(),
         Some(Err(HistoryError::Store(StoreError::HistoryPruned { .. })))
     ));
     assert_eq!(stream.pending(place, 10).unwrap().0, 1);
-    assert!(stream.backlog(place).unwrap().is_none(), "there is one transaction, and nothing to join");
+    assert!(
+        stream.backlog(place).unwrap().is_none(),
+        "there is one transaction, and nothing to join"
+    );
     let mut reader = stream.catch_up(place).unwrap();
     let head = stream.head().unwrap();
     let difference = [
@@ -300,7 +441,10 @@ fn a_tagged_version_is_caught_up_from() {
     assert_eq!(all(&mut reader), difference);
     run(&mut writer, "DELETE FROM t WHERE a = 3");
     assert_eq!(all(&mut reader).len(), 1);
-    run(&mut writer, "SELECT maniac_untag('mine'); SELECT maniac_gc()");
+    run(
+        &mut writer,
+        "SELECT maniac_untag('mine'); SELECT maniac_gc()",
+    );
     drop((reader, stream));
     assert!(come().catch_up(place).unwrap().next().unwrap().is_err());
 }

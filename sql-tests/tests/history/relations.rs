@@ -39,13 +39,37 @@ const CALLS: &[(&str, &str, &str)] = &[
     ("maniac_log", "", ""),
     ("maniac_log", "('dev')", ", branch := 'dev'"),
     ("maniac_changes", "", ""),
-    ("maniac_changes", "(3, 9)", ", from_version := 3, to_version := 9"),
-    ("maniac_changes", "(-5, NULL, 'dev')", ", from_version := -5, branch := 'dev'"),
-    ("maniac_changes", "('first', 'ünï')", ", from_version := 'first', to_version := 'ünï'"),
+    (
+        "maniac_changes",
+        "(3, 9)",
+        ", from_version := 3, to_version := 9",
+    ),
+    (
+        "maniac_changes",
+        "(-5, NULL, 'dev')",
+        ", from_version := -5, branch := 'dev'",
+    ),
+    (
+        "maniac_changes",
+        "('first', 'ünï')",
+        ", from_version := 'first', to_version := 'ünï'",
+    ),
     ("maniac_diff", "(1)", ", from_version := 1"),
-    ("maniac_diff", "('main', 'dev')", ", from_version := 'main', to_version := 'dev'"),
-    ("maniac_diff", "(5, 9, 't')", ", from_version := 5, to_version := 9, table_name := 't'"),
-    ("maniac_diff", "('3', '12')", ", from_version := '3', to_version := '12'"),
+    (
+        "maniac_diff",
+        "('main', 'dev')",
+        ", from_version := 'main', to_version := 'dev'",
+    ),
+    (
+        "maniac_diff",
+        "(5, 9, 't')",
+        ", from_version := 5, to_version := 9, table_name := 't'",
+    ),
+    (
+        "maniac_diff",
+        "('3', '12')",
+        ", from_version := '3', to_version := '12'",
+    ),
     ("maniac_tables", "", ""),
     ("maniac_tables", "('dev')", ", branch := 'dev'"),
     ("maniac_store", "", ""),
@@ -54,27 +78,62 @@ const CALLS: &[(&str, &str, &str)] = &[
 
 /// Calls that both refuse, and a part of the reason.
 const REFUSED: &[(&str, &str, &str, &str)] = &[
-    ("maniac_log", "('nowhere')", ", branch := 'nowhere'", "no branch \"nowhere\""),
-    ("maniac_changes", "(0, 999)", ", to_version := 999", "is in the future"),
-    ("maniac_diff", "", "", "from_version is required: give a branch, version, time or tag"),
+    (
+        "maniac_log",
+        "('nowhere')",
+        ", branch := 'nowhere'",
+        "no branch \"nowhere\"",
+    ),
+    (
+        "maniac_changes",
+        "(0, 999)",
+        ", to_version := 999",
+        "is in the future",
+    ),
+    (
+        "maniac_diff",
+        "",
+        "",
+        "from_version is required: give a branch, version, time or tag",
+    ),
     (
         "maniac_diff",
         "('someday')",
         ", from_version := 'someday'",
         "\"someday\" is not a branch, tag, version or ISO-8601 time",
     ),
-    ("maniac_diff", "(1, 999)", ", from_version := 1, to_version := 999", "is in the future"),
-    ("maniac_diff", "('2001-01-01')", ", from_version := '2001-01-01'", "has nothing at 2001-01-01"),
-    ("maniac_tables", "('nowhere')", ", branch := 'nowhere'", "no branch \"nowhere\""),
+    (
+        "maniac_diff",
+        "(1, 999)",
+        ", from_version := 1, to_version := 999",
+        "is in the future",
+    ),
+    (
+        "maniac_diff",
+        "('2001-01-01')",
+        ", from_version := '2001-01-01'",
+        "has nothing at 2001-01-01",
+    ),
+    (
+        "maniac_tables",
+        "('nowhere')",
+        ", branch := 'nowhere'",
+        "no branch \"nowhere\"",
+    ),
 ];
 
 fn rows(session: &mut Session, sql: &str) -> Vec<Vec<Value>> {
-    session.run(sql).unwrap_or_else(|error| panic!("{sql}: {error}"))
+    session
+        .run(sql)
+        .unwrap_or_else(|error| panic!("{sql}: {error}"))
 }
 
 fn texts(session: &mut Session, sql: &str) -> Vec<(String, String)> {
     let text = |value: &Value| value.to_string();
-    rows(session, sql).iter().map(|row| (text(&row[0]), text(&row[1]))).collect()
+    rows(session, sql)
+        .iter()
+        .map(|row| (text(&row[0]), text(&row[1])))
+        .collect()
 }
 
 fn sessions(directory: &Path) -> (Session, Session) {
@@ -92,9 +151,14 @@ fn both_hosts_return_the_same_rows() {
     for (relation, in_sqlite, in_duckdb) in CALLS {
         let call = format!("{relation}{in_sqlite}");
         let from = format!("{relation}('shop.maniac'{in_duckdb})");
-        let shared =
-            texts(&mut sqlite, &format!("SELECT name, type FROM pragma_table_xinfo('{relation}') WHERE hidden = 0"));
-        let all = texts(&mut duckdb, &format!("SELECT column_name, column_type FROM (DESCRIBE SELECT * FROM {from})"));
+        let shared = texts(
+            &mut sqlite,
+            &format!("SELECT name, type FROM pragma_table_xinfo('{relation}') WHERE hidden = 0"),
+        );
+        let all = texts(
+            &mut duckdb,
+            &format!("SELECT column_name, column_type FROM (DESCRIBE SELECT * FROM {from})"),
+        );
         let mut columns = Vec::new();
         for ((name, kind), (other, duckdb_kind)) in shared.iter().zip(&all) {
             assert_eq!(name, other, "{relation}: {shared:?} {all:?}");
@@ -105,25 +169,57 @@ fn both_hosts_return_the_same_rows() {
             });
         }
         // The columns that only DuckDB has come last.
-        let own = if *relation == "maniac_tables" { all.len() - 4 } else { all.len() };
+        let own = if *relation == "maniac_tables" {
+            all.len() - 4
+        } else {
+            all.len()
+        };
         assert_eq!(shared.len(), own, "{relation}: {shared:?} {all:?}");
-        let queries = [format!("SELECT * FROM {call}"), format!("SELECT {} FROM {from}", columns.join(", "))];
-        let mut read = || (rows(&mut sqlite, &queries[0]), rows(&mut duckdb, &queries[1]));
+        let queries = [
+            format!("SELECT * FROM {call}"),
+            format!("SELECT {} FROM {from}", columns.join(", ")),
+        ];
+        let mut read = || {
+            (
+                rows(&mut sqlite, &queries[0]),
+                rows(&mut duckdb, &queries[1]),
+            )
+        };
         // Other processes change the disk's free space between two reads of maniac_store.
         let rereads = if *relation == "maniac_store" { 1000 } else { 0 };
-        let (reported, mirrored) = (0..rereads).map(|_| read()).find(|(one, other)| one == other).unwrap_or_else(read);
+        let (reported, mirrored) = (0..rereads)
+            .map(|_| read())
+            .find(|(one, other)| one == other)
+            .unwrap_or_else(read);
         // An intact store without a bucket has no rows in these relations.
-        assert_eq!(reported.is_empty(), ["maniac_fsck", "maniac_remote"].contains(relation), "{call}");
+        assert_eq!(
+            reported.is_empty(),
+            ["maniac_fsck", "maniac_remote"].contains(relation),
+            "{call}"
+        );
         assert_eq!(reported, mirrored, "{call}");
     }
     let all = format!("{:?}", rows(&mut sqlite, "SELECT * FROM maniac_changes"));
-    for seen in ["UNREADABLE", "x'00FF10'", "-9223372036854775808", "Infinity", "_rowid_", "docs_content", "1e300"] {
+    for seen in [
+        "UNREADABLE",
+        "x'00FF10'",
+        "-9223372036854775808",
+        "Infinity",
+        "_rowid_",
+        "docs_content",
+        "1e300",
+    ] {
         assert!(all.contains(seen), "{seen} is not in the history");
     }
     let kinds = "SELECT group_concat(DISTINCT kind) FROM (SELECT kind FROM maniac_log UNION SELECT kind FROM maniac_log('dev'))";
     let kinds = rows(&mut sqlite, kinds);
-    assert_eq!(kinds[0][0].to_string(), "branch created,branch renamed,schema,transaction,unreadable");
-    [sqlite, duckdb].iter_mut().for_each(|session| session.exit().unwrap());
+    assert_eq!(
+        kinds[0][0].to_string(),
+        "branch created,branch renamed,schema,transaction,unreadable"
+    );
+    [sqlite, duckdb]
+        .iter_mut()
+        .for_each(|session| session.exit().unwrap());
 }
 
 #[test]
@@ -132,11 +228,19 @@ fn both_hosts_refuse_the_same() {
     let (mut sqlite, mut duckdb) = sessions(directory.path());
     rows(&mut sqlite, "CREATE TABLE t(a)");
     for (relation, in_sqlite, in_duckdb, reason) in REFUSED {
-        let calls = [format!("{relation}{in_sqlite}"), format!("{relation}('shop.maniac'{in_duckdb})")];
+        let calls = [
+            format!("{relation}{in_sqlite}"),
+            format!("{relation}('shop.maniac'{in_duckdb})"),
+        ];
         for (session, call) in [&mut sqlite, &mut duckdb].into_iter().zip(calls) {
-            let refused = session.run(&format!("SELECT * FROM {call}")).expect_err(&call).to_string();
+            let refused = session
+                .run(&format!("SELECT * FROM {call}"))
+                .expect_err(&call)
+                .to_string();
             assert!(refused.contains(reason), "{call}: {refused}");
         }
     }
-    [sqlite, duckdb].iter_mut().for_each(|session| session.exit().unwrap());
+    [sqlite, duckdb]
+        .iter_mut()
+        .for_each(|session| session.exit().unwrap());
 }

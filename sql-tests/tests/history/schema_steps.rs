@@ -10,9 +10,15 @@ use maniac_sql_tests::{Kind, Session, Tools, number};
 const TABLES: u64 = 120;
 
 fn text(session: &mut Session, sql: &str) -> String {
-    let rows = session.run(sql).unwrap_or_else(|error| panic!("{sql}: {error}"));
+    let rows = session
+        .run(sql)
+        .unwrap_or_else(|error| panic!("{sql}: {error}"));
     rows.iter()
-        .map(|row| row.iter().map(|value| format!("{value} ")).collect::<String>())
+        .map(|row| {
+            row.iter()
+                .map(|value| format!("{value} "))
+                .collect::<String>()
+        })
         .collect::<Vec<_>>()
         .join("\n")
 }
@@ -24,27 +30,34 @@ fn create(n: u64) -> String {
         2 => "(id TEXT PRIMARY KEY, a TEXT, b) WITHOUT ROWID",
         _ => "(id, a TEXT, b)",
     };
-    format!("CREATE TABLE T_{n}{columns}; INSERT INTO t_{n} VALUES ({n}, 'first', 1), ({n} + 1, 'second', 2);")
+    format!(
+        "CREATE TABLE T_{n}{columns}; INSERT INTO t_{n} VALUES ({n}, 'first', 1), ({n} + 1, 'second', 2);"
+    )
 }
 
 /// A step that every other one may follow: tables that it renames, drops or gives other columns are
 /// its own.
 fn change(dice: &mut Dice, n: u64) -> String {
     let (table, own) = (dice.below(TABLES), TABLES + n);
-    let rows =
-        format!("UPDATE t_{table} SET b = {n}; INSERT OR REPLACE INTO t_{table}(id, a) VALUES ({n} + 1000, 'new');");
+    let rows = format!(
+        "UPDATE t_{table} SET b = {n}; INSERT OR REPLACE INTO t_{table}(id, a) VALUES ({n} + 1000, 'new');"
+    );
     let made = create(own);
     match n % 15 {
         0 => made,
         1 => format!("ALTER TABLE t_{table} ADD COLUMN more{n} INTEGER DEFAULT {n};"),
         2 => format!("ALTER TABLE t_{table} ADD COLUMN more{n} TEXT; {rows}"),
         3 => {
-            format!("{made} COMMIT; BEGIN; ALTER TABLE t_{own} RENAME COLUMN a TO \"A {n}\"; UPDATE t_{own} SET b = 5;")
+            format!(
+                "{made} COMMIT; BEGIN; ALTER TABLE t_{own} RENAME COLUMN a TO \"A {n}\"; UPDATE t_{own} SET b = 5;"
+            )
         }
         4 => format!(
             "{made} COMMIT; BEGIN; ALTER TABLE t_{own} RENAME TO renamed_{n}; DELETE FROM renamed_{n} WHERE b = 1;"
         ),
-        5 => format!("{made} COMMIT; BEGIN; ALTER TABLE t_{own} DROP COLUMN a; INSERT INTO t_{own} VALUES (77, 7);"),
+        5 => format!(
+            "{made} COMMIT; BEGIN; ALTER TABLE t_{own} DROP COLUMN a; INSERT INTO t_{own} VALUES (77, 7);"
+        ),
         6 => format!("{made} COMMIT; BEGIN; DROP TABLE t_{own}; {rows}"),
         7 => format!(
             "{made} COMMIT; BEGIN; DROP TABLE t_{own}; CREATE TABLE t_{own}(id INTEGER PRIMARY KEY, z); INSERT INTO t_{own} VALUES (9, 9);"
@@ -56,15 +69,24 @@ fn change(dice: &mut Dice, n: u64) -> String {
         10 => format!(
             "CREATE VIRTUAL TABLE words_{n} USING fts5(body); INSERT INTO words_{n} VALUES ('some words of {n}');"
         ),
-        11 => format!("INSERT INTO words_{} VALUES ('more words'); PRAGMA user_version = {n};", n - 1),
+        11 => format!(
+            "INSERT INTO words_{} VALUES ('more words'); PRAGMA user_version = {n};",
+            n - 1
+        ),
         12 => format!("DROP TABLE words_{};", n - 2),
-        13 => format!("CREATE TABLE long_{n}({}); INSERT INTO long_{n}(c0) VALUES ({n});", columns(n, 400)),
+        13 => format!(
+            "CREATE TABLE long_{n}({}); INSERT INTO long_{n}(c0) VALUES ({n});",
+            columns(n, 400)
+        ),
         _ => rows,
     }
 }
 
 fn columns(n: u64, count: u64) -> String {
-    (0..count).map(|column| format!("c{column} INTEGER DEFAULT {n}")).collect::<Vec<_>>().join(", ")
+    (0..count)
+        .map(|column| format!("c{column} INTEGER DEFAULT {n}"))
+        .collect::<Vec<_>>()
+        .join(", ")
 }
 
 /// A point, and another one of the same content with so many changes in the log that all tables are
@@ -94,17 +116,27 @@ impl Point {
         for back in [true, false] {
             let mut read = |point: &str| {
                 let (from, to) = if back { (other, point) } else { (point, other) };
-                text(session, &format!("SELECT * FROM maniac_diff({from}, {to}{only})"))
+                text(
+                    session,
+                    &format!("SELECT * FROM maniac_diff({from}, {to}{only})"),
+                )
             };
             difference = read(&self.name);
-            assert_eq!(difference, read(&format!("'{}'", self.twin)), "{} {other}{only} {back} {context}", self.name);
+            assert_eq!(
+                difference,
+                read(&format!("'{}'", self.twin)),
+                "{} {other}{only} {back} {context}",
+                self.name
+            );
         }
         difference
     }
 }
 
 fn run(session: &mut Session, change: &str) {
-    session.run(&format!("BEGIN; {change} COMMIT")).unwrap_or_else(|error| panic!("{change}: {error}"));
+    session
+        .run(&format!("BEGIN; {change} COMMIT"))
+        .unwrap_or_else(|error| panic!("{change}: {error}"));
 }
 
 #[test]
@@ -114,7 +146,13 @@ fn logged_changes_match_a_full_comparison() {
     let mut dice = Dice::new("schema_steps", 12);
     let mut session = Session::new(Kind::Sqlite, &tools, directory.path());
     session.open("file:shop.maniac?vfs=maniac").unwrap();
-    run(&mut session, &format!("CREATE TABLE noise(x); {}", (0..TABLES).map(create).collect::<String>()));
+    run(
+        &mut session,
+        &format!(
+            "CREATE TABLE noise(x); {}",
+            (0..TABLES).map(create).collect::<String>()
+        ),
+    );
     let mut points = Vec::new();
     for n in 0..number("MANIAC_STEPS", 30) {
         let change = change(&mut dice, n);
@@ -132,18 +170,30 @@ fn logged_changes_match_a_full_comparison() {
         points[earlier].check(&mut session, &after, "", change);
         if n % 20 == 10 {
             let side = format!("side {n}");
-            text(&mut session, &format!("SELECT maniac_branch_create('{side}')"));
+            text(
+                &mut session,
+                &format!("SELECT maniac_branch_create('{side}')"),
+            );
             let mut other = Session::new(Kind::Sqlite, &tools, directory.path());
-            other.open(&format!("file:shop.maniac?vfs=maniac&branch=side%20{n}")).unwrap();
-            (0..15).for_each(|kind| run(&mut other, &self::change(&mut dice, 15 * (n + 100) + kind)));
+            other
+                .open(&format!("file:shop.maniac?vfs=maniac&branch=side%20{n}"))
+                .unwrap();
+            (0..15)
+                .for_each(|kind| run(&mut other, &self::change(&mut dice, 15 * (n + 100) + kind)));
             other.exit().unwrap();
             points.push(Point::new(&mut session, &side, format!("'{side}'")));
         }
     }
     for side in points.iter().filter(|point| point.name.starts_with('\'')) {
-        points.iter().step_by(7).for_each(|point| _ = side.check(&mut session, &point.name, "", ""));
+        points
+            .iter()
+            .step_by(7)
+            .for_each(|point| _ = side.check(&mut session, &point.name, "", ""));
     }
-    let head = text(&mut session, "SELECT maniac_head()").trim().parse::<u64>().unwrap();
+    let head = text(&mut session, "SELECT maniac_head()")
+        .trim()
+        .parse::<u64>()
+        .unwrap();
     let whole = "SELECT * FROM (SELECT * FROM maniac_log() LIMIT -1 OFFSET 0)";
     for _ in 0..40 {
         let (low, high) = (dice.below(head + 2), dice.below(head + 2));
@@ -154,8 +204,15 @@ fn logged_changes_match_a_full_comparison() {
             format!("version > {low} - 0.5"),
             format!("version > -{low}"),
         ] {
-            let part = text(&mut session, &format!("SELECT * FROM maniac_log() WHERE {range}"));
-            assert_eq!(part, text(&mut session, &format!("{whole} WHERE {range}")), "{range}");
+            let part = text(
+                &mut session,
+                &format!("SELECT * FROM maniac_log() WHERE {range}"),
+            );
+            assert_eq!(
+                part,
+                text(&mut session, &format!("{whole} WHERE {range}")),
+                "{range}"
+            );
         }
     }
     session.exit().unwrap();

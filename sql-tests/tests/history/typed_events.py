@@ -18,7 +18,13 @@ NEEDS = [
     ("INT", "-9223372036854775808", "-9223372036854775808", "int64", None),
     ("NUMERIC", "2", "2.0", "double", None),
     ("DECIMAL(6,2)", "0.1 + 0.2", "0.30", "bytes", "org.apache.kafka.connect.data.Decimal"),
-    ("DECIMAL(30,1)", "-9007199254740993", "-9007199254740993.0", "bytes", "org.apache.kafka.connect.data.Decimal"),
+    (
+        "DECIMAL(30,1)",
+        "-9007199254740993",
+        "-9007199254740993.0",
+        "bytes",
+        "org.apache.kafka.connect.data.Decimal",
+    ),
     ("", "7", '"7"', "string", None),
     ("VARBINARY(8)", "x'00ff'", '"AP8="', "bytes", None),
     ("JSON", "CAST('[1, 2]' AS BLOB)", '"[1, 2]"', "string", "io.debezium.data.Json"),
@@ -26,7 +32,13 @@ NEEDS = [
     ("UUID", f"x'{UUID.replace('-', '')}'", f'"{UUID}"', "string", "io.debezium.data.Uuid"),
     ("DATE", "'1969-12-31'", "-1", "int32", "io.debezium.time.Date"),
     ("TIME", "'00:00:01.5'", "1500000", "int64", "io.debezium.time.MicroTime"),
-    ("DATETIME", "'1970-01-01T02:00:01+02:00'", "1000000", "int64", "io.debezium.time.MicroTimestamp"),
+    (
+        "DATETIME",
+        "'1970-01-01T02:00:01+02:00'",
+        "1000000",
+        "int64",
+        "io.debezium.time.MicroTimestamp",
+    ),
 ]
 
 
@@ -36,7 +48,9 @@ def check(schema, value):
     if value is None:
         assert schema["optional"] and "default" not in schema, schema
     elif kind == "struct":
-        assert [field["field"] for field in schema["fields"]] == [name for name in value if name != "defaultValue"]
+        assert [field["field"] for field in schema["fields"]] == [
+            name for name in value if name != "defaultValue"
+        ]
         for field in schema["fields"]:
             check(field, value[field["field"]])
     elif kind == "array":
@@ -47,7 +61,10 @@ def check(schema, value):
     elif kind == "bytes":
         base64.b64decode(value, validate=True)
     else:
-        assert type(value) is {"boolean": bool, "int32": int, "int64": int, "double": float, "string": str}[kind], schema
+        assert (
+            type(value)
+            is {"boolean": bool, "int32": int, "int64": int, "double": float, "string": str}[kind]
+        ), schema
 
 
 def payload(message):
@@ -76,13 +93,19 @@ def publish(*options):
     events = File().read("shop")
     rebuild(events, {})
     changes = [event.value["payload"] for event in events[earlier:] if event.value]
-    return [(change["source"]["table"], change["op"], change["after"]) for change in changes if "op" in change]
+    return [
+        (change["source"]["table"], change["op"], change["after"])
+        for change in changes
+        if "op" in change
+    ]
 
 
 def declared_types():
     db = shop()
     for number, (declared, literal, text, kind, name) in enumerate(NEEDS):
-        db.executescript(f"CREATE TABLE t{number}(v {declared}); INSERT INTO t{number} VALUES ({literal})")
+        db.executescript(
+            f"CREATE TABLE t{number}(v {declared}); INSERT INTO t{number} VALUES ({literal})"
+        )
         query = f"SELECT value FROM maniac_events({head(db) - 1}) WHERE op = 'c'"
         [(bare,)], [(wrapped,)] = db.execute(query), db.execute(f"{query} AND format = 'connect'")
         assert f'"v":{text}}}' in bare and payload(json.loads(wrapped)) == json.loads(bare), bare
@@ -92,13 +115,21 @@ def declared_types():
 
 def mismatches():
     db = shop()
-    db.executescript("CREATE TABLE t(id INTEGER PRIMARY KEY, paid BOOLEAN NOT NULL, x REAL); INSERT INTO t VALUES (1, 1, 0)")
+    db.executescript(
+        "CREATE TABLE t(id INTEGER PRIMARY KEY, paid BOOLEAN NOT NULL, x REAL); INSERT INTO t VALUES (1, 1, 0)"
+    )
     publish()
     db.execute("UPDATE t SET paid = 2, x = 9e999")
     assert "t.paid that does not fit the type BOOLEAN" in maniac("publish", SHOP, File.url, code=1)
-    assert of_sql(db, format="payload", on_mismatch="text")[2].value["after"] == {"id": 1, "paid": "2", "x": "Inf"}
+    assert of_sql(db, format="payload", on_mismatch="text")[2].value["after"] == {
+        "id": 1,
+        "paid": "2",
+        "x": "Inf",
+    }
     assert publish("--on-mismatch", "null") == [("t", "u", {"id": 1, "paid": None, "x": None})]
-    assert "another format or on_mismatch" in maniac("publish", SHOP, File.url, "--on-mismatch", "text", code=4)
+    assert "another format or on_mismatch" in maniac(
+        "publish", SHOP, File.url, "--on-mismatch", "text", code=4
+    )
     db.execute("UPDATE t SET paid = 0")
     assert publish() == [("t", "u", {"id": 1, "paid": False, "x": None})]
     db.executescript("""CREATE TABLE k(a, b DATETIME, PRIMARY KEY (a, b));
@@ -118,15 +149,30 @@ def milliseconds():
     assert times(publish()) == expected
     fails(lambda: of_sql(db, format="payload", time_unit="seconds"), "t.at that does not fit")
     # As seconds, this day of January 1970 would be in 2024.
-    for statement in "INSERT INTO t VALUES (5, 1728000000, NULL)", "UPDATE t SET day = 0 WHERE id = 5":
+    for statement in (
+        "INSERT INTO t VALUES (5, 1728000000, NULL)",
+        "UPDATE t SET day = 0 WHERE id = 5",
+    ):
         db.execute(statement)
         for start in None, head(db) - 1:
-            fails(lambda: of_sql(db, start, format="payload"), "t.at seems to have both", "time_unit")
+            fails(
+                lambda: of_sql(db, start, format="payload"), "t.at seems to have both", "time_unit"
+            )
     assert "time_unit" in maniac("publish", SHOP, File.url, "--time-unit", "milliseconds", code=4)
-    assert times(publish("--time-unit", "milliseconds", "--snapshot", "when_needed")) == [*expected, (1728000000000, 0)]
-    db.executescript("CREATE TABLE u(id INTEGER PRIMARY KEY, opens TIME); INSERT INTO u VALUES (1, 45296000)")
+    assert times(publish("--time-unit", "milliseconds", "--snapshot", "when_needed")) == [
+        *expected,
+        (1728000000000, 0),
+    ]
+    db.executescript(
+        "CREATE TABLE u(id INTEGER PRIMARY KEY, opens TIME); INSERT INTO u VALUES (1, 45296000)"
+    )
     assert publish() == [("u", "c", {"id": 1, "opens": 45296000000})]
-    for assignment in "at = 1984", "at = 1709210096500000", "at = 9223372036854775807", "at = 0, day = 1709210096500":
+    for assignment in (
+        "at = 1984",
+        "at = 1709210096500000",
+        "at = 9223372036854775807",
+        "at = 0, day = 1709210096500",
+    ):
         db.execute(f"UPDATE t SET {assignment}")
         fails(lambda: of_sql(db, tables='["t"]', format="payload"), "does not fit")
 
@@ -134,13 +180,15 @@ def milliseconds():
 def replacements():
     db, operations = filled(2), lambda *options: "".join(op for _, op, _ in publish(*options))
     assert operations("--snapshot", "always") == "rr"
-    db.executescript("CREATE TABLE bad(n INT); INSERT INTO bad VALUES ('x'); DELETE FROM bad; DELETE FROM t WHERE id = 1")
+    db.executescript(
+        "CREATE TABLE bad(n INT); INSERT INTO bad VALUES ('x'); DELETE FROM bad; DELETE FROM t WHERE id = 1"
+    )
     maniac("publish", SHOP, File.url, code=1)
     earlier = len(File().read("shop"))
     assert operations("--snapshot", "always") == "ddr"
     events = File().read("shop")
     for index in range(earlier, len(events)):
-        assert of_sql(db, events[index].position, format="connect") == events[index + 1:]
+        assert of_sql(db, events[index].position, format="connect") == events[index + 1 :]
     db.execute("DELETE FROM t")
     prune(db)
     for mode in "initial", "when_needed", "always":
@@ -161,7 +209,9 @@ def other_tables_are_undisturbed():
     assert publish() == []
     db.execute("ALTER TABLE u ADD n INT DEFAULT 5")
     assert publish() == [("u", "u", {"id": "a", "n": 5})]
-    assert 'no ordinary table "typo"' in maniac("publish", SHOP, File.url, "--table", "typo", code=1)
+    assert 'no ordinary table "typo"' in maniac(
+        "publish", SHOP, File.url, "--table", "typo", code=1
+    )
     assert publish("--table", "u") == [("t", "d", None)]
     assert publish() == [("t", "r", {"id": 1, "v": "row 1"})]
 
@@ -170,7 +220,9 @@ def stored_position():
     db, path = filled(), pathlib.Path(File.url)
     lines = maniac("publish", SHOP, "-", "--once", "--format", "stored").splitlines(keepends=True)
     path.write_text("".join(lines[:3]))
-    db.executescript("UPDATE t SET v = x'00'; ALTER TABLE t ADD paid BOOLEAN DEFAULT 1; DELETE FROM t WHERE id = 1")
+    db.executescript(
+        "UPDATE t SET v = x'00'; ALTER TABLE t ADD paid BOOLEAN DEFAULT 1; DELETE FROM t WHERE id = 1"
+    )
     assert "another format" in maniac("publish", SHOP, path, "--format", "connect", code=4)
     for mode in "initial", "when_needed", "always":
         maniac("publish", SHOP, path, "--once", "--snapshot", mode)
@@ -184,7 +236,13 @@ def random_topics():
     history, rows, position, tables = History(SEED), {}, None, None
     db, dice = history.db, history.random
     read = lambda start, mode=None: of_sql(
-        db, start, tables=tables and json.dumps(tables), snapshot=mode, format="connect", on_mismatch="text")
+        db,
+        start,
+        tables=tables and json.dumps(tables),
+        snapshot=mode,
+        format="connect",
+        on_mismatch="text",
+    )
     for step in reversed(range(STEPS)):
         history.step()
         actual = tables_of(db)
@@ -195,8 +253,12 @@ def random_topics():
         position = events[-1].position if events else position
         rebuild(events, rows)
         if step % 8 == 0:
-            assert rows == rebuild(read(None), {}), f"seed {SEED}: version {head(db)} differs from its snapshot"
-            counts = collections.Counter({name: actual[name][1].total() for name in tables or actual})
+            assert rows == rebuild(read(None), {}), (
+                f"seed {SEED}: version {head(db)} differs from its snapshot"
+            )
+            counts = collections.Counter(
+                {name: actual[name][1].total() for name in tables or actual}
+            )
             assert collections.Counter(table for table, _ in rows) == counts
 
 
@@ -209,7 +271,9 @@ def kafka_retries_first_request():
     cluster, sink = ctypes.c_void_p(library.rd_kafka_mock_cluster_new(client, 1)), Kafka()
     port = int(library.rd_kafka_mock_cluster_bootstraps(cluster).split(b":")[1])
     sink.servers, sink.is_mock = f"127.0.0.1:{MockProxy(port).port}", True
-    library.rd_kafka_mock_push_request_errors_array(cluster, list_offsets, ctypes.c_size_t(1), (ctypes.c_int * 1)(not_leader))
+    library.rd_kafka_mock_push_request_errors_array(
+        cluster, list_offsets, ctypes.c_size_t(1), (ctypes.c_int * 1)(not_leader)
+    )
     with contextlib.closing(filled()):
         maniac("publish", SHOP, f"kafka://{sink.servers}", "--once")
         assert sink.read("shop") == of_lines(maniac("publish", SHOP, "-", "--once"))

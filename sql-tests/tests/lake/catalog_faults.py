@@ -33,7 +33,9 @@ class Shop:
         self.server, self.db, self.random = server or Postgres(), open_store(), random.Random(SEED)
         self.proxy, self.options, self.past, self.value = Proxy(self.server), options, {}, 0
         for table in "t", "plain":
-            self.db.execute(f"CREATE TABLE {table}(id INTEGER PRIMARY KEY, k INTEGER, v INTEGER, day DATE)")
+            self.db.execute(
+                f"CREATE TABLE {table}(id INTEGER PRIMARY KEY, k INTEGER, v INTEGER, day DATE)"
+            )
         self.write(300)
         self.start()
         self.duck("CALL maniac_map('shop', 't', history_table := 'past')")
@@ -50,7 +52,9 @@ class Shop:
             self.value += 1
             new = [(self.random.randrange(5), self.value) for _ in range(rows)]
             self.db.executemany(f"INSERT INTO {table}(k, v, day) VALUES (?, ?, '2020-01-01')", new)
-            self.db.execute(f"UPDATE {table} SET v = -{self.value} WHERE id = {self.random.randrange(300)}")
+            self.db.execute(
+                f"UPDATE {table} SET v = -{self.value} WHERE id = {self.random.randrange(300)}"
+            )
             self.db.execute(f"DELETE FROM {table} WHERE id = {self.random.randrange(300)}")
         self.db.execute("COMMIT")
         version = self.db.execute("SELECT maniac_head()").fetchone()[0]
@@ -72,14 +76,22 @@ class Shop:
         for table in "t", "plain":
             for condition in "true", f"v >= {self.value - 3}", f"v <= {3 - self.value}":
                 query = f"SELECT * FROM {{}}{table} WHERE {condition} ORDER BY id"
-                assert reader(query.format(schema)) == self.db.execute(query.format("")).fetchall(), query
+                assert (
+                    reader(query.format(schema)) == self.db.execute(query.format("")).fetchall()
+                ), query
             query = f"SELECT count(*) FROM {{}}{table}"
-            assert reader(query.format(schema)) == self.db.execute(query.format("")).fetchall(), query
+            assert reader(query.format(schema)) == self.db.execute(query.format("")).fetchall(), (
+                query
+            )
         if has_views:
             assert reader(f"FROM {schema}groups ORDER BY k") == self.db.execute(GROUPS).fetchall()
-        rows = reader(f"SELECT id, v, from_version, ifnull(to_version, 1000000) FROM {schema}past ORDER BY id")
+        rows = reader(
+            f"SELECT id, v, from_version, ifnull(to_version, 1000000) FROM {schema}past ORDER BY id"
+        )
         for version, expected in self.past.items():
-            assert [row[:2] for row in rows if row[2] <= version < row[3]] == expected, f"history at {version}"
+            assert [row[:2] for row in rows if row[2] <= version < row[3]] == expected, (
+                f"history at {version}"
+            )
         return True
 
     def check_outside(self):
@@ -116,7 +128,9 @@ def sweep(shop, faults, stride, wanted=b""):
             shape += b" " + getattr(connection, "last", b"")
         connection.last = shape
         for fault in faults if len(done) < limit and re.match(wanted, shape) else []:
-            if (fault, shape) not in done and (zlib.crc32(shape + fault.encode()) + SEED) % stride == 0:
+            if (fault, shape) not in done and (
+                zlib.crc32(shape + fault.encode()) + SEED
+            ) % stride == 0:
                 done.add((fault, shape))
                 print(fault, "at", shape.decode(), file=sys.stderr)
                 return fault
@@ -171,7 +185,9 @@ def death_after_lost_answer():
             if seen and statement == b"COMMIT":
                 seen.append("lost")
                 return "cut answer"
-            seen.extend(["written"] * (text in statement and b"ducklake_data_file VALUES" in statement))
+            seen.extend(
+                ["written"] * (text in statement and b"ducklake_data_file VALUES" in statement)
+            )
 
         shop.proxy.fault = fault
         if call == MAINTAIN:
@@ -197,7 +213,10 @@ def set_backs():
     eventually(lambda: shop.duck("FROM maniac_status() WHERE last_error LIKE '%has gone back%'"))
     eventually(shop.check_outside)
     shop.compare(shop.duck, "lake.shop.")
-    assert shop.duck("FROM lake.shop.later") == shop.db.execute("SELECT count(*) FROM plain").fetchall()
+    assert (
+        shop.duck("FROM lake.shop.later")
+        == shop.db.execute("SELECT count(*) FROM plain").fetchall()
+    )
 
     # Another client reuses the snapshot ids before the next batch.
     newest = lambda: int(shop.server.sql("SELECT max(snapshot_id) FROM ducklake_snapshot"))
@@ -244,7 +263,9 @@ def unfinished_restore():
     shop.server._client("pg_restore", "-dlake", "--section=pre-data", "--section=data", "dump")
     snapshots = shop.server.sql("SELECT count(*) FROM ducklake_snapshot")
     shop.write()
-    eventually(lambda: shop.duck("FROM maniac_status() WHERE last_error LIKE '%lacks its primary keys%'"))
+    eventually(
+        lambda: shop.duck("FROM maniac_status() WHERE last_error LIKE '%lacks its primary keys%'")
+    )
     assert shop.server.sql("SELECT count(*) FROM ducklake_snapshot") == snapshots
     shop.server._client("pg_restore", "-dlake", "--section=post-data", "dump")
     shop.check()

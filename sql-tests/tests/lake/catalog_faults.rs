@@ -32,7 +32,14 @@ fn a_successor_repairs_after_a_lost_answer() {
 
 #[test]
 fn lost_commits_are_applied_again() {
-    run_cases(PROGRAM, &["set_backs", "set_back_before_the_mirror", "unfinished_restore"]);
+    run_cases(
+        PROGRAM,
+        &[
+            "set_backs",
+            "set_back_before_the_mirror",
+            "unfinished_restore",
+        ],
+    );
 }
 
 #[test]

@@ -11,7 +11,12 @@ fn run_cases(program: &str, cases: &[&str]) {
 }
 
 fn run_cases_with(program: &str, cases: &[&str], environment: &[(&str, &std::ffi::OsStr)]) {
-    run_cases_in(&workspace_root().join(".venv/bin/python"), program, cases, environment);
+    run_cases_in(
+        &workspace_root().join(".venv/bin/python"),
+        program,
+        cases,
+        environment,
+    );
 }
 
 fn maintain_in(lake: Lake, endpoint: Option<&str>) {

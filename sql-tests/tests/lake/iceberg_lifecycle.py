@@ -66,7 +66,9 @@ def files():
 def maintenance():
     """Files survive while a snapshot needs them, whichever mirror cleans, and no longer."""
     db, run, reader = start()
-    run("CALL maniac_attach('shop.maniac', lake := 'lake', schema := 'other', maintenance_interval := 0)")
+    run(
+        "CALL maniac_attach('shop.maniac', lake := 'lake', schema := 'other', maintenance_interval := 0)"
+    )
     for _ in range(8):
         append(db)
         run("CALL maniac_wait('shop')")
@@ -75,7 +77,9 @@ def maintenance():
     assert ("merge", "t") in [row[:2] for row in run("CALL maniac_maintain('shop')")]
     db.execute("DELETE FROM t WHERE id % 2")
     run("CALL maniac_wait('shop'); CALL maniac_maintain('shop'); CALL maniac_detach('shop')")
-    run("CALL ducklake_expire_snapshots('lake', older_than => now()); CALL maniac_maintain('other', older_than := 0)")
+    run(
+        "CALL ducklake_expire_snapshots('lake', older_than => now()); CALL maniac_maintain('other', older_than := 0)"
+    )
     run("CALL ducklake_cleanup_old_files('lake', older_than => now() + INTERVAL 1 DAY)")
     run(ATTACH.format(""))
     table = reader.table("shop", "t")
@@ -84,14 +88,19 @@ def maintenance():
     assert_snapshots(StaticTable.from_metadata(table.location(), PROPERTIES), "t")
     run(PURGE)
     table = reader.table("shop", "t")
-    assert len(table.snapshots()) == 1 and not any(table.io.new_input(file.file_path).exists() for file in before)
+    assert len(table.snapshots()) == 1 and not any(
+        table.io.new_input(file.file_path).exists() for file in before
+    )
     assert_snapshots(table, "t")
     assert_no_garbage(run)
     db.execute("CREATE TABLE brief(id INTEGER PRIMARY KEY)")
     run("CALL maniac_iceberg('shop')")
     brief = reader.table("shop", "brief")
     db.execute("DROP TABLE brief")
-    run("CALL maniac_iceberg('shop'); CALL maniac_detach('shop');" + ATTACH.format(", iceberg := false"))
+    run(
+        "CALL maniac_iceberg('shop'); CALL maniac_detach('shop');"
+        + ATTACH.format(", iceberg := false")
+    )
     for directory in brief.location(), table.location():
         with contextlib.suppress(FileNotFoundError):
             StaticTable.from_metadata(directory, PROPERTIES)
@@ -111,8 +120,12 @@ def cost():
     assert dict(run("CALL maniac_iceberg('shop')")) == locations
     db.execute("DELETE FROM t WHERE id = 7; INSERT INTO t(id) VALUES (2000)")
     assert dict(run("CALL maniac_iceberg('shop')"))["quiet"] == locations["quiet"]
-    written = sorted(path.name.split("-")[0] for path in files() - before if "shop.iceberg" in path.parts)
-    assert written == ["00003", "deletes", "manifest", "manifest", "snap", "v3.metadata.json"], written
+    written = sorted(
+        path.name.split("-")[0] for path in files() - before if "shop.iceberg" in path.parts
+    )
+    assert written == ["00003", "deletes", "manifest", "manifest", "snap", "v3.metadata.json"], (
+        written
+    )
     table = reader.table("shop", "t")
     assert len(entries(table)[0]) == 202 and len(table.scan().to_arrow()) == 1000
     assert run("SELECT iceberg_version FROM maniac_status()") == [(head(db),)]
@@ -126,15 +139,25 @@ def what_spark_needs():
     for name, column in ("t", "u"), ("t", "tm"), ("docs", "j"):
         table = reader.table("shop", name)
         [file] = entries(table)[0]
-        stored = run(f"SELECT converted_type FROM parquet_schema('{file.file_path}') WHERE name = '{column}'")
-        assert (str(table.schema().find_type(column)), stored) == ("string", [("UTF8",)]), (column, stored)
+        stored = run(
+            f"SELECT converted_type FROM parquet_schema('{file.file_path}') WHERE name = '{column}'"
+        )
+        assert (str(table.schema().find_type(column)), stored) == ("string", [("UTF8",)]), (
+            column,
+            stored,
+        )
     try:
-        answer = urllib.request.urlopen(f"{reader.catalog.uri}/v1/namespaces/shop%1Ft/tables/snapshots")
+        answer = urllib.request.urlopen(
+            f"{reader.catalog.uri}/v1/namespaces/shop%1Ft/tables/snapshots"
+        )
     except urllib.error.HTTPError as error:
         answer = error
     assert b"NoSuchTableException" in answer.read()
     directory = pathlib.Path("lake files/shop.iceberg/t/metadata")
-    numbered = lambda: ((directory / "version-hint.text").read_text(), sorted(file.name[:2] for file in directory.glob("v*.json")))
+    numbered = lambda: (
+        (directory / "version-hint.text").read_text(),
+        sorted(file.name[:2] for file in directory.glob("v*.json")),
+    )
     assert numbered() == ("1", ["v1"])
     run("CALL maniac_detach('shop');" + ATTACH.format(", iceberg := false"))
     assert numbered() == ("0", ["v1"])
@@ -144,19 +167,32 @@ def what_spark_needs():
     before = reader.table("shop", "t").metadata.table_uuid
     older = '{"metadata_number": null, "table": {"format": null}}'
     run("CALL maniac_detach('shop')")
-    run(f"UPDATE __ducklake_metadata_lake.maniac_iceberg_tables SET history = json_merge_patch(history, '{older}')")
+    run(
+        f"UPDATE __ducklake_metadata_lake.maniac_iceberg_tables SET history = json_merge_patch(history, '{older}')"
+    )
     run(f"{ATTACH.format('')}; {PURGE}")
     assert reader.table("shop", "t").metadata.table_uuid != before
-    assert_rows(tuples(StaticTable.from_metadata(str(directory.parent)).scan().to_arrow()), rows(db, "SELECT * FROM t"), "t")
+    assert_rows(
+        tuples(StaticTable.from_metadata(str(directory.parent)).scan().to_arrow()),
+        rows(db, "SELECT * FROM t"),
+        "t",
+    )
     assert_no_garbage(run)
 
 
 def check_views(db, run, reader):
-    run(f"CALL maniac_view('shop', 'groups', '{GROUPS}'); CALL maniac_view('shop', 'few', 'SELECT id FROM t WHERE k = 1')")
+    run(
+        f"CALL maniac_view('shop', 'groups', '{GROUPS}'); CALL maniac_view('shop', 'few', 'SELECT id FROM t WHERE k = 1')"
+    )
     run("CALL maniac_map('shop', 't', history_table := 'history')")
     for change in "DELETE FROM t WHERE id % 7 = 0", "UPDATE t SET k = 1 WHERE id < 20":
         db.execute(change)
-        assert [name for name, _ in run("CALL maniac_iceberg('shop')")] == ["few", "groups", "history", "t"]
+        assert [name for name, _ in run("CALL maniac_iceberg('shop')")] == [
+            "few",
+            "groups",
+            "history",
+            "t",
+        ]
         assert_rows(reader.read("shop", "groups"), rows(db, GROUPS), "groups")
         assert_rows(reader.read("shop", "few"), rows(db, "SELECT id FROM t WHERE k = 1"), "few")
         assert version_of(reader.table("shop", "groups").current_snapshot()) == head(db)
@@ -169,24 +205,40 @@ def check_views(db, run, reader):
 def views():
     db, run, reader = start()
     check_views(db, run, reader)
-    assert len(reader.read("shop", "history")) == run("SELECT count(*) FROM lake.shop.history")[0][0] > 1000
+    assert (
+        len(reader.read("shop", "history"))
+        == run("SELECT count(*) FROM lake.shop.history")[0][0]
+        > 1000
+    )
     rows(db, "SELECT maniac_branch_create('dev')")
     run("CALL maniac_map('shop', 't')")
     (dev := open_store("shop", "&branch=dev")).execute("DELETE FROM t WHERE id > 900")
-    run("CALL maniac_attach('shop.maniac', branch := 'dev', lake := 'lake', base_mirror := 'shop', iceberg := true)")
-    assert_rows(reader.read("shop__dev", "t"), rows(dev, "SELECT * FROM t"), "a mirror on a base mirror")
+    run(
+        "CALL maniac_attach('shop.maniac', branch := 'dev', lake := 'lake', base_mirror := 'shop', iceberg := true)"
+    )
+    assert_rows(
+        reader.read("shop__dev", "t"), rows(dev, "SELECT * FROM t"), "a mirror on a base mirror"
+    )
 
 
 def tiers():
-    db, run, reader = start(f", iceberg := true, hot_for := '1 second', cold_after := '2 seconds', cold_path := '{os.getcwd()}/cold', flush_rows := 100")
+    db, run, reader = start(
+        f", iceberg := true, hot_for := '1 second', cold_after := '2 seconds', cold_path := '{os.getcwd()}/cold', flush_rows := 100"
+    )
     append(db)
     eventually(lambda: version_of(reader.table("shop", "t").current_snapshot()) == head(db))
     check_views(db, run, reader)
-    assert len(reader.read("shop", "history")) == run("SELECT count(*) FROM shop.history")[0][0] > 1000
-    is_cold = lambda: all("/cold/" in file.file_path for file in entries(reader.table("shop", "t"))[0])
+    assert (
+        len(reader.read("shop", "history")) == run("SELECT count(*) FROM shop.history")[0][0] > 1000
+    )
+    is_cold = lambda: all(
+        "/cold/" in file.file_path for file in entries(reader.table("shop", "t"))[0]
+    )
     db.execute("DELETE FROM t WHERE id = 500")
     run("CALL maniac_iceberg('shop')")
-    eventually(lambda: run("CALL maniac_maintain('shop', step := 'move')") is not None and is_cold())
+    eventually(
+        lambda: run("CALL maniac_maintain('shop', step := 'move')") is not None and is_cold()
+    )
     run("CALL maniac_maintain('shop', step := 'clean', older_than := 0)")
     assert entries(reader.table("shop", "t"))[1]
     assert_snapshots(reader.table("shop", "t"), "t")
@@ -194,25 +246,39 @@ def tiers():
 
 def errors():
     db, run, reader = start()
-    refused(run, "CALL maniac_attach('shop.maniac', schema := 'native', iceberg := true)", "give lake :=")
+    refused(
+        run,
+        "CALL maniac_attach('shop.maniac', schema := 'native', iceberg := true)",
+        "give lake :=",
+    )
     refused(run, ATTACH.format(", iceberg := false"), "iceberg := true, not false")
     run("ATTACH 'ducklake:secret.ducklake' AS secret (DATA_PATH 'secret', ENCRYPTED)")
-    refused(run, "CALL maniac_attach('shop.maniac', lake := 'secret', schema := 's', iceberg := true)", "is encrypted")
+    refused(
+        run,
+        "CALL maniac_attach('shop.maniac', lake := 'secret', schema := 's', iceberg := true)",
+        "is encrypted",
+    )
     assert "iceberg = true" in run("FROM maniac_config('shop')")[0][0]
     # Scheduled maintenance publishes, reports its failure while batches continue, and recovers.
-    run("CALL maniac_detach('shop'); CALL maniac_attach('shop.maniac', lake := 'lake', maintenance_interval := '1 second')")
+    run(
+        "CALL maniac_detach('shop'); CALL maniac_attach('shop.maniac', lake := 'lake', maintenance_interval := '1 second')"
+    )
     (obstacle := pathlib.Path("lake files/shop.iceberg/t/data")).touch()
     db.execute("DELETE FROM t WHERE id = 1")
     status = lambda: run("SELECT state, last_error, iceberg_version FROM maniac_status()")[0]
     state, error, version = eventually(lambda: (found := status())[0] == "Error" and found)
-    assert "publishing lake.shop to Iceberg: table t: cannot create" in error and version < head(db), error
+    assert "publishing lake.shop to Iceberg: table t: cannot create" in error and version < head(
+        db
+    ), error
     append(db)
     run("CALL maniac_wait('shop')")
     obstacle.unlink()
     eventually(lambda: status()[::2] == ("Streaming", head(db)))
     assert_snapshots(reader.table("shop", "t"), "t")
     run("CALL maniac_detach('shop'); DROP SCHEMA lake.shop CASCADE")
-    run("CALL maniac_attach('shop.maniac', lake := 'lake', schema := 'next'); CALL maniac_maintain('next', older_than := 0)")
+    run(
+        "CALL maniac_attach('shop.maniac', lake := 'lake', schema := 'next'); CALL maniac_maintain('next', older_than := 0)"
+    )
     assert not any("shop.iceberg" in path.parts for path in files())
 
 
@@ -221,7 +287,12 @@ class Host:
 
     def __init__(self, options):
         arguments = "-batch -unsigned -bail -init /dev/null -csv -noheader olap.db".split()
-        self.process = subprocess.Popen([ROOT / ".venv/tools/duckdb", *arguments], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
+        self.process = subprocess.Popen(
+            [ROOT / ".venv/tools/duckdb", *arguments],
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+            text=True,
+        )
         self.run(f"LOAD '{DIST}/maniac.duckdb_extension'; {LAKE}; {ATTACH.format(options)}")
         self.reader = PyIceberg(self.run("CALL maniac_iceberg_serve(port := 0)")[0][0])
 
@@ -250,25 +321,35 @@ class Host:
 
 
 def random_change(db, dice, number):
-    tables = [name for name, in rows(db, "SELECT name FROM sqlite_schema ORDER BY 1")]
+    tables = [name for (name,) in rows(db, "SELECT name FROM sqlite_schema ORDER BY 1")]
     free = sorted({"t", "u", "w"} - {*tables})
     if not tables or free and dice.random() < 0.1:
         return f"CREATE TABLE {dice.choice(free)}(id INTEGER PRIMARY KEY, k INTEGER, v TEXT)"
     table = dice.choice(tables)
-    columns = [name for name, in rows(db, "SELECT name FROM pragma_table_info(?) WHERE NOT pk", table)]
+    columns = [
+        name for (name,) in rows(db, "SELECT name FROM pragma_table_info(?) WHERE NOT pk", table)
+    ]
     column, some = dice.choice(columns), f"id % {dice.choice([2, 9, 101])} = {dice.randrange(2)}"
     name = dice.choice([name for name in ("k", "v", f"c{number}") if name not in columns])
     insert = f"INSERT INTO {table}({column}) SELECT i * {number} FROM {numbers(dice.choice([1, 20, 300]))}"
     default = dice.choice(["", f" DEFAULT {number}"])
-    return dice.choice([
-        *[insert] * 6,
-        *[f"UPDATE {table} SET {column} = {number} WHERE {some}", f"DELETE FROM {table} WHERE {some}"] * 3,
-        f"UPDATE {table} SET {column} = 'text' WHERE {some}",
-        *[f"ALTER TABLE {table} ADD {name} {dice.choice(['INTEGER', 'TEXT'])}{default}"] * 2,
-        f"ALTER TABLE {table} RENAME {column} TO {name}",
-        f"ALTER TABLE {table} DROP {column}" if len(columns) > 1 else f"DELETE FROM {table}",
-        dice.choice([f"DROP TABLE {table}", *(f"ALTER TABLE {table} RENAME TO {new}" for new in free)]),
-    ])
+    return dice.choice(
+        [
+            *[insert] * 6,
+            *[
+                f"UPDATE {table} SET {column} = {number} WHERE {some}",
+                f"DELETE FROM {table} WHERE {some}",
+            ]
+            * 3,
+            f"UPDATE {table} SET {column} = 'text' WHERE {some}",
+            *[f"ALTER TABLE {table} ADD {name} {dice.choice(['INTEGER', 'TEXT'])}{default}"] * 2,
+            f"ALTER TABLE {table} RENAME {column} TO {name}",
+            f"ALTER TABLE {table} DROP {column}" if len(columns) > 1 else f"DELETE FROM {table}",
+            dice.choice(
+                [f"DROP TABLE {table}", *(f"ALTER TABLE {table} RENAME TO {new}" for new in free)]
+            ),
+        ]
+    )
 
 
 def history(options):
@@ -277,8 +358,14 @@ def history(options):
     db.execute(ORDERS)
     host, checked, listed = Host(", iceberg := true" + options), set(), {}
     steps = ["rewrite", "merge"]
-    commands = ["CALL maniac_iceberg('shop')"] * 5 + [f"CALL maniac_maintain('shop', step := '{step}')" for step in steps]
-    commands += ["CALL maniac_maintain('shop')", "CALL maniac_maintain('shop', step := 'clean', older_than := 0)", PURGE]
+    commands = ["CALL maniac_iceberg('shop')"] * 5 + [
+        f"CALL maniac_maintain('shop', step := '{step}')" for step in steps
+    ]
+    commands += [
+        "CALL maniac_maintain('shop')",
+        "CALL maniac_maintain('shop', step := 'clean', older_than := 0)",
+        PURGE,
+    ]
     for step in range(6 * SCALE):
         for number in range(step * 5, step * 5 + dice.randint(1, 5)):
             db.execute(change := random_change(db, dice, number + 1))
@@ -295,7 +382,10 @@ def history(options):
             host = Host(options)
         else:
             host.run(command)
-        listed = {name: host.reader.table("shop", name) for _, name in host.reader.catalog.list_tables("shop")}
+        listed = {
+            name: host.reader.table("shop", name)
+            for _, name in host.reader.catalog.list_tables("shop")
+        }
         checked = set() if "older_than" in command else checked
         for name, table in listed.items():
             for snapshot in table.snapshots():
@@ -303,11 +393,19 @@ def history(options):
                     assert_snapshot(table, name, snapshot)
                     checked.add(snapshot.snapshot_id)
         if "maniac_iceberg" in command and step % 3 != 1:
-            assert sorted(listed) == [name for name, in rows(db, "SELECT name FROM sqlite_schema ORDER BY 1")]
+            assert sorted(listed) == [
+                name for (name,) in rows(db, "SELECT name FROM sqlite_schema ORDER BY 1")
+            ]
             for name, table in listed.items():
                 found = [tuple(map(str, row)) for row in tuples(table.scan().to_arrow())]
-                assert_rows(found, [map(str, row) for row in rows(db, f"SELECT * FROM {name}")], f"{name} at the head")
-    assert host.run("SELECT state, errors FROM maniac_status()")[0][1] == "0", host.run("FROM maniac_status()")
+                assert_rows(
+                    found,
+                    [map(str, row) for row in rows(db, f"SELECT * FROM {name}")],
+                    f"{name} at the head",
+                )
+    assert host.run("SELECT state, errors FROM maniac_status()")[0][1] == "0", host.run(
+        "FROM maniac_status()"
+    )
     host.run(PURGE)
     assert_no_garbage(host.run)
     host.process.communicate()

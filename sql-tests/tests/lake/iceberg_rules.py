@@ -47,7 +47,9 @@ class Mirror:
         self.attach(options)
 
     def attach(self, options):
-        run(f"CALL maniac_attach('{self.name}.maniac', lake := 'lake_{self.name}', maintenance_interval := 0, {options})")
+        run(
+            f"CALL maniac_attach('{self.name}.maniac', lake := 'lake_{self.name}', maintenance_interval := 0, {options})"
+        )
 
     def check(self, table="t", *filters, expected=None):
         """Publishes, compares each reader's rows with SQLite's, and returns PyIceberg's table."""
@@ -56,7 +58,11 @@ class Mirror:
             query = f"SELECT * FROM ({expected or f'SELECT * FROM [{table}]'}) WHERE {where.replace('DATE ', '')}"
             assert (wanted := rows(self.db, query)) or where == "true", f"no row has {where}"
             for reader in readers:
-                assert_rows(reader.read(self.name, table, where), wanted, f"{reader.name}, {self.name}.{table}, {where}")
+                assert_rows(
+                    reader.read(self.name, table, where),
+                    wanted,
+                    f"{reader.name}, {self.name}.{table}, {where}",
+                )
         return pyiceberg.table(self.name, table)
 
 
@@ -78,10 +84,15 @@ def delete_files_have_icebergs_field_ids():
     files that are named *.parquet."""
     mirror = Mirror("deletes", table_of(1000))
     mirror.db.execute("DELETE FROM t WHERE id % 3 = 0; UPDATE t SET x = -1 WHERE id < 10")
-    run("CALL maniac_iceberg('deletes'); CALL ducklake_delete_orphaned_files('lake_deletes', cleanup_all => true)")
+    run(
+        "CALL maniac_iceberg('deletes'); CALL ducklake_delete_orphaned_files('lake_deletes', cleanup_all => true)"
+    )
     table = mirror.check("t", "id < 20")
     [deletes] = entries(table)[1]
-    assert [field.metadata[b"PARQUET:field_id"] for field in parquet(deletes).schema_arrow] == [b"2147483546", b"2147483545"]
+    assert [field.metadata[b"PARQUET:field_id"] for field in parquet(deletes).schema_arrow] == [
+        b"2147483546",
+        b"2147483545",
+    ]
     assert copies(table) == []
 
 
@@ -89,7 +100,10 @@ def delete_files_have_icebergs_field_ids():
 def paths_match_to_the_letter():
     """Trino 434, Sail 0.7.2 and Daft 0.7.26 return deleted rows if the delete file says /x and the
     manifest file:///x. Sail does not find a bare path that contains %20."""
-    mirror = Mirror("paths", f"CREATE TABLE t(id INTEGER PRIMARY KEY, k TEXT); INSERT INTO t SELECT i, 'a b#?' || (i % 2) FROM {numbers(900)}")
+    mirror = Mirror(
+        "paths",
+        f"CREATE TABLE t(id INTEGER PRIMARY KEY, k TEXT); INSERT INTO t SELECT i, 'a b#?' || (i % 2) FROM {numbers(900)}",
+    )
     run("CALL maniac_map('paths', 't', partition_by := ['k'])")
     mirror.db.execute("DELETE FROM t WHERE id % 3 = 0")
     data, deletes = entries(mirror.check())
@@ -102,7 +116,12 @@ def paths_match_to_the_letter():
 def parquet_has_version_1():
     """Trino 434 refuses BYTE_STREAM_SPLIT, and Sail 0.7.2 cannot skip rows in DELTA_BINARY_PACKED.
     A copy must keep the positions of rows, whatever the settings and the names of columns."""
-    mirror = Mirror("old", table_of(130_000) + "ALTER TABLE t ADD file_row_number INT; UPDATE t SET file_row_number = -id", "iceberg := false")
+    mirror = Mirror(
+        "old",
+        table_of(130_000)
+        + "ALTER TABLE t ADD file_row_number INT; UPDATE t SET file_row_number = -id",
+        "iceberg := false",
+    )
     run("CALL maniac_detach('old'); SET preserve_insertion_order = false")
     mirror.db.execute("DELETE FROM t WHERE id % 100 = 0 AND id > 100000")
     mirror.attach("iceberg := true")
@@ -110,11 +129,17 @@ def parquet_has_version_1():
     run("CALL maniac_iceberg('old'); RESET preserve_insertion_order")
     table, where = pyiceberg.table("old", "t"), "id > 122000"
     for reader in readers:
-        assert_rows(reader.read("old", "t", where), rows(mirror.db, f"SELECT * FROM t WHERE {where}"), reader.name)
+        assert_rows(
+            reader.read("old", "t", where),
+            rows(mirror.db, f"SELECT * FROM t WHERE {where}"),
+            reader.name,
+        )
     data, deletes = entries(table)
     assert deletes and 0 < len(copies(table)) < len(data), data
     for file in data:
-        assert not {"BYTE_STREAM_SPLIT", "DELTA_BINARY_PACKED"} & {*parquet(file).metadata.row_group(0).column(0).encodings}
+        assert not {"BYTE_STREAM_SPLIT", "DELTA_BINARY_PACKED"} & {
+            *parquet(file).metadata.row_group(0).column(0).encodings
+        }
     run("CALL maniac_resync('old')")
     assert copies(pyiceberg.table("old", "t")) == []
 
@@ -126,9 +151,21 @@ def old_rows_have_the_default_of_a_new_column():
     mirror.db.execute("DELETE FROM t WHERE id % 7 = 0")
     mirror.db.execute("ALTER TABLE t ADD plain TEXT")
     assert copies(mirror.check("t", "plain IS NULL")) == []
-    defaults = ["TEXT DEFAULT 'it''s'", "TEXT DEFAULT ''", "TEXT DEFAULT 'NULL'", "REAL DEFAULT 0.41000000000000003"]
-    defaults += ["BLOB DEFAULT x'005c78'", "BOOLEAN DEFAULT 1", "DATE DEFAULT '2026-01-31'", "DECIMAL(5,2) DEFAULT -1.5"]
-    mirror.db.execute("".join(f"ALTER TABLE t ADD d{n} {default};" for n, default in enumerate(defaults)))
+    defaults = [
+        "TEXT DEFAULT 'it''s'",
+        "TEXT DEFAULT ''",
+        "TEXT DEFAULT 'NULL'",
+        "REAL DEFAULT 0.41000000000000003",
+    ]
+    defaults += [
+        "BLOB DEFAULT x'005c78'",
+        "BOOLEAN DEFAULT 1",
+        "DATE DEFAULT '2026-01-31'",
+        "DECIMAL(5,2) DEFAULT -1.5",
+    ]
+    mirror.db.execute(
+        "".join(f"ALTER TABLE t ADD d{n} {default};" for n, default in enumerate(defaults))
+    )
     mirror.db.execute("INSERT INTO t(id, d0) VALUES (501, NULL)")
     table = mirror.check("t", "d0 IS NULL", "d1 = ''")
     assert table.format_version == 2 and len(table.snapshots()) == 3
@@ -139,7 +176,10 @@ def old_rows_have_the_default_of_a_new_column():
 def columns_keep_their_identity():
     """Trino 434 loses rows if a filter's column has the name of another column of the file. DuckLake
     1.5.5 numbers a reloaded table's columns anew."""
-    mirror = Mirror("columns", f"CREATE TABLE t(id INTEGER PRIMARY KEY, a INT, b INT, c INT); INSERT INTO t SELECT i, i, -i, 7 FROM {numbers(300)}")
+    mirror = Mirror(
+        "columns",
+        f"CREATE TABLE t(id INTEGER PRIMARY KEY, a INT, b INT, c INT); INSERT INTO t SELECT i, i, -i, 7 FROM {numbers(300)}",
+    )
     mirror.db.execute("ALTER TABLE t RENAME a TO z")
     assert copies(mirror.check("t", "z > 290")) == []
     mirror.db.execute("ALTER TABLE t RENAME b TO a; ALTER TABLE t RENAME z TO b")
@@ -156,20 +196,33 @@ def columns_keep_their_identity():
 def partitions_are_pruned_by_bounds():
     """DuckLake 1.5.5 counts months from 1 to 12, so Trino 434 and Sail 0.7.2 find no rows if that is
     taken for Iceberg's `month`. Its buckets of DECIMAL and UUID are not Iceberg's either."""
-    mirror = Mirror("parts", f"""CREATE TABLE t(id INTEGER PRIMARY KEY, day DATE, price DECIMAL(9,2), u UUID);
+    mirror = Mirror(
+        "parts",
+        f"""CREATE TABLE t(id INTEGER PRIMARY KEY, day DATE, price DECIMAL(9,2), u UUID);
         INSERT INTO t SELECT i, date('2026-01-01', (i % 90) || ' days'), i % 50, printf('%08x-0000-4000-8000-000000000000', i * 4000000)
-        FROM {numbers(900)}""")
-    run("CALL maniac_map('parts', 't', partition_by := ['month(day)', 'bucket(2, price)', 'bucket(2, u)'])")
+        FROM {numbers(900)}""",
+    )
+    run(
+        "CALL maniac_map('parts', 't', partition_by := ['month(day)', 'bucket(2, price)', 'bucket(2, u)'])"
+    )
     table = mirror.check("t", "day = DATE '2026-02-03'", "price = 7.00")
     assert table.spec().is_unpartitioned() and len(copies(table)) == 12
-    assert [len(table.scan(row_filter=where).plan_files()) for where in ("true", "day = '2026-02-03'")] == [12, 4]
+    assert [
+        len(table.scan(row_filter=where).plan_files()) for where in ("true", "day = '2026-02-03'")
+    ] == [12, 4]
 
 
 @case
 def names_ignore_case_and_escapes():
     """Trino 434 asks for names in lower case, and Sail 0.7.2 sends `_` as %5F."""
     names = ["Mixed", "with_underscore", "two words", "ünï%20+", "_iceberg"]
-    mirror = Mirror("My_Shop", "".join(f"CREATE TABLE [{name}](id INTEGER PRIMARY KEY, [A b] TEXT); INSERT INTO [{name}] VALUES (1, '{name}');" for name in names))
+    mirror = Mirror(
+        "My_Shop",
+        "".join(
+            f"CREATE TABLE [{name}](id INTEGER PRIMARY KEY, [A b] TEXT); INSERT INTO [{name}] VALUES (1, '{name}');"
+            for name in names
+        ),
+    )
     for name in names:
         mirror.check(name)
     assert sorted(name for _, name in pyiceberg.catalog.list_tables("my_shop")) == sorted(names)
@@ -186,7 +239,9 @@ def the_catalog_is_read_only():
         if isinstance(reader, Trino):
             refused(reader.cluster.query, "DROP TABLE ice.guarded.t")
     assert mirror.check().properties["gc.enabled"] == "false"
-    assert not pyiceberg.catalog.table_exists("guarded.missing") and not pyiceberg.catalog.namespace_exists("missing")
+    assert not pyiceberg.catalog.table_exists(
+        "guarded.missing"
+    ) and not pyiceberg.catalog.namespace_exists("missing")
 
 
 @case
@@ -206,22 +261,44 @@ def all_types_and_their_bounds():
         "b BLOB": ["x''", "x'ff00'"],
         "ts DATETIME": ["'1969-12-31 23:59:59.000001'", "'2026-01-31 10:15:00'"],
     }
-    mirror = Mirror("types", f"CREATE TABLE t(id INTEGER PRIMARY KEY, {', '.join(columns | others)})")
+    mirror = Mirror(
+        "types", f"CREATE TABLE t(id INTEGER PRIMARY KEY, {', '.join(columns | others)})"
+    )
     mirror.check()
     for end in 0, 1:
-        mirror.db.execute(f"INSERT INTO t VALUES ({end}, {', '.join(ends[end] for ends in (columns | others).values()).replace('DATE ', '')})")
+        mirror.db.execute(
+            f"INSERT INTO t VALUES ({end}, {', '.join(ends[end] for ends in (columns | others).values()).replace('DATE ', '')})"
+        )
     mirror.db.execute("INSERT INTO t(id) VALUES (2)")
     # Sail 0.7.2 converts some decimal literals to DOUBLE inexactly, so r is not searched by equality.
-    filters = [f"{column.split()[0]} = {end}" for column, ends in columns.items() for end in ends if column != "r REAL"]
+    filters = [
+        f"{column.split()[0]} = {end}"
+        for column, ends in columns.items()
+        for end in ends
+        if column != "r REAL"
+    ]
     filters += ["r < -0.24", "r > 1234567.4"]
     table = mirror.check("t", *filters, "i IS NULL")
     assert copies(table) == []
-    assert all(len(table.scan(row_filter=f"ts = {end.replace(' ', 'T')}").to_arrow()) == 1 for end in others["ts DATETIME"])
+    assert all(
+        len(table.scan(row_filter=f"ts = {end.replace(' ', 'T')}").to_arrow()) == 1
+        for end in others["ts DATETIME"]
+    )
     for reader in sparks():
         for end in 0, 1:
-            for where in f"ts = TIMESTAMP {others['ts DATETIME'][end]}", f"b = {others['b BLOB'][end]}":
+            for where in (
+                f"ts = TIMESTAMP {others['ts DATETIME'][end]}",
+                f"b = {others['b BLOB'][end]}",
+            ):
                 assert [row[0] for row in reader.read("types", "t", where)] == [end], where
-    beyond = ["r > 1234567.5", "s < 'a'", "d4 < -12.9", "d38 > 1.28", "day > '2026-02-28'", "ts > '2026-01-31T10:15:00'"]
+    beyond = [
+        "r > 1234567.5",
+        "s < 'a'",
+        "d4 < -12.9",
+        "d38 > 1.28",
+        "day > '2026-02-28'",
+        "ts > '2026-01-31T10:15:00'",
+    ]
     assert [where for where in beyond if table.scan(row_filter=where).plan_files()] == []
 
 
@@ -229,15 +306,31 @@ def all_types_and_their_bounds():
 def uuids_times_and_json_are_strings():
     """Spark 3.5.7 refuses a table with a `time`, and a filter on Parquet's JSON. Iceberg 1.10.2 skips
     a row group that has UUIDs on both sides of 80000000-..."""
-    mirror = Mirror("texts", f"""CREATE TABLE t(id INTEGER PRIMARY KEY, u UUID, tm TIME, j JSON, s TEXT);
+    mirror = Mirror(
+        "texts",
+        f"""CREATE TABLE t(id INTEGER PRIMARY KEY, u UUID, tm TIME, j JSON, s TEXT);
         INSERT INTO t SELECT i, printf('%02x000000-0000-4000-8000-000000000000', i), time(i * 300, 'unixepoch'), json_array(i),
-            char(65400 + i) FROM {numbers(255)} WHERE i NOT IN (134, 135)""")
-    mirror.db.execute("DELETE FROM t WHERE id % 7 = 0; UPDATE t SET tm = '23:59:59.999999', u = NULL WHERE id = 1")
+            char(65400 + i) FROM {numbers(255)} WHERE i NOT IN (134, 135)""",
+    )
+    mirror.db.execute(
+        "DELETE FROM t WHERE id % 7 = 0; UPDATE t SET tm = '23:59:59.999999', u = NULL WHERE id = 1"
+    )
     mirror.db.execute("ALTER TABLE t ADD opens TIME DEFAULT '08:30:00'")
-    filters = [f"u = '{first}000000-0000-4000-8000-000000000000'" for first in ("20", "c0")] + ["u > '7f'", "u IS NULL"]
-    filters += ["tm = '00:10:00'", "tm > '23:59:59'", "j = '[9]'", f"s = '{chr(65402)}'", f"s = '{chr(65655)}'"]
+    filters = [f"u = '{first}000000-0000-4000-8000-000000000000'" for first in ("20", "c0")] + [
+        "u > '7f'",
+        "u IS NULL",
+    ]
+    filters += [
+        "tm = '00:10:00'",
+        "tm > '23:59:59'",
+        "j = '[9]'",
+        f"s = '{chr(65402)}'",
+        f"s = '{chr(65655)}'",
+    ]
     mirror.check("t", *filters)
-    run("CALL maniac_map('texts', 't', computed := {u: 'u::VARCHAR', tm: 'tm::VARCHAR', j: 'j::VARCHAR', opens: 'opens::VARCHAR'})")
+    run(
+        "CALL maniac_map('texts', 't', computed := {u: 'u::VARCHAR', tm: 'tm::VARCHAR', j: 'j::VARCHAR', opens: 'opens::VARCHAR'})"
+    )
     assert copies(mirror.check()) == []
 
 
@@ -248,10 +341,27 @@ def metadata_tables_and_directories():
     mirror = Mirror("meta", table_of(300))
     mirror.db.execute("DELETE FROM t WHERE id % 3 = 0")
     table = mirror.check()
-    counts = {"snapshots": 2, "history": 2, "refs": 1, "files": 2, "data_files": 1, "delete_files": 1, "manifests": 2, "entries": 2}
-    counts |= {"partitions": 1, "all_files": 2, "all_manifests": 3, "metadata_log_entries": 1, "position_deletes": 100}
+    counts = {
+        "snapshots": 2,
+        "history": 2,
+        "refs": 1,
+        "files": 2,
+        "data_files": 1,
+        "delete_files": 1,
+        "manifests": 2,
+        "entries": 2,
+    }
+    counts |= {
+        "partitions": 1,
+        "all_files": 2,
+        "all_manifests": 3,
+        "metadata_log_entries": 1,
+        "position_deletes": 100,
+    }
     for reader in sparks():
-        assert (found := {name: len(reader.load("meta", "t", name).collect()) for name in counts}) == counts, found
+        assert (
+            found := {name: len(reader.load("meta", "t", name).collect()) for name in counts}
+        ) == counts, found
     run("CALL maniac_detach('meta')")
     mirror.attach("iceberg := false")
     for reader in sparks():
@@ -269,13 +379,27 @@ def other_types_are_converted_or_refused():
     computed = "a: '(id + 4000000000)::UINTEGER', b: '(id * 1000)::UBIGINT', c: '(id % 100)::TINYINT', d: 'id::FLOAT'"
     run(f"CALL maniac_map('casts', 't', computed := {{{computed}}})")
     mirror.db.execute("DELETE FROM t WHERE id % 2")
-    mirror.check("t", "a > 4000000290", "b = 2000", "c = 4", "d = 6", expected="SELECT *, id + 4000000000 AS a, id * 1000 AS b, id % 100 AS c, id AS d FROM t")
+    mirror.check(
+        "t",
+        "a > 4000000290",
+        "b = 2000",
+        "c = 4",
+        "d = 6",
+        expected="SELECT *, id + 4000000000 AS a, id * 1000 AS b, id % 100 AS c, id AS d FROM t",
+    )
     computed = "c: '(id % 100)::TINYINT', z: 'to_timestamp(id)', ms: 'epoch_ms(id)::TIMESTAMP_MS', n: '{j: to_json(id)}'"
     run(f"CALL maniac_map('casts', 't', computed := {{{computed}}}); CALL maniac_iceberg('casts')")
     for reader in sparks():
-        for where in "c = 2 AND id < 9", "z = timestamp_seconds(2)", "ms = TIMESTAMP '1970-01-01 00:00:00.002'", "n.j = '2'":
+        for where in (
+            "c = 2 AND id < 9",
+            "z = timestamp_seconds(2)",
+            "ms = TIMESTAMP '1970-01-01 00:00:00.002'",
+            "n.j = '2'",
+        ):
             assert [row[0] for row in reader.read("casts", "t", where)] == [2], where
-    run("CALL maniac_map('casts', 't', columns := ['id'], computed := {l: '[id::UINTEGER]', s: '{a: id}', m: 'MAP {''k'': id}'})")
+    run(
+        "CALL maniac_map('casts', 't', columns := ['id'], computed := {l: '[id::UINTEGER]', s: '{a: id}', m: 'MAP {''k'': id}'})"
+    )
     run("CALL maniac_iceberg('casts')")
     assert pyiceberg.read("casts", "t", "id = 2") == [(2, [2], {"a": 2}, [("k", 2)])]
     assert all(reader.read("casts", "t", "id = 2")[0][1] == [2] for reader in readers)

@@ -34,10 +34,14 @@ class Lake:
                 f"INSERT INTO {table} SELECT i, 0, hex(randomblob(50)) FROM s"
             )
         self.wait(0)
-        os.environ.update(LD_PRELOAD="/usr/$LIB/faketime/libfaketimeMT.so.1", FAKETIME_TIMESTAMP_FILE="clock")
+        os.environ.update(
+            LD_PRELOAD="/usr/$LIB/faketime/libfaketimeMT.so.1", FAKETIME_TIMESTAMP_FILE="clock"
+        )
         os.environ.update(FAKETIME_NO_CACHE="1", DONT_FAKE_MONOTONIC="1", NO_FAKE_STAT="1")
         self.duck = DuckDB("lake.ducklake")
-        self.duck("SET threads = 1; CALL maniac_attach('shop.maniac', lake := 'lake', maintenance_interval := 0)")
+        self.duck(
+            "SET threads = 1; CALL maniac_attach('shop.maniac', lake := 'lake', maintenance_interval := 0)"
+        )
         self.change("")
 
     def wait(self, seconds):
@@ -59,19 +63,36 @@ class Lake:
         return self.duck(f"CALL maniac_maintain('shop'{arguments})")
 
     def snapshots(self, condition="true"):
-        return dict(self.duck(f"SELECT snapshot_id, epoch(snapshot_time) FROM lake.snapshots() WHERE {condition}"))
+        return dict(
+            self.duck(
+                f"SELECT snapshot_id, epoch(snapshot_time) FROM lake.snapshots() WHERE {condition}"
+            )
+        )
 
     def files(self, table):
-        return {path for (path,) in self.duck(f"SELECT data_file FROM ducklake_list_files('lake', '{table}', schema => 'shop')")}
+        return {
+            path
+            for (path,) in self.duck(
+                f"SELECT data_file FROM ducklake_list_files('lake', '{table}', schema => 'shop')"
+            )
+        }
 
     def check(self):
         """The tables and their snapshots equal SQLite, and every snapshot of the mirror can expire."""
-        labelled = self.duck("SELECT snapshot_id, (commit_extra_info->>'version')::INT AS v FROM lake.snapshots() WHERE v > 0")
+        labelled = self.duck(
+            "SELECT snapshot_id, (commit_extra_info->>'version')::INT AS v FROM lake.snapshots() WHERE v > 0"
+        )
         for snapshot, version in rng.sample(labelled, min(len(labelled), 40)):
-            assert self.duck(self.digest(f"lake.shop.{{}} AT (VERSION => {snapshot})")) == self.past[version], snapshot
+            assert (
+                self.duck(self.digest(f"lake.shop.{{}} AT (VERSION => {snapshot})"))
+                == self.past[version]
+            ), snapshot
         for table in self.tables:
             for query in "SELECT count(*) FROM {}", "SELECT * FROM {} WHERE n > 0 ORDER BY id":
-                assert self.duck(query.format(f"lake.shop.{table}")) == self.app.execute(query.format(table)).fetchall()
+                assert (
+                    self.duck(query.format(f"lake.shop.{table}"))
+                    == self.app.execute(query.format(table)).fetchall()
+                )
         assert list(self.snapshots("commit_extra_info IS NULL")) == [0]
         assert self.duck("SELECT errors, repaired_tables FROM maniac_status()") == [(0, 0)]
 
@@ -99,7 +120,9 @@ def thinning():
         lake.maintain(", step := 'expire'")
         made |= (kept := lake.snapshots("author = 'maniac'"))
         assert expected(now()) <= set(kept) <= expected(before), (kept, expected(before))
-    lake.duck("CALL maniac_detach('shop'); CALL maniac_attach('shop.maniac', lake := 'lake', thin_after := '7 days')")
+    lake.duck(
+        "CALL maniac_detach('shop'); CALL maniac_attach('shop.maniac', lake := 'lake', thin_after := '7 days')"
+    )
     for _ in range(3):
         lake.change("INSERT INTO t(n, note) VALUES (1, 'new')")
     new = lake.snapshots(f"snapshot_id > {max(made)}")
@@ -120,7 +143,10 @@ def levelling():
                 "DELETE FROM queue WHERE id < (SELECT min(id) + 60 FROM queue)",
                 "INSERT INTO queue(n, note) SELECT n, note FROM hot LIMIT 60",
             ):
-                for sql in change, f"UPDATE hot SET n = n + 1 WHERE id = 1 OR id % 13 = {rng.randrange(13)}":
+                for sql in (
+                    change,
+                    f"UPDATE hot SET n = n + 1 WHERE id = 1 OR id % 13 = {rng.randrange(13)}",
+                ):
                     lake.wait(rng.uniform(0, 50))
                     lake.change(sql)
                 lake.maintain()
@@ -133,7 +159,9 @@ def levelling():
     for step in "expire", "clean":
         lake.wait(WEEK + HOUR)
         lake.maintain(f", step := '{step}'")
-    [(needed,)] = lake.duck("SELECT sum(file_count + delete_file_count)::INT FROM lake.table_info()")
+    [(needed,)] = lake.duck(
+        "SELECT sum(file_count + delete_file_count)::INT FROM lake.table_info()"
+    )
     assert (len(lake.snapshots()), len(parquet_sizes())) == (2, needed)
     lake.check()
 
@@ -158,7 +186,9 @@ def a_hot_row():
 
 
 def small_files_that_are_cleaner_than_the_large_one():
-    check_large_file_stays("UPDATE t SET n = n + 1 WHERE id = 1 OR id % 2000 = {}", "DELETE FROM t WHERE id > 33000")
+    check_large_file_stays(
+        "UPDATE t SET n = n + 1 WHERE id = 1 OR id % 2000 = {}", "DELETE FROM t WHERE id > 33000"
+    )
 
 
 def appended_rows():
@@ -170,10 +200,14 @@ def seasons():
     lake, year = Lake(early=3000, dated=3000, punctual=3000), time.gmtime().tm_year + 2
 
     def go_to(*date):
-        lake.wait(datetime.datetime(*date, tzinfo=datetime.UTC).timestamp() - time.time() - lake.age)
+        lake.wait(
+            datetime.datetime(*date, tzinfo=datetime.UTC).timestamp() - time.time() - lake.age
+        )
 
     def hot():
-        return lake.duck("SELECT table_name, min_key, max_key FROM maniac_tiers('tiered') WHERE tier = 'hot' AND rows > 0 ORDER BY 1")
+        return lake.duck(
+            "SELECT table_name, min_key, max_key FROM maniac_tiers('tiered') WHERE tier = 'hot' AND rows > 0 ORDER BY 1"
+        )
 
     lake.change(";".join(f"UPDATE {table} SET n = {year - 2} + id / 1000" for table in lake.tables))
     go_to(year - 1, 12, 28, 23)
@@ -183,10 +217,19 @@ def seasons():
             dated: 'every January, 3 days ahead: n = year(CURRENT_DATE) - 1 AND length(''now()'') = 5',
             punctual: 'every January: n = year(now()) - 1'}); CALL maniac_flush('tiered')""")
     assert hot() == []
-    for date, tables in ((year - 1, 12, 29, 1), ["dated", "early"]), ((year, 1, 1, 1), sorted(lake.tables)), ((year, 2, 1, 1), []):
+    for date, tables in (
+        ((year - 1, 12, 29, 1), ["dated", "early"]),
+        ((year, 1, 1, 1), sorted(lake.tables)),
+        ((year, 2, 1, 1), []),
+    ):
         go_to(*date)
-        eventually(lambda tables=tables: hot() == [(table, 1000, 1999) for table in tables], interval=0.2)
-        assert lake.duck(lake.digest("memory.tiered.{}")) == lake.app.execute(lake.digest("{}")).fetchall()
+        eventually(
+            lambda tables=tables: hot() == [(table, 1000, 1999) for table in tables], interval=0.2
+        )
+        assert (
+            lake.duck(lake.digest("memory.tiered.{}"))
+            == lake.app.execute(lake.digest("{}")).fetchall()
+        )
 
 
 print(f"MANIAC_SEED={SEED}", file=sys.stderr)

@@ -17,7 +17,14 @@ fn random_lakes_level_off() {
 #[test]
 #[ignore = "it takes several minutes; `make torture` runs it"]
 fn compaction_leaves_a_large_file_alone() {
-    run_cases("lake/lake_ageing.py", &["a_hot_row", "small_files_that_are_cleaner_than_the_large_one", "appended_rows"]);
+    run_cases(
+        "lake/lake_ageing.py",
+        &[
+            "a_hot_row",
+            "small_files_that_are_cleaner_than_the_large_one",
+            "appended_rows",
+        ],
+    );
 }
 
 #[test]

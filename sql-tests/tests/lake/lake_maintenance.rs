@@ -23,7 +23,9 @@ fn change(dice: &mut Dice) -> String {
         2 => format!("INSERT OR REPLACE INTO t VALUES ({low}, 'new {number}')"),
         3 => format!("INSERT OR REPLACE INTO k VALUES ('key {low}', {number})"),
         _ => {
-            format!("UPDATE t SET v = 'one {number}' WHERE id = {low}; UPDATE k SET b = {number} WHERE a = 'key {low}'")
+            format!(
+                "UPDATE t SET v = 'one {number}' WHERE id = {low}; UPDATE k SET b = {number} WHERE a = 'key {low}'"
+            )
         }
     }
 }
@@ -55,7 +57,9 @@ fn check_the_past(duckdb: &mut Session) -> usize {
     let marked = marked(duckdb);
     let step = marked.len().div_ceil(LOOKS);
     for row in marked.iter().step_by(step) {
-        let [snapshot, Value::Text(version)] = row.as_slice() else { panic!("{row:?}") };
+        let [snapshot, Value::Text(version)] = row.as_slice() else {
+            panic!("{row:?}")
+        };
         let snapshot = integer(snapshot);
         for table in ["t", "k"] {
             let sides = [
@@ -64,9 +68,17 @@ fn check_the_past(duckdb: &mut Session) -> usize {
             ];
             let [a, b] = &sides;
             let differing = duckdb
-                .run(&format!("SELECT count(*) FROM (({a} EXCEPT ALL {b}) UNION ALL ({b} EXCEPT ALL {a}))"))
-                .unwrap_or_else(|error| panic!("snapshot {snapshot}, version {version}, {table}: {error}"));
-            assert_eq!(integer(&differing[0][0]), 0, "snapshot {snapshot}, version {version}, {table}");
+                .run(&format!(
+                    "SELECT count(*) FROM (({a} EXCEPT ALL {b}) UNION ALL ({b} EXCEPT ALL {a}))"
+                ))
+                .unwrap_or_else(|error| {
+                    panic!("snapshot {snapshot}, version {version}, {table}: {error}")
+                });
+            assert_eq!(
+                integer(&differing[0][0]),
+                0,
+                "snapshot {snapshot}, version {version}, {table}"
+            );
         }
     }
     marked.len()
@@ -101,7 +113,9 @@ fn a_maintained_lake_keeps_its_past_and_its_present() {
     std::thread::scope(|scope| {
         let stream = scope.spawn(|| {
             while !stop.load(Ordering::Acquire) {
-                writer.run(&format!("BEGIN; {}; COMMIT;", change(&mut writers_dice))).unwrap();
+                writer
+                    .run(&format!("BEGIN; {}; COMMIT;", change(&mut writers_dice)))
+                    .unwrap();
                 std::thread::sleep(Duration::from_millis(15));
             }
         });
@@ -123,8 +137,13 @@ fn a_maintained_lake_keeps_its_past_and_its_present() {
         drop(ended);
         stream.join().unwrap();
     });
-    duckdb.run("CALL maniac_wait('shop'); CALL maniac_maintain('shop')").unwrap();
-    assert_eq!(compare::all(&mut writer, &mut duckdb, "lake.shop").unwrap(), 2);
+    duckdb
+        .run("CALL maniac_wait('shop'); CALL maniac_maintain('shop')")
+        .unwrap();
+    assert_eq!(
+        compare::all(&mut writer, &mut duckdb, "lake.shop").unwrap(),
+        2
+    );
     assert!(rewrites(&mut duckdb) > 0, "files were rewritten meanwhile");
     let all = check_the_past(&mut duckdb);
     assert!(all > LOOKS, "{all} snapshots name their version");
@@ -144,9 +163,21 @@ fn a_maintained_lake_keeps_its_past_and_its_present() {
     let still = "CALL maniac_wait('shop'); CALL maniac_pause('shop'); CALL maniac_maintain('shop', step := 'expire')";
     duckdb.run(still).unwrap();
     assert!(check_the_past(&mut duckdb) < all);
-    assert_eq!(compare::all(&mut writer, &mut duckdb, "lake.shop").unwrap(), 2);
-    let troubles = duckdb.run("SELECT repaired_tables, errors, last_error FROM maniac_status()").unwrap();
-    assert_eq!(troubles, [[Value::Integer("0".into()), Value::Integer("0".into()), Value::Null]]);
+    assert_eq!(
+        compare::all(&mut writer, &mut duckdb, "lake.shop").unwrap(),
+        2
+    );
+    let troubles = duckdb
+        .run("SELECT repaired_tables, errors, last_error FROM maniac_status()")
+        .unwrap();
+    assert_eq!(
+        troubles,
+        [[
+            Value::Integer("0".into()),
+            Value::Integer("0".into()),
+            Value::Null
+        ]]
+    );
     println!("{all} snapshots");
     duckdb.exit().unwrap();
     writer.exit().unwrap();

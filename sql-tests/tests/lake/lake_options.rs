@@ -4,7 +4,10 @@ use maniac_sql_tests::python::run_cases;
 
 #[test]
 fn the_catalog_is_found_anywhere() {
-    run_cases("lake/lake_options.py", &["locations", "the_shared_lake_from_another_directory"]);
+    run_cases(
+        "lake/lake_options.py",
+        &["locations", "the_shared_lake_from_another_directory"],
+    );
 }
 
 #[test]
@@ -14,7 +17,10 @@ fn storage_options_change_no_value() {
 
 #[test]
 fn postgres_has_several_lakes_and_roles() {
-    run_cases("lake/lake_options.py", &["two_lakes_in_one_database", "grants"]);
+    run_cases(
+        "lake/lake_options.py",
+        &["two_lakes_in_one_database", "grants"],
+    );
 }
 
 #[test]

@@ -20,7 +20,9 @@ fn duckdb(directory: &Path) -> Session {
     let mut duckdb = Session::new(Kind::Duckdb, &tools, directory);
     duckdb.open("olap.db").unwrap();
     let lake = "ATTACH 'ducklake:lake.ducklake' AS lake (DATA_PATH 'files')";
-    duckdb.run(&format!("LOAD '{}'; {lake}", tools.ducklake.display())).unwrap();
+    duckdb
+        .run(&format!("LOAD '{}'; {lake}", tools.ducklake.display()))
+        .unwrap();
     duckdb
 }
 
@@ -33,9 +35,17 @@ fn integer(session: &mut Session, sql: &str) -> i64 {
 
 /// The mirror has what the store has, and has copied nothing to have it.
 fn assert_same(writer: &mut Session, duckdb: &mut Session, mirror: &str) {
-    duckdb.run(&format!("CALL maniac_wait('{mirror}')")).unwrap();
+    duckdb
+        .run(&format!("CALL maniac_wait('{mirror}')"))
+        .unwrap();
     compare::all(writer, duckdb, &format!("lake.{mirror}")).unwrap();
-    assert_eq!(integer(duckdb, "SELECT sum(repaired_tables)::BIGINT FROM maniac_status()"), 0);
+    assert_eq!(
+        integer(
+            duckdb,
+            "SELECT sum(repaired_tables)::BIGINT FROM maniac_status()"
+        ),
+        0
+    );
 }
 
 /// Changes of rows that leave deleted rows behind in files.
@@ -50,17 +60,28 @@ fn churn(round: usize) -> String {
 #[test]
 fn a_failed_batch_is_retried_after_the_snapshots_of_others_expired() {
     let directory = tempfile::tempdir().unwrap();
-    let mut writer = writer(directory.path(), "CREATE TABLE t(id INTEGER PRIMARY KEY, v INTEGER)");
+    let mut writer = writer(
+        directory.path(),
+        "CREATE TABLE t(id INTEGER PRIMARY KEY, v INTEGER)",
+    );
     let mut duckdb = duckdb(directory.path());
-    duckdb.run("CREATE TABLE lake.own (i INTEGER); CALL maniac_attach('shop.maniac', lake := 'lake')").unwrap();
+    duckdb
+        .run("CREATE TABLE lake.own (i INTEGER); CALL maniac_attach('shop.maniac', lake := 'lake')")
+        .unwrap();
     writer.run(&churn(0)).unwrap();
-    duckdb.run("CALL maniac_wait('shop'); CALL maniac_pause('shop'); INSERT INTO lake.own VALUES (1)").unwrap();
+    duckdb
+        .run("CALL maniac_wait('shop'); CALL maniac_pause('shop'); INSERT INTO lake.own VALUES (1)")
+        .unwrap();
     let own = integer(&mut duckdb, "SELECT max(snapshot_id) FROM lake.snapshots()");
     duckdb
-        .run(&format!("DROP TABLE lake.shop.t; CALL ducklake_expire_snapshots('lake', versions => [{own}])"))
+        .run(&format!(
+            "DROP TABLE lake.shop.t; CALL ducklake_expire_snapshots('lake', versions => [{own}])"
+        ))
         .unwrap();
     writer.run(&churn(1)).unwrap();
-    duckdb.run("CALL maniac_resume('shop'); CALL maniac_wait('shop')").unwrap();
+    duckdb
+        .run("CALL maniac_resume('shop'); CALL maniac_wait('shop')")
+        .unwrap();
     compare::all(&mut writer, &mut duckdb, "lake.shop").unwrap();
 }
 
@@ -68,7 +89,10 @@ fn a_failed_batch_is_retried_after_the_snapshots_of_others_expired() {
 #[test]
 fn one_mirror_is_maintained_while_another_follows() {
     let directory = tempfile::tempdir().unwrap();
-    let mut writer = writer(directory.path(), "CREATE TABLE t(id INTEGER PRIMARY KEY, v INTEGER)");
+    let mut writer = writer(
+        directory.path(),
+        "CREATE TABLE t(id INTEGER PRIMARY KEY, v INTEGER)",
+    );
     let mut duckdb = duckdb(directory.path());
     for mirror in ["one", "another"] {
         duckdb

@@ -31,12 +31,20 @@ class Shop:
     """A store, its answers at each version, and its mirror."""
 
     def __init__(self, catalog, options=""):
-        self.catalog, self.options, self.app, self.past, self.added = catalog, options, open_store(), {}, []
+        self.catalog, self.options, self.app, self.past, self.added = (
+            catalog,
+            options,
+            open_store(),
+            {},
+            [],
+        )
         self.app.executescript(
             "CREATE TABLE t(id INTEGER PRIMARY KEY, n INTEGER, note TEXT, filename TEXT);"
             "CREATE TABLE log(id INTEGER PRIMARY KEY, k INTEGER)"
         )
-        self.app.executemany("INSERT INTO t(n, note) VALUES (?, 'a')", [[n - 50] for n in range(100)])
+        self.app.executemany(
+            "INSERT INTO t(n, note) VALUES (?, 'a')", [[n - 50] for n in range(100)]
+        )
         self.commit("INSERT INTO log SELECT id, id % 3 FROM t")
         self.start()
 
@@ -54,9 +62,17 @@ class Shop:
         self.app.execute(sql, parameters)
         self.app.execute("INSERT INTO log(k) VALUES (?)", [rng.randrange(3)])
         self.app.execute("COMMIT")
-        queries = [("t", f"SELECT * FROM {{}} WHERE {condition} ORDER BY id") for condition in FILTERS]
-        queries += [("t", "SELECT count(*), min(id), max(n) FROM {}"), ("log", "SELECT * FROM {} ORDER BY id")]
-        answers = {(table, query): self.app.execute(query.format(table)).fetchall() for table, query in queries}
+        queries = [
+            ("t", f"SELECT * FROM {{}} WHERE {condition} ORDER BY id") for condition in FILTERS
+        ]
+        queries += [
+            ("t", "SELECT count(*), min(id), max(n) FROM {}"),
+            ("log", "SELECT * FROM {} ORDER BY id"),
+        ]
+        answers = {
+            (table, query): self.app.execute(query.format(table)).fetchall()
+            for table, query in queries
+        }
         answers["facts", "FROM {} ORDER BY k"] = self.app.execute(FACTS).fetchall()
         self.past[self.app.execute("SELECT maniac_head()").fetchone()[0]] = answers
 
@@ -65,16 +81,25 @@ class Shop:
         values = rng.choice([None, rng.randint(-99, 99)]), rng.choice(TEXTS)
         match rng.randrange(5):
             case 0:
-                self.commit(f"DELETE FROM t WHERE id IN (SELECT id FROM t ORDER BY {rng.choice(['id', 'n DESC'])} LIMIT 15)")
+                self.commit(
+                    f"DELETE FROM t WHERE id IN (SELECT id FROM t ORDER BY {rng.choice(['id', 'n DESC'])} LIMIT 15)"
+                )
             case 1 | 2:
-                self.commit(f"INSERT INTO t(n, note) SELECT ?, ? FROM log LIMIT {rng.randint(1, 20)}", values)
+                self.commit(
+                    f"INSERT INTO t(n, note) SELECT ?, ? FROM log LIMIT {rng.randint(1, 20)}",
+                    values,
+                )
             case _:
-                self.commit(f"UPDATE t SET n = ?, note = ? WHERE id % 9 = {rng.randrange(9)}", values)
+                self.commit(
+                    f"UPDATE t SET n = ?, note = ? WHERE id % 9 = {rng.randrange(9)}", values
+                )
 
     def change_schema(self):
         name = f"c{len(self.past)}"
         if not self.added or rng.random() < 0.4:
-            self.commit(f"ALTER TABLE t ADD COLUMN {name} INTEGER DEFAULT {rng.choice([7, 'NULL'])}")
+            self.commit(
+                f"ALTER TABLE t ADD COLUMN {name} INTEGER DEFAULT {rng.choice([7, 'NULL'])}"
+            )
         elif rng.random() < 0.5:
             self.commit(f"ALTER TABLE t RENAME COLUMN {self.added.pop()} TO {name}")
         else:
@@ -83,9 +108,14 @@ class Shop:
 
     def versions(self, reader, condition="true"):
         """Returns the source's version by snapshot, from the initial load on."""
-        first = "SELECT min(snapshot_id) FROM lake.snapshots() WHERE commit_extra_info LIKE '%\"shop\", \"version\"%'"
-        ids = reader(f"SELECT snapshot_id FROM lake.snapshots() WHERE snapshot_id >= ({first}) AND {condition}")
-        return {id: reader(f"SELECT version FROM lake.shop._maniac_state AT (VERSION => {id})")[0][0] for (id,) in ids}
+        first = 'SELECT min(snapshot_id) FROM lake.snapshots() WHERE commit_extra_info LIKE \'%"shop", "version"%\''
+        ids = reader(
+            f"SELECT snapshot_id FROM lake.snapshots() WHERE snapshot_id >= ({first}) AND {condition}"
+        )
+        return {
+            id: reader(f"SELECT version FROM lake.shop._maniac_state AT (VERSION => {id})")[0][0]
+            for (id,) in ids
+        }
 
     def check(self, condition="true", facts_from=None):
         self.duck.kill()
@@ -97,8 +127,13 @@ class Shop:
                 if table != "facts" or facts_from and snapshot >= facts_from:
                     query = query.format(f"lake.shop.{table} AT (VERSION => {snapshot})")
                     assert reader(query) == rows, f"version {version}: {query}"
-        assert reader("FROM __ducklake_metadata_lake.ducklake_inlined_data_tables JOIN __ducklake_metadata_lake.ducklake_table "
-                      "USING (table_id) WHERE schema_id > 0 AND end_snapshot IS NULL") == []
+        assert (
+            reader(
+                "FROM __ducklake_metadata_lake.ducklake_inlined_data_tables JOIN __ducklake_metadata_lake.ducklake_table "
+                "USING (table_id) WHERE schema_id > 0 AND end_snapshot IS NULL"
+            )
+            == []
+        )
         return reader
 
 
@@ -126,7 +161,11 @@ def history(catalog, options=""):
         shop.duck(f"CALL ducklake_expire_snapshots('lake', versions => {rng.sample(ids[:-1], 2)})")
         shop.duck("CALL maniac_maintain('shop', step := 'clean', older_than := 0)")
 
-    kinds = [shop.change_rows] * 8 + [shop.change_schema, lambda: shop.duck(MAINTAIN)] * 2 + [kill, checkpoint]
+    kinds = (
+        [shop.change_rows] * 8
+        + [shop.change_schema, lambda: shop.duck(MAINTAIN)] * 2
+        + [kill, checkpoint]
+    )
     steps = (kinds + [expire] * (not options)) * (STEPS // 15)
     for step in rng.sample(steps, len(steps)):
         step(), shop.duck(sync)
@@ -135,7 +174,9 @@ def history(catalog, options=""):
         shop.commit(f"DELETE FROM t WHERE {condition}"), shop.duck(sync)
     done = {row[0] for row in shop.duck(MAINTAIN)}
     assert "rewrite" in done and "clean" not in done, done
-    assert shop.duck("SELECT errors, repaired_tables, last_error FROM maniac_status()") == [(0, 0, None)]
+    assert shop.duck("SELECT errors, repaired_tables, last_error FROM maniac_status()") == [
+        (0, 0, None)
+    ]
     shop.check(facts_from=facts_from)
 
 
@@ -158,7 +199,10 @@ def with_tiers():
 def read_with(scan, reads_the_past, default, offset):
     """`scan` reads with Polars. docs/guides/lakes.md lists the faults that the next two arguments avoid."""
     server, stride = Postgres(), int(os.environ.get("MANIAC_STRIDE", 2))
-    catalogs = (SQLITE, "sqlite:///catalog.sqlite"), (server.catalog, f"postgresql://postgres@127.0.0.1:{server.port}/lake")
+    catalogs = (
+        (SQLITE, "sqlite:///catalog.sqlite"),
+        (server.catalog, f"postgresql://postgres@127.0.0.1:{server.port}/lake"),
+    )
     for catalog, url in catalogs[offset % stride :: stride]:
         os.chdir(tempfile.mkdtemp(dir="."))
         shop, versions = Shop(catalog), {}
@@ -166,9 +210,15 @@ def read_with(scan, reads_the_past, default, offset):
 
         def compare(snapshot):
             for (table, query), rows in shop.past[versions[snapshot]].items():
-                assert scan(url, table, snapshot).sql(query.format("self")).collect().rows() == rows, (snapshot, table, query)
+                assert (
+                    scan(url, table, snapshot).sql(query.format("self")).collect().rows() == rows
+                ), (snapshot, table, query)
 
-        for change in f"ALTER TABLE t ADD x INTEGER DEFAULT {default}", "ALTER TABLE t RENAME filename TO y", "DELETE FROM t WHERE id % 2":
+        for change in (
+            f"ALTER TABLE t ADD x INTEGER DEFAULT {default}",
+            "ALTER TABLE t RENAME filename TO y",
+            "DELETE FROM t WHERE id % 2",
+        ):
             for _ in range(2):
                 shop.change_rows(), shop.duck(WAIT)
             shop.commit(change), shop.commit("INSERT INTO t(n) VALUES (1)")
@@ -184,7 +234,9 @@ def read_with(scan, reads_the_past, default, offset):
 def ducklake_sdk():
     from ducklake import connect
 
-    read_with(lambda url, table, _: connect(url).table(("shop", table)).scan_polars(), False, 7, offset=1)
+    read_with(
+        lambda url, table, _: connect(url).table(("shop", table)).scan_polars(), False, 7, offset=1
+    )
 
 
 def ducklake_dataframe():
@@ -193,13 +245,23 @@ def ducklake_dataframe():
     # Polars calls the reader on several threads, which share its connection.
     sqlite3.connect = functools.partial(sqlite3.connect, check_same_thread=False)
 
-    read_with(lambda url, table, at: scan_ducklake(url.removeprefix("sqlite:///"), table, schema="shop", snapshot_version=at), True, "NULL", offset=0)
+    read_with(
+        lambda url, table, at: scan_ducklake(
+            url.removeprefix("sqlite:///"), table, schema="shop", snapshot_version=at
+        ),
+        True,
+        "NULL",
+        offset=0,
+    )
 
 
 def beside_another_writer():
     """The other writer takes the snapshot id of chosen commits."""
     proxy = Proxy(server := Postgres())
-    shop, other = Shop(proxy.catalog), DuckDB(server.catalog, "CREATE_IF_NOT_EXISTS false", maniac=False)
+    shop, other = (
+        Shop(proxy.catalog),
+        DuckDB(server.catalog, "CREATE_IF_NOT_EXISTS false", maniac=False),
+    )
     other("CREATE TABLE lake.theirs(n INTEGER)")
 
     def overtake(times, work):
@@ -222,7 +284,9 @@ def beside_another_writer():
     shop.commit("DELETE FROM t WHERE id > 60"), shop.duck(WAIT)
     # DuckLake's compaction loses three times, and the mirror's own once.
     assert overtake(4, lambda: shop.duck(MAINTAIN)) == [("rewrite", "t", 1, "files")]
-    assert shop.duck("SELECT count(delete_file) FROM ducklake_list_files('lake', 't', schema => 'shop')") == [(0,)]
+    assert shop.duck(
+        "SELECT count(delete_file) FROM ducklake_list_files('lake', 't', schema => 'shop')"
+    ) == [(0,)]
     # A busy writer cannot starve a batch. Only its own snapshots may then show deletions early.
     update(3)
     [(busy,)] = other(NEWEST)
@@ -242,7 +306,10 @@ def second_process():
 
 
 def unknown_format():
-    shop, set_format = Shop("lake.ducklake"), "UPDATE __ducklake_metadata_lake.ducklake_metadata SET value = '{}' WHERE key = 'version'"
+    shop, set_format = (
+        Shop("lake.ducklake"),
+        "UPDATE __ducklake_metadata_lake.ducklake_metadata SET value = '{}' WHERE key = 'version'",
+    )
     before = shop.duck(set_format.format("1.1") + ";" + NEWEST)
     shop.change_rows()
     for call in WAIT, MAINTAIN, ATTACH.format(", schema := 'second'"):
@@ -256,12 +323,20 @@ def unknown_format():
 def failed_step():
     """A table that cannot be rewritten stops neither the other tables nor the later steps."""
     shop = Shop("lake.ducklake", ", snapshot_retention := 0")
-    shop.commit("DELETE FROM log WHERE id < 50"), shop.commit("DELETE FROM t WHERE id < 50"), shop.duck(WAIT)
-    count = lambda table: shop.duck(f"SELECT count(delete_file) FROM ducklake_list_files('lake', '{table}', schema => 'shop')")
+    (
+        shop.commit("DELETE FROM log WHERE id < 50"),
+        shop.commit("DELETE FROM t WHERE id < 50"),
+        shop.duck(WAIT),
+    )
+    count = lambda table: shop.duck(
+        f"SELECT count(delete_file) FROM ducklake_list_files('lake', '{table}', schema => 'shop')"
+    )
     for broken, other in ("log", "t"), ("t", "log"):
         os.rename(f"files/shop/{broken}", "aside")
         refused(shop.duck, MAINTAIN, "step rewrite")
-        assert count(other) == [(0,)] and shop.duck("SELECT count(*) FROM lake.snapshots()") == [(2,)]
+        assert count(other) == [(0,)] and shop.duck("SELECT count(*) FROM lake.snapshots()") == [
+            (2,)
+        ]
         os.rename("aside", f"files/shop/{broken}")
         shop.commit("DELETE FROM t WHERE id < 80"), shop.duck(WAIT)
 
@@ -269,7 +344,9 @@ def failed_step():
 def earlier_release():
     """The lake has inlined rows and deletions, an open state row, and fewer metadata columns."""
     shop = Shop("lake.ducklake")
-    shop.duck(f"CALL maniac_map('shop', 't', history_table := 'past'); CALL maniac_view('shop', 'facts', '{FACTS}')")
+    shop.duck(
+        f"CALL maniac_map('shop', 't', history_table := 'past'); CALL maniac_view('shop', 'facts', '{FACTS}')"
+    )
     [(since,)], opened_at = shop.duck(NEWEST), max(shop.past)
     shop.commit("UPDATE t SET n = 0 WHERE id < 4"), shop.duck(WAIT), shop.duck.kill()
     old = shop.client()
@@ -288,7 +365,10 @@ def earlier_release():
     assert shop.duck("FROM lake.shop.past ORDER BY ALL") == rows
     assert shop.duck("FROM ducklake_flush_inlined_data('lake')") == []
     shop.duck("CALL maniac_detach('shop');" + ATTACH.format(""))
-    assert shop.duck(tables) == converted and 'thin_after = "1 day"' in shop.duck("FROM maniac_config('shop')")[0][0]
+    assert (
+        shop.duck(tables) == converted
+        and 'thin_after = "1 day"' in shop.duck("FROM maniac_config('shop')")[0][0]
+    )
     shop.commit("DELETE FROM t WHERE id < 50"), shop.duck(f"{WAIT}; {MAINTAIN}")
     shop.check(f"snapshot_id >= {first}", first)
 
@@ -298,7 +378,9 @@ def idle_tables():
     proxy, counts = Proxy(Postgres()), []
     shop = Shop(proxy.catalog)
     for tables in range(1), range(1, 12):
-        shop.app.executescript(f"BEGIN; {''.join(f'CREATE TABLE t{n} AS SELECT * FROM log;' for n in tables)} COMMIT")
+        shop.app.executescript(
+            f"BEGIN; {''.join(f'CREATE TABLE t{n} AS SELECT * FROM log;' for n in tables)} COMMIT"
+        )
         shop.duck(f"{WAIT}; CALL maniac_pause('shop'); {MAINTAIN}")
         proxy.fault = (statements := []).append
         assert shop.duck(MAINTAIN) == []
@@ -310,7 +392,10 @@ def idle_tables():
 def long_list():
     """A file is rewritten for its list of deletions, although less than a quarter is deleted."""
     shop = Shop("lake.ducklake")
-    shop.app.execute("CREATE TABLE large AS SELECT a.id FROM t a, t b, t c LIMIT 400000"), shop.duck(WAIT)
+    (
+        shop.app.execute("CREATE TABLE large AS SELECT a.id FROM t a, t b, t c LIMIT 400000"),
+        shop.duck(WAIT),
+    )
     for last, done in (10_000, []), (20_000, [("rewrite", "large", 1, "files")]):
         shop.app.execute(f"DELETE FROM large WHERE rowid <= {last}"), shop.duck(WAIT)
         assert shop.duck(MAINTAIN) == done

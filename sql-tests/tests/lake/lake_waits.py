@@ -20,7 +20,9 @@ ROWS = "SELECT id, n FROM {}t ORDER BY id"
 
 
 class Shop:
-    def __init__(self, parameters="", attach=ATTACH, setting="idle_in_transaction_session_timeout = 0"):
+    def __init__(
+        self, parameters="", attach=ATTACH, setting="idle_in_transaction_session_timeout = 0"
+    ):
         self.server, self.app = Postgres(), open_store()
         self.server.sql(f"ALTER DATABASE lake SET {setting}")
         self.proxy = Proxy(self.server)
@@ -31,7 +33,9 @@ class Shop:
         self.address = self.duck("CALL maniac_dashboard(port := 0)")[0][0].removeprefix("http://")
 
     def write(self):
-        self.app.executescript("BEGIN; INSERT INTO t(n) VALUES (0); UPDATE t SET n = n + 1 WHERE id % 2; COMMIT")
+        self.app.executescript(
+            "BEGIN; INSERT INTO t(n) VALUES (0); UPDATE t SET n = n + 1 WHERE id % 2; COMMIT"
+        )
 
     def status(self, column):
         return self.duck(f"SELECT {column} FROM maniac_status()")[0][0]
@@ -43,12 +47,21 @@ class Shop:
             return response.status, response.read().decode()
 
     def reports(self, text):
-        eventually(lambda: self.status(f"state = 'Error' AND contains(last_error, '{text}')") in (True, "true"))
+        eventually(
+            lambda: (
+                self.status(f"state = 'Error' AND contains(last_error, '{text}')") in (True, "true")
+            )
+        )
         eventually(lambda: self.get("/healthz")[0] == 503)
 
     def converges(self):
-        eventually(lambda: self.duck("CALL maniac_wait('shop')") and self.status("state") == "Streaming")
-        reader, rows = DuckDB(self.server.catalog, maniac=False), self.app.execute(ROWS.format("")).fetchall()
+        eventually(
+            lambda: self.duck("CALL maniac_wait('shop')") and self.status("state") == "Streaming"
+        )
+        reader, rows = (
+            DuckDB(self.server.catalog, maniac=False),
+            self.app.execute(ROWS.format("")).fetchall(),
+        )
         assert reader(ROWS.format("lake.shop.")) == rows
         assert reader("SELECT count(*) FROM lake.shop.t") == [(len(rows),)]
         reader.kill()
@@ -87,14 +100,20 @@ def silent_proxy():
     assert shop.get("/metrics")[0] == 200
     tiered("CALL maniac_wait('hot')")
     shop.reports("has not finished after")
-    eventually(lambda: tiered("FROM maniac_status() WHERE state = 'Error' AND contains(last_error, 'has not finished')"))
+    eventually(
+        lambda: tiered(
+            "FROM maniac_status() WHERE state = 'Error' AND contains(last_error, 'has not finished')"
+        )
+    )
     refused(tiered, "CALL maniac_detach('hot', timeout := '1 second')", "has not stopped")
     tiered.process.stdin.close()
     for name in "wait", "detach":
         shop.refuses(f"CALL maniac_{name}('shop', timeout := '1 second')", "has not finished after")
     assert tiered.process.wait(90) >= 0
     shop.proxy.fault = lambda _: None
-    shop.server.sql("SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE datname = 'lake'", "postgres")
+    shop.server.sql(
+        "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE datname = 'lake'", "postgres"
+    )
     shop.duck("CALL maniac_detach('shop')")
     eventually(lambda: shop.duck(ATTACH))
     shop.converges()
@@ -103,7 +122,9 @@ def silent_proxy():
 
 def lock():
     shop = Shop(setting="lock_timeout = '1s'")
-    in_background(shop.server.sql, "BEGIN; LOCK ducklake_snapshot IN SHARE MODE; SELECT pg_sleep(600)")
+    in_background(
+        shop.server.sql, "BEGIN; LOCK ducklake_snapshot IN SHARE MODE; SELECT pg_sleep(600)"
+    )
     sleeper = "SELECT pid FROM pg_stat_activity WHERE wait_event = 'PgSleep'"
     holder = eventually(lambda: shop.server.sql(sleeper))
     shop.write()
@@ -120,8 +141,12 @@ def password():
     shop.server._stop()
     shop.write()
     shop.reports("password=***")
-    texts = [shop.refuses(f"CALL maniac_{name}('shop')", "password=***") for name in ("wait", "maintain")]
-    texts += [shop.get(path)[1] for path in ("/healthz", "/metrics")] + shop.duck("FROM maniac_status()")
+    texts = [
+        shop.refuses(f"CALL maniac_{name}('shop')", "password=***") for name in ("wait", "maintain")
+    ]
+    texts += [shop.get(path)[1] for path in ("/healthz", "/metrics")] + shop.duck(
+        "FROM maniac_status()"
+    )
     assert "hunter2" not in str(texts), texts
     shop.server._start()
     shop.converges()
@@ -152,7 +177,10 @@ def take_over(shop, is_due, work="maintain", expire=False):
     shop.duck("CALL maniac_wait('shop')")
     if expire:
         shop.duck("CALL maniac_maintain('shop', step := 'expire', older_than := '0 seconds')")
-    ((snapshot,),), rows = shop.duck("FROM lake.current_snapshot()"), shop.app.execute(ROWS.format("")).fetchall()
+    ((snapshot,),), rows = (
+        shop.duck("FROM lake.current_snapshot()"),
+        shop.app.execute(ROWS.format("")).fetchall(),
+    )
     old.process.send_signal(signal.SIGCONT)
     call.join()
     shop.write()
@@ -170,7 +198,9 @@ def on_new_host(catalog):
     """Starts DuckDB under another host name."""
     start = subprocess.Popen
     prefix = ["unshare", "-ru", "sh", "-c", f'hostname host{next(HOST_NUMBERS)} && exec "$@"', "sh"]
-    with unittest.mock.patch("subprocess.Popen", lambda command, **options: start(prefix + command, **options)):
+    with unittest.mock.patch(
+        "subprocess.Popen", lambda command, **options: start(prefix + command, **options)
+    ):
         return DuckDB(catalog)
 
 
@@ -192,7 +222,9 @@ def frozen_in_maintenance():
     statements = []
     shop.proxy.fault = statements.append
     shop.duck("CALL maniac_maintain('shop')")
-    numbers = random.Random(seed).sample(range(1, len(statements)), int(os.environ.get("MANIAC_CASES", 4)))
+    numbers = random.Random(seed).sample(
+        range(1, len(statements)), int(os.environ.get("MANIAC_CASES", 4))
+    )
     assert any([take_over(shop, nth(number), expire=number % 2) for number in numbers])
 
 
@@ -211,7 +243,9 @@ def takeovers_under_load():
             shop.write(), taker.join(0.02)
         shop.write()
         assert shop.status("repaired_tables") == 0
-        eventually(lambda: "no longer applied" in str(old("SELECT last_error FROM maniac_status()")))
+        eventually(
+            lambda: "no longer applied" in str(old("SELECT last_error FROM maniac_status()"))
+        )
     shop.converges()
     assert shop.status("repaired_tables") == 0
 

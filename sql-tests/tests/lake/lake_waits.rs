@@ -24,7 +24,10 @@ fn messages_have_no_password() {
 
 #[test]
 fn a_frozen_batch_is_fenced_in_a_namespace() {
-    run_cases("lake/lake_waits.py", &["frozen_in_commit", "frozen_beyond_retention"]);
+    run_cases(
+        "lake/lake_waits.py",
+        &["frozen_in_commit", "frozen_beyond_retention"],
+    );
 }
 
 #[test]

@@ -11,7 +11,11 @@ const ATTACH: &str = "CALL maniac_attach('shop.maniac', mode := 'streaming')";
 
 /// Reopens a file beside a writer, and checks the rows of the user's own table.
 fn reopen(statements: &str) {
-    let Host { mut writer, directory, .. } = Host::new();
+    let Host {
+        mut writer,
+        directory,
+        ..
+    } = Host::new();
     let is_over = AtomicBool::new(false);
     std::thread::scope(|scope| {
         scope.spawn(|| {
@@ -23,8 +27,12 @@ fn reopen(statements: &str) {
         let _over = SetOnDrop(&is_over);
         for package in ["duckdb1", "duckdb2"] {
             let mut node = node();
-            node.arg("--expose-gc").arg(workspace_root().join("sql-tests/tests/languages/duckdb_reopen.js")).arg(package);
-            node.arg(Tools::find().duckdb_extension()).arg(statements).current_dir(&directory);
+            node.arg("--expose-gc")
+                .arg(workspace_root().join("sql-tests/tests/languages/duckdb_reopen.js"))
+                .arg(package);
+            node.arg(Tools::find().duckdb_extension())
+                .arg(statements)
+                .current_dir(&directory);
             prints(&node.output().unwrap(), "0,1,2,3,4,5,6,7,8,9");
         }
     });
@@ -53,6 +61,9 @@ fn an_instance_without_connections_keeps_its_mirrors() {
         node.arg(workspace_root().join("sql-tests/tests/languages/duckdb_idle.js"))
             .arg(package)
             .arg(Tools::find().duckdb_extension());
-        prints(&node.current_dir(&host.directory).output().unwrap(), "Streaming");
+        prints(
+            &node.current_dir(&host.directory).output().unwrap(),
+            "Streaming",
+        );
     }
 }

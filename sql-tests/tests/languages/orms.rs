@@ -13,18 +13,33 @@ fn run(directory: &Path, script: &str, arguments: &[&str]) -> String {
     run_in(python(), directory, script, arguments)
 }
 
-fn run_in(python: impl AsRef<std::ffi::OsStr>, directory: &Path, script: &str, arguments: &[&str]) -> String {
+fn run_in(
+    python: impl AsRef<std::ffi::OsStr>,
+    directory: &Path,
+    script: &str,
+    arguments: &[&str],
+) -> String {
     let root = workspace_root();
     let output = Command::new(python)
         .arg(root.join("sql-tests/tests/languages/orms").join(script))
         .args(arguments)
         .current_dir(directory)
-        .env("PYTHONPATH", format!("{0}/orms:{0}/wagtail", root.join(".venv/hosts").display()))
+        .env(
+            "PYTHONPATH",
+            format!("{0}/orms:{0}/wagtail", root.join(".venv/hosts").display()),
+        )
         .env("EXTENSION", Tools::find().sqlite_extension())
         .output()
         .expect("python starts");
-    let (stdout, stderr) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
-    assert!(output.status.success() && stderr.is_empty(), "{}: {stdout}{stderr}", output.status);
+    let (stdout, stderr) = (
+        String::from_utf8_lossy(&output.stdout),
+        String::from_utf8_lossy(&output.stderr),
+    );
+    assert!(
+        output.status.success() && stderr.is_empty(),
+        "{}: {stdout}{stderr}",
+        output.status
+    );
     stdout.into_owned()
 }
 
@@ -61,19 +76,29 @@ foreign key: FOREIGN KEY constraint failed
 [('ann', [1]), ('bob', None)] 400
 [('wal',)] [(1,)]
 ";
-    assert_eq!(run(directory.path(), "django_shop.py", &["first"]), expected);
+    assert_eq!(
+        run(directory.path(), "django_shop.py", &["first"]),
+        expected
+    );
     let expected = "\
 Wien 1.50 ann 400
 branches: 0 400
 [('ok',)] []
 [(400, 600.0)]
 ";
-    assert_eq!(run(directory.path(), "django_shop.py", &["second"]), expected);
+    assert_eq!(
+        run(directory.path(), "django_shop.py", &["second"]),
+        expected
+    );
 }
 
 #[test]
 fn django_needs_a_name_except_for_tests() {
-    let printed = run(tempfile::tempdir().unwrap().path(), "django_without_name.py", &[]);
+    let printed = run(
+        tempfile::tempdir().unwrap().path(),
+        "django_without_name.py",
+        &[],
+    );
     assert_eq!(printed, "test_default.maniac own.maniac\nTrue\nTrue\n");
 }
 
@@ -84,33 +109,71 @@ fn django_migrates_online() {
 
 #[test]
 fn alembic_migrates_online() {
-    run(tempfile::tempdir().unwrap().path(), "online_alembic.py", &[]);
+    run(
+        tempfile::tempdir().unwrap().path(),
+        "online_alembic.py",
+        &[],
+    );
 }
 
 #[test]
 #[ignore = "it takes several minutes; `make torture` runs it"]
 fn wagtail_migrates_online_beside_a_writer() {
-    run(tempfile::tempdir().unwrap().path(), "online_wagtail.py", &[]);
+    run(
+        tempfile::tempdir().unwrap().path(),
+        "online_wagtail.py",
+        &[],
+    );
 }
 
 /// Asserts which migrations of a tool merge, which need `renames`, and which are refused.
 /// The script checks the results.
 fn merged_migrations(tool: &str, merged: &[&str], declared: &[&str], refused: &[&str]) {
-    let lines = |names: &[&str], outcome| names.iter().map(|name| format!("{name}: {outcome}\n")).collect::<String>();
-    let printed = run(tempfile::tempdir().unwrap().path(), "merged_migrations.py", &[tool]);
-    assert_eq!(printed, lines(merged, "merged") + &lines(declared, "merged with renames") + &lines(refused, "refused"));
+    let lines = |names: &[&str], outcome| {
+        names
+            .iter()
+            .map(|name| format!("{name}: {outcome}\n"))
+            .collect::<String>()
+    };
+    let printed = run(
+        tempfile::tempdir().unwrap().path(),
+        "merged_migrations.py",
+        &[tool],
+    );
+    assert_eq!(
+        printed,
+        lines(merged, "merged")
+            + &lines(declared, "merged with renames")
+            + &lines(refused, "refused")
+    );
 }
 
 #[test]
 fn merged_migrations_of_django() {
     let declared = ["rename and retype", "rename and reuse the name", "swap"];
-    let refused = ["retype", "drop and add", "add NOT NULL", "backfill", "add UNIQUE"];
-    merged_migrations("django", &["rename", "rename the table"], &declared, &refused);
+    let refused = [
+        "retype",
+        "drop and add",
+        "add NOT NULL",
+        "backfill",
+        "add UNIQUE",
+    ];
+    merged_migrations(
+        "django",
+        &["rename", "rename the table"],
+        &declared,
+        &refused,
+    );
 }
 
 #[test]
 fn merged_migrations_of_alembic() {
-    merged_migrations("alembic", &[], &["rename"], &["rename and retype", "drop and add"]);
+    merged_migrations(
+        "alembic",
+        &[],
+        &["rename"],
+        &["rename and retype", "drop and add"],
+    );
 }
 
 #[test]
@@ -121,16 +184,27 @@ fn merged_migrations_of_rails() {
 
 #[test]
 fn merged_migrations_of_sqlite_utils() {
-    merged_migrations("sqlite_utils", &[], &["rename", "rename and reorder"], &["rename beside a drop"]);
+    merged_migrations(
+        "sqlite_utils",
+        &[],
+        &["rename", "rename and reorder"],
+        &["rename beside a drop"],
+    );
 }
 
 #[test]
 fn sqlite_vec_is_merged_exactly_and_left_out_of_mirrors() {
     let directory = tempfile::tempdir().unwrap();
-    assert_eq!(run(directory.path(), "vectors.py", &[]), "[(20, '20')]\n[('virtual table',)]\n");
+    assert_eq!(
+        run(directory.path(), "vectors.py", &[]),
+        "[(20, '20')]\n[('virtual table',)]\n"
+    );
     let mut duckdb = Session::new(Kind::Duckdb, &Tools::find(), directory.path());
     duckdb.text("CALL maniac_attach('shop.maniac')");
-    assert_eq!(duckdb.text("SELECT table_name FROM duckdb_tables() WHERE table_name LIKE 'v%'"), "v_own");
+    assert_eq!(
+        duckdb.text("SELECT table_name FROM duckdb_tables() WHERE table_name LIKE 'v%'"),
+        "v_own"
+    );
 }
 
 #[test]
@@ -142,7 +216,12 @@ fn mirrors_of_virtual_tables_equal_their_modules() {
 fn tables_of_an_unknown_module_are_merged_exactly() {
     let expected = "[(1, 'initial'), (7, 'a')]\n[(1, 'initial'), (7, 'a'), (20, 'b')]\n[('t',)]\n";
     assert_eq!(
-        run_in(workspace_root().join(".venv/bin/python"), tempfile::tempdir().unwrap().path(), "own_module.py", &[]),
+        run_in(
+            workspace_root().join(".venv/bin/python"),
+            tempfile::tempdir().unwrap().path(),
+            "own_module.py",
+            &[]
+        ),
         expected
     );
 }

@@ -49,7 +49,9 @@ def run_apsw(is_store, names):
     if is_store:
         unittest.TestCase.run = run_on_store
         delete_file = suite.deletefile
-        suite.deletefile = lambda name: (shutil.rmtree if os.path.isdir(name) else delete_file)(name)
+        suite.deletefile = lambda name: (shutil.rmtree if os.path.isdir(name) else delete_file)(
+            name
+        )
     unittest.main(suite, argv=["apsw", "-v", *names])
 
 
@@ -59,14 +61,23 @@ def run_django(is_store, names):
     os.environ["PYTHONPATH"] = os.pathsep.join(sys.path)
     engine = "sqlite_maniac.django" if is_store else "django.db.backends.sqlite3"
     databases = {
-        name: {"ENGINE": engine, "NAME": os.path.abspath(name), "TEST": {"NAME": os.path.abspath(f"test_{name}")}}
+        name: {
+            "ENGINE": engine,
+            "NAME": os.path.abspath(name),
+            "TEST": {"NAME": os.path.abspath(f"test_{name}")},
+        }
         for name in ("default", "other")
     }
     pathlib.Path("suite_settings.py").write_text(
         "import pathlib, sqlite_maniac\nfrom test_sqlite import *\n"
         f"sqlite_maniac._LIB = pathlib.Path({str(DIST)!r})\nDATABASES = {databases}\n"
     )
-    sys.argv[1:] = ["--settings=suite_settings", "--parallel=1", "--noinput", *(names or DJANGO_APPS)]
+    sys.argv[1:] = [
+        "--settings=suite_settings",
+        "--parallel=1",
+        "--noinput",
+        *(names or DJANGO_APPS),
+    ]
     runpy.run_path(str(source / "runtests.py"), run_name="__main__")
 
 
@@ -74,7 +85,13 @@ def failures(suite, target):
     """Returns the number of tests, and the names of those that failed."""
     with tempfile.TemporaryDirectory() as directory:
         command = [sys.executable, "-X", "faulthandler", __file__, suite, target]
-        run = subprocess.run(command, cwd=directory, stdin=subprocess.DEVNULL, stderr=subprocess.PIPE, errors="replace")
+        run = subprocess.run(
+            command,
+            cwd=directory,
+            stdin=subprocess.DEVNULL,
+            stderr=subprocess.PIPE,
+            errors="replace",
+        )
     print(run.stderr, flush=True)
     counts = re.findall(r"^Ran ([1-9]\d*) tests", run.stderr, re.MULTILINE)
     assert counts and run.returncode in (0, 1), f"the run on a {target} ended with {run.returncode}"
@@ -86,7 +103,9 @@ def main(suite, target=None, *names):
         sys.path[0] = os.environ["PYTHONPATH"] = str(SUITES)
         return {"apsw": run_apsw, "django": run_django}[suite](target == "store", names)
     (count, on_file), (store_count, on_store) = failures(suite, "file"), failures(suite, "store")
-    print(f"{len(on_file)} of {count} tests failed on a file, and {len(on_store)} of {store_count} on a store")
+    print(
+        f"{len(on_file)} of {count} tests failed on a file, and {len(on_store)} of {store_count} on a store"
+    )
     surprises = (on_store - on_file) ^ set(EXPECTED[suite].split())
     assert count == store_count and not surprises, sorted(surprises)
 

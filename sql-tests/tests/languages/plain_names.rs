@@ -16,20 +16,32 @@ fn prints(host: &mut Command, expected: &str) {
         .env("EXTENSION", Tools::find().sqlite_extension())
         .output()
         .unwrap_or_else(|error| panic!("{host:?} does not start: {error}"));
-    let (stdout, stderr) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
-    assert!(output.status.success(), "{}: {stdout}{stderr}", output.status);
+    let (stdout, stderr) = (
+        String::from_utf8_lossy(&output.stdout),
+        String::from_utf8_lossy(&output.stderr),
+    );
+    assert!(
+        output.status.success(),
+        "{}: {stdout}{stderr}",
+        output.status
+    );
     assert_eq!(stdout, expected, "{stderr}");
     // Nothing of a store lies outside its directory, and a plain file is one.
     let is_store = |name: &str| directory.path().join(name).join("log").is_dir();
     assert!(is_store("shop.maniac") && directory.path().join("plain.db").is_file());
     for item in std::fs::read_dir(directory.path()).unwrap() {
         let name = item.unwrap().file_name().into_string().unwrap();
-        assert!(name == "shop.maniac" || name.ends_with(".db"), "{name} is left over");
+        assert!(
+            name == "shop.maniac" || name.ends_with(".db"),
+            "{name} is left over"
+        );
     }
 }
 
 fn script(name: &str) -> PathBuf {
-    workspace_root().join("sql-tests/tests/languages").join(name)
+    workspace_root()
+        .join("sql-tests/tests/languages")
+        .join(name)
 }
 
 /// An interpreter that has SQLite: the one on the search path, or the system's.
@@ -37,10 +49,17 @@ fn with_sqlite(name: &str, test: &[&str]) -> Command {
     let system = Path::new("/usr/bin").join(name);
     let able = |program: &PathBuf| {
         let mut command = Command::new(program);
-        command.args(test).stdout(Stdio::null()).stderr(Stdio::null()).status().is_ok_and(|status| status.success())
+        command
+            .args(test)
+            .stdout(Stdio::null())
+            .stderr(Stdio::null())
+            .status()
+            .is_ok_and(|status| status.success())
     };
     let found = [PathBuf::from(name), system].into_iter().find(able);
-    Command::new(found.unwrap_or_else(|| panic!("a {name} with SQLite is needed: make setup installs it")))
+    Command::new(
+        found.unwrap_or_else(|| panic!("a {name} with SQLite is needed: make setup installs it")),
+    )
 }
 
 pub fn node() -> Command {
@@ -93,9 +112,15 @@ pdo: 3
 write: SQLSTATE[HY000]: General error: 8 attempt to write a readonly database
 both: 1 3
 ";
-    let mut php = with_sqlite("php", &["-r", "new SQLite3(':memory:'); new PDO('sqlite::memory:');"]);
+    let mut php = with_sqlite(
+        "php",
+        &["-r", "new SQLite3(':memory:'); new PDO('sqlite::memory:');"],
+    );
     let setting = format!("sqlite3.extension_dir={}", Tools::find().dist.display());
-    prints(php.args(["-d", &setting]).arg(script("names.php")), expected);
+    prints(
+        php.args(["-d", &setting]).arg(script("names.php")),
+        expected,
+    );
 }
 
 #[test]
@@ -106,7 +131,10 @@ dev: anvil,bolt,cog
 write: attempt to write a readonly database
 both: 1 3
 ";
-    prints(with_sqlite("ruby", &["-rsqlite3", "-e", ""]).arg(script("names.rb")), expected);
+    prints(
+        with_sqlite("ruby", &["-rsqlite3", "-e", ""]).arg(script("names.rb")),
+        expected,
+    );
 }
 
 #[test]
@@ -121,7 +149,11 @@ both: 1 3
     go.args(["run", "-tags", "libsqlite3"])
         .arg(script("names.go"))
         // Debian's package of the module, which is built with the system's SQLite.
-        .envs([("GO111MODULE", "off"), ("GOPATH", "/usr/share/gocode"), ("CGO_ENABLED", "1")])
+        .envs([
+            ("GO111MODULE", "off"),
+            ("GOPATH", "/usr/share/gocode"),
+            ("CGO_ENABLED", "1"),
+        ])
         .env("GOCACHE", Path::new(env!("CARGO_TARGET_TMPDIR")).join("go"));
     prints(&mut go, expected);
 }

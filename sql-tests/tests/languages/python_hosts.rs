@@ -122,7 +122,10 @@ con.execute(\"CALL maniac_wait('shop')\")
 print(con.execute('SELECT count(*) FROM shop.t').fetchall())
 ";
     for version in sampled_versions() {
-        prints(&host.python(version, script), "[('shop', 'Streaming')]\n[(1,)]");
+        prints(
+            &host.python(version, script),
+            "[('shop', 'Streaming')]\n[(1,)]",
+        );
     }
 }
 
@@ -138,7 +141,10 @@ one.close()
 print(two.execute(\"CALL maniac_wait('other')\").fetchone()[1], two.execute('SELECT count(*) FROM other.t').fetchone())
 ";
     for version in sampled_versions() {
-        prints(&host.python(version, script), "[('shop',)] [('other',)]\nStreaming (1000,)");
+        prints(
+            &host.python(version, script),
+            "[('shop',)] [('other',)]\nStreaming (1000,)",
+        );
         std::fs::remove_file(host.directory.path().join("one.db")).unwrap();
     }
 }
@@ -207,7 +213,9 @@ print(other.execute(\"CALL maniac_attach('shop.maniac')\").fetchall()[0][1])
 #[test]
 fn every_duckdb_loads_the_same_file() {
     let mut host = Host::new();
-    host.writer.run("UPDATE t SET v = NULL WHERE id <= 10; DELETE FROM t WHERE id > 900").unwrap();
+    host.writer
+        .run("UPDATE t SET v = NULL WHERE id <= 10; DELETE FROM t WHERE id > 900")
+        .unwrap();
     // Strings that lie in a vector and that don't, NULLs, and a batch of more keys than a list
     // holds.
     let script = "
@@ -326,5 +334,8 @@ for round, first in enumerate([other, con]):
     print(before == rows(other), before[0])
 ";
     let output = Host::new().python(WITH_DUCKLAKE, &format!("{LAKE}{script}"));
-    prints(&output, "True True True\nTrue 1002\nTrue True True\nTrue 1004");
+    prints(
+        &output,
+        "True True True\nTrue 1002\nTrue True True\nTrue 1004",
+    );
 }

@@ -18,11 +18,21 @@ rng = random.Random(SEED)
 
 
 def text():
-    return rng.choice(["", "twelve bytes", "twelve bytes" + rng.choice("abc"), "größe 'x'", "long " * rng.randrange(400)])
+    return rng.choice(
+        [
+            "",
+            "twelve bytes",
+            "twelve bytes" + rng.choice("abc"),
+            "größe 'x'",
+            "long " * rng.randrange(400),
+        ]
+    )
 
 
 def floats(count):
-    return lambda: struct.pack(f"<{count}f", *(rng.uniform(-1, 1) * rng.choice([1, 1e-40, 1e30]) for _ in range(count)))
+    return lambda: struct.pack(
+        f"<{count}f", *(rng.uniform(-1, 1) * rng.choice([1, 1e-40, 1e30]) for _ in range(count))
+    )
 
 
 def integer():
@@ -52,8 +62,11 @@ VALUES = {
 PARAMETERS = {"bytes": "vec_int8(?)", "bits": "vec_bit(?)"}
 #: Each table's definition, key and other columns.
 TABLES = {
-    "five": ("USING fts5(title, prefix = 2, \"content\" UNINDEXED)", "_rowid_ title content"),
-    "four": ("USING fts4(title TEXT, languageid=part, note, tokenize=porter)", "_rowid_ title note part"),
+    "five": ('USING fts5(title, prefix = 2, "content" UNINDEXED)', "_rowid_ title content"),
+    "four": (
+        "USING fts4(title TEXT, languageid=part, note, tokenize=porter)",
+        "_rowid_ title note part",
+    ),
     "three": ("USING fts3()", "_rowid_ content"),
     "boxes": ("USING rtree(id, low, high, +note)", "id low high note"),
     "cells": ("USING rtree_i32(id, low, high)", "id low high"),
@@ -64,13 +77,18 @@ TABLES = {
         part integer partition key, bytes int8[3], +note text, bits bit[16], n integer, score float, chunk_size=16)""",
         "id flag wide label part bytes note bits n score",
     ),
-    "by_text": ("USING vec0(name TEXT PRIMARY KEY, small FLOAT[2], label TEXT, +n INTEGER, chunk_size=8)", "name small label n"),
+    "by_text": (
+        "USING vec0(name TEXT PRIMARY KEY, small FLOAT[2], label TEXT, +n INTEGER, chunk_size=8)",
+        "name small label n",
+    ),
     "plain": ("(id INTEGER PRIMARY KEY, maybe float[3], small F32_BLOB(2))", "id maybe small"),
 }
 
 
 def create(db, table, name=None):
-    db.execute(f"CREATE {'' if table == 'plain' else 'VIRTUAL'} TABLE {name or table} {TABLES[table][0]}")
+    db.execute(
+        f"CREATE {'' if table == 'plain' else 'VIRTUAL'} TABLE {name or table} {TABLES[table][0]}"
+    )
 
 
 def write(db, table, name=None):
@@ -80,7 +98,10 @@ def write(db, table, name=None):
     if present and rng.random() < 0.5:
         # sqlite-vec cannot update a partition key, and loses the element type of an updated vector.
         column = rng.choice([column for column in columns if column not in ("part", *PARAMETERS)])
-        db.execute(f"UPDATE {name} SET {column} = ? WHERE {key} = ?", (VALUES[column](), rng.choice(sorted(present))))
+        db.execute(
+            f"UPDATE {name} SET {column} = ? WHERE {key} = ?",
+            (VALUES[column](), rng.choice(sorted(present))),
+        )
         return
     marks = ", ".join(PARAMETERS.get(column, "?") for column in columns)
     for number in rng.sample(range(-5, 150), rng.choice([1, 5, 90])):
@@ -115,15 +136,25 @@ def in_sqlite(db, table):
     def decode(column, value):
         if not isinstance(value, bytes):
             return value
-        return value.hex().upper() if column == "bits" else memoryview(value).cast("b" if column == "bytes" else "f").tolist()
+        return (
+            value.hex().upper()
+            if column == "bits"
+            else memoryview(value).cast("b" if column == "bytes" else "f").tolist()
+        )
 
     columns = TABLES[table][1].replace("_rowid_", "rowid").split()
-    return sorted(list(map(decode, columns, row)) for row in db.execute(f"SELECT {', '.join(columns)} FROM {table}"))
+    return sorted(
+        list(map(decode, columns, row))
+        for row in db.execute(f"SELECT {', '.join(columns)} FROM {table}")
+    )
 
 
 def in_duckdb(run, table, relation):
     columns = ", ".join(TABLES[table][1].split()).replace("bits", "hex(bits)")
-    return sorted(json.loads(bytes.fromhex(line)) for line in run(f"SELECT hex(json_array({columns})::VARCHAR) FROM {relation}"))
+    return sorted(
+        json.loads(bytes.fromhex(line))
+        for line in run(f"SELECT hex(json_array({columns})::VARCHAR) FROM {relation}")
+    )
 
 
 def history(path, pragma, is_lake=False):
@@ -135,7 +166,10 @@ def history(path, pragma, is_lake=False):
         create(db, table)
         write(db, table)
     schema, option = ("lake.app", ", lake := 'lake'") if is_lake else ("app", "")
-    run = duckdb(f"{LAKE * is_lake}; CALL maniac_attach('{path}', tables := {list(TABLES)}{option})", "olap.db")
+    run = duckdb(
+        f"{LAKE * is_lake}; CALL maniac_attach('{path}', tables := {list(TABLES)}{option})",
+        "olap.db",
+    )
     for step in range(STEPS):
         if step % 10 == 9:
             run("CALL maniac_detach('app')")
@@ -145,18 +179,27 @@ def history(path, pragma, is_lake=False):
         commit(db)
         run("CALL maniac_wait('app')")
         for table in TABLES:
-            for ours, theirs in itertools.zip_longest(in_duckdb(run, table, f"{schema}.{table}"), in_sqlite(db, table)):
+            for ours, theirs in itertools.zip_longest(
+                in_duckdb(run, table, f"{schema}.{table}"), in_sqlite(db, table)
+            ):
                 assert ours == theirs, f"seed {SEED}, step {step}, {table}: {ours} != {theirs}"
-        assert run("SELECT errors, repaired_tables FROM maniac_status()") == ["0,0"], f"seed {SEED}, step {step}"
+        assert run("SELECT errors, repaired_tables FROM maniac_status()") == ["0,0"], (
+            f"seed {SEED}, step {step}"
+        )
     for table in TABLES:
-        scan, rows = f"maniac_scan('{path.replace('.db', '.db.maniac')}', '{table}'", in_sqlite(db, table)
+        scan, rows = (
+            f"maniac_scan('{path.replace('.db', '.db.maniac')}', '{table}'",
+            in_sqlite(db, table),
+        )
         assert in_duckdb(run, table, f"{scan})") == rows, table
         for row in rows[-1:]:
             assert in_duckdb(run, table, f"{scan}, key := {row[0]!r})") == [row], table
 
 
-run_case({
-    "store": lambda: history("app.maniac", "page_size = 4096"),
-    "file": lambda: history("app.db", "page_size = 1024; PRAGMA encoding = 'UTF-16le'"),
-    "lake": lambda: history("app.maniac", "auto_vacuum = full", is_lake=True),
-})
+run_case(
+    {
+        "store": lambda: history("app.maniac", "page_size = 4096"),
+        "file": lambda: history("app.db", "page_size = 1024; PRAGMA encoding = 'UTF-16le'"),
+        "lake": lambda: history("app.maniac", "auto_vacuum = full", is_lake=True),
+    }
+)

@@ -32,7 +32,11 @@ fn blocks(markdown: &str) -> Vec<Block> {
         match (open, line.strip_prefix("```")) {
             (false, Some(label)) => {
                 open = true;
-                found.push(Block { label: label.into(), text: String::new(), line: number + 1 });
+                found.push(Block {
+                    label: label.into(),
+                    text: String::new(),
+                    line: number + 1,
+                });
             }
             (true, Some(_)) => open = false,
             (true, None) => {
@@ -51,21 +55,29 @@ fn blocks(markdown: &str) -> Vec<Block> {
 fn paste(process: &mut Process, location: &str, block: &Block) -> Output {
     let marker = format!("@@line {}@@", block.line);
     let input = format!("{}.print \"{marker}\"\n", block.text);
-    process.exchange(&input, &format!("{marker}\n"), TIMEOUT).unwrap_or_else(|error| panic!("{location}: {error}"))
+    process
+        .exchange(&input, &format!("{marker}\n"), TIMEOUT)
+        .unwrap_or_else(|error| panic!("{location}: {error}"))
 }
 
 /// The line that a script's errors name is not there when a person pastes the statement.
 fn without_lines(stderr: &str) -> String {
     let one = |line: &str| match line.split_once(" near line ") {
-        Some((before, after)) => before.to_owned() + after.trim_start_matches(|c: char| c.is_ascii_digit()),
+        Some((before, after)) => {
+            before.to_owned() + after.trim_start_matches(|c: char| c.is_ascii_digit())
+        }
         None => line.to_owned(),
     };
     stderr.trim().lines().map(|line| one(line) + "\n").collect()
 }
 
 fn without_times(text: &str) -> String {
-    let is_time = |word: &str| word.len() == "2026-05-01T12:00:00.000Z".len() && word.ends_with('Z');
-    text.split(' ').map(|word| if is_time(word) { "TIME" } else { word }).collect::<Vec<_>>().join(" ")
+    let is_time =
+        |word: &str| word.len() == "2026-05-01T12:00:00.000Z".len() && word.ends_with('Z');
+    text.split(' ')
+        .map(|word| if is_time(word) { "TIME" } else { word })
+        .collect::<Vec<_>>()
+        .join(" ")
 }
 
 fn link(directory: &Path, name: &str, target: &Path) {
@@ -74,9 +86,11 @@ fn link(directory: &Path, name: &str, target: &Path) {
 
 /// Replaces the ports that a page's nodes listen on with free ports of this machine.
 fn on_free_ports(page: &str, free: &[Port]) -> String {
-    (5001..).zip(free).fold(page.to_owned(), |page, (port, free)| {
-        page.replace(&format!("127.0.0.1:{port}"), &free.address.to_string())
-    })
+    (5001..)
+        .zip(free)
+        .fold(page.to_owned(), |page, (port, free)| {
+            page.replace(&format!("127.0.0.1:{port}"), &free.address.to_string())
+        })
 }
 
 /// Stops the background services of a page that fails. The page names them in `.pid` files.
@@ -85,7 +99,10 @@ struct BackgroundServices<'a>(&'a Path);
 impl Drop for BackgroundServices<'_> {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            let _ = Command::new("sh").args(["-c", "kill $(cat *.pid)"]).current_dir(self.0).output();
+            let _ = Command::new("sh")
+                .args(["-c", "kill $(cat *.pid)"])
+                .current_dir(self.0)
+                .output();
         }
     }
 }
@@ -99,25 +116,47 @@ fn run(page: &str) -> usize {
     link(directory.path(), ".venv", &workspace_root().join(".venv"));
 
     let ports = [(); 4].map(|()| Port::reserve().unwrap());
-    let text = on_free_ports(&std::fs::read_to_string(workspace_root().join(page)).unwrap(), &ports);
-    let text = text.replace("/tmp/maniac-bucket", &directory.path().join("bucket").to_string_lossy());
-    let text = text.replace(".venv/tools/ducklake.duckdb_extension", &tools.ducklake.to_string_lossy());
-    let text = text.replace("dist/duckdb/ducklake.duckdb_extension", &tools.ducklake.to_string_lossy());
+    let text = on_free_ports(
+        &std::fs::read_to_string(workspace_root().join(page)).unwrap(),
+        &ports,
+    );
+    let text = text.replace(
+        "/tmp/maniac-bucket",
+        &directory.path().join("bucket").to_string_lossy(),
+    );
+    let text = text.replace(
+        ".venv/tools/ducklake.duckdb_extension",
+        &tools.ducklake.to_string_lossy(),
+    );
+    let text = text.replace(
+        "dist/duckdb/ducklake.duckdb_extension",
+        &tools.ducklake.to_string_lossy(),
+    );
     // A page shows who leads, and that must hold on a machine that stalls.
-    let text = text.replace(r#""listen":"#, r#""election_timeout": "20 seconds", "listen":"#);
+    let text = text.replace(
+        r#""listen":"#,
+        r#""election_timeout": "20 seconds", "listen":"#,
+    );
     let blocks = blocks(&text);
-    let start = |program: &Path, arguments: &[&str]| Process::spawn(program, arguments, directory.path(), &[]).unwrap();
+    let start = |program: &Path, arguments: &[&str]| {
+        Process::spawn(program, arguments, directory.path(), &[]).unwrap()
+    };
     let mut sessions: BTreeMap<&str, Process> = BTreeMap::new();
 
     let (mut compared, mut services) = (0, Vec::new());
     for (at, block) in blocks.iter().enumerate() {
         let location = format!("{page}:{}", block.line);
         let printed = if let Some(name) = block.label.strip_prefix("sql ") {
-            let session = sessions.entry(name).or_insert_with(|| match name.split(' ').next() {
-                Some("sqlite") => start(&tools.sqlite3, &["-batch", "-init", "/dev/null"]),
-                Some("duckdb") => start(&tools.duckdb, &["-batch", "-unsigned", "-init", "/dev/null"]),
-                _ => panic!("{location}: no program is called {name}"),
-            });
+            let session = sessions
+                .entry(name)
+                .or_insert_with(|| match name.split(' ').next() {
+                    Some("sqlite") => start(&tools.sqlite3, &["-batch", "-init", "/dev/null"]),
+                    Some("duckdb") => start(
+                        &tools.duckdb,
+                        &["-batch", "-unsigned", "-init", "/dev/null"],
+                    ),
+                    _ => panic!("{location}: no program is called {name}"),
+                });
             paste(session, &location, block)
         } else if block.label == "sh service" {
             let script = format!("PATH=$PWD/dist/bin:$PATH\nexec 2>&1 {}", block.text);
@@ -127,7 +166,9 @@ fn run(page: &str) -> usize {
             printed
         } else if block.label == "sh run" {
             let script = format!("PATH=$PWD/dist/bin:$PATH\n{}", block.text);
-            let (status, printed) = start("sh".as_ref(), &["-ec", &script]).finish(TIMEOUT).unwrap();
+            let (status, printed) = start("sh".as_ref(), &["-ec", &script])
+                .finish(TIMEOUT)
+                .unwrap();
             assert!(status.success(), "{location}: {}", printed.stderr);
             printed
         } else {
@@ -135,13 +176,31 @@ fn run(page: &str) -> usize {
         };
         let shown = |label: &str| blocks.get(at + 1).filter(|next| next.label == label);
         let error = shown("text error").map_or("", |error| &error.text);
-        assert_eq!(without_lines(&printed.stderr), error, "{location}: errors (left), and what is shown of them");
+        assert_eq!(
+            without_lines(&printed.stderr),
+            error,
+            "{location}: errors (left), and what is shown of them"
+        );
         if let Some(shown) = shown("text") {
             // Only the end: a CALL before the query prints a table of its own.
-            let end = printed.stdout.trim_end().lines().rev().take(shown.text.lines().count()).collect::<Vec<_>>();
-            let end: String = end.into_iter().rev().map(|line| format!("{line}\n")).collect();
+            let end = printed
+                .stdout
+                .trim_end()
+                .lines()
+                .rev()
+                .take(shown.text.lines().count())
+                .collect::<Vec<_>>();
+            let end: String = end
+                .into_iter()
+                .rev()
+                .map(|line| format!("{line}\n"))
+                .collect();
             let (end, expected) = (without_times(&end), without_times(&shown.text));
-            assert_eq!(end, expected, "{page}:{}: what is printed (left), what is shown", shown.line);
+            assert_eq!(
+                end, expected,
+                "{page}:{}: what is printed (left), what is shown",
+                shown.line
+            );
             compared += 1;
         }
     }
@@ -305,8 +364,12 @@ fn smoke_every_page_is_run() {
                 continue;
             }
             let text = std::fs::read_to_string(entry.path()).unwrap();
-            let is_example = |block: &Block| block.label.starts_with("sql ") || block.label == "sh run";
-            assert!(!blocks(&text).iter().any(is_example), "{page} has SQL that nothing runs");
+            let is_example =
+                |block: &Block| block.label.starts_with("sql ") || block.label == "sh run";
+            assert!(
+                !blocks(&text).iter().any(is_example),
+                "{page} has SQL that nothing runs"
+            );
         }
     }
 }
@@ -316,14 +379,31 @@ fn smoke_every_page_is_run() {
 fn smoke_make_targets_exist() {
     let root = workspace_root();
     let readme = std::fs::read_to_string(root.join("README.md")).unwrap();
-    let help = Command::new("make").arg("help").current_dir(&root).output().unwrap();
+    let help = Command::new("make")
+        .arg("help")
+        .current_dir(&root)
+        .output()
+        .unwrap();
     let help = String::from_utf8(help.stdout).unwrap();
     // At the start of a line, or set as code.
     let of_lines = readme.lines().filter_map(|line| line.strip_prefix("make "));
-    let of_text = readme.split('`').skip(1).step_by(2).filter_map(|code| code.strip_prefix("make "));
-    let named: Vec<&str> = of_lines.chain(of_text).filter_map(|rest| rest.split_whitespace().next()).collect();
-    assert!(named.contains(&"demo") && named.contains(&"test"), "the two commands are among {named:?}");
+    let of_text = readme
+        .split('`')
+        .skip(1)
+        .step_by(2)
+        .filter_map(|code| code.strip_prefix("make "));
+    let named: Vec<&str> = of_lines
+        .chain(of_text)
+        .filter_map(|rest| rest.split_whitespace().next())
+        .collect();
+    assert!(
+        named.contains(&"demo") && named.contains(&"test"),
+        "the two commands are among {named:?}"
+    );
     for target in named {
-        assert!(help.contains(&format!("make {target} ")), "make {target} is not in make help:\n{help}");
+        assert!(
+            help.contains(&format!("make {target} ")),
+            "make {target} is not in make help:\n{help}"
+        );
     }
 }

@@ -32,10 +32,24 @@ fn functions(session: &mut Session) -> Vec<Function> {
     };
     let function = |row: Vec<Value>| {
         let [name, kind, description] = [0, 1, 2].map(|index| row[index].to_string());
-        let (named, positional) = list(&row[3]).into_iter().partition(|parameter| parameter.contains(":="));
-        Function { name, kind, description, positional, named, columns: list(&row[4]) }
+        let (named, positional) = list(&row[3])
+            .into_iter()
+            .partition(|parameter| parameter.contains(":="));
+        Function {
+            name,
+            kind,
+            description,
+            positional,
+            named,
+            columns: list(&row[4]),
+        }
     };
-    session.run(sql).unwrap().into_iter().map(function).collect()
+    session
+        .run(sql)
+        .unwrap()
+        .into_iter()
+        .map(function)
+        .collect()
 }
 
 /// Returns a wrapped Markdown list item, or nothing if there are no names.
@@ -48,11 +62,19 @@ fn list_item(label: &str, names: &[String]) -> String {
         }
         text += &item;
     }
-    text.strip_suffix(',').map_or_else(String::new, |text| format!("{text}\n"))
+    text.strip_suffix(',')
+        .map_or_else(String::new, |text| format!("{text}\n"))
 }
 
 fn section(function: &Function) -> String {
-    let Function { name, kind, description, positional, named, columns } = function;
+    let Function {
+        name,
+        kind,
+        description,
+        positional,
+        named,
+        columns,
+    } = function;
     let mut lists = [list_item("Options", named), list_item("Columns", columns)].concat();
     let mut heading = format!("### `{name}({})` ({kind})", positional.join(", "));
     // A heading cannot be wrapped.
@@ -66,16 +88,25 @@ fn section(function: &Function) -> String {
 
 #[test]
 fn smoke_the_reference_is_up_to_date() {
-    let (directory, path) = (tempfile::tempdir().unwrap(), workspace_root().join("docs/reference/functions.md"));
+    let (directory, path) = (
+        tempfile::tempdir().unwrap(),
+        workspace_root().join("docs/reference/functions.md"),
+    );
     let page = std::fs::read_to_string(&path).unwrap();
     let mut expected = [page.split_once(MARKER).unwrap().0, MARKER].concat();
-    for (title, mut session) in ["SQLite", "DuckDB"].into_iter().zip(hosts(directory.path())) {
+    for (title, mut session) in ["SQLite", "DuckDB"]
+        .into_iter()
+        .zip(hosts(directory.path()))
+    {
         expected += &format!("\n## {title}\n");
         expected.extend(functions(&mut session).iter().map(section));
     }
     match std::env::var_os("MANIAC_UPDATE_REFERENCE") {
         Some(_) => std::fs::write(path, expected).unwrap(),
-        None => assert!(page == expected, "docs/reference/functions.md is stale: run this test with MANIAC_UPDATE_REFERENCE=1"),
+        None => assert!(
+            page == expected,
+            "docs/reference/functions.md is stale: run this test with MANIAC_UPDATE_REFERENCE=1"
+        ),
     }
 }
 
@@ -87,10 +118,23 @@ fn smoke_exactly_the_public_functions_are_listed() {
         "SELECT function_name AS name FROM duckdb_functions()",
     ];
     for (catalog, mut session) in catalogs.into_iter().zip(hosts(directory.path())) {
-        let rows = session.run(&format!("SELECT name FROM ({catalog}) WHERE name LIKE 'maniac%'")).unwrap();
+        let rows = session
+            .run(&format!(
+                "SELECT name FROM ({catalog}) WHERE name LIKE 'maniac%'"
+            ))
+            .unwrap();
         let registered: BTreeSet<String> = rows.iter().map(|row| row[0].to_string()).collect();
-        assert_eq!(registered, functions(&mut session).into_iter().map(|function| function.name).collect());
-        assert_eq!(session.text("SELECT maniac_version()"), env!("CARGO_PKG_VERSION"));
+        assert_eq!(
+            registered,
+            functions(&mut session)
+                .into_iter()
+                .map(|function| function.name)
+                .collect()
+        );
+        assert_eq!(
+            session.text("SELECT maniac_version()"),
+            env!("CARGO_PKG_VERSION")
+        );
     }
 }
 
@@ -99,21 +143,40 @@ fn smoke_no_name_needs_quotes() {
     let directory = tempfile::tempdir().unwrap();
     let [mut sqlite, mut duckdb] = hosts(directory.path());
     let (mut columns, mut options) = (BTreeSet::new(), BTreeSet::new());
-    for table in functions(&mut sqlite).into_iter().filter(|function| function.kind == "table") {
+    for table in functions(&mut sqlite)
+        .into_iter()
+        .filter(|function| function.kind == "table")
+    {
         // In SQLite, the arguments of a table are hidden columns.
-        columns.extend(table.positional.iter().map(|name| name.trim_matches(['[', ']']).to_owned()));
+        columns.extend(
+            table
+                .positional
+                .iter()
+                .map(|name| name.trim_matches(['[', ']']).to_owned()),
+        );
         columns.extend(table.columns);
     }
     for function in functions(&mut duckdb) {
-        options.extend(function.named.iter().filter_map(|option| Some(option.split_once(' ')?.0.to_owned())));
+        options.extend(
+            function
+                .named
+                .iter()
+                .filter_map(|option| Some(option.split_once(' ')?.0.to_owned())),
+        );
         columns.extend(function.columns);
     }
     assert!(columns.contains("table_name") && options.contains("filter"));
     for name in columns {
-        let sql = format!("SELECT {name} FROM (SELECT 7 AS \"{name}\") WHERE {name} = 7 ORDER BY {name}");
+        let sql =
+            format!("SELECT {name} FROM (SELECT 7 AS \"{name}\") WHERE {name} = 7 ORDER BY {name}");
         assert_eq!([sqlite.text(&sql), duckdb.text(&sql)], ["7", "7"], "{name}");
     }
     for name in options {
-        assert_eq!(duckdb.text(&format!("SELECT struct_extract(struct_pack({name} := 7), '{name}')")), "7");
+        assert_eq!(
+            duckdb.text(&format!(
+                "SELECT struct_extract(struct_pack({name} := 7), '{name}')"
+            )),
+            "7"
+        );
     }
 }

@@ -9,7 +9,18 @@ import subprocess
 import threading
 import time
 
-from branching import SCALE, SEED, assert_mirrored, assert_same, assert_sound, call, dump, numbers, open_store, rows
+from branching import (
+    SCALE,
+    SEED,
+    assert_mirrored,
+    assert_same,
+    assert_sound,
+    call,
+    dump,
+    numbers,
+    open_store,
+    rows,
+)
 from following import MANIAC, Service, duckdb, fails, maniac, maniac_json, run_case, value
 from polling import eventually
 
@@ -49,15 +60,26 @@ def push_without_response(name):
 
 
 def round_trip():
-    hub, laptop = publish(SETUP + f"CREATE TABLE large AS SELECT i, randomblob(1000) v FROM {numbers(12000)}"), clone("laptop")
+    hub, laptop = (
+        publish(
+            SETUP + f"CREATE TABLE large AS SELECT i, randomblob(1000) v FROM {numbers(12000)}"
+        ),
+        clone("laptop"),
+    )
     assert_same(laptop, hub)
     assert not call(laptop, "push")["pushed"] and call(laptop, "pull")["fetched"] == 0
     run = duckdb("CALL maniac_attach('hub.maniac', schema := 'm')")
-    hub.executescript("UPDATE notes SET a = 1; INSERT INTO notes(token) VALUES ('hub'); UPDATE large SET i = -i WHERE i % 120 = 0")
-    laptop.executescript("UPDATE notes SET b = 2; INSERT INTO notes(token) VALUES ('laptop'); INSERT INTO replies VALUES (1, 4, 'laptop')")
+    hub.executescript(
+        "UPDATE notes SET a = 1; INSERT INTO notes(token) VALUES ('hub'); UPDATE large SET i = -i WHERE i % 120 = 0"
+    )
+    laptop.executescript(
+        "UPDATE notes SET b = 2; INSERT INTO notes(token) VALUES ('laptop'); INSERT INTO replies VALUES (1, 4, 'laptop')"
+    )
     assert call(hub, "push")["bytes"] < 50_000
     fails(lambda: call(laptop, "push"), "pull first")
-    assert rows(laptop, "SELECT commits, has_unpushed, has_unmerged FROM maniac_origin") == [(2, 1, 1)]
+    assert rows(laptop, "SELECT commits, has_unpushed, has_unmerged FROM maniac_origin") == [
+        (2, 1, 1)
+    ]
     assert call(laptop, "pull")["renumbered"] == {"notes": {"4": 5}}
     call(laptop, "push")
     assert call(hub, "pull")["rows"] is None
@@ -97,9 +119,16 @@ def errors():
 
 
 def declared_renumbering():
-    hub, laptop = publish(SETUP + "CREATE TABLE goods(id INTEGER PRIMARY KEY, name); CREATE TABLE sales(what)"), clone("laptop")
+    hub, laptop = (
+        publish(
+            SETUP + "CREATE TABLE goods(id INTEGER PRIMARY KEY, name); CREATE TABLE sales(what)"
+        ),
+        clone("laptop"),
+    )
     for db, name in (hub, "hub"), (laptop, "laptop"):
-        db.executescript(f"INSERT INTO notes(token) VALUES ('{name}'); INSERT INTO goods VALUES (7, '{name}'); INSERT INTO sales VALUES ('tea')")
+        db.executescript(
+            f"INSERT INTO notes(token) VALUES ('{name}'); INSERT INTO goods VALUES (7, '{name}'); INSERT INTO sales VALUES ('tea')"
+        )
     call(hub, "push")
     fails(lambda: call(laptop, "pull"), "SELECT maniac_merge_rule('goods', 'renumber')")
     assert rows(laptop, "SELECT table_name, key FROM maniac_conflicts") == [("goods", '{"id":7}')]
@@ -110,9 +139,12 @@ def declared_renumbering():
 
 
 def limits_of_renumbering():
-    hub = publish(SETUP + """CREATE TABLE sales(what); CREATE TABLE codes(id INTEGER PRIMARY KEY, code UNIQUE);
+    hub = publish(
+        SETUP
+        + """CREATE TABLE sales(what); CREATE TABLE codes(id INTEGER PRIMARY KEY, code UNIQUE);
         CREATE TABLE single(id INTEGER PRIMARY KEY CHECK (id = 1), v); CREATE TABLE parent(id INTEGER PRIMARY KEY, v);
-        CREATE TABLE child(json, parent AS (json ->> 'id') REFERENCES parent)""")
+        CREATE TABLE child(json, parent AS (json ->> 'id') REFERENCES parent)"""
+    )
     laptop = clone("laptop")
 
     def diverge(sql):
@@ -120,10 +152,14 @@ def limits_of_renumbering():
         hub.executescript(sql.format("'hub'") + "; SELECT maniac_push()")
         laptop.executescript(sql.format("'laptop'"))
 
-    diverge("INSERT INTO sales VALUES ('tea'); INSERT INTO codes VALUES (NULL, NULL); CREATE TABLE seeds(id INTEGER PRIMARY KEY); INSERT INTO seeds VALUES (1)")
+    diverge(
+        "INSERT INTO sales VALUES ('tea'); INSERT INTO codes VALUES (NULL, NULL); CREATE TABLE seeds(id INTEGER PRIMARY KEY); INSERT INTO seeds VALUES (1)"
+    )
     assert "seeds" in call(laptop, "pull", "renumber, dry run")["renumbered"]
     call(laptop, "pull", "renumber, seeds=identified by (id)")
-    assert [value(laptop, f"SELECT count(*) FROM {table}") for table in ("sales", "codes", "seeds")] == [2, 2, 1]
+    assert [
+        value(laptop, f"SELECT count(*) FROM {table}") for table in ("sales", "codes", "seeds")
+    ] == [2, 2, 1]
     for table, advice in ("single", "without the rule"), ("parent", "'ours' or 'theirs'"):
         diverge(f"INSERT INTO {table} VALUES (1, {{}})")
         fails(lambda: call(laptop, "pull", "renumber"), advice)
@@ -142,19 +178,31 @@ def limits_of_renumbering():
 def encryption():
     for name in "key", "other":
         pathlib.Path(name).write_bytes(os.urandom(32))
-    maniac("sql", "hub.maniac", "--create", "--keyfile", "key", "CREATE TABLE t AS SELECT 'secret' v")
+    maniac(
+        "sql", "hub.maniac", "--create", "--keyfile", "key", "CREATE TABLE t AS SELECT 'secret' v"
+    )
     maniac("push", "hub.maniac", ORIGIN, "--keyfile", "key")
     for key in [], ["--keyfile", "other"]:
         assert "is encrypted with key" in maniac("clone", ORIGIN, "laptop.maniac", *key, code=1)
     maniac("clone", ORIGIN, "laptop.maniac", "--keyfile", "key")
     assert "key" in maniac("sql", "laptop.maniac", "SELECT * FROM t", code=1)
-    maniac("sql", "laptop.maniac", "--keyfile", "key", f"INSERT INTO t VALUES ('secret'); SELECT maniac_rekey(x'{pathlib.Path('other').read_bytes().hex()}')")
+    maniac(
+        "sql",
+        "laptop.maniac",
+        "--keyfile",
+        "key",
+        f"INSERT INTO t VALUES ('secret'); SELECT maniac_rekey(x'{pathlib.Path('other').read_bytes().hex()}')",
+    )
     assert "keyfile" in maniac("push", "laptop.maniac", "--keyfile", "other", code=1)
     maniac("push", "laptop.maniac", ORIGIN, "--keyfile", "other", "--options", '{"keyfile": "key"}')
     maniac("pull", "hub.maniac", "--keyfile", "key")
-    assert maniac_json("sql", "hub.maniac", "--keyfile", "key", "SELECT count(*) n FROM t") == [{"n": 2}]
+    assert maniac_json("sql", "hub.maniac", "--keyfile", "key", "SELECT count(*) n FROM t") == [
+        {"n": 2}
+    ]
     zstd_frame = bytes.fromhex("28b52ffd")
-    assert not any(b"secret" in file.read_bytes() for file in pathlib.Path().rglob("*") if file.is_file())
+    assert not any(
+        b"secret" in file.read_bytes() for file in pathlib.Path().rglob("*") if file.is_file()
+    )
     assert not any(file.read_bytes()[52:56] == zstd_frame for file in commits())
 
 
@@ -164,7 +212,9 @@ def background():
     laptop.execute("UPDATE notes SET a = 'laptop' WHERE id = 1")
     call(laptop, "sync", "20 ms")
     assert "1 conflict" in eventually(lambda: value(laptop, "SELECT last_error FROM maniac_origin"))
-    assert maniac_json("pull", "laptop.maniac", "--on-conflict", "ours", "--dry-run")["conflicts"] == 1
+    assert (
+        maniac_json("pull", "laptop.maniac", "--on-conflict", "ours", "--dry-run")["conflicts"] == 1
+    )
     assert value(laptop, "SELECT has_unmerged FROM maniac_origin") == 1
     call(laptop, "sync", "20 ms", "theirs")
     with Service("sync", "hub.maniac", "--interval", "20 ms"):
@@ -173,7 +223,9 @@ def background():
             time.sleep(0.01)
         eventually(lambda: dump(hub) == dump(laptop))
     assert value(hub, "SELECT count(*) FROM notes") == 33
-    assert rows(hub, "SELECT key, origin, local FROM maniac_resolved_conflicts") == [('{"id":1}', '{"a":"hub"}', '{"a":"laptop"}')]
+    assert rows(hub, "SELECT key, origin, local FROM maniac_resolved_conflicts") == [
+        ('{"id":1}', '{"a":"hub"}', '{"a":"laptop"}')
+    ]
     laptop.close()
 
 
@@ -227,10 +279,22 @@ def simulate(rng):
         elif action < 0.45:
             # Appending keeps the earlier tokens that the device has seen.
             column = rng.choice("ab")
-            db.execute(f"UPDATE notes SET {column} = ifnull({column}, '') || ? WHERE id = ?", [token, rng.randint(1, 3)])
+            db.execute(
+                f"UPDATE notes SET {column} = ifnull({column}, '') || ? WHERE id = ?",
+                [token, rng.randint(1, 3)],
+            )
             updated.add(token)
         elif action < 0.49:
-            db.execute(rng.choice([f"ALTER TABLE notes ADD c{step} DEFAULT 0", f"CREATE TABLE t{step}(x)", f"CREATE INDEX i{step} ON replies(note)", "VACUUM"]))
+            db.execute(
+                rng.choice(
+                    [
+                        f"ALTER TABLE notes ADD c{step} DEFAULT 0",
+                        f"CREATE TABLE t{step}(x)",
+                        f"CREATE INDEX i{step} ON replies(note)",
+                        "VACUUM",
+                    ]
+                )
+            )
         elif action < 0.55:
             call(db, "gc")
         elif action < 0.65:
@@ -248,11 +312,20 @@ def simulate(rng):
         elif action < 0.85:
             clock = {"FAKETIME": rng.choice(["-400d", "+400d", "-1h"]), "DONT_FAKE_MONOTONIC": "1"}
             if "MANIAC_WRONG_CLOCKS" in os.environ:
-                clock["LD_PRELOAD"] = next(pathlib.Path("/usr/lib").glob("*/faketime/libfaketimeMT.so.1"))
-                wrong, right = (int(subprocess.check_output(["date", "+%s"], env=env)) for env in (clock, {}))
+                clock["LD_PRELOAD"] = next(
+                    pathlib.Path("/usr/lib").glob("*/faketime/libfaketimeMT.so.1")
+                )
+                wrong, right = (
+                    int(subprocess.check_output(["date", "+%s"], env=env)) for env in (clock, {})
+                )
                 assert abs(wrong - right) > 1800, "libfaketime did not change the clock"
             for command in ["pull", "--on-conflict", winner, "--merge-schemas"], ["push"]:
-                subprocess.run([MANIAC, *command, f"{name}.maniac"], env=clock, check=True, stdout=subprocess.DEVNULL)
+                subprocess.run(
+                    [MANIAC, *command, f"{name}.maniac"],
+                    env=clock,
+                    check=True,
+                    stdout=subprocess.DEVNULL,
+                )
         else:
             call(db, "pull", policy)
             call(db, "push")
@@ -265,11 +338,18 @@ def simulate(rng):
         assert_same(db, result)
         assert_sound(db)
         assert rows(db, "SELECT name FROM maniac_tags WHERE name LIKE 'maniac/%'") == []
-    assert sorted(token for token, in rows(result, "SELECT token FROM notes WHERE id > 3")) == sorted(inserted)
-    assert value(result, "SELECT count(*) FROM replies r JOIN notes n ON n.id = r.note AND n.token = r.token") == len(inserted)
+    assert sorted(
+        token for (token,) in rows(result, "SELECT token FROM notes WHERE id > 3")
+    ) == sorted(inserted)
+    assert value(
+        result, "SELECT count(*) FROM replies r JOIN notes n ON n.id = r.note AND n.token = r.token"
+    ) == len(inserted)
     assert value(result, "SELECT count(*) FROM replies") == len(inserted)
     kept = value(result, "SELECT group_concat(ifnull(a, '') || ifnull(b, '')) FROM notes")
-    listed = value(result, "SELECT group_concat(iif(resolution = 'replaced', local, origin)) FROM maniac_resolved_conflicts")
+    listed = value(
+        result,
+        "SELECT group_concat(iif(resolution = 'replaced', local, origin)) FROM maniac_resolved_conflicts",
+    )
     assert all(kept.count(token) == 1 or token not in kept and token in listed for token in updated)
 
 

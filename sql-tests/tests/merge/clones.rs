@@ -9,7 +9,15 @@ fn changes_travel_in_both_directions() {
 
 #[test]
 fn wrong_origins_and_keys_are_refused() {
-    run_cases("merge/clones.py", &["errors", "encryption", "declared_renumbering", "limits_of_renumbering"]);
+    run_cases(
+        "merge/clones.py",
+        &[
+            "errors",
+            "encryption",
+            "declared_renumbering",
+            "limits_of_renumbering",
+        ],
+    );
 }
 
 #[test]
@@ -19,7 +27,10 @@ fn a_background_sync_keeps_what_lost() {
 
 #[test]
 fn smoke_rules_decide_columns() {
-    run_cases("merge/merge_rules.py", &["columns", "inserts", "stale_rules"]);
+    run_cases(
+        "merge/merge_rules.py",
+        &["columns", "inserts", "stale_rules"],
+    );
 }
 
 #[test]
@@ -29,7 +40,15 @@ fn a_counter_is_right_or_a_conflict() {
 
 #[test]
 fn the_habits_of_real_applications_keep_rows_right() {
-    run_cases("merge/merge_rules.py", &["references", "compacted_ids", "own_list_of_migrations", "extracted_column"]);
+    run_cases(
+        "merge/merge_rules.py",
+        &[
+            "references",
+            "compacted_ids",
+            "own_list_of_migrations",
+            "extracted_column",
+        ],
+    );
 }
 
 #[test]
@@ -39,7 +58,10 @@ fn random_counters_are_right_or_listed() {
 
 #[test]
 fn local_rows_stay_in_their_clone() {
-    run_cases("merge/merge_rules.py", &["local_tables", "local_definitions"]);
+    run_cases(
+        "merge/merge_rules.py",
+        &["local_tables", "local_definitions"],
+    );
 }
 
 #[test]
@@ -50,7 +72,10 @@ fn random_devices_converge() {
 
 #[test]
 fn a_snapshot_bounds_the_cost_of_a_clone() {
-    run_cases("merge/compaction.py", &["many_pushes", "faults", "encryption"]);
+    run_cases(
+        "merge/compaction.py",
+        &["many_pushes", "faults", "encryption"],
+    );
 }
 
 #[test]
@@ -63,20 +88,37 @@ fn an_origin_can_be_in_s3() {
     let bucket = maniac_sql_tests::bucket::Bucket::new("origin");
     for case in ["round_trip", "concurrent_pushes"] {
         let url = format!("{}/{case}", bucket.url);
-        run_cases_with("merge/clones.py", &[case], &[("HOME", bucket.home().as_os_str()), ("MANIAC_ORIGIN", url.as_ref())]);
+        run_cases_with(
+            "merge/clones.py",
+            &[case],
+            &[
+                ("HOME", bucket.home().as_os_str()),
+                ("MANIAC_ORIGIN", url.as_ref()),
+            ],
+        );
     }
 }
 
 #[test]
 fn random_devices_converge_with_wrong_clocks() {
-    run_cases_with("merge/clones.py", &["simulation"], &[("MANIAC_WRONG_CLOCKS", "1".as_ref())]);
+    run_cases_with(
+        "merge/clones.py",
+        &["simulation"],
+        &[("MANIAC_WRONG_CLOCKS", "1".as_ref())],
+    );
 }
 
 #[test]
 fn rows_merge_within_one_schema_version() {
     run_cases(
         "merge/schema_versions.py",
-        &["same_upgrade", "undecided_upgrades", "orders_of_upgrades", "rules_across_an_upgrade", "bookkeeping"],
+        &[
+            "same_upgrade",
+            "undecided_upgrades",
+            "orders_of_upgrades",
+            "rules_across_an_upgrade",
+            "bookkeeping",
+        ],
     );
 }
 
@@ -84,6 +126,12 @@ fn rows_merge_within_one_schema_version() {
 fn an_upgrade_loses_nothing_silently() {
     run_cases(
         "merge/schema_versions.py",
-        &["unexplained_differences", "automatic_ids", "lookup_tables", "pruned_history", "branches"],
+        &[
+            "unexplained_differences",
+            "automatic_ids",
+            "lookup_tables",
+            "pruned_history",
+            "branches",
+        ],
     );
 }

@@ -32,7 +32,9 @@ def sequence(path):
 def assert_cheap(db):
     """Clones a copy of the origin without the pages of older commits, and publishes that clone."""
     name, start, cost = f"v{value(db, 'SELECT commits FROM maniac_origin')}", sequence(SNAPSHOT), 0
-    for path in filter(pathlib.Path.is_file, shutil.copytree(ORIGIN, pathlib.Path(name)).rglob("*")):
+    for path in filter(
+        pathlib.Path.is_file, shutil.copytree(ORIGIN, pathlib.Path(name)).rglob("*")
+    ):
         if path.parent.name in ("commits", "parts") and sequence(path) <= start:
             os.truncate(path, 52)
         else:
@@ -47,7 +49,13 @@ def many_pushes():
     devices, offline, snapshots = [publish(60), clone("laptop")], clone("offline"), set()
     offline.execute("INSERT INTO t VALUES (0, 'offline')")
     updates = [f"UPDATE t SET v = randomblob(1000) WHERE id % 10 = {n % 10}" for n in range(20)]
-    for n, sql in enumerate([*updates, "DELETE FROM t WHERE id > 30", "PRAGMA secure_delete = OFF; DELETE FROM t WHERE id > 4; VACUUM"]):
+    for n, sql in enumerate(
+        [
+            *updates,
+            "DELETE FROM t WHERE id > 30",
+            "PRAGMA secure_delete = OFF; DELETE FROM t WHERE id > 4; VACUUM",
+        ]
+    ):
         devices[n % 2].executescript(f"SELECT maniac_pull(); {sql}; SELECT maniac_push()")
         assert_cheap(devices[n % 2])
         snapshots.add(sequence(SNAPSHOT))
@@ -58,7 +66,10 @@ def many_pushes():
 
 def faults():
     hub, parts = publish(90, 100_000), ORIGIN / "snapshots"
-    rewrite, edit = "UPDATE t SET v = randomblob(100000); SELECT maniac_push()", "INSERT INTO t(v) VALUES (1); SELECT maniac_push()"
+    rewrite, edit = (
+        "UPDATE t SET v = randomblob(100000); SELECT maniac_push()",
+        "INSERT INTO t(v) VALUES (1); SELECT maniac_push()",
+    )
     parts.touch()
     hub.executescript(rewrite)
     assert not SNAPSHOT.exists()
@@ -81,9 +92,17 @@ def faults():
 def encryption():
     pathlib.Path("key").write_bytes(os.urandom(32))
     key = "--keyfile", "key"
-    maniac("sql", "hub.maniac", "--create", *key, """CREATE TABLE t AS SELECT 'secret' v, randomblob(9000) b;
-        SELECT maniac_push('origin'); UPDATE t SET b = randomblob(9000); SELECT maniac_push()""")
-    assert b"secret" not in SNAPSHOT.read_bytes() and SNAPSHOT.read_bytes()[52:56] != bytes.fromhex("28b52ffd")
+    maniac(
+        "sql",
+        "hub.maniac",
+        "--create",
+        *key,
+        """CREATE TABLE t AS SELECT 'secret' v, randomblob(9000) b;
+        SELECT maniac_push('origin'); UPDATE t SET b = randomblob(9000); SELECT maniac_push()""",
+    )
+    assert b"secret" not in SNAPSHOT.read_bytes() and SNAPSHOT.read_bytes()[52:56] != bytes.fromhex(
+        "28b52ffd"
+    )
     for commit in ORIGIN.glob("commits/*"):
         os.truncate(commit, 52)
     maniac("clone", "origin", "laptop.maniac", *key)

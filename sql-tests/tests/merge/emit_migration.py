@@ -25,9 +25,14 @@ def django():
     (folder / "__init__.py").touch()
     for n, text in enumerate(operations):
         head = "from django.db import migrations, models\nclass Migration(migrations.Migration):\n"
-        (folder / f"m{n}.py").write_text(f"{head}    dependencies = {[('shop', 'm0')] * n}\n    operations = [{text}]\n")
+        (folder / f"m{n}.py").write_text(
+            f"{head}    dependencies = {[('shop', 'm0')] * n}\n    operations = [{text}]\n"
+        )
     sys.path.insert(0, ".")
-    settings.configure(INSTALLED_APPS=["shop"], DATABASES={"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": ":memory:"}})
+    settings.configure(
+        INSTALLED_APPS=["shop"],
+        DATABASES={"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": ":memory:"}},
+    )
     django.setup()
     call_command("sqlmigrate", "shop", "m0")
     print("-- next")
@@ -39,8 +44,17 @@ def alembic():
     from alembic.migration import MigrationContext
     from alembic.operations import Operations
 
-    op = Operations(MigrationContext.configure(dialect_name="sqlite", opts={"as_sql": True, "literal_binds": True}))
-    books = op.create_table("books", sa.Column("id", sa.Integer, primary_key=True), sa.Column("title", sa.Text), sa.Column("price", sa.Text))
+    op = Operations(
+        MigrationContext.configure(
+            dialect_name="sqlite", opts={"as_sql": True, "literal_binds": True}
+        )
+    )
+    books = op.create_table(
+        "books",
+        sa.Column("id", sa.Integer, primary_key=True),
+        sa.Column("title", sa.Text),
+        sa.Column("price", sa.Text),
+    )
     op.execute("CREATE TABLE alembic_version (version_num VARCHAR(32) NOT NULL PRIMARY KEY)")
     print("-- next")
     op.execute(books.update().where(books.c.price.is_(None)).values(price="0"))

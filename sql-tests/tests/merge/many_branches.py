@@ -3,7 +3,16 @@
 import contextlib
 import pathlib
 
-from branching import assert_mirrored, assert_same, assert_sound, call, dump, numbers, open_store, rows
+from branching import (
+    assert_mirrored,
+    assert_same,
+    assert_sound,
+    call,
+    dump,
+    numbers,
+    open_store,
+    rows,
+)
 from following import duckdb, fails, maniac, run_case, value
 
 
@@ -24,7 +33,9 @@ def size(pattern):
 def pages_are_shared():
     for kind in "forks", "first_checkpoint", "tags", "old_forks", "resets", "erasure":
         main, names, versions = open_store(kind), [f"b{n}" for n in range(8)], []
-        main.executescript(f"CREATE TABLE t(id INTEGER PRIMARY KEY, a, b); INSERT INTO t SELECT i, 100, randomblob(900) FROM {numbers(1000)}")
+        main.executescript(
+            f"CREATE TABLE t(id INTEGER PRIMARY KEY, a, b); INSERT INTO t SELECT i, 100, randomblob(900) FROM {numbers(1000)}"
+        )
         if kind == "resets":
             for name in names:
                 call(main, "branch_create", name, "main", 1)
@@ -47,7 +58,10 @@ def pages_are_shared():
             for n in 7, 0, 3, 5, 1, 6, 2, 4:
                 call(main, "checkpoint")
                 call(main, "branch_create", names[n], "main", versions[n])
-        readers = [open_store(kind, parameters=f"&at={name}") if kind == "tags" else open_store(kind, name) for name in names]
+        readers = [
+            open_store(kind, parameters=f"&at={name}") if kind == "tags" else open_store(kind, name)
+            for name in names
+        ]
         contents = [dump(db) for db in readers]
         if kind == "erasure":
             call(main, "erase", versions[0])
@@ -55,17 +69,27 @@ def pages_are_shared():
         copies = size(f"{kind}.maniac/chunks/*.pack") / (value(main, "PRAGMA page_count") * 4096)
         assert copies < 2.8, (kind, copies)
         for name, content in zip(names, contents):
-            assert_same(open_store(kind, parameters=f"&at={name}") if kind == "tags" else open_store(kind, name), content, kind)
+            assert_same(
+                open_store(kind, parameters=f"&at={name}")
+                if kind == "tags"
+                else open_store(kind, name),
+                content,
+                kind,
+            )
         assert_sound(main)
 
 
 def dropped_branches_are_forgotten():
     main, sizes = open_store(), []
-    main.executescript("CREATE TABLE t(id INTEGER PRIMARY KEY); SELECT maniac_branch_create('stale'); SELECT maniac_branch_create('shared')")
+    main.executescript(
+        "CREATE TABLE t(id INTEGER PRIMARY KEY); SELECT maniac_branch_create('stale'); SELECT maniac_branch_create('shared')"
+    )
     write("shared", "INSERT INTO t VALUES (-1)")
     write("stale", "SELECT maniac_merge('shared'); INSERT INTO t VALUES (-2)")
     base = call(main, "merge", "shared")["source"]
-    main.executescript("DELETE FROM t; SELECT maniac_branch_drop('shared'); SELECT maniac_branch_create('task-0')")
+    main.executescript(
+        "DELETE FROM t; SELECT maniac_branch_drop('shared'); SELECT maniac_branch_create('task-0')"
+    )
     orphan = open_store(branch="task-0")
     assert rows(orphan, "SELECT * FROM t") == []
     for n in range(90):
@@ -90,7 +114,12 @@ def resets():
         SELECT maniac_branch_create('preview'); SELECT maniac_branch_create('other')""")
     preview, reader, other = (open_store(branch=name) for name in ("preview", "preview", "other"))
     run = duckdb("CALL maniac_attach('s.maniac', branch := 'preview', schema := 'm')")
-    mistakes = "DELETE FROM t; INSERT INTO t(a) VALUES (9)", "ALTER TABLE t DROP b", "ALTER TABLE t RENAME b TO c", "DROP TABLE t"
+    mistakes = (
+        "DELETE FROM t; INSERT INTO t(a) VALUES (9)",
+        "ALTER TABLE t DROP b",
+        "ALTER TABLE t RENAME b TO c",
+        "DROP TABLE t",
+    )
     for mistake in mistakes:
         for has_moved in False, True:
             call(preview, "reset", "main")
@@ -99,7 +128,9 @@ def resets():
             if has_moved:
                 main.execute("INSERT INTO t(a, b) VALUES (3, 3)")
                 fails(lambda: call(preview, "reset", call(main, "head")), "never had version")
-                assert_same(open_store(branch="preview", parameters=f"&at={call(main, 'head')}"), spoilt)
+                assert_same(
+                    open_store(branch="preview", parameters=f"&at={call(main, 'head')}"), spoilt
+                )
             assert call(preview, "reset", "main") == call(preview, "reset", "main") > before
             assert_same(reader, main)
             assert_mirrored(run, preview, "t", "a")
@@ -110,7 +141,11 @@ def resets():
             preview.execute("INSERT INTO t(a, b) VALUES (4, 4)")
             total += 10 * value(main, "SELECT count(*) FROM t") + 8
             merged = call(main, "merge", "preview")
-            assert (merged["ancestor"], merged["rows"], value(main, "SELECT sum(a + b) FROM t")) == (base, 1, total), (mistake, merged)
+            assert (
+                merged["ancestor"],
+                merged["rows"],
+                value(main, "SELECT sum(a + b) FROM t"),
+            ) == (base, 1, total), (mistake, merged)
     other.executescript("UPDATE t SET a = 50; SELECT maniac_tag('fifty')")
     tagged = dump(other)
     other.execute("ALTER TABLE t ADD z")

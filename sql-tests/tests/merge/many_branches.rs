@@ -4,7 +4,10 @@ use maniac_sql_tests::python::run_cases;
 
 #[test]
 fn branches_cost_their_difference_and_nothing_after_a_drop() {
-    run_cases("merge/many_branches.py", &["pages_are_shared", "dropped_branches_are_forgotten"]);
+    run_cases(
+        "merge/many_branches.py",
+        &["pages_are_shared", "dropped_branches_are_forgotten"],
+    );
 }
 
 #[test]

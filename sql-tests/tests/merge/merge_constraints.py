@@ -28,7 +28,9 @@ def fork(root, setup):
 
 def merge(db, source, options):
     call(db, "merge", source, options)
-    assert rows(db, "PRAGMA foreign_key_check") == [] and value(db, "PRAGMA integrity_check") == "ok"
+    assert (
+        rows(db, "PRAGMA foreign_key_check") == [] and value(db, "PRAGMA integrity_check") == "ok"
+    )
     return db
 
 
@@ -43,7 +45,12 @@ def merges(winner, loser):
 
 def listed(db):
     """Returns the texts that the conflicts have as values."""
-    records = [json.loads(text) for row in rows(db, "SELECT new, current FROM maniac_conflicts WHERE op NOT NULL") for text in row if text]
+    records = [
+        json.loads(text)
+        for row in rows(db, "SELECT new, current FROM maniac_conflicts WHERE op NOT NULL")
+        for text in row
+        if text
+    ]
     return {field for record in records for field in record.values()}
 
 
@@ -56,7 +63,10 @@ def identity(columns, table="p"):
     return f"; SELECT maniac_merge_rule('{table}', 'identified by ({columns})')"
 
 
-DELETE, ADOPT = "DELETE FROM p WHERE id = 1", "INSERT INTO c VALUES ('c', 1), ('d', 1); INSERT INTO g VALUES ('g', 'd')"
+DELETE, ADOPT = (
+    "DELETE FROM p WHERE id = 1",
+    "INSERT INTO c VALUES ('c', 1), ('d', 1); INSERT INTO g VALUES ('g', 'd')",
+)
 RENAME, BY_CODE = "UPDATE p SET code = 'uno' WHERE id = 1", "INSERT INTO c VALUES ('c', 'one')"
 TAGS = """CREATE TABLE p(id INTEGER PRIMARY KEY, name); CREATE UNIQUE INDEX u ON p(lower(name) DESC) WHERE name != '';
     CREATE TABLE c(note, p REFERENCES p, PRIMARY KEY (note, p));
@@ -65,51 +75,137 @@ TAGS = """CREATE TABLE p(id INTEGER PRIMARY KEY, name); CREATE UNIQUE INDEX u ON
 ACTIONS = [
     (family("REFERENCES p ON DELETE CASCADE"), DELETE, ADOPT, "0,zero||"),
     (family("REFERENCES p ON DELETE SET NULL"), DELETE, ADOPT, "0,zero|c,None d,None|g,d"),
-    (family("DEFAULT (1 - 1) REFERENCES p ON DELETE SET DEFAULT"), DELETE, ADOPT, "0,zero|c,0 d,0|g,d"),
+    (
+        family("DEFAULT (1 - 1) REFERENCES p ON DELETE SET DEFAULT"),
+        DELETE,
+        ADOPT,
+        "0,zero|c,0 d,0|g,d",
+    ),
     (family("NOT NULL REFERENCES p ON DELETE SET NULL"), DELETE, ADOPT, "0,zero 1,one|c,1 d,1|g,d"),
     (family("REFERENCES p"), DELETE, ADOPT, "0,zero 1,one|c,1 d,1|g,d"),
-    (family("REFERENCES p ON DELETE CASCADE", "ON DELETE RESTRICT"), DELETE, ADOPT, "0,zero 1,one|c,1 d,1|g,d"),
+    (
+        family("REFERENCES p ON DELETE CASCADE", "ON DELETE RESTRICT"),
+        DELETE,
+        ADOPT,
+        "0,zero 1,one|c,1 d,1|g,d",
+    ),
     (family("REFERENCES p(code) ON UPDATE CASCADE"), RENAME, BY_CODE, "0,zero 1,uno|c,uno|"),
     (family("REFERENCES p(code) ON DELETE CASCADE"), RENAME, BY_CODE, "0,zero 1,one|c,one|"),
-    (family("REFERENCES p ON UPDATE CASCADE").replace("UNIQUE", ""), "UPDATE p SET id = 7 WHERE id = 1", ADOPT, "0,zero 1,one 7,one|c,1 d,1|g,d"),
-    (family("REFERENCES p ON UPDATE CASCADE") + identity("code"), "UPDATE p SET id = 7 WHERE id = 1", ADOPT, "0,zero 7,one|c,7 d,7|g,d"),
-    (family("REFERENCES p ON DELETE CASCADE"), "REPLACE INTO p VALUES (7, 'one')", ADOPT, "0,zero 7,one||"),
-    (family("REFERENCES p ON DELETE CASCADE") + identity("code"), "REPLACE INTO p VALUES (7, 'one')", ADOPT, "0,zero 7,one|c,7 d,7|g,d"),
-    ("CREATE TABLE p(id PRIMARY KEY, up REFERENCES p); INSERT INTO p VALUES (1, NULL), (2, 1), (3, 1)",
-     "DELETE FROM p", "INSERT INTO p VALUES (4, 2)", "1,None 2,1 4,2"),
-    ("CREATE TABLE p(id TEXT PRIMARY KEY COLLATE NOCASE); CREATE TABLE c(p REFERENCES p ON DELETE CASCADE);"
-     "CREATE INDEX i ON c(p COLLATE NOCASE); INSERT INTO p VALUES ('a'), (1)", "DELETE FROM p", "INSERT INTO c VALUES ('A'), (1)", "|"),
+    (
+        family("REFERENCES p ON UPDATE CASCADE").replace("UNIQUE", ""),
+        "UPDATE p SET id = 7 WHERE id = 1",
+        ADOPT,
+        "0,zero 1,one 7,one|c,1 d,1|g,d",
+    ),
+    (
+        family("REFERENCES p ON UPDATE CASCADE") + identity("code"),
+        "UPDATE p SET id = 7 WHERE id = 1",
+        ADOPT,
+        "0,zero 7,one|c,7 d,7|g,d",
+    ),
+    (
+        family("REFERENCES p ON DELETE CASCADE"),
+        "REPLACE INTO p VALUES (7, 'one')",
+        ADOPT,
+        "0,zero 7,one||",
+    ),
+    (
+        family("REFERENCES p ON DELETE CASCADE") + identity("code"),
+        "REPLACE INTO p VALUES (7, 'one')",
+        ADOPT,
+        "0,zero 7,one|c,7 d,7|g,d",
+    ),
+    (
+        "CREATE TABLE p(id PRIMARY KEY, up REFERENCES p); INSERT INTO p VALUES (1, NULL), (2, 1), (3, 1)",
+        "DELETE FROM p",
+        "INSERT INTO p VALUES (4, 2)",
+        "1,None 2,1 4,2",
+    ),
+    (
+        "CREATE TABLE p(id TEXT PRIMARY KEY COLLATE NOCASE); CREATE TABLE c(p REFERENCES p ON DELETE CASCADE);"
+        "CREATE INDEX i ON c(p COLLATE NOCASE); INSERT INTO p VALUES ('a'), (1)",
+        "DELETE FROM p",
+        "INSERT INTO c VALUES ('A'), (1)",
+        "|",
+    ),
 ]
 # The first side wins.
 CHOICES = [
-    (TAGS, "INSERT INTO p VALUES (1, 'x'); INSERT INTO c VALUES ('n', 1)",
-     "INSERT INTO p VALUES (2, 'X'); INSERT INTO c VALUES ('n', 2), ('m', 2); INSERT INTO g VALUES ('n', 2)", "1,x|n,1|"),
-    (TAGS + identity("name"), "INSERT INTO p VALUES (1, 'x'); INSERT INTO c VALUES ('n', 1)",
-     "INSERT INTO p VALUES (2, 'X'); INSERT INTO c VALUES ('n', 2), ('m', 2); INSERT INTO g VALUES ('n', 2)", "1,x|m,1 n,1|n,1"),
-    (TAGS + identity("name"), "INSERT INTO p VALUES (1, 'x'), (2, 'y'); INSERT INTO c VALUES ('n', 1)",
-     "INSERT INTO p VALUES (1, 'y'), (2, 'x'); INSERT INTO c VALUES ('m', 1), ('m', 2), ('o', 1)", "1,x 2,y|m,1 m,2 n,1 o,2|"),
-    (family("REFERENCES p", "") + "; INSERT INTO c VALUES ('old', 1)", "INSERT INTO p VALUES (2, 'a'); INSERT INTO c VALUES ('a', 2)",
-     "INSERT INTO p VALUES (2, 'b'); UPDATE c SET p = 2; INSERT INTO c VALUES ('b', 2); INSERT INTO g VALUES ('g', 'b')",
-     "0,zero 1,one 2,a|a,2 old,1|"),
-    (family("REFERENCES p(code) ON UPDATE CASCADE"), "INSERT INTO p VALUES (2, 'uno')", f"{BY_CODE}; {RENAME}", "0,zero 1,one 2,uno|c,one|"),
-    ("CREATE TABLE p(id PRIMARY KEY, a, b, c, CHECK (a < b)); INSERT INTO p VALUES (1, 1, 9, 0)",
-     "UPDATE p SET a = 5", "UPDATE p SET b = 3, c = 1", "1,5,9,1"),
-    (family("REFERENCES p ON DELETE CASCADE"), f"{DELETE}; CREATE VIEW v AS SELECT 1", f"{ADOPT}; CREATE VIEW v AS SELECT 2", "0,zero||"),
-    ("CREATE TABLE p(id PRIMARY KEY, a, b AS (lower(a)) UNIQUE); CREATE TABLE c(p REFERENCES p)" + identity("b"),
-     "INSERT INTO p VALUES (1, 'A')", "INSERT INTO p VALUES (2, 'a'); INSERT INTO c VALUES (2)", "1,A,a|1"),
+    (
+        TAGS,
+        "INSERT INTO p VALUES (1, 'x'); INSERT INTO c VALUES ('n', 1)",
+        "INSERT INTO p VALUES (2, 'X'); INSERT INTO c VALUES ('n', 2), ('m', 2); INSERT INTO g VALUES ('n', 2)",
+        "1,x|n,1|",
+    ),
+    (
+        TAGS + identity("name"),
+        "INSERT INTO p VALUES (1, 'x'); INSERT INTO c VALUES ('n', 1)",
+        "INSERT INTO p VALUES (2, 'X'); INSERT INTO c VALUES ('n', 2), ('m', 2); INSERT INTO g VALUES ('n', 2)",
+        "1,x|m,1 n,1|n,1",
+    ),
+    (
+        TAGS + identity("name"),
+        "INSERT INTO p VALUES (1, 'x'), (2, 'y'); INSERT INTO c VALUES ('n', 1)",
+        "INSERT INTO p VALUES (1, 'y'), (2, 'x'); INSERT INTO c VALUES ('m', 1), ('m', 2), ('o', 1)",
+        "1,x 2,y|m,1 m,2 n,1 o,2|",
+    ),
+    (
+        family("REFERENCES p", "") + "; INSERT INTO c VALUES ('old', 1)",
+        "INSERT INTO p VALUES (2, 'a'); INSERT INTO c VALUES ('a', 2)",
+        "INSERT INTO p VALUES (2, 'b'); UPDATE c SET p = 2; INSERT INTO c VALUES ('b', 2); INSERT INTO g VALUES ('g', 'b')",
+        "0,zero 1,one 2,a|a,2 old,1|",
+    ),
+    (
+        family("REFERENCES p(code) ON UPDATE CASCADE"),
+        "INSERT INTO p VALUES (2, 'uno')",
+        f"{BY_CODE}; {RENAME}",
+        "0,zero 1,one 2,uno|c,one|",
+    ),
+    (
+        "CREATE TABLE p(id PRIMARY KEY, a, b, c, CHECK (a < b)); INSERT INTO p VALUES (1, 1, 9, 0)",
+        "UPDATE p SET a = 5",
+        "UPDATE p SET b = 3, c = 1",
+        "1,5,9,1",
+    ),
+    (
+        family("REFERENCES p ON DELETE CASCADE"),
+        f"{DELETE}; CREATE VIEW v AS SELECT 1",
+        f"{ADOPT}; CREATE VIEW v AS SELECT 2",
+        "0,zero||",
+    ),
+    (
+        "CREATE TABLE p(id PRIMARY KEY, a, b AS (lower(a)) UNIQUE); CREATE TABLE c(p REFERENCES p)"
+        + identity("b"),
+        "INSERT INTO p VALUES (1, 'A')",
+        "INSERT INTO p VALUES (2, 'a'); INSERT INTO c VALUES (2)",
+        "1,A,a|1",
+    ),
 ]
 
 
 def examples():
     root = open_store()
-    for setup, first, second, expected in ACTIONS + [(s, b, a, e) for s, a, b, e in ACTIONS] + CHOICES:
+    for setup, first, second, expected in (
+        ACTIONS + [(s, b, a, e) for s, a, b, e in ACTIONS] + CHOICES
+    ):
         winner, loser = fork(root, setup)
         winner[1].executescript(first)
         loser[1].executescript(second)
-        fails(lambda db=winner[1], name=loser[0]: call(db, "merge", name), "'ours' or 'theirs' resolves")
+        fails(
+            lambda db=winner[1], name=loser[0]: call(db, "merge", name),
+            "'ours' or 'theirs' resolves",
+        )
         for db in merges(winner, loser):
-            tables = [rows(db, f"SELECT * FROM {name}") for (name,) in rows(db, "SELECT name FROM sqlite_schema WHERE type = 'table' AND name NOT LIKE 'maniac%'")]
-            found = "|".join(" ".join(sorted(",".join(map(str, row)) for row in table)) for table in tables)
+            tables = [
+                rows(db, f"SELECT * FROM {name}")
+                for (name,) in rows(
+                    db,
+                    "SELECT name FROM sqlite_schema WHERE type = 'table' AND name NOT LIKE 'maniac%'",
+                )
+            ]
+            found = "|".join(
+                " ".join(sorted(",".join(map(str, row)) for row in table)) for table in tables
+            )
             assert found == expected and listed(db), (setup, first, second, found)
 
 
@@ -120,34 +216,56 @@ def searches_and_counters():
     for grandchild, change, expected in [
         ("ON DELETE CASCADE", DELETE, []),
         ("", DELETE, ["c", "d"]),
-        ("", "INSERT INTO p(id, code) VALUES (3, 'two'); INSERT INTO c VALUES ('f', 3)", ["c", "d", "f", "old"]),
+        (
+            "",
+            "INSERT INTO p(id, code) VALUES (3, 'two'); INSERT INTO c VALUES ('f', 3)",
+            ["c", "d", "f", "old"],
+        ),
     ]:
-        one, other = fork(root, family("REFERENCES p ON DELETE CASCADE", grandchild) + f""";
+        one, other = fork(
+            root,
+            family("REFERENCES p ON DELETE CASCADE", grandchild)
+            + f""";
             ALTER TABLE p ADD n DEFAULT 0;
             CREATE VIRTUAL TABLE own USING fts5(id); CREATE VIRTUAL TABLE external USING fts5(id, content = c);
             CREATE TRIGGER added AFTER INSERT ON c BEGIN
-                UPDATE p SET n = n + 1 WHERE id = new.p; {add.format('own')} {add.format('external')} END;
+                UPDATE p SET n = n + 1 WHERE id = new.p; {add.format("own")} {add.format("external")} END;
             CREATE TRIGGER removed AFTER DELETE ON c BEGIN
                 UPDATE p SET n = n - 1 WHERE id = old.p; DELETE FROM own WHERE rowid = old.rowid;
                 INSERT INTO external(external, rowid, id) VALUES ('delete', old.rowid, old.id); END;
-            INSERT INTO c VALUES ('old', 1); SELECT maniac_merge_rule('p.n', 'sum')""" + identity("code"))
+            INSERT INTO c VALUES ('old', 1); SELECT maniac_merge_rule('p.n', 'sum')"""
+            + identity("code"),
+        )
         one[1].executescript(change)
-        other[1].executescript(ADOPT + "; INSERT INTO p(id, code) VALUES (2, 'two'); INSERT INTO c VALUES ('e', 2)")
+        other[1].executescript(
+            ADOPT + "; INSERT INTO p(id, code) VALUES (2, 'two'); INSERT INTO c VALUES ('e', 2)"
+        )
         for db in merges(one, other):
-            assert rows(db, "SELECT table_name, key ->> 'name' FROM maniac_conflicts WHERE kind = 'counter'") == [("p", "n")]
-            assert [name for (name,) in rows(db, "SELECT id FROM c WHERE id != 'e' ORDER BY id")] == expected
+            assert rows(
+                db, "SELECT table_name, key ->> 'name' FROM maniac_conflicts WHERE kind = 'counter'"
+            ) == [("p", "n")]
+            assert [
+                name for (name,) in rows(db, "SELECT id FROM c WHERE id != 'e' ORDER BY id")
+            ] == expected
             for index, word in itertools.product(["own", "external"], [*"cdef", "old"]):
-                assert rows(db, f"SELECT rowid FROM {index}(?)", word) == rows(db, "SELECT rowid FROM c WHERE id = ?", word)
+                assert rows(db, f"SELECT rowid FROM {index}(?)", word) == rows(
+                    db, "SELECT rowid FROM c WHERE id = ?", word
+                )
 
 
 def pulls():
     """A local table follows a united row, and a deleted row's values reach the review."""
     first = open_store("first")
-    first.executescript(family("REFERENCES p ON DELETE CASCADE") + """; CREATE TABLE pins(p REFERENCES p);
-        SELECT maniac_merge_rule('pins', 'local'); SELECT maniac_push('origin'); SELECT maniac_clone('origin', 's.maniac')""")
+    first.executescript(
+        family("REFERENCES p ON DELETE CASCADE")
+        + """; CREATE TABLE pins(p REFERENCES p);
+        SELECT maniac_merge_rule('pins', 'local'); SELECT maniac_push('origin'); SELECT maniac_clone('origin', 's.maniac')"""
+    )
     first.executescript(f"{DELETE}; INSERT INTO p VALUES (2, 'two'); SELECT maniac_push()")
     db = open_store()
-    db.executescript("INSERT INTO c VALUES ('c', 1); INSERT INTO p VALUES (3, 'two'); INSERT INTO pins VALUES (3)")
+    db.executescript(
+        "INSERT INTO c VALUES ('c', 1); INSERT INTO p VALUES (3, 'two'); INSERT INTO pins VALUES (3)"
+    )
     call(db, "pull", "theirs, p=identified by (code)")
     assert rows(db, "SELECT * FROM pins") == [(2,)]
     assert rows(db, "SELECT local, resolution FROM maniac_resolved_conflicts ORDER BY kind") == [
@@ -158,22 +276,33 @@ def pulls():
 
 def invalid_data():
     """A side's own orphan is kept and listed, and an invalid foreign key is reported."""
-    (_, db), (name, other) = fork(open_store(), family("REFERENCES p ON DELETE CASCADE, q REFERENCES g(missing)"))
-    other.executescript("PRAGMA foreign_keys = OFF; INSERT INTO c VALUES ('own', 9, 1), ('new', 1, 1)")
+    (_, db), (name, other) = fork(
+        open_store(), family("REFERENCES p ON DELETE CASCADE, q REFERENCES g(missing)")
+    )
+    other.executescript(
+        "PRAGMA foreign_keys = OFF; INSERT INTO c VALUES ('own', 9, 1), ('new', 1, 1)"
+    )
     db.executescript(f"PRAGMA foreign_keys = OFF; {DELETE}; PRAGMA foreign_keys = ON")
     assert call(db, "merge", name, "ours")["unchecked"] == ["c(q) REFERENCES g"]
     assert rows(db, "SELECT id FROM c") == [("own",)]
-    assert rows(db, "SELECT key ->> 'id', resolution FROM maniac_conflicts") == [("own", "replaced"), ("new", "omitted")]
+    assert rows(db, "SELECT key ->> 'id', resolution FROM maniac_conflicts") == [
+        ("own", "replaced"),
+        ("new", "omitted"),
+    ]
 
 
 def cost():
     """With indexes, the number of SQLite's instructions does not depend on the size of the tables."""
     root, steps = open_store(), []
     for size in 10, 20_000:
-        (_, db), (name, other) = fork(root, family("REFERENCES p ON DELETE CASCADE") + f""";
+        (_, db), (name, other) = fork(
+            root,
+            family("REFERENCES p ON DELETE CASCADE")
+            + f""";
             CREATE INDEX cp ON c(p); CREATE INDEX gc ON g(c);
             WITH n(i) AS (SELECT 10 UNION ALL SELECT i + 1 FROM n LIMIT {size}) INSERT INTO p SELECT i, i FROM n;
-            INSERT INTO c SELECT id, id FROM p; INSERT INTO g SELECT id, id FROM p""")
+            INSERT INTO c SELECT id, id FROM p; INSERT INTO g SELECT id, id FROM p""",
+        )
         db.executescript(ADOPT + "; INSERT INTO p VALUES (2, 'x'); INSERT INTO c VALUES ('x', 2)")
         other.executescript(DELETE + "; INSERT INTO p VALUES (3, 'x')")
         steps.append([])
@@ -190,12 +319,18 @@ def random_schema(rng):
         unique = rng.sample(["a", "a, b", "x, b", "y"], rng.randrange(3))
         parents += [(f"t{n}", columns) for columns in [key, key, *unique] if columns]
         parts = [f"PRIMARY KEY ({key})"] * bool(key) + [f"UNIQUE ({columns})" for columns in unique]
-        parts += rng.sample(["CHECK (a <= b + 1)", "CHECK (x NOT NULL)", "CHECK (x != y)"], rng.randrange(2))
+        parts += rng.sample(
+            ["CHECK (a <= b + 1)", "CHECK (x NOT NULL)", "CHECK (x != y)"], rng.randrange(2)
+        )
         tables.append((parts, "WITHOUT ROWID" if key and rng.random() < 0.3 else ""))
         for column in rng.sample("xy", rng.randrange(bool(n), 3)) if parents else []:
             parent, to = rng.choice(parents)
-            actions = rng.choices(["CASCADE", "CASCADE", "SET NULL", "SET DEFAULT", "RESTRICT", "NO ACTION"], k=2)
-            parts.append(f"FOREIGN KEY ({column}{', b' * (',' in to)}) REFERENCES {parent}({to}) ON DELETE {actions[0]} ON UPDATE {actions[1]}")
+            actions = rng.choices(
+                ["CASCADE", "CASCADE", "SET NULL", "SET DEFAULT", "RESTRICT", "NO ACTION"], k=2
+            )
+            parts.append(
+                f"FOREIGN KEY ({column}{', b' * (',' in to)}) REFERENCES {parent}({to}) ON DELETE {actions[0]} ON UPDATE {actions[1]}"
+            )
     return ";".join(
         f"CREATE TABLE t{n}({', '.join(['id INTEGER, a INT, b INT, x INT DEFAULT 1, y INT, mark, note', *parts])}) {options}"
         + f"; CREATE INDEX x{n} ON t{n}(x); CREATE INDEX y{n} ON t{n}(y)" * rng.randrange(2)
@@ -236,17 +371,34 @@ def random_constraints():
         rng = random.Random(seed)
         schema, winner = random_schema(rng), branch(root)
         print(seed, schema)
-        winner[1].executescript(schema + "".join(identity("a, b, x, y", f"t{n}") for n in range(3) if seed % 2))
+        winner[1].executescript(
+            schema + "".join(identity("a, b, x, y", f"t{n}") for n in range(3) if seed % 2)
+        )
         write_randomly(rng, winner[1], [1, 0, 0, 0])
         base, loser = notes(winner[1]), branch(winner[1])
         for _, db in winner, loser:
             write_randomly(rng, db, [rng.choice([2, 12]), 4, 1, rng.choice([0.3, 2])])
         one, other = notes(winner[1]), notes(loser[1])
-        for db in merges(winner, loser) if seed % 3 else [merge(winner[1], loser[0], rng.choice(["ours", "theirs"]) + ", renumber")]:
+        for db in (
+            merges(winner, loser)
+            if seed % 3
+            else [merge(winner[1], loser[0], rng.choice(["ours", "theirs"]) + ", renumber")]
+        ):
             missing = ((one | other) - base | one & other) - notes(db) - listed(db)
             assert not missing, (seed, missing)
-            reasons |= {reason for (reason,) in rows(db, "SELECT reason FROM maniac_conflicts WHERE reason NOT NULL")}
-    for outcome in "is united", "the row is withdrawn", "deletion is withdrawn", "the row is deleted", "loses its reference":
+            reasons |= {
+                reason
+                for (reason,) in rows(
+                    db, "SELECT reason FROM maniac_conflicts WHERE reason NOT NULL"
+                )
+            }
+    for outcome in (
+        "is united",
+        "the row is withdrawn",
+        "deletion is withdrawn",
+        "the row is deleted",
+        "loses its reference",
+    ):
         assert any(outcome in reason for reason in reasons), outcome
 
 

@@ -23,18 +23,29 @@ fn run_case(tools: &Tools, dice: &mut Dice, table: &str, outcomes: &mut Outcomes
     let directory = tempfile::tempdir().unwrap();
     let mut session = Session::new(Kind::Sqlite, tools, directory.path());
     session.open("file:s.maniac?vfs=maniac").unwrap();
-    session.run(&format!("CREATE {table}; SELECT maniac_retain(0)")).unwrap();
+    session
+        .run(&format!("CREATE {table}; SELECT maniac_retain(0)"))
+        .unwrap();
     for name in &BRANCHES[1..] {
-        session.run(&format!("SELECT maniac_branch_create('{name}')")).unwrap();
+        session
+            .run(&format!("SELECT maniac_branch_create('{name}')"))
+            .unwrap();
     }
     let mut models = vec![Model::new(); BRANCHES.len()];
     for step in 1..=40 {
         let here = dice.below(4) as usize;
-        session.open(&format!("file:s.maniac?vfs=maniac&branch={}", BRANCHES[here])).unwrap();
+        session
+            .open(&format!(
+                "file:s.maniac?vfs=maniac&branch={}",
+                BRANCHES[here]
+            ))
+            .unwrap();
         if dice.chance(50) {
             let id = 10 * here as u64 + dice.below(3);
             let (sql, exists) = match models[here].get(&id) {
-                Some((_, true)) if dice.chance(50) => (format!("DELETE FROM t WHERE id = {id}"), false),
+                Some((_, true)) if dice.chance(50) => {
+                    (format!("DELETE FROM t WHERE id = {id}"), false)
+                }
                 Some((_, true)) => (format!("UPDATE t SET v = {step} WHERE id = {id}"), true),
                 _ => (format!("INSERT INTO t VALUES ({id}, {step})"), true),
             };
@@ -49,29 +60,48 @@ fn run_case(tools: &Tools, dice: &mut Dice, table: &str, outcomes: &mut Outcomes
         if let Err(error) = session.run(&format!("SELECT maniac_merge('{}')", BRANCHES[there])) {
             let error = error.to_string();
             // Rows without a key can also conflict where both branches have renumbered them.
-            assert!(!table.contains("KEY") && error.contains("conflict"), "{error}");
+            assert!(
+                !table.contains("KEY") && error.contains("conflict"),
+                "{error}"
+            );
             outcomes.refused += 1;
             continue;
         }
         outcomes.merged += 1;
         for (id, write) in models[there].clone() {
-            models[here].entry(id).and_modify(|own| *own = write.max(*own)).or_insert(write);
+            models[here]
+                .entry(id)
+                .and_modify(|own| *own = write.max(*own))
+                .or_insert(write);
         }
-        let rows = session.run("SELECT id || '=' || v FROM t ORDER BY id").unwrap();
+        let rows = session
+            .run("SELECT id || '=' || v FROM t ORDER BY id")
+            .unwrap();
         let found: Vec<String> = rows.iter().map(|row| row[0].to_string()).collect();
         let live = models[here].iter().filter(|(_, (_, exists))| *exists);
         let expected: Vec<String> = live.map(|(id, (step, _))| format!("{id}={step}")).collect();
-        assert_eq!(found, expected, "step {step}: {} merges {}", BRANCHES[here], BRANCHES[there]);
+        assert_eq!(
+            found, expected,
+            "step {step}: {} merges {}",
+            BRANCHES[here], BRANCHES[there]
+        );
     }
 }
 
 fn run(table: &str) {
-    let (tools, mut dice, mut outcomes) = (Tools::find(), Dice::new("merge_graphs", 1), Outcomes::default());
+    let (tools, mut dice, mut outcomes) = (
+        Tools::find(),
+        Dice::new("merge_graphs", 1),
+        Outcomes::default(),
+    );
     for _ in 0..number("MANIAC_CASES", 8) {
         run_case(&tools, &mut dice, table, &mut outcomes);
     }
     println!("{outcomes:?}");
-    assert!(2 * outcomes.merged > outcomes.refused, "too few merges were checked: {outcomes:?}");
+    assert!(
+        2 * outcomes.merged > outcomes.refused,
+        "too few merges were checked: {outcomes:?}"
+    );
 }
 
 #[test]
@@ -91,15 +121,29 @@ fn documents_get_their_newest_values() {
 
 #[test]
 fn renumbered_rows_keep_their_edits_and_references() {
-    run_cases("merge/merge_identities.py", &["graphs", "branch_of_a_clone"]);
+    run_cases(
+        "merge/merge_identities.py",
+        &["graphs", "branch_of_a_clone"],
+    );
 }
 
 #[test]
 fn several_bases_are_merged_into_one() {
-    run_cases("merge/merge_identities.py", &["conflicting_bases", "migrated_bases", "unmergeable_bases"]);
+    run_cases(
+        "merge/merge_identities.py",
+        &["conflicting_bases", "migrated_bases", "unmergeable_bases"],
+    );
 }
 
 #[test]
 fn a_reused_id_is_another_row() {
-    run_cases("merge/merge_identities.py", &["reused_ids", "reused_ids_without_log", "incomplete_index", "contested_graphs"]);
+    run_cases(
+        "merge/merge_identities.py",
+        &[
+            "reused_ids",
+            "reused_ids_without_log",
+            "incomplete_index",
+            "contested_graphs",
+        ],
+    );
 }

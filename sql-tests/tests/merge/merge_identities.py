@@ -34,14 +34,16 @@ def branches(setup, *names):
 
 
 def clones(setup):
-    hub, = branches(setup)
+    (hub,) = branches(setup)
     call(hub, "push", "origin")
     call(hub, "clone", "origin", "laptop.maniac")
     return hub, open_store("laptop")
 
 
 def assert_indexed(db):
-    db.executescript("BEGIN; INSERT INTO search(search, rank) VALUES ('integrity-check', 1); ROLLBACK")
+    db.executescript(
+        "BEGIN; INSERT INTO search(search, rank) VALUES ('integrity-check', 1); ROLLBACK"
+    )
 
 
 def graphs():
@@ -72,53 +74,94 @@ def expected(writes):
             replies[step] = token
         else:
             notes[token][kind] = notes[token][kind] + 1 if kind == "views" else step
-    return sorted((token, *note.values()) for token, note in notes.items()), [reply for reply in replies.items() if reply[1] in notes]
+    return sorted((token, *note.values()) for token, note in notes.items()), [
+        reply for reply in replies.items() if reply[1] in notes
+    ]
 
 
 def random_graph(seed, seen, keeps_history):
     # Without AUTOINCREMENT, only the log shows that an id was reused.
     rng, names, prunes = random.Random(seed), ["main", "staging", "one", "two"], seed % 2
-    setup = NOTES.format("AUTOINCREMENT" * prunes) + RULES + "SELECT maniac_retain(0)" * (prunes and not keeps_history)
+    setup = (
+        NOTES.format("AUTOINCREMENT" * prunes)
+        + RULES
+        + "SELECT maniac_retain(0)" * (prunes and not keeps_history)
+    )
     dbs = dict(zip(names, branches(setup, *names[1:])))
-    known, commits, ancestors = {name: set() for name in names}, {name: {0} for name in names}, {0: {0}}
+    known, commits, ancestors = (
+        {name: set() for name in names},
+        {name: {0} for name in names},
+        {0: {0}},
+    )
     for step in range(1, 70):
         name, action = rng.choice(names), rng.random()
         db, notes = dbs[name], expected(known[name])[0]
         db.execute("PRAGMA foreign_keys = ON")
         if action < 0.5:
-            kind = rng.choice(["insert", "insert", "delete", "a", "b", "views", "reply"]) if notes else "insert"
+            kind = (
+                rng.choice(["insert", "insert", "delete", "a", "b", "views", "reply"])
+                if notes
+                else "insert"
+            )
             token = f"t{step}" if kind == "insert" else rng.choice(notes)[0]
-            unseen = {write[1] for write in set().union(*known.values()) - known[name] if write[2] == token}
+            unseen = {
+                write[1]
+                for write in set().union(*known.values()) - known[name]
+                if write[2] == token
+            }
             if "delete" in unseen or kind == "delete" and unseen or kind in unseen & {"a", "b"}:
                 continue
-            db.execute({
-                "insert": "INSERT INTO notes(token) VALUES (?)",
-                "delete": "DELETE FROM notes WHERE token = ?",
-                "reply": f"INSERT INTO replies(note, token) SELECT id, {step} FROM notes WHERE token = ?",
-                "views": "UPDATE notes SET views = views + 1 WHERE token = ?",
-            }.get(kind, f"UPDATE notes SET {kind} = {step} WHERE token = ?"), [token])
+            db.execute(
+                {
+                    "insert": "INSERT INTO notes(token) VALUES (?)",
+                    "delete": "DELETE FROM notes WHERE token = ?",
+                    "reply": f"INSERT INTO replies(note, token) SELECT id, {step} FROM notes WHERE token = ?",
+                    "views": "UPDATE notes SET views = views + 1 WHERE token = ?",
+                }.get(kind, f"UPDATE notes SET {kind} = {step} WHERE token = ?"),
+                [token],
+            )
             known[name].add((step, kind, token))
         elif action < 0.55:
             call(db, "gc")
             continue
         elif action < 0.6 and name in names[2:]:
             db.close()
-            dbs["main"].executescript(f"SELECT maniac_branch_drop('{name}'); SELECT maniac_branch_create('{name}')")
-            dbs[name], known[name], commits[name] = open_store("s", name), set(known["main"]), set(commits["main"])
+            dbs["main"].executescript(
+                f"SELECT maniac_branch_drop('{name}'); SELECT maniac_branch_create('{name}')"
+            )
+            dbs[name], known[name], commits[name] = (
+                open_store("s", name),
+                set(known["main"]),
+                set(commits["main"]),
+            )
             continue
         else:
             source = rng.choice([other for other in names if other != name])
-            where, common = f"seed {seed}, step {step}: {name} merges {source}", commits[name] & commits[source]
+            where, common = (
+                f"seed {seed}, step {step}: {name} merges {source}",
+                commits[name] & commits[source],
+            )
             try:
                 result = call(db, "merge", source)
             except sqlite3.Error as error:
-                raise AssertionError(where, error, rows(db, "SELECT * FROM maniac_conflicts")) from None
+                raise AssertionError(
+                    where, error, rows(db, "SELECT * FROM maniac_conflicts")
+                ) from None
             if commits[source] <= commits[name]:
                 continue
-            seen.update({"merges": 1, "several bases": int(ancestors[max(common)] != common), "renumbered": int("renumbered" in result)})
+            seen.update(
+                {
+                    "merges": 1,
+                    "several bases": int(ancestors[max(common)] != common),
+                    "renumbered": int("renumbered" in result),
+                }
+            )
             known[name] |= known[source]
             commits[name] |= commits[source]
-            found = rows(db, "SELECT token, a, b, views FROM notes ORDER BY token"), rows(db, REPLIES)
+            found = (
+                rows(db, "SELECT token, a, b, views FROM notes ORDER BY token"),
+                rows(db, REPLIES),
+            )
             assert found == expected(known[name]), (where, found, expected(known[name]))
             assert_indexed(db)
         commits[name].add(step)
@@ -136,7 +179,12 @@ def contested_graphs():
 
 
 def contested_graph(seed):
-    rng, names, is_synced, rules = random.Random(seed), ["main", "one", "two"], seed % 2, RULES * (seed % 4 < 2)
+    rng, names, is_synced, rules = (
+        random.Random(seed),
+        ["main", "one", "two"],
+        seed % 2,
+        RULES * (seed % 4 < 2),
+    )
     setup = NOTES.format("") + rules
     dbs = list(clones(setup) if is_synced else branches(setup, *names[1:]))
     if is_synced:
@@ -147,22 +195,34 @@ def contested_graph(seed):
         db.execute("PRAGMA foreign_keys = ON")
         if rng.random() < 0.65:
             last = f"id = (SELECT id FROM notes ORDER BY id DESC LIMIT 1 OFFSET {rng.choice([0, 0, 1])})"
-            db.execute(rng.choice([
-                *[f"INSERT INTO notes(token) VALUES ('t{step}')"] * 2,
-                f"DELETE FROM notes WHERE {last}",
-                f"UPDATE notes SET a = token || ' {step}' WHERE {last}",
-                f"INSERT INTO replies(note, token) SELECT id, token || ' {step}' FROM notes WHERE {last}",
-            ]))
+            db.execute(
+                rng.choice(
+                    [
+                        *[f"INSERT INTO notes(token) VALUES ('t{step}')"] * 2,
+                        f"DELETE FROM notes WHERE {last}",
+                        f"UPDATE notes SET a = token || ' {step}' WHERE {last}",
+                        f"INSERT INTO replies(note, token) SELECT id, token || ' {step}' FROM notes WHERE {last}",
+                    ]
+                )
+            )
             continue
         if is_synced:
             call(db, "pull", policy)
             if rng.random() < 0.7:
                 call(db, "push")
         else:
-            call(db, "merge", rng.choice([name for name, other in zip(names, dbs) if other is not db]), policy)
+            call(
+                db,
+                "merge",
+                rng.choice([name for name, other in zip(names, dbs) if other is not db]),
+                policy,
+            )
         written = rows(db, "SELECT ifnull(a, token), token FROM notes") + rows(db, REPLIES)
         assert all(text.split()[0] == token for text, token in written), (seed, step, written)
-        assert rows(db, "SELECT token FROM notes GROUP BY 1 HAVING count(*) > 1") == [], (seed, step)
+        assert rows(db, "SELECT token FROM notes GROUP BY 1 HAVING count(*) > 1") == [], (
+            seed,
+            step,
+        )
         assert_indexed(db)
     for db in dbs:
         db.close()
@@ -172,7 +232,12 @@ def conflicting_bases():
     """Staging and main resolve the conflict of two features, alike or differently."""
     second = {"UPDATE t SET a = 2": [(2,)], "DELETE FROM t": []}
     for sql, here, there, policy in itertools.product(second, *[["ours", "theirs"]] * 3):
-        main, staging, one, two = branches("CREATE TABLE t(id INTEGER PRIMARY KEY, a); INSERT INTO t VALUES (1, 0)", "staging", "one", "two")
+        main, staging, one, two = branches(
+            "CREATE TABLE t(id INTEGER PRIMARY KEY, a); INSERT INTO t VALUES (1, 0)",
+            "staging",
+            "one",
+            "two",
+        )
         one.execute("UPDATE t SET a = 1")
         two.execute(sql)
         for db, choice in (main, here), (staging, there):
@@ -180,32 +245,60 @@ def conflicting_bases():
             call(db, "merge", "two", choice)
         staging.execute("INSERT INTO t VALUES (9, 9)")
         if here != there:
-            fails(lambda main=main: call(main, "merge", "staging"), "the merge bases conflict about this row")
+            fails(
+                lambda main=main: call(main, "merge", "staging"),
+                "the merge bases conflict about this row",
+            )
         assert call(main, "merge", "staging", policy)["conflicts"] == (here != there)
         winner = here if policy == "ours" else there
-        assert rows(main, "SELECT a FROM t") == ([(1,)] if winner == "ours" else second[sql]) + [(9,)]
+        assert rows(main, "SELECT a FROM t") == ([(1,)] if winner == "ours" else second[sql]) + [
+            (9,)
+        ]
 
 
 def migrated_bases():
     """The features change the schema, and write more than a draft keeps in memory."""
-    main, staging, one, two = branches("CREATE TABLE t(id INTEGER PRIMARY KEY, a); INSERT INTO t VALUES (1, 1), (2, 2), (3, 3)", "staging", "one", "two")
-    one.executescript(f"ALTER TABLE t ADD b; CREATE TABLE large(id INTEGER PRIMARY KEY, v); INSERT INTO large SELECT NULL, zeroblob(3000) FROM {numbers(2000)}")
+    main, staging, one, two = branches(
+        "CREATE TABLE t(id INTEGER PRIMARY KEY, a); INSERT INTO t VALUES (1, 1), (2, 2), (3, 3)",
+        "staging",
+        "one",
+        "two",
+    )
+    one.executescript(
+        f"ALTER TABLE t ADD b; CREATE TABLE large(id INTEGER PRIMARY KEY, v); INSERT INTO large SELECT NULL, zeroblob(3000) FROM {numbers(2000)}"
+    )
     two.executescript("ALTER TABLE t ADD c; CREATE INDEX by_c ON t(c)")
-    main.executescript("SELECT maniac_merge('one'); SELECT maniac_merge('two'); DROP INDEX by_c; DELETE FROM large WHERE id > 5; UPDATE t SET b = 'b' WHERE id = 1")
+    main.executescript(
+        "SELECT maniac_merge('one'); SELECT maniac_merge('two'); DROP INDEX by_c; DELETE FROM large WHERE id > 5; UPDATE t SET b = 'b' WHERE id = 1"
+    )
     # The last row stays unchanged, which shows without a log that no id was reused.
-    staging.executescript("SELECT maniac_merge('two'); SELECT maniac_merge('one'); UPDATE t SET c = 'c' WHERE id < 3")
-    main.executescript("SELECT maniac_branch_drop('one'); SELECT maniac_branch_drop('two'); SELECT maniac_retain(0); SELECT maniac_gc()")
+    staging.executescript(
+        "SELECT maniac_merge('two'); SELECT maniac_merge('one'); UPDATE t SET c = 'c' WHERE id < 3"
+    )
+    main.executescript(
+        "SELECT maniac_branch_drop('one'); SELECT maniac_branch_drop('two'); SELECT maniac_retain(0); SELECT maniac_gc()"
+    )
     call(staging, "merge", "main")
-    assert rows(staging, "SELECT a, b, c FROM t") == [(1, "b", "c"), (2, None, "c"), (3, None, None)]
-    assert rows(staging, "SELECT count(*), (SELECT count(*) FROM sqlite_schema) FROM large") == [(5, 2)]
+    assert rows(staging, "SELECT a, b, c FROM t") == [
+        (1, "b", "c"),
+        (2, None, "c"),
+        (3, None, None),
+    ]
+    assert rows(staging, "SELECT count(*), (SELECT count(*) FROM sqlite_schema) FROM large") == [
+        (5, 2)
+    ]
 
 
 def unmergeable_bases():
     """Bases that need a collation of the application must agree on the result."""
-    dbs = main, staging, one, two = branches("CREATE TABLE t(id INTEGER PRIMARY KEY, a)", "staging", "one", "two")
+    dbs = main, staging, one, two = branches(
+        "CREATE TABLE t(id INTEGER PRIMARY KEY, a)", "staging", "one", "two"
+    )
     for db in dbs:
         db.create_collation("own", lambda left, right: (left > right) - (left < right))
-        db.execute("CREATE INDEX i ON t(a COLLATE own)" if db is main else "SELECT maniac_merge('main')")
+        db.execute(
+            "CREATE INDEX i ON t(a COLLATE own)" if db is main else "SELECT maniac_merge('main')"
+        )
     one.execute("INSERT INTO t VALUES (1, 'x')")
     two.execute("INSERT INTO t VALUES (2, 'y')")
     for db in main, staging:
@@ -218,16 +311,28 @@ def unmergeable_bases():
 
 def branch_of_a_clone():
     hub, laptop = clones(NOTES.format("") + RULES)
-    hub.executescript("INSERT INTO notes(token) VALUES ('hub'), ('hub2'), ('hub3'); SELECT maniac_push()")
-    laptop.executescript("INSERT INTO notes(token) VALUES ('laptop'); SELECT maniac_branch_create('draft')")
+    hub.executescript(
+        "INSERT INTO notes(token) VALUES ('hub'), ('hub2'), ('hub3'); SELECT maniac_push()"
+    )
+    laptop.executescript(
+        "INSERT INTO notes(token) VALUES ('laptop'); SELECT maniac_branch_create('draft')"
+    )
     assert call(laptop, "pull")["renumbered"] == {"notes": {"1": 4}}
     laptop.executescript("SELECT maniac_push(); SELECT maniac_retain(0); SELECT maniac_gc()")
     draft = open_store("laptop", "draft")
-    draft.executescript("UPDATE notes SET a = 'edit'; INSERT INTO notes(token) VALUES ('draft'); INSERT INTO replies SELECT id, id, token FROM notes")
+    draft.executescript(
+        "UPDATE notes SET a = 'edit'; INSERT INTO notes(token) VALUES ('draft'); INSERT INTO replies SELECT id, id, token FROM notes"
+    )
     assert call(laptop, "merge", "draft")["renumbered_source"] == {"notes": {"1": 4, "2": 5}}
     call(draft, "merge", "main")
     for db in laptop, draft:
-        assert rows(db, "SELECT id, token, a FROM notes") == [(1, "hub", None), (2, "hub2", None), (3, "hub3", None), (4, "laptop", "edit"), (5, "draft", None)]
+        assert rows(db, "SELECT id, token, a FROM notes") == [
+            (1, "hub", None),
+            (2, "hub2", None),
+            (3, "hub3", None),
+            (4, "laptop", "edit"),
+            (5, "draft", None),
+        ]
         assert rows(db, REPLIES) == [("draft", "draft"), ("laptop", "laptop")]
         assert_indexed(db)
 
@@ -235,7 +340,9 @@ def branch_of_a_clone():
 def reused_ids_without_log():
     for way in "own pull", "second pull", "push", "pull and push":
         print(way)
-        hub, laptop = clones("CREATE TABLE t(id INTEGER PRIMARY KEY, text, done); INSERT INTO t(text) VALUES ('a'), ('b'), ('old')")
+        hub, laptop = clones(
+            "CREATE TABLE t(id INTEGER PRIMARY KEY, text, done); INSERT INTO t(text) VALUES ('a'), ('b'), ('old')"
+        )
         laptop.executescript("""UPDATE t SET text = 'A' WHERE id = 1; DELETE FROM t WHERE id = 3; INSERT INTO t(text) VALUES ('new');
             SELECT maniac_retain(0); SELECT maniac_gc(); SELECT maniac_gc()""")
         if way in ("second pull", "pull and push"):
@@ -249,14 +356,25 @@ def reused_ids_without_log():
         assert call(puller, "pull", "ours, dry run")["conflicts"] == 1
         puller.execute("UPDATE t SET id = 4 WHERE id = 3")
         call(puller, "pull", "theirs")
-        assert rows(puller, "SELECT text, done FROM t ORDER BY 1") == [("A", 1), ("b", 1), ("new", None), ("old", 1)]
+        assert rows(puller, "SELECT text, done FROM t ORDER BY 1") == [
+            ("A", 1),
+            ("b", 1),
+            ("new", None),
+            ("old", 1),
+        ]
 
 
 def incomplete_index():
     for module, policy in ("fts4", "ours"), ("fts5", "theirs"):
-        hub, laptop = clones(f"CREATE TABLE t(id INTEGER PRIMARY KEY, text); CREATE VIRTUAL TABLE s USING {module}(text, content='t')")
-        assert rows(hub, "SELECT target FROM maniac_sync_check WHERE problem LIKE 'No trigger%'") == [("s",)]
-        hub.executescript("INSERT INTO t VALUES (1, 'word'); INSERT INTO s(s) VALUES ('rebuild'); SELECT maniac_push()")
+        hub, laptop = clones(
+            f"CREATE TABLE t(id INTEGER PRIMARY KEY, text); CREATE VIRTUAL TABLE s USING {module}(text, content='t')"
+        )
+        assert rows(
+            hub, "SELECT target FROM maniac_sync_check WHERE problem LIKE 'No trigger%'"
+        ) == [("s",)]
+        hub.executescript(
+            "INSERT INTO t VALUES (1, 'word'); INSERT INTO s(s) VALUES ('rebuild'); SELECT maniac_push()"
+        )
         laptop.execute("INSERT INTO t VALUES (2, 'word')")
         fails(lambda laptop=laptop: call(laptop, "pull"), "either policy rebuilds it")
         assert call(laptop, "pull", policy)["conflicts"] == 1
@@ -265,29 +383,46 @@ def incomplete_index():
 
 def reused_ids():
     """One side deletes its last row and inserts another, while the other side uses the old row."""
-    uses = "UPDATE notes SET a = 'old' WHERE token = 'old'", "INSERT INTO replies VALUES (1, 2, 'old')"
-    for rules, use, way, replacer, policy in itertools.product(["", RULES], uses, ["merge", "pull", "later pull"], [0, 1], ["ours", "theirs"]):
+    uses = (
+        "UPDATE notes SET a = 'old' WHERE token = 'old'",
+        "INSERT INTO replies VALUES (1, 2, 'old')",
+    )
+    for rules, use, way, replacer, policy in itertools.product(
+        ["", RULES], uses, ["merge", "pull", "later pull"], [0, 1], ["ours", "theirs"]
+    ):
         setup = NOTES.format("") + rules + "INSERT INTO notes(token) VALUES ('first'), ('old')"
         sides = ours, theirs = branches(setup, "dev") if way == "merge" else clones(setup)
         print(bool(rules), use, way, replacer, policy)
         ours.execute("PRAGMA foreign_keys = ON")
-        sides[replacer].executescript("DELETE FROM notes WHERE id = 2; INSERT INTO notes(token) VALUES ('new')")
+        sides[replacer].executescript(
+            "DELETE FROM notes WHERE id = 2; INSERT INTO notes(token) VALUES ('new')"
+        )
         if way == "later pull":
-            sides[1 - replacer].executescript("UPDATE notes SET b = 1 WHERE id = 1; SELECT maniac_push()")
+            sides[1 - replacer].executescript(
+                "UPDATE notes SET b = 1 WHERE id = 1; SELECT maniac_push()"
+            )
             fails(lambda db=sides[replacer]: call(db, "push"), "pull first")
             call(sides[replacer], "pull")
         sides[1 - replacer].execute(use)
-        request = [ours, "merge", "dev"] if way == "merge" else call(theirs, "push") and [ours, "pull"]
+        request = (
+            [ours, "merge", "dev"] if way == "merge" else call(theirs, "push") and [ours, "pull"]
+        )
         fails(lambda request=request: call(*request), "conflict" if rules else "reused its id")
         assert call(*request, policy)["conflicts"]
-        assert value(ours, "SELECT count(*) FROM notes WHERE a != token") == 0 and rows(ours, REPLIES) in ([], [("old", "old")])
-        assert value(ours, "SELECT count(*) FROM search('new')") == bool(rules or policy == ["ours", "theirs"][replacer])
+        assert value(ours, "SELECT count(*) FROM notes WHERE a != token") == 0 and rows(
+            ours, REPLIES
+        ) in ([], [("old", "old")])
+        assert value(ours, "SELECT count(*) FROM search('new')") == bool(
+            rules or policy == ["ours", "theirs"][replacer]
+        )
         assert_indexed(ours)
         for db in sides:
             db.close()
 
     main, dev = branches(NOTES.format("") + "INSERT INTO notes(token) VALUES ('old')", "dev")
-    main.executescript("DELETE FROM notes; SELECT maniac_revert(maniac_head()); UPDATE notes SET a = 1")
+    main.executescript(
+        "DELETE FROM notes; SELECT maniac_revert(maniac_head()); UPDATE notes SET a = 1"
+    )
     dev.execute("UPDATE notes SET b = 2")
     call(main, "merge", "dev")
     assert rows(main, "SELECT a, b FROM notes") == [(1, 2)]

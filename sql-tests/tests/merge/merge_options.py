@@ -3,7 +3,18 @@
 import contextlib
 import random
 
-from branching import SCALE, SEED, assert_mirrored, assert_same, assert_sound, call, dump, numbers, open_store, rows
+from branching import (
+    SCALE,
+    SEED,
+    assert_mirrored,
+    assert_same,
+    assert_sound,
+    call,
+    dump,
+    numbers,
+    open_store,
+    rows,
+)
 from following import duckdb, fails, maniac, maniac_json, run_case, value
 
 SHOP = """
@@ -30,7 +41,9 @@ def fork(setup):
 
 
 def columns():
-    main, dev = fork("CREATE TABLE t(id INTEGER PRIMARY KEY, a, b, c, CHECK (a < b)); INSERT INTO t VALUES (1, 1, 10, 0), (2, 1, 10, 0)")
+    main, dev = fork(
+        "CREATE TABLE t(id INTEGER PRIMARY KEY, a, b, c, CHECK (a < b)); INSERT INTO t VALUES (1, 1, 10, 0), (2, 1, 10, 0)"
+    )
     main.executescript("UPDATE t SET a = 2, c = 5 WHERE id = 1; UPDATE t SET a = 8 WHERE id = 2")
     dev.executescript("UPDATE t SET b = 20, c = 5 WHERE id = 1; UPDATE t SET b = 3 WHERE id = 2")
     for db, source in (main, "dev"), (dev, "main"):
@@ -60,13 +73,25 @@ def renumbering():
     assert call(dev, "merge", "main", "renumber, dry run")["renumbered"] == expected
     assert_same(dev, before)
     assert call(dev, "merge", "main", "renumber")["renumbered"] == expected
-    assert rows(dev, "SELECT * FROM orders") == [(1, "first", 4), (2, "ada", None), (3, "same", 2), (4, "bob", None), (5, "same", 4)]
+    assert rows(dev, "SELECT * FROM orders") == [
+        (1, "first", 4),
+        (2, "ada", None),
+        (3, "same", 2),
+        (4, "bob", None),
+        (5, "same", 4),
+    ]
     assert rows(dev, "SELECT * FROM items") == [(1, 2, "tea"), (2, 4, "tea")]
     for table, two, four in ("invoices", 2, 4), ("labels", 2, 4), ("payments", "2", "4"):
         assert sorted(rows(dev, f"SELECT * FROM {table}")) == [(two, "ada"), (four, "bob")], table
-    assert rows(dev, "SELECT * FROM colors") == [(1, "red")] and value(dev, "SELECT seq FROM sqlite_sequence") == 5
+    assert (
+        rows(dev, "SELECT * FROM colors") == [(1, "red")]
+        and value(dev, "SELECT seq FROM sqlite_sequence") == 5
+    )
     for index in "outer_text", "own_text":
-        assert [value(dev, f"SELECT rowid FROM {index}(?)", name) for name in ("ada", "bob")] == [2, 4]
+        assert [value(dev, f"SELECT rowid FROM {index}(?)", name) for name in ("ada", "bob")] == [
+            2,
+            4,
+        ]
         dev.execute(f"INSERT INTO {index}({index}, rank) VALUES ('integrity-check', 1)")
     # A later change of the row that has kept its id reaches that row.
     main.execute("UPDATE items SET what = 'green tea'")
@@ -81,9 +106,15 @@ def fast_forward():
     for round in range(3):
         reader, old = open_store(), dump(main)
         reader.executescript("BEGIN; SELECT * FROM t")
-        dev.executescript(f"ALTER TABLE t ADD c{round}; INSERT INTO t(v) SELECT hex(randomblob(300)) FROM {numbers(2000)}")
+        dev.executescript(
+            f"ALTER TABLE t ADD c{round}; INSERT INTO t(v) SELECT hex(randomblob(300)) FROM {numbers(2000)}"
+        )
         result = call(main, "merge", "dev")
-        assert result["rows"] is None and value(main, "SELECT bytes FROM maniac_log WHERE version = ?", result["version"]) < 5000
+        assert (
+            result["rows"] is None
+            and value(main, "SELECT bytes FROM maniac_log WHERE version = ?", result["version"])
+            < 5000
+        )
         assert_same(main, dev)
         assert_same(reader, old)
         assert_mirrored(run, main, "t", "id")
@@ -99,7 +130,9 @@ def random_fast_forwards():
     for seed in range(SEED * 100, SEED * 100 + SCALE):
         rng, name = random.Random(seed), f"s{seed}"
         main = open_store(name)
-        main.executescript(f"CREATE TABLE t(id INTEGER PRIMARY KEY, v); INSERT INTO t SELECT i, zeroblob(2000) FROM {numbers(400)}")
+        main.executescript(
+            f"CREATE TABLE t(id INTEGER PRIMARY KEY, v); INSERT INTO t SELECT i, zeroblob(2000) FROM {numbers(400)}"
+        )
         keeps_history = seed % 2
         call(main, "retain", "7 days" if keeps_history else 0)
         content = lambda db: rows(db, "SELECT id, substr(v, 1, 8) FROM t")
@@ -114,7 +147,9 @@ def random_fast_forwards():
                     source = rng.choice(sorted(expected.keys() - {branch}))
                 other = open_store(name, source)
                 call(other, "merge", branch, "theirs")
-                other.execute(f"REPLACE INTO t SELECT i, randomblob(2000) FROM {numbers(rng.randrange(300, 600))} WHERE i % 5 != {step % 5}")
+                other.execute(
+                    f"REPLACE INTO t SELECT i, randomblob(2000) FROM {numbers(rng.randrange(300, 600))} WHERE i % 5 != {step % 5}"
+                )
                 if rng.random() < 0.3:
                     other.executescript("DELETE FROM t WHERE id > 400; VACUUM")
                 if rng.random() < 0.3:
@@ -122,12 +157,18 @@ def random_fast_forwards():
                 assert call(db, "merge", source)["rows"] is None, (seed, step)
                 expected[branch] = expected[source] = content(other)
                 other.close()
-                if source != "main" and rng.random() < 0.4 and not rows(db, "SELECT 1 FROM maniac_branches WHERE parent = ?", source):
+                if (
+                    source != "main"
+                    and rng.random() < 0.4
+                    and not rows(db, "SELECT 1 FROM maniac_branches WHERE parent = ?", source)
+                ):
                     call(db, "branch_drop", source)
                     del expected[source]
             elif action < 0.85:
                 for _ in range(3):
-                    db.execute("UPDATE t SET v = random() % 100 WHERE id = ?", [rng.choice([1, 2, 5, 399])])
+                    db.execute(
+                        "UPDATE t SET v = random() % 100 WHERE id = ?", [rng.choice([1, 2, 5, 399])]
+                    )
                 expected[branch] = content(db)
             else:
                 call(db, rng.choice(["checkpoint", "gc"]))
@@ -140,8 +181,13 @@ def random_fast_forwards():
         for branch, version, then in past[::4] if keeps_history else []:
             if branch in expected:
                 db = open_store(name, branch, f"&at={version}")
-                assert content(db) == then and value(db, "PRAGMA integrity_check") == "ok", (seed, version)
-                assert value(db, count) in maniac("sql", f"{name}.maniac", count, "--branch", branch, "--at", version)
+                assert content(db) == then and value(db, "PRAGMA integrity_check") == "ok", (
+                    seed,
+                    version,
+                )
+                assert value(db, count) in maniac(
+                    "sql", f"{name}.maniac", count, "--branch", branch, "--at", version
+                )
         assert_sound(main)
 
 
@@ -153,12 +199,29 @@ def revert_and_reset():
     bad = commit("BEGIN; UPDATE t SET a = 0; INSERT INTO t VALUES (3, 3, 3); COMMIT")
     commit("UPDATE t SET b = 7 WHERE id = 1")
     assert call(db, "revert", bad)["rows"] == 3
-    assert rows(db, "SELECT * FROM t") == [(1, 1, 7), (2, 2, 2)] and value(db, "SELECT seq FROM sqlite_sequence") == 3
+    assert (
+        rows(db, "SELECT * FROM t") == [(1, 1, 7), (2, 2, 2)]
+        and value(db, "SELECT seq FROM sqlite_sequence") == 3
+    )
     fails(lambda: call(db, "revert", first), "1 conflict")
-    for statement in "ALTER TABLE t ADD c", "ALTER TABLE t RENAME a TO z", "ALTER TABLE t DROP b", "ALTER TABLE t RENAME TO u", "DROP TABLE t":
-        before = rows(db, "SELECT * FROM t"), rows(db, "SELECT name FROM pragma_table_info('t')"), rows(db, "SELECT * FROM sqlite_sequence")
+    for statement in (
+        "ALTER TABLE t ADD c",
+        "ALTER TABLE t RENAME a TO z",
+        "ALTER TABLE t DROP b",
+        "ALTER TABLE t RENAME TO u",
+        "DROP TABLE t",
+    ):
+        before = (
+            rows(db, "SELECT * FROM t"),
+            rows(db, "SELECT name FROM pragma_table_info('t')"),
+            rows(db, "SELECT * FROM sqlite_sequence"),
+        )
         call(db, "revert", commit(statement))
-        assert before == (rows(db, "SELECT * FROM t"), rows(db, "SELECT name FROM pragma_table_info('t')"), rows(db, "SELECT * FROM sqlite_sequence")), statement
+        assert before == (
+            rows(db, "SELECT * FROM t"),
+            rows(db, "SELECT name FROM pragma_table_info('t')"),
+            rows(db, "SELECT * FROM sqlite_sequence"),
+        ), statement
     call(db, "tag", "now")
     fails(lambda: call(db, "revert", call(db, "head") + 1), "not a transaction")
     run, now = duckdb("CALL maniac_attach('s.maniac', schema := 'm')"), dump(db)

@@ -26,6 +26,13 @@ fn transactions_are_reverted_and_branches_reset() {
 fn a_policy_resolves_violated_constraints() {
     run_cases(
         "merge/merge_constraints.py",
-        &["examples", "searches_and_counters", "pulls", "invalid_data", "cost", "random_constraints"],
+        &[
+            "examples",
+            "searches_and_counters",
+            "pulls",
+            "invalid_data",
+            "cost",
+            "random_constraints",
+        ],
     );
 }

@@ -16,7 +16,9 @@ def rule(target, text):
 
 
 def run(db, script):
-    db.executescript(f"PRAGMA synchronous = OFF; PRAGMA foreign_keys = ON; PRAGMA secure_delete = OFF; {script}")
+    db.executescript(
+        f"PRAGMA synchronous = OFF; PRAGMA foreign_keys = ON; PRAGMA secure_delete = OFF; {script}"
+    )
     return db
 
 
@@ -45,8 +47,15 @@ def sync(*clones, policy="abort"):
 
 def check(setup, ours, theirs, query, expected, under_theirs=None):
     """Merges in both directions. With `under_theirs`, a policy is needed, and decides the result."""
-    for sides, policies in ((ours, theirs), ("ours", "theirs")), ((theirs, ours), ("theirs", "ours")):
-        for policy, wanted in zip(policies, (expected, under_theirs), strict=True) if under_theirs else [("abort", expected)]:
+    for sides, policies in (
+        ((ours, theirs), ("ours", "theirs")),
+        ((theirs, ours), ("theirs", "ours")),
+    ):
+        for policy, wanted in (
+            zip(policies, (expected, under_theirs), strict=True)
+            if under_theirs
+            else [("abort", expected)]
+        ):
             db = diverge(setup, *sides)
             if under_theirs:
                 fails(lambda db=db: call(db, "merge", "b"), "conflict")
@@ -56,8 +65,14 @@ def check(setup, ours, theirs, query, expected, under_theirs=None):
 
 
 def columns():
-    table = "CREATE TABLE t(id INTEGER PRIMARY KEY, a, b, at); INSERT INTO t VALUES (1, 10, NULL, 0)"
-    add, newest, largest = rule("t.a", "sum") + rule("T.B", "sum"), rule("t", "newest by at"), 2**63 - 1
+    table = (
+        "CREATE TABLE t(id INTEGER PRIMARY KEY, a, b, at); INSERT INTO t VALUES (1, 10, NULL, 0)"
+    )
+    add, newest, largest = (
+        rule("t.a", "sum") + rule("T.B", "sum"),
+        rule("t", "newest by at"),
+        2**63 - 1,
+    )
     for rules, ours, theirs, *expected in [
         ("", "a = 1, at = 1", "b = 2, at = 2", (1, 2, 1), (1, 2, 2)),
         (add, "a = 11, b = 1", "a = 11, b = 0.5", (12, 1.5, 0)),
@@ -65,14 +80,27 @@ def columns():
         (add, "a = NULL", "a = 11", (None, None, 0), (11, None, 0)),
         (add, f"a = {largest}", "a = 11", (largest, None, 0), (11, None, 0)),
         (add, f"a = {largest}", "a = 9", (largest - 1, None, 0)),
-        (rule("t.a", "max") + rule("t.b", "min"), "a = 1, b = 'x'", "a = 1.5, b = 'y'", (1.5, "x", 0)),
+        (
+            rule("t.a", "max") + rule("t.b", "min"),
+            "a = 1, b = 'x'",
+            "a = 1.5, b = 'y'",
+            (1.5, "x", 0),
+        ),
         (rule("t.a", "max"), "a = 1", "a = 'x'", (1, None, 0), ("x", None, 0)),
         (newest, "a = 1, at = 1", "a = 2, at = 1", (1, None, 1), (2, None, 1)),
         (newest + add, "a = 11, at = 1", "a = 11, at = 2", (12, None, 2)),
         (newest, "a = 1, b = 1, at = 1", "a = 2, at = 2", (2, 1, 2)),
     ]:
-        db = check(table + rules, f"UPDATE t SET {ours}", f"UPDATE t SET {theirs}", "SELECT a, b, at FROM t", *expected)
-    assert rows(db, "SELECT new ->> 'a', current, resolution FROM maniac_conflicts") == [(1, '{"a":2}', "omitted")]
+        db = check(
+            table + rules,
+            f"UPDATE t SET {ours}",
+            f"UPDATE t SET {theirs}",
+            "SELECT a, b, at FROM t",
+            *expected,
+        )
+    assert rows(db, "SELECT new ->> 'a', current, resolution FROM maniac_conflicts") == [
+        (1, '{"a":2}', "omitted")
+    ]
     check(table, "UPDATE t SET a = 11" + add, "UPDATE t SET a = 11", "SELECT a FROM t", (12,))
 
 
@@ -83,21 +111,38 @@ def inserts():
         ("TEXT", "1, 'x', 1", "2, 'y', 1", (3, "x", 1), (3, "y", 1)),
         ("INTEGER", "1, 'x', 1", "2, 'y', 2", (1, "x", 1), (2, "y", 2)),
     ]:
-        table = f"CREATE TABLE t(id {key} PRIMARY KEY, n, v, at)" + rule("t.n", "sum") + rule("t", "newest by at")
-        check(table, f"INSERT INTO t VALUES (1, {ours})", f"INSERT INTO t VALUES (1, {theirs})", "SELECT n, v, at FROM t", *expected)
+        table = (
+            f"CREATE TABLE t(id {key} PRIMARY KEY, n, v, at)"
+            + rule("t.n", "sum")
+            + rule("t", "newest by at")
+        )
+        check(
+            table,
+            f"INSERT INTO t VALUES (1, {ours})",
+            f"INSERT INTO t VALUES (1, {theirs})",
+            "SELECT n, v, at FROM t",
+            *expected,
+        )
     seed = table + "INSERT INTO t VALUES (1, 5, 'x', 0)"
     check("CREATE TABLE other(a)", seed, seed, "SELECT n FROM t", (5,))
 
 
 def stale_rules():
     table = "CREATE TABLE t(id INTEGER PRIMARY KEY, n, s TEXT); INSERT INTO t VALUES (1, 0, '')"
-    db = diverge(table + rule("t.n", "sum"), "UPDATE t SET n = 1", "ALTER TABLE t RENAME n TO m; UPDATE t SET m = 1")
+    db = diverge(
+        table + rule("t.n", "sum"),
+        "UPDATE t SET n = 1",
+        "ALTER TABLE t RENAME n TO m; UPDATE t SET m = 1",
+    )
     for target, text, message in [
         ("u.n", "sum", "no such"),
         ("t.x", "max", "no column x"),
         ("t.n", "mean", "is none of"),
     ]:
-        fails(lambda script=f"SELECT maniac_merge_rule('{target}', '{text}')": db.execute(script), message)
+        fails(
+            lambda script=f"SELECT maniac_merge_rule('{target}', '{text}')": db.execute(script),
+            message,
+        )
     fails(lambda: call(db, "merge", "b", "theirs"), "t has no column n")
     run(db, "ALTER TABLE t RENAME n TO m")
     fails(lambda: call(db, "push", "origin"), "maniac_merge_rule('t.n', NULL)")
@@ -114,17 +159,29 @@ def counters():
             CREATE TRIGGER i AFTER INSERT ON c BEGIN {insert}; END; CREATE TRIGGER d AFTER DELETE ON c BEGIN {delete}; END;
             INSERT INTO p VALUES (1, {start}); INSERT INTO c VALUES ('x', 1, 3)"""
 
-    up, down = "UPDATE p SET n = n + new.n WHERE id = new.p", "UPDATE p SET n = n - old.n WHERE id = old.p"
+    up, down = (
+        "UPDATE p SET n = n + new.n WHERE id = new.p",
+        "UPDATE p SET n = n - old.n WHERE id = old.p",
+    )
     total = "UPDATE p SET n = (SELECT ifnull(sum(n), 0) FROM c WHERE p = new.p) WHERE id = new.p"
     upsert = "INSERT INTO p VALUES (new.p, new.n) ON CONFLICT (id) DO UPDATE SET n = n + new.n"
-    a, b, delete = "INSERT INTO c VALUES ('a', 1, 1);", "INSERT INTO c VALUES ('b', 1, 1);", "DELETE FROM c WHERE id = 'x';"
+    a, b, delete = (
+        "INSERT INTO c VALUES ('a', 1, 1);",
+        "INSERT INTO c VALUES ('b', 1, 1);",
+        "DELETE FROM c WHERE id = 'x';",
+    )
     add, restock = rule("p.n", "sum"), "UPDATE p SET n = n + 10;"
     # Independent changes add up by the rule. Without it, and after an overlap, a conflict is listed.
     for triggers in (up, down), (upsert, down), (total, total.replace("new", "old")):
         check(schema(*triggers) + add, a, b, "SELECT n FROM p", (5,))
         db = check(schema(*triggers), a, b, "SELECT n FROM p", (4,), (4,))
         assert rows(db, "SELECT rules FROM maniac_conflicts") == [('["p.n=sum"]',)]
-        for ours, theirs in (a, a), (delete, delete), (a + delete, b + delete), (a, "INSERT INTO c VALUES ('a', 1, 2)"):
+        for ours, theirs in (
+            (a, a),
+            (delete, delete),
+            (a + delete, b + delete),
+            (a, "INSERT INTO c VALUES ('a', 1, 2)"),
+        ):
             db = diverge(schema(*triggers) + add, ours, theirs)
             fails(lambda db=db: call(db, "merge", "b"), "conflict")
             call(db, "merge", "b", "theirs")
@@ -132,15 +189,29 @@ def counters():
     check(schema(up, down, 100) + add, delete + restock, restock + a, "SELECT n FROM p", (121,))
     # A row survives its deletion through an update that the triggers do not read.
     setup = schema(up, down) + add + "ALTER TABLE c ADD memo"
-    check(setup, delete, "UPDATE c SET memo = 1", "SELECT table_name FROM maniac_conflicts WHERE kind = 'counter'", ("p",), ("p",))
+    check(
+        setup,
+        delete,
+        "UPDATE c SET memo = 1",
+        "SELECT table_name FROM maniac_conflicts WHERE kind = 'counter'",
+        ("p",),
+        ("p",),
+    )
 
 
 def counting(child, reference, parent, column, amount="1"):
     def step(sign, row):
         return f"UPDATE {parent} SET {column} = {column} {sign} {amount.format(row)} WHERE id = {row}.{reference};"
 
-    bodies = {"INSERT": step("+", "new"), "DELETE": step("-", "old"), "UPDATE": step("-", "old") + step("+", "new")}
-    triggers = (f"CREATE TRIGGER {column}_{event} AFTER {event} ON {child} BEGIN {body} END" for event, body in bodies.items())
+    bodies = {
+        "INSERT": step("+", "new"),
+        "DELETE": step("-", "old"),
+        "UPDATE": step("-", "old") + step("+", "new"),
+    }
+    triggers = (
+        f"CREATE TRIGGER {column}_{event} AFTER {event} ON {child} BEGIN {body} END"
+        for event, body in bodies.items()
+    )
     right = f"(SELECT total({amount.format('c')}) FROM {child} c WHERE {reference} = {parent}.id)"
     return ";".join(triggers) + rule(f"{parent}.{column}", "sum"), (parent, column, right)
 
@@ -160,15 +231,27 @@ def random_counters():
             CREATE TABLE tags(id INTEGER PRIMARY KEY, name UNIQUE, uses DEFAULT 0 CHECK (uses >= 0));
             CREATE TABLE links(note INT REFERENCES notes ON DELETE CASCADE, tag INT REFERENCES tags ON DELETE CASCADE,
                 PRIMARY KEY (note, tag)); CREATE TABLE mine(n)""" + rule("mine", "local")
-        rules = "".join(rule(table, "renumber") for table in ("folders", "notes", "tags")) + rule("tags", "identified by (name)")
-        clones, written = devices(tables + rules + "".join(script for script, _ in counted), 3), [0] * 3
+        rules = "".join(rule(table, "renumber") for table in ("folders", "notes", "tags")) + rule(
+            "tags", "identified by (name)"
+        )
+        clones, written = (
+            devices(tables + rules + "".join(script for script, _ in counted), 3),
+            [0] * 3,
+        )
         for _ in range(int(40 * SCALE)):
             for db in clones * 2:
-                folder, note, tag = (generator.choice(rows(db, f"SELECT id FROM {table} ORDER BY 1") or [(0,)])[0] for table in ("folders", "notes", "tags"))
+                folder, note, tag = (
+                    generator.choice(rows(db, f"SELECT id FROM {table} ORDER BY 1") or [(0,)])[0]
+                    for table in ("folders", "notes", "tags")
+                )
                 writes = [
                     "INSERT INTO folders DEFAULT VALUES",
                     f"INSERT INTO tags(name) VALUES ({generator.randrange(4)})",
-                    *[f"INSERT INTO notes(folder) VALUES ({folder})", f"UPDATE notes SET folder = {folder} WHERE id = {note}"] * 2,
+                    *[
+                        f"INSERT INTO notes(folder) VALUES ({folder})",
+                        f"UPDATE notes SET folder = {folder} WHERE id = {note}",
+                    ]
+                    * 2,
                     *[f"INSERT INTO links VALUES ({note}, {tag})"] * 4,
                     f"DELETE FROM links WHERE note = {note}",
                     f"DELETE FROM links WHERE note = {note}; DELETE FROM notes WHERE id = {note}",
@@ -184,10 +267,14 @@ def random_counters():
             conflicts += bool(listed)
             assert rows(db, "SELECT n FROM mine") == [(n,)] * written[n]
             for _, (table, column, right) in counted:
-                assert (column,) in listed or rows(db, f"SELECT * FROM {table} WHERE {column} <> {right}") == [], (column, rows(db, "SELECT * FROM maniac_conflicts"))
+                assert (column,) in listed or rows(
+                    db, f"SELECT * FROM {table} WHERE {column} <> {right}"
+                ) == [], (column, rows(db, "SELECT * FROM maniac_conflicts"))
             db.execute("PRAGMA ignore_check_constraints = ON")
             for _, (table, column, right) in counted[::-1]:
-                db.execute(f"UPDATE {table} SET {column} = CAST({right} AS INT) WHERE {column} <> {right}")
+                db.execute(
+                    f"UPDATE {table} SET {column} = CAST({right} AS INT) WHERE {column} <> {right}"
+                )
             sync(run(db, "PRAGMA ignore_check_constraints = OFF"))
     assert 0 < conflicts < 80 * SCALE, conflicts
 
@@ -208,12 +295,21 @@ def local_tables():
     sync(run(other, "UPDATE notes SET text = 'edited'"))
     before = rows(one, "SELECT * FROM drafts, sqlite_sequence")
     assert call(one, "pull")["rows"] is None and value(one, "SELECT text FROM notes") == "edited"
-    assert rows(one, "SELECT * FROM drafts, sqlite_sequence") == before and not call(one, "push")["pushed"]
+    assert (
+        rows(one, "SELECT * FROM drafts, sqlite_sequence") == before
+        and not call(one, "push")["pushed"]
+    )
     assert call(run(one, "INSERT INTO notes VALUES (2, 'one')"), "push")["bytes"] < 3000
     sync(run(other, "INSERT INTO notes VALUES (2, 'other'); UPDATE drafts SET note = 2"), one)
-    assert rows(other, "SELECT * FROM drafts") == [(1, "mine", 3)] and b"secret" not in other.serialize()
+    assert (
+        rows(other, "SELECT * FROM drafts") == [(1, "mine", 3)]
+        and b"secret" not in other.serialize()
+    )
     # A merge of rows keeps the local AUTOINCREMENT counter too.
-    sync(run(one, "UPDATE notes SET text = 1 WHERE id = 1"), run(other, "UPDATE notes SET text = 2 WHERE id = 2"))
+    sync(
+        run(one, "UPDATE notes SET text = 1 WHERE id = 1"),
+        run(other, "UPDATE notes SET text = 2 WHERE id = 2"),
+    )
     sync(run(one, "DELETE FROM notes WHERE id = 3"))
     assert rows(one, "SELECT * FROM drafts, sqlite_sequence") == before
     fails(lambda: call(other, "pull"), "conflict")
@@ -221,7 +317,11 @@ def local_tables():
     assert rows(other, "SELECT * FROM drafts") == [] and b"mine" not in one.serialize()
     assert_sound(one)
     assert_sound(other)
-    db = diverge(LOCAL + "INSERT INTO drafts(text) VALUES ('mine')", "", f"DELETE FROM drafts; {MANY} DELETE FROM notes")
+    db = diverge(
+        LOCAL + "INSERT INTO drafts(text) VALUES ('mine')",
+        "",
+        f"DELETE FROM drafts; {MANY} DELETE FROM notes",
+    )
     call(db, "merge", "b")
     assert rows(db, "SELECT text FROM drafts UNION ALL SELECT text FROM notes") == [("mine",)]
 
@@ -230,7 +330,9 @@ def local_definitions():
     one, other = devices("CREATE TABLE t(k TEXT PRIMARY KEY); INSERT INTO t VALUES ('both')")
     sync(run(one, rule("t", "local") + "INSERT INTO t VALUES ('one')"), other)
     sync(run(other, "INSERT INTO t VALUES ('other'); ALTER TABLE t ADD v DEFAULT 7"), one, other)
-    assert [rows(db, "SELECT * FROM t ORDER BY 1") for db in (one, other)] == [[("both", 7), (name, 7)] for name in ("one", "other")]
+    assert [rows(db, "SELECT * FROM t ORDER BY 1") for db in (one, other)] == [
+        [("both", 7), (name, 7)] for name in ("one", "other")
+    ]
     for change, undo, message in [
         ("ALTER TABLE t RENAME TO u", "ALTER TABLE u RENAME TO t", "there is no table t"),
         ("CREATE TABLE u(k REFERENCES t)", "DROP TABLE u", "u is not local"),
@@ -243,7 +345,9 @@ def local_definitions():
     for db in one, other:
         assert rows(db, "SELECT k FROM t ORDER BY 1") == [("both",), ("one",), ("other",)]
     rebuild = "DROP TABLE t; CREATE TABLE t(k PRIMARY KEY CHECK (k > 1)); INSERT INTO t VALUES (2)"
-    db = diverge("CREATE TABLE t(k PRIMARY KEY); INSERT INTO t VALUES (1)" + rule("t", "local"), "", rebuild)
+    db = diverge(
+        "CREATE TABLE t(k PRIMARY KEY); INSERT INTO t VALUES (1)" + rule("t", "local"), "", rebuild
+    )
     fails(lambda: call(db, "merge", "b", "theirs"), "local rows do not fit")
 
 
@@ -257,15 +361,27 @@ def references():
     query = "SELECT title, name FROM items LEFT JOIN albums ON id = album_id ORDER BY 1"
     for first, second, policy, expected in [
         (add("A", "a"), add("B", "b"), "abort", ["A", "B"]),
-        (add("A", "a"), f"INSERT INTO albums VALUES (2, 'C'); {add('A', 'b')}", "theirs, albums=identified by (name)", ["A", "A"]),
+        (
+            add("A", "a"),
+            f"INSERT INTO albums VALUES (2, 'C'); {add('A', 'b')}",
+            "theirs, albums=identified by (name)",
+            ["A", "A"],
+        ),
         (reuse, refer, "theirs", ["A", "old"]),
         ("INSERT INTO items VALUES ('a', 0)", refer, "abort", [None, "old"]),
     ]:
         one, other = devices(schema + renumber)
         sync(run(one, first + declared), run(other, second), one, policy=policy)
-        assert rows(one, query) == list(zip("ab", expected, strict=True)), (first, second, rows(one, query))
+        assert rows(one, query) == list(zip("ab", expected, strict=True)), (
+            first,
+            second,
+            rows(one, query),
+        )
     fails(lambda: call(diverge(schema + declared, reuse, refer), "merge", "b"), "reused its id")
-    fails(lambda: run(one, rule("albums.name", "references items")), "no table items with an INTEGER PRIMARY KEY")
+    fails(
+        lambda: run(one, rule("albums.name", "references items")),
+        "no table items with an INTEGER PRIMARY KEY",
+    )
     fails(lambda: call(run(one, rule("albums", "local")), "push"), "albums is local")
 
 
@@ -290,14 +406,35 @@ def replaced_counters():
     for event, sign in ("INSERT", "+"), ("DELETE", "-"):
         schema += f"""CREATE TRIGGER on_{event} AFTER {event} ON t BEGIN INSERT OR REPLACE INTO "_counts"
             VALUES ('t', COALESCE((SELECT count FROM "_counts" WHERE "table" = 't'), 0) {sign} 1); END;"""
-    check(schema, "INSERT INTO t VALUES (4)", "INSERT INTO t VALUES (5)", "SELECT count FROM _counts", (5,))
-    check(schema, "DELETE FROM t WHERE k = 1", "DELETE FROM t WHERE k = 2", "SELECT count FROM _counts", (1,))
+    check(
+        schema,
+        "INSERT INTO t VALUES (4)",
+        "INSERT INTO t VALUES (5)",
+        "SELECT count FROM _counts",
+        (5,),
+    )
+    check(
+        schema,
+        "DELETE FROM t WHERE k = 1",
+        "DELETE FROM t WHERE k = 2",
+        "SELECT count FROM _counts",
+        (1,),
+    )
     listed = "_counts", "counter"
-    check(schema, "DELETE FROM t WHERE k = 1", "DELETE FROM t WHERE k < 3", "SELECT table_name, kind FROM maniac_conflicts", listed, listed)
+    check(
+        schema,
+        "DELETE FROM t WHERE k = 1",
+        "DELETE FROM t WHERE k < 3",
+        "SELECT table_name, kind FROM maniac_conflicts",
+        listed,
+        listed,
+    )
 
 
 def own_list_of_migrations():
-    one, other = devices("CREATE TABLE t(k PRIMARY KEY); CREATE TABLE _llm_migrations(name PRIMARY KEY, applied_at)")
+    one, other = devices(
+        "CREATE TABLE t(k PRIMARY KEY); CREATE TABLE _llm_migrations(name PRIMARY KEY, applied_at)"
+    )
     upgrade = "INSERT INTO t VALUES ({0}); ALTER TABLE t ADD v; INSERT INTO _llm_migrations VALUES ('m1', {0})".format
     sync(run(one, upgrade(1)), run(other, upgrade(2)), one)
     assert rows(one, "SELECT k, name FROM t, _llm_migrations ORDER BY 1") == [(1, "m1"), (2, "m1")]
@@ -305,13 +442,18 @@ def own_list_of_migrations():
 
 def extracted_column():
     """The upgrade gives the id 1 to another value on each clone."""
-    one, other = devices("CREATE TABLE t(id INTEGER PRIMARY KEY, city); INSERT INTO t(city) VALUES ('Rome'), ('Rome')")
+    one, other = devices(
+        "CREATE TABLE t(id INTEGER PRIMARY KEY, city); INSERT INTO t(city) VALUES ('Rome'), ('Rome')"
+    )
     upgrade = """BEGIN; CREATE TABLE cities(id INTEGER PRIMARY KEY, name UNIQUE);
         INSERT INTO cities(name) SELECT DISTINCT city FROM t; ALTER TABLE t ADD city_id REFERENCES cities;
         UPDATE t SET city_id = (SELECT id FROM cities WHERE name = city); ALTER TABLE t DROP city; COMMIT"""
     run(other, "UPDATE t SET city = 'Oslo' WHERE id = 1")
     sync(*(run(db, upgrade + rule("cities", "renumber")) for db in (one, other)), policy="ours")
-    assert rows(other, "SELECT name FROM t JOIN cities c ON c.id = city_id ORDER BY t.id") == [("Oslo",), ("Rome",)]
+    assert rows(other, "SELECT name FROM t JOIN cities c ON c.id = city_id ORDER BY t.id") == [
+        ("Oslo",),
+        ("Rome",),
+    ]
 
 
 run_case(globals())

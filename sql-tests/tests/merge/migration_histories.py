@@ -32,14 +32,26 @@ def copy_of(db):
 
 
 def stop_clock(db, time_ms):
-    now, helper = datetime.datetime.fromtimestamp(time_ms / 1000, datetime.UTC).isoformat(), sqlite3.connect(":memory:")
+    now, helper = (
+        datetime.datetime.fromtimestamp(time_ms / 1000, datetime.UTC).isoformat(),
+        sqlite3.connect(":memory:"),
+    )
 
     def evaluate(name, *arguments):
-        arguments = [now if one == "now" else one for one in arguments] + [now] * (len(arguments) == (name == "strftime"))
+        arguments = [now if one == "now" else one for one in arguments] + [now] * (
+            len(arguments) == (name == "strftime")
+        )
         return value(helper, f"SELECT {name}({', '.join('?' * len(arguments))})", *arguments)
 
-    names = {name: name for name in ["date", "time", "datetime", "julianday", "unixepoch", "strftime"]}
-    for name, meaning in {**names, "current_timestamp": "datetime", "current_date": "date", "current_time": "time"}.items():
+    names = {
+        name: name for name in ["date", "time", "datetime", "julianday", "unixepoch", "strftime"]
+    }
+    for name, meaning in {
+        **names,
+        "current_timestamp": "datetime",
+        "current_date": "date",
+        "current_time": "time",
+    }.items():
         db.create_function(name, -1, functools.partial(evaluate, meaning), deterministic=True)
 
 
@@ -47,7 +59,11 @@ def offline(db, script, foreign_keys, time_ms=0):
     plain, up = copy_of(db), script.split("-- +goose Down")[0]
     stop_clock(plain, time_ms)
     plain.execute(f"PRAGMA foreign_keys = {foreign_keys}")
-    if not foreign_keys and re.search("statement-breakpoint|goose Up", up) and "NO TRANSACTION" not in up.upper():
+    if (
+        not foreign_keys
+        and re.search("statement-breakpoint|goose Up", up)
+        and "NO TRANSACTION" not in up.upper()
+    ):
         up = re.sub(r"(?i)PRAGMA foreign_keys\s*=\s*on", "", up)
     plain.executescript(up)
     plain.commit()
@@ -67,28 +83,56 @@ class Writer:
         rng, number = self.rng, self.rng.randrange(self.rng.choice([3, 30]))
         if not is_required and rng.random() < 0.1:
             return None
-        for parent, key in rows(self.db, 'SELECT "table", "to" FROM pragma_foreign_key_list(?) WHERE "from" = ?', table, column):
-            key = key or value(self.db, "SELECT max(name) FROM pragma_table_info(?) WHERE pk", parent)
-            return rng.choice(rows(self.db, f'SELECT "{key}" FROM "{parent}"') or [(None,)])[0] if parent in self.tables else number
+        for parent, key in rows(
+            self.db,
+            'SELECT "table", "to" FROM pragma_foreign_key_list(?) WHERE "from" = ?',
+            table,
+            column,
+        ):
+            key = key or value(
+                self.db, "SELECT max(name) FROM pragma_table_info(?) WHERE pk", parent
+            )
+            return (
+                rng.choice(rows(self.db, f'SELECT "{key}" FROM "{parent}"') or [(None,)])[0]
+                if parent in self.tables
+                else number
+            )
         if re.search("(?i)int|bool|real|num", kind):
             return number
         if re.search("(?i)date|time", kind):
             return f"2020-01-{number + 1:02} 00:00:00"
         text = rng.choice(self.texts)
         if text.startswith("$."):
-            return value(self.db, "SELECT json_set('{}', ?, ?)", text, rng.choice([number, str(number)]))
+            return value(
+                self.db, "SELECT json_set('{}', ?, ?)", text, rng.choice([number, str(number)])
+            )
         return rng.choice([str(number), str(number), text, text, f"{text}{number}"])
 
     def statement(self, kinds):
         table, kind = self.rng.choice(self.tables), self.rng.choice(kinds)
-        columns = rows(self.db, 'SELECT name, type, "notnull" OR pk, dflt_value, pk FROM pragma_table_info(?)', table)
+        columns = rows(
+            self.db,
+            'SELECT name, type, "notnull" OR pk, dflt_value, pk FROM pragma_table_info(?)',
+            table,
+        )
         if kind == "insert":
-            columns = [column for column in columns if column[3] is None or self.rng.random() < 0.6] or columns
-            names, values = '", "'.join(column[0] for column in columns), [self.value(table, *column[:3]) for column in columns]
-            return f'INSERT INTO "{table}"("{names}") VALUES ({", ".join("?" * len(values))})', values
+            columns = [
+                column for column in columns if column[3] is None or self.rng.random() < 0.6
+            ] or columns
+            names, values = (
+                '", "'.join(column[0] for column in columns),
+                [self.value(table, *column[:3]) for column in columns],
+            )
+            return (
+                f'INSERT INTO "{table}"("{names}") VALUES ({", ".join("?" * len(values))})',
+                values,
+            )
         key = ", ".join(f'"{column[0]}"' for column in columns if column[4]) or "rowid"
         offset = self.rng.randrange(value(self.db, f'SELECT count(*) FROM "{table}"') or 1)
-        where, column = f'WHERE ({key}) = (SELECT {key} FROM "{table}" LIMIT 1 OFFSET {offset})', self.rng.choice(columns)
+        where, column = (
+            f'WHERE ({key}) = (SELECT {key} FROM "{table}" LIMIT 1 OFFSET {offset})',
+            self.rng.choice(columns),
+        )
         if kind == "delete":
             return f'DELETE FROM "{table}" {where}', []
         return f'UPDATE "{table}" SET "{column[0]}" = ? {where}', [self.value(table, *column[:3])]
@@ -110,11 +154,23 @@ def hide_random_values(found, wanted, again):
     """Returns the rows of two databases, with only the lengths of the columns that differ between two offline runs."""
     results = [], []
     for (table,) in rows(wanted, TABLES):
-        content = lambda db, columns: sorted(map(repr, rows(db, f'SELECT {columns} FROM "{table}"')))
-        names = [f'"{name}"' for (name,) in rows(wanted, "SELECT name FROM pragma_table_xinfo(?)", table)]
-        columns = ", ".join(name if content(wanted, name) == content(again, name) else f"length({name})" for name in names)
+        content = lambda db, columns: sorted(
+            map(repr, rows(db, f'SELECT {columns} FROM "{table}"'))
+        )
+        names = [
+            f'"{name}"' for (name,) in rows(wanted, "SELECT name FROM pragma_table_xinfo(?)", table)
+        ]
+        columns = ", ".join(
+            name if content(wanted, name) == content(again, name) else f"length({name})"
+            for name in names
+        )
         for result, db in zip(results, [found, wanted]):
-            result.append((rows(db, "SELECT sql FROM sqlite_schema WHERE tbl_name = ? ORDER BY 1", table), content(db, columns)))
+            result.append(
+                (
+                    rows(db, "SELECT sql FROM sqlite_schema WHERE tbl_name = ? ORDER BY 1", table),
+                    content(db, columns),
+                )
+            )
     return results
 
 
@@ -127,21 +183,32 @@ def compare(base, script, rng, foreign_keys):
         except sqlite3.Error:
             return False
         with contextlib.suppress(sqlite3.OperationalError):
-            return not rows(migrated, "SELECT 1 FROM pragma_foreign_key_check WHERE parent COLLATE NOCASE IN (SELECT name FROM sqlite_schema)")
+            return not rows(
+                migrated,
+                "SELECT 1 FROM pragma_foreign_key_check WHERE parent COLLATE NOCASE IN (SELECT name FROM sqlite_schema)",
+            )
         return True
 
     writer, count = Writer(copy_of(base), script, rng), 0
     writer.write(128, ["insert"], is_valid)
     # Old histories have keys whose parents are gone, and these cannot be enforced.
-    has_parents = not rows(base, f'SELECT 1 FROM ({TABLES}) t, pragma_foreign_key_list(t.name) WHERE "table" COLLATE NOCASE NOT IN ({TABLES})')
+    has_parents = not rows(
+        base,
+        f'SELECT 1 FROM ({TABLES}) t, pragma_foreign_key_list(t.name) WHERE "table" COLLATE NOCASE NOT IN ({TABLES})',
+    )
     writer.db.execute(f"PRAGMA foreign_keys = {has_parents}")
-    with tempfile.TemporaryDirectory(dir=".") as folder, contextlib.closing(open_store(f"{folder}/s")) as db:
+    with (
+        tempfile.TemporaryDirectory(dir=".") as folder,
+        contextlib.closing(open_store(f"{folder}/s")) as db,
+    ):
         writer.db.backup(db)
         for size in 4, 16, 32:
             db.execute(f"PRAGMA foreign_keys = {foreign_keys}")
             call(db, "migration_start", "m", script)
             db.execute(f"PRAGMA foreign_keys = {has_parents}")
-            for statement in writer.write(size, ["insert", "insert", "update", "update", "delete"], is_valid):
+            for statement in writer.write(
+                size, ["insert", "insert", "update", "update", "delete"], is_valid
+            ):
                 count += db.execute(*statement).rowcount
         with contextlib.closing(open_store(f"{folder}/s", "maniac/migration-state/m")) as state:
             time_ms = value(state, "SELECT started_ms FROM maniac_migration")
@@ -170,8 +237,16 @@ def history():
         code = re.sub(r"(?is)create trigger.*?\bend\s*;", "", script.split("-- +goose Down")[0])
         counts.update({"scripts": 1, "write rows": int(bool(WRITES_ROWS.search(code)))})
         try:
-            warnings, writes = compare(before, script, random.Random(f"{SEED} {path.name}"), foreign_keys)
-            counts.update({"need a small table": int("only while" in warnings), "cascade": int("cascades" in warnings), "writes": writes})
+            warnings, writes = compare(
+                before, script, random.Random(f"{SEED} {path.name}"), foreign_keys
+            )
+            counts.update(
+                {
+                    "need a small table": int("only while" in warnings),
+                    "cascade": int("cascades" in warnings),
+                    "writes": writes,
+                }
+            )
         except (sqlite3.Error, AssertionError) as error:
             outcome = "refused" if "cannot run online" in str(error) else "wrong"
             counts[outcome] += 1

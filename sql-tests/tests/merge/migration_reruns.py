@@ -39,7 +39,15 @@ def migrate(db, script, name="m"):
 
 
 def reruns():
-    scripts = [ADD, CENTS, REBUILD, INSERT, "DELETE FROM keyless WHERE a = 1", "DROP TABLE t", "PRAGMA user_version = 3"]
+    scripts = [
+        ADD,
+        CENTS,
+        REBUILD,
+        INSERT,
+        "DELETE FROM keyless WHERE a = 1",
+        "DROP TABLE t",
+        "PRAGMA user_version = 3",
+    ]
     cases = [(script, [RESET], "runs") for script in scripts]
     cases += [(script, ["INSERT INTO search VALUES (1)"], "skips") for script in scripts]
     cases += [
@@ -78,7 +86,9 @@ def an_upgrade_runs_again():
     db = create("s")
     before = call(db, "head")
     for expected in ["runs", "skips"] * 2:
-        for n, script in enumerate([ADD, CENTS, "ALTER TABLE t ADD y", "UPDATE t SET price = price + 1"]):
+        for n, script in enumerate(
+            [ADD, CENTS, "ALTER TABLE t ADD y", "UPDATE t SET price = price + 1"]
+        ):
             assert migrate(db, script, f"m{n}") == expected, script
         assert value(db, "SELECT min(price) FROM t") == 201
         if expected == "skips":
@@ -114,7 +124,9 @@ def forks_and_merges():
 
 def dropped_branches():
     db, tenants = create("s"), {}
-    refs = lambda: rows(db, "SELECT name FROM maniac_branches UNION ALL SELECT name FROM maniac_tags")
+    refs = lambda: rows(
+        db, "SELECT name FROM maniac_branches UNION ALL SELECT name FROM maniac_tags"
+    )
     for name in "ab":
         call(db, "branch_create", name)
         tenants[name] = open_store("s", name)
@@ -122,7 +134,11 @@ def dropped_branches():
     for block, unblock, reason in [
         ("SELECT maniac_tag('kept')", "SELECT maniac_untag('kept')", "kept"),
         ("SELECT maniac_branch_create('child')", "SELECT maniac_branch_drop('child')", "child"),
-        ("SELECT maniac_branch_create('child', 'maniac/1/migration/m')", "SELECT maniac_branch_drop('child')", "child"),
+        (
+            "SELECT maniac_branch_create('child', 'maniac/1/migration/m')",
+            "SELECT maniac_branch_drop('child')",
+            "child",
+        ),
         ("BEGIN IMMEDIATE", "COMMIT", "busy"),
     ]:
         rows(tenants["a"], block)

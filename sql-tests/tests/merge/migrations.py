@@ -12,7 +12,18 @@ import subprocess
 import sys
 import threading
 
-from branching import SCALE, SEED, assert_mirrored, assert_same, assert_sound, call, dump, numbers, open_store, rows
+from branching import (
+    SCALE,
+    SEED,
+    assert_mirrored,
+    assert_same,
+    assert_sound,
+    call,
+    dump,
+    numbers,
+    open_store,
+    rows,
+)
 from following import MANIAC, ROOT, Service, duckdb, fails, maniac, run_case, value
 
 SETUP = f"""
@@ -28,7 +39,12 @@ INSERT INTO notes SELECT 'k' || id, name, price, score FROM users;
 INSERT INTO events SELECT name, score % 3, score % 5 FROM users;
 INSERT INTO pairs SELECT name, price, score FROM users;
 """
-KEYS = {"users": "id INTEGER PRIMARY KEY AUTOINCREMENT", "notes": "key TEXT PRIMARY KEY", "events": None, "pairs": None}
+KEYS = {
+    "users": "id INTEGER PRIMARY KEY AUTOINCREMENT",
+    "notes": "key TEXT PRIMARY KEY",
+    "events": None,
+    "pairs": None,
+}
 REBUILD = """CREATE TABLE new(id INTEGER PRIMARY KEY AUTOINCREMENT, name TEXT NOT NULL, cents INTEGER, score INTEGER UNIQUE);
 INSERT INTO new SELECT id, name, price * 100, score FROM users; DROP TABLE users; ALTER TABLE new RENAME TO users;"""
 
@@ -44,7 +60,14 @@ def random_script(rng):
     for n, table in enumerate(rng.sample(sorted(KEYS), rng.randint(1, 4))):
         key = KEYS[table]
         declared, copied = (f"{key}, ", f"{key.split()[0]}, ") if key else ("", "")
-        expression = rng.choice(["price", "CAST(price AS TEXT)", "coalesce(price, 0) * 100", "iif(score % 2, NULL, upper(name))"])
+        expression = rng.choice(
+            [
+                "price",
+                "CAST(price AS TEXT)",
+                "coalesce(price, 0) * 100",
+                "iif(score % 2, NULL, upper(name))",
+            ]
+        )
         where = rng.choice(["", " WHERE score % 7 != 0", " ORDER BY name"])
         choices = [
             f"CREATE TABLE new({declared}name TEXT, price {rng.choice(['TEXT', 'INTEGER', ''])}, score, twice AS (score * 2));"
@@ -56,25 +79,63 @@ def random_script(rng):
             f"CREATE VIEW v{n} AS SELECT count(*) FROM versions; CREATE TRIGGER t{n} AFTER DELETE ON versions BEGIN SELECT 1; END",
             f"INSERT INTO versions(name) VALUES ('m{n}'); PRAGMA user_version = {n + 1}",
         ]
-        steps += rng.choice([[], [f"DELETE FROM {table} WHERE score % 11 = 0"]]) + rng.sample(choices, rng.randint(1, 3))
-        steps += rng.choice([[], [], [f"ALTER TABLE {table} RENAME name TO title"], [f"ALTER TABLE {table} RENAME TO renamed{n}"], [f"DROP TABLE {table}"]])
+        steps += rng.choice([[], [f"DELETE FROM {table} WHERE score % 11 = 0"]]) + rng.sample(
+            choices, rng.randint(1, 3)
+        )
+        steps += rng.choice(
+            [
+                [],
+                [],
+                [f"ALTER TABLE {table} RENAME name TO title"],
+                [f"ALTER TABLE {table} RENAME TO renamed{n}"],
+                [f"DROP TABLE {table}"],
+            ]
+        )
     return ";\n".join(steps)
 
 
 def write(db, rng):
     table, score = rng.choice(sorted(KEYS)), rng.randrange(330)
-    name, price = rng.choice(["n1", "N1", f"x{score}"]), rng.choice([None, 1, 1.0, "1", 2.5, b"\0" * 5000, score])
+    name, price = (
+        rng.choice(["n1", "N1", f"x{score}"]),
+        rng.choice([None, 1, 1.0, "1", 2.5, b"\0" * 5000, score]),
+    )
     key = ("key, ", f"'k{score}', ") if table == "notes" else ("", "")
     sql, *parameters = rng.choice(
-        4 * [(f"REPLACE INTO {table}({key[0]}name, price, score) VALUES ({key[1]}?, ?, ?)", name, price, score)]
-        + 4 * [(f"UPDATE OR REPLACE {table} SET name = ?, price = ? WHERE score = ?", name, price, score % rng.choice([5, 330]))]
+        4
+        * [
+            (
+                f"REPLACE INTO {table}({key[0]}name, price, score) VALUES ({key[1]}?, ?, ?)",
+                name,
+                price,
+                score,
+            )
+        ]
+        + 4
+        * [
+            (
+                f"UPDATE OR REPLACE {table} SET name = ?, price = ? WHERE score = ?",
+                name,
+                price,
+                score % rng.choice([5, 330]),
+            )
+        ]
         + 3 * [(f"DELETE FROM {table} WHERE score = ?", score)]
         + [
             ("DELETE FROM users WHERE id = (SELECT max(id) FROM users)",),
             ("UPDATE OR REPLACE users SET id = ? WHERE score = ?", score + 400, score),
             ("INSERT INTO search VALUES (?)", name),
             ("INSERT INTO versions(name) VALUES (?)", name),
-            (rng.choice(["VACUUM", "ANALYZE", f"PRAGMA user_version = {score}", "SELECT maniac_checkpoint()"]),),
+            (
+                rng.choice(
+                    [
+                        "VACUUM",
+                        "ANALYZE",
+                        f"PRAGMA user_version = {score}",
+                        "SELECT maniac_checkpoint()",
+                    ]
+                ),
+            ),
         ]
     )
     db.execute(sql, parameters).fetchall()
@@ -85,7 +146,15 @@ def assert_equals_offline(db, name, script, store="s"):
     version = value(db, "SELECT cutover_version FROM maniac_migrations WHERE name = ?", name)
     plain = sqlite3.connect(":memory:", isolation_level=None)
     with contextlib.closing(open_store(store, parameters=f"&at=maniac/migration/{name}")) as before:
-        assert rows(db, "SELECT version FROM maniac_log WHERE version > ? AND version < ?", call(before, "head"), version) == []
+        assert (
+            rows(
+                db,
+                "SELECT version FROM maniac_log WHERE version > ? AND version < ?",
+                call(before, "head"),
+                version,
+            )
+            == []
+        )
         before.backup(plain)
     plain.executescript(script)
     with contextlib.closing(open_store(store, parameters=f"&at={version}")) as after:
@@ -141,7 +210,10 @@ def many_changes_without_history():
     call(db, "retain", 0)
     script = REBUILD.replace(" UNIQUE", "")
     call(db, "migration_start", "m", script)
-    for sql in f"INSERT INTO users(name, price) SELECT 'n', i FROM {numbers(12000)}", "UPDATE users SET price = price + 1":
+    for sql in (
+        f"INSERT INTO users(name, price) SELECT 'n', i FROM {numbers(12000)}",
+        "UPDATE users SET price = price + 1",
+    ):
         db.executescript(f"{sql}; SELECT maniac_gc()")
         call(db, "migration_start", "m", script)
         call(db, "gc")
@@ -155,7 +227,9 @@ def many_changes_without_history():
 
 def kill_in(state, db, store):
     """Runs the command in short slices between writes, and kills it in a state. Returns false if it missed that."""
-    process = subprocess.Popen([MANIAC, "migrate", f"{store}.maniac", "m.sql"], stdout=subprocess.DEVNULL)
+    process = subprocess.Popen(
+        [MANIAC, "migrate", f"{store}.maniac", "m.sql"], stdout=subprocess.DEVNULL
+    )
     is_reached = lambda: rows(db, "SELECT state FROM maniac_migrations") == [(state,)]
     while process.poll() is None:
         process.send_signal(signal.SIGSTOP)
@@ -171,9 +245,19 @@ def kill_in(state, db, store):
 
 def kills():
     """The command is killed in each state. The migration then resumes, or is rolled back."""
-    script, names = REBUILD.replace(" UNIQUE", "") + "CREATE INDEX users_name ON users(name)", itertools.count()
+    script, names = (
+        REBUILD.replace(" UNIQUE", "") + "CREATE INDEX users_name ON users(name)",
+        itertools.count(),
+    )
     pathlib.Path("m.sql").write_text(script)
-    states = ["Created", "ApplyingDDL", "ReplayingChangesets", "ReadyForCutover", "Cutover", "Completed"]
+    states = [
+        "Created",
+        "ApplyingDDL",
+        "ReplayingChangesets",
+        "ReadyForCutover",
+        "Cutover",
+        "Completed",
+    ]
     for state, resumes in list(itertools.product(states, [True, False])) * SCALE:
         for _ in range(100):
             db = create(store := f"s{next(names)}")
@@ -190,8 +274,13 @@ def kills():
         else:
             events = value(db, "SELECT count(*) FROM events")
             maniac("migrate", f"{store}.maniac", "--rollback", "m")
-            assert (dump(db)["schema"], value(db, "SELECT count(*) FROM events")) == (schema, events)
-            assert rows(db, "SELECT name FROM maniac_branches") == [("main",)] and not rows(db, "SELECT * FROM maniac_tags")
+            assert (dump(db)["schema"], value(db, "SELECT count(*) FROM events")) == (
+                schema,
+                events,
+            )
+            assert rows(db, "SELECT name FROM maniac_branches") == [("main",)] and not rows(
+                db, "SELECT * FROM maniac_tags"
+            )
         assert_sound(db)
 
 
@@ -220,7 +309,9 @@ def holds_and_failures():
     for values, constraint in ("NULL, 1, 1000", "NOT NULL"), ("'x', 1, 7", "UNIQUE"):
         db.executescript(f"UPDATE users SET price = 2; REPLACE INTO users VALUES (900, {values})")
         fails(lambda: call(db, "migration_cutover", "m"), "held", '{"id":900}', constraint)
-    assert state() == [("ReplayingChangesets", 4)] and "900" in value(db, "SELECT error FROM maniac_migrations")
+    assert state() == [("ReplayingChangesets", 4)] and "900" in value(
+        db, "SELECT error FROM maniac_migrations"
+    )
     db.execute("DELETE FROM users WHERE id = 900")
     assert call(db, "migration_cutover", "m") == call(db, "migration_cutover", "m")
     assert_equals_offline(db, "m", REBUILD)
@@ -230,7 +321,11 @@ def holds_and_failures():
     db.execute("CREATE TABLE other(x)")
     before = dump(db)
     fails(lambda: call(db, "migration_cutover", "m"), "schema of the source has changed")
-    fails(lambda: call(db, "migration_start", "m", "CREATE UNIQUE INDEX u ON users(name)"), "has failed", "UNIQUE")
+    fails(
+        lambda: call(db, "migration_start", "m", "CREATE UNIQUE INDEX u ON users(name)"),
+        "has failed",
+        "UNIQUE",
+    )
     assert state() == [("Failed", None)]
     call(db, "migration_rollback", "m")
     assert_same(db, before)
@@ -238,7 +333,10 @@ def holds_and_failures():
 
 
 def new_foreign_keys_and_statistics():
-    db, script = create(), "ALTER TABLE events ADD user REFERENCES users; UPDATE events SET user = nullif(score, 0)"
+    db, script = (
+        create(),
+        "ALTER TABLE events ADD user REFERENCES users; UPDATE events SET user = nullif(score, 0)",
+    )
     call(db, "migration_start", "m", script)
     db.executescript("INSERT INTO events VALUES ('orphan', 1, 999); ANALYZE")
     fails(lambda: call(db, "migration_cutover", "m"), "held", "orphan", "no row of users")
@@ -251,10 +349,17 @@ def new_foreign_keys_and_statistics():
 
 def removed_parents():
     """A reference is compared with the affinity and the collation of its parent."""
-    kinds = [("INTEGER", "1", "INT", "1"), ("INTEGER", "1", "", "'1'"), ("INT", "1", "TEXT", "'01'"), ("TEXT", "'1'", "", "1")]
+    kinds = [
+        ("INTEGER", "1", "INT", "1"),
+        ("INTEGER", "1", "", "'1'"),
+        ("INT", "1", "TEXT", "'01'"),
+        ("TEXT", "'1'", "", "1"),
+    ]
     kinds += [("TEXT COLLATE NOCASE", "'a'", "TEXT", "'A'")]
     ways = [("DELETE FROM p", "a", ""), ("UPDATE p SET a = 5", "b, a", "ALTER TABLE p ADD x")]
-    for n, ((parent, key, child, reference), (removal, columns, more)) in enumerate(itertools.product(kinds, ways)):
+    for n, ((parent, key, child, reference), (removal, columns, more)) in enumerate(
+        itertools.product(kinds, ways)
+    ):
         db = open_store(f"s{n}")
         db.executescript(f"""CREATE TABLE p(a {parent} PRIMARY KEY, b, UNIQUE (b, a)); INSERT INTO p VALUES ({key}, 0), (8, 0);
             CREATE TABLE old(id, a, b); INSERT INTO old VALUES (7, {reference}, 0), (9, 'an older orphan', 0)""")
@@ -272,10 +377,16 @@ def removed_parents():
 
 def a_rollback_makes_no_orphans():
     db = create()
-    db.executescript("CREATE TABLE c(id INTEGER PRIMARY KEY, user REFERENCES users); INSERT INTO c VALUES (1, 2)")
+    db.executescript(
+        "CREATE TABLE c(id INTEGER PRIMARY KEY, user REFERENCES users); INSERT INTO c VALUES (1, 2)"
+    )
     without_key = "CREATE TABLE n(id INTEGER PRIMARY KEY, user); INSERT INTO n SELECT * FROM c; DROP TABLE c; ALTER TABLE n RENAME TO c"
     delete = "DELETE FROM users WHERE id = 2"
-    for script, statement, user in ("DELETE FROM c", delete, 2), ("DROP TABLE c", delete, 2), (without_key, "UPDATE c SET user = 900", 900):
+    for script, statement, user in (
+        ("DELETE FROM c", delete, 2),
+        ("DROP TABLE c", delete, 2),
+        (without_key, "UPDATE c SET user = 900", 900),
+    ):
         call(db, "migration_start", "m", script)
         call(db, "migration_cutover", "m")
         db.execute(statement)
@@ -300,13 +411,18 @@ def lookups_in_large_tables():
     script = """CREATE TABLE log(name); INSERT INTO log VALUES ('n1'); INSERT INTO log SELECT name FROM users;
         UPDATE events SET name = (SELECT name FROM users WHERE id = events.score)"""
     call(db, "migration_start", "m", script)
-    db.executescript("UPDATE users SET name = 'n' || id % 3; DELETE FROM users WHERE id = 7; DELETE FROM events WHERE score = 8")
+    db.executescript(
+        "UPDATE users SET name = 'n' || id % 3; DELETE FROM users WHERE id = 7; DELETE FROM events WHERE score = 8"
+    )
     call(db, "migration_cutover", "m")
     assert_equals_offline(db, "m", script)
 
 
 def enforced_foreign_keys():
-    db, warnings = create(), lambda name: value(db, "SELECT warnings FROM maniac_migrations WHERE name = ?", name)
+    db, warnings = (
+        create(),
+        lambda name: value(db, "SELECT warnings FROM maniac_migrations WHERE name = ?", name),
+    )
     db.executescript("""PRAGMA foreign_keys = ON; CREATE TABLE kept(user REFERENCES users);
         CREATE TABLE child(user REFERENCES users ON DELETE CASCADE); INSERT INTO child VALUES (1), (20)""")
     call(db, "migration_start", "m", script := "DELETE FROM users WHERE score < 10")
@@ -316,12 +432,16 @@ def enforced_foreign_keys():
     db.execute("UPDATE kept SET user = 20")
     call(db, "migration_start", "m", script)
     db.execute("UPDATE users SET score = 0 WHERE id = 20")
-    fails(lambda: call(db, "migration_cutover", "m"), "held", "of kept is rejected", "no row of users")
+    fails(
+        lambda: call(db, "migration_cutover", "m"), "held", "of kept is rejected", "no row of users"
+    )
     db.execute("DELETE FROM kept")
     call(open_store(), "migration_cutover", "m")
     assert (rows(db, "SELECT * FROM child"), warnings("m")) == ([(21,)], None)
     call(db, "migration_start", "rebuild", REBUILD)
-    assert "statement 3 (DROP TABLE users) cascades" in warnings("rebuild") and "child" in warnings("rebuild")
+    assert "statement 3 (DROP TABLE users) cascades" in warnings("rebuild") and "child" in warnings(
+        "rebuild"
+    )
     db.execute("INSERT INTO child VALUES (22)")
     call(db, "migration_cutover", "rebuild")
     assert_equals_offline(db, "rebuild", "PRAGMA foreign_keys = ON;" + REBUILD)
@@ -329,9 +449,21 @@ def enforced_foreign_keys():
 
 def scripts_of_the_command():
     db = create()
-    db.executescript("CREATE TABLE child(user REFERENCES users ON DELETE CASCADE); INSERT INTO child VALUES (1), (2)")
-    for script, *flags in ("-- nothing",), ("DELETE FROM users WHERE id = 1",), ("DELETE FROM users WHERE id = 2", "--foreign-keys"):
-        subprocess.run([MANIAC, "migrate", "s.maniac", "-", *flags], input=script, text=True, check=True, stdout=subprocess.DEVNULL)
+    db.executescript(
+        "CREATE TABLE child(user REFERENCES users ON DELETE CASCADE); INSERT INTO child VALUES (1), (2)"
+    )
+    for script, *flags in (
+        ("-- nothing",),
+        ("DELETE FROM users WHERE id = 1",),
+        ("DELETE FROM users WHERE id = 2", "--foreign-keys"),
+    ):
+        subprocess.run(
+            [MANIAC, "migrate", "s.maniac", "-", *flags],
+            input=script,
+            text=True,
+            check=True,
+            stdout=subprocess.DEVNULL,
+        )
     assert rows(db, "SELECT * FROM child") == [(1,)]
     os.mkdir("001_init")
     pathlib.Path("001_init/migration.sql").write_text("DROP TABLE child")
@@ -341,23 +473,42 @@ def scripts_of_the_command():
 
 def a_rollback_of_a_lookup():
     db = create()
-    call(db, "migration_start", "m", "ALTER TABLE notes ADD owner; UPDATE notes SET owner = (SELECT name FROM users WHERE id = notes.score)")
+    call(
+        db,
+        "migration_start",
+        "m",
+        "ALTER TABLE notes ADD owner; UPDATE notes SET owner = (SELECT name FROM users WHERE id = notes.score)",
+    )
     call(db, "migration_cutover", "m")
-    db.executescript("INSERT INTO users(id, name) VALUES (900, 'kim'); INSERT INTO notes VALUES ('new', 1, 1, 900, 'other')")
+    db.executescript(
+        "INSERT INTO users(id, name) VALUES (900, 'kim'); INSERT INTO notes VALUES ('new', 1, 1, 900, 'other')"
+    )
     fails(lambda: call(db, "migration_rollback", "m"), "cannot hold 1")
     db.execute("UPDATE notes SET owner = 'kim' WHERE key = 'new'")
     call(db, "migration_rollback", "m")
-    assert rows(db, "SELECT n.*, u.name FROM notes n, users u WHERE key = 'new' AND id = 900") == [("new", "1", 1, 900, "kim")]
+    assert rows(db, "SELECT n.*, u.name FROM notes n, users u WHERE key = 'new' AND id = 900") == [
+        ("new", "1", 1, 900, "kim")
+    ]
 
 
 def rollbacks():
     db, other = create(), open_store()
     schema = dump(db)["schema"]
-    call(db, "migration_start", "m", "ALTER TABLE users ADD x DEFAULT 1; ALTER TABLE users RENAME name TO title; ALTER TABLE notes DROP price")
+    call(
+        db,
+        "migration_start",
+        "m",
+        "ALTER TABLE users ADD x DEFAULT 1; ALTER TABLE users RENAME name TO title; ALTER TABLE notes DROP price",
+    )
     call(db, "migration_cutover", "m")
     call(db, "migration_rollback", "m")
     assert dump(other)["schema"] == schema
-    call(db, "migration_start", "m", "ALTER TABLE users ADD x DEFAULT 1; ALTER TABLE events RENAME name TO title; ALTER TABLE notes DROP price")
+    call(
+        db,
+        "migration_start",
+        "m",
+        "ALTER TABLE users ADD x DEFAULT 1; ALTER TABLE events RENAME name TO title; ALTER TABLE notes DROP price",
+    )
     call(db, "migration_cutover", "m")
     other.executescript("""INSERT INTO users(id, name) VALUES (500, 'kept'); DELETE FROM users WHERE id = 2; DELETE FROM pairs;
         UPDATE notes SET score = -1 WHERE key = 'k3'; INSERT INTO events VALUES ('kept', 1, 1); UPDATE users SET x = 2 WHERE id = 9""")
@@ -373,7 +524,9 @@ def rollbacks():
 
 def a_rollback_after_vacuum():
     db = open_store()
-    db.executescript("CREATE TABLE t(name, secret); INSERT INTO t VALUES ('a', 1), ('b', 2), ('c', 3); DELETE FROM t WHERE name = 'a'")
+    db.executescript(
+        "CREATE TABLE t(name, secret); INSERT INTO t VALUES ('a', 1), ('b', 2), ('c', 3); DELETE FROM t WHERE name = 'a'"
+    )
     call(db, "migration_start", "m", "ALTER TABLE t DROP secret")
     call(db, "migration_cutover", "m")
     db.execute("VACUUM")
@@ -386,7 +539,11 @@ def history_mirrors_and_buckets():
     db, bucket = create(), f"file://{os.getcwd()}/bucket"
     call(db, "remote", bucket)
     run = duckdb("CALL maniac_attach('s.maniac', schema := 'm')")
-    old, version, script = dump(db), call(db, "head"), REBUILD.replace(" UNIQUE", "") + "UPDATE users SET name = 'secret'"
+    old, version, script = (
+        dump(db),
+        call(db, "head"),
+        REBUILD.replace(" UNIQUE", "") + "UPDATE users SET name = 'secret'",
+    )
     with writer(lambda db, rng: db.execute("INSERT INTO users(name) VALUES ('x')")):
         call(db, "migration_start", "m", script)
         call(db, "checkpoint")
@@ -401,17 +558,30 @@ def history_mirrors_and_buckets():
         assert_same(open_store(copy), db)
         assert_same(open_store(f"{copy}-backup"), db)
         if copy == "one":
-            db.executescript("SELECT maniac_migration_drop('m'); SELECT maniac_checkpoint(); SELECT maniac_gc()")
-    assert not any(b"secret" in file.read_bytes() for file in pathlib.Path().rglob("*") if file.is_file())
+            db.executescript(
+                "SELECT maniac_migration_drop('m'); SELECT maniac_checkpoint(); SELECT maniac_gc()"
+            )
+    assert not any(
+        b"secret" in file.read_bytes() for file in pathlib.Path().rglob("*") if file.is_file()
+    )
 
 
 def cluster():
     with contextlib.ExitStack() as probes:
-        one, two = ["127.0.0.1:%d" % probes.enter_context(socket.create_server(("127.0.0.1", 0))).getsockname()[1] for _ in range(2)]
-    slow, script = ["--options", '{"election_timeout": "20 seconds", "timeout": "60 seconds"}'], REBUILD.replace(" UNIQUE", "")
+        one, two = [
+            "127.0.0.1:%d"
+            % probes.enter_context(socket.create_server(("127.0.0.1", 0))).getsockname()[1]
+            for _ in range(2)
+        ]
+    slow, script = (
+        ["--options", '{"election_timeout": "20 seconds", "timeout": "60 seconds"}'],
+        REBUILD.replace(" UNIQUE", ""),
+    )
     create("one").close()
     with Service("cluster", "create", "one.maniac", "--id", "1", "--listen", one, *slow):
-        with Service("cluster", "start", "two.maniac", "--id", "2", "--listen", two, "--join", one, *slow):
+        with Service(
+            "cluster", "start", "two.maniac", "--id", "2", "--listen", two, "--join", one, *slow
+        ):
             maniac("cluster", "add", "one.maniac", 2, two)
             leader, follower = open_store("one"), open_store("two")
             for db in leader, follower:
@@ -433,11 +603,20 @@ def scripts_of_frameworks():
         "alembic": [sys.executable, here / "emit_migration.py", "alembic"],
         "rails": ["/usr/bin/ruby", here / "emit_migration.rb"],
     }.items():
-        setup, script = subprocess.run(command, env=environment, stdout=subprocess.PIPE, text=True, check=True).stdout.split("-- next\n")
+        setup, script = subprocess.run(
+            command, env=environment, stdout=subprocess.PIPE, text=True, check=True
+        ).stdout.split("-- next\n")
         assert "DROP TABLE" in script and "UPDATE" in script and "INDEX" in script, script
         db = open_store(name)
-        db.executescript(setup + f"INSERT INTO books(title, price) SELECT 't' || i, nullif(i % 9, 0) FROM {numbers(2000)}")
-        changes = ["INSERT INTO books(title, price) VALUES (random(), NULL)", "UPDATE books SET price = '3' WHERE id = {}", "DELETE FROM books WHERE id = {}"]
+        db.executescript(
+            setup
+            + f"INSERT INTO books(title, price) SELECT 't' || i, nullif(i % 9, 0) FROM {numbers(2000)}"
+        )
+        changes = [
+            "INSERT INTO books(title, price) VALUES (random(), NULL)",
+            "UPDATE books SET price = '3' WHERE id = {}",
+            "DELETE FROM books WHERE id = {}",
+        ]
         change = lambda db, rng: db.execute(rng.choice(changes).format(rng.randrange(2000)))
         with writer(change, name):
             call(db, "migration_start", "m", script)

@@ -104,7 +104,9 @@ class Device:
         return self.rng.choice(rows(self.db, query, self.rng.choice([4, 4, 100])) or [(None, None)])
 
     def content(self):
-        return {table: sorted(rows(self.db, f"SELECT * FROM {table}"), key=repr) for table in TABLES}
+        return {
+            table: sorted(rows(self.db, f"SELECT * FROM {table}"), key=repr) for table in TABLES
+        }
 
     def delete(self, sql, *parameters):
         before = words(self.content())
@@ -112,16 +114,29 @@ class Device:
         self.simulation.deleted |= before - words(self.content())
 
     def update(self, note, assignment, argument):
-        self.db.execute(f"UPDATE notes SET {assignment}, updated_at = ? WHERE id = ?", [argument, self.simulation.clock, note])
+        self.db.execute(
+            f"UPDATE notes SET {assignment}, updated_at = ? WHERE id = ?",
+            [argument, self.simulation.clock, note],
+        )
 
     def edit(self):
         simulation, rng, run = self.simulation, self.rng, self.db.execute
-        (folder, _), (note, name), action = self.pick("folders"), self.pick("notes"), rng.randrange(20)
+        (folder, _), (note, name), action = (
+            self.pick("folders"),
+            self.pick("notes"),
+            rng.randrange(20),
+        )
         if folder is None or action == 0:
-            run("INSERT INTO folders(id, name) VALUES (?, ?)", [simulation.new_id(), simulation.word("f")])
+            run(
+                "INSERT INTO folders(id, name) VALUES (?, ?)",
+                [simulation.new_id(), simulation.word("f")],
+            )
         elif note is None or action < 3:
             name = simulation.word("n")
-            run("INSERT INTO notes(id, name, folder, updated_at) VALUES (?, ?, ?, ?)", [simulation.new_id(), name, folder, simulation.clock])
+            run(
+                "INSERT INTO notes(id, name, folder, updated_at) VALUES (?, ?, ?, ?)",
+                [simulation.new_id(), name, folder, simulation.clock],
+            )
             if self.version():
                 run("UPDATE notes SET slug = upper(name) WHERE name = ?", [name])
         elif action < 7:
@@ -132,16 +147,30 @@ class Device:
             simulation.views[name] += 1
         elif action < 11:
             minute = 60 if self.version() >= 2 else 1
-            run("INSERT INTO comments VALUES (?, ?, ?, ?)", [simulation.new_id(), note, simulation.word(name + "e"), minute])
+            run(
+                "INSERT INTO comments VALUES (?, ?, ?, ?)",
+                [simulation.new_id(), note, simulation.word(name + "e"), minute],
+            )
         elif action < 13:
             tag = f"t{simulation.clock // 30 + rng.randrange(2)}"
             run("INSERT OR IGNORE INTO tags VALUES (?, ?)", [simulation.new_id(), tag])
-            if not rows(self.db, "SELECT 1 FROM note_tags WHERE note = ? AND tag_name = ?", note, tag):
-                run("INSERT INTO note_tags SELECT ?, id, ?, name FROM tags WHERE name = ?", [note, simulation.word(name + "e"), tag])
+            if not rows(
+                self.db, "SELECT 1 FROM note_tags WHERE note = ? AND tag_name = ?", note, tag
+            ):
+                run(
+                    "INSERT INTO note_tags SELECT ?, id, ?, name FROM tags WHERE name = ?",
+                    [note, simulation.word(name + "e"), tag],
+                )
         elif action < 15:
-            self.update(note, rng.choice(["starts = min(?, ends)", "ends = max(?, starts)"]), rng.randrange(10))
+            self.update(
+                note,
+                rng.choice(["starts = min(?, ends)", "ends = max(?, starts)"]),
+                rng.randrange(10),
+            )
         elif action < 17:
-            self.update(note, *rng.choice([("folder = ?", folder), ("link = ?", self.pick("notes")[0])]))
+            self.update(
+                note, *rng.choice([("folder = ?", folder), ("link = ?", self.pick("notes")[0])])
+            )
         elif action == 17:
             self.delete("DELETE FROM notes WHERE id = ?", note)
         elif action == 18:
@@ -155,11 +184,19 @@ class Device:
         try:
             call(self.db, "pull", self.policy)
         except sqlite3.Error as error:
-            assert may_wait and "upgrade" in str(error), (error, rows(self.db, "SELECT * FROM maniac_conflicts"))
+            assert may_wait and "upgrade" in str(error), (
+                error,
+                rows(self.db, "SELECT * FROM maniac_conflicts"),
+            )
             assert call(self.db, "head") == before
         else:
-            if rows(self.db, "SELECT 1 FROM maniac_conflicts WHERE kind = 'counter' AND key ->> 'name' = 'note_count'"):
-                self.db.execute("UPDATE folders SET note_count = (SELECT count(*) FROM notes WHERE folder = folders.id)")
+            if rows(
+                self.db,
+                "SELECT 1 FROM maniac_conflicts WHERE kind = 'counter' AND key ->> 'name' = 'note_count'",
+            ):
+                self.db.execute(
+                    "UPDATE folders SET note_count = (SELECT count(*) FROM notes WHERE folder = folders.id)"
+                )
             call(self.db, "push")
             self.simulation.origin_version = self.version()
         self.check()
@@ -168,7 +205,8 @@ class Device:
         version = self.version()
         violations = [
             "PRAGMA foreign_key_check",
-            "SELECT * FROM notes WHERE starts > ends" + (" OR slug IS NOT upper(name)" if version else ""),
+            "SELECT * FROM notes WHERE starts > ends"
+            + (" OR slug IS NOT upper(name)" if version else ""),
             "SELECT * FROM folders WHERE (id, note_count) NOT IN (SELECT folder, count(*) FROM notes GROUP BY 1)"
             " AND (note_count OR id IN (SELECT folder FROM notes))",
             "SELECT * FROM comments JOIN notes n ON n.id = note WHERE word NOT LIKE name || 'e%'",
@@ -200,7 +238,10 @@ def create_devices(simulation):
 
 def check_result(simulation, devices):
     db, content = devices[0].db, devices[0].content()
-    conflicts = rows(db, "SELECT kind, iif(resolution = 'replaced', local, origin), * FROM maniac_resolved_conflicts")
+    conflicts = rows(
+        db,
+        "SELECT kind, iif(resolution = 'replaced', local, origin), * FROM maniac_resolved_conflicts",
+    )
     lost = words([conflict[1] for conflict in conflicts])
     assert not (missing := simulation.written - words(content) - simulation.deleted - lost), missing
     for device in devices:
@@ -209,11 +250,17 @@ def check_result(simulation, devices):
         assert_sound(device.db)
     # Where SQLite reuses ids, two devices that keep a deleted note each keep their own copy.
     copies = words(rows(db, "SELECT name FROM notes GROUP BY name HAVING count(*) > 1"))
-    assert copies <= (simulation.deleted & words(conflicts) if simulation.key == KEYS[2] else set()), copies
+    assert copies <= (
+        simulation.deleted & words(conflicts) if simulation.key == KEYS[2] else set()
+    ), copies
     index = collections.defaultdict(set)
     for rowid, name, text, views in rows(db, "SELECT rowid, name, title || body, views FROM notes"):
         # A note that was deleted and then restored by a policy lacks the views of the deleting device.
-        assert views == simulation.views[name] or name in simulation.deleted, (name, views, simulation.views[name])
+        assert views == simulation.views[name] or name in simulation.deleted, (
+            name,
+            views,
+            simulation.views[name],
+        )
         for word in text.split():
             index[word].add((rowid,))
     for word in simulation.written:

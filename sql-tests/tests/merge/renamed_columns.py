@@ -17,19 +17,27 @@ loader.load_extension(sys.argv[1])
 
 
 def connect(branch):
-    db = sqlite3.connect(f"file:shop.maniac?vfs=maniac&branch={branch}", uri=True, isolation_level=None)
+    db = sqlite3.connect(
+        f"file:shop.maniac?vfs=maniac&branch={branch}", uri=True, isolation_level=None
+    )
     db.execute("PRAGMA synchronous = OFF")
     return db
 
 
 def columns(db):
-    return {name: default for _, name, _, _, default, is_key in db.execute("PRAGMA table_info(t)") if not is_key}
+    return {
+        name: default
+        for _, name, _, _, default, is_key in db.execute("PRAGMA table_info(t)")
+        if not is_key
+    }
 
 
 def history(seed, log):
     """Gives the number of merges that were made."""
     dice, main = random.Random(seed), connect("main")
-    main.execute("CREATE TABLE t(id INTEGER PRIMARY KEY, a TEXT DEFAULT 101, b TEXT DEFAULT 102, c TEXT DEFAULT 103)")
+    main.execute(
+        "CREATE TABLE t(id INTEGER PRIMARY KEY, a TEXT DEFAULT 101, b TEXT DEFAULT 102, c TEXT DEFAULT 103)"
+    )
     main.execute("SELECT maniac_branch_create('dev')")
     sides, written, merges = {"main": main, "dev": connect("dev")}, {}, 0
     # A column that has the name of a dropped one counts as that one. So of those that have shared a name none is dropped.
@@ -51,7 +59,11 @@ def history(seed, log):
             sql = f"ALTER TABLE t DROP {column}"
             dropped.add(has[column])
         elif action < 7:
-            sql = f"INSERT INTO t VALUES ({step}, " + ", ".join(f"'v{default}'" for default in has.values()) + ")"
+            sql = (
+                f"INSERT INTO t VALUES ({step}, "
+                + ", ".join(f"'v{default}'" for default in has.values())
+                + ")"
+            )
             written[step] = set(has.values())
         else:
             sql = f"SELECT maniac_merge('{other}')"
@@ -63,7 +75,9 @@ def history(seed, log):
             assert "conflict" in str(error), error
         for name, default in columns(db).items():
             for row, value in db.execute(f"SELECT id, {name} FROM t"):
-                assert value == (f"v{default}" if default in written[row] else default), f"row {row} has {value} in {name}"
+                assert value == (f"v{default}" if default in written[row] else default), (
+                    f"row {row} has {value} in {name}"
+                )
     for db in sides.values():
         db.close()
     shutil.rmtree("shop.maniac")

@@ -73,7 +73,10 @@ def same_upgrade():
     scripts += [(f"{sql};", *rest) for sql, *rest in UPGRADES[1:3]]
     for (upgrade, column, query), edits in itertools.product(scripts, [EDITS, EDITS[::-1]]):
         print(upgrade, edits)
-        (a, b), later = devices(), [f"UPDATE {column} = {new} WHERE id = '{key}';" for key, new in [("e", 5), ("f", 77)]]
+        (a, b), later = (
+            devices(),
+            [f"UPDATE {column} = {new} WHERE id = '{key}';" for key, new in [("e", 5), ("f", 77)]],
+        )
         a.executescript(edits[0] + upgrade + later[0] + "SELECT maniac_push()")
         b.executescript(edits[1])
         assert_refused(b, "upgrade first")
@@ -110,7 +113,11 @@ def undecided_upgrades():
 
 
 def orders_of_upgrades():
-    two, three, between = stamped(2, CONVERT), stamped(3, UPGRADES[1][0]), "UPDATE item SET price = 42 WHERE id = 'e';"
+    two, three, between = (
+        stamped(2, CONVERT),
+        stamped(3, UPGRADES[1][0]),
+        "UPDATE item SET price = 42 WHERE id = 'e';",
+    )
     for is_lost in False, True:
         a, b = devices()
         a.executescript(EDITS[0] + two + between + three)
@@ -140,13 +147,18 @@ def unexplained_differences():
         fails(lambda b=b: call(b, "pull"), "1 conflict")
         call(b, "pull", policy)
         assert rows(b, "SELECT * FROM item WHERE id = 'a'") == [("a", "apricot", 9, label)]
-        assert rows(b, "SELECT origin, local FROM maniac_resolved_conflicts") == [('{"label":14}', '{"label":8}')]
+        assert rows(b, "SELECT origin, local FROM maniac_resolved_conflicts") == [
+            ('{"label":14}', '{"label":8}')
+        ]
     a, b = devices()
     a.executescript(EDITS[0] + stamped(2, CONVERT) + "SELECT maniac_push()")
     b.executescript(stamped(2, CONVERT + "; INSERT INTO item VALUES ('hidden', 'honey', 1)"))
     fails(lambda: call(b, "pull"), "1 conflict")
     a, b = devices(SETUP + "CREATE TABLE sale(id TEXT PRIMARY KEY, item REFERENCES item)")
-    count = stamped(2, "ALTER TABLE item ADD sold; UPDATE item SET sold = (SELECT count(*) FROM sale WHERE item = item.id)")
+    count = stamped(
+        2,
+        "ALTER TABLE item ADD sold; UPDATE item SET sold = (SELECT count(*) FROM sale WHERE item = item.id)",
+    )
     a.executescript(f"INSERT INTO sale VALUES ('first', 'a'); {count} SELECT maniac_push()")
     b.executescript(f"INSERT INTO sale VALUES ('second', 'a'); {count}")
     fails(lambda: call(b, "pull"), "1 conflict", "may have computed these values")
@@ -160,23 +172,37 @@ def pruned_history():
     sync(b)
     assert_as_plain(b, "".join([SETUP, *EDITS, CONVERT]))
     a, b = devices()
-    a.executescript("UPDATE item SET price = 9 WHERE id = 'a';" + stamped(2, CONVERT) + prune + "SELECT maniac_push()")
+    a.executescript(
+        "UPDATE item SET price = 9 WHERE id = 'a';"
+        + stamped(2, CONVERT)
+        + prune
+        + "SELECT maniac_push()"
+    )
     b.executescript("UPDATE item SET price = 8 WHERE id = 'a';" + stamped(2, CONVERT))
     fails(lambda: call(b, "pull"), "1 conflict")
 
 
 def rules_across_an_upgrade():
-    a, b = devices("""CREATE TABLE note(id INTEGER PRIMARY KEY, text, views); INSERT INTO note VALUES (1, 'first', 10), (2, 'second', 0);
+    a, b = (
+        devices("""CREATE TABLE note(id INTEGER PRIMARY KEY, text, views); INSERT INTO note VALUES (1, 'first', 10), (2, 'second', 0);
         CREATE TABLE device(name); SELECT maniac_merge_rule('device', 'local');
         SELECT maniac_merge_rule('note', 'renumber'), maniac_merge_rule('note.views', 'sum')""")
+    )
     upgrade = "CREATE TABLE size(note INTEGER PRIMARY KEY REFERENCES note, n); INSERT INTO size SELECT id, length(text) FROM note"
     view = "UPDATE note SET views = views + 1 WHERE id = 1;"
     for db, text in (a, "on a"), (b, "on the other"):
         db.execute("INSERT INTO device VALUES (?)", [text])
-        db.executescript(f"{view} INSERT INTO note VALUES (NULL, '{text}', 0); {stamped(2, upgrade)} {view}")
+        db.executescript(
+            f"{view} INSERT INTO note VALUES (NULL, '{text}', 0); {stamped(2, upgrade)} {view}"
+        )
     sync(a, b)
     assert [rows(db, "SELECT * FROM device") for db in (b, clone("c"))] == [[("on the other",)], []]
-    assert rows(b, "SELECT id, views, n FROM note JOIN size ON note = id") == [(1, 14, 5), (2, 0, 6), (3, 0, 4), (4, 0, 12)]
+    assert rows(b, "SELECT id, views, n FROM note JOIN size ON note = id") == [
+        (1, 14, 5),
+        (2, 0, 6),
+        (3, 0, 4),
+        (4, 0, 12),
+    ]
 
 
 def automatic_ids():
@@ -206,8 +232,13 @@ def automatic_ids():
             fails(lambda b=b: call(b, "pull", "renumber"), "the upgrade")
         call(b, "pull", "renumber, theirs" if "INSERT" in upgrade else "renumber")
         if "body" in upgrade:
-            wrong = rows(b, "SELECT body.id FROM body LEFT JOIN note ON note = note.id WHERE body.text IS NOT note.text")
-            assert set(wrong) <= set(rows(b, "SELECT key ->> 'id' FROM maniac_conflicts WHERE table_name = 'body'"))
+            wrong = rows(
+                b,
+                "SELECT body.id FROM body LEFT JOIN note ON note = note.id WHERE body.text IS NOT note.text",
+            )
+            assert set(wrong) <= set(
+                rows(b, "SELECT key ->> 'id' FROM maniac_conflicts WHERE table_name = 'body'")
+            )
             assert rows(b, "SELECT id FROM note EXCEPT SELECT note FROM body") == []
             continue
         b.execute("DELETE FROM note WHERE id IN (SELECT key ->> 'id' FROM maniac_conflicts)")
@@ -225,8 +256,12 @@ def lookup_tables():
         "UPDATE pet SET kind = 'bee' WHERE id = 3; INSERT INTO pet VALUES (9, 'dog');",
         "DELETE FROM pet WHERE id = 2;",
     ]
-    later = "INSERT INTO kind(name) VALUES ('fox'); INSERT INTO pet VALUES (20, last_insert_rowid());"
-    for (first, second), way in itertools.product(itertools.permutations(edits, 2), ["ours", "theirs", "branch"]):
+    later = (
+        "INSERT INTO kind(name) VALUES ('fox'); INSERT INTO pet VALUES (20, last_insert_rowid());"
+    )
+    for (first, second), way in itertools.product(
+        itertools.permutations(edits, 2), ["ours", "theirs", "branch"]
+    ):
         print(first, second, way)
         a, b = devices(setup)
         if way == "branch":
@@ -241,18 +276,36 @@ def lookup_tables():
             sync(a)
             fails(lambda b=b: call(b, "pull"), "numbered its rows differently")
             assert call(b, "pull", f"{way}, dry run")["conflicts"] > 0
-            assert call(b, "pull", "kind=identified by (name)")["conflicts"] == 0, rows(b, "SELECT * FROM maniac_conflicts")
-        assert_as_plain(b, f"{setup}{first}{second}{extract};{later}", "pet.id, name FROM pet LEFT JOIN kind ON kind_id = kind.id")
+            assert call(b, "pull", "kind=identified by (name)")["conflicts"] == 0, rows(
+                b, "SELECT * FROM maniac_conflicts"
+            )
+        assert_as_plain(
+            b,
+            f"{setup}{first}{second}{extract};{later}",
+            "pet.id, name FROM pet LEFT JOIN kind ON kind_id = kind.id",
+        )
 
 
 def bookkeeping():
     for table, columns, row in [
-        ("django_migrations", "id INTEGER PRIMARY KEY AUTOINCREMENT, app, name, applied", "NULL, 'shop', {}, random()"),
+        (
+            "django_migrations",
+            "id INTEGER PRIMARY KEY AUTOINCREMENT, app, name, applied",
+            "NULL, 'shop', {}, random()",
+        ),
         ("alembic_version", "version_num PRIMARY KEY", "{}"),
         ("schema_migrations", "version, dirty", "{}, 0"),
-        ("goose_db_version", "id INTEGER PRIMARY KEY, version_id, is_applied, tstamp", "NULL, {}, 1, random()"),
+        (
+            "goose_db_version",
+            "id INTEGER PRIMARY KEY, version_id, is_applied, tstamp",
+            "NULL, {}, 1, random()",
+        ),
         ("__drizzle_migrations", "id SERIAL PRIMARY KEY, hash, created_at", "NULL, 'hash', {}"),
-        ("_prisma_migrations", "id TEXT PRIMARY KEY, migration_name, finished_at, rolled_back_at", "random(), {}, random(), NULL"),
+        (
+            "_prisma_migrations",
+            "id TEXT PRIMARY KEY, migration_name, finished_at, rolled_back_at",
+            "random(), {}, random(), NULL",
+        ),
     ]:
         record = f"INSERT INTO {table} VALUES ({row});"
         a, b = devices(f"{SETUP} CREATE TABLE {table}({columns}); {record.format(1)}")
@@ -268,7 +321,9 @@ def bookkeeping():
         dev = open_store("b", "dev")
         b.execute(record.format(3))
         dev.execute(record.format(4))
-        fails(lambda b=b: call(b, "merge", "dev", "renumber"), "both branches have applied migrations")
+        fails(
+            lambda b=b: call(b, "merge", "dev", "renumber"), "both branches have applied migrations"
+        )
         call(b, "merge", "dev", "theirs, renumber")
         assert dump(b)[table] == dump(dev)[table]
 
@@ -287,8 +342,12 @@ def branches():
     dev.executescript(f"SELECT maniac_merge('main'); {REBUILD}")
     main.execute("INSERT INTO item VALUES ('new', 'nut', 1)")
     for db, source, policy in (main, "dev", "theirs"), (dev, "main", "ours"):
-        fails(lambda arguments=(db, "merge", source, policy): call(*arguments), "item.cents=default 0")
-        assert 'lack a value for the NOT NULL column "cents"' in str(rows(db, "SELECT reason FROM maniac_conflicts"))
+        fails(
+            lambda arguments=(db, "merge", source, policy): call(*arguments), "item.cents=default 0"
+        )
+        assert 'lack a value for the NOT NULL column "cents"' in str(
+            rows(db, "SELECT reason FROM maniac_conflicts")
+        )
     assert value(main, "SELECT name FROM item WHERE id = 'new'") == "nut"
 
 

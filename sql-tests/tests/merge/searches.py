@@ -10,13 +10,18 @@ from following import fails, run_case, value
 
 def triggers(name, add, remove, table="notes"):
     events = {"INSERT": add, "DELETE": remove, "UPDATE": f"{remove}; {add}"}
-    return "".join(f"CREATE TRIGGER {name}_{table}_{event} AFTER {event} ON {table} BEGIN {body}; END;" for event, body in events.items())
+    return "".join(
+        f"CREATE TRIGGER {name}_{table}_{event} AFTER {event} ON {table} BEGIN {body}; END;"
+        for event, body in events.items()
+    )
 
 
 def unstored(name, options, where="1"):
     add = f"INSERT INTO {name}(rowid, title, body) SELECT new.rowid, new.title, new.body WHERE {where.format('new')}"
     remove = f"INSERT INTO {name}({name}, rowid, title, body) SELECT 'delete', old.rowid, old.title, old.body WHERE {where.format('old')}"
-    return f"CREATE VIRTUAL TABLE {name} USING fts5(title, body, {options});" + triggers(name, add, remove)
+    return f"CREATE VIRTUAL TABLE {name} USING fts5(title, body, {options});" + triggers(
+        name, add, remove
+    )
 
 
 SCHEMA = f"""CREATE TABLE folders(id TEXT PRIMARY KEY, parent REFERENCES folders ON DELETE CASCADE);
@@ -36,11 +41,22 @@ SCHEMA = f"""CREATE TABLE folders(id TEXT PRIMARY KEY, parent REFERENCES folders
     SELECT maniac_merge_rule('notes', 'indexed by manual'), maniac_merge_rule('notes.id', 'indexed by manual_named.id');"""
 # Triggers of the connection stand in for the application's code. A merge does not run them.
 APPLICATION = (
-    triggers("manual", "INSERT INTO manual(rowid, title, body) VALUES (new.rowid, new.title, new.body)", "DELETE FROM manual WHERE rowid = old.rowid")
-    + triggers("manual_named", "INSERT INTO manual_named VALUES (new.id, new.title, new.body)", "DELETE FROM manual_named WHERE id = old.id")
+    triggers(
+        "manual",
+        "INSERT INTO manual(rowid, title, body) VALUES (new.rowid, new.title, new.body)",
+        "DELETE FROM manual WHERE rowid = old.rowid",
+    )
+    + triggers(
+        "manual_named",
+        "INSERT INTO manual_named VALUES (new.id, new.title, new.body)",
+        "DELETE FROM manual_named WHERE id = old.id",
+    )
     + unstored("manual_outside", "").split(";", 1)[1]
 ).replace("CREATE", "CREATE TEMP")
-BY_ROWID, BY_COLUMN = ["outside", "bare", "visible", "joined", "manual", "manual_outside"], ["named", "shared", "manual_named"]
+BY_ROWID, BY_COLUMN = (
+    ["outside", "bare", "visible", "joined", "manual", "manual_outside"],
+    ["named", "shared", "manual_named"],
+)
 
 
 def clone(name):
@@ -50,14 +66,27 @@ def clone(name):
 
 def assert_indexed(db):
     for index in BY_ROWID + BY_COLUMN:
-        key, link = ("rowid", "doc") if index in BY_ROWID else ("id", f"(SELECT id FROM {index} WHERE rowid = doc)")
+        key, link = (
+            ("rowid", "doc")
+            if index in BY_ROWID
+            else ("id", f"(SELECT id FROM {index} WHERE rowid = doc)")
+        )
         where = "NOT hidden" if index == "visible" else "1"
-        expected = rows(db, f"SELECT {key}, title FROM notes WHERE {where} UNION ALL SELECT {key}, body FROM notes WHERE {where} ORDER BY 1, 2")
-        db.execute(f"CREATE VIRTUAL TABLE IF NOT EXISTS temp.{index}_terms USING fts5vocab(main, {index}, instance)")
+        expected = rows(
+            db,
+            f"SELECT {key}, title FROM notes WHERE {where} UNION ALL SELECT {key}, body FROM notes WHERE {where} ORDER BY 1, 2",
+        )
+        db.execute(
+            f"CREATE VIRTUAL TABLE IF NOT EXISTS temp.{index}_terms USING fts5vocab(main, {index}, instance)"
+        )
         found = rows(db, f"SELECT {link}, term FROM {index}_terms ORDER BY 1, 2")
         assert found == expected, (index, set(found) ^ set(expected))
-    assert rows(db, "SELECT id FROM shared WHERE kind = 'folder' ORDER BY 1") == rows(db, "SELECT id FROM folders ORDER BY 1")
-    assert not set(BY_ROWID + BY_COLUMN) & {table for table, in rows(db, "SELECT table_name FROM maniac_conflicts")}
+    assert rows(db, "SELECT id FROM shared WHERE kind = 'folder' ORDER BY 1") == rows(
+        db, "SELECT id FROM folders ORDER BY 1"
+    )
+    assert not set(BY_ROWID + BY_COLUMN) & {
+        table for (table,) in rows(db, "SELECT table_name FROM maniac_conflicts")
+    }
 
 
 def write(db, rng, key):
@@ -66,17 +95,30 @@ def write(db, rng, key):
 
     word, note, folder = rng.getrandbits(40), pick("notes"), pick("folders")
     new_id = "NULL" if key == "INTEGER" else f"'n{word}'"
-    changes = [f"title = 't{word}'", f"body = 'b{word}'", f"folder = {folder}", f"slug = {word % 12}",
-        f"hidden = 1 - hidden, title = 't{word}'", f"pinned = 1 - pinned, body = 'b{word}'"]
-    db.execute(rng.choice([
-        *[f"INSERT OR IGNORE INTO notes(id, title, body, slug, folder) VALUES ({new_id}, 't{word}', 'b{word}', {word % 12}, {folder})"] * 3,
-        *[f"UPDATE OR IGNORE notes SET {change} WHERE id = {note}" for change in changes],
-        f"DELETE FROM notes WHERE id = {note}",
-        f"INSERT INTO folders VALUES ('f{word}', NULL)",
-        f"INSERT INTO folders VALUES ('f{word}', {folder})",
-        f"UPDATE folders SET parent = {pick('folders')} WHERE id = {folder}",
-        f"DELETE FROM folders WHERE id = {folder}",
-    ]))
+    changes = [
+        f"title = 't{word}'",
+        f"body = 'b{word}'",
+        f"folder = {folder}",
+        f"slug = {word % 12}",
+        f"hidden = 1 - hidden, title = 't{word}'",
+        f"pinned = 1 - pinned, body = 'b{word}'",
+    ]
+    db.execute(
+        rng.choice(
+            [
+                *[
+                    f"INSERT OR IGNORE INTO notes(id, title, body, slug, folder) VALUES ({new_id}, 't{word}', 'b{word}', {word % 12}, {folder})"
+                ]
+                * 3,
+                *[f"UPDATE OR IGNORE notes SET {change} WHERE id = {note}" for change in changes],
+                f"DELETE FROM notes WHERE id = {note}",
+                f"INSERT INTO folders VALUES ('f{word}', NULL)",
+                f"INSERT INTO folders VALUES ('f{word}', {folder})",
+                f"UPDATE folders SET parent = {pick('folders')} WHERE id = {folder}",
+                f"DELETE FROM folders WHERE id = {folder}",
+            ]
+        )
+    )
 
 
 def devices():
@@ -102,7 +144,9 @@ def devices():
 
 def diverge(name, setup, ours, theirs):
     db = open_store(name)
-    db.executescript(f"CREATE TABLE notes(id INTEGER PRIMARY KEY, title, body); {setup}; SELECT maniac_branch_create('dev'); {ours}")
+    db.executescript(
+        f"CREATE TABLE notes(id INTEGER PRIMARY KEY, title, body); {setup}; SELECT maniac_branch_create('dev'); {ours}"
+    )
     open_store(name, "dev").executescript(theirs)
     return db
 
@@ -111,37 +155,76 @@ def computed_by_the_application():
     index = "REPLACE INTO s(rowid, text) SELECT id, upper(title || ' ' || body) FROM notes"
     add = "INSERT INTO notes VALUES (NULL, 'a', '{}');"
     setup = f"CREATE VIRTUAL TABLE s USING fts5(text); {add.format('fig')} {index}; {add.format('late')}"
-    db = diverge("new", setup, f"{add.format('apple')} {index} WHERE id = 3", add.format("pear") + index)
+    db = diverge(
+        "new", setup, f"{add.format('apple')} {index} WHERE id = 3", add.format("pear") + index
+    )
     fails(lambda: call(db, "merge", "dev", "renumber"), "no trigger or rule 'indexed by'")
     call(db, "merge", "dev", "renumber, notes=indexed by s")
-    assert rows(db, "SELECT rowid, text FROM s") == [(1, "A FIG"), (2, "A LATE"), (3, "A PEAR"), (4, "A APPLE")]
-    db = diverge("both", setup, f"UPDATE notes SET title = 'the' WHERE id = 1; {index}", f"UPDATE notes SET body = 'nut' WHERE id = 1; {index}")
+    assert rows(db, "SELECT rowid, text FROM s") == [
+        (1, "A FIG"),
+        (2, "A LATE"),
+        (3, "A PEAR"),
+        (4, "A APPLE"),
+    ]
+    db = diverge(
+        "both",
+        setup,
+        f"UPDATE notes SET title = 'the' WHERE id = 1; {index}",
+        f"UPDATE notes SET body = 'nut' WHERE id = 1; {index}",
+    )
     fails(lambda: call(db, "merge", "dev"), "1 conflict")
     call(db, "merge", "dev", "theirs")
-    assert rows(db, "SELECT table_name, current, new FROM maniac_conflicts") == [("s", '{"text":"THE FIG"}', '{"text":"A NUT"}')]
+    assert rows(db, "SELECT table_name, current, new FROM maniac_conflicts") == [
+        ("s", '{"text":"THE FIG"}', '{"text":"A NUT"}')
+    ]
 
 
 def unusual_triggers():
-    create, add = "CREATE VIRTUAL TABLE s USING fts5(text);", "INSERT INTO notes VALUES ({}, 'a', '{}');"
-    fill, remove = "INSERT INTO s(rowid, text) VALUES (new.id, {})", "DELETE FROM s WHERE rowid = old.id"
-    sides = [create + triggers("s", fill.format("new.body"), remove) + add.format(1, "apple"), add.format(2, "pear")]
+    create, add = (
+        "CREATE VIRTUAL TABLE s USING fts5(text);",
+        "INSERT INTO notes VALUES ({}, 'a', '{}');",
+    )
+    fill, remove = (
+        "INSERT INTO s(rowid, text) VALUES (new.id, {})",
+        "DELETE FROM s WHERE rowid = old.id",
+    )
+    sides = [
+        create + triggers("s", fill.format("new.body"), remove) + add.format(1, "apple"),
+        add.format(2, "pear"),
+    ]
     for db in diverge("ours", "", *sides), diverge("theirs", "", *sides[::-1]):
         call(db, "merge", "dev")
         assert rows(db, "SELECT rowid, text FROM s") == [(1, "apple"), (2, "pear")]
 
-    tags = "CREATE TABLE tags(name PRIMARY KEY, note) WITHOUT ROWID;" + triggers("s", fill.format("(SELECT group_concat(name) FROM tags WHERE note = new.id)"), remove)
+    tags = "CREATE TABLE tags(name PRIMARY KEY, note) WITHOUT ROWID;" + triggers(
+        "s", fill.format("(SELECT group_concat(name) FROM tags WHERE note = new.id)"), remove
+    )
     tag = "INSERT INTO tags VALUES ('{}', 1); UPDATE notes SET id = id"
-    db = diverge("tags", create + tags + add.format(1, "fig"), tag.format("red"), tag.format("ripe"))
+    db = diverge(
+        "tags", create + tags + add.format(1, "fig"), tag.format("red"), tag.format("ripe")
+    )
     for options in "dry run", "abort":
         value(db, "SELECT maniac_merge(name, ?) FROM maniac_branches WHERE name = 'dev'", options)
     assert rows(db, "SELECT * FROM s") == [("red,ripe",)]
 
-    doubled = triggers("s", "INSERT INTO s(rowid, text) VALUES (new.id * 2, new.body)", remove + " * 2")
+    doubled = triggers(
+        "s", "INSERT INTO s(rowid, text) VALUES (new.id * 2, new.body)", remove + " * 2"
+    )
     db = diverge("unknown", create + doubled, add.format(1, "apple"), add.format(1, "pear"))
     fails(lambda: call(db, "merge", "dev", "theirs, renumber"), "conflict")
-    assert "unknown which documents" in value(db, "SELECT reason FROM maniac_conflicts WHERE kind = 'virtual table'")
+    assert "unknown which documents" in value(
+        db, "SELECT reason FROM maniac_conflicts WHERE kind = 'virtual table'"
+    )
 
-    db, calls = diverge("untrusted", "", create + triggers("s", fill.format("spy()"), remove), add.format(1, "fig")), []
+    db, calls = (
+        diverge(
+            "untrusted",
+            "",
+            create + triggers("s", fill.format("spy()"), remove),
+            add.format(1, "fig"),
+        ),
+        [],
+    )
     db.create_function("spy", 0, lambda: calls.append(1))
     db.execute("PRAGMA trusted_schema = OFF")
     call(db, "merge", "dev", "ours")
@@ -149,8 +232,15 @@ def unusual_triggers():
 
 
 def cost():
-    by_column = triggers("s", "INSERT INTO s VALUES (new.id, new.body)", "DELETE FROM s WHERE id = old.id")
-    for n, index in enumerate([unstored("s", "content = notes"), "CREATE VIRTUAL TABLE s USING fts5(id UNINDEXED, body);" + by_column]):
+    by_column = triggers(
+        "s", "INSERT INTO s VALUES (new.id, new.body)", "DELETE FROM s WHERE id = old.id"
+    )
+    for n, index in enumerate(
+        [
+            unstored("s", "content = notes"),
+            "CREATE VIRTUAL TABLE s USING fts5(id UNINDEXED, body);" + by_column,
+        ]
+    ):
         os.mkdir(str(n))
         os.chdir(str(n))
         hub = open_store("hub")
@@ -159,7 +249,9 @@ def cost():
             INSERT INTO s(s) VALUES ('optimize'); SELECT maniac_push('origin')""")
         laptop = clone("laptop")
         hub.executescript("UPDATE notes SET body = 'edited' WHERE id = 1; SELECT maniac_push()")
-        laptop.executescript("UPDATE notes SET body = 'edited' WHERE id = 20000; SELECT maniac_pull()")
+        laptop.executescript(
+            "UPDATE notes SET body = 'edited' WHERE id = 20000; SELECT maniac_pull()"
+        )
         assert value(laptop, "SELECT count(*) FROM s('edited')") == 2
         assert call(laptop, "push")["bytes"] < 30_000
         os.chdir("..")

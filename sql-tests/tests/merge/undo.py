@@ -35,7 +35,12 @@ CREATE TRIGGER closed AFTER DELETE ON issue BEGIN
     UPDATE project SET issues = issues - 1 WHERE id = old.project; INSERT INTO audit VALUES ('closed ' || old.id); END;
 """
 # The triggers of `rebuilt` use SELECT, so an undo does not run them.
-INDEXES = {"own": "", "external": ", content=issue, content_rowid=id", "rebuilt": ", content=issue, content_rowid=id", "bare": ", content=''"}
+INDEXES = {
+    "own": "",
+    "external": ", content=issue, content_rowid=id",
+    "rebuilt": ", content=issue, content_rowid=id",
+    "bare": ", content=''",
+}
 COUNTER = "--rule", "project.issues=sum"
 
 
@@ -43,8 +48,14 @@ def fill(db):
     db.executescript("PRAGMA foreign_keys = ON; BEGIN;" + SCHEMA)
     script = ""
     for name, options in INDEXES.items():
-        add = f"INSERT INTO {name}(rowid, title) " + ("SELECT new.id, new.title;" if name == "rebuilt" else "VALUES (new.id, new.title);")
-        remove = f"INSERT INTO {name}({name}, rowid, title) VALUES ('delete', old.id, old.title);" if options else "DELETE FROM own WHERE rowid = old.id;"
+        add = f"INSERT INTO {name}(rowid, title) " + (
+            "SELECT new.id, new.title;" if name == "rebuilt" else "VALUES (new.id, new.title);"
+        )
+        remove = (
+            f"INSERT INTO {name}({name}, rowid, title) VALUES ('delete', old.id, old.title);"
+            if options
+            else "DELETE FROM own WHERE rowid = old.id;"
+        )
         script += f"""CREATE VIRTUAL TABLE {name} USING fts5(title{options});
             CREATE VIRTUAL TABLE temp.{name}_terms USING fts5vocab(main, {name}, instance);
             CREATE TRIGGER {name}_i AFTER INSERT ON issue BEGIN {add} END;
@@ -82,7 +93,9 @@ def revert(*arguments, code=0):
 
 
 def shell(script):
-    return subprocess.run(["sqlite3", "-init", "/dev/null", "app.db"], input=script, text=True, capture_output=True).stderr
+    return subprocess.run(
+        ["sqlite3", "-init", "/dev/null", "app.db"], input=script, text=True, capture_output=True
+    ).stderr
 
 
 def undo(flag, *arguments):
@@ -99,8 +112,14 @@ def preview_and_apply():
             bad = commit(db, "DELETE FROM issue WHERE id = 1")
             later.append(f"INSERT INTO issue VALUES ({20 + number}, 1, 'later', x'00ff')")
             head = commit(db, later[-1])
-            assert "project.issues changed again" in revert(bad, code=3), "the count is as before the mistake, and must not stay so"
-            assert f"issues: {4 + number} -> {5 + number}" in revert(bad, *COUNTER) == revert(bad, *COUNTER, "--apply", "--dry-run")
+            assert "project.issues changed again" in revert(bad, code=3), (
+                "the count is as before the mistake, and must not stay so"
+            )
+            assert (
+                f"issues: {4 + number} -> {5 + number}"
+                in revert(bad, *COUNTER)
+                == revert(bad, *COUNTER, "--apply", "--dry-run")
+            )
             assert catch_up() == head
             undo(flag, bad, *COUNTER)
             assert state(db) == replay(*later) and catch_up() == head + 1
@@ -110,11 +129,19 @@ def preview_and_apply():
         assert_equal_to_file()
         bad = commit(db, "INSERT INTO t VALUES (1, 1)")
     db.close()
-    shutil.copytree(STORE, f"copy/{STORE}", ignore=lambda folder, names: [name for name in names if pathlib.Path(folder, name).is_socket()])
+    shutil.copytree(
+        STORE,
+        f"copy/{STORE}",
+        ignore=lambda folder, names: [
+            name for name in names if pathlib.Path(folder, name).is_socket()
+        ],
+    )
     assert "may be a copy" in maniac("revert", f"copy/{STORE}", bad, "--apply", code=1)
     shutil.copy("app.db", "copy")
     assert "copy/app.db" in maniac("revert", f"copy/{STORE}", bad, "--apply")
-    assert [value(connect(file), "SELECT count(*) FROM t") for file in ("app.db", "copy/app.db")] == [1, 0]
+    assert [
+        value(connect(file), "SELECT count(*) FROM t") for file in ("app.db", "copy/app.db")
+    ] == [1, 0]
     assert "first copy" in revert(1, "--apply", "--yes", code=1)
 
 
@@ -122,12 +149,20 @@ def selection():
     db = fill(create("encoding = 'UTF-16le'"))
     with Service():
         start = catch_up()
-        commit(db, "UPDATE issue SET title = 'oops'; UPDATE project SET name = id; PRAGMA user_version = 7")
+        commit(
+            db,
+            "UPDATE issue SET title = 'oops'; UPDATE project SET name = id; PRAGMA user_version = 7",
+        )
         end = commit(db, "UPDATE issue SET score = 1")
         undo("--apply", f"{start}..{end}", "--table", "issue", "--key", 3)
-        assert state(db) == replay("UPDATE issue SET title = 'oops', score = 1 WHERE id <> 3; UPDATE project SET name = id")
+        assert state(db) == replay(
+            "UPDATE issue SET title = 'oops', score = 1 WHERE id <> 3; UPDATE project SET name = id"
+        )
         undo("--sql", f"{start}..", "--table", "ISSUE")
-        assert state(db) == replay("UPDATE project SET name = id") and value(db, "PRAGMA user_version") == 7
+        assert (
+            state(db) == replay("UPDATE project SET name = id")
+            and value(db, "PRAGMA user_version") == 7
+        )
         maniac("revert", STORE, f"{start}..", "--apply")
         assert state(db) == replay() and value(db, "PRAGMA user_version") == 0
         assert "no such table" in revert(end, "--table", "typo", code=1)
@@ -138,19 +173,41 @@ def conflicts():
     db = fill(create())
     with Service():
         for mistake, later, kind in [
-            ("UPDATE issue SET score = 1", ["UPDATE issue SET score = 2 WHERE id = 16"], "both changed"),
-            ("UPDATE issue SET score = 3", ["UPDATE issue SET score = 4 WHERE id = 9", "UPDATE issue SET score = 3"], "both changed"),
-            ("INSERT INTO t VALUES (1, 1)", ["DELETE FROM t", "INSERT INTO t VALUES (1, 1)"], "both changed"),
+            (
+                "UPDATE issue SET score = 1",
+                ["UPDATE issue SET score = 2 WHERE id = 16"],
+                "both changed",
+            ),
+            (
+                "UPDATE issue SET score = 3",
+                ["UPDATE issue SET score = 4 WHERE id = 9", "UPDATE issue SET score = 3"],
+                "both changed",
+            ),
+            (
+                "INSERT INTO t VALUES (1, 1)",
+                ["DELETE FROM t", "INSERT INTO t VALUES (1, 1)"],
+                "both changed",
+            ),
             ("DELETE FROM t", ["INSERT INTO t(v) VALUES (2)"], "both changed"),
-            ("UPDATE project SET name = id", ["INSERT INTO project VALUES (5, 'd', 0)"], "constraint"),
-            ("INSERT INTO project VALUES (6, 'f', 0)", ["UPDATE issue SET project = '6' WHERE id = 16"], "foreign key"),
+            (
+                "UPDATE project SET name = id",
+                ["INSERT INTO project VALUES (5, 'd', 0)"],
+                "constraint",
+            ),
+            (
+                "INSERT INTO project VALUES (6, 'f', 0)",
+                ["UPDATE issue SET project = '6' WHERE id = 16"],
+                "foreign key",
+            ),
             ("DELETE FROM label", ["DELETE FROM issue WHERE id = 2"], "foreign key"),
         ]:
             bad = commit(db, mistake)
             script = revert(bad, "--sql")
             head = [commit(db, sql) for sql in later][-1]
             for flags in [], ["--apply"]:
-                assert [row["kind"] for row in maniac_json("revert", "app.db", bad, *flags, code=3)] == [kind], mistake
+                assert [
+                    row["kind"] for row in maniac_json("revert", "app.db", bad, *flags, code=3)
+                ] == [kind], mistake
             assert len(later) > 1 or "constraint failed" in shell(script), mistake
             assert catch_up() == head, "nothing is half done"
         undo("--apply", bad, "--ignore-foreign-keys")
@@ -164,10 +221,17 @@ def conflicts():
 
 def reused_keys():
     db = create()
-    db.executescript("INSERT INTO t VALUES (1, 'a'), (2, 'b'); CREATE TABLE card(owner REFERENCES t); INSERT INTO card VALUES (2)")
+    db.executescript(
+        "INSERT INTO t VALUES (1, 'a'), (2, 'b'); CREATE TABLE card(owner REFERENCES t); INSERT INTO card VALUES (2)"
+    )
     with Service():
         cards, values = commit(db, "DELETE FROM card"), commit(db, "UPDATE t SET v = NULL")
-        for sql in "ALTER TABLE t RENAME TO u", "ALTER TABLE u ADD name", "DELETE FROM u WHERE id = 2", "INSERT INTO u(name) VALUES ('eve')":
+        for sql in (
+            "ALTER TABLE t RENAME TO u",
+            "ALTER TABLE u ADD name",
+            "DELETE FROM u WHERE id = 2",
+            "INSERT INTO u(name) VALUES ('eve')",
+        ):
             head = commit(db, sql)
         maniac("branch", "app.db", "fix")
         for flags in ["--apply"], ["--branch", "fix"]:
@@ -175,7 +239,9 @@ def reused_keys():
             assert "its parent's id in t was used again" in revert(cards, *flags, code=3)
         for version in head, head - 1, values, cards:
             revert(version, "--branch", "fix")
-        assert maniac_json("sql", "app.db", "--branch", "fix", "SELECT v FROM card JOIN u ON id = owner") == [{"v": "b"}]
+        assert maniac_json(
+            "sql", "app.db", "--branch", "fix", "SELECT v FROM card JOIN u ON id = owner"
+        ) == [{"v": "b"}]
         commit(db, "INSERT INTO card VALUES (2)")
         both = commit(db, "DELETE FROM card; DELETE FROM u WHERE id = 2")
         commit(db, "INSERT INTO u(name) VALUES ('mallory')")
@@ -188,8 +254,14 @@ def counters_change_once():
     with Service():
         arguments = [str(commit(db, "UPDATE t SET v = v - 10")), "--rule", "t.v=sum", "--apply"]
         commit(db, "UPDATE t SET v = v + 3")
-        commands = [subprocess.Popen([MANIAC, "revert", "app.db", *arguments], stdout=subprocess.DEVNULL) for _ in range(2)]
-        assert sorted(command.wait() for command in commands) == [0, 3] and value(db, "SELECT v FROM t") == 103
+        commands = [
+            subprocess.Popen([MANIAC, "revert", "app.db", *arguments], stdout=subprocess.DEVNULL)
+            for _ in range(2)
+        ]
+        assert (
+            sorted(command.wait() for command in commands) == [0, 3]
+            and value(db, "SELECT v FROM t") == 103
+        )
         revert(*arguments, "--yes", code=3)
         revert(*arguments, "--force")
         assert value(db, "SELECT v FROM t") == 113
@@ -197,20 +269,36 @@ def counters_change_once():
 
 def rowids_come_back():
     db = create()
-    db.executescript("CREATE TABLE u(a, b, PRIMARY KEY (b COLLATE NOCASE, a)); INSERT INTO u(rowid, a, b) VALUES (3, 1, 'x'), (4, 2, 'y')")
+    db.executescript(
+        "CREATE TABLE u(a, b, PRIMARY KEY (b COLLATE NOCASE, a)); INSERT INTO u(rowid, a, b) VALUES (3, 1, 'x'), (4, 2, 'y')"
+    )
     rows = lambda: db.execute("SELECT rowid, a FROM u ORDER BY a").fetchall()
     with Service():
-        for flag, mistake in itertools.product(["--apply", "--sql"], ["DROP TABLE u", "DELETE FROM u WHERE a = 1"]):
+        for flag, mistake in itertools.product(
+            ["--apply", "--sql"], ["DROP TABLE u", "DELETE FROM u WHERE a = 1"]
+        ):
             undo(flag, commit(db, mistake))
             assert rows() == [(3, 1), (4, 2)], (flag, mistake)
         bad = commit(db, "DELETE FROM u WHERE a = 2")
         commit(db, "INSERT INTO u VALUES (3, 'z')")
         undo("--apply", bad)
         assert rows() == [(3, 1), (5, 2), (4, 3)]
-        add, remove = "INSERT INTO f(rowid, c) VALUES (new.rowid, new.c);", "DELETE FROM f WHERE rowid = old.rowid;"
-        triggers = [f"CREATE TRIGGER on_{op} AFTER {op} ON u BEGIN {body} END;" for op, body in [("insert", add), ("delete", remove), ("update", remove + add)]]
-        commit(db, f"ALTER TABLE u ADD c; CREATE VIRTUAL TABLE f USING fts5(c); {''.join(triggers)} UPDATE u SET c = b")
-        undo("--apply", commit(db, "DELETE FROM u WHERE a = 1; INSERT INTO u VALUES (1, 'x', 'wrong')"))
+        add, remove = (
+            "INSERT INTO f(rowid, c) VALUES (new.rowid, new.c);",
+            "DELETE FROM f WHERE rowid = old.rowid;",
+        )
+        triggers = [
+            f"CREATE TRIGGER on_{op} AFTER {op} ON u BEGIN {body} END;"
+            for op, body in [("insert", add), ("delete", remove), ("update", remove + add)]
+        ]
+        commit(
+            db,
+            f"ALTER TABLE u ADD c; CREATE VIRTUAL TABLE f USING fts5(c); {''.join(triggers)} UPDATE u SET c = b",
+        )
+        undo(
+            "--apply",
+            commit(db, "DELETE FROM u WHERE a = 1; INSERT INTO u VALUES (1, 'x', 'wrong')"),
+        )
         assert value(db, "SELECT a FROM f('x') JOIN u ON u.rowid = f.rowid") == 1
 
 
@@ -218,9 +306,12 @@ def dropped_objects():
     db = create()
     with Service():
         for flag, column in ("--apply", "b"), ("--sql", "b"), ("--apply", "b NOT NULL"):
-            commit(db, f"""DROP TABLE IF EXISTS u; CREATE TABLE u(id INTEGER PRIMARY KEY AUTOINCREMENT, a, {column}); CREATE TABLE w(x);
+            commit(
+                db,
+                f"""DROP TABLE IF EXISTS u; CREATE TABLE u(id INTEGER PRIMARY KEY AUTOINCREMENT, a, {column}); CREATE TABLE w(x);
                 INSERT INTO u VALUES (1, 1, 0.1), (2, 2, 'it''s'), (3, 3, 3); CREATE INDEX by_a ON u(a);
-                CREATE TRIGGER copy AFTER INSERT ON u BEGIN INSERT INTO t(v) VALUES (new.a); END; DELETE FROM t""")
+                CREATE TRIGGER copy AFTER INSERT ON u BEGIN INSERT INTO t(v) VALUES (new.a); END; DELETE FROM t""",
+            )
             schema = lambda: sorted(db.execute("SELECT sql FROM sqlite_schema"))
             expected = [row for row in schema() if "w(x)" not in row[0]]
             bad = commit(db, "DROP TABLE u; DROP TABLE w")
@@ -228,9 +319,15 @@ def dropped_objects():
             undo(flag, bad, "--table", "u")
             assert schema() == expected and value(db, "SELECT count(*) FROM t") == 0
             bad = commit(db, "ALTER TABLE u DROP b")
-            commit(db, "UPDATE u SET a = 5 WHERE id = 1; DELETE FROM u WHERE id = 3" + "; INSERT INTO u(a) VALUES (4)" * (column == "b"))
+            commit(
+                db,
+                "UPDATE u SET a = 5 WHERE id = 1; DELETE FROM u WHERE id = 3"
+                + "; INSERT INTO u(a) VALUES (4)" * (column == "b"),
+            )
             undo(flag, bad)
-            assert db.execute("SELECT * FROM u").fetchall() == [(1, 5, 0.1), (2, 2, "it's")] + [(4, 4, None)] * (column == "b")
+            assert db.execute("SELECT * FROM u").fetchall() == [(1, 5, 0.1), (2, 2, "it's")] + [
+                (4, 4, None)
+            ] * (column == "b")
             assert schema() == expected
         assert "as a whole" in revert(commit(db, "CREATE TABLE new(x)"), "--sql", code=1)
         assert_equal_to_file()
@@ -243,19 +340,26 @@ def resync_and_branch():
     maniac("branch", "app.db", "fix")
     for flags in ["--apply", "--assume-locks"], ["--sql"], ["--branch", "fix"]:
         assert "several transactions" in revert(2, *flags, code=1)
-    advice = subprocess.run([MANIAC, "revert", "app.db", "2"], check=True, capture_output=True, text=True).stderr
+    advice = subprocess.run(
+        [MANIAC, "revert", "app.db", "2"], check=True, capture_output=True, text=True
+    ).stderr
     assert "--yes" in advice and "--assume-locks" in advice
     revert(2, "--branch", "fix", "--yes", "--table", "t", "--key", 1)
     db.execute("INSERT INTO t VALUES (3, 3)")
     assert [row["op"] for row in maniac_json("merge", "app.db", "fix")] == ["DELETE"]
     assert maniac_json("merge", "app.db", "fix", "--apply", "--assume-locks")["rows"] == 1
-    assert value(db, "SELECT group_concat(id) FROM t") == "2,3" and value(db, "PRAGMA journal_mode") == "delete"
+    assert (
+        value(db, "SELECT group_concat(id) FROM t") == "2,3"
+        and value(db, "PRAGMA journal_mode") == "delete"
+    )
     maniac("merge", "app.db", "fix", "--apply", "--assume-locks", code=3)
 
 
 def foreign_files():
     def refused(text, *flags):
-        files = lambda: [path.read_bytes() for path in sorted(pathlib.Path().glob("app.db*")) if path.is_file()]
+        files = lambda: [
+            path.read_bytes() for path in sorted(pathlib.Path().glob("app.db*")) if path.is_file()
+        ]
         before = files()
         message = revert(2, "--apply", "--yes", *flags, code=1)
         assert text in message and files() == before, message
@@ -277,13 +381,19 @@ def foreign_files():
     for mode in "DELETE", "WAL":
         start(f"PRAGMA journal_mode = {mode};")
         with contextlib.closing(connect("app.db?vfs=unix-none")) as unlocked:
-            unlocked.executescript("PRAGMA locking_mode = EXCLUSIVE; BEGIN; INSERT INTO u VALUES (2)")
+            unlocked.executescript(
+                "PRAGMA locking_mode = EXCLUSIVE; BEGIN; INSERT INTO u VALUES (2)"
+            )
             refused("--assume-locks")
     start("""CREATE TABLE t(v, body TEXT); INSERT INTO t VALUES (1, 'a'); CREATE INDEX near ON t(v) WHERE 0; PRAGMA writable_schema = ON;
         UPDATE sqlite_schema SET sql = 'CREATE INDEX near ON t(libsql_vector_idx(v))' WHERE name = 'near';""")
     refused("index near", "--assume-locks")
     for prefix in "", "SELECT 1 WHERE 0; ; /* comment */":
-        failed = subprocess.run([MANIAC, "sql", "app.db", f"{prefix} SELECT count(*) FROM t"], capture_output=True, text=True)
+        failed = subprocess.run(
+            [MANIAC, "sql", "app.db", f"{prefix} SELECT count(*) FROM t"],
+            capture_output=True,
+            text=True,
+        )
         assert failed.returncode == 1 and 'index "near"' in failed.stderr, failed
     assert maniac_json("sql", "app.db", "SELECT count(*) AS n FROM t NOT INDEXED") == [{"n": 1}]
 
@@ -293,23 +403,34 @@ def loaded_extension():
     source = """static int compare(void *p, int m, const char *a, int n, const char *b) { return m - n; }
         int sqlite3_extension_init(void *db, char **error, int (**api)(void *, const char *, int, void *, void *)) {
             return api[43](db, "by_length", 1, 0, compare); }"""
-    subprocess.run(["cc", "-shared", "-fPIC", "-xc", "-", "-o", "length.so"], input=source, text=True, check=True)
+    subprocess.run(
+        ["cc", "-shared", "-fPIC", "-xc", "-", "-o", "length.so"],
+        input=source,
+        text=True,
+        check=True,
+    )
     db = create()
     db.create_collation("by_length", lambda a, b: len(a) - len(b))
-    db.executescript("CREATE INDEX short ON t(v COLLATE by_length); INSERT INTO t(v) VALUES ('aaa'), ('b'), ('cc')")
+    db.executescript(
+        "CREATE INDEX short ON t(v COLLATE by_length); INSERT INTO t(v) VALUES ('aaa'), ('b'), ('cc')"
+    )
     with Service():
         bad = commit(db, "DELETE FROM t")
         assert "--load" in revert(bad, "--apply", code=1)
         assert "--load" in revert(bad, code=1) and "aaa" in revert(bad, "--load", "length.so")
         undo("--apply", bad, "--load", "length.so")
         assert value(db, "PRAGMA integrity_check") == "ok"
-        assert maniac("sql", "app.db", "--load", "length.so", "SELECT v FROM t ORDER BY v COLLATE by_length").split() == ["v", "b", "cc", "aaa"]
+        assert maniac(
+            "sql", "app.db", "--load", "length.so", "SELECT v FROM t ORDER BY v COLLATE by_length"
+        ).split() == ["v", "b", "cc", "aaa"]
 
 
 def commit_after_the_plan():
     """The application holds the write lock until the command has made its plan and waits."""
     db = create()
-    db.executescript("INSERT INTO t VALUES (1, 1), (2, 2); CREATE TABLE log(x); INSERT INTO log VALUES ('a')")
+    db.executescript(
+        "INSERT INTO t VALUES (1, 1), (2, 2); CREATE TABLE log(x); INSERT INTO log VALUES ('a')"
+    )
     with Service():
         for mistake, later, code, query, expected in [
             ("UPDATE t SET v = 0", "UPDATE t SET v = 9 WHERE id = 2", 3, "v) FROM t", "0,9"),
@@ -319,11 +440,20 @@ def commit_after_the_plan():
         ]:
             bad = commit(db, mistake)
             db.executescript(f"BEGIN IMMEDIATE; {later}")
-            command = subprocess.Popen([MANIAC, "revert", "app.db", str(bad), "--apply"], stdout=subprocess.DEVNULL)
+            command = subprocess.Popen(
+                [MANIAC, "revert", "app.db", str(bad), "--apply"], stdout=subprocess.DEVNULL
+            )
             status = pathlib.Path(f"/proc/{command.pid}/status")
-            eventually(lambda: int(status.read_text().split("\nvoluntary_ctxt_switches:")[1].split()[0]) > 200)
+            eventually(
+                lambda: (
+                    int(status.read_text().split("\nvoluntary_ctxt_switches:")[1].split()[0]) > 200
+                )
+            )
             db.execute("COMMIT")
-            assert (command.wait(), value(db, f"SELECT group_concat({query}")) == (code, expected), mistake
+            assert (command.wait(), value(db, f"SELECT group_concat({query}")) == (
+                code,
+                expected,
+            ), mistake
 
 
 @contextlib.contextmanager
@@ -355,7 +485,11 @@ def random_histories(journal_mode="wal", capture=Service):
 
     def transaction(skipped):
         """Returns SQL, and the values that it writes, as pairs of an issue and a column."""
-        free = [row for row in db.execute("SELECT id, project FROM issue ORDER BY id") if row[0] not in skipped]
+        free = [
+            row
+            for row in db.execute("SELECT id, project FROM issue ORDER BY id")
+            if row[0] not in skipped
+        ]
         (issue, project), new = rng.choice(free[:4]), next(ids)
         whole = lambda issue: {(issue, column) for column in ("title", "score", "label")}
         return rng.choice([
@@ -378,7 +512,10 @@ def random_histories(journal_mode="wal", capture=Service):
                     sql, values = transaction(())
                     commit(db, sql)
                     later, is_independent = [*later, sql], is_independent and not values & written
-                flag, arguments = rng.choice(["--apply", "--apply", "--sql"]), (f"{start}..{end}", *COUNTER, "--yes")
+                flag, arguments = (
+                    rng.choice(["--apply", "--apply", "--sql"]),
+                    (f"{start}..{end}", *COUNTER, "--yes"),
+                )
                 if flag == "--apply" and journal_mode != "wal":
                     arguments += ("--assume-locks",)
                 print(seed, case, flag, mistakes, later)

@@ -19,7 +19,11 @@ from following import MANIAC, ROOT, Service, connect, contents, value
 sys.path[1:1] = [str(ROOT / ".venv/hosts" / name) for name in ("orms", "programs")]
 
 COLUMNS = 100
-ENVIRONMENT = {**os.environ, "COLUMNS": str(COLUMNS), "PATH": f"{MANIAC.parent}:{os.environ['PATH']}"}
+ENVIRONMENT = {
+    **os.environ,
+    "COLUMNS": str(COLUMNS),
+    "PATH": f"{MANIAC.parent}:{os.environ['PATH']}",
+}
 SUGGESTION = re.compile(r"^  (maniac revert(?:.*\\\n)*.*)\s*\Z", re.MULTILINE)
 OUTCOMES = AT_ONCE, SUGGESTED, REFUSED, WRONG = "at once", "by the suggestion", "refused", "WRONG"
 
@@ -62,7 +66,9 @@ class Undo:
         done = self.shell(command)
         self.transcript += f"$ {command}\n{done.stdout}{done.stderr}"
         if preview.returncode != done.returncode:
-            self.faults.append(f"the preview exits with {preview.returncode}, and --apply with {done.returncode}")
+            self.faults.append(
+                f"the preview exits with {preview.returncode}, and --apply with {done.returncode}"
+            )
         return done
 
     def run(self, defaults):
@@ -77,8 +83,12 @@ class Undo:
             return REFUSED
         command = suggestion[1]
         for column, literal in defaults.items():
-            command = re.sub(f'"{re.escape(column)}=default [^"]*"', f'"{column}=default {literal}"', command)
-        self.options = " ".join(word for word in shlex.split(command.replace("\\\n", "")) if word not in first.split())
+            command = re.sub(
+                f'"{re.escape(column)}=default [^"]*"', f'"{column}=default {literal}"', command
+            )
+        self.options = " ".join(
+            word for word in shlex.split(command.replace("\\\n", "")) if word not in first.split()
+        )
         return REFUSED if self.preview_and_apply(command).returncode else SUGGESTED
 
 
@@ -90,7 +100,9 @@ def started(program, directory):
 
 
 def difference(actual, expected):
-    return [f"missing: {row}" for row in expected - actual] + [f"surplus: {row}" for row in actual - expected]
+    return [f"missing: {row}" for row in expected - actual] + [
+        f"surplus: {row}" for row in actual - expected
+    ]
 
 
 def judge(program, scenario):
@@ -135,7 +147,9 @@ def main(case):
     results = {scenario.__name__: judge(module.App, scenario) for scenario in scenarios}
     counts = collections.Counter(outcome for outcome, _ in results.values())
     report(f"{name}: " + ", ".join(f"{counts[outcome]} {outcome}" for outcome in OUTCOMES))
-    if failed := [scenario for scenario, (_, is_acceptable) in results.items() if not is_acceptable]:
+    if failed := [
+        scenario for scenario, (_, is_acceptable) in results.items() if not is_acceptable
+    ]:
         sys.exit(f"failed: {', '.join(failed)}")
 
 

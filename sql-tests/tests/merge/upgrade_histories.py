@@ -18,11 +18,18 @@ import time
 from branching import SEED, call, open_store, rows
 from following import run_case
 
-TRANSACTION = re.compile(r"^\s*(BEGIN( TRANSACTION)?|COMMIT|END TRANSACTION|VACUUM|PRAGMA foreign_keys[^;]*);", re.I | re.M)
+TRANSACTION = re.compile(
+    r"^\s*(BEGIN( TRANSACTION)?|COMMIT|END TRANSACTION|VACUUM|PRAGMA foreign_keys[^;]*);",
+    re.I | re.M,
+)
 
 
 def tables(db, kinds=("table",)):
-    return sorted(row[1] for row in rows(db, "PRAGMA main.table_list") if row[2] in kinds and not row[1].startswith(("sqlite_", "maniac_", "migration_history")))
+    return sorted(
+        row[1]
+        for row in rows(db, "PRAGMA main.table_list")
+        if row[2] in kinds and not row[1].startswith(("sqlite_", "maniac_", "migration_history"))
+    )
 
 
 def copy(db):
@@ -37,37 +44,65 @@ class Editor:
     def __init__(self, db, table, rng):
         self.db, self.table, self.rng = db, table, rng
         self.columns = rows(db, "SELECT name, lower(type), pk FROM pragma_table_info(?)", table)
-        self.parents = {row[3].lower(): (row[2], row[4]) for row in rows(db, "SELECT * FROM pragma_foreign_key_list(?)", table)}
+        self.parents = {
+            row[3].lower(): (row[2], row[4])
+            for row in rows(db, "SELECT * FROM pragma_foreign_key_list(?)", table)
+        }
         self.sql = rows(db, "SELECT sql FROM sqlite_schema WHERE name = ?", table)[0][0]
 
     def value(self, name, kind, is_key):
         rng, (parent, key) = self.rng, self.parents.get(name.lower(), (None, None))
         if parent:
-            key = key or rows(self.db, "SELECT ifnull(min(name), 'rowid') FROM pragma_table_info(?) WHERE pk", parent)[0][0]
+            key = (
+                key
+                or rows(
+                    self.db,
+                    "SELECT ifnull(min(name), 'rowid') FROM pragma_table_info(?) WHERE pk",
+                    parent,
+                )[0][0]
+            )
             return rng.choice(rows(self.db, f'SELECT "{key}" FROM "{parent}"') or [(None,)])[0]
         if listed := re.search(rf"\b{name}\W* IN\s*(\([^)]*\))", self.sql, re.I):
             return rng.choice(rows(self.db, f"VALUES {listed[1]}")[0])
-        if "json" in kind or name in ("data", "value", "config") or re.search(rf"\b{name}\b[^,]*'({{}}|\[\])'", self.sql):
+        if (
+            "json" in kind
+            or name in ("data", "value", "config")
+            or re.search(rf"\b{name}\b[^,]*'({{}}|\[\])'", self.sql)
+        ):
             return f'{{"n":{rng.randrange(10**6)}}}'
         if "bool" in kind:
             return rng.randrange(2)
         if "date" in kind or "time" in kind:
-            return str(datetime.datetime(2020, 1, 1) + datetime.timedelta(seconds=rng.randrange(10**7)))
+            return str(
+                datetime.datetime(2020, 1, 1) + datetime.timedelta(seconds=rng.randrange(10**7))
+            )
         if "int" in kind or "real" in kind:
             return rng.randrange(10**6 if is_key else 200)
         return rng.choice("wW") + f"{rng.getrandbits(40):010x}"
 
     def insert(self):
-        return f'INSERT INTO "{self.table}" VALUES ({", ".join("?" * len(self.columns))})', [self.value(*column) for column in self.columns]
+        return f'INSERT INTO "{self.table}" VALUES ({", ".join("?" * len(self.columns))})', [
+            self.value(*column) for column in self.columns
+        ]
 
     def target(self):
-        names = [name for name, _, is_key in self.columns if is_key] or [name for name, *_ in self.columns]
+        names = [name for name, _, is_key in self.columns if is_key] or [
+            name for name, *_ in self.columns
+        ]
         listed = ", ".join(f'"{name}"' for name in names)
-        return " AND ".join(f'"{name}" IS ?' for name in names), self.rng.choice(rows(self.db, f'SELECT {listed} FROM "{self.table}"'))
+        return " AND ".join(f'"{name}" IS ?' for name in names), self.rng.choice(
+            rows(self.db, f'SELECT {listed} FROM "{self.table}"')
+        )
 
     def update(self):
-        column, (where, key) = self.rng.choice([column for column in self.columns if not column[2]]), self.target()
-        return f'UPDATE "{self.table}" SET "{column[0]}" = ? WHERE {where}', [self.value(*column), *key]
+        column, (where, key) = (
+            self.rng.choice([column for column in self.columns if not column[2]]),
+            self.target(),
+        )
+        return f'UPDATE "{self.table}" SET "{column[0]}" = ? WHERE {where}', [
+            self.value(*column),
+            *key,
+        ]
 
     def delete(self):
         where, key = self.target()
@@ -102,7 +137,9 @@ def edit(databases, names, actions, rng, taken):
             with contextlib.suppress(sqlite3.Error, IndexError):
                 sql, parameters = action(Editor(databases[0], table, rng))
                 key = tuple(parameters[action == Editor.update :])
-                count += taken.setdefault(frozenset(key), databases[0]) is databases[0] and attempt(databases, sql, parameters)
+                count += taken.setdefault(frozenset(key), databases[0]) is databases[0] and attempt(
+                    databases, sql, parameters
+                )
     return count
 
 
@@ -111,16 +148,29 @@ def content(db, known):
 
     def stable(value):
         if isinstance(value, str | bytes):
-            is_now = isinstance(value, str) and value.startswith(time.strftime("%Y-%m-%d", time.gmtime()))
+            is_now = isinstance(value, str) and value.startswith(
+                time.strftime("%Y-%m-%d", time.gmtime())
+            )
             return "now" if is_now else value if value in known else "random"
-        return "now" if value and any(abs(value / unit - time.time()) < 3600 for unit in (1, 1000)) else value
+        return (
+            "now"
+            if value and any(abs(value / unit - time.time()) < 3600 for unit in (1, 1000))
+            else value
+        )
 
     names = tables(db, ("table", "virtual"))
-    return collections.Counter((name, *map(stable, row)) for name in names for row in rows(db, f'SELECT * FROM "{name}"'))
+    return collections.Counter(
+        (name, *map(stable, row)) for name in names for row in rows(db, f'SELECT * FROM "{name}"')
+    )
 
 
 def values(db):
-    return {value for name in tables(db, ("table", "virtual")) for row in rows(db, f'SELECT * FROM "{name}"') for value in row}
+    return {
+        value
+        for name in tables(db, ("table", "virtual"))
+        for row in rows(db, f'SELECT * FROM "{name}"')
+        for value in row
+    }
 
 
 def step(empty, upgrade, rng, counts):
@@ -134,9 +184,17 @@ def step(empty, upgrade, rng, counts):
     b = open_store("b")
 
     def edit_both(*oracles):
-        named = [name for name in tables(plain) if re.search(rf"\b{name}\b", upgrade, re.I)] or tables(plain)[:1]
+        named = [
+            name for name in tables(plain) if re.search(rf"\b{name}\b", upgrade, re.I)
+        ] or tables(plain)[:1]
         for db in a, b:
-            counts["edits"] += edit([db, *oracles], named, [Editor.update, Editor.delete, Editor.update, Editor.insert], rng, taken)
+            counts["edits"] += edit(
+                [db, *oracles],
+                named,
+                [Editor.update, Editor.delete, Editor.update, Editor.insert],
+                rng,
+                taken,
+            )
 
     with contextlib.closing(a), contextlib.closing(b):
         edit_both(plain)
@@ -156,7 +214,9 @@ def step(empty, upgrade, rng, counts):
         try:
             call(b, "pull")
         except sqlite3.Error as error:
-            listed = rows(b, "SELECT table_name, kind, key, new, current, reason FROM maniac_conflicts")
+            listed = rows(
+                b, "SELECT table_name, kind, key, new, current, reason FROM maniac_conflicts"
+            )
             if not listed or content(b, known) != before:
                 return "wrong", error
             try:
@@ -166,7 +226,11 @@ def step(empty, upgrade, rng, counts):
             return "stopped", listed
         call(b, "push") and call(a, "pull")
         found, expected = content(a, known), content(plain, known)
-        return ("equal", None) if found == expected == content(b, known) else ("wrong", (found - expected, expected - found))
+        return (
+            ("equal", None)
+            if found == expected == content(b, known)
+            else ("wrong", (found - expected, expected - found))
+        )
 
 
 def histories():
@@ -175,12 +239,16 @@ def histories():
         empty, counts = sqlite3.connect(":memory:", isolation_level=None), collections.Counter()
         empty.execute("PRAGMA user_version = 1")
         for number, file in enumerate(sorted(project.glob("*.sql")), 2):
-            script = TRANSACTION.sub("", re.split(r"--\s*\+goose Down", file.read_text(), flags=re.I)[0])
+            script = TRANSACTION.sub(
+                "", re.split(r"--\s*\+goose Down", file.read_text(), flags=re.I)[0]
+            )
             script = re.sub(r"\$\{[^}]*\}", "1", script)  # Flyway's placeholders
             upgrade = f"BEGIN; {script}\n; PRAGMA user_version = {number}; COMMIT"
             if re.search(os.environ.get("MANIAC_ONLY", ""), str(file)):
                 with tempfile.TemporaryDirectory() as folder, contextlib.chdir(folder):
-                    outcome, details = step(empty, upgrade, random.Random(f"{SEED} {file.name}"), counts)
+                    outcome, details = step(
+                        empty, upgrade, random.Random(f"{SEED} {file.name}"), counts
+                    )
                 counts[outcome] += 1
                 if details:
                     print(f"{outcome}: {project.name}/{file.name}: {details}", flush=True)

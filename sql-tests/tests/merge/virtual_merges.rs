@@ -57,7 +57,14 @@ const TABLES: [Table; 4] = [
         appends: true,
         first_id: 1,
     },
-    Table { name: "boxes", id: "id", columns: &["a", "b", "name"], index: None, appends: false, first_id: 1 },
+    Table {
+        name: "boxes",
+        id: "id",
+        columns: &["a", "b", "name"],
+        index: None,
+        appends: false,
+        first_id: 1,
+    },
     Table {
         name: "texts",
         id: "id",
@@ -89,9 +96,16 @@ struct Branch {
 }
 
 fn text(session: &mut Session, sql: &str) -> String {
-    let rows = session.run(sql).unwrap_or_else(|error| panic!("{sql}: {error}"));
+    let rows = session
+        .run(sql)
+        .unwrap_or_else(|error| panic!("{sql}: {error}"));
     rows.iter()
-        .map(|row| row.iter().map(ToString::to_string).collect::<Vec<_>>().join(" "))
+        .map(|row| {
+            row.iter()
+                .map(ToString::to_string)
+                .collect::<Vec<_>>()
+                .join(" ")
+        })
         .collect::<Vec<_>>()
         .join("|")
 }
@@ -107,7 +121,11 @@ fn words(dice: &mut Dice) -> String {
 fn row(table: &Table, dice: &mut Dice) -> Vec<String> {
     if table.name == "boxes" {
         let a = dice.below(100);
-        return vec![format!("{a}.0"), format!("{}.0", a + dice.below(50)), words(dice)];
+        return vec![
+            format!("{a}.0"),
+            format!("{}.0", a + dice.below(50)),
+            words(dice),
+        ];
     }
     let mut row: Vec<String> = table.columns.iter().map(|_| words(dice)).collect();
     if table.appends {
@@ -121,14 +139,19 @@ fn row(table: &Table, dice: &mut Dice) -> Vec<String> {
 fn change(branch: &mut Branch, dice: &mut Dice) -> String {
     let n = dice.below(4) as usize;
     let (table, rows) = (&TABLES[n], &mut branch.model.tables[n]);
-    let Table { name, id, columns, .. } = table;
+    let Table {
+        name, id, columns, ..
+    } = table;
     let key = table.first_id + dice.below(IDS) as i64;
     let exists = rows.contains_key(&key);
     let names = columns.join(", ");
     match dice.below(10) {
         0..=2 if !exists => {
             let row = row(table, dice);
-            let sql = format!("INSERT INTO {name}({id}, {names}) VALUES ({key}, {})", row.join(", "));
+            let sql = format!(
+                "INSERT INTO {name}({id}, {names}) VALUES ({key}, {})",
+                row.join(", ")
+            );
             rows.insert(key, row);
             sql
         }
@@ -142,12 +165,18 @@ fn change(branch: &mut Branch, dice: &mut Dice) -> String {
             let (column, fresh) = (dice.below(columns.len() as u64) as usize, row(table, dice));
             if *name == "boxes" && column < 2 {
                 rows.insert(key, fresh.clone());
-                let sets: Vec<_> =
-                    columns.iter().zip(&fresh).map(|(column, value)| format!("{column} = {value}")).collect();
+                let sets: Vec<_> = columns
+                    .iter()
+                    .zip(&fresh)
+                    .map(|(column, value)| format!("{column} = {value}"))
+                    .collect();
                 return format!("UPDATE boxes SET {} WHERE id = {key}", sets.join(", "));
             }
             rows.get_mut(&key).expect("it exists")[column].clone_from(&fresh[column]);
-            format!("UPDATE {name} SET {} = {} WHERE {id} = {key}", columns[column], fresh[column])
+            format!(
+                "UPDATE {name} SET {} = {} WHERE {id} = {key}",
+                columns[column], fresh[column]
+            )
         }
         7 if *name == "boxes" && dice.chance(30) => {
             let low = 100 + dice.below(300) as i64;
@@ -171,8 +200,14 @@ fn change(branch: &mut Branch, dice: &mut Dice) -> String {
         9 if dice.chance(10) => {
             // Without content NULL is no different from an empty text.
             let body = words(dice).replace("NULL", "''");
-            let sql = format!("INSERT INTO bare(rowid, body) VALUES ({}, {body})", branch.model.bare.len() + 1);
-            branch.model.bare.insert(branch.model.bare.len() as i64 + 1, vec![body]);
+            let sql = format!(
+                "INSERT INTO bare(rowid, body) VALUES ({}, {body})",
+                branch.model.bare.len() + 1
+            );
+            branch
+                .model
+                .bare
+                .insert(branch.model.bare.len() as i64 + 1, vec![body]);
             sql
         }
         _ => format!("DELETE FROM {name} WHERE {id} = -1"),
@@ -193,7 +228,11 @@ fn by_column(
     there: Option<&Vec<String>>,
 ) -> Option<Vec<String>> {
     let columns = old?.iter().zip(here?).zip(there?);
-    Some(columns.map(|((old, here), there)| if there == old { here } else { there }.clone()).collect())
+    Some(
+        columns
+            .map(|((old, here), there)| if there == old { here } else { there }.clone())
+            .collect(),
+    )
 }
 
 /// What a merge has to give: the state and the number of conflicts, or nothing where it is refused.
@@ -201,7 +240,9 @@ fn merged(base: &Model, ours: &Model, theirs: &Model, policy: Policy) -> (Option
     let (mut result, mut conflicts) = (ours.clone(), 0);
     // Documents under the ids of rows that both sides added to another table belong to these.
     let added_twice = |id: i64| {
-        let added = |side: &Model, n: usize| side.tables[n].contains_key(&id) && !base.tables[n].contains_key(&id);
+        let added = |side: &Model, n: usize| {
+            side.tables[n].contains_key(&id) && !base.tables[n].contains_key(&id)
+        };
         (0..4).any(|n| !TABLES[n].appends && added(ours, n) && added(theirs, n))
     };
     for (n, table) in TABLES.iter().enumerate() {
@@ -214,14 +255,23 @@ fn merged(base: &Model, ours: &Model, theirs: &Model, policy: Policy) -> (Option
                 continue;
             }
             if here != old {
-                if let (true, None, Some(_), Some(new)) = (table.appends && !added_twice(id), old, here, new) {
+                if let (true, None, Some(_), Some(new)) =
+                    (table.appends && !added_twice(id), old, here, new)
+                {
                     appended.push(new.clone());
                     continue;
                 }
                 let rows = by_column(old, new, here).zip(by_column(old, here, new));
                 if let Some((kept, taken)) = rows.filter(|_| table.name != "boxes") {
                     conflicts += u64::from(kept != taken);
-                    result.tables[n].insert(id, if policy == Policy::Theirs { taken } else { kept });
+                    result.tables[n].insert(
+                        id,
+                        if policy == Policy::Theirs {
+                            taken
+                        } else {
+                            kept
+                        },
+                    );
                     continue;
                 }
                 conflicts += 1;
@@ -257,12 +307,19 @@ fn merged(base: &Model, ours: &Model, theirs: &Model, policy: Policy) -> (Option
         result.bare = theirs.bare.clone();
     }
     let refused = contradict || policy == Policy::Abort && conflicts > 0;
-    ((!refused).then_some(result), conflicts + u64::from(contradict))
+    (
+        (!refused).then_some(result),
+        conflicts + u64::from(contradict),
+    )
 }
 
 fn has_renumbered(ours: &Model, theirs: &Model) -> bool {
     (0..TABLES.len()).filter(|n| TABLES[*n].appends).any(|n| {
-        let is_moved = |(id, row)| ours.tables[n].iter().any(|(other, same)| other != id && same == row);
+        let is_moved = |(id, row)| {
+            ours.tables[n]
+                .iter()
+                .any(|(other, same)| other != id && same == row)
+        };
         theirs.tables[n].iter().any(is_moved)
     })
 }
@@ -275,16 +332,36 @@ fn expected(rows: &Rows) -> String {
 /// Everything that can be asked of a branch's state.
 fn check(session: &mut Session, model: &Model) {
     for (n, table) in TABLES.iter().enumerate() {
-        let Table { name, id, columns, index, .. } = table;
-        let quoted: Vec<_> = columns.iter().map(|column| format!("quote({column})")).collect();
-        let sql = format!("SELECT {id}, {} FROM {name} ORDER BY {id}", quoted.join(", "));
+        let Table {
+            name,
+            id,
+            columns,
+            index,
+            ..
+        } = table;
+        let quoted: Vec<_> = columns
+            .iter()
+            .map(|column| format!("quote({column})"))
+            .collect();
+        let sql = format!(
+            "SELECT {id}, {} FROM {name} ORDER BY {id}",
+            quoted.join(", ")
+        );
         assert_eq!(text(session, &sql), expected(&model.tables[n]), "{name}");
         let Some((index, id)) = index else { continue };
         for word in WORDS {
-            let sql = format!("SELECT {id} FROM {index} WHERE {index} MATCH '{word}' ORDER BY {id}");
+            let sql =
+                format!("SELECT {id} FROM {index} WHERE {index} MATCH '{word}' ORDER BY {id}");
             let has = |row: &Vec<String>| row.iter().any(|cell| cell.contains(word));
-            let ids = model.tables[n].iter().filter(|(_, row)| has(row)).map(|(id, _)| id.to_string());
-            assert_eq!(text(session, &sql), ids.collect::<Vec<_>>().join("|"), "{index} MATCH {word}");
+            let ids = model.tables[n]
+                .iter()
+                .filter(|(_, row)| has(row))
+                .map(|(id, _)| id.to_string());
+            assert_eq!(
+                text(session, &sql),
+                ids.collect::<Vec<_>>().join("|"),
+                "{index} MATCH {word}"
+            );
         }
     }
     for low in [0, 30, 70] {
@@ -293,20 +370,45 @@ fn check(session: &mut Session, model: &Model) {
             let number = |cell: &str| cell.parse::<f64>().expect("a number");
             number(&row[0]) >= f64::from(low) && number(&row[1]) <= f64::from(low) + 40.0
         };
-        assert_eq!(text(session, &sql), model.tables[2].values().filter(inside).count().to_string(), "{sql}");
+        assert_eq!(
+            text(session, &sql),
+            model.tables[2].values().filter(inside).count().to_string(),
+            "{sql}"
+        );
     }
     for word in WORDS {
-        let ids = model.bare.iter().filter(|(_, row)| row[0].contains(word)).map(|(id, _)| id.to_string());
+        let ids = model
+            .bare
+            .iter()
+            .filter(|(_, row)| row[0].contains(word))
+            .map(|(id, _)| id.to_string());
         let sql = format!("SELECT rowid FROM bare WHERE bare MATCH '{word}' ORDER BY rowid");
-        assert_eq!(text(session, &sql), ids.collect::<Vec<_>>().join("|"), "bare MATCH {word}");
+        assert_eq!(
+            text(session, &sql),
+            ids.collect::<Vec<_>>().join("|"),
+            "bare MATCH {word}"
+        );
     }
-    let settings = model.settings.iter().map(|(setting, value)| format!("{setting} {value}"));
+    let settings = model
+        .settings
+        .iter()
+        .map(|(setting, value)| format!("{setting} {value}"));
     let sql = "SELECT k, v FROM docs_config WHERE k <> 'version' ORDER BY k";
-    assert_eq!(text(session, sql), settings.collect::<Vec<_>>().join("|"), "settings");
+    assert_eq!(
+        text(session, sql),
+        settings.collect::<Vec<_>>().join("|"),
+        "settings"
+    );
     for index in ["docs", "tags", "bare"] {
-        text(session, &format!("INSERT INTO {index}({index}) VALUES ('integrity-check')"));
+        text(
+            session,
+            &format!("INSERT INTO {index}({index}) VALUES ('integrity-check')"),
+        );
     }
-    text(session, "INSERT INTO found(found, rank) VALUES ('integrity-check', 1)");
+    text(
+        session,
+        "INSERT INTO found(found, rank) VALUES ('integrity-check', 1)",
+    );
     assert_eq!(text(session, "SELECT rtreecheck('boxes')"), "ok");
     assert_eq!(text(session, "PRAGMA integrity_check"), "ok");
 }
@@ -321,7 +423,9 @@ struct Counts {
 
 fn open(tools: &Tools, directory: &Path, branch: &str) -> Session {
     let mut session = Session::new(Kind::Sqlite, tools, directory);
-    session.open(&format!("file:shop.maniac?vfs=maniac&branch={branch}")).unwrap();
+    session
+        .open(&format!("file:shop.maniac?vfs=maniac&branch={branch}"))
+        .unwrap();
     session.run("PRAGMA synchronous = OFF").unwrap();
     session
 }
@@ -329,23 +433,38 @@ fn open(tools: &Tools, directory: &Path, branch: &str) -> Session {
 fn history(tools: &Tools, seed: u64, counts: &mut Counts) {
     let directory = tempfile::tempdir().unwrap();
     let mut dice = Dice::seeded(seed);
-    let mut first = Branch { name: "main", session: open(tools, directory.path(), "main"), model: Model::default() };
+    let mut first = Branch {
+        name: "main",
+        session: open(tools, directory.path(), "main"),
+        model: Model::default(),
+    };
     first.session.run(SCHEMA).unwrap();
     for _ in 0..dice.below(60) {
         let sql = change(&mut first, &mut dice);
-        first.session.run(&sql).unwrap_or_else(|error| panic!("{sql}: {error}"));
+        first
+            .session
+            .run(&sql)
+            .unwrap_or_else(|error| panic!("{sql}: {error}"));
     }
     if dice.chance(40) {
         // So many that the tree has inner nodes.
         let many = "INSERT INTO boxes WITH RECURSIVE n(i) AS (SELECT 100 UNION ALL SELECT i + 1 FROM n WHERE i < 400) \
              SELECT i, i, i + 1, NULL FROM n";
         first.session.run(many).unwrap();
-        first.model.tables[2]
-            .extend((100..=400).map(|i| (i, vec![format!("{i}.0"), format!("{}.0", i + 1), "NULL".into()])));
+        first.model.tables[2].extend((100..=400).map(|i| {
+            (
+                i,
+                vec![format!("{i}.0"), format!("{}.0", i + 1), "NULL".into()],
+            )
+        }));
     }
     text(&mut first.session, "SELECT maniac_branch_create('dev')");
     let mut base = first.model.clone();
-    let dev = Branch { name: "dev", session: open(tools, directory.path(), "dev"), model: base.clone() };
+    let dev = Branch {
+        name: "dev",
+        session: open(tools, directory.path(), "dev"),
+        model: base.clone(),
+    };
     let mut branches = [first, dev];
     for branch in &mut branches {
         check(&mut branch.session, &branch.model);
@@ -354,7 +473,10 @@ fn history(tools: &Tools, seed: u64, counts: &mut Counts) {
         for branch in &mut branches {
             for _ in 0..dice.below(20) {
                 let sql = change(branch, &mut dice);
-                branch.session.run(&sql).unwrap_or_else(|error| panic!("{sql}: {error}"));
+                branch
+                    .session
+                    .run(&sql)
+                    .unwrap_or_else(|error| panic!("{sql}: {error}"));
             }
         }
         if dice.chance(50) {
@@ -364,14 +486,21 @@ fn history(tools: &Tools, seed: u64, counts: &mut Counts) {
         let policy = *dice.pick(&[Policy::Abort, Policy::Ours, Policy::Theirs]);
         let way = format!("{policy:?}").to_lowercase();
         let (state, conflicts) = merged(&base, &ours.model, &theirs.model, policy);
-        let sql = format!("SELECT maniac_merge('{}', '{way}') ->> '$.conflicts'", theirs.name);
+        let sql = format!(
+            "SELECT maniac_merge('{}', '{way}') ->> '$.conflicts'",
+            theirs.name
+        );
         let result = ours.session.run(&sql);
         counts.merges += 1;
         match state {
             Some(state) => {
                 let listed = text(&mut ours.session, "SELECT * FROM maniac_conflicts");
                 let rows = result.unwrap_or_else(|error| panic!("{way}: {error}, {listed}"));
-                assert_eq!(rows[0][0].to_string(), conflicts.to_string(), "conflicts with {way}: {listed}");
+                assert_eq!(
+                    rows[0][0].to_string(),
+                    conflicts.to_string(),
+                    "conflicts with {way}: {listed}"
+                );
                 ours.model = state;
                 base = theirs.model.clone();
                 counts.without_conflicts += u32::from(conflicts == 0);
@@ -387,7 +516,10 @@ fn history(tools: &Tools, seed: u64, counts: &mut Counts) {
         // The model identifies documents by id, so the other branch takes over the new ids.
         // `merge_graphs` tests documents whose ids continue to differ.
         if has_renumbered(&ours.model, &theirs.model) {
-            text(&mut theirs.session, &format!("SELECT maniac_merge('{}')", ours.name));
+            text(
+                &mut theirs.session,
+                &format!("SELECT maniac_merge('{}')", ours.name),
+            );
             (base, theirs.model) = (ours.model.clone(), ours.model.clone());
             check(&mut theirs.session, &theirs.model);
         }
@@ -396,8 +528,15 @@ fn history(tools: &Tools, seed: u64, counts: &mut Counts) {
 
 #[test]
 fn merged_indexes_are_sound_and_hold_what_the_model_says() {
-    let number = |name: &str| std::env::var(name).ok().map(|value| value.parse::<u64>().expect("a number"));
-    let (first, cases) = (number("MANIAC_SEED").unwrap_or(1), number("MANIAC_CASES").unwrap_or(20));
+    let number = |name: &str| {
+        std::env::var(name)
+            .ok()
+            .map(|value| value.parse::<u64>().expect("a number"))
+    };
+    let (first, cases) = (
+        number("MANIAC_SEED").unwrap_or(1),
+        number("MANIAC_CASES").unwrap_or(20),
+    );
     println!("virtual_merges: MANIAC_SEED={first} MANIAC_CASES={cases}");
     let tools = Tools::find();
     let mut counts = Counts::default();
@@ -407,14 +546,19 @@ fn merged_indexes_are_sound_and_hold_what_the_model_says() {
             history(&tools, seed, &mut counted);
             counted
         }));
-        let Ok(one) = outcome else { panic!("MANIAC_SEED={seed} MANIAC_CASES=1 runs this one alone") };
+        let Ok(one) = outcome else {
+            panic!("MANIAC_SEED={seed} MANIAC_CASES=1 runs this one alone")
+        };
         counts.merges += one.merges;
         counts.without_conflicts += one.without_conflicts;
         counts.with_conflicts += one.with_conflicts;
         counts.refused += one.refused;
     }
     println!("{counts:?}");
-    let least = counts.without_conflicts.min(counts.with_conflicts).min(counts.refused);
+    let least = counts
+        .without_conflicts
+        .min(counts.with_conflicts)
+        .min(counts.refused);
     assert!(least > 0 || cases < 40, "merges of each kind");
 }
 
@@ -422,6 +566,11 @@ fn merged_indexes_are_sound_and_hold_what_the_model_says() {
 fn search_indexes_follow_their_rows() {
     maniac_sql_tests::python::run_cases(
         "merge/searches.py",
-        &["devices", "computed_by_the_application", "unusual_triggers", "cost"],
+        &[
+            "devices",
+            "computed_by_the_application",
+            "unusual_triggers",
+            "cost",
+        ],
     );
 }

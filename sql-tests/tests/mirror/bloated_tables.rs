@@ -25,40 +25,79 @@ fn a_table_whose_rows_change_again_and_again_is_reloaded() {
     writer.run(&tables).unwrap();
     let mut duckdb = Session::new(Kind::Duckdb, &tools, directory.path());
     duckdb.open("olap.db").unwrap();
-    duckdb.run("CALL maniac_attach('shop.maniac', mode := 'streaming')").unwrap();
+    duckdb
+        .run("CALL maniac_attach('shop.maniac', mode := 'streaming')")
+        .unwrap();
 
     let number = |duckdb: &mut Session, sql: &str| match &duckdb.run(sql).unwrap()[0][0] {
         Value::Integer(digits) => digits.parse::<i64>().unwrap(),
         other => panic!("{sql}: {other:?}"),
     };
     let made = |duckdb: &mut Session| {
-        ["short", "long"]
-            .map(|t| number(duckdb, &format!("SELECT table_oid FROM duckdb_tables() WHERE table_name = '{t}'")))
+        ["short", "long"].map(|t| {
+            number(
+                duckdb,
+                &format!("SELECT table_oid FROM duckdb_tables() WHERE table_name = '{t}'"),
+            )
+        })
     };
-    let texts = |round| format!("UPDATE short SET v = 'round {round}'; UPDATE long SET v = 'this is round {round}'");
+    let texts = |round| {
+        format!("UPDATE short SET v = 'round {round}'; UPDATE long SET v = 'this is round {round}'")
+    };
     duckdb.run("CALL maniac_wait('shop')").unwrap();
     let (mut places, first) = (Vec::new(), made(&mut duckdb));
     for round in 1..=TOLERATED / ROWS + 1 {
-        writer.run(&format!("UPDATE keyed SET n = n + 1; UPDATE own SET n = n + 1; {}", texts(round))).unwrap();
+        writer
+            .run(&format!(
+                "UPDATE keyed SET n = n + 1; UPDATE own SET n = n + 1; {}",
+                texts(round)
+            ))
+            .unwrap();
         duckdb.run("CALL maniac_wait('shop')").unwrap();
-        assert_eq!(number(&mut duckdb, "SELECT sum(n::INT)::BIGINT FROM shop.keyed"), round * ROWS);
+        assert_eq!(
+            number(&mut duckdb, "SELECT sum(n::INT)::BIGINT FROM shop.keyed"),
+            round * ROWS
+        );
         places.push(number(&mut duckdb, "SELECT max(rowid) + 1 FROM shop.keyed"));
     }
     // Rows are where they were written, after those that are gone.
     let last = places.pop().unwrap();
-    let expected: Vec<i64> = (2..2 + places.len() as i64).map(|times| times * ROWS).collect();
+    let expected: Vec<i64> = (2..2 + places.len() as i64)
+        .map(|times| times * ROWS)
+        .collect();
     assert_eq!((places, last), (expected, ROWS));
     let groups = "SELECT count(DISTINCT row_group_id) FROM pragma_storage_info('shop.own')";
     duckdb.run("CHECKPOINT").unwrap();
-    assert_eq!(number(&mut duckdb, groups), 1, "though it hides where its rows are");
-    assert_eq!(number(&mut duckdb, "SELECT repaired_tables + errors FROM maniac_status()"), 0);
+    assert_eq!(
+        number(&mut duckdb, groups),
+        1,
+        "though it hides where its rows are"
+    );
+    assert_eq!(
+        number(
+            &mut duckdb,
+            "SELECT repaired_tables + errors FROM maniac_status()"
+        ),
+        0
+    );
     assert_eq!(made(&mut duckdb), first);
 
-    writer.run(&format!("UPDATE keyed SET n = 7 WHERE id = 9; DELETE FROM own WHERE id > 5000; {}", texts(0))).unwrap();
+    writer
+        .run(&format!(
+            "UPDATE keyed SET n = 7 WHERE id = 9; DELETE FROM own WHERE id > 5000; {}",
+            texts(0)
+        ))
+        .unwrap();
     duckdb.run("CALL maniac_wait('shop')").unwrap();
     let [short, long] = made(&mut duckdb);
-    assert!(short == first[0] && long != first[1], "only long texts keep their space");
-    assert_eq!(number(&mut duckdb, "SELECT n::INT FROM shop.keyed WHERE id = 9"), 7);
+    assert!(
+        short == first[0] && long != first[1],
+        "only long texts keep their space"
+    );
+    assert_eq!(
+        number(&mut duckdb, "SELECT n::INT FROM shop.keyed WHERE id = 9"),
+        7
+    );
     assert_eq!(number(&mut duckdb, "SELECT count(*) FROM shop.own"), 5);
     duckdb.exit().unwrap();
     writer.exit().unwrap();

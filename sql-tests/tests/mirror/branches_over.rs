@@ -79,7 +79,8 @@ impl Case {
         case.writers[0].open(STORE).unwrap();
         case.writers[0].run("PRAGMA synchronous = OFF").unwrap();
         for _ in 0..3 {
-            case.historian.create_table(&mut case.writers[0], &mut case.log);
+            case.historian
+                .create_table(&mut case.writers[0], &mut case.log);
         }
         (0..8).for_each(|_| case.write(0));
         case.duckdb.open("olap.db").unwrap();
@@ -87,9 +88,13 @@ impl Case {
         if case.dice.chance(50) {
             case.attach(0);
         }
-        case.writers[0].run("SELECT maniac_branch_create('side')").unwrap();
+        case.writers[0]
+            .run("SELECT maniac_branch_create('side')")
+            .unwrap();
         case.log.add("SELECT maniac_branch_create('side');");
-        case.writers[1].open(&format!("{STORE}&branch=side")).unwrap();
+        case.writers[1]
+            .open(&format!("{STORE}&branch=side"))
+            .unwrap();
         case
     }
 
@@ -104,7 +109,11 @@ impl Case {
                     self.attached[index] = false;
                 }
                 4 | 5 if self.attached[index] => {
-                    let verb = if self.paused[index] { "resume" } else { "pause" };
+                    let verb = if self.paused[index] {
+                        "resume"
+                    } else {
+                        "pause"
+                    };
                     self.duck(&format!("CALL maniac_{verb}('{}')", BRANCHES[index].1));
                     self.paused[index] ^= true;
                 }
@@ -137,14 +146,17 @@ impl Case {
         assert_eq!(states, [[Value::Text("Streaming".into())]]);
         self.duckdb.exit().unwrap();
         self.reader.exit().unwrap();
-        self.writers.iter_mut().for_each(|writer| writer.exit().unwrap());
+        self.writers
+            .iter_mut()
+            .for_each(|writer| writer.exit().unwrap());
     }
 
     fn write(&mut self, index: usize) {
         self.log.add(format!("-- on {}:", BRANCHES[index].0));
         let ddl = *self.dice.pick(&[0, 0, 0, 5, 30]);
         for _ in 0..1 + self.dice.below(4) {
-            self.historian.transact(&mut self.writers[index], &mut self.log, ddl);
+            self.historian
+                .transact(&mut self.writers[index], &mut self.log, ddl);
         }
     }
 
@@ -157,11 +169,24 @@ impl Case {
             return;
         }
         let (branch, schema) = BRANCHES[index];
-        let over = if index == 1 && self.attached[0] { ", base_mirror := 'shop'" } else { "" };
-        let mode = self.dice.pick(&["", ", mode := 'streaming'", ", batch_size := 3, batch_interval := '20 ms'"]);
-        let lake = if self.lake.is_some() { ", lake := 'lake'" } else { "" };
-        let sql =
-            format!("CALL maniac_attach('shop.maniac', branch := '{branch}', schema := '{schema}'{over}{mode}{lake})");
+        let over = if index == 1 && self.attached[0] {
+            ", base_mirror := 'shop'"
+        } else {
+            ""
+        };
+        let mode = self.dice.pick(&[
+            "",
+            ", mode := 'streaming'",
+            ", batch_size := 3, batch_interval := '20 ms'",
+        ]);
+        let lake = if self.lake.is_some() {
+            ", lake := 'lake'"
+        } else {
+            ""
+        };
+        let sql = format!(
+            "CALL maniac_attach('shop.maniac', branch := '{branch}', schema := '{schema}'{over}{mode}{lake})"
+        );
         if self.dice.chance(10) {
             self.log.add(format!("{sql} -- killed"));
             self.duckdb.send(&sql).unwrap();
@@ -190,11 +215,18 @@ impl Case {
 
     fn duck(&mut self, sql: &str) -> Vec<Vec<Value>> {
         self.log.add(format!("-- duckdb: {sql}"));
-        self.duckdb.run(sql).unwrap_or_else(|error| panic!("{sql}: {error}"))
+        self.duckdb
+            .run(sql)
+            .unwrap_or_else(|error| panic!("{sql}: {error}"))
     }
 
     fn source(&mut self, index: usize, version: i64) -> SourceContent {
-        self.reader.open(&format!("{STORE}&branch={}&at={version}", BRANCHES[index].0)).unwrap();
+        self.reader
+            .open(&format!(
+                "{STORE}&branch={}&at={version}",
+                BRANCHES[index].0
+            ))
+            .unwrap();
         content::source(&mut self.reader).unwrap()
     }
 
@@ -213,8 +245,11 @@ impl Case {
         if meanwhile {
             (0..2).for_each(|index| self.write(index));
         }
-        let shown = content::shown(&mut self.duckdb, schema, "").unwrap_or_else(|error| panic!("{schema}: {error}"));
-        let overlays = self.duckdb.run(&format!("SELECT count(*) FROM {schema}._maniac_overlays"));
+        let shown = content::shown(&mut self.duckdb, schema, "")
+            .unwrap_or_else(|error| panic!("{schema}: {error}"));
+        let overlays = self
+            .duckdb
+            .run(&format!("SELECT count(*) FROM {schema}._maniac_overlays"));
         self.standing += overlays.map_or(0, |rows| integer(&rows[0][0]) as usize);
         self.duckdb.run("COMMIT").unwrap();
         self.log.add(format!("-- {schema} shows version {version}"));
@@ -240,11 +275,20 @@ impl Case {
             tables(to)
         ));
         for row in both {
-            let [Value::Text(old), Value::Text(new)] = row.as_slice() else { panic!("two names: {row:?}") };
-            let reported =
-                |kinds: &str| format!("(SELECT * EXCLUDE (change_type) FROM d WHERE change_type IN ({kinds}))");
-            let (gone, come) = (reported("'delete', 'update_preimage'"), reported("'insert', 'update_postimage'"));
-            let (a, b) = (format!("(FROM {from}.{})", quote(old)), format!("(FROM {to}.{})", quote(new)));
+            let [Value::Text(old), Value::Text(new)] = row.as_slice() else {
+                panic!("two names: {row:?}")
+            };
+            let reported = |kinds: &str| {
+                format!("(SELECT * EXCLUDE (change_type) FROM d WHERE change_type IN ({kinds}))")
+            };
+            let (gone, come) = (
+                reported("'delete', 'update_preimage'"),
+                reported("'insert', 'update_postimage'"),
+            );
+            let (a, b) = (
+                format!("(FROM {from}.{})", quote(old)),
+                format!("(FROM {to}.{})", quote(new)),
+            );
             let unlike = |a: &str, b: &str| format!("({a} EXCEPT ALL {b})");
             let (found, known) = (unlike(&a, &b), unlike(&gone, &come));
             let (back, known_back) = (unlike(&b, &a), unlike(&come, &gone));
@@ -259,7 +303,10 @@ impl Case {
             match self.duckdb.run(&sql) {
                 Ok(count) => assert_eq!(integer(&count[0][0]), 0, "{sql}"),
                 // Keys hold NULL.
-                Err(error) => assert!(error.to_string().contains("cannot be determined"), "{sql}: {error}"),
+                Err(error) => assert!(
+                    error.to_string().contains("cannot be determined"),
+                    "{sql}: {error}"
+                ),
             }
         }
     }
@@ -272,7 +319,8 @@ impl Case {
             self.log.add(format!("-- {schema} at version {version}"));
             let source = self.source(index, version);
             let shown = content::past(&mut self.duckdb, schema, version, &source);
-            let shown = shown.unwrap_or_else(|error| panic!("{branch} at version {version}: {error}"));
+            let shown =
+                shown.unwrap_or_else(|error| panic!("{branch} at version {version}: {error}"));
             match content::differences(&source, &shown, self.terms) {
                 Ok(compared) => self.compared += compared,
                 Err(message) => panic!("{branch} at version {version}, asked for: {message}"),
@@ -290,24 +338,37 @@ fn integer(value: &Value) -> i64 {
 
 #[test]
 fn a_branch_over_another_is_sqlites_at_every_version() {
-    let (first, cases, steps) = (number("MANIAC_SEED", 1), number("MANIAC_CASES", 1), number("MANIAC_STEPS", 25));
+    let (first, cases, steps) = (
+        number("MANIAC_SEED", 1),
+        number("MANIAC_CASES", 1),
+        number("MANIAC_STEPS", 25),
+    );
     println!("branches_over: MANIAC_SEED={first} MANIAC_CASES={cases} MANIAC_STEPS={steps}");
     let (mut statements, mut compared, mut standing) = (0, 0, 0);
     for seed in first..first + cases {
-        let directory = tempfile::Builder::new().prefix("maniac-branches-").tempdir().unwrap();
+        let directory = tempfile::Builder::new()
+            .prefix("maniac-branches-")
+            .tempdir()
+            .unwrap();
         let mut case = Case::new(seed, directory.path());
         if let Err(panic) = catch_unwind(AssertUnwindSafe(|| case.run(steps))) {
             println!("{}", case.log.text());
-            let message = panic.downcast::<String>().map_or_else(|_| "see above".to_string(), |message| *message);
+            let message = panic
+                .downcast::<String>()
+                .map_or_else(|_| "see above".to_string(), |message| *message);
             if std::env::var_os("MANIAC_SLT_KEEP").is_some() {
                 println!("kept: {}", directory.keep().display());
             }
-            panic!("{message}\nMANIAC_SEED={seed} MANIAC_CASES=1 MANIAC_STEPS={steps} runs this one alone");
+            panic!(
+                "{message}\nMANIAC_SEED={seed} MANIAC_CASES=1 MANIAC_STEPS={steps} runs this one alone"
+            );
         }
         statements += case.historian.statements;
         compared += case.compared;
         standing += case.standing;
     }
-    println!("{statements} statements, {compared} values compared, {standing} tables that stood on others");
+    println!(
+        "{statements} statements, {compared} values compared, {standing} tables that stood on others"
+    );
     assert!(compared > 0 && (standing > 0 || cases == 1));
 }

@@ -46,10 +46,17 @@ def finish():
 /// Runs a script beside those mirrors: native ones in each version, and those in a lake.
 fn everywhere(script: &str) {
     let host = Host::new();
-    let native = sampled_versions().map(|version| (version, format!("database, catalog = '{version}.db', None")));
-    let lake = (WITH_DUCKLAKE, "database, catalog = 'olap.db', 'catalog.db'".to_string());
+    let native = sampled_versions()
+        .map(|version| (version, format!("database, catalog = '{version}.db', None")));
+    let lake = (
+        WITH_DUCKLAKE,
+        "database, catalog = 'olap.db', 'catalog.db'".to_string(),
+    );
     for (version, files) in native.chain([lake]) {
-        prints(&host.python(version, &format!("{files}{BUSY}{script}finish()")), "True 0");
+        prints(
+            &host.python(version, &format!("{files}{BUSY}{script}finish()")),
+            "True 0",
+        );
     }
 }
 

@@ -32,5 +32,10 @@ fn a_masked_column_is_protected_like_an_excluded_one() {
 
 #[test]
 fn geometries_from_gdal_arrive_as_wkb() {
-    run_cases_in(&workspace_root().join(".venv/bin/python"), "mirror/geopackages.py", &["layers"], &[]);
+    run_cases_in(
+        &workspace_root().join(".venv/bin/python"),
+        "mirror/geopackages.py",
+        &["layers"],
+        &[],
+    );
 }

@@ -23,16 +23,29 @@ fn a_terminal_shows_the_rows_copied_so_far() {
     // takes longer.
     while !text.contains(LINE) && count < 50_000_000 {
         assert!(text.contains(&count.to_string()), "{text}");
-        writer.run(&format!("INSERT INTO orders SELECT id + {count}, note FROM orders")).unwrap();
+        writer
+            .run(&format!(
+                "INSERT INTO orders SELECT id + {count}, note FROM orders"
+            ))
+            .unwrap();
         count *= 2;
         text = attach_on_a_terminal(&tools, directory.path());
     }
     let lines: Vec<&str> = text.split(LINE).skip(1).collect();
     assert!(!lines.is_empty(), "{text}");
-    let rows: Vec<u64> = lines.iter().map(|line| line.split(' ').next().unwrap().parse().unwrap()).collect();
-    assert!(rows.is_sorted() && rows.iter().all(|rows| *rows <= count), "{rows:?}");
+    let rows: Vec<u64> = lines
+        .iter()
+        .map(|line| line.split(' ').next().unwrap().parse().unwrap())
+        .collect();
+    assert!(
+        rows.is_sorted() && rows.iter().all(|rows| *rows <= count),
+        "{rows:?}"
+    );
     let end = lines.last().unwrap();
-    assert!(end.starts_with(&format!("{} rows\r\x1b[K", rows.last().unwrap())), "{end:?}");
+    assert!(
+        end.starts_with(&format!("{} rows\r\x1b[K", rows.last().unwrap())),
+        "{end:?}"
+    );
     assert!(text.contains(&count.to_string()), "{text}");
 }
 
@@ -41,12 +54,22 @@ const LINE: &str = "maniac: copying orders: ";
 
 /// What a terminal shows of a mirror's initial load.
 fn attach_on_a_terminal(tools: &Tools, directory: &Path) -> String {
-    let sql = format!("LOAD '{}';\nCALL maniac_attach('shop.maniac');\n", tools.duckdb_extension().display());
+    let sql = format!(
+        "LOAD '{}';\nCALL maniac_attach('shop.maniac');\n",
+        tools.duckdb_extension().display()
+    );
     std::fs::write(directory.join("attach.sql"), sql).unwrap();
     // `script` gives the command a terminal of its own; without a mode DuckDB would ask it for its
     // colours.
     let output = Command::new("script")
-        .args(["-qec", &format!("'{}' -unsigned -dark-mode -f attach.sql", tools.duckdb.display()), "/dev/null"])
+        .args([
+            "-qec",
+            &format!(
+                "'{}' -unsigned -dark-mode -f attach.sql",
+                tools.duckdb.display()
+            ),
+            "/dev/null",
+        ])
         .current_dir(directory)
         .env("HOME", directory)
         .stdin(Stdio::null())

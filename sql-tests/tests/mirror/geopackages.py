@@ -47,7 +47,11 @@ def texts(*kinds):
     """Returns WKT with each combination of Z and M, with coordinates and empty."""
     dimensions = {"": "", " Z": " 7", " M": " 8", " ZM": " 7 8"}
     shapes = [f"{kind}@ {body}" for kind in kinds for body in (SHAPES[kind], "EMPTY")]
-    return [re.sub(r"\d \d", rf"\g<0>{more}", shape).replace("@", tag) for shape in shapes for tag, more in dimensions.items()]
+    return [
+        re.sub(r"\d \d", rf"\g<0>{more}", shape).replace("@", tag)
+        for shape in shapes
+        for tag, more in dimensions.items()
+    ]
 
 
 def write(file, name, kind, shapes):
@@ -59,7 +63,12 @@ def write(file, name, kind, shapes):
 
 def put(layer, how, fid, text):
     shape, feature = ctypes.c_void_p(), call("OGR_F_Create", call("OGR_L_GetLayerDefn", layer))
-    assert GDAL.OGR_G_CreateFromWkt(ctypes.byref(ctypes.c_char_p(text.encode())), None, ctypes.byref(shape)) == 0, text
+    assert (
+        GDAL.OGR_G_CreateFromWkt(
+            ctypes.byref(ctypes.c_char_p(text.encode())), None, ctypes.byref(shape)
+        )
+        == 0
+    ), text
     wkb = ctypes.create_string_buffer(GDAL.OGR_G_WkbSize(shape))
     GDAL.OGR_G_ExportToIsoWkb(shape, 1, wkb)
     GDAL.OGR_F_SetFID(feature, ctypes.c_int64(fid))
@@ -74,7 +83,9 @@ def create():
     GDAL.CPLSetConfigOption(b"OGR_SQLITE_SYNCHRONOUS", b"OFF")
     file = call("GDALCreate", call("GDALGetDriverByName", b"GPKG"), b"map.gpkg", 0, 0, 0, 0, None)
     linear = texts(*LINEAR)
-    expected = {f"l_{kind.lower()}": write(file, f"l_{kind.lower()}", kind, texts(kind)) for kind in SHAPES}
+    expected = {
+        f"l_{kind.lower()}": write(file, f"l_{kind.lower()}", kind, texts(kind)) for kind in SHAPES
+    }
     expected["l_all"] = write(file, "l_all", "GEOMETRY", texts(*SHAPES))
     write(file, "typed", "GEOMETRY", linear)
     GDAL.GDALClose(file)
@@ -85,7 +96,9 @@ def edit(expected, linear):
     file = call("OGROpen", b"map.gpkg", 1, None)
     linear[0] = "LINESTRING ZM (1 2 3 4, 5 6 7 8)"
     for name in b"typed", b"l_all":
-        expected["l_all"][0] = put(call("GDALDatasetGetLayerByName", file, name), "OGR_L_SetFeature", 1, linear[0])
+        expected["l_all"][0] = put(
+            call("GDALDatasetGetLayerByName", file, name), "OGR_L_SetFeature", 1, linear[0]
+        )
     for name in "l_point", "l_new":
         expected[name] = write(file, name, "POLYGON", texts("POLYGON"))
     GDAL.GDALClose(file)
@@ -93,13 +106,22 @@ def edit(expected, linear):
 
 
 def check(expected, linear):
-    run("CALL maniac_wait('hot'); CALL maniac_wait('cold'); CALL maniac_wait('ice'); CALL maniac_iceberg('ice')")
+    run(
+        "CALL maniac_wait('hot'); CALL maniac_wait('cold'); CALL maniac_wait('ice'); CALL maniac_iceberg('ice')"
+    )
     for schema in "hot", "lake.cold":
         for name, rows in expected.items():
-            assert run(f"SELECT list(geom ORDER BY fid) FROM {schema}.{name}") == [(rows,)], (schema, name)
-        assert (found := run(f"SELECT list(ST_AsText(geom) ORDER BY fid) FROM {schema}.typed")) == [(linear,)], (schema, found)
+            assert run(f"SELECT list(geom ORDER BY fid) FROM {schema}.{name}") == [(rows,)], (
+                schema,
+                name,
+            )
+        assert (found := run(f"SELECT list(ST_AsText(geom) ORDER BY fid) FROM {schema}.typed")) == [
+            (linear,)
+        ], (schema, found)
     assert [row[1] for row in sorted(PyIceberg(url).read("ice", "l_all"))] == expected["l_all"]
-    assert run("SELECT count(stopped_tables), sum(repaired_tables + transform_errors) FROM maniac_status()") == [(0, 0)]
+    assert run(
+        "SELECT count(stopped_tables), sum(repaired_tables + transform_errors) FROM maniac_status()"
+    ) == [(0, 0)]
 
 
 # GDAL has its own process, because the locks of a file do not work within one.
@@ -107,8 +129,12 @@ with multiprocessing.get_context("fork").Pool(1) as writer:
     layers = writer.apply(create)
     run, url = start_duckdb()
     run("CALL maniac_attach('map.gpkg', schema := 'hot')")
-    run("CALL maniac_attach('map.gpkg', schema := 'cold', lake := 'lake', tables := ['l_*', 'typed'])")
-    run("CALL maniac_attach('map.gpkg', schema := 'ice', lake := 'lake', tables := ['l_all'], iceberg := true)")
+    run(
+        "CALL maniac_attach('map.gpkg', schema := 'cold', lake := 'lake', tables := ['l_*', 'typed'])"
+    )
+    run(
+        "CALL maniac_attach('map.gpkg', schema := 'ice', lake := 'lake', tables := ['l_all'], iceberg := true)"
+    )
     for mirror in "hot", "cold":
         run(f"CALL maniac_map('{mirror}', 'typed', computed := {{geom: 'ST_GeomFromWKB(geom)'}})")
     check(*layers)

@@ -13,15 +13,29 @@ const DEFINITIONS: &str = "
     CREATE TABLE named(k TEXT PRIMARY KEY, a INTEGER, b TEXT) WITHOUT ROWID;
     CREATE TABLE clashing(k PRIMARY KEY, a INTEGER, b TEXT)";
 const TABLES: [&str; 3] = ["numbered", "named", "clashing"];
-const MAPPINGS: [&str; 3] =
-    ["", ", filter := 'a IS DISTINCT FROM 2'", ", computed := {'c': 'b COLLATE NOCASE'}, exclude_columns := ['b']"];
+const MAPPINGS: [&str; 3] = [
+    "",
+    ", filter := 'a IS DISTINCT FROM 2'",
+    ", computed := {'c': 'b COLLATE NOCASE'}, exclude_columns := ['b']",
+];
 
 /// Returns a random statement. With `mismatches`, it may widen or narrow a column.
 fn change(dice: &mut Dice, tables: &[&str], mismatches: bool) -> String {
     let table = *dice.pick(tables);
-    let key = if table == "clashing" { dice.pick(&["1", "'1'", "2"]).to_string() } else { dice.below(4).to_string() };
-    let (a, b) = (*dice.pick(&["1", "2", "3", "NULL"]), *dice.pick(&["'x'", "'X'", "NULL"]));
-    let a = if mismatches && table == "numbered" && dice.chance(40) { "'text'" } else { a };
+    let key = if table == "clashing" {
+        dice.pick(&["1", "'1'", "2"]).to_string()
+    } else {
+        dice.below(4).to_string()
+    };
+    let (a, b) = (
+        *dice.pick(&["1", "2", "3", "NULL"]),
+        *dice.pick(&["'x'", "'X'", "NULL"]),
+    );
+    let a = if mismatches && table == "numbered" && dice.chance(40) {
+        "'text'"
+    } else {
+        a
+    };
     match dice.below(5) {
         0 | 1 => format!("REPLACE INTO {table} VALUES ({key}, {a}, {b});"),
         2 => format!("UPDATE {table} SET a = {a} WHERE k = {key};"),
@@ -31,7 +45,11 @@ fn change(dice: &mut Dice, tables: &[&str], mismatches: bool) -> String {
 }
 
 fn run(seed: u64, steps: u64) {
-    let (tools, directory, mut dice) = (Tools::find(), tempfile::tempdir().unwrap(), Dice::seeded(seed));
+    let (tools, directory, mut dice) = (
+        Tools::find(),
+        tempfile::tempdir().unwrap(),
+        Dice::seeded(seed),
+    );
     let [mut writer, mut duckdb] =
         [Kind::Sqlite, Kind::Duckdb].map(|kind| Session::new(kind, &tools, directory.path()));
     writer.open("file:shop.maniac?vfs=maniac").unwrap();
@@ -40,47 +58,91 @@ fn run(seed: u64, steps: u64) {
         "LOAD '{}'; ATTACH 'ducklake:lake.ducklake' AS lake (DATA_PATH 'files')",
         tools.ducklake.display()
     ));
-    let mirrors = [("single", "single", ""), ("batched", "batched", ""), ("laked", "lake.laked", ", lake := 'lake'")];
+    let mirrors = [
+        ("single", "single", ""),
+        ("batched", "batched", ""),
+        ("laked", "lake.laked", ", lake := 'lake'"),
+    ];
     let kind = ["history_table", "soft_delete_table"][seed as usize % 2];
-    let mappings = [*dice.pick(&[MAPPINGS[0], MAPPINGS[2]]), *dice.pick(&MAPPINGS), ""];
+    let mappings = [
+        *dice.pick(&[MAPPINGS[0], MAPPINGS[2]]),
+        *dice.pick(&MAPPINGS),
+        "",
+    ];
     for (name, _, options) in mirrors {
-        duckdb.text(&format!("CALL maniac_attach('shop.maniac', schema := '{name}'{options})"));
+        duckdb.text(&format!(
+            "CALL maniac_attach('shop.maniac', schema := '{name}'{options})"
+        ));
         for (table, mapping) in TABLES.iter().zip(mappings) {
-            duckdb.text(&format!("CALL maniac_map('{name}', '{table}', {kind} := '{table}_old'{mapping})"));
+            duckdb.text(&format!(
+                "CALL maniac_map('{name}', '{table}', {kind} := '{table}_old'{mapping})"
+            ));
         }
         duckdb.text(&format!(
             "CALL maniac_view('{name}', 'counts', 'SELECT a, count(*) AS n FROM named_old GROUP BY a')"
         ));
     }
-    for (round, tables) in [&TABLES[..2], &TABLES[..2], &TABLES[2..], &TABLES[..2]].into_iter().enumerate() {
-        let count = |duckdb: &mut Session| duckdb.text("SELECT batches FROM maniac_status() WHERE mirror = 'batched'");
+    for (round, tables) in [&TABLES[..2], &TABLES[..2], &TABLES[2..], &TABLES[..2]]
+        .into_iter()
+        .enumerate()
+    {
+        let count = |duckdb: &mut Session| {
+            duckdb.text("SELECT batches FROM maniac_status() WHERE mirror = 'batched'")
+        };
         let before: u64 = count(&mut duckdb).parse().unwrap();
         duckdb.text("CALL maniac_pause('batched'); CALL maniac_pause('laked')");
         for _ in 0..if round == 2 { steps / 4 } else { steps } {
-            let changes: String = (0..=dice.below(3)).map(|_| change(&mut dice, tables, round == 3)).collect();
+            let changes: String = (0..=dice.below(3))
+                .map(|_| change(&mut dice, tables, round == 3))
+                .collect();
             writer.text(&format!("BEGIN; {changes} COMMIT"));
             duckdb.text("CALL maniac_wait('single')");
         }
         for (name, schema, _) in &mirrors[1..] {
-            duckdb.text(&format!("CALL maniac_resume('{name}'); CALL maniac_wait('{name}')"));
+            duckdb.text(&format!(
+                "CALL maniac_resume('{name}'); CALL maniac_wait('{name}')"
+            ));
             for table in ["numbered_old", "named_old", "clashing_old", "counts"] {
-                let (ours, theirs) = (format!("FROM {schema}.{table}"), format!("FROM single.{table}"));
-                for difference in [format!("{ours} EXCEPT ALL {theirs}"), format!("{theirs} EXCEPT ALL {ours}")] {
-                    assert_eq!(duckdb.text(&difference), "", "seed {seed}, round {round}: {difference}");
+                let (ours, theirs) = (
+                    format!("FROM {schema}.{table}"),
+                    format!("FROM single.{table}"),
+                );
+                for difference in [
+                    format!("{ours} EXCEPT ALL {theirs}"),
+                    format!("{theirs} EXCEPT ALL {ours}"),
+                ] {
+                    assert_eq!(
+                        duckdb.text(&difference),
+                        "",
+                        "seed {seed}, round {round}: {difference}"
+                    );
                 }
             }
         }
         let batches = count(&mut duckdb).parse::<u64>().unwrap() - before;
         // Clashing keys and mismatches split a batch, and reload their table.
         assert!(round >= 2 || batches <= 2, "{batches} batches");
-        let faults = if round >= 2 { "errors" } else { "errors + repaired_tables" };
-        assert_eq!(duckdb.text(&format!("SELECT sum({faults})::BIGINT FROM maniac_status()")), "0");
+        let faults = if round >= 2 {
+            "errors"
+        } else {
+            "errors + repaired_tables"
+        };
+        assert_eq!(
+            duckdb.text(&format!(
+                "SELECT sum({faults})::BIGINT FROM maniac_status()"
+            )),
+            "0"
+        );
     }
 }
 
 #[test]
 fn a_batch_records_the_versions_of_all_its_commits() {
-    let (first, cases, steps) = (number("MANIAC_SEED", 1), number("MANIAC_CASES", 1), number("MANIAC_STEPS", 16));
+    let (first, cases, steps) = (
+        number("MANIAC_SEED", 1),
+        number("MANIAC_CASES", 1),
+        number("MANIAC_STEPS", 16),
+    );
     for seed in first..first + cases {
         println!("history_batches: MANIAC_SEED={seed} MANIAC_CASES=1 MANIAC_STEPS={steps}");
         run(seed, steps);

@@ -37,7 +37,10 @@ for change in ["INSERT INTO t SELECT value, 'x' FROM generate_series(1001, 30000
     con.execute("CALL maniac_wait('shop'); INSERT INTO runs VALUES (1)")
 print(con.execute("FROM totals").fetchall())
 "#;
-    prints(&Host::new().python(VERSIONS[2], script), "[(300000,), (300000,)]");
+    prints(
+        &Host::new().python(VERSIONS[2], script),
+        "[(300000,), (300000,)]",
+    );
 }
 
 #[test]
@@ -45,7 +48,15 @@ fn secondary_indexes_serve_lookups_beside_old_readers_and_after_crashes() {
     for version in sampled_versions() {
         let host = workspace_root().join(".venv/hosts").join(version);
         let count = if version == VERSIONS[0] { 3 } else { 2 };
-        let cases: Vec<_> = sample(count, ["schema_changes", "readers_without_a_mirror", "evolutions"]).collect();
-        run_cases_with("mirror/indexes.py", &cases, &[("PYTHONPATH", host.as_os_str())]);
+        let cases: Vec<_> = sample(
+            count,
+            ["schema_changes", "readers_without_a_mirror", "evolutions"],
+        )
+        .collect();
+        run_cases_with(
+            "mirror/indexes.py",
+            &cases,
+            &[("PYTHONPATH", host.as_os_str())],
+        );
     }
 }

@@ -30,8 +30,12 @@ class Mirror:
         self.run("CALL maniac_view('shop', 'sevens', 'SELECT id FROM t WHERE a = 7')")
 
     def open(self):
-        self.db = duckdb.connect(f"olap{self.crashes}.db", config={"allow_unsigned_extensions": True, "threads": 2})
-        self.run(f"SET wal_autocheckpoint = '1GB'; LOAD '{DIST}/maniac.duckdb_extension'; CALL maniac_attach('shop.maniac')")
+        self.db = duckdb.connect(
+            f"olap{self.crashes}.db", config={"allow_unsigned_extensions": True, "threads": 2}
+        )
+        self.run(
+            f"SET wal_autocheckpoint = '1GB'; LOAD '{DIST}/maniac.duckdb_extension'; CALL maniac_attach('shop.maniac')"
+        )
 
     def run(self, sql):
         return self.db.execute(sql).fetchall()
@@ -50,10 +54,16 @@ class Mirror:
         self.write(f"UPDATE {self.table} SET a = (a + 1) % 10, b = 'b' || a WHERE id < 30")
         for column, value in ("a", 7), ("b", "'b7'"):
             lookup = f"SELECT b, id, a FROM {{}}{self.table} WHERE {column} = {value}"
-            assert sorted(self.run(lookup.format("shop."))) == sorted(self.app.execute(lookup.format(""))) != []
+            assert (
+                sorted(self.run(lookup.format("shop.")))
+                == sorted(self.app.execute(lookup.format("")))
+                != []
+            )
             [(_, plan)] = self.run("EXPLAIN ANALYZE " + lookup.format("shop."))
             assert ("Index Scan" in plan) == (column in indexed), plan
-        assert sorted(self.run("FROM shop.sevens")) == sorted(self.app.execute(f"SELECT id FROM {self.table} WHERE a = 7"))
+        assert sorted(self.run("FROM shop.sevens")) == sorted(
+            self.app.execute(f"SELECT id FROM {self.table} WHERE a = 7")
+        )
         status = self.run("SELECT errors, repaired_tables, last_error FROM maniac_status()")
         assert status == [(0, 0, None)], status
 
@@ -70,7 +80,10 @@ class Mirror:
 
     def survives(self, action, indexed="ab", before="ab"):
         """Runs an action while a reader still sees replaced rows, and then crashes."""
-        reader, lookup = self.db.cursor(), f"SELECT id FROM shop.{self.table} WHERE a = 7 ORDER BY id"
+        reader, lookup = (
+            self.db.cursor(),
+            f"SELECT id FROM shop.{self.table} WHERE a = 7 ORDER BY id",
+        )
         seen = reader.execute(f"BEGIN; {lookup}").fetchall()
         self.check(before)
         action()
@@ -83,22 +96,40 @@ class Mirror:
 
 def schema_changes():
     mirror = Mirror(3000)
-    for sql in "ALTER TABLE t RENAME spare TO old", "ALTER TABLE t DROP old", "ALTER TABLE t ADD c", "UPDATE t SET a = 0.5 WHERE id = 99":
+    for sql in (
+        "ALTER TABLE t RENAME spare TO old",
+        "ALTER TABLE t DROP old",
+        "ALTER TABLE t ADD c",
+        "UPDATE t SET a = 0.5 WHERE id = 99",
+    ):
         mirror.survives(lambda sql=sql: mirror.write(sql))
     mirror.write("ALTER TABLE t RENAME TO u")
     mirror.table = "u"
-    mirror.survives(lambda: mirror.run("CALL maniac_detach('shop'); CALL maniac_attach('shop.maniac')"))
-    mirror.run("CALL maniac_detach('shop'); DROP INDEX shop._maniac_secondary_0_u; CALL maniac_attach('shop.maniac')")
+    mirror.survives(
+        lambda: mirror.run("CALL maniac_detach('shop'); CALL maniac_attach('shop.maniac')")
+    )
+    mirror.run(
+        "CALL maniac_detach('shop'); DROP INDEX shop._maniac_secondary_0_u; CALL maniac_attach('shop.maniac')"
+    )
     mirror.check()
 
 
 def evolutions():
     """The table exceeds a row group, and the size up to which any table gets its primary key."""
     mirror = Mirror(130_000)
-    mirror.survives(lambda: mirror.evolve("maniac_evolve('shop', 't', indexes := ['b'], sort_by := ['id DESC'])"), "b")
+    mirror.survives(
+        lambda: mirror.evolve(
+            "maniac_evolve('shop', 't', indexes := ['b'], sort_by := ['id DESC'])"
+        ),
+        "b",
+    )
     assert mirror.run("SELECT id FROM shop.t LIMIT 1") == [(130_000,)]
-    mirror.survives(lambda: mirror.evolve("maniac_evolve_rollback('shop', 't')", "RolledBack"), before="b")
-    assert mirror.run("SELECT has_primary_key FROM duckdb_tables() WHERE table_name = 't'") == [(True,)]
+    mirror.survives(
+        lambda: mirror.evolve("maniac_evolve_rollback('shop', 't')", "RolledBack"), before="b"
+    )
+    assert mirror.run("SELECT has_primary_key FROM duckdb_tables() WHERE table_name = 't'") == [
+        (True,)
+    ]
     mirror.survives(lambda: mirror.evolve("maniac_evolve('shop', 't')"), "")
 
 

@@ -22,7 +22,12 @@ fn duckdb(tools: &Tools, directory: &Path) -> Session {
 fn keys(duckdb: &mut Session) -> Vec<bool> {
     let of_tables = "SELECT has_primary_key FROM duckdb_tables() WHERE schema_name = 'shop' \
                      AND NOT starts_with(table_name, '_maniac') ORDER BY table_name";
-    duckdb.run(of_tables).unwrap().into_iter().map(|row| row[0] == Value::Boolean(true)).collect()
+    duckdb
+        .run(of_tables)
+        .unwrap()
+        .into_iter()
+        .map(|row| row[0] == Value::Boolean(true))
+        .collect()
 }
 
 #[test]
@@ -30,12 +35,18 @@ fn a_mirror_with_little_lag_has_its_keys_from_the_start() {
     let (tools, directory) = (Tools::find(), tempfile::tempdir().unwrap());
     let mut writer = Session::new(Kind::Sqlite, &tools, directory.path());
     writer.open(STORE).unwrap();
-    writer.run("CREATE TABLE large AS SELECT value FROM generate_series(1, 150000)").unwrap();
-    for (how, has_key) in
-        [("mode := 'streaming'", true), ("batch_interval := '20 ms'", true), ("batch_interval := '100 ms'", false)]
-    {
+    writer
+        .run("CREATE TABLE large AS SELECT value FROM generate_series(1, 150000)")
+        .unwrap();
+    for (how, has_key) in [
+        ("mode := 'streaming'", true),
+        ("batch_interval := '20 ms'", true),
+        ("batch_interval := '100 ms'", false),
+    ] {
         let mut mirror = Session::new(Kind::Duckdb, &tools, directory.path());
-        mirror.run(&format!("CALL maniac_attach('shop.maniac', {how})")).unwrap();
+        mirror
+            .run(&format!("CALL maniac_attach('shop.maniac', {how})"))
+            .unwrap();
         assert_eq!(keys(&mut mirror), [has_key], "{how}");
     }
 }
@@ -60,7 +71,10 @@ fn a_table_that_changes_in_small_batches_gets_its_key() {
         mirror.run("CALL maniac_wait('shop')").unwrap();
     };
     for n in 0..50 {
-        batch(&mut mirror, &format!("UPDATE large SET n = n + 1 WHERE id BETWEEN {n} * 100 AND {n} * 100 + 400"));
+        batch(
+            &mut mirror,
+            &format!("UPDATE large SET n = n + 1 WHERE id BETWEEN {n} * 100 AND {n} * 100 + 400"),
+        );
     }
     let mut small_batch = |mirror: &mut Session, number: u32| {
         let (key, row) = (number * 1000, number * 7);
@@ -74,10 +88,18 @@ fn a_table_that_changes_in_small_batches_gets_its_key() {
     };
     (1..=10).for_each(|number| small_batch(&mut mirror, number));
     sleep(IDLE_POLL);
-    assert_eq!(keys(&mut mirror), [false, false], "reading all keys has cost less");
+    assert_eq!(
+        keys(&mut mirror),
+        [false, false],
+        "reading all keys has cost less"
+    );
     let batches = 99;
     (11..=batches).for_each(|number| small_batch(&mut mirror, number));
-    assert_eq!(keys(&mut mirror), [false, false], "no batch waits for an index");
+    assert_eq!(
+        keys(&mut mirror),
+        [false, false],
+        "no batch waits for an index"
+    );
     let has_keys = (0..200).any(|_| {
         sleep(IDLE_POLL / 20);
         keys(&mut mirror) == [true, true]
@@ -96,10 +118,17 @@ fn a_table_that_changes_in_small_batches_gets_its_key() {
     mirror.kill().unwrap();
     let mut mirror = duckdb(&tools, directory.path());
     assert_eq!(keys(&mut mirror), [true, true]);
-    writer.run("UPDATE large SET n = -3 WHERE id % 1000 = 0; DELETE FROM keyless WHERE n % 500 = 0").unwrap();
+    writer
+        .run("UPDATE large SET n = -3 WHERE id % 1000 = 0; DELETE FROM keyless WHERE n % 500 = 0")
+        .unwrap();
     mirror.run("CALL maniac_wait('shop')").unwrap();
     assert_eq!(compare::all(&mut writer, &mut mirror, "shop").unwrap(), 2);
-    let status = mirror.run("SELECT errors, repaired_tables FROM maniac_status()").unwrap();
-    assert_eq!(status, [["0", "0"].map(|digits| Value::Integer(digits.to_string()))]);
+    let status = mirror
+        .run("SELECT errors, repaired_tables FROM maniac_status()")
+        .unwrap();
+    assert_eq!(
+        status,
+        [["0", "0"].map(|digits| Value::Integer(digits.to_string()))]
+    );
     mirror.exit().unwrap();
 }

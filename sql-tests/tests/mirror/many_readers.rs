@@ -34,12 +34,18 @@ const STEPS: &[(&str, &str)] = &[
         "long values",
         "INSERT INTO orders VALUES ('long', 1, 1, hex(randomblob(30000))), ('long', 2, 2, hex(randomblob(3000))); UPDATE orders SET note = note || 'z' WHERE customer = 'long'",
     ),
-    ("a rollback", "BEGIN; DELETE FROM items; DELETE FROM orders; ROLLBACK"),
+    (
+        "a rollback",
+        "BEGIN; DELETE FROM items; DELETE FROM orders; ROLLBACK",
+    ),
     (
         "a savepoint rolled back",
         "BEGIN; INSERT INTO items(id, name) VALUES (7, 'kept'); SAVEPOINT s; DELETE FROM orders; ROLLBACK TO s; RELEASE s; COMMIT",
     ),
-    ("replaced rows", "REPLACE INTO items(id, name, price) VALUES (1, 'anvil, replaced', 11.5), (2, 'two', 0.5)"),
+    (
+        "replaced rows",
+        "REPLACE INTO items(id, name, price) VALUES (1, 'anvil, replaced', 11.5), (2, 'two', 0.5)",
+    ),
     (
         "there and back",
         "INSERT INTO items(id, name) VALUES (77777, 'short'); DELETE FROM items WHERE id = 77777; UPDATE items SET name = name",
@@ -48,23 +54,36 @@ const STEPS: &[(&str, &str)] = &[
         "an index and a view",
         "CREATE INDEX by_name ON items(name); CREATE VIEW dear AS SELECT * FROM items WHERE price > 100; INSERT INTO items(id, name) VALUES (8, 'indexed')",
     ),
-    ("a vacuum", "DELETE FROM items WHERE id BETWEEN 200 AND 800; VACUUM"),
+    (
+        "a vacuum",
+        "DELETE FROM items WHERE id BETWEEN 200 AND 800; VACUUM",
+    ),
     (
         "after the vacuum",
         "UPDATE items SET price = 3.25 WHERE id > 800; INSERT INTO items(id, name) VALUES (9, 'moved pages')",
     ),
     ("everything gone", "DELETE FROM orders"),
-    ("and new again", "INSERT INTO orders VALUES ('c9', 1, 5, 'new')"),
+    (
+        "and new again",
+        "INSERT INTO orders VALUES ('c9', 1, 5, 'new')",
+    ),
 ];
 
 fn text(session: &mut Session, sql: &str) -> String {
-    let rows = session.run(sql).unwrap_or_else(|error| panic!("{sql}: {error}"));
-    rows.first().and_then(|row| row.first()).map(Value::to_string).unwrap_or_else(|| panic!("{sql}: no row"))
+    let rows = session
+        .run(sql)
+        .unwrap_or_else(|error| panic!("{sql}: {error}"));
+    rows.first()
+        .and_then(|row| row.first())
+        .map(Value::to_string)
+        .unwrap_or_else(|| panic!("{sql}: no row"))
 }
 
 /// All rows of a table, exactly as they are stored.
 fn rows(session: &mut Session, table: &str) -> Vec<Vec<Value>> {
-    session.run(&format!("SELECT rowid, * FROM {table} ORDER BY rowid")).unwrap()
+    session
+        .run(&format!("SELECT rowid, * FROM {table} ORDER BY rowid"))
+        .unwrap()
 }
 
 #[test]
@@ -94,12 +113,22 @@ fn smoke_two_processes_and_duckdb_see_what_the_writer_wrote() {
         .unwrap();
 
     for (name, step) in STEPS {
-        writer.run(step).unwrap_or_else(|error| panic!("{name}: {error}"));
+        writer
+            .run(step)
+            .unwrap_or_else(|error| panic!("{name}: {error}"));
         let head = text(&mut writer, "SELECT maniac_head()");
         let written = ["items", "orders"].map(|table| rows(&mut writer, table));
         for reader in &mut readers {
-            assert_eq!(text(reader, "SELECT maniac_head()"), head, "{name}: the reader's version");
-            assert_eq!(["items", "orders"].map(|table| rows(reader, table)), written, "{name}: what a reader sees");
+            assert_eq!(
+                text(reader, "SELECT maniac_head()"),
+                head,
+                "{name}: the reader's version"
+            );
+            assert_eq!(
+                ["items", "orders"].map(|table| rows(reader, table)),
+                written,
+                "{name}: what a reader sees"
+            );
         }
         for mirror in ["shop", "shop_lake"] {
             duckdb
@@ -108,11 +137,18 @@ fn smoke_two_processes_and_duckdb_see_what_the_writer_wrote() {
         }
         for schema in ["shop", "lake.shop_lake"] {
             let compared = compare::all(&mut readers[0], &mut duckdb, schema);
-            assert_eq!(compared.unwrap_or_else(|error| panic!("{name}: {schema}: {error}")), 2, "{name}: tables");
+            assert_eq!(
+                compared.unwrap_or_else(|error| panic!("{name}: {schema}: {error}")),
+                2,
+                "{name}: tables"
+            );
         }
     }
     let integrity = text(&mut readers[1], "PRAGMA integrity_check");
     assert_eq!(integrity, "ok");
     duckdb.exit().unwrap();
-    readers.iter_mut().chain([&mut writer]).for_each(|session| session.exit().unwrap());
+    readers
+        .iter_mut()
+        .chain([&mut writer])
+        .for_each(|session| session.exit().unwrap());
 }

@@ -70,7 +70,9 @@ impl Case {
             compared: [0; 3],
         };
         case.writer.open(STORE).unwrap();
-        case.writer.run(&format!("PRAGMA synchronous = OFF; {DEFINITIONS}")).unwrap();
+        case.writer
+            .run(&format!("PRAGMA synchronous = OFF; {DEFINITIONS}"))
+            .unwrap();
         let head = case.head();
         case.alterations.push(head);
         case.duckdb.open("olap.db").unwrap();
@@ -101,7 +103,11 @@ impl Case {
             assert!(self.check(mirror, head) == head || mirror > 0);
         }
         let status = self.duck("SELECT state, errors, repaired_tables FROM maniac_status()");
-        let right = [Value::Text("Streaming".into()), Value::Integer("0".into()), Value::Integer("0".into())];
+        let right = [
+            Value::Text("Streaming".into()),
+            Value::Integer("0".into()),
+            Value::Integer("0".into()),
+        ];
         assert!(status.iter().all(|row| *row == right), "{status:?}");
         for session in [&mut self.duckdb, &mut self.reader, &mut self.writer] {
             session.exit().unwrap();
@@ -121,7 +127,9 @@ impl Case {
     /// Runs a statement in DuckDB that must succeed.
     fn duck(&mut self, sql: &str) -> Vec<Vec<Value>> {
         self.log.add(format!("-- duckdb: {sql}"));
-        self.duckdb.run(sql).unwrap_or_else(|error| panic!("{sql}: {error}"))
+        self.duckdb
+            .run(sql)
+            .unwrap_or_else(|error| panic!("{sql}: {error}"))
     }
 
     /// A transaction that changes some rows.
@@ -130,16 +138,30 @@ impl Case {
         for _ in 0..1 + self.dice.below(5) {
             let table = *self.dice.pick(&TABLES);
             let columns = self.columns_at(table, i64::MAX);
-            let columns: Vec<Column> = columns.into_iter().filter(|column| column.name != "_rowid_").collect();
-            let (changed, by) = (self.dice.pick(&columns).clone(), self.dice.pick(&columns).clone());
+            let columns: Vec<Column> = columns
+                .into_iter()
+                .filter(|column| column.name != "_rowid_")
+                .collect();
+            let (changed, by) = (
+                self.dice.pick(&columns).clone(),
+                self.dice.pick(&columns).clone(),
+            );
             let [new, sought] = [&changed, &by].map(|column| value(&mut self.dice, column));
             let (changed, by) = (quote(&changed.name), quote(&by.name));
             statements += &match self.dice.below(9) {
                 0..=3 => {
-                    let values: Vec<String> = columns.iter().map(|column| value(&mut self.dice, column)).collect();
-                    format!("INSERT OR REPLACE INTO {table} VALUES ({});", values.join(", "))
+                    let values: Vec<String> = columns
+                        .iter()
+                        .map(|column| value(&mut self.dice, column))
+                        .collect();
+                    format!(
+                        "INSERT OR REPLACE INTO {table} VALUES ({});",
+                        values.join(", ")
+                    )
                 }
-                4..=7 => format!("UPDATE OR REPLACE {table} SET {changed} = {new} WHERE {by} IS {sought};"),
+                4..=7 => format!(
+                    "UPDATE OR REPLACE {table} SET {changed} = {new} WHERE {by} IS {sought};"
+                ),
                 _ => format!("DELETE FROM {table} WHERE {by} IS {sought};"),
             };
         }
@@ -156,10 +178,18 @@ impl Case {
         let (name, number) = (quote(&column.name), self.alterations.len());
         let statement = match (self.dice.below(4), column.name.strip_suffix("_was")) {
             (0, _) => format!("ALTER TABLE {table} ADD COLUMN more_{number} INTEGER DEFAULT 3"),
-            (1, _) if !column.in_key && columns.len() > 3 => format!("ALTER TABLE {table} DROP COLUMN {name}"),
-            (_, Some(before)) => format!("ALTER TABLE {table} RENAME COLUMN {name} TO {}", quote(before)),
+            (1, _) if !column.in_key && columns.len() > 3 => {
+                format!("ALTER TABLE {table} DROP COLUMN {name}")
+            }
+            (_, Some(before)) => format!(
+                "ALTER TABLE {table} RENAME COLUMN {name} TO {}",
+                quote(before)
+            ),
             _ if column.name == "_rowid_" => return,
-            _ => format!("ALTER TABLE {table} RENAME COLUMN {name} TO {}", quote(&format!("{}_was", column.name))),
+            _ => format!(
+                "ALTER TABLE {table} RENAME COLUMN {name} TO {}",
+                quote(&format!("{}_was", column.name))
+            ),
         };
         self.log.add(format!("{statement};"));
         self.writer.run(&statement).unwrap();
@@ -178,11 +208,24 @@ impl Case {
         };
         let call = mapping.call(MIRRORS[mirror].0, table);
         if self.dice.chance(50) {
-            let (before, _) = self.mappings.get(&(table, mirror)).cloned().unwrap_or_default();
-            self.evolve(mirror, table, &call.replacen("maniac_map", "maniac_evolve", 1), "Done", mapping);
+            let (before, _) = self
+                .mappings
+                .get(&(table, mirror))
+                .cloned()
+                .unwrap_or_default();
+            self.evolve(
+                mirror,
+                table,
+                &call.replacen("maniac_map", "maniac_evolve", 1),
+                "Done",
+                mapping,
+            );
             if before.fits(&columns) && self.dice.chance(50) {
                 self.write();
-                let call = format!("CALL maniac_evolve_rollback('{}', '{table}')", MIRRORS[mirror].0);
+                let call = format!(
+                    "CALL maniac_evolve_rollback('{}', '{table}')",
+                    MIRRORS[mirror].0
+                );
                 self.evolve(mirror, table, &call, "RolledBack", before);
             }
             return;
@@ -201,19 +244,29 @@ impl Case {
     }
 
     /// Has a table come to a mapping while rows change, and perhaps through a kill.
-    fn evolve(&mut self, mirror: usize, table: &'static str, call: &str, end: &str, mapping: Mapping) {
+    fn evolve(
+        &mut self,
+        mirror: usize,
+        table: &'static str,
+        call: &str,
+        end: &str,
+        mapping: Mapping,
+    ) {
         let (name, _) = MIRRORS[mirror];
         self.duck(call);
         for _ in 0..self.dice.below(8) {
             self.write();
-            std::thread::sleep(Duration::from_millis(self.dice.below(5 + 80 * mirror as u64)));
+            std::thread::sleep(Duration::from_millis(
+                self.dice.below(5 + 80 * mirror as u64),
+            ));
         }
         if self.dice.chance(30) {
             self.log.add("-- duckdb is killed");
             self.duckdb.kill().unwrap();
             self.attach_all();
         }
-        let status = format!("SELECT state, error FROM maniac_evolve_status('{name}', wait := true)");
+        let status =
+            format!("SELECT state, error FROM maniac_evolve_status('{name}', wait := true)");
         assert_eq!(
             self.duck(&format!("{status} WHERE table_name = '{table}'")),
             [[Value::Text(end.into()), Value::Null]]
@@ -257,12 +310,18 @@ impl Case {
 
     /// The newest version up to this one that changed the schema.
     fn altered(&self, version: i64) -> i64 {
-        self.alterations.iter().copied().filter(|altered| *altered <= version).max().unwrap()
+        self.alterations
+            .iter()
+            .copied()
+            .filter(|altered| *altered <= version)
+            .max()
+            .unwrap()
     }
 
     /// Compares what a mirror shows, wherever it is, and returns its version.
     fn check(&mut self, mirror: usize, least: i64) -> i64 {
-        self.compare(mirror, least).unwrap_or_else(|error| panic!("{}: {error}", MIRRORS[mirror].1))
+        self.compare(mirror, least)
+            .unwrap_or_else(|error| panic!("{}: {error}", MIRRORS[mirror].1))
     }
 
     /// Compares at the version that the mirror reports, which it returns, or at `least` if that is
@@ -274,10 +333,15 @@ impl Case {
             _ => content::version_in_lake(name),
         };
         let reported = integer(&self.duckdb.run(&format!("BEGIN; {version}"))?);
-        self.log.add(format!("-- {schema} shows version {reported}"));
+        self.log
+            .add(format!("-- {schema} shows version {reported}"));
         let version = reported.max(least);
         for table in TABLES {
-            let (mapping, since) = self.mappings.get(&(table, mirror)).cloned().unwrap_or_default();
+            let (mapping, since) = self
+                .mappings
+                .get(&(table, mirror))
+                .cloned()
+                .unwrap_or_default();
             // One that doesn't fit shows what was there before.
             let mut at = version;
             let differences = loop {
@@ -288,24 +352,42 @@ impl Case {
                 }
             };
             let found = self.duckdb.run(&differences)?;
-            let right = found[0].iter().all(|count| *count == Value::Integer("0".into()));
-            assert!(right, "{schema} at version {version}, {table} at {at}: {found:?}\n{}", mapping.call(name, table));
+            let right = found[0]
+                .iter()
+                .all(|count| *count == Value::Integer("0".into()));
+            assert!(
+                right,
+                "{schema} at version {version}, {table} at {at}: {found:?}\n{}",
+                mapping.call(name, table)
+            );
             // Any version since the table has had this form.
             let since = since.max(self.altered(version));
             if at == version && since <= version {
                 let then = since + self.dice.below((version - since) as u64 + 1) as i64;
                 let (columns, rows) = (self.columns_at(table, then), rows_at(table, then));
-                let in_deletes = mapping.differences_in_deletes(table, &columns, &rows, schema, then);
-                if let Some(differences) = mapping.differences_in_history(&columns, &rows, schema, then).or(in_deletes)
+                let in_deletes =
+                    mapping.differences_in_deletes(table, &columns, &rows, schema, then);
+                if let Some(differences) = mapping
+                    .differences_in_history(&columns, &rows, schema, then)
+                    .or(in_deletes)
                 {
                     let found = self.duckdb.run(&differences)?;
-                    let right = found[0].iter().all(|count| *count == Value::Integer("0".into()));
+                    let right = found[0]
+                        .iter()
+                        .all(|count| *count == Value::Integer("0".into()));
                     let call = mapping.call(name, table);
-                    assert!(right, "{schema} at {version}, history of {table} at {then}: {found:?}\n{call}");
+                    assert!(
+                        right,
+                        "{schema} at {version}, history of {table} at {then}: {found:?}\n{call}"
+                    );
                 }
             }
             let is_mapped = self.mappings.contains_key(&(table, mirror));
-            for (count, counts) in self.compared.iter_mut().zip([true, is_mapped, at < version]) {
+            for (count, counts) in self
+                .compared
+                .iter_mut()
+                .zip([true, is_mapped, at < version])
+            {
                 *count += usize::from(counts);
             }
         }
@@ -343,7 +425,11 @@ fn integer(rows: &[Vec<Value>]) -> i64 {
 
 #[test]
 fn a_mapped_table_is_its_query_over_sqlite_at_each_version() {
-    let (first, cases, steps) = (number("MANIAC_SEED", 1), number("MANIAC_CASES", 1), number("MANIAC_STEPS", 10));
+    let (first, cases, steps) = (
+        number("MANIAC_SEED", 1),
+        number("MANIAC_CASES", 1),
+        number("MANIAC_STEPS", 10),
+    );
     println!("mapped_histories: MANIAC_SEED={first} MANIAC_CASES={cases} MANIAC_STEPS={steps}");
     let mut compared = [0; 3];
     for seed in first..first + cases {
@@ -351,13 +437,18 @@ fn a_mapped_table_is_its_query_over_sqlite_at_each_version() {
         let mut case = Case::new(seed, directory.path());
         if let Err(panic) = catch_unwind(AssertUnwindSafe(|| case.run(steps))) {
             println!("{}", case.log.text());
-            println!("mapped_histories: failed with MANIAC_SEED={seed} MANIAC_CASES=1 MANIAC_STEPS={steps}");
+            println!(
+                "mapped_histories: failed with MANIAC_SEED={seed} MANIAC_CASES=1 MANIAC_STEPS={steps}"
+            );
             if std::env::var_os("MANIAC_SLT_KEEP").is_some() {
                 println!("kept: {}", directory.keep().display());
             }
             std::panic::resume_unwind(panic);
         }
-        compared.iter_mut().zip(case.compared).for_each(|(all, of_case)| *all += of_case);
+        compared
+            .iter_mut()
+            .zip(case.compared)
+            .for_each(|(all, of_case)| *all += of_case);
     }
     let [all, mapped, stopped] = compared;
     println!("{all} tables compared, {mapped} of them mapped, {stopped} of these stopped");

@@ -28,7 +28,11 @@ const TIMEOUT: Duration = Duration::from_secs(600);
 const MAX_SOURCES: usize = 10;
 
 /// A mirror, its name and where its tables are.
-const MIRRORS: [(&str, &str); 3] = [("shop", "shop"), ("laked", "lake.laked"), ("tiered", "tiered")];
+const MIRRORS: [(&str, &str); 3] = [
+    ("shop", "shop"),
+    ("laked", "lake.laked"),
+    ("tiered", "tiered"),
+];
 const LAKED: usize = 1;
 const TIERED: usize = 2;
 
@@ -85,12 +89,19 @@ impl Case {
         let all_fit = dice.chance(30);
         let policies = [(); 3].map(|()| *dice.pick(&["null", "round", "widen", "widen"]));
         // A comparison reads all rows.
-        let large = if dice.chance(25) { 1 + dice.below(3) } else { 0 };
+        let large = if dice.chance(25) {
+            1 + dice.below(3)
+        } else {
+            0
+        };
         let historian = Historian {
             dice: Dice::seeded(dice.below(u64::MAX)),
             mismatches: match all_fit {
                 true => Mismatches::NONE,
-                false => Mismatches { percent: *dice.pick(&[1, 5, 20]), numbers: dice.chance(50) },
+                false => Mismatches {
+                    percent: *dice.pick(&[1, 5, 20]),
+                    numbers: dice.chance(50),
+                },
             },
             clashing: !all_fit && dice.chance(25),
             tables: *dice.pick(&[6, 6, 6, 40]),
@@ -107,7 +118,11 @@ impl Case {
             duckdb: session(Kind::Duckdb),
             mirrors: [Mirror::default(); 3],
             policies,
-            terms: policies.map(|policy| Terms { all_fit, rounds: policy == "round", rejects: policy == "null" }),
+            terms: policies.map(|policy| Terms {
+                all_fit,
+                rounds: policy == "round",
+                rejects: policy == "null",
+            }),
             threads: if seed.is_multiple_of(5) { 2 } else { 1 },
             lake_loaded: false,
             sources: BTreeMap::new(),
@@ -120,7 +135,9 @@ impl Case {
         for _ in 0..1 + case.dice.below(case.historian.tables as u64 / 2) {
             case.historian.create_table(&mut case.writer, &mut case.log);
         }
-        case.writer.run("SELECT maniac_branch_create('side')").unwrap();
+        case.writer
+            .run("SELECT maniac_branch_create('side')")
+            .unwrap();
         case.brancher.open(&format!("{STORE}&branch=side")).unwrap();
         case.duckdb.set_timeout(TIMEOUT);
         case.duckdb.open("olap.db").unwrap();
@@ -165,7 +182,8 @@ impl Case {
             1 | 2 => {
                 self.log.add("-- on another branch:");
                 for _ in 0..1 + self.dice.below(3) {
-                    self.historian.transact(&mut self.brancher, &mut self.log, 10);
+                    self.historian
+                        .transact(&mut self.brancher, &mut self.log, 10);
                 }
                 self.log.add("-- back on main");
             }
@@ -178,13 +196,15 @@ impl Case {
             4 => {
                 // As a migration does.
                 for _ in 0..5 + self.dice.below(25) {
-                    self.historian.statement(&mut self.writer, &mut self.log, 70);
+                    self.historian
+                        .statement(&mut self.writer, &mut self.log, 70);
                 }
             }
             _ => {
                 let ddl = *self.dice.pick(&[0, 0, 5, 30]);
                 for _ in 0..1 + self.dice.below(5) {
-                    self.historian.transact(&mut self.writer, &mut self.log, ddl);
+                    self.historian
+                        .transact(&mut self.writer, &mut self.log, ddl);
                 }
             }
         }
@@ -205,8 +225,10 @@ impl Case {
     fn attach_statement(&mut self, index: usize) -> String {
         let (name, _) = MIRRORS[index];
         let dice = &mut self.dice;
-        let mut sql =
-            format!("CALL maniac_attach('shop.maniac', schema := '{name}', on_mismatch := '{}'", self.policies[index]);
+        let mut sql = format!(
+            "CALL maniac_attach('shop.maniac', schema := '{name}', on_mismatch := '{}'",
+            self.policies[index]
+        );
         sql += &format!(
             ", batch_size := {}, batch_interval := '{} ms'",
             1 + dice.below(50),
@@ -216,14 +238,26 @@ impl Case {
             sql += ", mode := 'streaming'";
         }
         if index >= LAKED {
-            sql += &format!(", lake := 'lake', maintenance_interval := '{} seconds'", dice.pick(&[0, 0, 1]));
+            sql += &format!(
+                ", lake := 'lake', maintenance_interval := '{} seconds'",
+                dice.pick(&[0, 0, 1])
+            );
         }
         if index == TIERED {
-            let (hot, rows, dirty) =
-                (dice.pick(&[0, 0, 0, 2, 3600]), dice.pick(&[5, 50, 20_000]), dice.pick(&[0, 5, 50]));
-            sql += &format!(", hot_for := '{hot} seconds', flush_rows := {rows}, dirty_percent := {dirty}");
+            let (hot, rows, dirty) = (
+                dice.pick(&[0, 0, 0, 2, 3600]),
+                dice.pick(&[5, 50, 20_000]),
+                dice.pick(&[0, 5, 50]),
+            );
+            sql += &format!(
+                ", hot_for := '{hot} seconds', flush_rows := {rows}, dirty_percent := {dirty}"
+            );
             if dice.chance(40) {
-                sql += &format!(", cold_after := '{} seconds', cold_path := '{}'", dice.below(3), self.cold.display());
+                sql += &format!(
+                    ", cold_after := '{} seconds', cold_path := '{}'",
+                    dice.below(3),
+                    self.cold.display()
+                );
             }
             if dice.chance(30) {
                 sql += ", temperature_half_life := '2 seconds'";
@@ -250,13 +284,21 @@ impl Case {
             return self.kill();
         }
         self.duck(&sql);
-        self.mirrors[index] = Mirror { attached: true, paused: false, ..self.mirrors[index] };
+        self.mirrors[index] = Mirror {
+            attached: true,
+            paused: false,
+            ..self.mirrors[index]
+        };
     }
 
     fn pause_or_resume(&mut self) {
         for (index, (name, _)) in MIRRORS.into_iter().enumerate() {
             if self.mirrors[index].attached && self.dice.chance(60) {
-                let verb = if self.mirrors[index].paused { "resume" } else { "pause" };
+                let verb = if self.mirrors[index].paused {
+                    "resume"
+                } else {
+                    "pause"
+                };
                 self.duck(&format!("CALL maniac_{verb}('{name}')"));
                 self.mirrors[index].paused ^= true;
             }
@@ -278,7 +320,9 @@ impl Case {
             self.duckdb.kill().unwrap();
         }
         self.lake_loaded = false;
-        self.mirrors.iter_mut().for_each(|mirror| mirror.attached = false);
+        self.mirrors
+            .iter_mut()
+            .for_each(|mirror| mirror.attached = false);
     }
 
     fn maintain(&mut self) {
@@ -290,10 +334,20 @@ impl Case {
     }
 
     fn flush(&mut self) {
-        let Mirror { attached: true, paused: false, .. } = self.mirrors[TIERED] else { return };
+        let Mirror {
+            attached: true,
+            paused: false,
+            ..
+        } = self.mirrors[TIERED]
+        else {
+            return;
+        };
         let head = self.head();
         if self.call_or_be_killed("CALL maniac_flush('tiered')") {
-            let of_main = self.writer.run("SELECT max(version) FROM maniac_log('main')").unwrap();
+            let of_main = self
+                .writer
+                .run("SELECT max(version) FROM maniac_log('main')")
+                .unwrap();
             assert!((integer(&of_main[0][0])..=head).contains(&self.check_the_lake_alone()));
             self.write();
             self.wait(TIERED, "");
@@ -317,10 +371,16 @@ impl Case {
     /// What others see of the tiered mirror, and the version that it reports to them.
     fn check_the_lake_alone(&mut self) -> i64 {
         self.duckdb.run("BEGIN").unwrap();
-        let version = integer(&self.duckdb.run("SELECT version FROM lake.tiered._maniac_state").unwrap()[0][0]);
+        let version = integer(
+            &self
+                .duckdb
+                .run("SELECT version FROM lake.tiered._maniac_state")
+                .unwrap()[0][0],
+        );
         let shown = content::shown(&mut self.duckdb, "lake.tiered", "").unwrap();
         self.duckdb.run("COMMIT").unwrap();
-        self.log.add(format!("-- lake.tiered shows version {version}"));
+        self.log
+            .add(format!("-- lake.tiered shows version {version}"));
         self.compare(TIERED, version, &shown);
         version
     }
@@ -328,7 +388,9 @@ impl Case {
     /// Runs a statement in DuckDB that must succeed.
     fn duck(&mut self, sql: &str) -> Vec<Vec<Value>> {
         self.log.add(format!("-- duckdb: {sql}"));
-        self.duckdb.run(sql).unwrap_or_else(|error| panic!("{sql}: {error}"))
+        self.duckdb
+            .run(sql)
+            .unwrap_or_else(|error| panic!("{sql}: {error}"))
     }
 
     /// Waits for a mirror, as long as it comes nearer: a busy machine may take minutes for a
@@ -339,7 +401,8 @@ impl Case {
         self.log.add(format!("-- duckdb: {sql}"));
         let mut before = None;
         while let Err(error) = self.duckdb.run(&sql) {
-            let status = format!("SELECT applied_version FROM maniac_status() WHERE mirror = '{name}'");
+            let status =
+                format!("SELECT applied_version FROM maniac_status() WHERE mirror = '{name}'");
             assert!(error.to_string().contains("and not yet"), "{sql}: {error}");
             let applied = Some(integer(&self.duckdb.run(&status).unwrap()[0][0]));
             assert!(applied != before, "{sql}: {error}");
@@ -366,9 +429,15 @@ impl Case {
     fn check(&mut self, index: usize, while_reading: impl FnOnce(&mut Case)) -> i64 {
         let (_, schema) = MIRRORS[index];
         self.duckdb.run("BEGIN").unwrap();
-        let version = integer(&self.duckdb.run(&format!("SELECT version FROM {schema}._maniac_state")).unwrap()[0][0]);
+        let version = integer(
+            &self
+                .duckdb
+                .run(&format!("SELECT version FROM {schema}._maniac_state"))
+                .unwrap()[0][0],
+        );
         while_reading(self);
-        let shown = content::shown(&mut self.duckdb, schema, "").unwrap_or_else(|error| panic!("{schema}: {error}"));
+        let shown = content::shown(&mut self.duckdb, schema, "")
+            .unwrap_or_else(|error| panic!("{schema}: {error}"));
         self.duckdb.run("COMMIT").unwrap();
         self.log.add(format!("-- {schema} shows version {version}"));
         assert!(
@@ -410,7 +479,14 @@ impl Case {
     /// After some version is there.
     fn check_waited(&mut self) {
         let index = self.dice.below(3) as usize;
-        let Mirror { attached: true, paused: false, .. } = self.mirrors[index] else { return };
+        let Mirror {
+            attached: true,
+            paused: false,
+            ..
+        } = self.mirrors[index]
+        else {
+            return;
+        };
         let head = self.head();
         let version = head - self.dice.below(20.min(head as u64)) as i64;
         self.write();
@@ -418,7 +494,9 @@ impl Case {
         // Versions of other branches come to no mirror of this one.
         let of_main = self
             .writer
-            .run(&format!("SELECT max(version) FROM maniac_log('main') WHERE version <= {version}"))
+            .run(&format!(
+                "SELECT max(version) FROM maniac_log('main') WHERE version <= {version}"
+            ))
             .unwrap();
         let shown = self.check(index, |_| {});
         assert!(
@@ -441,22 +519,45 @@ impl Case {
         }
         let head = self.head();
         for (index, (name, schema)) in MIRRORS.into_iter().enumerate() {
-            let shown =
-                content::shown(&mut self.duckdb, schema, "").unwrap_or_else(|error| panic!("{schema}: {error}"));
+            let shown = content::shown(&mut self.duckdb, schema, "")
+                .unwrap_or_else(|error| panic!("{schema}: {error}"));
             self.compare(index, head, &shown);
             let strays = content::strays(&mut self.duckdb, schema, &shown).unwrap();
-            assert!(strays.is_empty(), "{schema} has or lacks the tables {strays:?}");
+            assert!(
+                strays.is_empty(),
+                "{schema} has or lacks the tables {strays:?}"
+            );
             let status = self.duckdb.run(&format!(
                 "SELECT state, errors, last_error, repaired_tables, widened_columns, rejected_values FROM maniac_status() WHERE mirror = '{name}'"
             ));
             let status = status.unwrap();
-            let [Value::Text(state), errors, last, repaired, widened, rejected] = status[0].as_slice() else {
+            let [
+                Value::Text(state),
+                errors,
+                last,
+                repaired,
+                widened,
+                rejected,
+            ] = status[0].as_slice()
+            else {
                 panic!("{status:?}")
             };
-            assert!(state == "Streaming" && integer(errors) == 0, "{schema}: {state}, {errors} errors: {last}");
-            assert!(integer(repaired) == 0 || self.historian.clashing, "{schema}: {repaired} tables were repaired");
-            assert!(integer(widened) == 0 || !self.terms[index].all_fit, "{schema}: {widened} columns were widened");
-            assert!(integer(rejected) == 0 || self.terms[index].rejects, "{schema}: {rejected} values were put aside");
+            assert!(
+                state == "Streaming" && integer(errors) == 0,
+                "{schema}: {state}, {errors} errors: {last}"
+            );
+            assert!(
+                integer(repaired) == 0 || self.historian.clashing,
+                "{schema}: {repaired} tables were repaired"
+            );
+            assert!(
+                integer(widened) == 0 || !self.terms[index].all_fit,
+                "{schema}: {widened} columns were widened"
+            );
+            assert!(
+                integer(rejected) == 0 || self.terms[index].rejects,
+                "{schema}: {rejected} values were put aside"
+            );
         }
     }
 
@@ -494,25 +595,38 @@ fn integer(value: &Value) -> i64 {
 
 #[test]
 fn a_mirror_at_a_version_is_sqlite_at_that_version() {
-    let (first, cases, steps) = (number("MANIAC_SEED", 1), number("MANIAC_CASES", 1), number("MANIAC_STEPS", 12));
+    let (first, cases, steps) = (
+        number("MANIAC_SEED", 1),
+        number("MANIAC_CASES", 1),
+        number("MANIAC_STEPS", 12),
+    );
     println!("mirror_histories: MANIAC_SEED={first} MANIAC_CASES={cases} MANIAC_STEPS={steps}");
     let (mut statements, mut compared, mut merged) = (0, 0, 0);
     for seed in first..first + cases {
-        let directory = tempfile::Builder::new().prefix("maniac-histories-").tempdir().unwrap();
+        let directory = tempfile::Builder::new()
+            .prefix("maniac-histories-")
+            .tempdir()
+            .unwrap();
         let mut case = Case::new(seed, directory.path());
         if let Err(panic) = catch_unwind(AssertUnwindSafe(|| case.run(steps))) {
             println!("{}", case.log.text());
-            let message = panic.downcast::<String>().map_or_else(|_| "see above".to_string(), |message| *message);
+            let message = panic
+                .downcast::<String>()
+                .map_or_else(|_| "see above".to_string(), |message| *message);
             if std::env::var_os("MANIAC_SLT_KEEP").is_some() {
                 println!("kept: {}", directory.keep().display());
             }
-            panic!("{message}\nMANIAC_SEED={seed} MANIAC_CASES=1 MANIAC_STEPS={steps} runs this one alone");
+            panic!(
+                "{message}\nMANIAC_SEED={seed} MANIAC_CASES=1 MANIAC_STEPS={steps} runs this one alone"
+            );
         }
         println!("seed {seed} has passed");
         statements += case.historian.statements;
         compared += case.compared;
         merged += case.merged;
     }
-    println!("{statements} statements, {compared} values compared, {merged} tables read from several tiers");
+    println!(
+        "{statements} statements, {compared} values compared, {merged} tables read from several tiers"
+    );
     assert!(compared > 0 && (merged > 0 || cases < 6));
 }

@@ -82,12 +82,19 @@ fn stream_and_kill(test: &str, schema: &str, lake: bool, options: &str, rounds: 
         duckdb.open("olap.db").unwrap();
         let attach = attach(&tools, lake, options);
         for round in 0..=rounds {
-            duckdb.run(&attach).unwrap_or_else(|error| panic!("round {round}: {error}"));
+            duckdb
+                .run(&attach)
+                .unwrap_or_else(|error| panic!("round {round}: {error}"));
             let until = Instant::now() + Duration::from_millis(200 + dice.below(600));
             while Instant::now() < until {
                 let rows = duckdb.run(&invariant(schema)).unwrap();
-                let [row] = rows.as_slice() else { panic!("one row: {rows:?}") };
-                assert!(row.iter().all(|value| *value == Value::Boolean(true)), "round {round}: {row:?}");
+                let [row] = rows.as_slice() else {
+                    panic!("one row: {rows:?}")
+                };
+                assert!(
+                    row.iter().all(|value| *value == Value::Boolean(true)),
+                    "round {round}: {row:?}"
+                );
                 queries += 1;
             }
             if round < rounds {
@@ -99,18 +106,33 @@ fn stream_and_kill(test: &str, schema: &str, lake: bool, options: &str, rounds: 
         duckdb.run("CALL maniac_wait('shop')").unwrap();
         let mut reader = open(&tools, directory.path());
         assert_eq!(compare::all(&mut reader, &mut duckdb, schema).unwrap(), 3);
-        let repaired = duckdb.run("SELECT repaired_tables, errors FROM maniac_status()").unwrap();
-        assert_eq!(repaired, [[Value::Integer("0".into()), Value::Integer("0".into())]], "repaired tables, errors");
+        let repaired = duckdb
+            .run("SELECT repaired_tables, errors FROM maniac_status()")
+            .unwrap();
+        assert_eq!(
+            repaired,
+            [[Value::Integer("0".into()), Value::Integer("0".into())]],
+            "repaired tables, errors"
+        );
         duckdb.exit().unwrap();
     });
-    println!("{} commits, {rounds} kills, {queries} queries", committed.into_inner());
-    assert!(queries > rounds, "the invariant was looked at in every round");
+    println!(
+        "{} commits, {rounds} kills, {queries} queries",
+        committed.into_inner()
+    );
+    assert!(
+        queries > rounds,
+        "the invariant was looked at in every round"
+    );
 }
 
 fn attach(tools: &Tools, lake: bool, options: &str) -> String {
     match lake {
         false => format!("CALL maniac_attach('shop.maniac'{options})"),
-        true => format!("{}; CALL maniac_attach('shop.maniac', lake := 'lake'{options})", attach_lake(tools)),
+        true => format!(
+            "{}; CALL maniac_attach('shop.maniac', lake := 'lake'{options})",
+            attach_lake(tools)
+        ),
     }
 }
 
@@ -121,25 +143,48 @@ fn attach_lake(tools: &Tools) -> String {
 
 #[test]
 fn smoke_a_native_mirror_shows_whole_transactions_through_kills() {
-    stream_and_kill("native_kills", "shop", false, ", mode := 'streaming'", rounds(3));
+    stream_and_kill(
+        "native_kills",
+        "shop",
+        false,
+        ", mode := 'streaming'",
+        rounds(3),
+    );
 }
 
 #[test]
 fn a_native_mirror_in_micro_batches_does_too() {
-    stream_and_kill("batch_kills", "shop", false, ", batch_interval := '20 ms'", rounds(2));
+    stream_and_kill(
+        "batch_kills",
+        "shop",
+        false,
+        ", batch_interval := '20 ms'",
+        rounds(2),
+    );
 }
 
 #[test]
 fn a_lake_shows_whole_transactions_through_kills() {
-    stream_and_kill("lake_kills", "lake.shop", true, ", mode := 'streaming'", rounds(3));
+    stream_and_kill(
+        "lake_kills",
+        "lake.shop",
+        true,
+        ", mode := 'streaming'",
+        rounds(3),
+    );
 }
 
 /// A transaction of a round: a new table with a row, or a change of one that is there.
 fn change_schema(dice: &mut Dice, round: u64, n: u64) -> String {
-    let (table, other) = (format!("t_{round}_{n}"), format!("t_{round}_{}", dice.below(n.max(1))));
+    let (table, other) = (
+        format!("t_{round}_{n}"),
+        format!("t_{round}_{}", dice.below(n.max(1))),
+    );
     match dice.below(12) {
         0 => format!("ALTER TABLE {other} ADD COLUMN more_{n} INTEGER DEFAULT {n};"),
-        1 => format!("BEGIN; UPDATE {other} SET v = 'changed'; ALTER TABLE {other} RENAME COLUMN v TO v_{n}; COMMIT;"),
+        1 => format!(
+            "BEGIN; UPDATE {other} SET v = 'changed'; ALTER TABLE {other} RENAME COLUMN v TO v_{n}; COMMIT;"
+        ),
         2 => format!(
             "BEGIN; DROP TABLE {other}; CREATE TABLE {other}(k TEXT, v TEXT); INSERT INTO {other} VALUES (1, 2); COMMIT;"
         ),
@@ -152,13 +197,17 @@ fn change_schema(dice: &mut Dice, round: u64, n: u64) -> String {
 
 /// The mirror shows the tables and rows of one version, whatever it was doing when it was killed.
 fn assert_whole(tools: &Tools, directory: &Path, duckdb: &mut Session, schema: &str) -> u64 {
-    let shown = duckdb.run("SELECT applied_version FROM maniac_status()").unwrap();
-    let [[Value::Integer(version)]] = shown.iter().map(Vec::as_slice).collect::<Vec<_>>()[..] else {
+    let shown = duckdb
+        .run("SELECT applied_version FROM maniac_status()")
+        .unwrap();
+    let [[Value::Integer(version)]] = shown.iter().map(Vec::as_slice).collect::<Vec<_>>()[..]
+    else {
         panic!("one version: {shown:?}")
     };
     let mut then = Session::new(Kind::Sqlite, tools, directory);
     then.open(&format!("{STORE}&at={version}")).unwrap();
-    compare::all(&mut then, duckdb, schema).unwrap_or_else(|error| panic!("at version {version}: {error}"));
+    compare::all(&mut then, duckdb, schema)
+        .unwrap_or_else(|error| panic!("at version {version}: {error}"));
     version.parse().unwrap()
 }
 
@@ -167,7 +216,9 @@ fn change_schema_and_kill(test: &str, schema: &str, lake: bool, longest_ms: u64,
     let tools = Tools::find();
     let directory = tempfile::tempdir().unwrap();
     let mut writer = open(&tools, directory.path());
-    writer.run("PRAGMA synchronous = NORMAL; CREATE TABLE first(id INTEGER PRIMARY KEY)").unwrap();
+    writer
+        .run("PRAGMA synchronous = NORMAL; CREATE TABLE first(id INTEGER PRIMARY KEY)")
+        .unwrap();
     let mut dice = Dice::new(test, 20_261_130);
     let mut duckdb = Session::new(Kind::Duckdb, &tools, directory.path());
     duckdb.open("olap.db").unwrap();
@@ -187,13 +238,24 @@ fn change_schema_and_kill(test: &str, schema: &str, lake: bool, longest_ms: u64,
         duckdb.run("CALL maniac_resume('shop')").unwrap();
         std::thread::sleep(Duration::from_millis(dice.below(longest_ms)));
         duckdb.kill().unwrap();
-        duckdb.run(&format!("{attach}; CALL maniac_pause('shop')")).unwrap_or_else(|e| panic!("round {round}: {e}"));
-        under_way += u64::from(assert_whole(&tools, directory.path(), &mut duckdb, schema) > before);
-        duckdb.run("CALL maniac_resume('shop'); CALL maniac_wait('shop')").unwrap();
+        duckdb
+            .run(&format!("{attach}; CALL maniac_pause('shop')"))
+            .unwrap_or_else(|e| panic!("round {round}: {e}"));
+        under_way +=
+            u64::from(assert_whole(&tools, directory.path(), &mut duckdb, schema) > before);
+        duckdb
+            .run("CALL maniac_resume('shop'); CALL maniac_wait('shop')")
+            .unwrap();
     }
     compare::all(&mut writer, &mut duckdb, schema).unwrap();
-    let repaired = duckdb.run("SELECT repaired_tables, errors FROM maniac_status()").unwrap();
-    assert_eq!(repaired, [[Value::Integer("0".into()), Value::Integer("0".into())]], "repaired tables, errors");
+    let repaired = duckdb
+        .run("SELECT repaired_tables, errors FROM maniac_status()")
+        .unwrap();
+    assert_eq!(
+        repaired,
+        [[Value::Integer("0".into()), Value::Integer("0".into())]],
+        "repaired tables, errors"
+    );
     println!("{rounds} kills, {under_way} mirrors that had moved by the first look");
     duckdb.exit().unwrap();
 }
@@ -223,7 +285,9 @@ fn sums(session: &mut Session, prefix: &str) -> Vec<Vec<Value>> {
         "SELECT (SELECT n FROM {prefix}beside), count(*), sum(id), sum(n), sum(id * n % 1000003), sum(id * length(v) % 1000003), \
          min(v), max(v) FROM {prefix}big"
     );
-    session.run(&sql).unwrap_or_else(|error| panic!("{sql}: {error}"))
+    session
+        .run(&sql)
+        .unwrap_or_else(|error| panic!("{sql}: {error}"))
 }
 
 /// The version whose tables are there while no mirror is attached.
@@ -272,7 +336,11 @@ fn change_much_and_kill(test: &str, schema: &str, lake: bool, rounds: u64) {
     let taken = start.elapsed();
     let mut before_it_was_applied = 0;
     for change in (0..rounds).flat_map(|_| &changes) {
-        writer.run(&format!("BEGIN; {change}; UPDATE beside SET n = n + 1; COMMIT")).unwrap();
+        writer
+            .run(&format!(
+                "BEGIN; {change}; UPDATE beside SET n = n + 1; COMMIT"
+            ))
+            .unwrap();
         let head = writer.run("SELECT maniac_head()").unwrap()[0][0].to_string();
         for _ in 0..KILLS {
             std::thread::sleep(taken.mul_f64(dice.below(500) as f64 / 1000.0));
@@ -281,19 +349,35 @@ fn change_much_and_kill(test: &str, schema: &str, lake: bool, rounds: u64) {
             let mut then = Session::new(Kind::Sqlite, &tools, directory.path());
             then.open(&format!("{STORE}&at={version}")).unwrap();
             let expected = sums(&mut then, "");
-            assert_eq!(sums(&mut duckdb, &format!("{schema}.")), expected, "{change}: at version {version} of {head}");
+            assert_eq!(
+                sums(&mut duckdb, &format!("{schema}.")),
+                expected,
+                "{change}: at version {version} of {head}"
+            );
             before_it_was_applied += u64::from(version != head);
             duckdb.exit().unwrap();
             duckdb.run(&attach(&tools, lake, "")).unwrap();
         }
         duckdb.run("CALL maniac_wait('shop')").unwrap();
-        assert_eq!(sums(&mut duckdb, &format!("{schema}.")), sums(&mut writer, ""), "{change}");
+        assert_eq!(
+            sums(&mut duckdb, &format!("{schema}.")),
+            sums(&mut writer, ""),
+            "{change}"
+        );
     }
     compare::all(&mut writer, &mut duckdb, schema).unwrap();
-    let repaired = duckdb.run("SELECT repaired_tables, errors FROM maniac_status()").unwrap();
-    assert_eq!(repaired, [[Value::Integer("0".into()), Value::Integer("0".into())]], "repaired tables, errors");
+    let repaired = duckdb
+        .run("SELECT repaired_tables, errors FROM maniac_status()")
+        .unwrap();
+    assert_eq!(
+        repaired,
+        [[Value::Integer("0".into()), Value::Integer("0".into())]],
+        "repaired tables, errors"
+    );
     let kills = rounds * changes.len() as u64 * KILLS;
-    println!("{kills} kills in transactions of {rows} rows, {before_it_was_applied} of them before it was applied");
+    println!(
+        "{kills} kills in transactions of {rows} rows, {before_it_was_applied} of them before it was applied"
+    );
     duckdb.exit().unwrap();
 }
 

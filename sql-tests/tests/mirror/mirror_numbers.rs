@@ -16,12 +16,15 @@ const ROUNDS: u64 = 6;
 const ROWS: u64 = 12;
 
 /// Where the tables are: name of the mirror, schema, arguments.
-const MIRRORS: [(&str, &str, &str); 2] =
-    [("shop", "shop", ""), ("laked", "lake.laked", ", lake := 'lake', schema := 'laked'")];
+const MIRRORS: [(&str, &str, &str); 2] = [
+    ("shop", "shop", ""),
+    ("laked", "lake.laked", ", lake := 'lake', schema := 'laked'"),
+];
 
 #[test]
 fn a_mirror_shows_the_numbers_that_sqlite_shows() {
-    let number = |name: &str, default| std::env::var(name).map_or(default, |value| value.parse().unwrap());
+    let number =
+        |name: &str, default| std::env::var(name).map_or(default, |value| value.parse().unwrap());
     let (first, cases) = (number("MANIAC_SEED", 1), number("MANIAC_CASES", CASES));
     let mut compared = 0;
     for seed in first..first + cases {
@@ -44,7 +47,9 @@ struct Shown {
 impl Shown {
     /// Reads what SQLite or DuckDB print; `None` for infinities and other texts.
     fn read(text: &str) -> Option<Shown> {
-        let (negative, text) = text.strip_prefix('-').map_or((false, text), |rest| (true, rest));
+        let (negative, text) = text
+            .strip_prefix('-')
+            .map_or((false, text), |rest| (true, rest));
         let (mantissa, exponent) = text.split_once(['e', 'E']).unwrap_or((text, "0"));
         let (whole, fraction) = mantissa.split_once('.').unwrap_or((mantissa, ""));
         let digits = format!("{whole}{fraction}");
@@ -52,7 +57,14 @@ impl Shown {
             return None;
         }
         let exponent = exponent.parse::<i64>().ok()? - fraction.len() as i64;
-        Some(Shown { negative, digits, exponent }.normal())
+        Some(
+            Shown {
+                negative,
+                digits,
+                exponent,
+            }
+            .normal(),
+        )
     }
 
     fn normal(mut self) -> Shown {
@@ -85,7 +97,12 @@ impl Shown {
         let (kept, rest) = padded.split_at(padded.len() - surplus as usize);
         let up = u128::from(rest.as_bytes()[0] >= b'5');
         let digits = (kept.parse::<u128>().unwrap() + up).to_string();
-        Shown { digits, exponent: self.exponent + surplus, ..self.clone() }.normal()
+        Shown {
+            digits,
+            exponent: self.exponent + surplus,
+            ..self.clone()
+        }
+        .normal()
     }
 }
 
@@ -132,16 +149,36 @@ impl Case {
         let mut writer = Session::new(Kind::Sqlite, &tools, directory.path());
         writer.open("file:shop.maniac?vfs=maniac").unwrap();
         let columns: Vec<Column> = (0..8).map(|_| column(&mut dice)).collect();
-        let declared = columns.iter().enumerate().map(|(n, column)| format!("c{n} {}", column.declared));
+        let declared = columns
+            .iter()
+            .enumerate()
+            .map(|(n, column)| format!("c{n} {}", column.declared));
         let declared = declared.collect::<Vec<_>>().join(", ");
-        writer.run(&format!("CREATE TABLE t(id INTEGER PRIMARY KEY, {declared})")).unwrap();
+        writer
+            .run(&format!(
+                "CREATE TABLE t(id INTEGER PRIMARY KEY, {declared})"
+            ))
+            .unwrap();
         let mut duckdb = Session::new(Kind::Duckdb, &tools, directory.path());
         duckdb.open("olap.db").unwrap();
         let lake = tools.ducklake.display();
-        duckdb.run(&format!("LOAD '{lake}'; ATTACH 'ducklake:lake.ducklake' AS lake (DATA_PATH 'files')")).unwrap();
+        duckdb
+            .run(&format!(
+                "LOAD '{lake}'; ATTACH 'ducklake:lake.ducklake' AS lake (DATA_PATH 'files')"
+            ))
+            .unwrap();
         let policies = [(); 2].map(|()| *dice.pick(&["widen", "round"]));
         let strangers = *dice.pick(&[0, 0, 0, 3]);
-        Case { dice, writer, duckdb, policies, columns, strangers, compared: 0, _directory: directory }
+        Case {
+            dice,
+            writer,
+            duckdb,
+            policies,
+            columns,
+            strangers,
+            compared: 0,
+            _directory: directory,
+        }
     }
 
     fn run(mut self) -> usize {
@@ -157,16 +194,24 @@ impl Case {
                 self.change();
             }
             for (index, (name, ..)) in MIRRORS.into_iter().enumerate() {
-                self.duckdb.run(&format!("CALL maniac_wait('{name}')")).unwrap();
+                self.duckdb
+                    .run(&format!("CALL maniac_wait('{name}')"))
+                    .unwrap();
                 self.check(index);
             }
         }
         self.duckdb.run("CALL maniac_maintain('laked')").unwrap();
         self.check(1);
         let (name, schema, _) = MIRRORS[0];
-        self.duckdb.run(&format!("CALL maniac_detach('{name}'); DROP SCHEMA {schema} CASCADE")).unwrap();
+        self.duckdb
+            .run(&format!(
+                "CALL maniac_detach('{name}'); DROP SCHEMA {schema} CASCADE"
+            ))
+            .unwrap();
         self.attach(0);
-        self.columns.iter_mut().for_each(|column| column.types[0].clear());
+        self.columns
+            .iter_mut()
+            .for_each(|column| column.types[0].clear());
         self.check_first_types(0);
         self.duckdb.exit().unwrap();
         self.writer.exit().unwrap();
@@ -175,7 +220,8 @@ impl Case {
 
     fn attach(&mut self, index: usize) {
         let (policy, arguments) = (self.policies[index], MIRRORS[index].2);
-        let sql = format!("CALL maniac_attach('shop.maniac', on_mismatch := '{policy}'{arguments})");
+        let sql =
+            format!("CALL maniac_attach('shop.maniac', on_mismatch := '{policy}'{arguments})");
         self.duckdb.run(&sql).unwrap();
     }
 
@@ -190,10 +236,15 @@ impl Case {
                 format!("UPDATE t SET c{n} = {value} WHERE id % 4 = {}", id % 4)
             }
             5 => format!("UPDATE t SET c{n} = c{n} + 1 WHERE typeof(c{n}) IN ('integer', 'real')"),
-            6 => format!("UPDATE t SET c{n} = c{n} * 1.1 WHERE typeof(c{n}) IN ('integer', 'real')"),
+            6 => {
+                format!("UPDATE t SET c{n} = c{n} * 1.1 WHERE typeof(c{n}) IN ('integer', 'real')")
+            }
             _ => {
                 let values: Vec<String> = (0..self.columns.len()).map(|_| self.value()).collect();
-                format!("INSERT OR REPLACE INTO t VALUES ({id}, {})", values.join(", "))
+                format!(
+                    "INSERT OR REPLACE INTO t VALUES ({id}, {})",
+                    values.join(", ")
+                )
             }
         };
         self.writer.run(&sql).unwrap();
@@ -212,13 +263,29 @@ impl Case {
             8..=10 => format!("{cents:?}"),
             11..=13 => format!("{:?}", cents + 0.1 + 0.2),
             14 => format!("{:?}", cents / 7.0),
-            15 => dice.pick(&["0", "1", "0.5", "-0.5", "2.5", "0.125"]).to_string(),
+            15 => dice
+                .pick(&["0", "1", "0.5", "-0.5", "2.5", "0.125"])
+                .to_string(),
             16 => (9_007_199_254_740_990 + dice.below(6)).to_string(),
-            17 => dice.pick(&["9223372036854775807", "-9223372036854775808", "1e19", "-1e20", "3e38"]).to_string(),
-            18 if dice.chance(30) => dice.pick(&["9e999", "-9e999", "1e300", "1e-300"]).to_string(),
+            17 => dice
+                .pick(&[
+                    "9223372036854775807",
+                    "-9223372036854775808",
+                    "1e19",
+                    "-1e20",
+                    "3e38",
+                ])
+                .to_string(),
+            18 if dice.chance(30) => dice
+                .pick(&["9e999", "-9e999", "1e300", "1e-300"])
+                .to_string(),
             19 if dice.chance(30) => {
                 let real = f64::from_bits((dice.below(1 << 32) << 32) | dice.below(1 << 32));
-                if real.is_finite() { format!("{real:?}") } else { "0.1".to_string() }
+                if real.is_finite() {
+                    format!("{real:?}")
+                } else {
+                    "0.1".to_string()
+                }
             }
             _ => format!("{:?}", cents * 10f64.powi(dice.below(12) as i32 - 4)),
         }
@@ -226,11 +293,24 @@ impl Case {
 
     /// What the column holds, by row.
     fn held(&mut self, n: usize) -> BTreeMap<String, Held> {
-        let sql = format!("SELECT id, typeof(c{n}), CAST(c{n} AS TEXT), c{n} FROM t WHERE typeof(c{n}) <> 'blob'");
+        let sql = format!(
+            "SELECT id, typeof(c{n}), CAST(c{n} AS TEXT), c{n} FROM t WHERE typeof(c{n}) <> 'blob'"
+        );
         let rows = self.writer.run(&sql).unwrap();
         let held = rows.iter().map(|row| {
-            let real = if let Value::Real(real) = row[3] { Some(real) } else { None };
-            (row[0].to_string(), Held { class: plain(&row[1]), text: plain(&row[2]), real })
+            let real = if let Value::Real(real) = row[3] {
+                Some(real)
+            } else {
+                None
+            };
+            (
+                row[0].to_string(),
+                Held {
+                    class: plain(&row[1]),
+                    text: plain(&row[2]),
+                    real,
+                },
+            )
         });
         held.collect()
     }
@@ -240,37 +320,68 @@ impl Case {
         self.check(index);
         for n in 0..self.columns.len() {
             // An empty text becomes NULL, and does not decide the type.
-            let held: Vec<Held> = self.held(n).into_values().filter(|held| !held.text.is_empty()).collect();
-            let blobs = self.writer.run(&format!("SELECT count(*) FROM t WHERE typeof(c{n}) = 'blob'")).unwrap();
+            let held: Vec<Held> = self
+                .held(n)
+                .into_values()
+                .filter(|held| !held.text.is_empty())
+                .collect();
+            let blobs = self
+                .writer
+                .run(&format!(
+                    "SELECT count(*) FROM t WHERE typeof(c{n}) = 'blob'"
+                ))
+                .unwrap();
             if held.iter().any(Held::is_tie) {
                 continue;
             }
             let column = &self.columns[n];
-            let strangers = blobs[0][0].to_string() != "0" || held.iter().any(|held| held.class == "text");
+            let strangers =
+                blobs[0][0].to_string() != "0" || held.iter().any(|held| held.class == "text");
             let rounds = self.policies[index] == "round";
             let expected = narrowest(&column.declared, &held, strangers, rounds, index == 1);
-            assert_eq!(column.types[index], expected, "c{n} {} with {held:?}", column.declared);
+            assert_eq!(
+                column.types[index], expected,
+                "c{n} {} with {held:?}",
+                column.declared
+            );
         }
     }
 
     fn check(&mut self, index: usize) {
         let (_, schema, _) = MIRRORS[index];
-        let described = self.duckdb.run(&format!("SELECT column_type FROM (DESCRIBE {schema}.t)")).unwrap();
+        let described = self
+            .duckdb
+            .run(&format!("SELECT column_type FROM (DESCRIBE {schema}.t)"))
+            .unwrap();
         for n in 0..self.columns.len() {
             let now = plain(&described[n + 1][0]);
             let held = self.held(n);
             let column = &mut self.columns[n];
             let before = std::mem::replace(&mut column.types[index], now.clone());
-            let what = format!("{schema} c{n} {}, {before} before and {now} now", column.declared);
+            let what = format!(
+                "{schema} c{n} {}, {before} before and {now} now",
+                column.declared
+            );
             // Only a VARCHAR column gets a narrower type back.
             let has_narrowed = rank(&column.declared, &now) < rank(&column.declared, &before);
             assert!(!has_narrowed || before == "VARCHAR", "{what}: went back");
             let rounds = self.policies[index] == "round" && column.declared.starts_with("DECIMAL(");
-            let rows = self.duckdb.run(&format!("SELECT id, CAST(c{n} AS VARCHAR) FROM {schema}.t")).unwrap();
-            let shown: BTreeMap<String, String> = rows.iter().map(|row| (row[0].to_string(), plain(&row[1]))).collect();
+            let rows = self
+                .duckdb
+                .run(&format!("SELECT id, CAST(c{n} AS VARCHAR) FROM {schema}.t"))
+                .unwrap();
+            let shown: BTreeMap<String, String> = rows
+                .iter()
+                .map(|row| (row[0].to_string(), plain(&row[1])))
+                .collect();
             for (id, held) in &held {
-                let shown = shown.get(id).unwrap_or_else(|| panic!("{what}: no row {id}"));
-                assert!(is_shown(held, shown, &now, rounds), "{what}: row {id} is {held:?}, shown as {shown}");
+                let shown = shown
+                    .get(id)
+                    .unwrap_or_else(|| panic!("{what}: no row {id}"));
+                assert!(
+                    is_shown(held, shown, &now, rounds),
+                    "{what}: row {id} is {held:?}, shown as {shown}"
+                );
                 self.compared += 1;
             }
         }
@@ -289,7 +400,10 @@ fn column(dice: &mut Dice) -> Column {
             format!("DECIMAL({width},{})", dice.below(width + 1))
         }
     };
-    Column { declared, types: Default::default() }
+    Column {
+        declared,
+        types: Default::default(),
+    }
 }
 
 /// Whether a mirror's text stands for what SQLite holds.
@@ -299,7 +413,10 @@ fn is_shown(held: &Held, shown: &str, mirror: &str, rounds: bool) -> bool {
         ("null", _) => shown == "NULL",
         ("text", _) if held.text.is_empty() && mirror != "VARCHAR" => shown == "NULL",
         ("text", _) => mirror == "VARCHAR" && shown == held.text,
-        (_, "BOOLEAN") => (shown, held.text.as_str()) == ("true", "1") || (shown, held.text.as_str()) == ("false", "0"),
+        (_, "BOOLEAN") => {
+            (shown, held.text.as_str()) == ("true", "1")
+                || (shown, held.text.as_str()) == ("false", "0")
+        }
         ("real", "DOUBLE" | "VARCHAR") => shown.parse().ok() == held.real,
         (_, decimal) if decimal.starts_with("DECIMAL") && rounds && !held.is_tie() => {
             let (_, scale) = digits_of(decimal);
@@ -311,7 +428,10 @@ fn is_shown(held: &Held, shown: &str, mirror: &str, rounds: bool) -> bool {
 
 /// Digits before and after the point of a DECIMAL.
 fn digits_of(decimal: &str) -> (i64, i64) {
-    let digits = decimal.strip_prefix("DECIMAL(").and_then(|rest| rest.strip_suffix(')')).unwrap();
+    let digits = decimal
+        .strip_prefix("DECIMAL(")
+        .and_then(|rest| rest.strip_suffix(')'))
+        .unwrap();
     let (width, scale) = digits.split_once(',').unwrap();
     let (width, scale): (i64, i64) = (width.parse().unwrap(), scale.parse().unwrap());
     (width - scale, scale)
@@ -321,14 +441,23 @@ fn digits_of(decimal: &str) -> (i64, i64) {
 fn rank(declared: &str, mirror: &str) -> (i64, i64, i64) {
     let ladder = match declared.starts_with("DECIMAL(") {
         true => ["", "DECIMAL", "DOUBLE", "VARCHAR", "", ""],
-        false => ["BOOLEAN", "BIGINT", "DOUBLE", "HUGEINT", "DECIMAL", "VARCHAR"],
+        false => [
+            "BOOLEAN", "BIGINT", "DOUBLE", "HUGEINT", "DECIMAL", "VARCHAR",
+        ],
     };
     if mirror.is_empty() {
         return (-1, 0, 0);
     }
     let name = mirror.split('(').next().unwrap();
-    let step = ladder.iter().position(|step| *step == name).unwrap_or_else(|| panic!("{declared} became {mirror}"));
-    let (whole, scale) = if name == "DECIMAL" { digits_of(mirror) } else { (0, 0) };
+    let step = ladder
+        .iter()
+        .position(|step| *step == name)
+        .unwrap_or_else(|| panic!("{declared} became {mirror}"));
+    let (whole, scale) = if name == "DECIMAL" {
+        digits_of(mirror)
+    } else {
+        (0, 0)
+    };
     (step as i64, scale, whole)
 }
 
@@ -345,13 +474,27 @@ fn narrowest(declared: &str, held: &[Held], strangers: bool, rounds: bool, lake:
     }
     let is_decimal = declared.starts_with("DECIMAL(");
     let numbers = held.iter().filter(|held| held.class != "null");
-    let shown: Option<Vec<Shown>> = numbers.clone().map(|held| Shown::read(&held.text)).collect();
+    let shown: Option<Vec<Shown>> = numbers
+        .clone()
+        .map(|held| Shown::read(&held.text))
+        .collect();
     let reals = numbers.clone().any(|held| held.class == "real");
     let integers = || numbers.clone().filter(|held| held.class == "integer");
-    let largest = integers().map(|held| held.text.parse::<i64>().unwrap().unsigned_abs()).max().unwrap_or(0);
+    let largest = integers()
+        .map(|held| held.text.parse::<i64>().unwrap().unsigned_abs())
+        .max()
+        .unwrap_or(0);
     let decimal = shown.and_then(|shown| {
-        let shown: Vec<Shown> =
-            shown.into_iter().map(|n| if rounds && is_decimal { n.rounded(decimal_room.1) } else { n }).collect();
+        let shown: Vec<Shown> = shown
+            .into_iter()
+            .map(|n| {
+                if rounds && is_decimal {
+                    n.rounded(decimal_room.1)
+                } else {
+                    n
+                }
+            })
+            .collect();
         let most = |digits: fn(&Shown) -> i64| shown.iter().map(digits).max().unwrap_or(0);
         let (whole, scale) = (most(Shown::whole), most(Shown::scale).max(decimal_room.1));
         let room = decimal_room.0.max(whole).min(38 - scale);
@@ -366,10 +509,16 @@ fn narrowest(declared: &str, held: &[Held], strangers: bool, rounds: bool, lake:
         };
     }
     let ladder = [
-        ("BOOLEAN", !reals && integers().all(|held| held.text == "0" || held.text == "1")),
+        (
+            "BOOLEAN",
+            !reals && integers().all(|held| held.text == "0" || held.text == "1"),
+        ),
         ("BIGINT", !reals),
         ("DOUBLE", double),
-        ("HUGEINT", !lake && decimal.is_some_and(|(.., scale)| scale == 0)),
+        (
+            "HUGEINT",
+            !lake && decimal.is_some_and(|(.., scale)| scale == 0),
+        ),
     ];
     let steps = ladder.iter().skip_while(|(name, _)| *name != fits_first);
     match (steps.clone().find(|(_, fits)| *fits), decimal) {

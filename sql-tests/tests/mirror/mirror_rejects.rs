@@ -8,10 +8,26 @@ use maniac_sql_tests::{Kind, Session, Tools, number};
 /// Tables with each form of key, the same columns otherwise: the name, its definition and its key
 /// as JSON.
 const TABLES: &[(&str, &str, &str)] = &[
-    ("by_rowid", "(k INTEGER PRIMARY KEY, p INTEGER, n INTEGER, s TEXT)", "json_object('k', k)"),
-    ("by_text", "(k TEXT, p INTEGER, n INTEGER, s TEXT, PRIMARY KEY (p, k))", "json_object('k', k, 'p', p)"),
-    ("rowless", "(k INTEGER, p INTEGER, n INTEGER, s TEXT, PRIMARY KEY (k)) WITHOUT ROWID", "json_object('k', k)"),
-    ("keyless", "(k INTEGER, p INTEGER, n INTEGER, s TEXT)", "json_object('_rowid_', rowid)"),
+    (
+        "by_rowid",
+        "(k INTEGER PRIMARY KEY, p INTEGER, n INTEGER, s TEXT)",
+        "json_object('k', k)",
+    ),
+    (
+        "by_text",
+        "(k TEXT, p INTEGER, n INTEGER, s TEXT, PRIMARY KEY (p, k))",
+        "json_object('k', k, 'p', p)",
+    ),
+    (
+        "rowless",
+        "(k INTEGER, p INTEGER, n INTEGER, s TEXT, PRIMARY KEY (k)) WITHOUT ROWID",
+        "json_object('k', k)",
+    ),
+    (
+        "keyless",
+        "(k INTEGER, p INTEGER, n INTEGER, s TEXT)",
+        "json_object('_rowid_', rowid)",
+    ),
 ];
 
 #[test]
@@ -23,13 +39,17 @@ fn a_mirror_and_its_rejects_have_what_the_source_has() {
     writer.open("file:shop.maniac?vfs=maniac").unwrap();
     for (name, definition, _) in TABLES {
         writer
-            .run(&format!("CREATE TABLE {name}{definition}; INSERT INTO {name} VALUES (1, 1, 'first', 's');"))
+            .run(&format!(
+                "CREATE TABLE {name}{definition}; INSERT INTO {name} VALUES (1, 1, 'first', 's');"
+            ))
             .unwrap();
     }
     let mut duckdb = Session::new(Kind::Duckdb, &tools, directory.path());
     duckdb.open("olap.db").unwrap();
-    let lake =
-        format!("LOAD '{}'; ATTACH 'ducklake:lake.ducklake' AS lake (DATA_PATH 'files');", tools.ducklake.display());
+    let lake = format!(
+        "LOAD '{}'; ATTACH 'ducklake:lake.ducklake' AS lake (DATA_PATH 'files');",
+        tools.ducklake.display()
+    );
     let attach = "CALL maniac_attach('shop.maniac', on_mismatch := 'null'); \
                   CALL maniac_attach('shop.maniac', lake := 'lake', schema := 'laked', on_mismatch := 'null');";
     duckdb.run(&format!("{lake} {attach}")).unwrap();
@@ -37,11 +57,15 @@ fn a_mirror_and_its_rejects_have_what_the_source_has() {
     for round in 0..number("MANIAC_ROUNDS", 10) {
         let away = dice.below(4) == 0;
         if away {
-            duckdb.run("CALL maniac_detach('shop'); CALL maniac_detach('laked');").unwrap();
+            duckdb
+                .run("CALL maniac_detach('shop'); CALL maniac_detach('laked');")
+                .unwrap();
         }
         for _ in 0..=dice.below(5) {
             let statements: Vec<String> = (0..=dice.below(4)).map(|_| change(&mut dice)).collect();
-            writer.run(&format!("BEGIN; {}; COMMIT;", statements.join("; "))).unwrap();
+            writer
+                .run(&format!("BEGIN; {}; COMMIT;", statements.join("; ")))
+                .unwrap();
         }
         if dice.below(10) == 0 {
             let table = TABLES[dice.below(TABLES.len() as u64) as usize].0;
@@ -53,12 +77,16 @@ fn a_mirror_and_its_rejects_have_what_the_source_has() {
         if away {
             duckdb.run(attach).unwrap();
         }
-        duckdb.run("CALL maniac_wait('shop'); CALL maniac_wait('laked');").unwrap();
+        duckdb
+            .run("CALL maniac_wait('shop'); CALL maniac_wait('laked');")
+            .unwrap();
         for schema in ["shop", "lake.laked"] {
             for (name, _, key) in TABLES {
                 let fitting = "coalesce(CASE typeof(n) WHEN 'integer' THEN n END, '-')";
-                let expected =
-                    texts(&mut writer, &format!("SELECT k || '/' || p || '/' || {fitting} || '/' || s FROM {name}"));
+                let expected = texts(
+                    &mut writer,
+                    &format!("SELECT k || '/' || p || '/' || {fitting} || '/' || s FROM {name}"),
+                );
                 let got = texts(
                     &mut duckdb,
                     &format!(
@@ -99,18 +127,26 @@ fn change(dice: &mut Dice) -> String {
         _ => dice.below(100).to_string(),
     };
     match dice.below(7) {
-        0 | 1 => format!("INSERT OR REPLACE INTO {table} VALUES ({k}, {p}, {}, 's')", value(dice)),
+        0 | 1 => format!(
+            "INSERT OR REPLACE INTO {table} VALUES ({k}, {p}, {}, 's')",
+            value(dice)
+        ),
         2 => format!("UPDATE {table} SET n = {} WHERE k = {k}", value(dice)),
         3 => format!("UPDATE {table} SET s = 's{p}' WHERE k < {k}"),
         4 => format!("UPDATE OR REPLACE {table} SET k = {k} WHERE k = {p}"),
-        5 => format!("UPDATE {table} SET n = {}, s = 'both' WHERE p = {p}", value(dice)),
+        5 => format!(
+            "UPDATE {table} SET n = {}, s = 'both' WHERE p = {p}",
+            value(dice)
+        ),
         _ => format!("DELETE FROM {table} WHERE k = {k}"),
     }
 }
 
 /// The only column of a query's rows, in a stable order.
 fn texts(session: &mut Session, query: &str) -> Vec<String> {
-    let rows = session.run(query).unwrap_or_else(|error| panic!("{query}: {error}"));
+    let rows = session
+        .run(query)
+        .unwrap_or_else(|error| panic!("{query}: {error}"));
     let mut texts: Vec<String> = rows.iter().map(|row| row[0].to_string()).collect();
     texts.sort_unstable();
     texts

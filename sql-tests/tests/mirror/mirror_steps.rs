@@ -21,15 +21,27 @@ const START: &str = "\
     INSERT INTO null_keys VALUES ('a', 1), (NULL, 2), (NULL, 3);";
 
 const STEPS: &[(&str, &str)] = &[
-    ("a new table with rows", "CREATE TABLE born(id INTEGER PRIMARY KEY, x REAL); INSERT INTO born VALUES (1, 0.5)"),
+    (
+        "a new table with rows",
+        "CREATE TABLE born(id INTEGER PRIMARY KEY, x REAL); INSERT INTO born VALUES (1, 0.5)",
+    ),
     ("an empty new table", "CREATE TABLE bare(x)"),
     (
         "a column with a default",
         "ALTER TABLE items ADD COLUMN stock INTEGER DEFAULT 7; INSERT INTO items(id) VALUES (3)",
     ),
-    ("a text default", "ALTER TABLE items ADD COLUMN state TEXT NOT NULL DEFAULT 'it''s new'"),
-    ("a default of its own in a keyless table", "ALTER TABLE keyless ADD COLUMN c REAL DEFAULT 1.5"),
-    ("old and new rows after ADD COLUMN", "UPDATE items SET stock = 8 WHERE id = 1; DELETE FROM items WHERE id = 2"),
+    (
+        "a text default",
+        "ALTER TABLE items ADD COLUMN state TEXT NOT NULL DEFAULT 'it''s new'",
+    ),
+    (
+        "a default of its own in a keyless table",
+        "ALTER TABLE keyless ADD COLUMN c REAL DEFAULT 1.5",
+    ),
+    (
+        "old and new rows after ADD COLUMN",
+        "UPDATE items SET stock = 8 WHERE id = 1; DELETE FROM items WHERE id = 2",
+    ),
     (
         "a renamed column",
         "ALTER TABLE items RENAME COLUMN state TO \"the state\"; UPDATE items SET \"the state\" = 'old'",
@@ -38,12 +50,18 @@ const STEPS: &[(&str, &str)] = &[
         "a renamed key column",
         "ALTER TABLE by_two RENAME COLUMN b TO number; UPDATE by_two SET v = 'n' WHERE number = 1",
     ),
-    ("a dropped column", "ALTER TABLE items DROP COLUMN cost; UPDATE items SET price = 9.5"),
+    (
+        "a dropped column",
+        "ALTER TABLE items DROP COLUMN cost; UPDATE items SET price = 9.5",
+    ),
     (
         "a column in the middle dropped, rows changed",
         "BEGIN; ALTER TABLE by_two DROP COLUMN v; DELETE FROM by_two WHERE a = ''; COMMIT",
     ),
-    ("a renamed table", "ALTER TABLE born RENAME TO grown; INSERT INTO grown VALUES (2, 1.5)"),
+    (
+        "a renamed table",
+        "ALTER TABLE born RENAME TO grown; INSERT INTO grown VALUES (2, 1.5)",
+    ),
     (
         "a name with other case",
         "ALTER TABLE grown RENAME TO g; ALTER TABLE g RENAME TO Grown; UPDATE Grown SET x = 2.5",
@@ -111,7 +129,10 @@ const STEPS: &[(&str, &str)] = &[
         "generated columns",
         "CREATE TABLE made(id INTEGER PRIMARY KEY, w INTEGER); INSERT INTO made VALUES (1, 5); CREATE INDEX made_w ON made(w); CREATE VIEW seen AS SELECT * FROM made",
     ),
-    ("everything gone", "DELETE FROM items; DELETE FROM keyless; DELETE FROM rowless"),
+    (
+        "everything gone",
+        "DELETE FROM items; DELETE FROM keyless; DELETE FROM rowless",
+    ),
     (
         "and new again after a vacuum",
         "VACUUM; INSERT INTO items(id, name) VALUES (1, 'again'); INSERT INTO keyless(a) VALUES (1)",
@@ -142,8 +163,10 @@ fn mirrors_equal_the_source_after_every_step() {
     writer.run(START).unwrap();
     let mut duckdb = Session::new(Kind::Duckdb, &tools, directory.path());
     duckdb.open("olap.db").unwrap();
-    let lake =
-        format!("LOAD '{}'; ATTACH 'ducklake:lake.ducklake' AS lake (DATA_PATH 'files');", tools.ducklake.display());
+    let lake = format!(
+        "LOAD '{}'; ATTACH 'ducklake:lake.ducklake' AS lake (DATA_PATH 'files');",
+        tools.ducklake.display()
+    );
     let attach = "CALL maniac_attach('shop.maniac'); \
                   CALL maniac_attach('shop.maniac', lake := 'lake', schema := 'shop_lake');";
     duckdb.run(&format!("{lake} {attach}")).unwrap();
@@ -153,7 +176,8 @@ fn mirrors_equal_the_source_after_every_step() {
             .run("CALL maniac_wait('shop'); CALL maniac_wait('shop_lake');")
             .unwrap_or_else(|error| panic!("{name}: {error}"));
         for schema in ["shop", "lake.shop_lake"] {
-            compare::all(writer, duckdb, schema).unwrap_or_else(|error| panic!("{name}: {schema}: {error}"));
+            compare::all(writer, duckdb, schema)
+                .unwrap_or_else(|error| panic!("{name}: {schema}: {error}"));
         }
     };
     compare_both(&mut writer, &mut duckdb, "the initial load");
@@ -161,16 +185,26 @@ fn mirrors_equal_the_source_after_every_step() {
         match between(index) {
             Between::Nothing => {}
             Between::Detached => {
-                duckdb.run("CALL maniac_detach('shop'); CALL maniac_detach('shop_lake');").unwrap();
+                duckdb
+                    .run("CALL maniac_detach('shop'); CALL maniac_detach('shop_lake');")
+                    .unwrap();
             }
             Between::Killed => duckdb.kill().unwrap(),
         }
-        writer.run(step).unwrap_or_else(|error| panic!("{name}: {error}"));
+        writer
+            .run(step)
+            .unwrap_or_else(|error| panic!("{name}: {error}"));
         match between(index) {
             Between::Nothing => {}
-            Between::Detached => drop(duckdb.run(attach).unwrap_or_else(|error| panic!("{name}: {error}"))),
+            Between::Detached => drop(
+                duckdb
+                    .run(attach)
+                    .unwrap_or_else(|error| panic!("{name}: {error}")),
+            ),
             Between::Killed => {
-                duckdb.run(&format!("{lake} {attach}")).unwrap_or_else(|error| panic!("{name}: {error}"));
+                duckdb
+                    .run(&format!("{lake} {attach}"))
+                    .unwrap_or_else(|error| panic!("{name}: {error}"));
             }
         }
         compare_both(&mut writer, &mut duckdb, name);

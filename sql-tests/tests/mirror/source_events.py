@@ -39,7 +39,14 @@ SAMPLE = {
     "Cluster": ["restore", "drop_and_recreate", "lost_cache"],
 }
 ON_A_BRANCH = {"rename", "drop_and_recreate"}
-WAYS_OUT = ("maniac_resync", "resync := true", "detach", "open it again", "open the store again", "new sink")
+WAYS_OUT = (
+    "maniac_resync",
+    "resync := true",
+    "detach",
+    "open it again",
+    "open the store again",
+    "new sink",
+)
 SCHEMA = "CREATE TABLE t(id INTEGER PRIMARY KEY, v INTEGER); INSERT INTO t VALUES (1, 10)"
 
 
@@ -51,7 +58,9 @@ class Shell:
     """A process of sqlite3 or duckdb. Calling it runs SQL, and returns the lines of the result."""
 
     def __init__(self, *command):
-        self.process = subprocess.Popen(command, stdin=-1, stdout=-1, stderr=subprocess.STDOUT, text=True)
+        self.process = subprocess.Popen(
+            command, stdin=-1, stdout=-1, stderr=subprocess.STDOUT, text=True
+        )
 
     def __call__(self, sql):
         print(f"{sql};\n.print @@", file=self.process.stdin, flush=True)
@@ -69,12 +78,29 @@ class Shell:
 
 
 def sqlite(name, parameters=""):
-    return Shell("sqlite3", "-cmd", f".load {DIST}/maniac", "-cmd", f".open 'file:{name}?vfs=maniac{parameters}'")
+    return Shell(
+        "sqlite3",
+        "-cmd",
+        f".load {DIST}/maniac",
+        "-cmd",
+        f".open 'file:{name}?vfs=maniac{parameters}'",
+    )
 
 
 def duckdb(database=":memory:"):
     load = f"LOAD '{DIST}/maniac.duckdb_extension'"
-    return Shell(ROOT / ".venv/tools/duckdb", "-unsigned", "-no-init", "-list", "-noheader", "-cmd", ".bail off", "-cmd", load, database)
+    return Shell(
+        ROOT / ".venv/tools/duckdb",
+        "-unsigned",
+        "-no-init",
+        "-list",
+        "-noheader",
+        "-cmd",
+        ".bail off",
+        "-cmd",
+        load,
+        database,
+    )
 
 
 class Store:
@@ -105,7 +131,10 @@ class Store:
         self.control(sql, self.branch)
 
     def rows(self):
-        return [f"{row['id']}|{row['v']}" for row in maniac_json("sql", self.store, "-b", self.branch, "SELECT * FROM t")]
+        return [
+            f"{row['id']}|{row['v']}"
+            for row in maniac_json("sql", self.store, "-b", self.branch, "SELECT * FROM t")
+        ]
 
     def restore(self):
         self.close()
@@ -122,13 +151,17 @@ class Store:
         maniac("reset", self.store, 2)
 
     def rename(self):
-        self.control("SELECT maniac_branch_rename('live', 'retired'); SELECT maniac_branch_create('live')")
+        self.control(
+            "SELECT maniac_branch_rename('live', 'retired'); SELECT maniac_branch_create('live')"
+        )
 
     def drop_and_recreate(self):
         self.control("SELECT maniac_branch_drop('live'); SELECT maniac_branch_create('live')")
 
     def migration(self):
-        pathlib.Path("change.sql").write_text("ALTER TABLE t ADD COLUMN note TEXT; CREATE INDEX by_v ON t(v);")
+        pathlib.Path("change.sql").write_text(
+            "ALTER TABLE t ADD COLUMN note TEXT; CREATE INDEX by_v ON t(v);"
+        )
         maniac("migrate", self.store, "change.sql")
 
     def erase(self):
@@ -151,7 +184,9 @@ class File(Store):
         maniac("follow", self.name, "--once")
 
     def application(self, *statements):
-        return subprocess.check_output(["sqlite3", "-cmd", ".timeout 60000", self.name, *statements], text=True).split()
+        return subprocess.check_output(
+            ["sqlite3", "-cmd", ".timeout 60000", self.name, *statements], text=True
+        ).split()
 
     def write(self, sql):
         self.application(sql) if self.branch == "main" else super().write(sql)
@@ -196,7 +231,9 @@ class Cluster(Store):
     def start(self):
         self.port = self.port or free_port()
         self.name, self.node = f"maniac://127.0.0.1:{self.port}", sqlite(self.store)
-        self.node(f"""SELECT maniac_cluster_create('{{"id": 1, "listen": "127.0.0.1:{self.port}"}}')""")
+        self.node(
+            f"""SELECT maniac_cluster_create('{{"id": 1, "listen": "127.0.0.1:{self.port}"}}')"""
+        )
 
     def close(self):
         self.node.close()
@@ -218,7 +255,9 @@ class Cluster(Store):
 
 class RunningMirror:
     def __init__(self, source):
-        self.attach = f"CALL maniac_attach('{source.name}', branch := '{source.branch}', schema := 'm'"
+        self.attach = (
+            f"CALL maniac_attach('{source.name}', branch := '{source.branch}', schema := 'm'"
+        )
         self.shell = duckdb(f"{type(self).__name__}.duckdb")
         self.shell(f"{self.attach})")
 
@@ -251,7 +290,9 @@ class RestartedMirror(RunningMirror):
 
 class Replica:
     def __init__(self, source):
-        self.open = lambda: sqlite(source.name, f"&mode=ro&maniac_read=linearizable&branch={source.branch}")
+        self.open = lambda: sqlite(
+            source.name, f"&mode=ro&maniac_read=linearizable&branch={source.branch}"
+        )
         self.shell = self.open()
 
     def rows(self):
@@ -274,7 +315,16 @@ class Publisher:
         self.start()
 
     def start(self, *options):
-        command = [MANIAC, "publish", self.source.name, "events.jsonl", "--name=m", "--format=stored", "-b", self.source.branch]
+        command = [
+            MANIAC,
+            "publish",
+            self.source.name,
+            "events.jsonl",
+            "--name=m",
+            "--format=stored",
+            "-b",
+            self.source.branch,
+        ]
         self.process = subprocess.Popen([*command, *options], stderr=subprocess.PIPE, text=True)
 
     def published(self):
@@ -291,7 +341,11 @@ class Publisher:
 
     def rows(self):
         expected = self.source.rows()
-        eventually(lambda: self.process.poll() or self.published() == expected, seconds=60, retried=FileNotFoundError)
+        eventually(
+            lambda: self.process.poll() or self.published() == expected,
+            seconds=60,
+            retried=FileNotFoundError,
+        )
         if self.process.poll():
             raise Refusal(self.process.stderr.read())
         return self.published()
@@ -321,26 +375,42 @@ def check_cell(kind, event, stack):
     if event == "new_key":
         pathlib.Path("key").write_text("a" * 64)
         os.environ["MANIAC_KEYFILE"] = os.path.abspath("key")
-    source = stack.enter_context(contextlib.closing(kind("live" if event in ON_A_BRANCH else "main")))
+    source = stack.enter_context(
+        contextlib.closing(kind("live" if event in ON_A_BRANCH else "main"))
+    )
     consumers = [RunningMirror, RestartedMirror, Publisher] + [Replica] * ("://" in source.name)
-    consumers = [stack.enter_context(contextlib.closing(consumer(source))) for consumer in consumers]
+    consumers = [
+        stack.enter_context(contextlib.closing(consumer(source))) for consumer in consumers
+    ]
     source.write("UPDATE t SET v = 0")
     assert [consumer.rows() for consumer in consumers] == [["1|0"]] * len(consumers)
     getattr(source, event)()
     # These commits take a new history past the version numbers that the consumers have.
-    source.write("".join(f"INSERT INTO t(id, v) VALUES ({key}, {key});" for key in range(2, 10)) + "DELETE FROM t WHERE id = 9")
+    source.write(
+        "".join(f"INSERT INTO t(id, v) VALUES ({key}, {key});" for key in range(2, 10))
+        + "DELETE FROM t WHERE id = 9"
+    )
     for consumer in consumers:
         is_restarted = isinstance(consumer, RestartedMirror)
-        must_refuse = name in REFUSING[event] or name == "cluster" and event in REFOUNDING and not is_restarted
+        must_refuse = (
+            name in REFUSING[event]
+            or name == "cluster"
+            and event in REFOUNDING
+            and not is_restarted
+        )
         rows, refusal = outcome(consumer)
         assert (rows, bool(refusal)) == (source.rows(), must_refuse), (consumer, rows, refusal)
         # Two commits to a plain file may become one version.
         if is_restarted and name != "file":
-            assert consumer.deleted == ["9"] or "the history h lacks" in consumer.warnings, consumer.warnings
+            assert consumer.deleted == ["9"] or "the history h lacks" in consumer.warnings, (
+                consumer.warnings
+            )
 
 
 def check(kind, events=()):
-    events = events or (REFUSING if os.environ.get("MANIAC_STRIDE") == "1" else SAMPLE[kind.__name__])
+    events = events or (
+        REFUSING if os.environ.get("MANIAC_STRIDE") == "1" else SAMPLE[kind.__name__]
+    )
     for event in os.environ.get("MANIAC_EVENTS", "").split() or events:
         print(kind.__name__, event, flush=True)
         os.mkdir(event)
@@ -356,14 +426,27 @@ def retained_history():
             os.environ["MANIAC_CACHE_DIR"] = os.path.abspath("cache")
             mirror = RestartedMirror(source)
             mirror.rows()
-            source.write("INSERT INTO t VALUES (9, 1); SELECT maniac_tag('paid'); UPDATE t SET v = 2; DELETE FROM t WHERE id = 9")
-            source.write("INSERT INTO t VALUES (3, 3); SELECT maniac_checkpoint(); UPDATE t SET v = 4")
+            source.write(
+                "INSERT INTO t VALUES (9, 1); SELECT maniac_tag('paid'); UPDATE t SET v = 2; DELETE FROM t WHERE id = 9"
+            )
+            source.write(
+                "INSERT INTO t VALUES (3, 3); SELECT maniac_checkpoint(); UPDATE t SET v = 4"
+            )
             shutil.rmtree("cache")
-            assert (mirror.rows(), sorted(mirror.deleted), mirror.warnings) == (source.rows(), ["1", "2"], "NULL"), vars(mirror)
+            assert (mirror.rows(), sorted(mirror.deleted), mirror.warnings) == (
+                source.rows(),
+                ["1", "2"],
+                "NULL",
+            ), vars(mirror)
             mirror.close()
             shutil.rmtree("cache")
-            version, other = maniac_json("tag", source.store)[0]["version"] + 2, RunningMirror(source)
-            assert other.shell(f"FROM maniac_query_at('m', 'SELECT v FROM t WHERE id = 9', at := {version})") == ["2"]
+            version, other = (
+                maniac_json("tag", source.store)[0]["version"] + 2,
+                RunningMirror(source),
+            )
+            assert other.shell(
+                f"FROM maniac_query_at('m', 'SELECT v FROM t WHERE id = 9', at := {version})"
+            ) == ["2"]
             other.close()
 
 
@@ -373,7 +456,10 @@ def switched_link():
     os.environ["MANIAC_LOG"] = "off"
     os.symlink("one", Store.name)
     source = Store("main", exists=True)
-    with contextlib.closing(RunningMirror(source)) as mirror, contextlib.closing(Publisher(source)) as publisher:
+    with (
+        contextlib.closing(RunningMirror(source)) as mirror,
+        contextlib.closing(Publisher(source)) as publisher,
+    ):
         assert mirror.rows() == publisher.rows() == source.rows()
         os.symlink("two", "next")
         os.rename("next", Store.name)
@@ -387,24 +473,53 @@ def names():
     os.environ["MANIAC_CACHE_DIR"] = os.path.abspath("cache")
     for kind in Store, File, Bucket, Cluster:
         os.mkdir(kind.__name__)
-        with contextlib.chdir(kind.__name__), contextlib.closing(kind("live")) as source, contextlib.closing(duckdb()) as shell:
+        with (
+            contextlib.chdir(kind.__name__),
+            contextlib.closing(kind("live")) as source,
+            contextlib.closing(duckdb()) as shell,
+        ):
             source.write("UPDATE t SET v = 7")
             for command in "sql", "query":
                 assert maniac(command, source.name, "SELECT v FROM t") == "v\n10\n"
-                on_branch = [f"{source.name}/live"] if kind is Cluster else [source.name, "--branch=live"]
+                on_branch = (
+                    [f"{source.name}/live"] if kind is Cluster else [source.name, "--branch=live"]
+                )
                 assert maniac(command, *on_branch, "SELECT v FROM t") == "v\n7\n"
             assert shell(f"FROM maniac_scan('{source.name}', 't')") == ["1|10"]
             maniac("export", source.name, "copy.db")
             maniac("log", source.name)
             published = maniac("publish", source.name, "-", "--once", code=int(kind is Cluster))
-            assert ("give name (--name)" if kind is Cluster else '"topic":"shop.') in published, published
-    for name, advice in ("file:x.maniac?vfs=maniac", "give only x.maniac"), ("https://host/x", "scheme https"):
-        for command in ["sql", name, "--create", "SELECT 1"], ["query", name, "FROM t"], ["publish", name, "-"], ["restore", name, "x.db"]:
+            assert ("give name (--name)" if kind is Cluster else '"topic":"shop.') in published, (
+                published
+            )
+    for name, advice in (
+        ("file:x.maniac?vfs=maniac", "give only x.maniac"),
+        ("https://host/x", "scheme https"),
+    ):
+        for command in (
+            ["sql", name, "--create", "SELECT 1"],
+            ["query", name, "FROM t"],
+            ["publish", name, "-"],
+            ["restore", name, "x.db"],
+        ):
             assert advice in maniac(*command, code=1), command
         for function in "attach", "attach_all", "log":
             call = f"LOAD '{DIST}/maniac.duckdb_extension'; CALL maniac_{function}('{name}')"
-            assert advice in subprocess.run([ROOT / ".venv/tools/duckdb", "-unsigned", "-c", call], capture_output=True, text=True).stderr, call
+            assert (
+                advice
+                in subprocess.run(
+                    [ROOT / ".venv/tools/duckdb", "-unsigned", "-c", call],
+                    capture_output=True,
+                    text=True,
+                ).stderr
+            ), call
 
 
-run_case(globals() | {kind.__name__.lower(): lambda kind=kind: check(kind) for kind in (Store, File, Bucket, Cluster)}
-         | {"restored_bucket": lambda: check(Bucket, ["restore"])})
+run_case(
+    globals()
+    | {
+        kind.__name__.lower(): lambda kind=kind: check(kind)
+        for kind in (Store, File, Bucket, Cluster)
+    }
+    | {"restored_bucket": lambda: check(Bucket, ["restore"])}
+)

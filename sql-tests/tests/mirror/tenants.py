@@ -18,8 +18,12 @@ from following import DIST, ROOT, connect, run_case
 from polling import eventually
 
 SEED = int(os.environ.get("MANIAC_SEED", 1))
-LAKE = f"LOAD '{ROOT}/.venv/tools/ducklake.duckdb_extension'; ATTACH 'ducklake:lake.ducklake' AS lake"
-ORDERS = "CREATE TABLE orders(id INTEGER PRIMARY KEY, amount INTEGER); INSERT INTO orders VALUES (1, 10)"
+LAKE = (
+    f"LOAD '{ROOT}/.venv/tools/ducklake.duckdb_extension'; ATTACH 'ducklake:lake.ducklake' AS lake"
+)
+ORDERS = (
+    "CREATE TABLE orders(id INTEGER PRIMARY KEY, amount INTEGER); INSERT INTO orders VALUES (1, 10)"
+)
 
 
 class Failure(Exception):
@@ -31,7 +35,15 @@ class DuckDB:
 
     def __init__(self, setup="SELECT 1", open_files=1024):
         self.process = subprocess.Popen(
-            [ROOT / ".venv/tools/duckdb", "-batch", "-unsigned", "-init", "/dev/null", "-jsonlines", "olap.db"],
+            [
+                ROOT / ".venv/tools/duckdb",
+                "-batch",
+                "-unsigned",
+                "-init",
+                "/dev/null",
+                "-jsonlines",
+                "olap.db",
+            ],
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,
@@ -73,10 +85,14 @@ class DuckDB:
         try:
             eventually(matches)
         except AssertionError:
-            raise AssertionError((sql, last, expected, self("FROM maniac_tenants() WHERE error NOT NULL"))) from None
+            raise AssertionError(
+                (sql, last, expected, self("FROM maniac_tenants() WHERE error NOT NULL"))
+            ) from None
 
     def threads(self):
-        return subprocess.getoutput(f"cat /proc/{self.process.pid}/task/*/comm 2>/dev/null").splitlines()
+        return subprocess.getoutput(
+            f"cat /proc/{self.process.pid}/task/*/comm 2>/dev/null"
+        ).splitlines()
 
     def kill(self):
         self.process.kill()
@@ -101,7 +117,9 @@ def write(path, script):
 
 
 def health(url):
-    with contextlib.closing(http.client.HTTPConnection(urllib.parse.urlsplit(url).netloc)) as connection:
+    with contextlib.closing(
+        http.client.HTTPConnection(urllib.parse.urlsplit(url).netloc)
+    ) as connection:
         connection.request("GET", "/healthz")
         return connection.getresponse().status
 
@@ -119,8 +137,11 @@ def stores():
     write("tenants/acme.maniac", "UPDATE orders SET amount = 11")
     db.fails("CALL maniac_wait('tenants')", "1 of the tenants", "junk")
     assert db("FROM tenants__acme.orders") == [(1, 11)]
-    write("tenants/junk.maniac", "CREATE TABLE orders(id INTEGER PRIMARY KEY, amount REAL, tenant TEXT);"
-          "INSERT INTO orders VALUES (1, 0.5, 'own'); CREATE TABLE notes(note TEXT)")
+    write(
+        "tenants/junk.maniac",
+        "CREATE TABLE orders(id INTEGER PRIMARY KEY, amount REAL, tenant TEXT);"
+        "INSERT INTO orders VALUES (1, 0.5, 'own'); CREATE TABLE notes(note TEXT)",
+    )
     rows = [("acme", 1, 11, None), ("it's a.b", 1, 10, None), ("junk", 1, 0.5, "own")]
     db.reaches("FROM tenants.orders ORDER BY ALL", rows)
     eventually(lambda: health(url) == 200)
@@ -137,7 +158,9 @@ def stores():
     db.fails("CALL maniac_wait('tenants__acme')", "paused")
     db("CALL maniac_resume('tenants')")
     db.reaches("SELECT count(*) FROM tenants.orders", [(2,)])
-    db("CALL maniac_view('tenants__acme', 'total', 'SELECT sum(amount)::BIGINT AS total FROM orders')")
+    db(
+        "CALL maniac_view('tenants__acme', 'total', 'SELECT sum(amount)::BIGINT AS total FROM orders')"
+    )
     write("tenants/acme.maniac", "INSERT INTO orders VALUES (3, 4)")
     db.reaches("FROM tenants__acme.total", [(15,)])
     db("CALL maniac_detach('tenants__acme')")
@@ -153,7 +176,9 @@ def restart():
     """The tenants share one listing of the views, in which each finds its own."""
     for name in "abc":
         write(f"tenants/{name}.maniac", f"{ORDERS}; CREATE VIEW of_{name} AS SELECT id FROM orders")
-    attach = "CALL maniac_attach_all('tenants/*.maniac', combine := true); CALL maniac_wait('tenants')"
+    attach = (
+        "CALL maniac_attach_all('tenants/*.maniac', combine := true); CALL maniac_wait('tenants')"
+    )
     views = "SELECT view_name FROM duckdb_views() WHERE view_name LIKE 'of%' ORDER BY 1"
     DuckDB(attach).kill()
     write("tenants/b.maniac", "DROP VIEW of_b; UPDATE orders SET amount = 11")
@@ -162,8 +187,14 @@ def restart():
     with contextlib.suppress(Failure):
         db("CALL enable_logging('QueryLog', storage := 'memory')")
     db(attach)
-    assert db("SELECT count(*) FROM duckdb_logs WHERE message LIKE 'SELECT schema_name, view_name%'") == [(1,)]
-    assert db("SELECT tenant, amount FROM tenants.orders ORDER BY 1") == [("a", 10), ("b", 11), ("c", 10)]
+    assert db(
+        "SELECT count(*) FROM duckdb_logs WHERE message LIKE 'SELECT schema_name, view_name%'"
+    ) == [(1,)]
+    assert db("SELECT tenant, amount FROM tenants.orders ORDER BY 1") == [
+        ("a", 10),
+        ("b", 11),
+        ("c", 10),
+    ]
     db.reaches(views, [("of_a",), ("of_c",)])
     # A later attach does not use that listing.
     write("tenants/a.maniac", "CREATE VIEW of_later AS SELECT id FROM orders")
@@ -190,13 +221,17 @@ def errors():
         db.fails(f"CALL maniac_attach_all({arguments})", text)
     db("CALL maniac_attach_all('tenants/*.maniac', combine := true)")
     db.fails("CALL maniac_attach_all('tenants/*.maniac')", "with other arguments")
-    db.fails("CALL maniac_attach('tenants/a.maniac', schema := 'tenants')", "a set of tenants named")
+    db.fails(
+        "CALL maniac_attach('tenants/a.maniac', schema := 'tenants')", "a set of tenants named"
+    )
     db.fails("CALL maniac_wait('tenants', version := 1)", "its own versions")
     write("tenants/A.maniac", ORDERS)
     db.fails("CALL maniac_wait('tenants')", "would share a schema")
     assert db("SELECT tenant FROM tenants.orders") == [("a",)]
     os.rename("tenants", "moved")
-    db.reaches("SELECT error_kind NOT NULL FROM maniac_tenants() WHERE tenant IS NULL", db("SELECT true"))
+    db.reaches(
+        "SELECT error_kind NOT NULL FROM maniac_tenants() WHERE tenant IS NULL", db("SELECT true")
+    )
     assert db("SELECT tenant FROM tenants.orders") == [("a",)]
     db("SET enable_external_access = false")
     db.fails("CALL maniac_attach_all('moved/*')", "enable_external_access")
@@ -210,13 +245,17 @@ def mappings():
     pathlib.Path("all.toml").write_text('[tables.orders]\nexclude_columns = ["amount"]\n')
     pathlib.Path("b.toml").write_text('[tables.orders]\nrename = { amount = "total" }\n')
     pathlib.Path("c.toml").write_text("[tables.orders\n")
-    db = DuckDB("CALL maniac_attach_all('tenants/*.maniac', combine := true, config := 'all.toml', "
-                "tenant_config := '{tenant}.toml')")
+    db = DuckDB(
+        "CALL maniac_attach_all('tenants/*.maniac', combine := true, config := 'all.toml', "
+        "tenant_config := '{tenant}.toml')"
+    )
     assert db("SELECT tenant FROM maniac_tenants() WHERE state = 'Error'") == [("c",), ("d",)]
     assert db("FROM tenants.orders ORDER BY ALL") == [("a", 1, None), ("b", 1, 10)]
     os.remove("c.toml")
     db("CALL maniac_map('tenants__a', 'orders', computed := {total: 'amount * 2'})")
-    db.reaches("SELECT tenant, total FROM tenants.orders ORDER BY ALL", [("a", 20), ("b", 10), ("c", None)])
+    db.reaches(
+        "SELECT tenant, total FROM tenants.orders ORDER BY ALL", [("a", 20), ("b", 10), ("c", None)]
+    )
     db.close()
 
 
@@ -226,14 +265,18 @@ def combined_rows():
         write(f"tenants/{name}.maniac", ORDERS)
     write("./other.maniac", ORDERS)
     os.mkfifo("tenants/pipe.maniac")
-    db = DuckDB("CALL maniac_attach('other.maniac', schema := 'tenants__b'); CALL maniac_detach('tenants__b');"
-                "CALL maniac_attach_all('tenants/*.maniac', combine := true)")
+    db = DuckDB(
+        "CALL maniac_attach('other.maniac', schema := 'tenants__b'); CALL maniac_detach('tenants__b');"
+        "CALL maniac_attach_all('tenants/*.maniac', combine := true)"
+    )
     assert db("SELECT tenant FROM maniac_tenants() WHERE state = 'Error'") == [("b",)]
     assert db("SELECT tenant FROM tenants.orders ORDER BY ALL") == [("a",), ("c",)]
     shutil.rmtree("tenants/b.maniac")
     db("CALL maniac_detach('tenants__c'); DROP SCHEMA tenants__c CASCADE")
     assert db("SELECT tenant FROM tenants.orders") == [("a",)]
-    db("CALL maniac_map('tenants__a', 'orders', computed := {total: 'amount * 2'}); CALL maniac_wait('tenants')")
+    db(
+        "CALL maniac_map('tenants__a', 'orders', computed := {total: 'amount * 2'}); CALL maniac_wait('tenants')"
+    )
     write("tenants/a.maniac", "ALTER TABLE orders DROP COLUMN amount")
     db.fails("CALL maniac_wait('tenants')", "1 of the tenants", "amount")
     assert db("SELECT tenant FROM maniac_tenants() WHERE state = 'Error'") == [("a",)]
@@ -244,7 +287,9 @@ def neighbours():
     """With one thread, a tenant advances beside a nonstop writer, a locked file and a failing mirror."""
     for name in "busy.maniac", "quiet.maniac", "failing.maniac", "locked.db":
         write(f"tenants/{name}", ORDERS)
-    db = DuckDB("CALL maniac_attach_all('tenants/*', threads := 1, mode := 'streaming', on_mismatch := 'error')")
+    db = DuckDB(
+        "CALL maniac_attach_all('tenants/*', threads := 1, mode := 'streaming', on_mismatch := 'error')"
+    )
     write("tenants/failing.maniac", "INSERT INTO orders VALUES (2, 'text')")
     locked, is_done = open_tenant("tenants/locked.db"), threading.Event()
     locked.executescript("BEGIN EXCLUSIVE; UPDATE orders SET amount = 11")
@@ -274,7 +319,9 @@ def many(suffix, count):
     """More tenants than connections, open stores and descriptors. Commits wake the closed ones."""
     paths = [f"tenants/{number:03}{suffix}" for number in range(count)]
     for number, path in enumerate(paths):
-        write(path, ("PRAGMA journal_mode = WAL;" if suffix == ".db" and number % 4 else "") + ORDERS)
+        write(
+            path, ("PRAGMA journal_mode = WAL;" if suffix == ".db" and number % 4 else "") + ORDERS
+        )
     # While the application has a connection, the -wal and -shm files exist.
     applications = [open_tenant(path) for path in paths if suffix == ".db"]
     for application in applications:
@@ -284,12 +331,22 @@ def many(suffix, count):
     assert db("SELECT count(*) FROM maniac_tenants() WHERE error IS NULL") == [(count,)]
     threads = db.threads()
     assert len(threads) < (56 if suffix == ".db" else 16) + os.cpu_count(), sorted(threads)
-    eventually(lambda: not any("tenants/000" in path and ".maniac" in path for path in open_paths(db.process.pid)))
+    eventually(
+        lambda: (
+            not any(
+                "tenants/000" in path and ".maniac" in path for path in open_paths(db.process.pid)
+            )
+        )
+    )
     for path in paths:
         write(path, "UPDATE orders SET amount = 20")
     db.reaches("SELECT sum(amount)::BIGINT FROM memory.tenants.orders", [(20 * count,)])
     assert db("SELECT count(*) FROM maniac_status() WHERE errors > 0") == [(0,)]
-    held = [path for path in open_paths(db.process.pid) if path.endswith((".db", "-wal", "-shm")) and "/tenants/" in path]
+    held = [
+        path
+        for path in open_paths(db.process.pid)
+        if path.endswith((".db", "-wal", "-shm")) and "/tenants/" in path
+    ]
     assert len(held) < 190, "the descriptors of closed files are kept"
     return db, paths
 
@@ -322,9 +379,14 @@ def many_files():
 
 
 def branches():
-    write("./saas.maniac", ORDERS + "; SELECT maniac_branch_create('tenant_a'), maniac_branch_create('other')")
-    db = DuckDB(f"{LAKE}; CALL maniac_attach_all('saas.maniac', branches := 'tenant_*', lake := 'lake', "
-                "combine := true, threads := 1)")
+    write(
+        "./saas.maniac",
+        ORDERS + "; SELECT maniac_branch_create('tenant_a'), maniac_branch_create('other')",
+    )
+    db = DuckDB(
+        f"{LAKE}; CALL maniac_attach_all('saas.maniac', branches := 'tenant_*', lake := 'lake', "
+        "combine := true, threads := 1)"
+    )
     write("./saas.maniac", "SELECT maniac_branch_create('tenant_b')")
     write("./saas.maniac@tenant_b", "UPDATE orders SET amount = 20")
     db.reaches("FROM saas.orders ORDER BY ALL", [("a", 1, 10), ("b", 1, 20)])
@@ -339,16 +401,23 @@ def branches():
 
     # One poll of a bucket makes all of its branches current.
     url = pathlib.Path("bucket").absolute().as_uri()
-    upload = lambda: write("./saas.maniac", f"SELECT maniac_remote('{url}'); SELECT maniac_wait_remote()")
+    upload = lambda: write(
+        "./saas.maniac", f"SELECT maniac_remote('{url}'); SELECT maniac_wait_remote()"
+    )
     write("./saas.maniac", "SELECT maniac_branch_create('tenant_c')")
     upload()
-    db(f"CALL maniac_attach_all('{url}', branches := 'tenant_*', schema := 'cloud', combine := true)")
+    db(
+        f"CALL maniac_attach_all('{url}', branches := 'tenant_*', schema := 'cloud', combine := true)"
+    )
     for amount in 40, 50:
         for name in "ac":
             write(f"./saas.maniac@tenant_{name}", f"UPDATE orders SET amount = {amount}")
         upload()
         db("CALL maniac_wait('cloud')")
-        assert db("SELECT DISTINCT tenant, amount FROM cloud.orders ORDER BY ALL") == [("a", amount), ("c", amount)]
+        assert db("SELECT DISTINCT tenant, amount FROM cloud.orders ORDER BY ALL") == [
+            ("a", amount),
+            ("c", amount),
+        ]
     os.rename("bucket", "moved")
     db.fails("CALL maniac_wait('cloud')", "has no store", url)
     db.close()
@@ -360,36 +429,60 @@ class RandomTenant:
     def __init__(self, rng, name, path):
         self.rng, self.name, self.path, self.names, self.is_broken = rng, name, path, 0, False
         self.hidden = f"hidden-{name}"
-        write(path, rng.choice(["PRAGMA journal_mode = WAL", "SELECT 1"]) if path.endswith(".db") else "SELECT 1")
+        write(
+            path,
+            rng.choice(["PRAGMA journal_mode = WAL", "SELECT 1"])
+            if path.endswith(".db")
+            else "SELECT 1",
+        )
         self.change()
 
     def contents(self):
         """Returns the columns and the rows of each table."""
         with contextlib.closing(open_tenant(self.path)) as db:
-            tables = [name for name, in db.execute("SELECT name FROM sqlite_schema WHERE type = 'table'")]
+            tables = [
+                name
+                for (name,) in db.execute("SELECT name FROM sqlite_schema WHERE type = 'table'")
+            ]
             cursors = {table: db.execute(f"SELECT * FROM {table} ORDER BY id") for table in tables}
-            return {table: ([column[0] for column in rows.description], rows.fetchall()) for table, rows in cursors.items()}
+            return {
+                table: ([column[0] for column in rows.description], rows.fetchall())
+                for table, rows in cursors.items()
+            }
 
     def change(self):
         rng, tables = self.rng, self.contents()
         free = [name for name in ("t0", "t1", "t2") if name not in tables]
         if free and (not tables or rng.random() < 0.1):
-            return write(self.path, f"CREATE TABLE {rng.choice(free)}(id INTEGER PRIMARY KEY, v {rng.choice(['INTEGER', 'TEXT'])})")
+            return write(
+                self.path,
+                f"CREATE TABLE {rng.choice(free)}(id INTEGER PRIMARY KEY, v {rng.choice(['INTEGER', 'TEXT'])})",
+            )
         table = rng.choice(sorted(tables))
         columns = tables[table][0]
         self.names += 1
-        schema_changes = [f"ALTER TABLE {table} ADD COLUMN c{self.names} INTEGER DEFAULT {rng.randrange(9)}", f"DROP TABLE {table}"]
+        schema_changes = [
+            f"ALTER TABLE {table} ADD COLUMN c{self.names} INTEGER DEFAULT {rng.randrange(9)}",
+            f"DROP TABLE {table}",
+        ]
         schema_changes += [f"ALTER TABLE {table} RENAME TO {name}" for name in free[:1]]
         schema_changes += [f"ALTER TABLE {table} DROP COLUMN {name}" for name in columns[2:3]]
-        schema_changes += [f"ALTER TABLE {table} RENAME {name} TO c{self.names}" for name in columns[2:3]]
-        row_change = lambda: rng.choice([
-            f"REPLACE INTO {table}(id, v) VALUES ({rng.randrange(20)}, {rng.randrange(999)})",
-            f"REPLACE INTO {table}(id, v) VALUES ({rng.randrange(20)}, NULL), ({rng.randrange(20)}, 1)",
-            f"UPDATE {table} SET {rng.choice(columns[1:])} = {rng.randrange(999)} WHERE id % 3 = {rng.randrange(3)}",
-            f"DELETE FROM {table} WHERE id % 7 = {rng.randrange(7)}",
-        ])
+        schema_changes += [
+            f"ALTER TABLE {table} RENAME {name} TO c{self.names}" for name in columns[2:3]
+        ]
+        row_change = lambda: rng.choice(
+            [
+                f"REPLACE INTO {table}(id, v) VALUES ({rng.randrange(20)}, {rng.randrange(999)})",
+                f"REPLACE INTO {table}(id, v) VALUES ({rng.randrange(20)}, NULL), ({rng.randrange(20)}, 1)",
+                f"UPDATE {table} SET {rng.choice(columns[1:])} = {rng.randrange(999)} WHERE id % 3 = {rng.randrange(3)}",
+                f"DELETE FROM {table} WHERE id % 7 = {rng.randrange(7)}",
+            ]
+        )
         statements = [row_change() for _ in range(rng.randint(1, 5))]
-        write(self.path, ";".join(statements + ([rng.choice(schema_changes)] if rng.random() < 0.3 else [])))
+        write(
+            self.path,
+            ";".join(statements + ([rng.choice(schema_changes)] if rng.random() < 0.3 else [])),
+        )
 
     def toggle(self):
         """Moves the tenant away, and sometimes leaves garbage in its place. Or puts it back."""
@@ -412,7 +505,9 @@ def check_equal(db, tenants, is_settled):
         tables = f"SELECT table_name FROM duckdb_tables() WHERE schema_name = '{name}' AND table_name[1] = 't' ORDER BY 1"
         expected = {tables: [(table,) for table in sorted(contents)]}
         for table, (columns, rows) in contents.items():
-            expected[f"SELECT column_name FROM (DESCRIBE {schema}.{table})"] = [(column,) for column in columns]
+            expected[f"SELECT column_name FROM (DESCRIBE {schema}.{table})"] = [
+                (column,) for column in columns
+            ]
             expected[f"FROM {schema}.{table} ORDER BY id"] = rows
             combined.setdefault(table, []).extend((tenant.name, *row[:2]) for row in rows)
         for sql, rows in expected.items():
@@ -423,15 +518,24 @@ def check_equal(db, tenants, is_settled):
         views = db("SELECT view_name FROM duckdb_views() WHERE schema_name = 'tenants' ORDER BY 1")
         assert views == [(table,) for table in sorted(combined)], views
         for table, rows in combined.items():
-            assert db(f"SELECT tenant, id FROM tenants.{table} ORDER BY 1, 2") == [row[:2] for row in rows], table
+            assert db(f"SELECT tenant, id FROM tenants.{table} ORDER BY 1, 2") == [
+                row[:2] for row in rows
+            ], table
             # Beside numbers, the texts of other tenants cannot be read.
             if {int, str} <= {type(v) for _, _, v in rows}:
                 db.fails(f"SELECT max(v) FROM tenants.{table}", "is VARCHAR")
-            has_texts = db(f"SELECT column_type FROM (DESCRIBE SELECT v FROM tenants.{table})") == [("VARCHAR",)]
-            refused = {""} | {tenant for tenant, _, v in rows if isinstance(v, str) and not has_texts}
+            has_texts = db(f"SELECT column_type FROM (DESCRIBE SELECT v FROM tenants.{table})") == [
+                ("VARCHAR",)
+            ]
+            refused = {""} | {
+                tenant for tenant, _, v in rows if isinstance(v, str) and not has_texts
+            }
             readable = " AND ".join(f"tenant <> '{tenant}'" for tenant in refused)
             rows = [row for row in rows if row[0] not in refused]
-            assert db(f"SELECT tenant, id, v FROM tenants.{table} WHERE {readable} ORDER BY 1, 2") == rows, table
+            assert (
+                db(f"SELECT tenant, id, v FROM tenants.{table} WHERE {readable} ORDER BY 1, 2")
+                == rows
+            ), table
 
 
 def simulation():

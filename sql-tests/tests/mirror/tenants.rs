@@ -4,7 +4,18 @@ use maniac_sql_tests::python::{Host, VERSIONS, prints, run_cases};
 
 #[test]
 fn tenants_are_attached_and_combined() {
-    run_cases("mirror/tenants.py", &["stores", "mappings", "combined_rows", "branches", "neighbours", "errors", "restart"]);
+    run_cases(
+        "mirror/tenants.py",
+        &[
+            "stores",
+            "mappings",
+            "combined_rows",
+            "branches",
+            "neighbours",
+            "errors",
+            "restart",
+        ],
+    );
 }
 
 #[test]
@@ -37,6 +48,9 @@ for id in 2001, 2002:
         time.sleep(0.01)
 ";
     for version in VERSIONS {
-        prints(&Host::new().python(version, SCRIPT), "('shop', 2001)\n('shop', 2002)");
+        prints(
+            &Host::new().python(version, SCRIPT),
+            "('shop', 2001)\n('shop', 2002)",
+        );
     }
 }

@@ -19,7 +19,10 @@ const TABLES: &[(&str, &str)] = &[
          l_linestatus CHAR(1), l_shipdate DATE, l_commitdate DATE, l_receiptdate DATE, l_shipinstruct CHAR(25), \
          l_shipmode CHAR(10), l_comment VARCHAR(44), PRIMARY KEY (l_orderkey, l_linenumber)",
     ),
-    ("nation", "n_nationkey INTEGER PRIMARY KEY, n_name CHAR(25), n_regionkey INTEGER, n_comment VARCHAR(152)"),
+    (
+        "nation",
+        "n_nationkey INTEGER PRIMARY KEY, n_name CHAR(25), n_regionkey INTEGER, n_comment VARCHAR(152)",
+    ),
     (
         "orders",
         "o_orderkey INTEGER PRIMARY KEY, o_custkey INTEGER, o_orderstatus CHAR(1), o_totalprice DECIMAL(15,2), \
@@ -35,7 +38,10 @@ const TABLES: &[(&str, &str)] = &[
         "ps_partkey INTEGER, ps_suppkey INTEGER, ps_availqty INTEGER, ps_supplycost DECIMAL(15,2), \
          ps_comment VARCHAR(199), PRIMARY KEY (ps_partkey, ps_suppkey)",
     ),
-    ("region", "r_regionkey INTEGER PRIMARY KEY, r_name CHAR(25), r_comment VARCHAR(152)"),
+    (
+        "region",
+        "r_regionkey INTEGER PRIMARY KEY, r_name CHAR(25), r_comment VARCHAR(152)",
+    ),
     (
         "supplier",
         "s_suppkey INTEGER PRIMARY KEY, s_name CHAR(25), s_address VARCHAR(40), s_nationkey INTEGER, s_phone CHAR(15), \
@@ -48,7 +54,8 @@ const TABLES: &[(&str, &str)] = &[
 fn compare_queries(duckdb: &mut Session, when: &str) {
     let answer = |duckdb: &mut Session, schema: &str, query: usize| {
         let rows = duckdb.run(&format!("USE {schema}; PRAGMA tpch({query})"));
-        let mut rows = rows.unwrap_or_else(|error| panic!("{when}, query {query} in {schema}: {error}"));
+        let mut rows =
+            rows.unwrap_or_else(|error| panic!("{when}, query {query} in {schema}: {error}"));
         rows.sort_by_key(|row| format!("{row:?}"));
         rows
     };
@@ -67,19 +74,32 @@ fn compare_queries(duckdb: &mut Session, when: &str) {
 
 /// The types of the DECIMAL columns, and the sum of the prices of the orders.
 fn assert_decimals(duckdb: &mut Session, when: &str) {
-    let sum = |schema: &str| format!("SELECT typeof(sum(o_totalprice)), sum(o_totalprice) FROM {schema}.orders");
+    let sum = |schema: &str| {
+        format!("SELECT typeof(sum(o_totalprice)), sum(o_totalprice) FROM {schema}.orders")
+    };
     let own = duckdb.run(&sum("own.main")).unwrap();
     for mirror in MIRRORS {
         let types = duckdb.run(&format!(
             "SELECT column_name, column_type FROM (DESCRIBE {mirror}.orders) WHERE column_type LIKE 'DECIMAL%'"
         ));
-        let price = [Value::Text("o_totalprice".into()), Value::Text("DECIMAL(15,2)".into())];
+        let price = [
+            Value::Text("o_totalprice".into()),
+            Value::Text("DECIMAL(15,2)".into()),
+        ];
         assert_eq!(types.unwrap(), [price], "{when}, in {mirror}");
-        assert_eq!(duckdb.run(&sum(mirror)).unwrap(), own, "{when}, in {mirror}");
+        assert_eq!(
+            duckdb.run(&sum(mirror)).unwrap(),
+            own,
+            "{when}, in {mirror}"
+        );
     }
     let widened =
         duckdb.run("SELECT sum(widened_columns), sum(rejected_values), sum(rounded_values) FROM maniac_status()");
-    assert_eq!(widened.unwrap(), [[(); 3].map(|()| Value::Integer("0".into()))], "{when}: widened, rejected, rounded");
+    assert_eq!(
+        widened.unwrap(),
+        [[(); 3].map(|()| Value::Integer("0".into()))],
+        "{when}: widened, rejected, rounded"
+    );
 }
 
 #[test]
@@ -97,9 +117,15 @@ fn the_queries_answer_as_duckdbs_own_tables_do() {
     let mut sqlite = Session::new(Kind::Sqlite, &tools, directory.path());
     sqlite.open("file:shop.maniac?vfs=maniac").unwrap();
     for (table, columns) in TABLES {
-        duckdb.run(&format!("COPY own.{table} TO '{table}.csv' (HEADER false)")).unwrap();
-        sqlite.run(&format!("CREATE TABLE {table}({columns})")).unwrap();
-        sqlite.run(&format!(".import --csv {table}.csv {table}")).unwrap();
+        duckdb
+            .run(&format!("COPY own.{table} TO '{table}.csv' (HEADER false)"))
+            .unwrap();
+        sqlite
+            .run(&format!("CREATE TABLE {table}({columns})"))
+            .unwrap();
+        sqlite
+            .run(&format!(".import --csv {table}.csv {table}"))
+            .unwrap();
     }
     duckdb
         .run(&format!(
@@ -114,28 +140,48 @@ fn the_queries_answer_as_duckdbs_own_tables_do() {
     compare_queries(&mut duckdb, "copied");
 
     for amount in ["1", "0.1"] {
-        let (update, when) =
-            (format!("SET o_totalprice = o_totalprice + {amount}"), format!("{amount} more for all orders"));
+        let (update, when) = (
+            format!("SET o_totalprice = o_totalprice + {amount}"),
+            format!("{amount} more for all orders"),
+        );
         sqlite.run(&format!("UPDATE orders {update}")).unwrap();
-        duckdb.run(&format!("UPDATE own.orders {update}; {wait}")).unwrap();
+        duckdb
+            .run(&format!("UPDATE own.orders {update}; {wait}"))
+            .unwrap();
         assert_decimals(&mut duckdb, &when);
         compare_queries(&mut duckdb, &when);
     }
     // Such as 173665.46999999997, which SQLite's shell shows as 173665.47.
-    let crooked =
-        sqlite.run("SELECT count(*) > 1000 FROM orders WHERE o_totalprice <> round(o_totalprice, 2)").unwrap();
-    assert_eq!(crooked, [[Value::Integer("1".into())]], "prices with more digits than two");
+    let crooked = sqlite
+        .run("SELECT count(*) > 1000 FROM orders WHERE o_totalprice <> round(o_totalprice, 2)")
+        .unwrap();
+    assert_eq!(
+        crooked,
+        [[Value::Integer("1".into())]],
+        "prices with more digits than two"
+    );
 
     // Row by row, and many of them: the mirrors follow these.
     for price in ["l_extendedprice * 1.1", "l_extendedprice / 3 + 0.07"] {
         let share = "l_orderkey % 50 = 7";
-        sqlite.run(&format!("UPDATE lineitem SET l_extendedprice = round({price}, 2) WHERE {share}")).unwrap();
+        sqlite
+            .run(&format!(
+                "UPDATE lineitem SET l_extendedprice = round({price}, 2) WHERE {share}"
+            ))
+            .unwrap();
     }
-    sqlite.run("DELETE FROM orders WHERE o_orderkey % 100 = 3").unwrap();
-    duckdb.run("DELETE FROM own.orders WHERE o_orderkey % 100 = 3").unwrap();
+    sqlite
+        .run("DELETE FROM orders WHERE o_orderkey % 100 = 3")
+        .unwrap();
+    duckdb
+        .run("DELETE FROM own.orders WHERE o_orderkey % 100 = 3")
+        .unwrap();
     duckdb.run(&format!("{wait}; USE olap")).unwrap();
     for mirror in MIRRORS {
-        assert_eq!(compare::all(&mut sqlite, &mut duckdb, mirror).unwrap(), TABLES.len());
+        assert_eq!(
+            compare::all(&mut sqlite, &mut duckdb, mirror).unwrap(),
+            TABLES.len()
+        );
     }
     assert_decimals(&mut duckdb, "after rows were followed");
     duckdb.exit().unwrap();

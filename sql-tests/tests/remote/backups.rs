@@ -10,16 +10,22 @@ fn smoke_a_backup_directly_after_gc_has_all_branches_and_tags() {
     for key in [None, Some("ab".repeat(32))] {
         let directory = tempfile::tempdir().unwrap();
         let mut session = Session::new(Kind::Sqlite, &Tools::find(), directory.path());
-        key.iter().for_each(|key| session.set_variable("MANIAC_KEY", key));
+        key.iter()
+            .for_each(|key| session.set_variable("MANIAC_KEY", key));
         session.open("file:store?vfs=maniac").unwrap();
-        let day = format!("{} SELECT maniac_checkpoint(); SELECT maniac_gc();", INSERT.repeat(10));
+        let day = format!(
+            "{} SELECT maniac_checkpoint(); SELECT maniac_gc();",
+            INSERT.repeat(10)
+        );
         session.text(&format!(
             "CREATE TABLE t(x); SELECT maniac_retain(5); {day} \
              SELECT maniac_branch_create('dev', 'main', 10), maniac_tag('release', 9); {day} \
              SELECT maniac_backup('backup')"
         ));
         for (parameter, rows) in [("&at=release", "350"), ("&branch=dev", "400"), ("", "1000")] {
-            session.open(&format!("file:backup?vfs=maniac{parameter}")).unwrap();
+            session
+                .open(&format!("file:backup?vfs=maniac{parameter}"))
+                .unwrap();
             assert_eq!(session.text("SELECT count(*) FROM t"), rows);
         }
         assert_eq!(session.text("SELECT * FROM maniac_fsck"), "");
@@ -32,7 +38,10 @@ fn the_log_is_kept_while_the_checkpoint_that_replaces_it_is_incomplete() {
     let directory = tempfile::tempdir().unwrap();
     let mut session = Session::new(Kind::Sqlite, &Tools::find(), directory.path());
     session.open("file:store?vfs=maniac").unwrap();
-    session.text(&format!("CREATE TABLE t(x); {} SELECT maniac_checkpoint()", INSERT.repeat(10)));
+    session.text(&format!(
+        "CREATE TABLE t(x); {} SELECT maniac_checkpoint()",
+        INSERT.repeat(10)
+    ));
     session.exit().unwrap();
     // The checkpoint is now older than the retention, which takes two readings of the clock.
     session.set_clock("+8d");
@@ -43,5 +52,8 @@ fn the_log_is_kept_while_the_checkpoint_that_replaces_it_is_incomplete() {
     std::fs::remove_file(directory.path().join("store/chunks/00000001.pack")).unwrap();
     session.refuses("SELECT maniac_checkpoint()", "00000001.pack");
     session.exit().unwrap();
-    assert_eq!(session.text("SELECT count(*), sum(length(x)) FROM t"), "500|1500000");
+    assert_eq!(
+        session.text("SELECT count(*), sum(length(x)) FROM t"),
+        "500|1500000"
+    );
 }

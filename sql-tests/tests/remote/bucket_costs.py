@@ -6,7 +6,17 @@ import pathlib
 import shutil
 import subprocess
 
-from following import MANIAC, assert_equal_to_file, connect, create, fails, maniac, run_case, store, value
+from following import (
+    MANIAC,
+    assert_equal_to_file,
+    connect,
+    create,
+    fails,
+    maniac,
+    run_case,
+    store,
+    value,
+)
 from polling import eventually
 
 BUCKET = pathlib.Path("bucket").absolute()
@@ -17,7 +27,9 @@ os.environ["MANIAC_CACHE_DIR"] = os.path.abspath("cache")
 
 def open_store(name="shop.maniac"):
     db = connect(f"{name}?vfs=maniac")
-    db.executescript("PRAGMA synchronous = OFF; CREATE TABLE IF NOT EXISTS t(id INTEGER PRIMARY KEY, v)")
+    db.executescript(
+        "PRAGMA synchronous = OFF; CREATE TABLE IF NOT EXISTS t(id INTEGER PRIMARY KEY, v)"
+    )
     return db
 
 
@@ -65,11 +77,16 @@ def small_commits(megabytes_per_hour=23, requests_per_commit=1.12):
             replica().close()
     sent, requests = db.execute("SELECT sent_bytes, requests FROM maniac_remote").fetchone()
     print(f"{sent} bytes in {requests} requests")
-    assert sent / commits * 3600 < megabytes_per_hour * 1e6 and requests < commits * requests_per_commit
+    assert (
+        sent / commits * 3600 < megabytes_per_hour * 1e6
+        and requests < commits * requests_per_commit
+    )
     reader = replica()
     eventually(lambda: is_equal(reader, db))
     checked = json.loads(value(db, "SELECT maniac_remote_verify()"))
-    assert checked["repaired"] == [] and checked["checked"] <= len(list(BUCKET.glob("log/*/*"))) - 64, checked
+    assert (
+        checked["repaired"] == [] and checked["checked"] <= len(list(BUCKET.glob("log/*/*"))) - 64
+    ), checked
     assert value(restored(db, "middle", 500), "SELECT count(*) FROM t") == 499
     shutil.rmtree(BUCKET / "index")
     assert is_equal(restored(db, "salvaged"), db)
@@ -83,18 +100,25 @@ def encrypted_small_commits():
 def compressed_objects():
     db = open_store()
     fill(db, 18)
-    db.executescript(f"SELECT maniac_retain(0), maniac_gc(); SELECT maniac_remote('{URL}'), maniac_wait_remote()")
+    db.executescript(
+        f"SELECT maniac_retain(0), maniac_gc(); SELECT maniac_remote('{URL}'), maniac_wait_remote()"
+    )
     reader = replica()
     fill(db, 1)
     value(db, "SELECT maniac_wait_remote()")
-    assert size(BUCKET / "chunks") < 0.6 * size("shop.maniac/chunks") and size(BUCKET / "log") < 1_200_000
+    assert (
+        size(BUCKET / "chunks") < 0.6 * size("shop.maniac/chunks")
+        and size(BUCKET / "log") < 1_200_000
+    )
     eventually(lambda: is_equal(reader, db))
 
     lazy, row = restored(db, "lazy", fetch="on_demand"), "SELECT v FROM t WHERE id = 9000"
     assert value(lazy, row) == value(db, row)
     assert value(lazy, "SELECT maniac_fetch()") > 12_000_000 and is_equal(lazy, db)
 
-    pack, piece = (max(BUCKET.glob(pattern), key=os.path.getsize) for pattern in ("chunks/*", "log/*/*"))
+    pack, piece = (
+        max(BUCKET.glob(pattern), key=os.path.getsize) for pattern in ("chunks/*", "log/*/*")
+    )
     for file in pack, piece:
         intact = file.read_bytes()
         # These are the first frame's magic number and content, a size in the seek table, and its loss.
@@ -148,7 +172,9 @@ def restored_file():
     maniac("restore", URL, "app.db")
     capture = store().execute("SELECT file, state, journal_mode FROM maniac_capture").fetchall()
     assert capture == [(os.path.realpath("app.db"), "stopped", "wal")], capture
-    assert pathlib.Path("app.db.maniac/FOLLOWER").read_bytes()[16:32] == bytes(16), "the file was compared"
+    assert pathlib.Path("app.db.maniac/FOLLOWER").read_bytes()[16:32] == bytes(16), (
+        "the file was compared"
+    )
     fill(connect(), 1)
     assert_equal_to_file()
 

@@ -4,7 +4,10 @@ use maniac_sql_tests::python::run_cases;
 
 #[test]
 fn small_commits_are_sent_only_a_few_times() {
-    run_cases("remote/bucket_costs.py", &["small_commits", "encrypted_small_commits"]);
+    run_cases(
+        "remote/bucket_costs.py",
+        &["small_commits", "encrypted_small_commits"],
+    );
 }
 
 #[test]
@@ -14,5 +17,8 @@ fn compressed_objects_are_read_in_ranges_and_repaired() {
 
 #[test]
 fn uploads_and_restores_repeat_no_work() {
-    run_cases("remote/bucket_costs.py", &["resumed_upload", "restored_file"]);
+    run_cases(
+        "remote/bucket_costs.py",
+        &["resumed_upload", "restored_file"],
+    );
 }

@@ -16,7 +16,11 @@ fn number(session: &mut Session, sql: &str) -> Option<i64> {
         Err(error) if error.to_string().contains("SIGKILL") => return None,
         Err(error) => panic!("{sql}: {error}"),
     };
-    Some(rows.last().and_then(|row| row[0].to_string().parse().ok()).unwrap_or(0))
+    Some(
+        rows.last()
+            .and_then(|row| row[0].to_string().parse().ok())
+            .unwrap_or(0),
+    )
 }
 
 const SHOWN: &str = "SELECT count(*) * 1000000 + sum(length(x)) + sum(unicode(hex(x))) FROM t";
@@ -36,7 +40,12 @@ impl Fixture {
             r#"{{"endpoint": "http://{}", "region": "us-east-1", "access_key_id": "test", "secret_access_key": "test", "upload_interval": "10ms"}}"#,
             proxy.address
         );
-        Fixture { tools: Tools::find(), directory: tempfile::tempdir().unwrap(), proxy, options }
+        Fixture {
+            tools: Tools::find(),
+            directory: tempfile::tempdir().unwrap(),
+            proxy,
+            options,
+        }
     }
 
     fn session(&self, store: &str) -> Session {
@@ -61,7 +70,10 @@ impl Fixture {
 
     /// Restores a store, killed at a piece, and then as a whole. Says whether there was that piece.
     fn restore(&self, url: &str, name: &str, piece: Option<u64>, shown: i64) -> bool {
-        let restore = format!("SELECT maniac_restore('{url}', '{name}', NULL, '{}')", self.options);
+        let restore = format!(
+            "SELECT maniac_restore('{url}', '{name}', NULL, '{}')",
+            self.options
+        );
         let mut host = self.session(":memory:");
         if let Some(piece) = piece {
             self.proxy.kill_at(piece, host.process_id().unwrap());
@@ -70,10 +82,17 @@ impl Fixture {
         let spared = self.proxy.spare();
         assert!(whole || !spared, "{restore} failed by itself");
         if !whole {
-            assert!(!Path::new(&self.directory.path().join(name)).exists(), "half a store at piece {piece:?}");
+            assert!(
+                !Path::new(&self.directory.path().join(name)).exists(),
+                "half a store at piece {piece:?}"
+            );
             number(&mut host, &restore).unwrap();
         }
-        assert_eq!(number(&mut self.session(name), SHOWN), Some(shown), "piece {piece:?}");
+        assert_eq!(
+            number(&mut self.session(name), SHOWN),
+            Some(shown),
+            "piece {piece:?}"
+        );
         self.remove(name);
         !spared
     }
@@ -108,10 +127,16 @@ fn uploads_continue_after_a_kill() {
                     assert!(!killed, "piece {piece}: {step} failed by itself");
                     killed = true;
                     // Uploaded versions can be restored even before the upload is resumed.
-                    let there = format!("SELECT maniac_restore('{url}', 'there.maniac', NULL, '{}')", fixture.options);
+                    let there = format!(
+                        "SELECT maniac_restore('{url}', 'there.maniac', NULL, '{}')",
+                        fixture.options
+                    );
                     if safe > 0 {
                         let restored = number(&mut fixture.session(":memory:"), &there).unwrap();
-                        assert!(restored >= safe, "piece {piece}: {safe} was safe, and {restored} is there");
+                        assert!(
+                            restored >= safe,
+                            "piece {piece}: {safe} was safe, and {restored} is there"
+                        );
                         fixture.remove("there.maniac");
                     }
                 }
@@ -138,9 +163,18 @@ fn restores_continue_after_a_kill() {
     let (fixture, bucket) = (Fixture::new(), lakes::s3().unwrap().1);
     let url = format!("s3://{bucket}/kills/{}-restored", std::process::id());
     let mut writer = fixture.store("shop.maniac");
-    writer.run(&format!("SELECT maniac_remote('{url}', '{}'); SELECT maniac_wait_remote()", fixture.options)).unwrap();
+    writer
+        .run(&format!(
+            "SELECT maniac_remote('{url}', '{}'); SELECT maniac_wait_remote()",
+            fixture.options
+        ))
+        .unwrap();
     let shown = number(&mut writer, SHOWN).unwrap();
-    let last = strided(41, 0).find(|piece| !fixture.restore(&url, "restored.maniac", Some(*piece), shown));
+    let last =
+        strided(41, 0).find(|piece| !fixture.restore(&url, "restored.maniac", Some(*piece), shown));
     assert_ne!(last, strided(41, 0).next(), "no restore was killed");
-    println!("bucket_kills: a restore has {} pieces at most", last.unwrap());
+    println!(
+        "bucket_kills: a restore has {} pieces at most",
+        last.unwrap()
+    );
 }

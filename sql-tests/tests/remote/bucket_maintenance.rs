@@ -13,19 +13,29 @@ const ROWS: &str = "SELECT count(*), sum(length(x)) FROM t";
 
 fn writer(bucket: &Bucket, sql: &str) -> Session {
     let mut writer = bucket.open("shop.maniac", "");
-    writer.text(&format!("CREATE TABLE t(x); {sql}; {}; {COMMIT}", bucket.connect()));
+    writer.text(&format!(
+        "CREATE TABLE t(x); {sql}; {}; {COMMIT}",
+        bucket.connect()
+    ));
     writer
 }
 
 fn count(requests: &[String], word: &str) -> usize {
-    requests.iter().filter(|request| request.to_lowercase().contains(word)).count()
+    requests
+        .iter()
+        .filter(|request| request.to_lowercase().contains(word))
+        .count()
 }
 
 #[test]
 fn a_commit_takes_one_request_and_an_idle_store_none() {
     let bucket = Bucket::new("cheap");
     let mut writer = writer(&bucket, "SELECT 1");
-    assert_eq!(count(&bucket.proxy.requests(), "list"), 2, "the probe, and the search for a history without a root");
+    assert_eq!(
+        count(&bucket.proxy.requests(), "list"),
+        2,
+        "the probe, and the search for a history without a root"
+    );
     for _ in 0..10 {
         writer.text(COMMIT);
     }
@@ -33,7 +43,10 @@ fn a_commit_takes_one_request_and_an_idle_store_none() {
     writer.exit().unwrap();
     writer.text(ROWS);
     std::thread::sleep(Duration::from_secs(1));
-    assert_eq!(bucket.proxy.requests(), vec![format!("PUT {}/root", &bucket.url["s3:/".len()..]); 10]);
+    assert_eq!(
+        bucket.proxy.requests(),
+        vec![format!("PUT {}/root", &bucket.url["s3:/".len()..]); 10]
+    );
 }
 
 #[test]
@@ -41,15 +54,25 @@ fn the_backlog_shows_while_the_bucket_refuses() {
     let bucket = Bucket::new("away");
     let mut writer = writer(&bucket, "SELECT maniac_retain(0)");
     bucket.proxy.forbid(Some("/"));
-    writer.text("INSERT INTO t VALUES (randomblob(100000)); INSERT INTO t VALUES (2); SELECT maniac_gc()");
+    writer.text(
+        "INSERT INTO t VALUES (randomblob(100000)); INSERT INTO t VALUES (2); SELECT maniac_gc()",
+    );
     writer.comes_to(
         "SELECT lag_versions >= 2 AND lag_bytes > 100000 AND lag_ms > 0 AND failures > 1 \
          AND last_error LIKE '%AccessDenied%' FROM maniac_remote",
     );
     bucket.proxy.forbid(None);
-    writer.comes_to("SELECT lag_versions + lag_bytes + lag_ms = 0 AND last_error IS NULL FROM maniac_remote");
+    writer.comes_to(
+        "SELECT lag_versions + lag_bytes + lag_ms = 0 AND last_error IS NULL FROM maniac_remote",
+    );
     // The intermediate versions were retained until they were uploaded.
-    assert_eq!(writer.text(&format!("SELECT maniac_restore('{}', 'between.maniac', 4)", bucket.url)), "4");
+    assert_eq!(
+        writer.text(&format!(
+            "SELECT maniac_restore('{}', 'between.maniac', 4)",
+            bucket.url
+        )),
+        "4"
+    );
 }
 
 /// Continues in a process for which so many hours have passed.
@@ -62,17 +85,28 @@ fn later(writer: &mut Session, hours: u32) {
 
 /// A writer whose bucket has had garbage for more than an hour, though it has never had much log.
 fn with_garbage(bucket: &Bucket) -> Session {
-    let mut writer = writer(bucket, "SELECT maniac_retain('0s'); INSERT INTO t VALUES (randomblob(300000))");
+    let mut writer = writer(
+        bucket,
+        "SELECT maniac_retain('0s'); INSERT INTO t VALUES (randomblob(300000))",
+    );
     later(&mut writer, 2);
-    writer.text(&format!("{COMMIT}; SELECT maniac_gc(); {COMMIT}; SELECT maniac_gc(); {COMMIT}"));
+    writer.text(&format!(
+        "{COMMIT}; SELECT maniac_gc(); {COMMIT}; SELECT maniac_gc(); {COMMIT}"
+    ));
     later(&mut writer, 4);
-    assert!(writer.text("SELECT maniac_gc_remote('dry run')").contains("log/0000000000000001/"));
+    assert!(
+        writer
+            .text("SELECT maniac_gc_remote('dry run')")
+            .contains("log/0000000000000001/")
+    );
     bucket.proxy.requests();
     writer
 }
 
 fn has_first_log(writer: &mut Session) -> bool {
-    writer.text("SELECT maniac_gc_remote('dry run')").contains("log/0000000000000001/")
+    writer
+        .text("SELECT maniac_gc_remote('dry run')")
+        .contains("log/0000000000000001/")
 }
 
 #[test]
@@ -83,28 +117,48 @@ fn expired_objects_are_deleted_if_permitted() {
     for _ in 0..3 {
         writer.text(COMMIT);
     }
-    assert!(writer.text("SELECT warning FROM maniac_remote WHERE last_error IS NULL").contains("removing"));
-    assert_eq!(count(&bucket.proxy.requests(), "delete"), 1, "it is tried once an hour");
+    assert!(
+        writer
+            .text("SELECT warning FROM maniac_remote WHERE last_error IS NULL")
+            .contains("removing")
+    );
+    assert_eq!(
+        count(&bucket.proxy.requests(), "delete"),
+        1,
+        "it is tried once an hour"
+    );
     assert!(has_first_log(&mut writer));
     bucket.proxy.forbid(None);
     later(&mut writer, 6);
     writer.text(COMMIT);
     assert!(!has_first_log(&mut writer));
-    assert_eq!(bucket.restore("again.maniac", "").text(ROWS), writer.text(ROWS));
+    assert_eq!(
+        bucket.restore("again.maniac", "").text(ROWS),
+        writer.text(ROWS)
+    );
 }
 
 #[test]
 fn a_replaced_history_expires_with_the_retention() {
     let bucket = Bucket::new("replaced");
-    let mut first = writer(&bucket, "SELECT maniac_retain('3 hours'); INSERT INTO t VALUES (randomblob(300000))");
+    let mut first = writer(
+        &bucket,
+        "SELECT maniac_retain('3 hours'); INSERT INTO t VALUES (randomblob(300000))",
+    );
     let mut second = bucket.restore("second.maniac", "");
     first.text(COMMIT);
-    second.text(&format!("SELECT maniac_remote('{}', NULL, 'replace')", bucket.url));
+    second.text(&format!(
+        "SELECT maniac_remote('{}', NULL, 'replace')",
+        bucket.url
+    ));
     for (hours, histories) in [(2, "2"), (5, "1")] {
         later(&mut second, hours);
         second.text(COMMIT);
         assert_eq!(
-            second.text(&format!("SELECT json_array_length(_maniac_remote_histories('{}'))", bucket.url)),
+            second.text(&format!(
+                "SELECT json_array_length(_maniac_remote_histories('{}'))",
+                bucket.url
+            )),
             histories
         );
     }
@@ -115,13 +169,20 @@ fn nothing_of_another_prefix_is_removed() {
     // One begins with the same letters, and one lies below it.
     let others = ["shop2", "shop/log", "shop/inner"].map(Bucket::new);
     for other in &others {
-        writer(other, "INSERT INTO t VALUES (randomblob(300000))").exit().unwrap();
+        writer(other, "INSERT INTO t VALUES (randomblob(300000))")
+            .exit()
+            .unwrap();
     }
     let bucket = Bucket::new("shop");
     with_garbage(&bucket).text("SELECT maniac_gc_remote()");
     assert!(count(&bucket.proxy.requests(), "delete") > 0);
     for other in &others {
-        assert_eq!(other.restore("again.maniac", "").text(ROWS), "2|300001", "{}", other.url);
+        assert_eq!(
+            other.restore("again.maniac", "").text(ROWS),
+            "2|300001",
+            "{}",
+            other.url
+        );
     }
 }
 
@@ -137,7 +198,11 @@ fn garbage_collection_terminates() {
         writer.text(COMMIT);
     }
     let requests = bucket.proxy.requests();
-    assert_eq!((count(&requests, "put "), count(&requests, "delete")), (1, 0), "{requests:#?}");
+    assert_eq!(
+        (count(&requests, "put "), count(&requests, "delete")),
+        (1, 0),
+        "{requests:#?}"
+    );
 }
 
 #[test]
@@ -149,7 +214,11 @@ fn retries_back_off() {
     writer.text("INSERT INTO t VALUES (2)");
     writer.comes_to("SELECT failures >= 6 FROM maniac_remote");
     // At least half of 0.1, 0.2, 0.4, 0.8 and 1.6 s, however fast the machine is.
-    assert!(start.elapsed() >= Duration::from_millis(1550), "{:?}", start.elapsed());
+    assert!(
+        start.elapsed() >= Duration::from_millis(1550),
+        "{:?}",
+        start.elapsed()
+    );
     bucket.proxy.forbid(None);
 }
 
@@ -164,9 +233,14 @@ fn credentials_come_from_variables_too() {
         ("ACCESS_KEY_ID", "test"),
         ("SECRET_ACCESS_KEY", "test"),
     ];
-    variables.into_iter().for_each(|(name, value)| writer.set_variable(&format!("AWS_{name}"), value));
+    variables
+        .into_iter()
+        .for_each(|(name, value)| writer.set_variable(&format!("AWS_{name}"), value));
     writer.open("file:shop.maniac?vfs=maniac").unwrap();
-    writer.text(&format!("CREATE TABLE t(x); {}; {COMMIT}", bucket.connect()));
+    writer.text(&format!(
+        "CREATE TABLE t(x); {}; {COMMIT}",
+        bucket.connect()
+    ));
     assert_eq!(bucket.restore("again.maniac", "").text(ROWS), "1|1");
 }
 
@@ -181,7 +255,11 @@ fn removing_continues_after_a_kill() {
         later(&mut writer, 4);
         writer.text(COMMIT);
         assert!(!has_first_log(&mut writer), "piece {piece}");
-        assert_eq!(bucket.restore("again.maniac", "").text(ROWS), writer.text(ROWS), "piece {piece}");
+        assert_eq!(
+            bucket.restore("again.maniac", "").text(ROWS),
+            writer.text(ROWS),
+            "piece {piece}"
+        );
         if !was_killed {
             assert_ne!(Some(piece), strided(4, 0).next(), "no removal was killed");
             break;
@@ -201,8 +279,14 @@ fn buckets_that_keep_versions_and_lock_them_work() {
     );
     writer.text(COMMIT);
     assert!(!has_first_log(&mut writer));
-    assert_eq!(bucket.restore("again.maniac", "").text(ROWS), writer.text(ROWS));
-    assert_eq!(bucket.boto3("print(len(s3.list_object_versions(Bucket='locked')['DeleteMarkers']) > 0)"), "True");
+    assert_eq!(
+        bucket.restore("again.maniac", "").text(ROWS),
+        writer.text(ROWS)
+    );
+    assert_eq!(
+        bucket.boto3("print(len(s3.list_object_versions(Bucket='locked')['DeleteMarkers']) > 0)"),
+        "True"
+    );
 }
 
 #[test]
@@ -216,11 +300,18 @@ fn a_large_object_is_sent_once_and_leaves_no_parts() {
     bucket.proxy.forbid(Some("put /lake/large/root"));
     writer.comes_to("SELECT last_error LIKE '%writing root%' FROM maniac_remote");
     let requests = bucket.proxy.requests();
-    assert_eq!(count(&requests, "?uploads"), count(&requests, "delete ") + 1, "{requests:#?}");
+    assert_eq!(
+        count(&requests, "?uploads"),
+        count(&requests, "delete ") + 1,
+        "{requests:#?}"
+    );
     bucket.proxy.forbid(None);
     writer.text("SELECT maniac_wait_remote()");
     assert_eq!(count(&bucket.proxy.requests(), "upload"), 0);
-    assert_eq!(bucket.restore("again.maniac", "").text(ROWS), writer.text(ROWS));
+    assert_eq!(
+        bucket.restore("again.maniac", "").text(ROWS),
+        writer.text(ROWS)
+    );
 }
 
 #[test]
@@ -231,23 +322,39 @@ fn secrets_are_never_exposed() {
     );
     let (url, mut writer) = (&bucket.url, bucket.open("shop.maniac", ""));
     let connect = format!("SELECT maniac_remote('{url}', '{options}')");
-    let mut reported =
-        writer.text(&format!("CREATE TABLE t(x); SELECT maniac_retain(0), maniac_gc(); {connect}; {COMMIT}"));
-    reported += &writer.text(&format!("SELECT maniac_restore('{url}', 'lazy.maniac', NULL, '{options}')"));
+    let mut reported = writer.text(&format!(
+        "CREATE TABLE t(x); SELECT maniac_retain(0), maniac_gc(); {connect}; {COMMIT}"
+    ));
+    reported += &writer.text(&format!(
+        "SELECT maniac_restore('{url}', 'lazy.maniac', NULL, '{options}')"
+    ));
     bucket.proxy.forbid(Some("/"));
     writer.text("INSERT INTO t VALUES (2)");
     writer.comes_to("SELECT failures > 0 FROM maniac_remote");
     reported += &writer.text("SELECT * FROM maniac_remote");
     reported += &writer.refuses(&connect, "failed");
-    let by_password = format!(r#"{{"endpoint": "http://me:{SECRET}@{}"}}"#, bucket.proxy.address);
-    reported += &writer.refuses(&format!("SELECT maniac_remote('{url}', '{by_password}')"), "failed");
-    for url in [format!("s3://id:{SECRET}@bucket/x"), format!("az://container/x?sig={SECRET}")] {
+    let by_password = format!(
+        r#"{{"endpoint": "http://me:{SECRET}@{}"}}"#,
+        bucket.proxy.address
+    );
+    reported += &writer.refuses(
+        &format!("SELECT maniac_remote('{url}', '{by_password}')"),
+        "failed",
+    );
+    for url in [
+        format!("s3://id:{SECRET}@bucket/x"),
+        format!("az://container/x?sig={SECRET}"),
+    ] {
         reported += &writer.refuses(
             &format!("SELECT maniac_remote('{url}')"),
             "must not contain a user, a password or a query string",
         );
     }
     assert!(!reported.contains(SECRET), "{reported}");
-    let grep = Command::new("grep").args(["-rl", SECRET]).arg(bucket.home()).output().unwrap();
+    let grep = Command::new("grep")
+        .args(["-rl", SECRET])
+        .arg(bucket.home())
+        .output()
+        .unwrap();
     assert_eq!(String::from_utf8_lossy(&grep.stdout), "");
 }

@@ -15,19 +15,34 @@ fn with_a_checkpoint() -> (Bucket, Session) {
     bucket.url = format!("file://{}/bucket", bucket.home().display());
     let mut writer = bucket.open("shop.maniac", "");
     writer.text("CREATE TABLE t(x); INSERT INTO t VALUES (2); INSERT INTO t VALUES (3); INSERT INTO t VALUES (4)");
-    writer.text(&format!("{}; CREATE TABLE large AS SELECT zeroblob(67000000); DROP TABLE large", bucket.connect()));
-    writer.text(&format!("SELECT maniac_checkpoint(); INSERT INTO t VALUES (7); {WAIT}"));
+    writer.text(&format!(
+        "{}; CREATE TABLE large AS SELECT zeroblob(67000000); DROP TABLE large",
+        bucket.connect()
+    ));
+    writer.text(&format!(
+        "SELECT maniac_checkpoint(); INSERT INTO t VALUES (7); {WAIT}"
+    ));
     assert!(checkpoints(&bucket) > 0);
     (bucket, writer)
 }
 
 fn checkpoints(bucket: &Bucket) -> usize {
-    std::fs::read_dir(bucket.home().join("bucket/catalog")).unwrap().count()
+    std::fs::read_dir(bucket.home().join("bucket/catalog"))
+        .unwrap()
+        .count()
 }
 
 fn check(bucket: &Bucket, store: &str) {
-    assert_eq!(bucket.open(store, "&mode=ro&branch=old").text(SHOWN), "2,3", "{store}");
-    assert_eq!(bucket.open(store, "&mode=ro&at=first").text(SHOWN), "2", "{store}");
+    assert_eq!(
+        bucket.open(store, "&mode=ro&branch=old").text(SHOWN),
+        "2,3",
+        "{store}"
+    );
+    assert_eq!(
+        bucket.open(store, "&mode=ro&at=first").text(SHOWN),
+        "2",
+        "{store}"
+    );
 }
 
 #[test]
@@ -35,14 +50,23 @@ fn refs_to_old_versions_are_restored_and_outlast_the_retention() {
     let (bucket, mut writer) = with_a_checkpoint();
     let mut reader = bucket.open(&bucket.url, "&mode=ro");
     writer.text("SELECT maniac_branch_create('old', 'main', 3), maniac_tag('first', 2)");
-    writer.text(&format!("INSERT INTO t VALUES (10); INSERT INTO t VALUES (11); {WAIT}"));
-    bucket.restore("newest.maniac", "").text("SELECT maniac_checkpoint()");
+    writer.text(&format!(
+        "INSERT INTO t VALUES (10); INSERT INTO t VALUES (11); {WAIT}"
+    ));
+    bucket
+        .restore("newest.maniac", "")
+        .text("SELECT maniac_checkpoint()");
     check(&bucket, "newest.maniac");
     // Before the checkpoint that has them, most likely.
-    writer.text(&format!("SELECT maniac_restore('{}', 'then.maniac', 9)", bucket.url));
+    writer.text(&format!(
+        "SELECT maniac_restore('{}', 'then.maniac', 9)",
+        bucket.url
+    ));
     check(&bucket, "then.maniac");
 
-    writer.text(&format!("SELECT maniac_retain(0); {WAIT}; SELECT maniac_gc(); INSERT INTO t VALUES (13); {WAIT}"));
+    writer.text(&format!(
+        "SELECT maniac_retain(0); {WAIT}; SELECT maniac_gc(); INSERT INTO t VALUES (13); {WAIT}"
+    ));
     bucket.restore("last.maniac", "");
     check(&bucket, "last.maniac");
     reader.comes_to("SELECT count(*) FROM t WHERE x = 13");
@@ -53,7 +77,9 @@ fn refs_to_old_versions_are_restored_and_outlast_the_retention() {
 fn a_checkpointed_version_needs_no_new_checkpoint() {
     let (bucket, mut writer) = with_a_checkpoint();
     let before = checkpoints(&bucket);
-    writer.text(&format!("SELECT maniac_branch_create('new'), maniac_tag('now'); {WAIT}"));
+    writer.text(&format!(
+        "SELECT maniac_branch_create('new'), maniac_tag('now'); {WAIT}"
+    ));
     assert_eq!(checkpoints(&bucket), before);
 }
 
@@ -72,5 +98,8 @@ fn uploads_keep_up_with_successive_refs() {
         let _stop = SetOnDrop(stop);
         (0..5).for_each(|n| drop(writer.text(&format!("INSERT INTO t VALUES ({n}); {WAIT}"))));
     });
-    assert_eq!(bucket.restore("again.maniac", "").text(SHOWN), "2,3,4,7,0,1,2,3,4");
+    assert_eq!(
+        bucket.restore("again.maniac", "").text(SHOWN),
+        "2,3,4,7,0,1,2,3,4"
+    );
 }

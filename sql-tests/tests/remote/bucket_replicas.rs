@@ -22,22 +22,32 @@ fn becomes(session: &mut Session, sql: &str, wanted: &str) {
         if found == wanted {
             return;
         }
-        assert!(start.elapsed() < TIMEOUT, "{sql}: {found}, and not {wanted}");
+        assert!(
+            start.elapsed() < TIMEOUT,
+            "{sql}: {found}, and not {wanted}"
+        );
         std::thread::sleep(Duration::from_millis(20));
     }
 }
 
 /// Every transaction keeps the sum.
 const SUM: &str = "SELECT sum(amount) FROM accounts";
-const SHOWN: &str = "SELECT count(*), sum(id * amount), hex(substr(max(note), 1, 20)) FROM accounts";
+const SHOWN: &str =
+    "SELECT count(*), sum(id * amount), hex(substr(max(note), 1, 20)) FROM accounts";
 
 #[test]
 fn replicas_follow_the_writer() {
-    let (first, cases, steps) = (number("MANIAC_SEED", 1), number("MANIAC_CASES", 1), number("MANIAC_STEPS", 40));
+    let (first, cases, steps) = (
+        number("MANIAC_SEED", 1),
+        number("MANIAC_CASES", 1),
+        number("MANIAC_STEPS", 40),
+    );
     let tools = Tools::find();
     let (server, bucket) = lakes::s3().unwrap();
     for seed in first..first + cases {
-        println!("bucket_replicas: MANIAC_SEED={seed} MANIAC_CASES=1 MANIAC_STEPS={steps} runs this case alone");
+        println!(
+            "bucket_replicas: MANIAC_SEED={seed} MANIAC_CASES=1 MANIAC_STEPS={steps} runs this case alone"
+        );
         let (mut dice, directory) = (Dice::seeded(seed), tempfile::tempdir().unwrap());
         let directory = directory.path();
         let proxy = Proxy::before(server, seed).unwrap();
@@ -52,11 +62,14 @@ fn replicas_follow_the_writer() {
                    SELECT i, 100, randomblob(500) FROM g; \
                  SELECT maniac_remote('{url}', '{{\"upload_interval\": \"20ms\"}}'); SELECT maniac_wait_remote()"
         ));
-        let mut readers = [Kind::Sqlite, Kind::Sqlite].map(|kind| Session::new(kind, &tools, directory));
+        let mut readers =
+            [Kind::Sqlite, Kind::Sqlite].map(|kind| Session::new(kind, &tools, directory));
         for reader in &mut readers {
             // Less than the table has, so that pages go while they are read.
             reader.set_variable("MANIAC_CACHE_MB", "8");
-            reader.open(&format!("file:{url}?vfs=maniac&mode=ro")).unwrap();
+            reader
+                .open(&format!("file:{url}?vfs=maniac&mode=ro"))
+                .unwrap();
         }
         let mut last = [0; 2];
         proxy.fail(10);
@@ -86,24 +99,40 @@ fn replicas_follow_the_writer() {
             for (reader, last) in readers.iter_mut().zip(&mut last) {
                 assert_eq!(reader.text(SUM), "100000");
                 let head: u64 = reader.text("SELECT maniac_head()").parse().unwrap();
-                assert!(head >= *last, "a reader has gone from version {last} back to {head}");
+                assert!(
+                    head >= *last,
+                    "a reader has gone from version {last} back to {head}"
+                );
                 *last = head;
             }
         }
         proxy.end_faults();
         writer.text("SELECT maniac_wait_remote()");
         let shown = writer.text(SHOWN);
-        readers.iter_mut().for_each(|reader| becomes(reader, SHOWN, &shown));
-        let refused = readers[0].run("DELETE FROM accounts").unwrap_err().to_string();
+        readers
+            .iter_mut()
+            .for_each(|reader| becomes(reader, SHOWN, &shown));
+        let refused = readers[0]
+            .run("DELETE FROM accounts")
+            .unwrap_err()
+            .to_string();
         assert!(refused.contains("readonly database"), "{refused}");
 
         // A mirror has its initial load and all that follows from the bucket alone.
         let mut duckdb = Session::new(Kind::Duckdb, &tools, directory);
         duckdb.text(&format!("CALL maniac_attach('{url}', schema := 'bank')"));
         let sum = "SELECT count(*)::BIGINT, sum(id * amount)::BIGINT FROM bank.accounts";
-        becomes(&mut duckdb, sum, &writer.text("SELECT count(*), sum(id * amount) FROM accounts"));
+        becomes(
+            &mut duckdb,
+            sum,
+            &writer.text("SELECT count(*), sum(id * amount) FROM accounts"),
+        );
         writer.text("UPDATE accounts SET amount = amount + id; SELECT maniac_wait_remote()");
-        becomes(&mut duckdb, sum, &writer.text("SELECT count(*), sum(id * amount) FROM accounts"));
+        becomes(
+            &mut duckdb,
+            sum,
+            &writer.text("SELECT count(*), sum(id * amount) FROM accounts"),
+        );
     }
 }
 
@@ -116,15 +145,21 @@ fn a_mirror_says_that_its_bucket_is_out_of_reach() {
     let url = format!("s3://{bucket}/out-of-reach/{}", std::process::id());
     let mut writer = Session::new(Kind::Sqlite, &tools, directory.path());
     writer.open("file:shop.maniac?vfs=maniac").unwrap();
-    writer.text(&format!("CREATE TABLE t(x); SELECT maniac_remote('{url}'); SELECT maniac_wait_remote()"));
+    writer.text(&format!(
+        "CREATE TABLE t(x); SELECT maniac_remote('{url}'); SELECT maniac_wait_remote()"
+    ));
     // One follows the bucket, and the other one only reads the cache.
-    let mut mirrors = [Kind::Duckdb, Kind::Duckdb].map(|kind| Session::new(kind, &tools, directory.path()));
-    mirrors.iter_mut().for_each(|mirror| drop(mirror.text(&format!("CALL maniac_attach('{url}', schema := 'shop')"))));
-    let status =
-        "SELECT state, ifnull(last_error LIKE '%is currently not being replicated%', false) FROM maniac_status()";
+    let mut mirrors =
+        [Kind::Duckdb, Kind::Duckdb].map(|kind| Session::new(kind, &tools, directory.path()));
+    mirrors.iter_mut().for_each(|mirror| {
+        drop(mirror.text(&format!("CALL maniac_attach('{url}', schema := 'shop')")))
+    });
+    let status = "SELECT state, ifnull(last_error LIKE '%is currently not being replicated%', false) FROM maniac_status()";
     for (is_closed, wanted) in [(true, "Error|true"), (false, "Streaming|false")] {
         proxy.close(is_closed);
-        mirrors.iter_mut().for_each(|mirror| becomes(mirror, status, wanted));
+        mirrors
+            .iter_mut()
+            .for_each(|mirror| becomes(mirror, status, wanted));
     }
     for (rows, mirror) in ["1", "2"].into_iter().zip(&mut mirrors) {
         writer.text("INSERT INTO t VALUES (1); SELECT maniac_wait_remote()");
@@ -150,12 +185,17 @@ fn a_stale_reader_fails_unless_it_accepts_the_cache() {
     let proxy = Proxy::before(server, 1).unwrap();
     write_profile(directory.path(), &proxy.address).unwrap();
     let url = format!("s3://{bucket}/stale/{}", std::process::id());
-    let [mut writer, mut polling, mut other] = [(); 3].map(|()| Session::new(Kind::Sqlite, &tools, directory.path()));
+    let [mut writer, mut polling, mut other] =
+        [(); 3].map(|()| Session::new(Kind::Sqlite, &tools, directory.path()));
     writer.open("file:shop.maniac?vfs=maniac").unwrap();
-    writer.text(&format!("CREATE TABLE t(x); SELECT maniac_remote('{url}'); SELECT maniac_wait_remote()"));
+    writer.text(&format!(
+        "CREATE TABLE t(x); SELECT maniac_remote('{url}'); SELECT maniac_wait_remote()"
+    ));
     let count = "SELECT count(*) FROM t";
     for (rows, reader) in ["1", "2"].into_iter().zip([&mut polling, &mut other]) {
-        reader.open(&format!("file:{url}?vfs=maniac&mode=ro")).unwrap();
+        reader
+            .open(&format!("file:{url}?vfs=maniac&mode=ro"))
+            .unwrap();
         assert_eq!(reader.text("PRAGMA maniac_read"), "60000");
         reader.text("PRAGMA maniac_read = 'linearizable'");
         writer.text("INSERT INTO t VALUES (1); SELECT maniac_wait_remote()");
@@ -163,23 +203,45 @@ fn a_stale_reader_fails_unless_it_accepts_the_cache() {
     }
     proxy.close(true);
     for reader in [&mut polling, &mut other] {
-        assert!(reader.run(count).unwrap_err().to_string().contains("disk I/O error"));
+        assert!(
+            reader
+                .run(count)
+                .unwrap_err()
+                .to_string()
+                .contains("disk I/O error")
+        );
         let reason = reader.text("SELECT maniac_last_error()");
-        assert!(reason.contains(&url) && reason.contains("maniac_read=local"), "{reason}");
+        assert!(
+            reason.contains(&url) && reason.contains("maniac_read=local"),
+            "{reason}"
+        );
         for accepted in ["1 day", "local"] {
             reader.text(&format!("PRAGMA maniac_read = '{accepted}'"));
             assert_eq!(reader.text(count), "2");
         }
     }
 
-    let attach = |parameters| format!("ATTACH 'file:{url}?vfs=maniac&mode=ro&{parameters}' AS cached");
-    for parameters in ["maniac_read=0", "maniac_read=0&immutable=1", "maniac_read=0&at=0%20seconds%20ago"] {
+    let attach =
+        |parameters| format!("ATTACH 'file:{url}?vfs=maniac&mode=ro&{parameters}' AS cached");
+    for parameters in [
+        "maniac_read=0",
+        "maniac_read=0&immutable=1",
+        "maniac_read=0&at=0%20seconds%20ago",
+    ] {
         other.run(&attach(parameters)).unwrap_err();
-        assert!(other.text("SELECT maniac_last_error()").contains("maniac_read=local"), "{parameters}");
+        assert!(
+            other
+                .text("SELECT maniac_last_error()")
+                .contains("maniac_read=local"),
+            "{parameters}"
+        );
     }
     for (parameters, rows) in [("maniac_read=local", "2"), ("maniac_read=0&at=1", "0")] {
         other.text(&attach(parameters));
-        assert_eq!(other.text("SELECT count(*) FROM cached.t; DETACH cached"), rows);
+        assert_eq!(
+            other.text("SELECT count(*) FROM cached.t; DETACH cached"),
+            rows
+        );
     }
 }
 
@@ -189,14 +251,27 @@ fn an_unwritable_directory_is_not_blamed_on_the_bucket() {
     let mut session = Session::new(Kind::Sqlite, &tools, directory.path());
     let url = format!("file://{}/bucket", directory.path().display());
     session.open("file:shop.maniac?vfs=maniac").unwrap();
-    session.text(&format!("CREATE TABLE t(x); SELECT maniac_remote('{url}'); SELECT maniac_wait_remote()"));
+    session.text(&format!(
+        "CREATE TABLE t(x); SELECT maniac_remote('{url}'); SELECT maniac_wait_remote()"
+    ));
     if cfg!(target_os = "linux") {
         // Not even root may create a directory there.
-        session.refuses(&format!("SELECT maniac_restore('{url}', '/sys/restored.maniac')"), "maniac: unavailable:");
+        session.refuses(
+            &format!("SELECT maniac_restore('{url}', '/sys/restored.maniac')"),
+            "maniac: unavailable:",
+        );
     }
     std::fs::write(directory.path().join("file"), "").unwrap();
-    let error = session.open(&format!("file:{url}?vfs=maniac&mode=ro&cache_dir=file/cache")).unwrap_err().to_string();
-    assert!(error.contains("maniac: unavailable:") && error.contains("MANIAC_CACHE_DIR"), "{error}");
+    let error = session
+        .open(&format!(
+            "file:{url}?vfs=maniac&mode=ro&cache_dir=file/cache"
+        ))
+        .unwrap_err()
+        .to_string();
+    assert!(
+        error.contains("maniac: unavailable:") && error.contains("MANIAC_CACHE_DIR"),
+        "{error}"
+    );
 }
 
 #[test]
@@ -204,21 +279,38 @@ fn smoke_a_bucket_is_only_read() {
     let (tools, directory) = (Tools::find(), tempfile::tempdir().unwrap());
     let mut session = Session::new(Kind::Sqlite, &tools, directory.path());
     let url = format!("file://{}/bucket", directory.path().display());
-    let error = session.open(&format!("file:{url}?vfs=maniac")).unwrap_err().to_string();
-    assert!(error.contains("a bucket can only be read: open it with mode=ro"), "{error}");
-    let error = session.open(&format!("file:{url}?vfs=maniac&mode=ro")).unwrap_err().to_string();
-    assert!(error.contains("has no store: check the bucket and the prefix"), "{error}");
+    let error = session
+        .open(&format!("file:{url}?vfs=maniac"))
+        .unwrap_err()
+        .to_string();
+    assert!(
+        error.contains("a bucket can only be read: open it with mode=ro"),
+        "{error}"
+    );
+    let error = session
+        .open(&format!("file:{url}?vfs=maniac&mode=ro"))
+        .unwrap_err()
+        .to_string();
+    assert!(
+        error.contains("has no store: check the bucket and the prefix"),
+        "{error}"
+    );
 }
 
 #[test]
 fn buckets_of_one_name_on_two_servers_have_a_cache_each() {
     let (one, other) = (Bucket::new("namesakes"), Bucket::new("namesakes"));
-    one.open("shop.maniac", "").text(&format!("CREATE TABLE t(x); {}; SELECT maniac_wait_remote()", one.connect()));
+    one.open("shop.maniac", "").text(&format!(
+        "CREATE TABLE t(x); {}; SELECT maniac_wait_remote()",
+        one.connect()
+    ));
     let cache = one.home().join("cache");
     let readers = [&one, &other].map(|machine| {
         let mut reader = Session::new(Kind::Sqlite, &Tools::find(), machine.home());
         reader.set_variable("MANIAC_CACHE_DIR", cache.to_str().unwrap());
-        reader.open(&format!("file:{}?vfs=maniac&mode=ro", machine.url)).unwrap();
+        reader
+            .open(&format!("file:{}?vfs=maniac&mode=ro", machine.url))
+            .unwrap();
         reader.text("SELECT path FROM maniac_store")
     });
     assert_ne!(readers[0], readers[1]);

@@ -24,12 +24,16 @@ fn open(directory: &Path, store: &str) -> Session {
 /// Sets a folder as the bucket. Only waiting and closing upload to it.
 fn connect(directory: &Path) -> String {
     let url = format!("file://{}/bucket", directory.display());
-    format!(r#"SELECT maniac_remote('{url}', '{{"upload_interval": "1h"}}'); SELECT maniac_wait_remote()"#)
+    format!(
+        r#"SELECT maniac_remote('{url}', '{{"upload_interval": "1h"}}'); SELECT maniac_wait_remote()"#
+    )
 }
 
 fn restore(directory: &Path) -> Session {
-    open(directory, ":memory:")
-        .text(&format!("SELECT maniac_restore('file://{}/bucket', 'restored')", directory.display()));
+    open(directory, ":memory:").text(&format!(
+        "SELECT maniac_restore('file://{}/bucket', 'restored')",
+        directory.display()
+    ));
     open(directory, "restored")
 }
 
@@ -37,7 +41,11 @@ fn restore(directory: &Path) -> Session {
 fn closing_beside_a_checkpoint_uploads_a_large_load() {
     let directory = tempfile::tempdir().unwrap();
     let mut writer = open(directory.path(), "store");
-    writer.text(&format!("CREATE TABLE t(x); {}; {}", connect(directory.path()), insert(18_000)));
+    writer.text(&format!(
+        "CREATE TABLE t(x); {}; {}",
+        connect(directory.path()),
+        insert(18_000)
+    ));
     writer.exit().unwrap();
     assert_eq!(restore(directory.path()).text(COUNT), "18000");
 }
@@ -55,8 +63,10 @@ fn after_a_rekey_and_a_close_the_bucket_needs_only_the_new_key() {
         connect(directory)
     ));
     session.exit().unwrap();
-    open(directory, ":memory:")
-        .text(&format!("SELECT maniac_restore('file://{}/bucket', 'restored')", directory.display()));
+    open(directory, ":memory:").text(&format!(
+        "SELECT maniac_restore('file://{}/bucket', 'restored')",
+        directory.display()
+    ));
     let mut reader = Session::new(Kind::Sqlite, &Tools::find(), directory);
     reader.set_variable("MANIAC_KEY", &new_key);
     reader.open("file:restored?vfs=maniac").unwrap();
@@ -87,11 +97,16 @@ fn a_leader_that_joined_later_uploads_even_if_it_closes_last() {
     nodes[1].text(&connect(directory));
     let mut late = Node::new(&Tools::find(), directory, 3);
     late.try_start(Some(&nodes[0].address), STEADY).unwrap();
-    nodes[0].text(&format!("SELECT maniac_cluster_add(3, '{}'), maniac_cluster_transfer_leader(3)", late.address));
+    nodes[0].text(&format!(
+        "SELECT maniac_cluster_add(3, '{}'), maniac_cluster_transfer_leader(3)",
+        late.address
+    ));
     late.insert(1);
     late.comes_to("SELECT maniac_wait_remote() > 0");
     late.insert(2);
-    nodes.iter_mut().for_each(|node| node.session.exit().unwrap());
+    nodes
+        .iter_mut()
+        .for_each(|node| node.session.exit().unwrap());
     late.session.exit().unwrap();
     assert_eq!(restore(directory).text(COUNT), "2");
 }
@@ -100,37 +115,67 @@ fn a_leader_that_joined_later_uploads_even_if_it_closes_last() {
 fn waiting_and_closing_report_a_silent_bucket() {
     let bucket = Bucket::new("silent");
     let mut writer = bucket.open("store", "");
-    writer.text(&format!("CREATE TABLE t(x); {}; SELECT maniac_wait_remote()", bucket.connect()));
+    writer.text(&format!(
+        "CREATE TABLE t(x); {}; SELECT maniac_wait_remote()",
+        bucket.connect()
+    ));
     bucket.proxy.stall("/", 0);
     writer.text(&insert(1));
-    writer.refuses("SELECT maniac_wait_remote(NULL, '100 ms')", "versions up to 1, but not version 2: the timeout");
+    writer.refuses(
+        "SELECT maniac_wait_remote(NULL, '100 ms')",
+        "versions up to 1, but not version 2: the timeout",
+    );
     let printed = writer.exit().unwrap_err().to_string();
-    assert!(printed.contains("but not version 2: the bucket does not answer"), "{printed}");
+    assert!(
+        printed.contains("but not version 2: the bucket does not answer"),
+        "{printed}"
+    );
 
     let mut monitor = Session::new(Kind::Duckdb, &Tools::find(), bucket.home());
     monitor.set_clock("+1h");
-    assert_eq!(monitor.text("SELECT count(last_error) FROM maniac_remote('store')"), "1");
+    assert_eq!(
+        monitor.text("SELECT count(last_error) FROM maniac_remote('store')"),
+        "1"
+    );
 }
 
 #[test]
 fn transfers_may_take_longer_than_the_timeouts() {
     let bucket = Bucket::new("slow");
-    let (mut writer, url, options) = (bucket.open("store", ""), &bucket.url, r#"{"timeout": "4s"}"#);
-    writer.text(&format!("CREATE TABLE t(x); SELECT maniac_remote('{url}', '{options}')"));
+    let (mut writer, url, options) = (
+        bucket.open("store", ""),
+        &bucket.url,
+        r#"{"timeout": "4s"}"#,
+    );
+    writer.text(&format!(
+        "CREATE TABLE t(x); SELECT maniac_remote('{url}', '{options}')"
+    ));
     bucket.proxy.throttle(125_000);
     writer.text(&insert(130));
     writer.exit().unwrap();
     bucket.proxy.requests();
-    writer.text(&format!("SELECT maniac_restore('{url}', 'restored', NULL, '{options}')"));
-    assert_eq!(bucket.proxy.requests().iter().filter(|request| request.contains("/log/")).count(), 1);
+    writer.text(&format!(
+        "SELECT maniac_restore('{url}', 'restored', NULL, '{options}')"
+    ));
+    assert_eq!(
+        bucket
+            .proxy
+            .requests()
+            .iter()
+            .filter(|request| request.contains("/log/"))
+            .count(),
+        1
+    );
     assert_eq!(bucket.open("restored", "").text(COUNT), "130");
 }
 
 #[test]
 fn a_server_that_ignores_conditions_or_ranges_is_refused() {
-    for (header, message) in
-        [("if-match", "ignores If-Match"), ("if-none-match", "ignores If-None-Match"), ("range", "a range")]
-    {
+    for (header, message) in [
+        ("if-match", "ignores If-Match"),
+        ("if-none-match", "ignores If-None-Match"),
+        ("range", "a range"),
+    ] {
         let bucket = Bucket::new(header);
         bucket.proxy.hide_header(header);
         let mut writer = bucket.open("store", "");
@@ -148,11 +193,19 @@ fn a_single_writer_needs_no_conditions_and_notices_another_one() {
     let commit = |rows| format!("{}; SELECT maniac_wait_remote()", insert(rows));
     let is_last = format!("SELECT _maniac_remote_last_writer('{url}', 'first')");
     let mut first = bucket.open("first", "");
-    first.refuses(&format!("SELECT maniac_remote_probe('{url}')"), "single_writer");
-    first.refuses(&format!("SELECT _maniac_remote_lease('{url}', 'first', 'request', {options})"), "a handover");
+    first.refuses(
+        &format!("SELECT maniac_remote_probe('{url}')"),
+        "single_writer",
+    );
+    first.refuses(
+        &format!("SELECT _maniac_remote_lease('{url}', 'first', 'request', {options})"),
+        "a handover",
+    );
     first.text(&format!("CREATE TABLE t(x); {connect}; {}", commit(1)));
     assert_eq!(first.text(&is_last), "1");
-    bucket.restore("second", "").text(&format!("{connect}; {}", commit(2)));
+    bucket
+        .restore("second", "")
+        .text(&format!("{connect}; {}", commit(2)));
     assert_eq!(first.text(&is_last), "0");
     first.refuses(&commit(4), "has taken over");
     first.refuses("SELECT maniac_remote_verify('quick')", "has taken over");
@@ -163,16 +216,30 @@ fn a_single_writer_needs_no_conditions_and_notices_another_one() {
 fn a_corrupt_log_or_pack_is_not_uploaded() {
     // The bytes would go to the root, to a log object, and to a pack.
     let prune = "SELECT maniac_retain(0); SELECT maniac_gc()";
-    for (folder, later) in [("log", insert(1)), ("log", insert(100)), ("chunks", prune.into())] {
+    for (folder, later) in [
+        ("log", insert(1)),
+        ("log", insert(100)),
+        ("chunks", prune.into()),
+    ] {
         let directory = tempfile::tempdir().unwrap();
         let (directory, marker) = (directory.path(), b"a-marker");
         let mut writer = open(directory, "store");
-        writer.text(&format!("CREATE TABLE t(x); CREATE TABLE cold AS SELECT 'a-' || 'marker' AS x; {later}"));
+        writer.text(&format!(
+            "CREATE TABLE t(x); CREATE TABLE cold AS SELECT 'a-' || 'marker' AS x; {later}"
+        ));
         for file in std::fs::read_dir(directory.join("store").join(folder)).unwrap() {
             let path = file.unwrap().path();
             let bytes = std::fs::read(&path).unwrap_or_default();
-            if let Some(at) = bytes.windows(marker.len()).position(|bytes| bytes == marker) {
-                File::options().write(true).open(path).unwrap().write_all_at(b"e", at as u64).unwrap();
+            if let Some(at) = bytes
+                .windows(marker.len())
+                .position(|bytes| bytes == marker)
+            {
+                File::options()
+                    .write(true)
+                    .open(path)
+                    .unwrap()
+                    .write_all_at(b"e", at as u64)
+                    .unwrap();
             }
         }
         writer.refuses(&connect(directory), "the local store cannot be uploaded");
@@ -186,7 +253,11 @@ fn a_corrupt_log_or_pack_is_not_uploaded() {
 fn an_idle_writer_repairs_its_bucket_after_a_day() {
     let directory = tempfile::tempdir().unwrap();
     let (directory, mut writer) = (directory.path(), open(directory.path(), "store"));
-    writer.text(&format!("CREATE TABLE t(x); {}; {}", insert(100), connect(directory)));
+    writer.text(&format!(
+        "CREATE TABLE t(x); {}; {}",
+        insert(100),
+        connect(directory)
+    ));
     std::fs::remove_dir_all(directory.join("bucket/log")).unwrap();
     writer.refuses("SELECT maniac_gc_remote('dry run')", "it is missing");
     writer.kill().unwrap();
@@ -197,32 +268,63 @@ fn an_idle_writer_repairs_its_bucket_after_a_day() {
 
 #[test]
 fn verify_repairs_missing_and_corrupt_objects() {
-    let corrupt =
-        |files| format!("for f in {files}; do echo corrupt | dd of=$f bs=1 seek=20 conv=notrunc status=none; done");
+    let corrupt = |files| {
+        format!(
+            "for f in {files}; do echo corrupt | dd of=$f bs=1 seek=20 conv=notrunc status=none; done"
+        )
+    };
     let objects = ["log/*/*", "chunks/*", "catalog/*", "index/*", "root"];
-    let corruptions =
-        objects.iter().flat_map(|files| [format!("rm {files}"), corrupt(files)]).chain(["rm -r *".into()]);
+    let corruptions = objects
+        .iter()
+        .flat_map(|files| [format!("rm {files}"), corrupt(files)])
+        .chain(["rm -r *".into()]);
     for corruption in corruptions {
         // After the second gc, the store no longer has the files that it has uploaded.
-        for later in ["SELECT 1", "UPDATE t SET x = 1; SELECT maniac_wait_remote(); SELECT maniac_gc()"] {
+        for later in [
+            "SELECT 1",
+            "UPDATE t SET x = 1; SELECT maniac_wait_remote(); SELECT maniac_gc()",
+        ] {
             let directory = tempfile::tempdir().unwrap();
             let (directory, rows) = (directory.path(), insert(100));
             let mut writer = open(directory, "store");
-            writer.text(&format!("CREATE TABLE t(x); {rows}; SELECT maniac_retain(0); SELECT maniac_gc(); {rows}"));
-            writer.text(&format!("{}; {later}; SELECT maniac_wait_remote()", connect(directory)));
+            writer.text(&format!(
+                "CREATE TABLE t(x); {rows}; SELECT maniac_retain(0); SELECT maniac_gc(); {rows}"
+            ));
+            writer.text(&format!(
+                "{}; {later}; SELECT maniac_wait_remote()",
+                connect(directory)
+            ));
             let repaired = "SELECT json_array_length(maniac_remote_verify(), '$.repaired') > 0";
             assert_eq!(writer.text(repaired), "0");
             let mut shell = Command::new("sh");
-            assert!(shell.args(["-ec", &corruption]).current_dir(directory.join("bucket")).status().unwrap().success());
+            assert!(
+                shell
+                    .args(["-ec", &corruption])
+                    .current_dir(directory.join("bucket"))
+                    .status()
+                    .unwrap()
+                    .success()
+            );
             if corruption.starts_with("rm") {
                 writer.refuses("SELECT maniac_gc_remote('dry run')", "/bucket");
                 writer.refuses("SELECT maniac_wait_remote()", "/bucket");
-                assert_eq!(writer.text("SELECT count(last_error) FROM maniac_remote"), "1");
+                assert_eq!(
+                    writer.text("SELECT count(last_error) FROM maniac_remote"),
+                    "1"
+                );
             }
-            assert_eq!(writer.text(&format!("{repaired}; {repaired}")), "1|0", "{corruption}; {later}");
+            assert_eq!(
+                writer.text(&format!("{repaired}; {repaired}")),
+                "1|0",
+                "{corruption}; {later}"
+            );
             writer.text(&format!("{rows}; SELECT maniac_wait_remote()"));
             assert_eq!(writer.text("SELECT last_error FROM maniac_remote"), "NULL");
-            assert_eq!(restore(directory).text(&format!("{COUNT}; PRAGMA integrity_check")), "300|ok", "{corruption}");
+            assert_eq!(
+                restore(directory).text(&format!("{COUNT}; PRAGMA integrity_check")),
+                "300|ok",
+                "{corruption}"
+            );
         }
     }
 }
@@ -231,11 +333,22 @@ fn verify_repairs_missing_and_corrupt_objects() {
 fn closing_a_moved_store_reports_what_was_not_uploaded() {
     let bucket = Bucket::new("moved");
     let mut writer = bucket.open("shop", "");
-    writer.text(&format!("CREATE TABLE t(x); {}; SELECT maniac_wait_remote()", bucket.connect()));
+    writer.text(&format!(
+        "CREATE TABLE t(x); {}; SELECT maniac_wait_remote()",
+        bucket.connect()
+    ));
     std::fs::rename(bucket.home().join("shop"), bucket.home().join("moved")).unwrap();
     writer.text("INSERT INTO t VALUES (1)");
     let error = writer.exit().unwrap_err().to_string();
-    assert!(error.contains("was moved or deleted while it was open"), "{error}");
+    assert!(
+        error.contains("was moved or deleted while it was open"),
+        "{error}"
+    );
     bucket.open("moved", "").text("SELECT maniac_wait_remote()");
-    assert_eq!(bucket.restore("restored", "").text("SELECT count(*) FROM t"), "1");
+    assert_eq!(
+        bucket
+            .restore("restored", "")
+            .text("SELECT count(*) FROM t"),
+        "1"
+    );
 }

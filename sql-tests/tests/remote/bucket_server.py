@@ -20,7 +20,10 @@ DIGEST = "SELECT hex(sha3_query('SELECT * FROM t'))"
 
 def free_ports(count):
     with contextlib.ExitStack() as stack:
-        return [stack.enter_context(socket.create_server(("127.0.0.1", 0))).getsockname()[1] for _ in range(count)]
+        return [
+            stack.enter_context(socket.create_server(("127.0.0.1", 0))).getsockname()[1]
+            for _ in range(count)
+        ]
 
 
 def s3(command, port, prepare=None):
@@ -28,7 +31,9 @@ def s3(command, port, prepare=None):
     import boto3
 
     endpoint = f"http://127.0.0.1:{port}"
-    os.environ.update(AWS_ENDPOINT_URL=endpoint, AWS_ACCESS_KEY_ID=KEY, AWS_SECRET_ACCESS_KEY=SECRET)
+    os.environ.update(
+        AWS_ENDPOINT_URL=endpoint, AWS_ACCESS_KEY_ID=KEY, AWS_SECRET_ACCESS_KEY=SECRET
+    )
     bucket = boto3.resource("s3", endpoint_url=endpoint, region_name="us-east-1").Bucket("backups")
 
     def create():
@@ -38,20 +43,34 @@ def s3(command, port, prepare=None):
         if SERVER == "versioned_minio":
             bucket.Versioning().enable()
 
-    return command, "s3://backups/shop", create, lambda: max(bucket.objects.all(), key=lambda o: o.size).delete()
+    return (
+        command,
+        "s3://backups/shop",
+        create,
+        lambda: max(bucket.objects.all(), key=lambda o: o.size).delete(),
+    )
 
 
 def seaweedfs():
-    names = [f"{part}.port{grpc}" for part in ("s3", "master", "volume", "filer") for grpc in ("", ".grpc")]
+    names = [
+        f"{part}.port{grpc}"
+        for part in ("s3", "master", "volume", "filer")
+        for grpc in ("", ".grpc")
+    ]
     ports = dict(zip(names, free_ports(len(names))))
     command = "weed server -dir=. -ip=127.0.0.1 -ip.bind=127.0.0.1 -s3 -s3.port.iceberg=0 -volume.max=100".split()
-    command += ["-master.volumeSizeLimitMB=100", *(f"-{name}={port}" for name, port in ports.items())]
+    command += [
+        "-master.volumeSizeLimitMB=100",
+        *(f"-{name}={port}" for name, port in ports.items()),
+    ]
     return s3(command, ports["s3.port"])
 
 
 def minio():
     (port,) = free_ports(1)
-    os.environ.update(MINIO_ROOT_USER=KEY, MINIO_ROOT_PASSWORD=SECRET, MINIO_BROWSER="off", MINIO_UPDATE="off")
+    os.environ.update(
+        MINIO_ROOT_USER=KEY, MINIO_ROOT_PASSWORD=SECRET, MINIO_BROWSER="off", MINIO_UPDATE="off"
+    )
     return s3(f"minio server data --certs-dir certs --address 127.0.0.1:{port}".split(), port)
 
 
@@ -61,7 +80,9 @@ versioned_minio = minio
 def rclone():
     (port,) = free_ports(1)
     os.mkdir("data")
-    return s3(f"rclone serve s3 data --addr 127.0.0.1:{port} --auth-key {KEY},{SECRET}".split(), port)
+    return s3(
+        f"rclone serve s3 data --addr 127.0.0.1:{port} --auth-key {KEY},{SECRET}".split(), port
+    )
 
 
 def garage():
@@ -80,7 +101,11 @@ def garage():
         garage layout apply --version 1
         garage key import --yes {KEY} {SECRET}
         garage key allow --create-bucket {KEY}"""
-    return s3(["garage", "server"], port, lambda: subprocess.run(["sh", "-ec", script], check=True, capture_output=True))
+    return s3(
+        ["garage", "server"],
+        port,
+        lambda: subprocess.run(["sh", "-ec", script], check=True, capture_output=True),
+    )
 
 
 def azurite():
@@ -94,7 +119,9 @@ def azurite():
         bucket.deleteBlob(all.sort((a, b) => b.properties.contentLength - a.properties.contentLength)[0].name))"""
 
     def node(script):
-        return lambda: subprocess.run(["node", "-e", client + script], check=True, capture_output=True)
+        return lambda: subprocess.run(
+            ["node", "-e", client + script], check=True, capture_output=True
+        )
 
     command = ["azurite-blob", "--blobPort", str(port), "--silent", "--disableTelemetry"]
     return command, "az://backups/shop", node("bucket.createIfNotExists()"), node(delete)
@@ -103,23 +130,44 @@ def azurite():
 def sql(store, statements, error=""):
     """Returns the last line that sqlite3 prints, after checking that it fails only as expected."""
     arguments = [":memory:", f".load {EXTENSION}", f".open 'file:{store}?vfs=maniac'", statements]
-    done = subprocess.run(["sqlite3", "-bail", *arguments], capture_output=True, text=True, timeout=600, env={"MANIAC_LOG": "off", **os.environ})
+    done = subprocess.run(
+        ["sqlite3", "-bail", *arguments],
+        capture_output=True,
+        text=True,
+        timeout=600,
+        env={"MANIAC_LOG": "off", **os.environ},
+    )
     assert (error in done.stderr) if error else not done.stderr, (statements, done.stderr)
     return (done.stdout.splitlines() or [""])[-1]
 
 
 def check(url, delete_largest):
-    sql("a", f"SELECT maniac_remote_probe('{url}')", error="single_writer" if IGNORES_CONDITIONS else "")
+    sql(
+        "a",
+        f"SELECT maniac_remote_probe('{url}')",
+        error="single_writer" if IGNORES_CONDITIONS else "",
+    )
     warnings = json.loads(sql("a", f"SELECT maniac_remote_probe('{url}', '{OPTIONS}')"))["warnings"]
-    assert ["versioning" in warning for warning in warnings] == [True] * (SERVER == "versioned_minio"), warnings
-    sql("a", "CREATE TABLE t AS SELECT randomblob(3000) AS x FROM generate_series(1, 10000); SELECT maniac_gc()")
+    assert ["versioning" in warning for warning in warnings] == [True] * (
+        SERVER == "versioned_minio"
+    ), warnings
+    sql(
+        "a",
+        "CREATE TABLE t AS SELECT randomblob(3000) AS x FROM generate_series(1, 10000); SELECT maniac_gc()",
+    )
     first = sql("a", f"SELECT maniac_remote('{url}', '{OPTIONS}'); {DIGEST}")
     second = sql("a", f"UPDATE t SET x = randomblob(3000) WHERE rowid % 10 = 0; {DIGEST}")
     delete_largest()
     assert len(json.loads(sql("a", "SELECT maniac_remote_verify()"))["repaired"]) == 1
-    sql("a", f"""SELECT maniac_restore('{url}', 'b'), maniac_restore('{url}', 'c', 1, '{{"fetch": "on_demand"}}')""")
+    sql(
+        "a",
+        f"""SELECT maniac_restore('{url}', 'b'), maniac_restore('{url}', 'c', 1, '{{"fetch": "on_demand"}}')""",
+    )
     assert (sql("b", DIGEST), sql("c", DIGEST)) == (second, first)
-    third = sql("b", f"SELECT maniac_remote('{url}', '{OPTIONS}'); DELETE FROM t WHERE rowid > 9; SELECT maniac_gc_remote(); {DIGEST}")
+    third = sql(
+        "b",
+        f"SELECT maniac_remote('{url}', '{OPTIONS}'); DELETE FROM t WHERE rowid > 9; SELECT maniac_gc_remote(); {DIGEST}",
+    )
     sql("a", "DELETE FROM t; SELECT maniac_wait_remote()", error=url)
     sql("b", f"SELECT maniac_restore('{url}', 'd')")
     assert sql("d", DIGEST) == third
@@ -129,8 +177,21 @@ def check_run(url):
     """Each instance begins on an empty disk, and adds a row."""
     insert = "PRAGMA busy_timeout = 60000; CREATE TABLE IF NOT EXISTS t(x); INSERT INTO t VALUES (1); SELECT count(*) FROM t"
     for count in "123":
-        run = [Path(EXTENSION).parent / "bin/maniac", "run", f"{count}.db", "--remote", url, "--options", OPTIONS]
-        done = subprocess.run([*run, "--", "sqlite3", f"{count}.db", insert], capture_output=True, text=True, timeout=600)
+        run = [
+            Path(EXTENSION).parent / "bin/maniac",
+            "run",
+            f"{count}.db",
+            "--remote",
+            url,
+            "--options",
+            OPTIONS,
+        ]
+        done = subprocess.run(
+            [*run, "--", "sqlite3", f"{count}.db", insert],
+            capture_output=True,
+            text=True,
+            timeout=600,
+        )
         assert done.returncode == 0 and done.stdout.split()[-1] == count, done
 
 

@@ -22,14 +22,22 @@ fn filled(prefix: &str, megabytes: u32) -> (Bucket, Session) {
 }
 
 fn restore(bucket: &Bucket, fetch: &str) -> String {
-    format!(r#"SELECT maniac_restore('{}', 'again.maniac', NULL, '{{"fetch": "{fetch}"}}')"#, bucket.url)
+    format!(
+        r#"SELECT maniac_restore('{}', 'again.maniac', NULL, '{{"fetch": "{fetch}"}}')"#,
+        bucket.url
+    )
 }
 
 /// Waits until at least so many requests with a word in them have come, and gives how many have.
 fn await_requests(bucket: &Bucket, word: &str, count: usize) -> usize {
     let mut come = 0;
     for _ in 0..80_000 {
-        come += bucket.proxy.requests().iter().filter(|request| request.contains(word)).count();
+        come += bucket
+            .proxy
+            .requests()
+            .iter()
+            .filter(|request| request.contains(word))
+            .count();
         if come >= count {
             return come;
         }
@@ -45,7 +53,13 @@ fn a_page_read_times_out() {
     let mut reader = bucket.open("again.maniac", "");
     bucket.proxy.stall("/", 0);
     reader.refuses(BYTES, "disk I/O error");
-    assert!(reader.last_error().contains("has not answered for 30 seconds"), "{}", reader.last_error());
+    assert!(
+        reader
+            .last_error()
+            .contains("has not answered for 30 seconds"),
+        "{}",
+        reader.last_error()
+    );
     bucket.proxy.resume();
     assert_eq!(reader.text(BYTES), "3000000");
 }
@@ -58,7 +72,12 @@ fn pages_that_were_read_take_no_request() {
     let requests = [(); 2].map(|()| {
         bucket.proxy.requests();
         assert_eq!(bucket.open("again.maniac", "").text(BYTES), "3000000");
-        bucket.proxy.requests().into_iter().filter(|request| request.contains(".pack")).count()
+        bucket
+            .proxy
+            .requests()
+            .into_iter()
+            .filter(|request| request.contains(".pack"))
+            .count()
     });
     assert!(requests[0] > 0 && requests[1] == 0, "{requests:?}");
 }
@@ -82,12 +101,20 @@ except apsw.InterruptError:
 fn a_read_of_a_page_is_interrupted() {
     let (bucket, mut writer) = filled("interrupted", 3);
     writer.text(&restore(&bucket, "on_demand"));
-    bucket.open("again.maniac", "").text("SELECT count(*) FROM sqlite_schema");
+    bucket
+        .open("again.maniac", "")
+        .text("SELECT count(*) FROM sqlite_schema");
     bucket.proxy.stall("/", 0);
     bucket.proxy.requests();
     let mut host = Command::new(workspace_root().join(".venv/bin/python"));
-    host.args(["-c", INTERRUPTED]).arg(Tools::find().sqlite_extension()).arg(BYTES);
-    let host = host.current_dir(bucket.home()).env("HOME", bucket.home()).stdin(Stdio::piped()).stdout(Stdio::piped());
+    host.args(["-c", INTERRUPTED])
+        .arg(Tools::find().sqlite_extension())
+        .arg(BYTES);
+    let host = host
+        .current_dir(bucket.home())
+        .env("HOME", bucket.home())
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped());
     let host = host.spawn().unwrap();
     await_requests(&bucket, ".pack", 1);
     let printed = String::from_utf8(host.wait_with_output().unwrap().stdout).unwrap();
@@ -103,11 +130,23 @@ fn readers_and_writers_continue_and_the_copying_can_be_ended() {
     await_requests(&bucket, "GET ", 1);
     writer.text("INSERT INTO t VALUES ('more')");
     await_requests(&bucket, "PUT ", 1);
-    assert_eq!(writer.text("INSERT INTO t VALUES ('and more'); SELECT count(*) FROM t"), "3");
-    assert_eq!(reader.text(&format!("PRAGMA shrink_memory; {BYTES}")), "1000000");
+    assert_eq!(
+        writer.text("INSERT INTO t VALUES ('and more'); SELECT count(*) FROM t"),
+        "3"
+    );
+    assert_eq!(
+        reader.text(&format!("PRAGMA shrink_memory; {BYTES}")),
+        "1000000"
+    );
     writer.text("SELECT maniac_remote(NULL)");
     // If a call had waited for the upload, the request would have timed out and been retried.
-    assert!(bucket.proxy.requests().iter().all(|request| !request.contains("PUT ")));
+    assert!(
+        bucket
+            .proxy
+            .requests()
+            .iter()
+            .all(|request| !request.contains("PUT "))
+    );
 }
 
 #[test]
@@ -126,7 +165,14 @@ fn the_rest_arrives_while_a_store_is_open() {
 fn a_restore_reports_progress_and_resumes() {
     let (bucket, _writer) = filled("resumed", 90);
     let (tools, sql) = (Tools::find(), restore(&bucket, "now"));
-    let packs = || bucket.proxy.requests().iter().filter(|request| request.contains(".pack")).count();
+    let packs = || {
+        bucket
+            .proxy
+            .requests()
+            .iter()
+            .filter(|request| request.contains(".pack"))
+            .count()
+    };
     let mut host = bucket.open(":memory:", "");
     packs();
     host.text(&sql);
@@ -141,11 +187,21 @@ fn a_restore_reports_progress_and_resumes() {
     host.kill().unwrap();
 
     // `script` gives the command a terminal, and progress is shown after two seconds.
-    std::fs::write(bucket.home().join("restore.sql"), format!(".load {}\n{sql};", tools.sqlite_extension().display()))
-        .unwrap();
+    std::fs::write(
+        bucket.home().join("restore.sql"),
+        format!(".load {}\n{sql};", tools.sqlite_extension().display()),
+    )
+    .unwrap();
     let mut terminal = Command::new("script");
-    terminal.args(["-qec", &format!("'{}' :memory: '.read restore.sql'", tools.sqlite3.display()), "/dev/null"]);
-    let terminal = terminal.current_dir(bucket.home()).env("HOME", bucket.home()).stdin(Stdio::null());
+    terminal.args([
+        "-qec",
+        &format!("'{}' :memory: '.read restore.sql'", tools.sqlite3.display()),
+        "/dev/null",
+    ]);
+    let terminal = terminal
+        .current_dir(bucket.home())
+        .env("HOME", bucket.home())
+        .stdin(Stdio::null());
     packs();
     let mut terminal = terminal.stdout(Stdio::piped()).spawn().unwrap();
     let first = await_requests(&bucket, ".pack", 1);
@@ -155,7 +211,13 @@ fn a_restore_reports_progress_and_resumes() {
     output.read_to_end(&mut shown).unwrap();
     terminal.wait().unwrap();
     let shown = String::from_utf8(shown).unwrap();
-    assert!(shown.contains("maniac: ") && shown.contains("% restored"), "{shown}");
-    assert!(first + packs() < all, "{all} requests without what had arrived");
+    assert!(
+        shown.contains("maniac: ") && shown.contains("% restored"),
+        "{shown}"
+    );
+    assert!(
+        first + packs() < all,
+        "{all} requests without what had arrived"
+    );
     assert_eq!(bucket.open("again.maniac", "").text(BYTES), "90000000");
 }

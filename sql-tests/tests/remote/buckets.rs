@@ -38,7 +38,9 @@ impl Case<'_> {
 
     fn open_with(&self, store: &str, more: &str) -> Session {
         let mut session = Session::new(Kind::Sqlite, self.tools, self.directory);
-        session.open(&format!("file:{store}?vfs=maniac{more}")).unwrap();
+        session
+            .open(&format!("file:{store}?vfs=maniac{more}"))
+            .unwrap();
         session
     }
 
@@ -50,17 +52,33 @@ impl Case<'_> {
         // What the network has spoilt is asked for again.
         let restore = format!("SELECT maniac_restore('{url}', '{name}', {asked}, '{options}')");
         let failed = |error: &String| assert!(error.contains(" failed: "), "{error}");
-        let version = (0..50).find_map(|_| one(&mut host, &restore).inspect_err(failed).ok()).expect("a restore");
-        assert!(at.is_none_or(|at| version == at), "{version} was asked for as {at:?}");
-        let branches =
-            format!("SELECT name FROM maniac_branches WHERE name = 'main' OR substr(name, 2) + 0 <= {version}");
+        let version = (0..50)
+            .find_map(|_| one(&mut host, &restore).inspect_err(failed).ok())
+            .expect("a restore");
+        assert!(
+            at.is_none_or(|at| version == at),
+            "{version} was asked for as {at:?}"
+        );
+        let branches = format!(
+            "SELECT name FROM maniac_branches WHERE name = 'main' OR substr(name, 2) + 0 <= {version}"
+        );
         let branches = original.text(&branches);
         let mut restored = self.open(name);
-        assert_eq!(restored.text("SELECT name FROM maniac_branches"), branches, "version {version} of {name}");
+        assert_eq!(
+            restored.text("SELECT name FROM maniac_branches"),
+            branches,
+            "version {version} of {name}"
+        );
         for branch in branches.split('|') {
-            let then = if self.forgets { String::new() } else { format!("&at={version}") };
-            let [shown, expected] = [(name, ""), ("shop.maniac", &then)]
-                .map(|(store, at)| self.open_with(store, &format!("&branch={branch}{at}")).text(SHOWN));
+            let then = if self.forgets {
+                String::new()
+            } else {
+                format!("&at={version}")
+            };
+            let [shown, expected] = [(name, ""), ("shop.maniac", &then)].map(|(store, at)| {
+                self.open_with(store, &format!("&branch={branch}{at}"))
+                    .text(SHOWN)
+            });
             assert_eq!(shown, expected, "{branch} at version {version} of {name}");
         }
         restored.run("INSERT INTO t(x) VALUES ('goes on')").unwrap();
@@ -73,7 +91,9 @@ impl Case<'_> {
     fn run(&mut self, proxy: &Proxy, steps: u64) {
         let connect = format!("SELECT maniac_remote('{}', '{}')", self.url, self.options);
         let mut writer = self.open("shop.maniac");
-        writer.run("CREATE TABLE t(n INTEGER PRIMARY KEY, x)").unwrap();
+        writer
+            .run("CREATE TABLE t(n INTEGER PRIMARY KEY, x)")
+            .unwrap();
         if self.forgets {
             writer.run("SELECT maniac_retain(0)").unwrap();
         }
@@ -133,12 +153,18 @@ impl Case<'_> {
 
 #[test]
 fn uploaded_versions_are_restored() {
-    let (first, cases, steps) = (number("MANIAC_SEED", 1), number("MANIAC_CASES", 1), number("MANIAC_STEPS", 40));
+    let (first, cases, steps) = (
+        number("MANIAC_SEED", 1),
+        number("MANIAC_CASES", 1),
+        number("MANIAC_STEPS", 40),
+    );
     println!("buckets: MANIAC_SEED={first} MANIAC_CASES={cases} MANIAC_STEPS={steps}");
     let tools = Tools::find();
     let (server, bucket) = lakes::s3().unwrap();
     for seed in first..first + cases {
-        println!("buckets: MANIAC_SEED={seed} MANIAC_CASES=1 MANIAC_STEPS={steps} runs this case alone");
+        println!(
+            "buckets: MANIAC_SEED={seed} MANIAC_CASES=1 MANIAC_STEPS={steps} runs this case alone"
+        );
         let directory = tempfile::tempdir().unwrap();
         let proxy = Proxy::before(server, seed).unwrap();
         let address = &proxy.address;
@@ -147,7 +173,14 @@ fn uploaded_versions_are_restored() {
         );
         let url = format!("s3://{bucket}/stores/{}-{seed}", std::process::id());
         let (dice, forgets) = (Dice::seeded(seed), seed % 2 == 0);
-        let mut case = Case { tools: &tools, directory: directory.path(), dice, url, options, forgets };
+        let mut case = Case {
+            tools: &tools,
+            directory: directory.path(),
+            dice,
+            url,
+            options,
+            forgets,
+        };
         case.run(&proxy, steps);
     }
 }
@@ -161,10 +194,18 @@ fn processes_of_a_store_take_turns() {
         session.open("file:shop.maniac?vfs=maniac").unwrap();
         session
     });
-    writers[0].run(&format!("CREATE TABLE t(n INTEGER PRIMARY KEY, x); SELECT maniac_remote('{url}')")).unwrap();
+    writers[0]
+        .run(&format!(
+            "CREATE TABLE t(n INTEGER PRIMARY KEY, x); SELECT maniac_remote('{url}')"
+        ))
+        .unwrap();
     for turn in 0..12 {
         let writer = &mut writers[turn % 2];
-        let safe = one(writer, "INSERT INTO t(x) VALUES (1); SELECT maniac_wait_remote()").unwrap();
+        let safe = one(
+            writer,
+            "INSERT INTO t(x) VALUES (1); SELECT maniac_wait_remote()",
+        )
+        .unwrap();
         assert_eq!(safe, turn as i64 + 2);
     }
     let restored = "SELECT maniac_restore('{url}', 'restored.maniac')".replace("{url}", &url);

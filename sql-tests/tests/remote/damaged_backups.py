@@ -24,13 +24,22 @@ KINDS = {
     "store": "log chunks catalog HEAD LOCK KEY REMOTE SHIPPED LEASE RESERVE SOURCE FOLLOWER RESUME".split(),
     "bucket": "root lease lock index log catalog chunks".split(),
 }
-TRIALS = [f"{side}/{kind}:{how}" for side in KINDS for kind in KINDS[side] for how in ("flip", "shorten", "delete")]
+TRIALS = [
+    f"{side}/{kind}:{how}"
+    for side in KINDS
+    for kind in KINDS[side]
+    for how in ("flip", "shorten", "delete")
+]
 
 
 def damage(path, how, rng):
     """Returns what it has done. Raises FileNotFoundError if the service is replacing the file."""
     if path.is_dir():
-        files = sorted(file for file in path.rglob("*") if file.is_file() and not re.search(r"#|\.new$", file.name))
+        files = sorted(
+            file
+            for file in path.rglob("*")
+            if file.is_file() and not re.search(r"#|\.new$", file.name)
+        )
         # Older indexes and manifests may be obsolete.
         path = files[-1] if path.name in ("index", "catalog") else rng.choice(files)
     # Zeros at the end are reserved space.
@@ -52,7 +61,9 @@ def prepare(disk, rng):
     db.execute("CREATE TABLE cold(n, padding)")
     for rows in 300, 40:
         db.execute("BEGIN")
-        db.executemany("INSERT INTO cold VALUES (0, ?)", [[rng.randbytes(3900)] for _ in range(rows)])
+        db.executemany(
+            "INSERT INTO cold VALUES (0, ?)", [[rng.randbytes(3900)] for _ in range(rows)]
+        )
         db.execute("COMMIT")
         value(db, "PRAGMA wal_checkpoint(TRUNCATE)")
         if rows == 300:
@@ -76,14 +87,18 @@ def is_uploaded(instance):
 
 
 def attempt(disk, *arguments):
-    done = subprocess.run([MANIAC, *arguments], cwd=disk.path, input="", capture_output=True, text=True, timeout=120)
+    done = subprocess.run(
+        [MANIAC, *arguments], cwd=disk.path, input="", capture_output=True, text=True, timeout=120
+    )
     print(*arguments, "->", done.returncode, done.stderr)
     return done
 
 
 def start(disk, *flags):
     options = '{"lease_timeout": "3 seconds"}'
-    return attempt(disk, "run", "app.db", "--remote", disk.url, "--options", options, *flags, "--", "true")
+    return attempt(
+        disk, "run", "app.db", "--remote", disk.url, "--options", options, *flags, "--", "true"
+    )
 
 
 def damage_while_running(instance, db, name, rng):
@@ -96,7 +111,9 @@ def damage_while_running(instance, db, name, rng):
     db.execute("UPDATE cold SET n = 1 WHERE rowid % 10")
     commit(instance)
     if side == "store":
-        instance.until(lambda: is_uploaded(instance) or "maniac: error" in instance.errors.read_text())
+        instance.until(
+            lambda: is_uploaded(instance) or "maniac: error" in instance.errors.read_text()
+        )
     elif how != "delete":
         # A start only lists the objects, which need not show this.
         attempt(instance.disk, "verify", "app.db")
@@ -120,7 +137,7 @@ def trial(name):
         finally:
             instance.process.kill()
             print(instance.errors.read_text(), "->", instance.process.wait())
-        assert {v for v, in db.execute("SELECT v FROM t")} == instance.commits()
+        assert {v for (v,) in db.execute("SELECT v FROM t")} == instance.commits()
         expected = contents(db)
     if (refusal := start(disk)).returncode:
         if "maniac follow --replace" in refusal.stderr:
@@ -132,18 +149,25 @@ def trial(name):
     assert start(new := Disk()).returncode == 0, "a new disk does not start"
     for file in disk.file, new.file:
         with contextlib.closing(connect(file)) as db:
-            assert contents(db) == expected and value(db, "PRAGMA integrity_check") == "ok", f"{file} differs"
+            assert contents(db) == expected and value(db, "PRAGMA integrity_check") == "ok", (
+                f"{file} differs"
+            )
 
 
 def run_trials(names):
     failures = []
     for number, name in enumerate(names):
-        with open(f"trial{number}.txt", "w+", buffering=1) as transcript, contextlib.redirect_stdout(transcript):
+        with (
+            open(f"trial{number}.txt", "w+", buffering=1) as transcript,
+            contextlib.redirect_stdout(transcript),
+        ):
             try:
                 trial(name)
             except Exception:
                 transcript.seek(0)
-                failures.append(f"MANIAC_SEED={SEED} MANIAC_TRIALS={name}\n{transcript.read()}{traceback.format_exc()}")
+                failures.append(
+                    f"MANIAC_SEED={SEED} MANIAC_TRIALS={name}\n{transcript.read()}{traceback.format_exc()}"
+                )
     assert names and not failures, "\n".join(failures)
 
 

@@ -39,7 +39,10 @@ class Deployment:
     def launch(self, *flags):
         """Starts an instance on a new disk, or on one that an earlier instance has left."""
         reuses = self.free_disks and "--handover" not in flags and self.rng.random() < 0.6
-        return Instance(*flags, disk=self.free_disks.pop(self.rng.randrange(len(self.free_disks))) if reuses else None)
+        return Instance(
+            *flags,
+            disk=self.free_disks.pop(self.rng.randrange(len(self.free_disks))) if reuses else None,
+        )
 
     def succeed(self, successor):
         self.current |= self.owner.exits(0).commits()
@@ -57,11 +60,18 @@ class Deployment:
         self.succeed(self.launch("--handover"))
 
     def aborted_deploy(self):
-        self.launch().logs("waiting for the lease").signal(self.rng.choice([SIGTERM, SIGKILL])).process.wait()
+        self.launch().logs("waiting for the lease").signal(
+            self.rng.choice([SIGTERM, SIGKILL])
+        ).process.wait()
 
     def wrong_key(self):
         for name in "wrong", "missing":
-            assert not self.launch("--handover", "--keyfile", HOME / name).exits(1).logs("key").commits()
+            assert (
+                not self.launch("--handover", "--keyfile", HOME / name)
+                .exits(1)
+                .logs("key")
+                .commits()
+            )
 
     def kill_and_restart(self):
         self.current |= self.owner.signal(SIGKILL).exits(-SIGKILL).commits()
@@ -143,7 +153,10 @@ def handovers():
     restarted = Instance("--handover", disk=second.exits(0).disk).logs("waiting for the lease")
     wait_for_renewals()
     assert not restarted.signal(SIGTERM).exits(130).commits()
-    assert first.exits(0).commits() | second.commits() | third.signal(SIGTERM).exits(0).commits() == restored()
+    assert (
+        first.exits(0).commits() | second.commits() | third.signal(SIGTERM).exits(0).commits()
+        == restored()
+    )
 
 
 def captures_stand_by():
@@ -182,7 +195,20 @@ def captures_stand_by():
 
 def first_starts():
     def run(*command, url=URL, disk=None):
-        return Instance(disk=disk, command=[MANIAC, "run", "app.db", "--remote", url, "--retention", "1 day", "--", *command])
+        return Instance(
+            disk=disk,
+            command=[
+                MANIAC,
+                "run",
+                "app.db",
+                "--remote",
+                url,
+                "--retention",
+                "1 day",
+                "--",
+                *command,
+            ],
+        )
 
     for name, *flags in ["a.db"], ["b.db", "--retention", "1 day"], ["c.db"]:
         pathlib.Path(name).touch()
@@ -204,7 +230,9 @@ def first_starts():
     insert(first.disk.file, os.urandom(200_000))
     version = maniac_json("follow", first.disk.file, "--remote", URL, "--once")["version"]
     os.remove("backups/app/root")
-    assert "has another store already" in maniac("follow", seeded.file, "--remote", URL, "--once", code=1)
+    assert "has another store already" in maniac(
+        "follow", seeded.file, "--remote", URL, "--once", code=1
+    )
     assert first.commits() < restored(URL, "--at", version)
 
 
@@ -223,7 +251,9 @@ def a_stale_disk_goes_back_in_time():
     Instance().started().signal(SIGTERM).exits(0)
     first.disk.file.unlink()
     maniac("restore", URL, first.disk.file, "--at", version)
-    again = Instance(disk=first.disk).started().logs("If the file is stale").signal(SIGTERM).exits(0)
+    again = (
+        Instance(disk=first.disk).started().logs("If the file is stale").signal(SIGTERM).exits(0)
+    )
     assert restored() == first.commits() | again.commits()
 
 
@@ -238,7 +268,9 @@ def lost_objects():
     insert((disk := Disk()).file, large := os.urandom(200_000))
     owner = Instance(disk=disk).started()
     eventually(lambda: histories("current"))
-    Instance(command=[MANIAC, "run", "app.db", "--remote", URL, "--handover", "--", "absent"]).exits(4)
+    Instance(
+        command=[MANIAC, "run", "app.db", "--remote", URL, "--handover", "--", "absent"]
+    ).exits(4)
     shutil.rmtree("backups/app/log")
     Instance("--handover").exits(1)
     commit(owner).signal(SIGTERM).exits(0)
@@ -260,36 +292,75 @@ def a_paused_owner_keeps_its_application():
     successor = Instance("--handover")
     commit(owner.logs("would miss commits"))
     set_min_free("1 MB")
-    assert commits | owner.exits(0).commits() | successor.started().signal(SIGTERM).exits(0).commits() == restored()
+    assert (
+        commits | owner.exits(0).commits() | successor.started().signal(SIGTERM).exits(0).commits()
+        == restored()
+    )
 
 
 def a_kill_ends_the_process_group():
-    instance = Instance(command=[MANIAC, "run", "app.db", "--remote", URL, "--", "sh", "-c", "sleep 600 & echo $!; wait"])
+    instance = Instance(
+        command=[
+            MANIAC,
+            "run",
+            "app.db",
+            "--remote",
+            URL,
+            "--",
+            "sh",
+            "-c",
+            "sleep 600 & echo $!; wait",
+        ]
+    )
     (grandchild,) = instance.until(instance.commits).logs("to be created").signal(SIGKILL).commits()
     eventually(lambda: not os.path.exists(f"/proc/{grandchild}/exe"))
 
 
 def a_store_goes_back_in_time():
-    maniac("sql", "a.maniac", "--create", "CREATE TABLE t AS SELECT 'good' v, randomblob(2e6) b; INSERT INTO t VALUES ('mistake', 0)")
+    maniac(
+        "sql",
+        "a.maniac",
+        "--create",
+        "CREATE TABLE t AS SELECT 'good' v, randomblob(2e6) b; INSERT INTO t VALUES ('mistake', 0)",
+    )
     maniac("backup", "a.maniac", URL)
     maniac("restore", URL, "b.maniac", "--at", 1)
     assert "--replace" in maniac("backup", "b.maniac", URL, code=1)
     maniac("backup", "b.maniac", URL, "--replace")
-    maniac("sql", "b.maniac", "INSERT INTO t VALUES ('new', 0); SELECT maniac_wait_remote(), maniac_gc_remote()")
-    assert (restored(), *map(restored, histories("replaced"))) == ({"good", "new"}, {"good", "mistake"})
+    maniac(
+        "sql",
+        "b.maniac",
+        "INSERT INTO t VALUES ('new', 0); SELECT maniac_wait_remote(), maniac_gc_remote()",
+    )
+    assert (restored(), *map(restored, histories("replaced"))) == (
+        {"good", "new"},
+        {"good", "mistake"},
+    )
     maniac("sql", "a.maniac", f"SELECT _maniac_remote_upload_diverged('{URL}')")
     maniac("sql", "b.maniac", "SELECT maniac_retain('0 seconds'), maniac_gc_remote()")
-    assert not histories("replaced") and [restored(url) for url in histories()] == [{"good", "mistake"}]
+    assert not histories("replaced") and [restored(url) for url in histories()] == [
+        {"good", "mistake"}
+    ]
 
 
 def a_restored_store_gets_another_key():
     os.environ["MANIAC_KEY"] = "ab" * 32
-    maniac("sql", "a.maniac", "--create", "CREATE TABLE t AS SELECT 'old' AS v; UPDATE t SET v = 'new'")
+    maniac(
+        "sql", "a.maniac", "--create", "CREATE TABLE t AS SELECT 'old' AS v; UPDATE t SET v = 'new'"
+    )
     maniac("backup", "a.maniac", URL)
     # A large transaction gives the bucket a checkpoint, at which a restored store begins.
-    maniac("sql", "a.maniac", "SELECT maniac_compress('zstd'), maniac_gc(); CREATE TABLE large AS SELECT zeroblob(7e7)")
+    maniac(
+        "sql",
+        "a.maniac",
+        "SELECT maniac_compress('zstd'), maniac_gc(); CREATE TABLE large AS SELECT zeroblob(7e7)",
+    )
     maniac("restore", URL, "b.maniac")
-    maniac("sql", "b.maniac", f"SELECT maniac_remote('{URL}'), maniac_rekey('{'cd' * 32}'), maniac_wait_remote()")
+    maniac(
+        "sql",
+        "b.maniac",
+        f"SELECT maniac_remote('{URL}'), maniac_rekey('{'cd' * 32}'), maniac_wait_remote()",
+    )
     assert [restored(url, "--at", 1) for url in histories("replaced")] == [{"old"}]
     os.environ["MANIAC_KEY"] = "cd" * 32
     assert restored() == {"new"}
@@ -301,19 +372,38 @@ def recipes():
     server.write_text(f"#!/bin/sh\nexec {shlex.join(APPLICATION)}")
     server.chmod(0o755)
     page = (ROOT / "docs/guides/litestream.md").read_text()
-    paths = {"s3://backups/app": URL, "/usr/local/bin/maniac": MANIAC, "/usr/local/bin/server": server, "/var/lib/app/": "", "/etc/": ""}
+    paths = {
+        "s3://backups/app": URL,
+        "/usr/local/bin/maniac": MANIAC,
+        "/usr/local/bin/server": server,
+        "/var/lib/app/": "",
+        "/etc/": "",
+    }
     for shown, actual in paths.items():
         page = page.replace(shown, str(actual))
     container = Disk()
     insert(container.file, "from Litestream")
     first = re.search(r"^maniac (follow .*)", page, re.M)[1]
     subprocess.run([MANIAC, *first.split()], cwd=container.path, check=True)
-    words = [word for array in re.findall(r"^(?:ENTRYPOINT|CMD) (\[.*?\])", page, re.M | re.S) for word in json.loads(array.replace("\\", ""))]
+    words = [
+        word
+        for array in re.findall(r"^(?:ENTRYPOINT|CMD) (\[.*?\])", page, re.M | re.S)
+        for word in json.loads(array.replace("\\", ""))
+    ]
     old = Instance(command=["unshare", "-rpf", "--mount-proc", "--kill-child", *words]).started()
-    ((host := Disk()).path / "maniac.toml").write_text(re.search(r"```toml\n(.*?)```", page, re.S)[1])
-    new = Instance(disk=host, command=re.search(r"^ExecStart=(.*)", page, re.M)[1].split()).logs("waiting for the lease")
-    os.kill(int(pathlib.Path(f"/proc/{old.process.pid}/task/{old.process.pid}/children").read_text()), SIGTERM)
-    assert {"from Litestream"} | old.exits(0).commits() | new.started().signal(SIGTERM).exits(0).commits() == restored()
+    ((host := Disk()).path / "maniac.toml").write_text(
+        re.search(r"```toml\n(.*?)```", page, re.S)[1]
+    )
+    new = Instance(disk=host, command=re.search(r"^ExecStart=(.*)", page, re.M)[1].split()).logs(
+        "waiting for the lease"
+    )
+    os.kill(
+        int(pathlib.Path(f"/proc/{old.process.pid}/task/{old.process.pid}/children").read_text()),
+        SIGTERM,
+    )
+    assert {"from Litestream"} | old.exits(0).commits() | new.started().signal(SIGTERM).exits(
+        0
+    ).commits() == restored()
 
 
 run_case(globals())

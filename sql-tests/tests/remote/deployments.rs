@@ -9,7 +9,10 @@ fn random_deployments_lose_no_commit() {
 
 #[test]
 fn a_lease_is_resumed_and_handed_over() {
-    run_cases("remote/deployments.py", &["the_same_store_resumes", "handovers"]);
+    run_cases(
+        "remote/deployments.py",
+        &["the_same_store_resumes", "handovers"],
+    );
 }
 
 #[test]
@@ -26,7 +29,11 @@ fn only_an_empty_prefix_starts_empty() {
 fn abandoned_history_is_kept() {
     run_cases(
         "remote/deployments.py",
-        &["a_file_goes_back_in_time", "a_store_goes_back_in_time", "a_restored_store_gets_another_key"],
+        &[
+            "a_file_goes_back_in_time",
+            "a_store_goes_back_in_time",
+            "a_restored_store_gets_another_key",
+        ],
     );
 }
 
@@ -37,12 +44,18 @@ fn the_recipes_run_in_a_namespace() {
 
 #[test]
 fn smoke_the_application_gets_the_intended_file() {
-    run_cases("remote/deployments.py", &["a_stale_disk_goes_back_in_time", "a_link_to_a_new_volume"]);
+    run_cases(
+        "remote/deployments.py",
+        &["a_stale_disk_goes_back_in_time", "a_link_to_a_new_volume"],
+    );
 }
 
 #[test]
 fn a_handover_needs_a_complete_bucket() {
-    run_cases("remote/deployments.py", &["lost_objects", "a_paused_owner_keeps_its_application"]);
+    run_cases(
+        "remote/deployments.py",
+        &["lost_objects", "a_paused_owner_keeps_its_application"],
+    );
 }
 
 #[test]
@@ -52,18 +65,28 @@ fn no_application_outlives_its_backup() {
 
 #[test]
 fn the_application_outlasts_its_worker_and_its_store() {
-    run_cases("remote/supervision.py", &["a_worker_is_restarted", "a_running_store_is_rebuilt"]);
+    run_cases(
+        "remote/supervision.py",
+        &["a_worker_is_restarted", "a_running_store_is_rebuilt"],
+    );
 }
 
 #[test]
 fn a_rebuild_needs_a_current_file_and_reports_its_losses() {
     run_cases(
         "remote/supervision.py",
-        &["only_a_current_file_is_trusted", "a_store_that_was_made_writable_is_kept", "losses_are_reported"],
+        &[
+            "only_a_current_file_is_trusted",
+            "a_store_that_was_made_writable_is_kept",
+            "losses_are_reported",
+        ],
     );
 }
 
 #[test]
 fn a_start_needs_its_ports_and_by_default_its_bucket() {
-    run_cases("remote/supervision.py", &["ports_come_first", "starts_during_an_outage"]);
+    run_cases(
+        "remote/supervision.py",
+        &["ports_come_first", "starts_during_an_outage"],
+    );
 }

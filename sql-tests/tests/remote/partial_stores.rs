@@ -14,7 +14,9 @@ use maniac_sql_tests::faulty::Proxy;
 use maniac_sql_tests::{Kind, Session, Tools, Value, lakes, number};
 
 fn rows(session: &mut Session, sql: &str) -> Vec<Vec<Value>> {
-    session.run(sql).unwrap_or_else(|error| panic!("{sql}: {error}"))
+    session
+        .run(sql)
+        .unwrap_or_else(|error| panic!("{sql}: {error}"))
 }
 
 fn open(tools: &Tools, directory: &Path, name: &str) -> Session {
@@ -35,7 +37,10 @@ fn upload(tools: &Tools, directory: &Path, url: &str) -> i64 {
            SELECT randomblob(300 + i % 1000), i * 7919 % 20011 FROM g; \
          SELECT maniac_branch_create('dev'); SELECT maniac_gc();",
     );
-    rows(&mut writer, &format!("SELECT maniac_remote('{url}'); UPDATE t SET y = 0 WHERE n % 5000 = 0"));
+    rows(
+        &mut writer,
+        &format!("SELECT maniac_remote('{url}'); UPDATE t SET y = 0 WHERE n % 5000 = 0"),
+    );
     match &rows(&mut writer, "SELECT maniac_wait_remote()")[0][0] {
         Value::Integer(version) => version.parse().unwrap(),
         other => panic!("{other:?}"),
@@ -54,8 +59,12 @@ fn say_where(directory: &Path, endpoint: &str) {
 
 /// The files of a directory whose names end so.
 fn files(directory: &Path, end: &str) -> Vec<PathBuf> {
-    let names = fs::read_dir(directory).unwrap().map(|name| name.unwrap().path());
-    names.filter(|path| path.to_string_lossy().ends_with(end)).collect()
+    let names = fs::read_dir(directory)
+        .unwrap()
+        .map(|name| name.unwrap().path());
+    names
+        .filter(|path| path.to_string_lossy().ends_with(end))
+        .collect()
 }
 
 /// Does to files what a machine that stops may do to them.
@@ -72,11 +81,17 @@ fn corrupt(chunks: &Path, dice: &mut Dice) {
 
 #[test]
 fn smoke_partial_stores_match_complete_ones() {
-    let (first, cases, steps) = (number("MANIAC_SEED", 1), number("MANIAC_CASES", 1), number("MANIAC_STEPS", 60));
+    let (first, cases, steps) = (
+        number("MANIAC_SEED", 1),
+        number("MANIAC_CASES", 1),
+        number("MANIAC_STEPS", 60),
+    );
     let tools = Tools::find();
     let (server, bucket) = lakes::s3().unwrap();
     for seed in first..first + cases {
-        println!("partial_stores: MANIAC_SEED={seed} MANIAC_CASES=1 MANIAC_STEPS={steps} runs this case alone");
+        println!(
+            "partial_stores: MANIAC_SEED={seed} MANIAC_CASES=1 MANIAC_STEPS={steps} runs this case alone"
+        );
         let (mut dice, directory) = (Dice::seeded(seed), tempfile::tempdir().unwrap());
         let directory = directory.path();
         let proxy = Proxy::before(server, seed).unwrap();
@@ -86,12 +101,26 @@ fn smoke_partial_stores_match_complete_ones() {
 
         let mut whole = open(&tools, directory, ":memory:");
         let restored = format!("SELECT maniac_restore('{url}', 'whole.maniac')");
-        assert_eq!(rows(&mut whole, &restored)[0][0].to_string(), version.to_string());
+        assert_eq!(
+            rows(&mut whole, &restored)[0][0].to_string(),
+            version.to_string()
+        );
         whole.open("file:whole.maniac?vfs=maniac").unwrap();
-        let (mut part, fetch) = (open(&tools, directory, ":memory:"), *dice.pick(&["on_demand", "background"]));
-        rows(&mut part, &format!("SELECT maniac_restore('{url}', 'part.maniac', NULL, '{{\"fetch\": \"{fetch}\"}}')"));
+        let (mut part, fetch) = (
+            open(&tools, directory, ":memory:"),
+            *dice.pick(&["on_demand", "background"]),
+        );
+        rows(
+            &mut part,
+            &format!(
+                "SELECT maniac_restore('{url}', 'part.maniac', NULL, '{{\"fetch\": \"{fetch}\"}}')"
+            ),
+        );
         let chunks = directory.join("part.maniac/chunks");
-        assert!(files(&chunks, ".pack").is_empty() && !files(&chunks, ".part").is_empty(), "{fetch}");
+        assert!(
+            files(&chunks, ".pack").is_empty() && !files(&chunks, ".part").is_empty(),
+            "{fetch}"
+        );
         proxy.fail(15);
         part.open(STORE).unwrap();
 
@@ -100,7 +129,8 @@ fn smoke_partial_stores_match_complete_ones() {
             let sql = match dice.below(12) {
                 0 => {
                     // In the middle of its work.
-                    part.send("SELECT sum(length(x)), max(hex(x)) FROM t WHERE n > 5000").unwrap();
+                    part.send("SELECT sum(length(x)), max(hex(x)) FROM t WHERE n > 5000")
+                        .unwrap();
                     std::thread::sleep(std::time::Duration::from_millis(dice.below(100)));
                     part.kill().unwrap();
                     continue;
@@ -110,22 +140,37 @@ fn smoke_partial_stores_match_complete_ones() {
                     corrupt(&chunks, &mut dice);
                     continue;
                 }
-                2 => format!("UPDATE t SET x = hex({y}) WHERE n BETWEEN {n} AND {}", n + dice.below(50)),
+                2 => format!(
+                    "UPDATE t SET x = hex({y}) WHERE n BETWEEN {n} AND {}",
+                    n + dice.below(50)
+                ),
                 3 => format!("DELETE FROM t WHERE y = {y}"),
                 4 => "SELECT maniac_checkpoint() > 0".to_owned(),
-                5 => format!("SELECT count(*), sum(length(x)) FROM t WHERE n BETWEEN {n} AND {}", n + 3000),
+                5 => format!(
+                    "SELECT count(*), sum(length(x)) FROM t WHERE n BETWEEN {n} AND {}",
+                    n + 3000
+                ),
                 6 => format!("SELECT max(hex(x)) FROM t WHERE y > {y}"),
                 _ => format!("SELECT n, hex(x) FROM t WHERE n = {n} OR y = {y} ORDER BY n"),
             };
             assert_eq!(rows(&mut part, &sql), rows(&mut whole, &sql), "{sql}");
         }
         rows(&mut part, "SELECT maniac_fetch()");
-        assert!(files(&chunks, ".part").is_empty() && !directory.join("part.maniac/ORIGIN").exists());
+        assert!(
+            files(&chunks, ".part").is_empty() && !directory.join("part.maniac/ORIGIN").exists()
+        );
         proxy.end_faults();
         // From here on, it needs no bucket.
         drop(proxy);
         part.exit().unwrap();
-        assert_eq!(rows(&mut part, "SELECT * FROM maniac_fsck; PRAGMA integrity_check")[0][0].to_string(), "ok");
+        assert_eq!(
+            rows(
+                &mut part,
+                "SELECT * FROM maniac_fsck; PRAGMA integrity_check"
+            )[0][0]
+                .to_string(),
+            "ok"
+        );
         let all = "SELECT n, y, hex(x) FROM t ORDER BY n";
         assert_eq!(rows(&mut part, all), rows(&mut whole, all));
     }
@@ -138,16 +183,30 @@ fn a_read_that_fails_names_the_bucket() {
     let url = format!("file://{}/bucket", directory.display());
     upload(&tools, directory, &url);
     let mut part = open(&tools, directory, ":memory:");
-    rows(&mut part, &format!("SELECT maniac_restore('{url}', 'part.maniac', NULL, '{{\"fetch\": \"on_demand\"}}')"));
+    rows(
+        &mut part,
+        &format!(
+            "SELECT maniac_restore('{url}', 'part.maniac', NULL, '{{\"fetch\": \"on_demand\"}}')"
+        ),
+    );
     part.open(STORE).unwrap();
     fs::rename(directory.join("bucket"), directory.join("away")).unwrap();
-    let error = part.run("SELECT sum(length(x)) FROM t").unwrap_err().to_string();
+    let error = part
+        .run("SELECT sum(length(x)) FROM t")
+        .unwrap_err()
+        .to_string();
     assert!(error.contains("disk I/O error"), "{error}");
     let why = rows(&mut part, "SELECT maniac_last_error()")[0][0].to_string();
-    assert!(why.contains(&url) && why.contains("the object does not exist"), "{why}");
+    assert!(
+        why.contains(&url) && why.contains("the object does not exist"),
+        "{why}"
+    );
     // And continues when the bucket is back.
     fs::rename(directory.join("away"), directory.join("bucket")).unwrap();
-    assert_eq!(rows(&mut part, "SELECT count(*) FROM t WHERE length(x) > 0")[0][0].to_string(), "20000");
+    assert_eq!(
+        rows(&mut part, "SELECT count(*) FROM t WHERE length(x) > 0")[0][0].to_string(),
+        "20000"
+    );
 }
 
 /// The orphans of a killed upload are removed, and unrelated objects are kept.
@@ -155,24 +214,48 @@ fn a_read_that_fails_names_the_bucket() {
 fn orphans_go_after_an_hour() {
     let (tools, directory) = (Tools::find(), tempfile::tempdir().unwrap());
     let directory = directory.path();
-    upload(&tools, directory, &format!("file://{}/bucket", directory.display()));
+    upload(
+        &tools,
+        directory,
+        &format!("file://{}/bucket", directory.display()),
+    );
     let put = |name: &str, hours: u64| {
         let path = directory.join("bucket").join(name);
         fs::create_dir_all(path.parent().unwrap()).unwrap();
         fs::write(&path, "abc").unwrap();
         let written = std::time::SystemTime::now() - std::time::Duration::from_secs(hours * 3600);
-        fs::File::options().write(true).open(path).unwrap().set_modified(written).unwrap();
+        fs::File::options()
+            .write(true)
+            .open(path)
+            .unwrap()
+            .set_modified(written)
+            .unwrap();
     };
     put("chunks/00000009-0000000000000001.pack", 2);
     put("chunks/0000000a-0000000000000001.pack", 0);
     put("notes/mine.txt", 2);
     let mut writer = open(&tools, directory, "file:shop.maniac?vfs=maniac");
     let garbage = r#"{"bytes":3,"objects":["chunks/00000009-0000000000000001.pack"]}"#;
-    assert_eq!(rows(&mut writer, "SELECT maniac_gc_remote('dry run')")[0][0].to_string(), garbage);
-    assert_eq!(files(&directory.join("bucket/chunks"), "0000000000000001.pack").len(), 2);
-    assert_eq!(rows(&mut writer, "SELECT maniac_gc_remote()")[0][0].to_string(), garbage);
-    assert_eq!(files(&directory.join("bucket/chunks"), "0000000000000001.pack").len(), 1);
+    assert_eq!(
+        rows(&mut writer, "SELECT maniac_gc_remote('dry run')")[0][0].to_string(),
+        garbage
+    );
+    assert_eq!(
+        files(&directory.join("bucket/chunks"), "0000000000000001.pack").len(),
+        2
+    );
+    assert_eq!(
+        rows(&mut writer, "SELECT maniac_gc_remote()")[0][0].to_string(),
+        garbage
+    );
+    assert_eq!(
+        files(&directory.join("bucket/chunks"), "0000000000000001.pack").len(),
+        1
+    );
     assert!(directory.join("bucket/notes/mine.txt").exists());
     let none = r#"{"bytes":0,"objects":[]}"#;
-    assert_eq!(rows(&mut writer, "SELECT maniac_gc_remote('dry run')")[0][0].to_string(), none);
+    assert_eq!(
+        rows(&mut writer, "SELECT maniac_gc_remote('dry run')")[0][0].to_string(),
+        none
+    );
 }

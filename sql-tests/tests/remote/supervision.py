@@ -27,7 +27,10 @@ def execute(file, sql):
 
 
 def seed(file, url=URL):
-    execute(file, "INSERT INTO t(v) VALUES ('seed'); CREATE TABLE cold AS SELECT hex(randomblob(100000)) AS v")
+    execute(
+        file,
+        "INSERT INTO t(v) VALUES ('seed'); CREATE TABLE cold AS SELECT hex(randomblob(100000)) AS v",
+    )
     maniac("follow", file, "--remote", url, "--once")
     execute(file, "UPDATE cold SET v = v || 'A'")
     maniac("follow", file, "--remote", url, "--once")
@@ -43,14 +46,26 @@ def largest(disk, folder):
 
 
 def worker(instance):
-    children = pathlib.Path(f"/proc/{instance.process.pid}/task/{instance.process.pid}/children").read_text().split()
-    (found,) = [child for child in children if b"--worker" in pathlib.Path(f"/proc/{child}/cmdline").read_bytes()]
+    children = (
+        pathlib.Path(f"/proc/{instance.process.pid}/task/{instance.process.pid}/children")
+        .read_text()
+        .split()
+    )
+    (found,) = [
+        child
+        for child in children
+        if b"--worker" in pathlib.Path(f"/proc/{child}/cmdline").read_bytes()
+    ]
     return int(found)
 
 
 def configured(text, *command, disk=None):
-    ((disk := disk or Disk()).path / "maniac.toml").write_text(f'[[database]]\nfile = "app.db"\nremote = "{URL}"\n{text}')
-    return Instance(disk=disk, command=[MANIAC, "run", "maniac.toml", "--", *(command or APPLICATION)])
+    ((disk := disk or Disk()).path / "maniac.toml").write_text(
+        f'[[database]]\nfile = "app.db"\nremote = "{URL}"\n{text}'
+    )
+    return Instance(
+        disk=disk, command=[MANIAC, "run", "maniac.toml", "--", *(command or APPLICATION)]
+    )
 
 
 def starts(instance, count):
@@ -60,7 +75,11 @@ def starts(instance, count):
 def mirror(store):
     """Brings a persistent mirror up to date, and returns the errors."""
     sql = f"LOAD '{DIST}/maniac.duckdb_extension'; CALL maniac_attach('{store}', schema := 'app'); CALL maniac_wait('app')"
-    done = subprocess.run([ROOT / ".venv/tools/duckdb", "-unsigned", "-init", "/dev/null", "olap.db", sql], capture_output=True, text=True)
+    done = subprocess.run(
+        [ROOT / ".venv/tools/duckdb", "-unsigned", "-init", "/dev/null", "olap.db", sql],
+        capture_output=True,
+        text=True,
+    )
     return done.stderr if done.returncode else ""
 
 
@@ -109,7 +128,18 @@ def only_a_current_file_is_trusted():
     os.environ["MANIAC_KEYFILE"] = str(HOME / "key")
 
     def run(disk, *flags, code=0):
-        return maniac("run", disk.file, "--remote", URL, *flags, "--", "sh", "-c", 'test -z "$MANIAC_KEYFILE"', code=code)
+        return maniac(
+            "run",
+            disk.file,
+            "--remote",
+            URL,
+            *flags,
+            "--",
+            "sh",
+            "-c",
+            'test -z "$MANIAC_KEYFILE"',
+            code=code,
+        )
 
     seed((first := Disk()).file)
     os.truncate(largest(first, "log"), 4096)
@@ -141,8 +171,15 @@ def losses_are_reported():
     maniac("branch", store, "dev")
     flip(largest(disk, "chunks"))
     execute(disk.file, "INSERT INTO t(v) VALUES ('later')")
-    assert maniac_json("follow", disk.file, "--remote", URL, "--once", "--rebuild-store")["version"] == 3
-    assert maniac_json("status", store, code=3)["rebuilt"]["lost"] == {"versions": [3, 5], "branches": ["dev"], "tags": ["release"]}
+    assert (
+        maniac_json("follow", disk.file, "--remote", URL, "--once", "--rebuild-store")["version"]
+        == 3
+    )
+    assert maniac_json("status", store, code=3)["rebuilt"]["lost"] == {
+        "versions": [3, 5],
+        "branches": ["dev"],
+        "tags": ["release"],
+    }
     assert restored() == {"seed", "published", "later"}
     assert "cannot continue after version 3" in maniac(*publish, code=4)
     assert "resync" in (errors := mirror(store)), errors
@@ -157,8 +194,13 @@ def starts_during_an_outage():
     (HOME / "down").mkdir()
     (HOME / "down/app").symlink_to("/dev/null")
     first = Instance().started().signal(SIGTERM).exits(0)
-    waiting = [Instance(disk=cut(first.disk)).logs("--start-offline"), Instance("--start-offline", disk=cut(Disk()))]
-    assert not any(instance.logs("retrying").signal(SIGTERM).exits(130).commits() for instance in waiting)
+    waiting = [
+        Instance(disk=cut(first.disk)).logs("--start-offline"),
+        Instance("--start-offline", disk=cut(Disk())),
+    ]
+    assert not any(
+        instance.logs("retrying").signal(SIGTERM).exits(130).commits() for instance in waiting
+    )
     second = Instance("--start-offline", disk=first.disk)
     second.until(second.commits).disk.set_online(True)
     assert first.commits() | second.started().signal(SIGTERM).exits(0).commits() == restored()
@@ -170,14 +212,27 @@ def starts_during_an_outage():
 
 def ports_come_first():
     with socket.create_server(("127.0.0.1", 0)) as taken:
-        assert not configured(f"[dashboard]\nport = {taken.getsockname()[1]}").exits(1).logs("cannot listen").commits()
+        assert (
+            not configured(f"[dashboard]\nport = {taken.getsockname()[1]}")
+            .exits(1)
+            .logs("cannot listen")
+            .commits()
+        )
     owner = Instance(lease="1 day").started()
-    waiting = configured(f'[dashboard]\nport = 0\ntoken_file = "{HOME / token_file()}"').logs("waiting for the lease")
+    waiting = configured(f'[dashboard]\nport = 0\ntoken_file = "{HOME / token_file()}"').logs(
+        "waiting for the lease"
+    )
     url = re.search(r"listening at (\S+)", waiting.errors.read_text())[1]
-    assert request(f"{url}/healthz")[:2] == (503, "") and "starting" in request(f"{url}/healthz", headers=BEARER).text
+    assert (
+        request(f"{url}/healthz")[:2] == (503, "")
+        and "starting" in request(f"{url}/healthz", headers=BEARER).text
+    )
     owner.signal(SIGTERM).exits(0)
     eventually(lambda: request(f"{url}/healthz")[:2] == (200, ""))
-    assert request(f"{url}/metrics").status == 401 and "maniac_" in request(f"{url}/metrics", headers=BEARER).text
+    assert (
+        request(f"{url}/metrics").status == 401
+        and "maniac_" in request(f"{url}/metrics", headers=BEARER).text
+    )
     waiting.started().signal(SIGTERM).exits(0)
 
 

@@ -17,7 +17,18 @@ import contextlib
 import pathlib
 import select
 
-from following import STORE, Service, catch_up, connect, contents, create, duckdb, run_case, store, value
+from following import (
+    STORE,
+    Service,
+    catch_up,
+    connect,
+    contents,
+    create,
+    duckdb,
+    run_case,
+    store,
+    value,
+)
 from monitored import LAKE, free_port, shop
 
 HOUR, DAY = 3600, 86400
@@ -44,15 +55,22 @@ def age(step, mean_hours):
         set_clock(now)
         quarters[int(4 * now / DAYS / DAY)].append(step())
         now += rng.uniform(0.5, 1.5) * mean_hours * HOUR
-    means = {name: [sum(row[name] for row in rows) // len(rows) for rows in quarters] for name in quarters[0][0]}
+    means = {
+        name: [sum(row[name] for row in rows) // len(rows) for rows in quarters]
+        for name in quarters[0][0]
+    }
     print(means)
     # Without any removal, the ratio would be 7 to 3.
-    growing = [name for name, (_, second, _, last) in means.items() if not 0 < last <= 1.4 * second + 2]
+    growing = [
+        name for name, (_, second, _, last) in means.items() if not 0 < last <= 1.4 * second + 2
+    ]
     assert not growing, growing
 
 
 def store_ages(db, history, directory, sync=lambda: None):
-    history.execute("SELECT maniac_remote(?, ?)", [BUCKET, '{"upload_interval": "20ms"}']).fetchall()
+    history.execute(
+        "SELECT maniac_remote(?, ?)", [BUCKET, '{"upload_interval": "20ms"}']
+    ).fetchall()
     db.executemany("REPLACE INTO t VALUES (?, randomblob(3000))", [[key] for key in range(200)])
 
     def step():
@@ -69,7 +87,9 @@ def store_ages(db, history, directory, sync=lambda: None):
     assert contents(connect("restored.maniac?vfs=maniac"))[1] == contents(db)[1]
     past = value(history, "SELECT strftime('%Y-%m-%dT%H:%M:%SZ', 'now', '-167 hours')")
     value(history, "SELECT maniac_restore(?, 'past.maniac', ?)", BUCKET, past)
-    assert contents(connect("past.maniac?vfs=maniac")) == contents(connect(f"{directory}?vfs=maniac&at={past}"))
+    assert contents(connect("past.maniac?vfs=maniac")) == contents(
+        connect(f"{directory}?vfs=maniac&at={past}")
+    )
 
 
 def store_and_bucket():
@@ -88,7 +108,9 @@ def cluster_node():
     db = connect("node.maniac?vfs=maniac")
     db.execute("CREATE TABLE t(id INTEGER PRIMARY KEY, v)")
     db.close()
-    with Service("cluster", "create", "node.maniac", "--id", "1", "--listen", f"127.0.0.1:{free_port()}"):
+    with Service(
+        "cluster", "create", "node.maniac", "--id", "1", "--listen", f"127.0.0.1:{free_port()}"
+    ):
         db = connect("node.maniac?vfs=maniac")
         store_ages(db, db, "node.maniac")
 
@@ -111,7 +133,9 @@ def frequent_checkpoints():
     def step():
         db.executescript("UPDATE t SET v = randomblob(500); SELECT maniac_checkpoint()")
         first = min(int(path.stem, 16) for path in pathlib.Path("shop.maniac/log").glob("*.wals"))
-        return usage("shop.maniac") | {"versions in the log": value(db, "SELECT maniac_head()") - first}
+        return usage("shop.maniac") | {
+            "versions in the log": value(db, "SELECT maniac_head()") - first
+        }
 
     age(step, 8)
 
@@ -140,7 +164,9 @@ def tiers():
 
     age(step, 24)
     for schema in "shop", "lake.shop":
-        assert run(f"SELECT v FROM {schema}.t ORDER BY id") == [v for v, in db.execute("SELECT v FROM t ORDER BY id")]
+        assert run(f"SELECT v FROM {schema}.t ORDER BY id") == [
+            v for (v,) in db.execute("SELECT v FROM t ORDER BY id")
+        ]
 
 
 def idle_tiers():
@@ -151,7 +177,14 @@ def idle_tiers():
         f"CALL maniac_attach('shop.maniac', lake := 'lake', hot_for := '1 day', cold_path := '{os.getcwd()}/cold', "
         f"keep_hot := {{t: 'epoch(now()) - epoch(TIMESTAMP ''{day}'') BETWEEN 0 AND {DAY}'}})"
     )
-    for days, expected in (0.9, "hot warm"), (1.3, "warm"), (3.4, "hot warm"), (4.1, "warm"), (29.7, "warm"), (30.2, "cold"):
+    for days, expected in (
+        (0.9, "hot warm"),
+        (1.3, "warm"),
+        (3.4, "hot warm"),
+        (4.1, "warm"),
+        (29.7, "warm"),
+        (30.2, "cold"),
+    ):
         set_clock(days * DAY)
         run("CALL maniac_maintain('shop'); CALL maniac_flush('shop')")
         found = run("SELECT tier FROM maniac_tiers('shop') WHERE rows > 0 ORDER BY tier")

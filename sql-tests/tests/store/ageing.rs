@@ -7,7 +7,13 @@ use maniac_sql_tests::python::run_cases;
 fn stores_and_buckets_level_off() {
     run_cases(
         "store/ageing.py",
-        &["store_and_bucket", "followed_file", "short_connections", "cluster_node", "frequent_checkpoints"],
+        &[
+            "store_and_bucket",
+            "followed_file",
+            "short_connections",
+            "cluster_node",
+            "frequent_checkpoints",
+        ],
     );
 }
 

@@ -28,7 +28,9 @@ def fill(table, rows):
 
 
 def make(uri, rows=0, first=""):
-    connect(uri).executescript(f"{first} CREATE TABLE t(x); INSERT INTO t VALUES ('old'); {fill('t', rows + 1)}")
+    connect(uri).executescript(
+        f"{first} CREATE TABLE t(x); INSERT INTO t VALUES ('old'); {fill('t', rows + 1)}"
+    )
 
 
 def shown(uri):
@@ -72,14 +74,24 @@ def store_is_full():
 def store_is_full_beside_a_file():
     make(STORE)
     make(PLAIN)
-    fails(connect(STORE, plain=PLAIN), fill("main.t", 300) + "UPDATE plain.t SET x = 'bad';", 100_000, [STORE, PLAIN])
+    fails(
+        connect(STORE, plain=PLAIN),
+        fill("main.t", 300) + "UPDATE plain.t SET x = 'bad';",
+        100_000,
+        [STORE, PLAIN],
+    )
 
 
 def file_is_full():
     with_a_branch()
     make(PLAIN, 1000)
     sql = "UPDATE main.t SET x = 'bad'; UPDATE side.t SET x = 'bad';" + fill("plain.t", 100)
-    fails(connect(STORE, side=BRANCH, plain=PLAIN), sql, os.path.getsize("plain.db") + 8192, [STORE, BRANCH, PLAIN])
+    fails(
+        connect(STORE, side=BRANCH, plain=PLAIN),
+        sql,
+        os.path.getsize("plain.db") + 8192,
+        [STORE, BRANCH, PLAIN],
+    )
 
 
 def file_is_full_after_a_store_has_shrunk():
@@ -87,7 +99,12 @@ def file_is_full_after_a_store_has_shrunk():
     connect(STORE).executescript("CREATE TABLE u(x);" + fill("u", 50))
     make(PLAIN, 1000)
     sql = "DELETE FROM store.t;" + fill("plain.t", 100)
-    fails(connect(":memory:", store=STORE, plain=PLAIN), sql, os.path.getsize("plain.db") + 8192, [STORE, PLAIN])
+    fails(
+        connect(":memory:", store=STORE, plain=PLAIN),
+        sql,
+        os.path.getsize("plain.db") + 8192,
+        [STORE, PLAIN],
+    )
 
 
 signal.signal(signal.SIGXFSZ, signal.SIG_IGN)

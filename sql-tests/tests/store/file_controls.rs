@@ -43,5 +43,9 @@ print(levels)
         .expect("python starts");
     let stderr = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success(), "{stderr}");
-    assert_eq!(String::from_utf8_lossy(&output.stdout).trim(), "[0, 0, 1, 2, 4, 0]", "{stderr}");
+    assert_eq!(
+        String::from_utf8_lossy(&output.stdout).trim(),
+        "[0, 0, 1, 2, 4, 0]",
+        "{stderr}"
+    );
 }

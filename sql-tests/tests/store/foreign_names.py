@@ -20,9 +20,15 @@ def bare_names():
     memory, vfs = mmap.mmap(-1, 2 * mmap.PAGESIZE), ctypes.c_void_p()
     start = ctypes.addressof(ctypes.c_char.from_buffer(memory))
     assert ctypes.CDLL(None).mprotect(ctypes.c_void_p(start), mmap.PAGESIZE, 0) == 0
-    apsw.Connection("shop.maniac").file_control("main", apsw.SQLITE_FCNTL_VFS_POINTER, ctypes.addressof(vfs))
-    address = next(details["xOpen"] for details in apsw.vfs_details() if details["zName"] == "maniac")
-    x_open = ctypes.CFUNCTYPE(ctypes.c_int, *[ctypes.c_void_p] * 3, ctypes.c_int, ctypes.c_void_p)(address)
+    apsw.Connection("shop.maniac").file_control(
+        "main", apsw.SQLITE_FCNTL_VFS_POINTER, ctypes.addressof(vfs)
+    )
+    address = next(
+        details["xOpen"] for details in apsw.vfs_details() if details["zName"] == "maniac"
+    )
+    x_open = ctypes.CFUNCTYPE(ctypes.c_int, *[ctypes.c_void_p] * 3, ctypes.c_int, ctypes.c_void_p)(
+        address
+    )
     file = ctypes.create_string_buffer(4096)
     for suffix, kind, code in [
         ("", apsw.SQLITE_OPEN_MAIN_DB, apsw.SQLITE_OK),
@@ -31,7 +37,10 @@ def bare_names():
     ]:
         memory.seek(mmap.PAGESIZE)
         memory.write(f"{os.getcwd()}/shop.maniac{suffix}\0branch\0missing\0\0".encode())
-        assert x_open(vfs, start + mmap.PAGESIZE, file, kind | apsw.SQLITE_OPEN_READWRITE, None) == code, suffix
+        assert (
+            x_open(vfs, start + mmap.PAGESIZE, file, kind | apsw.SQLITE_OPEN_READWRITE, None)
+            == code
+        ), suffix
 
 
 class Shim(apsw.VFS):

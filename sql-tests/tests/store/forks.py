@@ -94,13 +94,18 @@ def during_an_open():
 def during_a_sync():
     """The thread of maniac_sync merges rows, and so often holds the mutex of SQLite's allocator."""
     db = create()
-    db.executescript(f"SELECT maniac_push('{BUCKET}'); SELECT maniac_clone('{BUCKET}', 'clone.maniac')")
+    db.executescript(
+        f"SELECT maniac_push('{BUCKET}'); SELECT maniac_clone('{BUCKET}', 'clone.maniac')"
+    )
     db.executescript("""
         WITH n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT 20000) INSERT INTO t SELECT i, i FROM n;
         SELECT maniac_push()""")
     clone = connect("clone.maniac")
     clone.executescript("INSERT INTO t VALUES (0, 0); SELECT maniac_sync('1 hour')")
-    eventually(lambda: in_child(lambda: count(connect("clone.maniac"))) == "" and count(clone) > 1, interval=0)
+    eventually(
+        lambda: in_child(lambda: count(connect("clone.maniac"))) == "" and count(clone) > 1,
+        interval=0,
+    )
 
 
 def pool():
@@ -110,7 +115,9 @@ def pool():
     db.execute("SELECT maniac_remote(?)", [BUCKET]).fetchall()
     with FORKING.Pool(2, maxtasksperchild=1) as workers:
         workers.map_async(insert, range(6), 1).get(120)
-    db.executescript(f"SELECT maniac_wait_remote(); SELECT maniac_restore('{BUCKET}', 'copy.maniac')")
+    db.executescript(
+        f"SELECT maniac_wait_remote(); SELECT maniac_restore('{BUCKET}', 'copy.maniac')"
+    )
     assert count(connect("copy.maniac")) == 6
 
 
@@ -197,7 +204,9 @@ def gunicorn():
     finally:
         master.terminate()
         master.join()
-    assert connect().execute("SELECT count(*), count(DISTINCT x) >= 4 FROM t").fetchall() == [(12, 1)]
+    assert connect().execute("SELECT count(*), count(DISTINCT x) >= 4 FROM t").fetchall() == [
+        (12, 1)
+    ]
 
 
 globals()[sys.argv[2]]()

@@ -19,8 +19,19 @@ fn multiprocessing_and_gunicorn_work() {
 
 #[test]
 fn smoke_a_daemon_reuses_the_descriptors_that_it_has_closed() {
-    run_cases("store/forks.py", &["daemon_after_a_close", "daemon_with_a_connection", "closed_standard_streams"]);
+    run_cases(
+        "store/forks.py",
+        &[
+            "daemon_after_a_close",
+            "daemon_with_a_connection",
+            "closed_standard_streams",
+        ],
+    );
     let level = ("MANIAC_LOG", "info".as_ref());
     run_cases_with("store/forks.py", &["daemon_logs"], &[level]);
-    run_cases_with("store/forks.py", &["daemon_logs"], &[level, ("MANIAC_LOG_FILE", "maniac.log".as_ref())]);
+    run_cases_with(
+        "store/forks.py",
+        &["daemon_logs"],
+        &[level, ("MANIAC_LOG_FILE", "maniac.log".as_ref())],
+    );
 }

@@ -78,5 +78,9 @@ fn incremental_blob_writes_match_a_plain_file_and_are_captured() {
         .unwrap();
     let errors = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success(), "{errors}");
-    assert_eq!(String::from_utf8_lossy(&output.stdout), "the same\n", "{errors}");
+    assert_eq!(
+        String::from_utf8_lossy(&output.stdout),
+        "the same\n",
+        "{errors}"
+    );
 }

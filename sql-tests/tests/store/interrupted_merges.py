@@ -10,12 +10,20 @@ loader.load_extension(sys.argv[1])
 
 
 def connect(branch="main"):
-    return sqlite3.connect(f"file:shop.maniac?vfs=maniac&branch={branch}", uri=True, isolation_level=None)
+    return sqlite3.connect(
+        f"file:shop.maniac?vfs=maniac&branch={branch}", uri=True, isolation_level=None
+    )
 
 
 def state(db):
-    queries = ["SELECT * FROM t", "SELECT sql FROM sqlite_master", "SELECT sql FROM sqlite_temp_master"]
-    return [db.execute(query).fetchall() for query in queries + ["PRAGMA reverse_unordered_selects"]]
+    queries = [
+        "SELECT * FROM t",
+        "SELECT sql FROM sqlite_master",
+        "SELECT sql FROM sqlite_temp_master",
+    ]
+    return [
+        db.execute(query).fetchall() for query in queries + ["PRAGMA reverse_unordered_selects"]
+    ]
 
 
 def run(call, begin):
@@ -40,7 +48,9 @@ def run(call, begin):
         db.commit()
         after = state(db)
         if after != before:
-            assert len(after[0]) == 3 and after[2:] == before[2:], f"{call}, statement {last}: {after}"
+            assert len(after[0]) == 3 and after[2:] == before[2:], (
+                f"{call}, statement {last}: {after}"
+            )
             assert last > 10, f"{call} was not interrupted"
             return
         # The next commit must not count as the merge.

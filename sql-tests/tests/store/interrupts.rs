@@ -15,22 +15,37 @@ use maniac_sql_tests::{Expect, Tools};
 /// that has ended.
 fn interrupt(home: &Path, store: &str, sql: &str) {
     let tools = Tools::find();
-    let (load, open) =
-        (format!(".load {}", tools.sqlite_extension().display()), format!(".open file:{store}?vfs=maniac"));
+    let (load, open) = (
+        format!(".load {}", tools.sqlite_extension().display()),
+        format!(".open file:{store}?vfs=maniac"),
+    );
     let mut shell = Command::new(&tools.sqlite3);
-    shell.args([":memory:", &load, &open, ".shell echo begun", sql]).current_dir(home).env("HOME", home);
-    let mut shell = shell.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
+    shell
+        .args([":memory:", &load, &open, ".shell echo begun", sql])
+        .current_dir(home)
+        .env("HOME", home);
+    let mut shell = shell
+        .stdout(Stdio::piped())
+        .stderr(Stdio::null())
+        .spawn()
+        .unwrap();
     let mut output = BufReader::new(shell.stdout.take().unwrap());
     output.read_line(&mut String::new()).unwrap();
     // The shell ends by itself at the third signal. One that comes before the statement is without
     // effect.
     for timeout in [50, 600] {
         std::thread::sleep(Duration::from_millis(300));
-        assert!(shell.try_wait().unwrap().is_none(), "{sql} has ended by itself");
+        assert!(
+            shell.try_wait().unwrap().is_none(),
+            "{sql} has ended by itself"
+        );
         maniac_sql_tests::process::signal("INT", shell.id());
         for _ in 0..timeout {
             if let Some(status) = shell.try_wait().unwrap() {
-                assert!(status.code().is_some(), "{sql}: the signal has killed the shell");
+                assert!(
+                    status.code().is_some(),
+                    "{sql}: the signal has killed the shell"
+                );
                 return;
             }
             std::thread::sleep(Duration::from_millis(100));
@@ -44,7 +59,10 @@ fn interrupt(home: &Path, store: &str, sql: &str) {
 fn the_wait_for_a_bucket_that_is_unreachable_ends() {
     let bucket = Bucket::new("interrupts");
     let mut writer = bucket.open("shop.maniac", "");
-    writer.text(&format!("CREATE TABLE t(x); {}; SELECT maniac_wait_remote()", bucket.connect()));
+    writer.text(&format!(
+        "CREATE TABLE t(x); {}; SELECT maniac_wait_remote()",
+        bucket.connect()
+    ));
     bucket.proxy.close(true);
     writer.text("INSERT INTO t VALUES (1)");
     interrupt(bucket.home(), "shop.maniac", "SELECT maniac_wait_remote()");
@@ -56,11 +74,21 @@ fn serving_ends() {
     let directory = tempfile::tempdir().unwrap();
     let mut node = Node::new(&Tools::find(), directory.path(), 1);
     node.start(None);
-    let start = format!(r#"maniac_cluster_start('{{"id": 1, "listen": "{}"}}')"#, node.address);
-    interrupt(directory.path(), "1.maniac", &format!("SELECT {start}; SELECT maniac_serve()"));
+    let start = format!(
+        r#"maniac_cluster_start('{{"id": 1, "listen": "{}"}}')"#,
+        node.address
+    );
+    interrupt(
+        directory.path(),
+        "1.maniac",
+        &format!("SELECT {start}; SELECT maniac_serve()"),
+    );
 }
 
 #[test]
 fn merges_and_changesets_are_whole_or_undone() {
-    run_cases("store/interrupted_merges.py", &["merged", "applied", "applied_in_a_transaction"]);
+    run_cases(
+        "store/interrupted_merges.py",
+        &["merged", "applied", "applied_in_a_transaction"],
+    );
 }

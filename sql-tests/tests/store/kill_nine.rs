@@ -13,12 +13,16 @@ use maniac_sql_tests::{Failure, Kind, Session, Tools, Value};
 const STORE: &str = "file:shop.maniac?vfs=maniac";
 
 fn rounds() -> u64 {
-    std::env::var("MANIAC_ROUNDS").map_or(20, |rounds| rounds.parse().expect("MANIAC_ROUNDS is a number"))
+    std::env::var("MANIAC_ROUNDS").map_or(20, |rounds| {
+        rounds.parse().expect("MANIAC_ROUNDS is a number")
+    })
 }
 
 /// One integer that a query gives.
 fn number(session: &mut Session, sql: &str) -> i64 {
-    let rows = session.run(sql).unwrap_or_else(|error| panic!("{sql}: {error}"));
+    let rows = session
+        .run(sql)
+        .unwrap_or_else(|error| panic!("{sql}: {error}"));
     match rows.as_slice() {
         [row] => match row.as_slice() {
             [Value::Integer(digits)] => digits.parse().expect("64 bits"),
@@ -62,7 +66,12 @@ fn smoke_acknowledged_commits_survive_and_none_is_partial() {
         // Levels of durability differ in what a power cut may take, not in what a killed process
         // may.
         let level = ["FULL", "NORMAL", "OFF"][(round % 3) as usize];
-        writer.run(&format!("PRAGMA synchronous = {level}; PRAGMA cache_size = {};", 10 + dice.below(200))).unwrap();
+        writer
+            .run(&format!(
+                "PRAGMA synchronous = {level}; PRAGMA cache_size = {};",
+                10 + dice.below(200)
+            ))
+            .unwrap();
         let acknowledged = run_until_killed(&mut writer, &mut dice, &mut begun);
 
         // A process that was not there before looks at what the dead one left.
@@ -76,25 +85,39 @@ fn smoke_acknowledged_commits_survive_and_none_is_partial() {
         begun = newest;
         reader.exit().unwrap();
     }
-    println!("{begun} batches; of {} killed transactions {survived} had reached the log", rounds());
+    println!(
+        "{begun} batches; of {} killed transactions {survived} had reached the log",
+        rounds()
+    );
 }
 
 /// Writes transactions until a SIGKILL after a random while ends the process. Returns the last
 /// acknowledged batch; `begun` is then the last one sent.
 fn run_until_killed(writer: &mut Session, dice: &mut Dice, begun: &mut i64) -> i64 {
-    let process = writer.process_id().expect("the writer has just run a statement");
+    let process = writer
+        .process_id()
+        .expect("the writer has just run a statement");
     let process = rustix::process::Pid::from_raw(process as i32).expect("a process id is positive");
     let pause = Duration::from_micros(500 + dice.below(60_000));
     let killer = std::thread::spawn(move || {
         std::thread::sleep(pause);
-        rustix::process::kill_process(process, rustix::process::Signal::KILL).expect("the writer runs until now");
+        rustix::process::kill_process(process, rustix::process::Signal::KILL)
+            .expect("the writer runs until now");
     });
     let mut acknowledged = *begun;
     loop {
         *begun += 1;
         // Mostly small ones, now and then one that spills out of the cache.
-        let size = if dice.below(8) == 0 { 200 + dice.below(3000) } else { 1 + dice.below(20) };
-        let maintenance = if dice.chance(20) { "SELECT maniac_retain(0), maniac_gc();" } else { "" };
+        let size = if dice.below(8) == 0 {
+            200 + dice.below(3000)
+        } else {
+            1 + dice.below(20)
+        };
+        let maintenance = if dice.chance(20) {
+            "SELECT maniac_retain(0), maniac_gc();"
+        } else {
+            ""
+        };
         match writer.run(&format!("{maintenance}{}", transaction(*begun, size))) {
             Ok(_) => acknowledged = *begun,
             Err(Failure::Lost(_)) => break,
@@ -115,13 +138,22 @@ fn check(reader: &mut Session, round: u64, acknowledged: i64, begun: i64) {
         "round {round}: batch {acknowledged} was acknowledged and {begun} begun, but the newest is {newest}"
     );
     let count = number(reader, "SELECT count(*) FROM batches");
-    assert_eq!(count, newest, "round {round}: every batch up to the newest is there");
+    assert_eq!(
+        count, newest,
+        "round {round}: every batch up to the newest is there"
+    );
     let partial = number(
         reader,
         "SELECT count(*) FROM batches AS b WHERE size <> (SELECT count(*) FROM parts AS p WHERE p.batch = b.batch)",
     );
-    assert_eq!(partial, 0, "round {round}: batches with some of their parts");
-    let orphans = number(reader, "SELECT count(*) FROM parts WHERE batch NOT IN (SELECT batch FROM batches)");
+    assert_eq!(
+        partial, 0,
+        "round {round}: batches with some of their parts"
+    );
+    let orphans = number(
+        reader,
+        "SELECT count(*) FROM parts WHERE batch NOT IN (SELECT batch FROM batches)",
+    );
     assert_eq!(orphans, 0, "round {round}: parts without their batch");
     let sums = number(
         reader,
@@ -129,5 +161,9 @@ fn check(reader: &mut Session, round: u64, acknowledged: i64, begun: i64) {
     );
     assert_eq!(sums, 1, "round {round}: the counters agree with the rows");
     let integrity = reader.run("PRAGMA integrity_check").unwrap();
-    assert_eq!(integrity, vec![vec![Value::Text("ok".into())]], "round {round}");
+    assert_eq!(
+        integrity,
+        vec![vec![Value::Text("ok".into())]],
+        "round {round}"
+    );
 }

@@ -13,8 +13,14 @@ use maniac_sql_tests::{Kind, Session, Tools};
 const WAYS: [(&str, &str); 4] = [
     ("backup", ""),
     ("cp", "cp -r shop.maniac $0"),
-    ("tar", "mkdir $0 && tar -C shop.maniac -cf - . | tar -C $0 -xf -"),
-    ("HEAD last", "mkdir $0; cp -r shop.maniac/log $0/; cp shop.maniac/LOCK shop.maniac/HEAD $0/"),
+    (
+        "tar",
+        "mkdir $0 && tar -C shop.maniac -cf - . | tar -C $0 -xf -",
+    ),
+    (
+        "HEAD last",
+        "mkdir $0; cp -r shop.maniac/log $0/; cp shop.maniac/LOCK shop.maniac/HEAD $0/",
+    ),
 ];
 
 fn session(tools: &Tools, directory: &Path, store: &str) -> Session {
@@ -38,7 +44,11 @@ fn number(session: &mut Session, sql: &str) -> i64 {
 }
 
 fn shell(directory: &Path, script: &str, argument: &str) {
-    let output = Command::new("sh").args(["-c", script, argument]).current_dir(directory).output().unwrap();
+    let output = Command::new("sh")
+        .args(["-c", script, argument])
+        .current_dir(directory)
+        .output()
+        .unwrap();
     let errors = String::from_utf8_lossy(&output.stderr);
     // An unfinished file may get its name between being listed and being copied.
     let is_harmless = !errors.is_empty() && errors.lines().all(|line| line.contains(".new"));
@@ -49,18 +59,29 @@ fn shell(directory: &Path, script: &str, argument: &str) {
 fn a_copy_made_while_others_write_has_what_was_there_when_it_was_begun() {
     let (tools, directory) = (Tools::find(), tempfile::tempdir().unwrap());
     let mut writer = session(&tools, directory.path(), "shop.maniac");
-    writer.run("CREATE TABLE t(n INTEGER PRIMARY KEY, x)").unwrap();
+    writer
+        .run("CREATE TABLE t(n INTEGER PRIMARY KEY, x)")
+        .unwrap();
     let mut reader = session(&tools, directory.path(), "shop.maniac");
     for round in 0..5 {
         for (way, script) in WAYS {
             let commits: String = (0..150)
-                .map(|n| format!("INSERT INTO t(x) VALUES (randomblob({}));", if n % 7 == 0 { 60_000 } else { 500 }))
+                .map(|n| {
+                    format!(
+                        "INSERT INTO t(x) VALUES (randomblob({}));",
+                        if n % 7 == 0 { 60_000 } else { 500 }
+                    )
+                })
                 .collect();
             writer.send(&commits).unwrap();
             let before = number(&mut reader, "SELECT count(*) FROM t");
             let copy = format!("{way} {round}.maniac").replace(' ', "-");
             match script {
-                "" => drop(reader.run(&format!("SELECT maniac_backup('{copy}')")).unwrap()),
+                "" => drop(
+                    reader
+                        .run(&format!("SELECT maniac_backup('{copy}')"))
+                        .unwrap(),
+                ),
                 script => shell(directory.path(), script, &copy),
             }
             writer.receive().unwrap();
@@ -69,7 +90,10 @@ fn a_copy_made_while_others_write_has_what_was_there_when_it_was_begun() {
                 number(&mut opened, "SELECT count(*) FROM t"),
                 number(&mut opened, "SELECT coalesce(max(n), 0) FROM t"),
             );
-            assert!(count >= before, "{way}: {count} rows, and {before} were committed before");
+            assert!(
+                count >= before,
+                "{way}: {count} rows, and {before} were committed before"
+            );
             assert_eq!(count, last, "{way}: none is missing before the last");
             assert_eq!(text(&mut opened, "PRAGMA integrity_check"), "ok", "{way}");
             opened.run("INSERT INTO t(x) VALUES ('goes on')").unwrap();
@@ -81,7 +105,9 @@ fn a_copy_made_while_others_write_has_what_was_there_when_it_was_begun() {
 fn a_backup_whose_process_is_killed_is_not_there() {
     let (tools, directory) = (Tools::find(), tempfile::tempdir().unwrap());
     let mut writer = session(&tools, directory.path(), "shop.maniac");
-    writer.run("CREATE TABLE t(n INTEGER PRIMARY KEY, x)").unwrap();
+    writer
+        .run("CREATE TABLE t(n INTEGER PRIMARY KEY, x)")
+        .unwrap();
     for _ in 0..8 {
         writer
             .run("INSERT INTO t(x) SELECT randomblob(1000) FROM json_each('[' || rtrim(replace(hex(zeroblob(20000)), '00', '0,'), ',') || ']')")
@@ -102,5 +128,11 @@ fn a_backup_whose_process_is_killed_is_not_there() {
         }
     }
     let mut reader = session(&tools, directory.path(), "shop.maniac");
-    assert_eq!(number(&mut reader, "SELECT maniac_backup('b.maniac') = maniac_head()"), 1);
+    assert_eq!(
+        number(
+            &mut reader,
+            "SELECT maniac_backup('b.maniac') = maniac_head()"
+        ),
+        1
+    );
 }

@@ -34,7 +34,9 @@ def refused(db, sql, words):
 
 
 def shared_cache():
-    connect().executescript("CREATE TABLE t(x); INSERT INTO t VALUES (1); SELECT maniac_branch_create('dev')")
+    connect().executescript(
+        "CREATE TABLE t(x); INSERT INTO t VALUES (1); SELECT maniac_branch_create('dev')"
+    )
     connect("&branch=dev").execute("UPDATE t SET x = 2")
 
     def check(parameter):
@@ -54,7 +56,9 @@ def shared_cache():
 
 def no_locks():
     writer = connect()
-    writer.executescript("CREATE TABLE a(x); CREATE TABLE b(x); INSERT INTO a VALUES (0); INSERT INTO b VALUES (0)")
+    writer.executescript(
+        "CREATE TABLE a(x); CREATE TABLE b(x); INSERT INTO a VALUES (0); INSERT INTO b VALUES (0)"
+    )
     for parameter in ["nolock", "immutable"]:
         reader = connect(f"&{parameter}=1")
         reader.execute("BEGIN")
@@ -80,7 +84,9 @@ def import_that_waits():
     plain().close()
     db, other = connect(), connect()
     db.execute("CREATE TABLE log(x)")
-    refused(db, "INSERT INTO log VALUES (maniac_import('plain.db'))", "inside a statement that writes")
+    refused(
+        db, "INSERT INTO log VALUES (maniac_import('plain.db'))", "inside a statement that writes"
+    )
     other.execute("BEGIN IMMEDIATE")
     for timeout in [0, 50]:
         db.execute(f"PRAGMA busy_timeout = {timeout}")

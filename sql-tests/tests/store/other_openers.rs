@@ -5,5 +5,13 @@ use maniac_sql_tests::python::run_cases;
 
 #[test]
 fn other_openers_cannot_corrupt_a_store() {
-    run_cases("store/other_openers.py", &["shared_cache", "no_locks", "locks_of_a_plain_file", "import_that_waits"]);
+    run_cases(
+        "store/other_openers.py",
+        &[
+            "shared_cache",
+            "no_locks",
+            "locks_of_a_plain_file",
+            "import_that_waits",
+        ],
+    );
 }

@@ -25,11 +25,15 @@ def request(sql, name="shop.maniac", parameters=""):
 
 
 def create(value, name="shop.maniac", parameters=""):
-    request(f"PRAGMA synchronous = OFF; CREATE TABLE t(x); INSERT INTO t VALUES ('{value}')", name, parameters)
+    request(
+        f"PRAGMA synchronous = OFF; CREATE TABLE t(x); INSERT INTO t VALUES ('{value}')",
+        name,
+        parameters,
+    )
 
 
 def values(name="shop.maniac"):
-    return [value for value, in request("SELECT x FROM t", name)]
+    return [value for (value,) in request("SELECT x FROM t", name)]
 
 
 def open_files():
@@ -37,7 +41,9 @@ def open_files():
 
 
 def insert():
-    request("INSERT INTO t VALUES ('other'); SELECT maniac_checkpoint(); INSERT INTO t VALUES ('later')")
+    request(
+        "INSERT INTO t VALUES ('other'); SELECT maniac_checkpoint(); INSERT INTO t VALUES ('later')"
+    )
 
 
 def other_process():

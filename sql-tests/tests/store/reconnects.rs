@@ -5,7 +5,16 @@ use maniac_sql_tests::python::run_cases;
 
 #[test]
 fn a_new_connection_sees_the_files_as_they_are() {
-    run_cases("store/reconnects.py", &["other_process", "deleted", "replaced", "overwritten", "wrong_key"]);
+    run_cases(
+        "store/reconnects.py",
+        &[
+            "other_process",
+            "deleted",
+            "replaced",
+            "overwritten",
+            "wrong_key",
+        ],
+    );
 }
 
 #[test]

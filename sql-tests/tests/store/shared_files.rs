@@ -22,17 +22,37 @@ fn writer(directory: &Path) -> Session {
 
 #[test]
 fn an_opener_is_refused_while_a_deleted_or_replaced_file_is_in_use() {
-    for change in ["rm HEAD", "rm LOCK", "rm HEAD LOCK", "cp HEAD new; mv new HEAD", "cp LOCK new; mv new LOCK"] {
+    for change in [
+        "rm HEAD",
+        "rm LOCK",
+        "rm HEAD LOCK",
+        "cp HEAD new; mv new HEAD",
+        "cp LOCK new; mv new LOCK",
+    ] {
         let directory = tempfile::tempdir().unwrap();
         let (mut first, mut second) = (writer(directory.path()), session(directory.path()));
         let store = directory.path().join("shop.maniac");
-        assert!(Command::new("sh").args(["-ec", change]).current_dir(store).status().unwrap().success());
+        assert!(
+            Command::new("sh")
+                .args(["-ec", change])
+                .current_dir(store)
+                .status()
+                .unwrap()
+                .success()
+        );
         let error = second.open(STORE).expect_err(change).to_string();
-        assert!(error.contains("was deleted, replaced or overwritten"), "{change}: {error}");
+        assert!(
+            error.contains("was deleted, replaced or overwritten"),
+            "{change}: {error}"
+        );
         first.text("INSERT INTO t VALUES (2)");
         first.exit().unwrap();
         second.open(STORE).unwrap();
-        assert_eq!(second.text(&format!("INSERT INTO t VALUES (3); {ROWS}")), "1|2|3", "{change}");
+        assert_eq!(
+            second.text(&format!("INSERT INTO t VALUES (3); {ROWS}")),
+            "1|2|3",
+            "{change}"
+        );
     }
 }
 
@@ -40,17 +60,33 @@ fn an_opener_is_refused_while_a_deleted_or_replaced_file_is_in_use() {
 fn an_older_head_does_not_let_commits_be_overwritten() {
     for next_segment in ["", "SELECT maniac_gc();"] {
         let directory = tempfile::tempdir().unwrap();
-        let (mut first, head) = (writer(directory.path()), directory.path().join("shop.maniac/HEAD"));
+        let (mut first, head) = (
+            writer(directory.path()),
+            directory.path().join("shop.maniac/HEAD"),
+        );
         let mut second = session(directory.path());
         second.open(STORE).unwrap();
         let older = fs::read(&head).unwrap();
         second.text(&format!("{next_segment} INSERT INTO t VALUES (2)"));
         second.exit().unwrap();
-        std::io::Write::write_all(&mut fs::File::options().write(true).open(&head).unwrap(), &older).unwrap();
+        std::io::Write::write_all(
+            &mut fs::File::options().write(true).open(&head).unwrap(),
+            &older,
+        )
+        .unwrap();
         first.refuses("INSERT INTO t VALUES (9)", "disk I/O error");
-        assert!(first.last_error().contains("HEAD was deleted, replaced or overwritten"), "{}", first.last_error());
+        assert!(
+            first
+                .last_error()
+                .contains("HEAD was deleted, replaced or overwritten"),
+            "{}",
+            first.last_error()
+        );
         first.exit().unwrap();
-        assert_eq!(first.text(&format!("INSERT INTO t VALUES (3); {ROWS}")), "1|2|3");
+        assert_eq!(
+            first.text(&format!("INSERT INTO t VALUES (3); {ROWS}")),
+            "1|2|3"
+        );
     }
 }
 
@@ -70,12 +106,25 @@ fn processes_with_and_without_the_boot_id_share_a_store() {
         let directory = directory.path();
         fs::write(directory.join("hide.c"), HIDE_BOOT_ID).unwrap();
         let compile = ["-shared", "-fPIC", "-o", "hide.so", "hide.c"];
-        assert!(Command::new("cc").args(compile).current_dir(directory).status().unwrap().success());
+        assert!(
+            Command::new("cc")
+                .args(compile)
+                .current_dir(directory)
+                .status()
+                .unwrap()
+                .success()
+        );
         let mut writers = [session(directory), session(directory)];
         writers[hidden_from].set_variable("LD_PRELOAD", "./hide.so");
-        writers.iter_mut().for_each(|writer| writer.open(STORE).unwrap());
+        writers
+            .iter_mut()
+            .for_each(|writer| writer.open(STORE).unwrap());
         let boot_id = fs::read(directory.join("shop.maniac/HEAD")).unwrap()[32..48].to_vec();
-        assert_eq!(boot_id == [0; 16], hidden_from == 0, "the first opener writes HEAD");
+        assert_eq!(
+            boot_id == [0; 16],
+            hidden_from == 0,
+            "the first opener writes HEAD"
+        );
         writers[0].text("CREATE TABLE t(x INTEGER PRIMARY KEY)");
         (1..=6).for_each(|x| drop(writers[x % 2].text(&format!("INSERT INTO t VALUES ({x})"))));
         writers.iter_mut().for_each(|writer| writer.exit().unwrap());
@@ -110,17 +159,39 @@ void *mmap64(void *at, size_t length, int access, int flags, int fd, off64_t off
 
 #[test]
 fn a_file_system_with_other_locks_or_mappings_is_refused() {
-    let needs = ["belong to a descriptor", "locks on directories", "show later writes", "shared memory"];
+    let needs = [
+        "belong to a descriptor",
+        "locks on directories",
+        "show later writes",
+        "shared memory",
+    ];
     for (fault, need) in needs.into_iter().enumerate() {
         let directory = tempfile::tempdir().unwrap();
         let directory = directory.path();
         fs::write(directory.join("fault.c"), FAULTY_FILE_SYSTEM).unwrap();
-        let compile = ["-shared", "-fPIC", &format!("-DFAULT={fault}"), "-o", "fault.so", "fault.c"];
-        assert!(Command::new("cc").args(compile).current_dir(directory).status().unwrap().success());
+        let compile = [
+            "-shared",
+            "-fPIC",
+            &format!("-DFAULT={fault}"),
+            "-o",
+            "fault.so",
+            "fault.c",
+        ];
+        assert!(
+            Command::new("cc")
+                .args(compile)
+                .current_dir(directory)
+                .status()
+                .unwrap()
+                .success()
+        );
         let mut refused = session(directory);
         refused.set_variable("LD_PRELOAD", "./fault.so");
         let error = refused.open(STORE).expect_err(need).to_string();
-        assert!(error.contains(need) && error.contains("shop.maniac") && error.contains("local disk"), "{error}");
+        assert!(
+            error.contains(need) && error.contains("shop.maniac") && error.contains("local disk"),
+            "{error}"
+        );
         assert_eq!(writer(directory).text(ROWS), "1");
     }
 }
@@ -133,13 +204,35 @@ fn a_reader_closes_the_segments_that_another_process_has_pruned() {
     writer.text("CREATE TABLE large AS SELECT randomblob(2000000); SELECT maniac_checkpoint()");
     writer.text("INSERT INTO t VALUES (2); SELECT maniac_checkpoint(); INSERT INTO t VALUES (3)");
     reader.open(STORE).unwrap();
-    assert_eq!(reader.text("SELECT count(*) FROM maniac_changes(1, 2)"), "1");
+    assert_eq!(
+        reader.text("SELECT count(*) FROM maniac_changes(1, 2)"),
+        "1"
+    );
     for x in 4..7 {
-        writer.text(&format!("INSERT INTO t VALUES ({x}); SELECT maniac_retain(0), maniac_gc()"));
+        writer.text(&format!(
+            "INSERT INTO t VALUES ({x}); SELECT maniac_retain(0), maniac_gc()"
+        ));
         assert_eq!(reader.text("SELECT max(x) FROM t"), x.to_string());
     }
     let descriptors = fs::read_dir(format!("/proc/{}/fd", reader.process_id().unwrap())).unwrap();
-    let files = descriptors.filter_map(|entry| Some(fs::read_link(entry.ok()?.path()).ok()?.display().to_string()));
-    assert!(!directory.path().join("shop.maniac/log/0000000000000001.wals").exists());
-    assert_eq!(files.filter(|file| file.contains("0000000000000001.wals")).count(), 0);
+    let files = descriptors.filter_map(|entry| {
+        Some(
+            fs::read_link(entry.ok()?.path())
+                .ok()?
+                .display()
+                .to_string(),
+        )
+    });
+    assert!(
+        !directory
+            .path()
+            .join("shop.maniac/log/0000000000000001.wals")
+            .exists()
+    );
+    assert_eq!(
+        files
+            .filter(|file| file.contains("0000000000000001.wals"))
+            .count(),
+        0
+    );
 }

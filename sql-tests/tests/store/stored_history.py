@@ -33,13 +33,19 @@ def size(directory):
 
 def compressed(directory):
     """Returns the log files or objects under a directory whose header has the compression flag."""
-    headers = {file: file.read_bytes()[:64] for file in pathlib.Path(directory).rglob("*") if file.is_file()}
+    headers = {
+        file: file.read_bytes()[:64]
+        for file in pathlib.Path(directory).rglob("*")
+        if file.is_file()
+    }
     return [file for file, header in headers.items() if header[:4] == b"WALS" and header[40] & 2]
 
 
 def work(db, rounds, states):
     """Runs a job queue with some large rows, and records the rows of every 97th version in states."""
-    db.execute("CREATE TABLE IF NOT EXISTS jobs(id INTEGER PRIMARY KEY AUTOINCREMENT, state TEXT, body TEXT)")
+    db.execute(
+        "CREATE TABLE IF NOT EXISTS jobs(id INTEGER PRIMARY KEY AUTOINCREMENT, state TEXT, body TEXT)"
+    )
     for _ in range(rounds):
         job = one(db, "SELECT coalesce(max(id), 0) + 1 FROM jobs")
         body = f"secret job {job} " * (900 if job % 50 == 0 else 20)
@@ -75,7 +81,9 @@ def versions():
     db.execute("SELECT maniac_branch_create('old', 'main', 97)")
     assert connect(parameters="&branch=old").execute(ROWS).fetchall() == states[97]
     db.close()
-    shutil.copytree("shop.maniac", "rebuilt.maniac", ignore=shutil.ignore_patterns("chunks", "catalog", "HEAD"))
+    shutil.copytree(
+        "shop.maniac", "rebuilt.maniac", ignore=shutil.ignore_patterns("chunks", "catalog", "HEAD")
+    )
     for name in ["shop.maniac", "rebuilt.maniac"]:
         check(name, states)
     assert connect("copy.maniac").execute(ROWS).fetchall() == connect().execute(ROWS).fetchall()
@@ -89,7 +97,9 @@ def encrypt():
 def encrypted_versions():
     encrypt()
     versions()
-    assert not any(b"secret job" in file.read_bytes() for file in pathlib.Path("shop.maniac/log").iterdir())
+    assert not any(
+        b"secret job" in file.read_bytes() for file in pathlib.Path("shop.maniac/log").iterdir()
+    )
 
 
 def corrupt_block():
@@ -102,7 +112,9 @@ def corrupt_block():
     data = bytearray(segment.read_bytes())
     data[100] ^= 1
     segment.write_bytes(data)
-    assert segment.name in str(connect("bad.maniac").execute("SELECT * FROM maniac_fsck").fetchall())
+    assert segment.name in str(
+        connect("bad.maniac").execute("SELECT * FROM maniac_fsck").fetchall()
+    )
     assert connect("bad.maniac").execute(ROWS).fetchall() == connect().execute(ROWS).fetchall()
     try:
         connect("bad.maniac", "&at=97").execute(ROWS).fetchall()
@@ -115,8 +127,12 @@ def large_values():
     db, values = connect(), [random.randbytes(200_000) for _ in range(20)]
     db.execute("CREATE TABLE files(id INTEGER PRIMARY KEY, hits INT, data BLOB)")
     db.executemany("INSERT INTO files VALUES (NULL, 0, ?)", [[value] for value in values])
-    db.executemany("UPDATE files SET hits = hits + 2 WHERE id = ?", [[n % 20 + 1] for n in range(20)])
-    db.executemany("UPDATE files SET hits = hits + 1 WHERE id = ?", [[n % 20 + 1] for n in range(200)])
+    db.executemany(
+        "UPDATE files SET hits = hits + 2 WHERE id = ?", [[n % 20 + 1] for n in range(20)]
+    )
+    db.executemany(
+        "UPDATE files SET hits = hits + 1 WHERE id = ?", [[n % 20 + 1] for n in range(200)]
+    )
     db.execute("DELETE FROM files WHERE id = 3")
     db.execute("SELECT maniac_checkpoint()")
     # The second statement moves each value by one byte, so SQLite writes it again.
@@ -194,7 +210,9 @@ def replica():
 def churn(db, megabytes):
     db.execute("CREATE TABLE IF NOT EXISTS noise(id INTEGER PRIMARY KEY, data BLOB)")
     for _ in range(megabytes):
-        db.executemany("REPLACE INTO noise VALUES (?, randomblob(50000))", [[n % 4] for n in range(20)])
+        db.executemany(
+            "REPLACE INTO noise VALUES (?, randomblob(50000))", [[n % 4] for n in range(20)]
+        )
         db.execute("SELECT maniac_checkpoint()")
 
 
@@ -212,13 +230,20 @@ def max_size():
     churn(db, 6)
     history, oldest = status(db)
     # Compression may shrink the history after the pruning. Until then, 40 versions take over 4 MB.
-    assert history <= 8_000_000 and 100 < oldest <= one(db, "SELECT maniac_head()") - 40, (history, oldest)
+    assert history <= 8_000_000 and 100 < oldest <= one(db, "SELECT maniac_head()") - 40, (
+        history,
+        oldest,
+    )
     for at in [oldest, "early"]:
         assert one(connect(parameters=f"&at={at}"), "SELECT count(*) FROM noise") == 4
     shutil.copytree("shop.maniac", "copy.maniac")
     assert one(connect("copy.maniac"), "SELECT maniac_retain()") == "7 days, at most 8 MB"
     assert one(db, "SELECT maniac_retain('1 hour', 'default')") == "1 hour"
-    for arguments, words in [("'5 GB'", "second argument"), ("NULL, 'much'", "max_size"), ("1, '5 GB', 5", "min_free")]:
+    for arguments, words in [
+        ("'5 GB'", "second argument"),
+        ("NULL, 'much'", "max_size"),
+        ("1, '5 GB', 5", "min_free"),
+    ]:
         try:
             db.execute(f"SELECT maniac_retain({arguments})")
         except sqlite3.Error as error:
@@ -240,7 +265,10 @@ def min_free():
 def not_uploaded():
     db = connect()
     churn(db, 2)
-    db.execute("SELECT maniac_remote(?), maniac_wait_remote(), maniac_retain(NULL, '3 MB')", [BUCKET.as_uri()])
+    db.execute(
+        "SELECT maniac_remote(?), maniac_wait_remote(), maniac_retain(NULL, '3 MB')",
+        [BUCKET.as_uri()],
+    )
     uploaded = one(db, "SELECT maniac_wait_remote()")
     # A file in place of the directory makes every upload fail.
     BUCKET.rename("away")

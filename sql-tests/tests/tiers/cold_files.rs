@@ -4,7 +4,8 @@ use maniac_sql_tests::lakes::{self, Lake};
 use maniac_sql_tests::{Expect, Kind, Session, Tools};
 use tempfile::TempDir;
 
-const TIERS: &str = "SELECT tier, files, rows FROM maniac_tiers('shop') WHERE tier IN ('warm', 'cold')";
+const TIERS: &str =
+    "SELECT tier, files, rows FROM maniac_tiers('shop') WHERE tier IN ('warm', 'cold')";
 
 struct Shop {
     sqlite: Session,
@@ -16,7 +17,8 @@ impl Shop {
     /// Has 100 orders of a day, which is NULL or in quotes. Without `cold` old files go to the
     /// bucket.
     fn new(day: &str, cold: Option<&str>, mapping: &str) -> Shop {
-        let (tools, directory, number) = (Tools::find(), tempfile::tempdir().unwrap(), Lake::next());
+        let (tools, directory, number) =
+            (Tools::find(), tempfile::tempdir().unwrap(), Lake::next());
         let [mut sqlite, mut duckdb] =
             [Kind::Sqlite, Kind::Duckdb].map(|kind| Session::new(kind, &tools, directory.path()));
         sqlite.open("file:shop.maniac?vfs=maniac").unwrap();
@@ -31,7 +33,11 @@ impl Shop {
             Lake::S3.attach(&tools, number).unwrap(),
             cold.unwrap_or(&in_bucket)
         ));
-        Shop { sqlite, duckdb, _directory: directory }
+        Shop {
+            sqlite,
+            duckdb,
+            _directory: directory,
+        }
     }
 
     fn flush(&mut self, sql: &str) {
@@ -44,7 +50,10 @@ impl Shop {
         self.duckdb.text("CALL maniac_maintain('shop')");
         for table in ["shop.orders", "lake.shop.orders"] {
             let sums = "SELECT count(*), sum(id * shop) FROM";
-            assert_eq!(self.duckdb.text(&format!("{sums} {table}")), self.sqlite.text(&format!("{sums} orders")));
+            assert_eq!(
+                self.duckdb.text(&format!("{sums} {table}")),
+                self.sqlite.text(&format!("{sums} orders"))
+            );
         }
         self.duckdb.text(TIERS)
     }
@@ -52,7 +61,10 @@ impl Shop {
 
 #[test]
 fn warm_files_are_compacted_without_the_cold_ones() {
-    for mapping in ["SELECT 1", "CALL maniac_map('shop', 'orders', partition_by := ['shop'])"] {
+    for mapping in [
+        "SELECT 1",
+        "CALL maniac_map('shop', 'orders', partition_by := ['shop'])",
+    ] {
         let mut shop = Shop::new("'2010-01-01'", None, mapping);
         assert!(shop.maintain().ends_with("cold|1|100"), "{mapping}");
         for _ in 0..8 {
@@ -66,7 +78,11 @@ fn warm_files_are_compacted_without_the_cold_ones() {
 
 #[test]
 fn rows_without_an_age_are_old() {
-    assert!(Shop::new("NULL", None, "SELECT 1").maintain().ends_with("cold|1|100"));
+    assert!(
+        Shop::new("NULL", None, "SELECT 1")
+            .maintain()
+            .ends_with("cold|1|100")
+    );
 }
 
 #[test]
@@ -75,6 +91,7 @@ fn snapshots_expire_while_cold_storage_is_unreachable() {
     shop.flush("DELETE FROM orders WHERE id = 1");
     let marked = "SELECT count(*) FROM lake.snapshots() WHERE author IS NOT NULL";
     let before: u32 = shop.duckdb.text(marked).parse().unwrap();
-    shop.duckdb.refuses("CALL maniac_maintain('shop', older_than := 0)", "step move");
+    shop.duckdb
+        .refuses("CALL maniac_maintain('shop', older_than := 0)", "step move");
     assert!(shop.duckdb.text(marked).parse::<u32>().unwrap() < before);
 }

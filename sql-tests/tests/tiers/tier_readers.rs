@@ -50,7 +50,12 @@ fn payments_and_balances_add_up_in_every_query() {
     std::thread::sleep(std::time::Duration::from_millis(1100));
     duckdb.run(&attach).unwrap();
 
-    let mut value = |sql: &str| duckdb.run(sql).unwrap_or_else(|error| panic!("{sql}: {error}"))[0][0].to_string();
+    let mut value = |sql: &str| {
+        duckdb
+            .run(sql)
+            .unwrap_or_else(|error| panic!("{sql}: {error}"))[0][0]
+            .to_string()
+    };
     let mut moves = std::collections::BTreeSet::new();
     for round in 0..rounds {
         sqlite.send(&payments(round)).unwrap();
@@ -59,7 +64,11 @@ fn payments_and_balances_add_up_in_every_query() {
                 "SELECT (SELECT count(*) || ' ' || sum(balance) + (SELECT ifnull(sum(amount), 0) FROM {schema}.payments) \
                  FROM {schema}.accounts)"
             );
-            assert_eq!(value(&sum), format!("{ACCOUNTS} {}", ACCOUNTS * 100), "{schema} in round {round}");
+            assert_eq!(
+                value(&sum),
+                format!("{ACCOUNTS} {}", ACCOUNTS * 100),
+                "{schema} in round {round}"
+            );
         }
         sqlite.receive().unwrap();
         // The rest continues by itself; this makes sure of some of it on any machine.
@@ -67,11 +76,16 @@ fn payments_and_balances_add_up_in_every_query() {
             value("SELECT count(*) FROM maniac_flush('shop')");
             value("SELECT count(*) FROM maniac_maintain('shop')");
         }
-        moves.insert(value("SELECT string_agg(parts, '' ORDER BY parts) FROM shop._maniac_tiers"));
+        moves.insert(value(
+            "SELECT string_agg(parts, '' ORDER BY parts) FROM shop._maniac_tiers",
+        ));
     }
     println!("the views were seen in {} states", moves.len());
     assert!(moves.len() as u64 > rounds / 10);
-    assert_eq!(value("SELECT sum(compacted_bytes) > 0 FROM maniac_tiers('shop')"), "true");
+    assert_eq!(
+        value("SELECT sum(compacted_bytes) > 0 FROM maniac_tiers('shop')"),
+        "true"
+    );
     assert_eq!(
         value("SELECT state || ' ' || errors || ifnull(last_error, '') FROM maniac_status()")
             .replace("CatchingUp", "Streaming"),

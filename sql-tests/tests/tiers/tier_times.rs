@@ -10,13 +10,20 @@ use maniac_sql_tests::dice::Dice;
 use maniac_sql_tests::{Kind, Session, Tools, compare, number};
 
 /// With the ends of their definitions. Both have the same columns.
-const TABLES: [(&str, &str); 2] = [("texts", "PRIMARY KEY (a))"), ("pairs", "PRIMARY KEY (b, a)) WITHOUT ROWID")];
+const TABLES: [(&str, &str); 2] = [
+    ("texts", "PRIMARY KEY (a))"),
+    ("pairs", "PRIMARY KEY (b, a)) WITHOUT ROWID"),
+];
 const TIMES: [&str; 2] = ["day", "moment"];
 
 /// Mostly around the ages that are asked for.
 fn time(dice: &mut Dice, function: &str) -> String {
     let days = dice.pick(&[-400, -11, -10, -9, -2, -1, 0, 3]);
-    if dice.chance(10) { "NULL".to_string() } else { format!("{function}('now', '{days} days')") }
+    if dice.chance(10) {
+        "NULL".to_string()
+    } else {
+        format!("{function}('now', '{days} days')")
+    }
 }
 
 fn change(dice: &mut Dice) -> String {
@@ -24,7 +31,9 @@ fn change(dice: &mut Dice) -> String {
     let (a, b, n) = (dice.below(20), dice.below(3), dice.below(7));
     let (day, moment) = (time(dice, "date"), time(dice, "datetime"));
     match dice.below(12) {
-        0..=4 => format!("REPLACE INTO {table}(a, b, day, moment, n) VALUES ('k{a}', {b}, {day}, {moment}, {n});"),
+        0..=4 => format!(
+            "REPLACE INTO {table}(a, b, day, moment, n) VALUES ('k{a}', {b}, {day}, {moment}, {n});"
+        ),
         5 | 6 => format!("UPDATE {table} SET n = n + 1 WHERE n % 7 = {n};"),
         7 => format!("UPDATE {table} SET day = {day} WHERE a = 'k{a}';"),
         8 => format!("UPDATE {table} SET moment = {moment} WHERE n % 7 = {n};"),
@@ -39,9 +48,21 @@ fn attach(dice: &mut Dice, tools: &Tools) -> String {
         dice.chance(80).then(|| format!("{table}: '{column}'"))
     });
     let ages = ages.collect::<Vec<_>>().join(", ");
-    let ages = if ages.is_empty() { ages } else { format!(", age_column := {{{ages}}}") };
-    let season = if dice.chance(20) { ", keep_hot := {texts: 'n = 3'}" } else { "" };
-    let temperature = if dice.chance(30) { ", temperature_half_life := '2 seconds'" } else { "" };
+    let ages = if ages.is_empty() {
+        ages
+    } else {
+        format!(", age_column := {{{ages}}}")
+    };
+    let season = if dice.chance(20) {
+        ", keep_hot := {texts: 'n = 3'}"
+    } else {
+        ""
+    };
+    let temperature = if dice.chance(30) {
+        ", temperature_half_life := '2 seconds'"
+    } else {
+        ""
+    };
     format!(
         "LOAD '{}'; SET threads = 1; ATTACH IF NOT EXISTS 'ducklake:lake.ducklake' AS lake (DATA_PATH 'files'); \
          CALL maniac_attach('shop.maniac', lake := 'lake', mode := 'streaming', hot_for := '{} days', flush_rows := {}, \
@@ -56,15 +77,29 @@ fn attach(dice: &mut Dice, tools: &Tools) -> String {
 /// Returns how often a table had rows that were not hot.
 fn run(seed: u64, steps: u64) -> u64 {
     println!("tier_times: MANIAC_SEED={seed} MANIAC_CASES=1 MANIAC_STEPS={steps}");
-    let (mut dice, tools, directory) = (Dice::seeded(seed), Tools::find(), tempfile::tempdir().unwrap());
+    let (mut dice, tools, directory) = (
+        Dice::seeded(seed),
+        Tools::find(),
+        tempfile::tempdir().unwrap(),
+    );
     let [mut sqlite, mut duckdb] =
         [Kind::Sqlite, Kind::Duckdb].map(|kind| Session::new(kind, &tools, directory.path()));
-    let changes = |dice: &mut Dice, count: u64| (0..count).map(|_| change(dice)).collect::<String>();
+    let changes =
+        |dice: &mut Dice, count: u64| (0..count).map(|_| change(dice)).collect::<String>();
     sqlite.open("file:shop.maniac?vfs=maniac").unwrap();
     for (table, key) in TABLES {
-        sqlite.run(&format!("CREATE TABLE {table}(n INT, a TEXT, day DATE, moment DATETIME, b INT, {key}")).unwrap();
+        sqlite
+            .run(&format!(
+                "CREATE TABLE {table}(n INT, a TEXT, day DATE, moment DATETIME, b INT, {key}"
+            ))
+            .unwrap();
     }
-    sqlite.run(&format!("PRAGMA synchronous = OFF; {}", changes(&mut dice, 100))).unwrap();
+    sqlite
+        .run(&format!(
+            "PRAGMA synchronous = OFF; {}",
+            changes(&mut dice, 100)
+        ))
+        .unwrap();
     duckdb.open("olap.db").unwrap();
     duckdb.run(&attach(&mut dice, &tools)).unwrap();
     let mut cooled = 0;
@@ -72,7 +107,8 @@ fn run(seed: u64, steps: u64) -> u64 {
         let mut statements = changes(&mut dice, 6);
         if dice.chance(8) {
             let (table, _) = dice.pick(&TABLES);
-            statements += &format!("ALTER TABLE {table} ADD COLUMN more_{step} INT DEFAULT {step};");
+            statements +=
+                &format!("ALTER TABLE {table} ADD COLUMN more_{step} INT DEFAULT {step};");
         }
         sqlite.run(&statements).unwrap();
         let call = match dice.below(12) {
@@ -94,11 +130,15 @@ fn run(seed: u64, steps: u64) -> u64 {
         sqlite.receive().unwrap();
         duckdb.run("CALL maniac_wait('shop')").unwrap();
         for (table, _) in TABLES {
-            let compared = compare::table(&mut sqlite, table, &mut duckdb, &format!("shop.{table}"));
+            let compared =
+                compare::table(&mut sqlite, table, &mut duckdb, &format!("shop.{table}"));
             compared.unwrap_or_else(|error| panic!("after step {step}: {error}"));
         }
         let mut value = |sql: &str| duckdb.run(sql).unwrap()[0][0].to_string();
-        assert_eq!(value("SELECT concat(errors + repaired_tables, last_error) FROM maniac_status()"), "0");
+        assert_eq!(
+            value("SELECT concat(errors + repaired_tables, last_error) FROM maniac_status()"),
+            "0"
+        );
         let merged = "SELECT count(*) FROM duckdb_views() WHERE schema_name = 'shop' AND sql LIKE '%ANTI JOIN%'";
         cooled += value(merged).parse::<u64>().unwrap();
     }
@@ -109,7 +149,11 @@ fn run(seed: u64, steps: u64) -> u64 {
 
 #[test]
 fn rows_that_move_by_their_times_are_sqlites() {
-    let (first, cases, steps) = (number("MANIAC_SEED", 1), number("MANIAC_CASES", 1), number("MANIAC_STEPS", 12));
+    let (first, cases, steps) = (
+        number("MANIAC_SEED", 1),
+        number("MANIAC_CASES", 1),
+        number("MANIAC_STEPS", 12),
+    );
     let cooled: u64 = (first..first + cases).map(|seed| run(seed, steps)).sum();
     println!("{cooled} tables compared that were read from several tiers");
     assert!(cooled > 0);

@@ -99,9 +99,19 @@ FLOATS = ["NULL", "0.1", "0.5", "1.0", "2.7", "1e16", "3e-9", "1e-30", "1e300", 
 def change():
     key, text = dice.randrange(14), dice.choice(["'a'", "'B'", "'b'", "NULL"])
     return dice.choice(
-        [f"INSERT OR REPLACE INTO t VALUES ({key}, {number()}, {number()}, {dice.choice(FLOATS)}, {text})"] * 2
-        + [f"INSERT OR REPLACE INTO u VALUES ({key % 8}, {number()}, {number()}, '{dice.choice(['', '0'])}{key % 3}')"] * 2
-        + [f"DELETE FROM t WHERE k = {number()}", f"DELETE FROM u WHERE z IS {number()}", f"UPDATE t SET x = {number()} WHERE id = {key}"]
+        [
+            f"INSERT OR REPLACE INTO t VALUES ({key}, {number()}, {number()}, {dice.choice(FLOATS)}, {text})"
+        ]
+        * 2
+        + [
+            f"INSERT OR REPLACE INTO u VALUES ({key % 8}, {number()}, {number()}, '{dice.choice(['', '0'])}{key % 3}')"
+        ]
+        * 2
+        + [
+            f"DELETE FROM t WHERE k = {number()}",
+            f"DELETE FROM u WHERE z IS {number()}",
+            f"UPDATE t SET x = {number()} WHERE id = {key}",
+        ]
     )
 
 
@@ -113,14 +123,24 @@ for prefix, queries in ("q", QUERIES), ("o", ORDERED), ("r", READERS):
         if reason := oracle.create(f"{prefix}{index}", query):
             print(query, reason)
 for query, expected in REFUSED.items():
-    if expected not in (reason := oracle.create("refused", query) or "accepted") or "refresh :=" not in reason:
+    if (
+        expected not in (reason := oracle.create("refused", query) or "accepted")
+        or "refresh :=" not in reason
+    ):
         print(query, reason)
 # The mirror must ignore these defaults. The oracle's connection keeps DuckDB's.
 # A lake refuses DESC, which view_sort_settings.py tests.
-for setting, own, other in ("default_order", "ASC", "ASC" if LAKE else "DESC"), ("default_null_order", "NULLS_LAST", "NULLS_FIRST"):
+for setting, own, other in (
+    ("default_order", "ASC", "ASC" if LAKE else "DESC"),
+    ("default_null_order", "NULLS_LAST", "NULLS_FIRST"),
+):
     oracle.run(f"SET GLOBAL {setting} = '{other}'; SET SESSION {setting} = '{own}'")
 for step in range(int(os.environ.get("MANIAC_STEPS", 3))):
-    statements = "DELETE FROM u" if step % 10 == 1 else ";".join(change() for _ in range(dice.choice([1, 4, 12])))
+    statements = (
+        "DELETE FROM u"
+        if step % 10 == 1
+        else ";".join(change() for _ in range(dice.choice([1, 4, 12])))
+    )
     oracle.change(statements)
     if differences := oracle.differences([f"o{index}" for index in range(len(ORDERED))]):
         sys.exit("\n".join([statements, *differences]))

@@ -56,13 +56,21 @@ fn run(seed: u64, steps: u64) {
                 tools.ducklake.display()
             ),
         ),
-        false => ("shop", "CALL maniac_attach('shop.maniac', mode := 'streaming');".to_string()),
+        false => (
+            "shop",
+            "CALL maniac_attach('shop.maniac', mode := 'streaming');".to_string(),
+        ),
     };
     let directory = tempfile::tempdir().unwrap();
     let mut writer = Session::new(Kind::Sqlite, &tools, directory.path());
     writer.open(STORE).unwrap();
     writer.run("PRAGMA synchronous = OFF").unwrap();
-    writer.run(&format!("{TABLES} BEGIN; {} COMMIT;", changes(&mut dice, 80))).unwrap();
+    writer
+        .run(&format!(
+            "{TABLES} BEGIN; {} COMMIT;",
+            changes(&mut dice, 80)
+        ))
+        .unwrap();
     let mut duckdb = Session::new(Kind::Duckdb, &tools, directory.path());
     if seed.is_multiple_of(2) {
         duckdb.set_variable(RECOMPUTE_EVERY, "3");
@@ -73,13 +81,32 @@ fn run(seed: u64, steps: u64) {
     let large = dice.chance(15);
     let (mut relations, mut checks) = (tables(), Vec::new());
     // Histories only grow, so large cases have none.
-    for (table, option) in [("customers", "history_table"), ("items", "soft_delete_table")] {
+    for (table, option) in [
+        ("customers", "history_table"),
+        ("items", "soft_delete_table"),
+    ] {
         if !large && dice.chance(50) {
-            duckdb.run(&format!("CALL maniac_map('shop', '{table}', {option} := 'all_{table}')")).unwrap();
-            let mut columns = relations.iter().find(|relation| relation.name == table).unwrap().columns.clone();
-            let ended = if option == "history_table" { "to_version" } else { "deleted_version" };
+            duckdb
+                .run(&format!(
+                    "CALL maniac_map('shop', '{table}', {option} := 'all_{table}')"
+                ))
+                .unwrap();
+            let mut columns = relations
+                .iter()
+                .find(|relation| relation.name == table)
+                .unwrap()
+                .columns
+                .clone();
+            let ended = if option == "history_table" {
+                "to_version"
+            } else {
+                "deleted_version"
+            };
             columns.push((ended.to_string(), Fill::Number));
-            relations.push(Relation { name: format!("all_{table}"), columns });
+            relations.push(Relation {
+                name: format!("all_{table}"),
+                columns,
+            });
         }
     }
     for view in 0..6 {
@@ -89,9 +116,15 @@ fn run(seed: u64, steps: u64) {
         let made = duckdb.run(&format!("CALL maniac_view('shop', 'v{view}', '{quoted}')"));
         let made = made.unwrap_or_else(|error| panic!("{query}: {error}"));
         if made[0][3].to_string().parse::<u64>().unwrap() < 60 {
-            relations.push(Relation { name: format!("v{view}"), columns });
+            relations.push(Relation {
+                name: format!("v{view}"),
+                columns,
+            });
         }
-        let (shown, computed) = (format!("(SELECT * FROM {schema}.v{view})"), format!("({query})"));
+        let (shown, computed) = (
+            format!("(SELECT * FROM {schema}.v{view})"),
+            format!("({query})"),
+        );
         checks.push((
             format!(
                 "SELECT (SELECT count(*) FROM ({computed} EXCEPT ALL {shown})), \
@@ -101,17 +134,26 @@ fn run(seed: u64, steps: u64) {
         ));
     }
     let all: Vec<&str> = checks.iter().map(|(check, _)| check.as_str()).collect();
-    let all = format!("SET search_path = '{schema}'; CALL maniac_wait('shop'); {};", all.join(" UNION ALL "));
+    let all = format!(
+        "SET search_path = '{schema}'; CALL maniac_wait('shop'); {};",
+        all.join(" UNION ALL ")
+    );
     let right = |rows: &[Vec<Value>]| {
         let counts = rows.iter().filter(|row| row.len() == 2);
-        counts.clone().count() == checks.len() && counts.flatten().all(|count| count.to_string() == "0")
+        counts.clone().count() == checks.len()
+            && counts.flatten().all(|count| count.to_string() == "0")
     };
     let mut lost_a_column = false;
     for step in 0..steps {
         let upheaves = dice.chance(if large { 30 } else { 6 });
-        let statements = if upheaves { upheaval(&mut dice, large, step) } else { changes(&mut dice, 6) };
+        let statements = if upheaves {
+            upheaval(&mut dice, large, step)
+        } else {
+            changes(&mut dice, 6)
+        };
         lost_a_column |= statements.contains("RENAME COLUMN") || statements.contains("DROP COLUMN");
-        let evolving = "SELECT state, error FROM maniac_evolve_status('shop') WHERE state <> 'Done'";
+        let evolving =
+            "SELECT state, error FROM maniac_evolve_status('shop') WHERE state <> 'Done'";
         // What is drawn must not depend on how far an evolution has come.
         if let Some(view) = dice.chance(25).then(|| dice.below(6) as usize)
             && duckdb.run(evolving).unwrap().is_empty()
@@ -125,14 +167,24 @@ fn run(seed: u64, steps: u64) {
         }
         let between = dice.below(30);
         match between {
-            0 => drop(duckdb.run("SET search_path = 'main'; CALL maniac_detach('shop')").unwrap()),
+            0 => drop(
+                duckdb
+                    .run("SET search_path = 'main'; CALL maniac_detach('shop')")
+                    .unwrap(),
+            ),
             1 => duckdb.kill().unwrap(),
             2..=5 => drop(duckdb.run("CALL maniac_pause('shop')").unwrap()),
             _ => {}
         }
         let together = dice.chance(70);
-        let (begin, commit) = if together { ("BEGIN;", "COMMIT;") } else { ("", "") };
-        writer.run(&format!("{begin} {statements} {commit}")).unwrap();
+        let (begin, commit) = if together {
+            ("BEGIN;", "COMMIT;")
+        } else {
+            ("", "")
+        };
+        writer
+            .run(&format!("{begin} {statements} {commit}"))
+            .unwrap();
         match between {
             0..=1 => drop(duckdb.run(&attach).unwrap()),
             2..=5 => drop(duckdb.run("CALL maniac_resume('shop')").unwrap()),
@@ -149,16 +201,30 @@ fn run(seed: u64, steps: u64) {
             panic!("in {schema} after step {step}: {rows:?}\n{statements}");
         }
         // A statement that fails has its view recomputed, which hides the failure.
-        let repaired = duckdb.run("SELECT repaired_tables, last_error FROM maniac_status()").unwrap();
-        assert_eq!(repaired[0][0].to_string(), "0", "in {schema} after step {step}: {repaired:?}\n{statements}");
+        let repaired = duckdb
+            .run("SELECT repaired_tables, last_error FROM maniac_status()")
+            .unwrap();
+        assert_eq!(
+            repaired[0][0].to_string(),
+            "0",
+            "in {schema} after step {step}: {repaired:?}\n{statements}"
+        );
     }
-    for row in duckdb.run("SELECT state, error FROM maniac_evolve_status('shop', wait := true)").unwrap() {
+    for row in duckdb
+        .run("SELECT state, error FROM maniac_evolve_status('shop', wait := true)")
+        .unwrap()
+    {
         // One fails if a column that it reads was away for a moment.
         let error = row[1].to_string();
-        let is_excused = lost_a_column && ["weight", "rank", "stopped"].iter().any(|word| error.contains(word));
+        let is_excused = lost_a_column
+            && ["weight", "rank", "stopped"]
+                .iter()
+                .any(|word| error.contains(word));
         assert!(row[0].to_string() == "Done" || is_excused, "{row:?}");
     }
-    let stopped = duckdb.run("SELECT count(*) FROM maniac_views() WHERE NOT available").unwrap();
+    let stopped = duckdb
+        .run("SELECT count(*) FROM maniac_views() WHERE NOT available")
+        .unwrap();
     assert_eq!(stopped[0][0].to_string(), "0");
     duckdb.exit().unwrap();
     writer.exit().unwrap();
@@ -166,11 +232,17 @@ fn run(seed: u64, steps: u64) {
 
 #[test]
 fn views_match_their_queries() {
-    let (first, cases, steps) = (number("MANIAC_SEED", 1), number("MANIAC_CASES", 2), number("MANIAC_STEPS", 5));
+    let (first, cases, steps) = (
+        number("MANIAC_SEED", 1),
+        number("MANIAC_CASES", 2),
+        number("MANIAC_STEPS", 5),
+    );
     println!("materialized_views: MANIAC_SEED={first} MANIAC_CASES={cases} MANIAC_STEPS={steps}");
     for seed in first..first + cases {
         if let Err(panic) = catch_unwind(AssertUnwindSafe(|| run(seed, steps))) {
-            println!("materialized_views: failed with MANIAC_SEED={seed} MANIAC_CASES=1 MANIAC_STEPS={steps}");
+            println!(
+                "materialized_views: failed with MANIAC_SEED={seed} MANIAC_CASES=1 MANIAC_STEPS={steps}"
+            );
             std::panic::resume_unwind(panic);
         }
     }
@@ -186,8 +258,12 @@ fn compare_in(version: &str, settings: &str, script: &str) {
 fn random_views_match_in_the_newest_duckdb() {
     let mut dice = Dice::seeded(number("MANIAC_SEED", 1));
     let setup = format!("{TABLES} {}", changes(&mut dice, 80));
-    let queries: Vec<String> = (0..12).map(|index| composed(&mut dice, &tables(), 2, index % 3).0).collect();
-    let batches: Vec<String> = (0..number("MANIAC_STEPS", 5)).map(|_| changes(&mut dice, 8)).collect();
+    let queries: Vec<String> = (0..12)
+        .map(|index| composed(&mut dice, &tables(), 2, index % 3).0)
+        .collect();
+    let batches: Vec<String> = (0..number("MANIAC_STEPS", 5))
+        .map(|_| changes(&mut dice, 8))
+        .collect();
     let script = "
 oracle = Oracle(lambda db: db.execute(SETUP), in_memory=IS_MIXED)
 for index, query in enumerate(QUERIES):
@@ -200,7 +276,11 @@ assert incremental > 0 and (not IS_MIXED or recomputed * 4 > incremental), (incr
 print('compared')";
     let inputs = format!("SETUP, QUERIES, BATCHES = {setup:?}, {queries:?}, {batches:?}");
     compare_in(VERSIONS[2], &format!("{inputs}\nIS_MIXED = False"), script);
-    compare_in(VERSIONS[2], &with_recomputations(&format!("{inputs}\nIS_MIXED = True")), script);
+    compare_in(
+        VERSIONS[2],
+        &with_recomputations(&format!("{inputs}\nIS_MIXED = True")),
+        script,
+    );
 }
 
 fn with_recomputations(settings: &str) -> String {
@@ -209,13 +289,25 @@ fn with_recomputations(settings: &str) -> String {
 
 #[test]
 fn composed_views_match_with_recomputed_steps() {
-    compare_in(WITH_DUCKLAKE, &with_recomputations("LAKE = False"), include_str!("composed_views.py"));
+    compare_in(
+        WITH_DUCKLAKE,
+        &with_recomputations("LAKE = False"),
+        include_str!("composed_views.py"),
+    );
 }
 
 #[test]
 fn work_follows_what_has_changed() {
-    compare_in(WITH_DUCKLAKE, "IN_MEMORY = True", include_str!("view_costs.py"));
-    compare_in(VERSIONS[2], "IN_MEMORY = False", include_str!("view_costs.py"));
+    compare_in(
+        WITH_DUCKLAKE,
+        "IN_MEMORY = True",
+        include_str!("view_costs.py"),
+    );
+    compare_in(
+        VERSIONS[2],
+        "IN_MEMORY = False",
+        include_str!("view_costs.py"),
+    );
 }
 
 #[test]
@@ -230,8 +322,18 @@ fn compare_state(version: &str, target: &str, commits: u64, views: &[&str]) {
 
 #[test]
 fn state_in_memory_is_bounded() {
-    for view in sample(3, ["joined", "totals", "balances", "extremes", "medians", "latest", "newest", "ranks"]) {
-        compare_state(WITH_DUCKLAKE, "memory", number("MANIAC_COMMITS", 45), &[view]);
+    for view in sample(
+        3,
+        [
+            "joined", "totals", "balances", "extremes", "medians", "latest", "newest", "ranks",
+        ],
+    ) {
+        compare_state(
+            WITH_DUCKLAKE,
+            "memory",
+            number("MANIAC_COMMITS", 45),
+            &[view],
+        );
     }
 }
 
@@ -244,7 +346,11 @@ fn state_in_a_file_or_a_lake_is_bounded() {
 #[test]
 #[ignore = "the random views cover this version too; `make torture` runs it"]
 fn composed_views_match_in_the_newest_duckdb() {
-    compare_in(VERSIONS[2], "LAKE = False", include_str!("composed_views.py"));
+    compare_in(
+        VERSIONS[2],
+        "LAKE = False",
+        include_str!("composed_views.py"),
+    );
 }
 
 #[test]
@@ -255,26 +361,57 @@ fn a_lake_waits_while_the_default_order_is_descending() {
 #[test]
 #[ignore = "it repeats a test in another configuration; `make torture` runs it"]
 fn composed_views_match_natively() {
-    compare_in(WITH_DUCKLAKE, "LAKE = False", include_str!("composed_views.py"));
+    compare_in(
+        WITH_DUCKLAKE,
+        "LAKE = False",
+        include_str!("composed_views.py"),
+    );
 }
 
 #[test]
 #[ignore = "it takes a minute; `make torture` runs it"]
 fn composed_views_match_in_a_lake() {
-    compare_in(WITH_DUCKLAKE, "LAKE = True", include_str!("composed_views.py"));
-    compare_in(WITH_DUCKLAKE, &with_recomputations("LAKE = True"), include_str!("composed_views.py"));
-    compare_in(WITH_DUCKLAKE, "LAKE = True", include_str!("view_lifecycle.py"));
+    compare_in(
+        WITH_DUCKLAKE,
+        "LAKE = True",
+        include_str!("composed_views.py"),
+    );
+    compare_in(
+        WITH_DUCKLAKE,
+        &with_recomputations("LAKE = True"),
+        include_str!("composed_views.py"),
+    );
+    compare_in(
+        WITH_DUCKLAKE,
+        "LAKE = True",
+        include_str!("view_lifecycle.py"),
+    );
 }
 
 #[test]
 fn steps_survive_the_life_of_a_mirror_in_the_newest_duckdb() {
-    compare_in(VERSIONS[2], "LAKE = False", include_str!("view_lifecycle.py"));
+    compare_in(
+        VERSIONS[2],
+        "LAKE = False",
+        include_str!("view_lifecycle.py"),
+    );
 }
 
 #[test]
 fn time_windows_follow_the_clock() {
-    for (version, lake) in sample(1, [(WITH_DUCKLAKE, "False"), (WITH_DUCKLAKE, "True"), (VERSIONS[2], "False")]) {
-        compare_in(version, &format!("LAKE = {lake}"), include_str!("view_clock.py"));
+    for (version, lake) in sample(
+        1,
+        [
+            (WITH_DUCKLAKE, "False"),
+            (WITH_DUCKLAKE, "True"),
+            (VERSIONS[2], "False"),
+        ],
+    ) {
+        compare_in(
+            version,
+            &format!("LAKE = {lake}"),
+            include_str!("view_clock.py"),
+        );
     }
 }
 
@@ -286,14 +423,23 @@ fn wide_tables_equal_the_pivot_of_sqlite() {
 }
 
 /// Requires `accepted` views of the benchmark's queries, and compares them after each round.
-fn compare_benchmark(version: &str, (benchmark, scale, accepted): (&str, f64, u32), is_lake: bool, rounds: u64) {
+fn compare_benchmark(
+    version: &str,
+    (benchmark, scale, accepted): (&str, f64, u32),
+    is_lake: bool,
+    rounds: u64,
+) {
     let lake = if is_lake { "True" } else { "False" };
-    let settings =
-        format!("BENCHMARK, SCALE, MIN_ACCEPTED, LAKE, ROUNDS = '{benchmark}', {scale}, {accepted}, {lake}, {rounds}");
+    let settings = format!(
+        "BENCHMARK, SCALE, MIN_ACCEPTED, LAKE, ROUNDS = '{benchmark}', {scale}, {accepted}, {lake}, {rounds}"
+    );
     compare_in(
         version,
         &settings,
-        concat!(include_str!("../../support/tpc.py"), include_str!("tpc_views.py")),
+        concat!(
+            include_str!("../../support/tpc.py"),
+            include_str!("tpc_views.py")
+        ),
     );
 }
 
@@ -305,7 +451,11 @@ fn tpch_queries_are_views() {
 #[test]
 #[ignore = "it takes several minutes; `make torture` runs it"]
 fn tpc_queries_are_views_everywhere() {
-    for (version, is_lake) in [(WITH_DUCKLAKE, false), (VERSIONS[2], false), (WITH_DUCKLAKE, true)] {
+    for (version, is_lake) in [
+        (WITH_DUCKLAKE, false),
+        (VERSIONS[2], false),
+        (WITH_DUCKLAKE, true),
+    ] {
         compare_benchmark(version, ("tpch", 0.01, 22), is_lake, 2);
         compare_benchmark(version, ("tpcds", 0.01, 99), is_lake, 1);
     }

@@ -16,7 +16,10 @@ import sys
 import duckdb
 
 EXTENSION, (DRIVER, _, TARGET) = sys.argv[1], sys.argv[2].partition(",")
-SEED, CASES = int(os.environ.get("MANIAC_SEED", 1)), int(os.environ.get("MANIAC_CASES", 60 if TARGET else 240))
+SEED, CASES = (
+    int(os.environ.get("MANIAC_SEED", 1)),
+    int(os.environ.get("MANIAC_CASES", 60 if TARGET else 240)),
+)
 dice, driver = random.Random(SEED), importlib.import_module(DRIVER)
 pick = lambda *choices: dice.choice(choices)
 
@@ -25,8 +28,33 @@ INTEGERS = [0, 1, 2, 3, -1, -7, 10]
 REALS = [0.0, 2.0, 2.5, -0.25, -7.0, 0.125]
 # Sums of these are not, and many of them are equal in decimal.
 MONEY = [0.1, 0.1, 0.2, 0.3, -0.1, -0.3, 0.7, 0.01, 1.0, 19.99, 1234567.89]
-DOCUMENTS = ['{"a": 1, "s": "Ada"}', '{"a":-0.1,"a":2,"s":"\\u00e9"}', "[]", ' {"b": [{"a": 5}, "x"], "a": true, "s": null} ', '{"b":[0, 10],"s":"10"}']
-TEXTS = ["", "ada", "Ada", "ADA ", "ada ", " é", "É", "a%", "a_a", "Zoe", "\u212a", "k", "10", "9", "2.5", "it's", "a\\b", "e\u0301😀"]
+DOCUMENTS = [
+    '{"a": 1, "s": "Ada"}',
+    '{"a":-0.1,"a":2,"s":"\\u00e9"}',
+    "[]",
+    ' {"b": [{"a": 5}, "x"], "a": true, "s": null} ',
+    '{"b":[0, 10],"s":"10"}',
+]
+TEXTS = [
+    "",
+    "ada",
+    "Ada",
+    "ADA ",
+    "ada ",
+    " é",
+    "É",
+    "a%",
+    "a_a",
+    "Zoe",
+    "\u212a",
+    "k",
+    "10",
+    "9",
+    "2.5",
+    "it's",
+    "a\\b",
+    "e\u0301😀",
+]
 DAYS = ["2024-02-29", "2024-03-01", "2023-12-31", "1969-07-20"]
 TIMES = [f"{day} {time}" for day in DAYS for time in ["00:00:00", "23:59:59"]]
 # Each column has a declaration, a kind, its usual values, and values that a mirror converts with a loss.
@@ -44,15 +72,36 @@ COLUMNS = {
     "s": ("TEXT", "text", TEXTS, [b"ada", "a\0b"]),
     "c": ("TEXT COLLATE NOCASE", "text", TEXTS, [b"\xff"]),
     "p": ("VARCHAR(9) COLLATE RTRIM", "text", TEXTS, [b""]),
-    "g": ("UUID", "text", [f"{digit * 8}-aaaa-bbbb-cccc-dddddddddddd" for digit in "19f"], ["FFFFFFFF-aaaa-bbbb-cccc-dddddddddddd"]),
+    "g": (
+        "UUID",
+        "text",
+        [f"{digit * 8}-aaaa-bbbb-cccc-dddddddddddd" for digit in "19f"],
+        ["FFFFFFFF-aaaa-bbbb-cccc-dddddddddddd"],
+    ),
     "o": ("JSON", "text", DOCUMENTS, [1, b"[]", '{"a": 1.0, "s": 10}', '{"a": "1", "s": {}}']),
     "d": ("DATE", "time", DAYS + ["9999-12-31", "0001-01-01"], [TIMES[0], "2024-02-30"]),
-    "t": ("DATETIME", "time", TIMES + ["2024-02-29 00:00:00.500000"], ["2024-02-29T00:00:00", "2024-02-29 23:59:59.999999", "2024-02-29 00:00:00.000"]),
-    "z": ("TIMESTAMP", "time", [time.replace(" ", "T") + ".250Z" for time in TIMES], ["2024-02-29T02:00:00.250+02:00"]),
+    "t": (
+        "DATETIME",
+        "time",
+        TIMES + ["2024-02-29 00:00:00.500000"],
+        ["2024-02-29T00:00:00", "2024-02-29 23:59:59.999999", "2024-02-29 00:00:00.000"],
+    ),
+    "z": (
+        "TIMESTAMP",
+        "time",
+        [time.replace(" ", "T") + ".250Z" for time in TIMES],
+        ["2024-02-29T02:00:00.250+02:00"],
+    ),
     "w": ("TEXT", "time", DAYS + TIMES + [""], ["12:00", "2024-02-29 24:00:00"]),
     "y": ("BLOB", "blob", [b"", b"\0", b"\xff", b"a"], ["a"]),
 }
-CONSTANTS = {"integer": INTEGERS, "number": REALS + INTEGERS + MONEY[1:4], "text": TEXTS, "time": DAYS + TIMES + ["2024", "2024-02", "2024-02-29T"], "blob": [b"a"]}
+CONSTANTS = {
+    "integer": INTEGERS,
+    "number": REALS + INTEGERS + MONEY[1:4],
+    "text": TEXTS,
+    "time": DAYS + TIMES + ["2024", "2024-02", "2024-02-29T"],
+    "blob": [b"a"],
+}
 KINDS = ["integer", "number", "number", "text", "time"]
 # In a form, {k} is any one kind, and the other fields are kinds of their own.
 FORMS = {
@@ -73,7 +122,15 @@ FORMS = {
         {b} AND {b}; {b} OR {b}; NOT {b}; {n} IS TRUE; {n} > '2.5'; {s} < 10; {n} / {n} > 1; round({n} / 3.0, 2) = 0.67; {y} < {y}""",
     "any": "CASE WHEN {b} THEN {k} ELSE {k} END; CASE {s} WHEN {s} THEN {k} END; coalesce({k}, {k}); nullif({k}, {k}); iif({b}, {k}, {k}); + {k}",
 }
-FIELDS = {"i": "integer", "n": "number", "s": "text", "t": "time", "b": "boolean", "y": "blob", "j": "json"}
+FIELDS = {
+    "i": "integer",
+    "n": "number",
+    "s": "text",
+    "t": "time",
+    "b": "boolean",
+    "y": "blob",
+    "j": "json",
+}
 
 
 class Generator:
@@ -87,11 +144,19 @@ class Generator:
         if isinstance(value, bytes) or dice.random() < 0.3:
             self.parameters[name := f"p{len(self.parameters)}"] = value
             return f":{name}"
-        return "NULL" if value is None else "'" + value.replace("'", "''") + "'" if isinstance(value, str) else f"({value})"
+        return (
+            "NULL"
+            if value is None
+            else "'" + value.replace("'", "''") + "'"
+            if isinstance(value, str)
+            else f"({value})"
+        )
 
     def value(self, scope, kind, depth):
         if kind == "json":
-            return pick(*[name for name, _ in scope if name.endswith(".o")] or [f"'{pick(*DOCUMENTS)}'"])
+            return pick(
+                *[name for name, _ in scope if name.endswith(".o")] or [f"'{pick(*DOCUMENTS)}'"]
+            )
         if dice.random() < 0.01:
             kind = pick(*KINDS)
         if kind == "blob" or kind != "boolean" and (depth <= 0 or dice.random() < 0.4):
@@ -106,16 +171,31 @@ class Generator:
 
     def subquery(self, outer, kind):
         table, scope = self.table(0)
-        rest, other = f"FROM {table} WHERE {self.value(scope + pick([], outer), 'boolean', 0)}", pick(*KINDS)
+        rest, other = (
+            f"FROM {table} WHERE {self.value(scope + pick([], outer), 'boolean', 0)}",
+            pick(*KINDS),
+        )
         if kind == "boolean":
             member = f"{self.value(outer, other, 0)} {pick('IN', 'NOT IN')} (SELECT {self.value(scope, other, 0)} {rest})"
             return f"({pick(member, f'EXISTS (SELECT 1 {rest} LIMIT 1)')})"
         order = pick("", f"ORDER BY {scope[0][0]} DESC", "ORDER BY 1")
-        return pick(f"(SELECT {self.aggregate(scope, kind)} {rest})", f"(SELECT {self.value(scope, kind, 0)} {rest} {order})")
+        return pick(
+            f"(SELECT {self.aggregate(scope, kind)} {rest})",
+            f"(SELECT {self.value(scope, kind, 0)} {rest} {order})",
+        )
 
     def aggregate(self, scope, kind, over=""):
-        functions = {"integer": ["count(", "sum(", "count(DISTINCT "], "number": ["sum(", "sum(", "total(", "avg(", "sum(DISTINCT "]}
-        function = pick(*(name for name in functions.get(kind, []) + ["min(", "max("] if not over or " " not in name))
+        functions = {
+            "integer": ["count(", "sum(", "count(DISTINCT "],
+            "number": ["sum(", "sum(", "total(", "avg(", "sum(DISTINCT "],
+        }
+        function = pick(
+            *(
+                name
+                for name in functions.get(kind, []) + ["min(", "max("]
+                if not over or " " not in name
+            )
+        )
         argument = self.value(scope, pick(*KINDS) if "count" in function else kind, 1)
         return f"{function}{argument}){pick('', '', '', ' FILTER (WHERE ' + self.value(scope, 'boolean', 0) + ')')}{over}"
 
@@ -124,7 +204,9 @@ class Generator:
         alias = f"x{self.aliases}"
         if depth > 0 and dice.random() < 0.3:
             kinds = ["integer", *dice.sample(KINDS, 3)]
-            return f"({self.query(kinds, depth - 1)[0]}) {alias}", [(f"{alias}.v{index}", kind) for index, kind in enumerate(kinds)]
+            return f"({self.query(kinds, depth - 1)[0]}) {alias}", [
+                (f"{alias}.v{index}", kind) for index, kind in enumerate(kinds)
+            ]
         columns = [(f"{alias}.{name}", column[1]) for name, column in COLUMNS.items()]
         return f"{pick('a', 'a', 'b', 'k', 'v')} {alias}", [(f"{alias}.id", "integer"), *columns]
 
@@ -134,26 +216,52 @@ class Generator:
             (table, more), kind = self.table(depth), pick(*KINDS)
             tables += f" {pick('', '', 'LEFT', 'LEFT', 'FULL')} JOIN {table} ON {self.value(scope, kind, 0)} = {self.value(more, kind, 0)}"
             scope = scope + more
-        results, form, tail = [self.value(scope, kind, pick(0, 1, 2)) for kind in kinds], dice.random(), ""
+        results, form, tail = (
+            [self.value(scope, kind, pick(0, 1, 2)) for kind in kinds],
+            dice.random(),
+            "",
+        )
         if form < 0.4:
             keys = dice.randrange(len(kinds))
             results[keys:] = [self.aggregate(scope, kind) for kind in kinds[keys:]]
             if keys:
                 tail = f" GROUP BY {', '.join(pick(str(n + 1), f'v{n}') for n in range(keys))}{pick('', ' HAVING count(*) > 1')}"
         elif form < 0.55:
-            frame = pick("", "", "ROWS BETWEEN 2 PRECEDING AND 1 FOLLOWING", "ROWS BETWEEN UNBOUNDED PRECEDING AND UNBOUNDED FOLLOWING")
+            frame = pick(
+                "",
+                "",
+                "ROWS BETWEEN 2 PRECEDING AND 1 FOLLOWING",
+                "ROWS BETWEEN UNBOUNDED PRECEDING AND UNBOUNDED FOLLOWING",
+            )
             over = f" OVER (PARTITION BY {pick(*scope)[0]} ORDER BY {pick(*scope)[0]} DESC{pick('', ', ' + scope[0][0])} {frame})"
-            ranks = [f"rank(){over}", f"row_number(){over}", f"ntile(3){over}"] if kinds[-1] == "integer" else []
-            results[-1] = pick(self.aggregate(scope, kinds[-1], over), f"lag({results[-1]}{pick('', ', 2', ', 0, NULL')}){over}", *ranks)
+            ranks = (
+                [f"rank(){over}", f"row_number(){over}", f"ntile(3){over}"]
+                if kinds[-1] == "integer"
+                else []
+            )
+            results[-1] = pick(
+                self.aggregate(scope, kinds[-1], over),
+                f"lag({results[-1]}{pick('', ', 2', ', 0, NULL')}){over}",
+                *ranks,
+            )
         where = pick("", f" WHERE {self.value(scope, 'boolean', pick(0, 1, 2))}")
         listed = ", ".join(f"{result} AS v{index}" for index, result in enumerate(results))
         return f"SELECT {'DISTINCT ' if form > 0.9 else ''}{listed} FROM {tables}{where}{tail}"
 
     def report(self):
         """Returns a query whose rows or their order depend on the last bit of a sum, as `query` does."""
-        money, key = pick("cash", "price", "cash * i", "price - cash"), pick("i", "f", "s", "id / 3", "id / 5")
-        total, bound = f"{pick('sum', 'sum', 'total', 'avg')}({money})", round(sum(dice.sample(MONEY[:7], 3)), 2)
-        groups, frame = f"SELECT {key} AS k, {total} AS x FROM a GROUP BY 1", pick("", "ROWS 2 PRECEDING", "ROWS BETWEEN 3 PRECEDING AND 1 PRECEDING")
+        money, key = (
+            pick("cash", "price", "cash * i", "price - cash"),
+            pick("i", "f", "s", "id / 3", "id / 5"),
+        )
+        total, bound = (
+            f"{pick('sum', 'sum', 'total', 'avg')}({money})",
+            round(sum(dice.sample(MONEY[:7], 3)), 2),
+        )
+        groups, frame = (
+            f"SELECT {key} AS k, {total} AS x FROM a GROUP BY 1",
+            pick("", "ROWS 2 PRECEDING", "ROWS BETWEEN 3 PRECEDING AND 1 PRECEDING"),
+        )
         return pick(
             (f"SELECT k FROM ({groups} HAVING x {pick('<', '<=', '=', '>')} {bound})", []),
             (f"SELECT k FROM ({groups}) ORDER BY x{pick('', ' DESC')}, k LIMIT 6", [0]),
@@ -171,7 +279,9 @@ class Generator:
         if dice.random() < 0.12:
             sql += f" {pick('UNION ALL', 'UNION ALL', 'UNION', 'EXCEPT', 'INTERSECT')} {self.select(kinds, 0)}"
         if order := dice.sample(range(len(kinds)), pick(0, 1, len(kinds))):
-            sql += " ORDER BY " + ", ".join(f"{n + 1}{pick('', ' DESC', ' NULLS LAST')}" for n in order)
+            sql += " ORDER BY " + ", ".join(
+                f"{n + 1}{pick('', ' DESC', ' NULLS LAST')}" for n in order
+            )
         return sql + pick(*[""] * 6, " LIMIT 3", " LIMIT 5 OFFSET 2", " LIMIT 1, 2"), order
 
 
@@ -181,7 +291,9 @@ def open_store():
     loader.load_extension(EXTENSION)
     if DRIVER == "sqlite3":
         return driver.connect(uri, uri=True, isolation_level=None)
-    return driver.Connection(uri, driver.SQLITE_OPEN_URI | driver.SQLITE_OPEN_READWRITE | driver.SQLITE_OPEN_CREATE)
+    return driver.Connection(
+        uri, driver.SQLITE_OPEN_URI | driver.SQLITE_OPEN_READWRITE | driver.SQLITE_OPEN_CREATE
+    )
 
 
 def answer(sql, parameters):
@@ -197,19 +309,34 @@ def answer(sql, parameters):
 def comparable(description, rows, order):
     """Returns the rows as a multiset with their types, and the sequence of their sort keys."""
     typed = lambda value: repr(value + 0.0 if isinstance(value, float) else value)
-    key = lambda value: value.rstrip().lower() if isinstance(value, str) else typed(value * 1.0) if isinstance(value, (int, float)) else value
-    return description, collections.Counter(tuple(map(typed, row)) for row in rows or []), [[key(row[n]) for n in order] for row in rows or []]
+    key = lambda value: (
+        value.rstrip().lower()
+        if isinstance(value, str)
+        else typed(value * 1.0)
+        if isinstance(value, (int, float))
+        else value
+    )
+    return (
+        description,
+        collections.Counter(tuple(map(typed, row)) for row in rows or []),
+        [[key(row[n]) for n in order] for row in rows or []],
+    )
 
 
 def write_row(table, key, stray=None):
-    row = [pick(*rare) if name == stray else pick(None, *usual) for name, (_, _, usual, rare) in COLUMNS.items()]
+    row = [
+        pick(*rare) if name == stray else pick(None, *usual)
+        for name, (_, _, usual, rare) in COLUMNS.items()
+    ]
     db.execute(f"INSERT OR REPLACE INTO {table} VALUES (?{', ?' * len(row)})", [key, *row])
 
 
 db, declared = open_store(), ", ".join(f"{name} {column[0]}" for name, column in COLUMNS.items())
 for statement in f"""PRAGMA synchronous = OFF; CREATE TABLE a(id INTEGER PRIMARY KEY, {declared}); CREATE TABLE b(id INT, {declared});
         CREATE TABLE k(id INT PRIMARY KEY DESC, {declared}) WITHOUT ROWID; CREATE VIEW v AS SELECT * FROM a WHERE id % 3;
-        CREATE INDEX a_i ON a(i, s); CREATE INDEX a_d ON a(d DESC); CREATE INDEX b_c ON b(c); CREATE INDEX b_n ON b(n)""".split(";"):
+        CREATE INDEX a_i ON a(i, s); CREATE INDEX a_d ON a(d DESC); CREATE INDEX b_c ON b(c); CREATE INDEX b_n ON b(n)""".split(
+    ";"
+):
     db.execute(statement)
 for table, count in ("a", 40), ("b", 12), ("k", 15):
     for key in range(count):
@@ -217,24 +344,49 @@ for table, count in ("a", 40), ("b", 12), ("k", 15):
 mirror = duckdb.connect("olap.db", config={"allow_unsigned_extensions": "true", "threads": 1})
 mirror.load_extension(f"{EXTENSION}.duckdb_extension")
 if TARGET:
-    mirror.execute(f"LOAD '{os.environ['DUCKLAKE']}'; ATTACH 'ducklake:lake.ducklake' AS lake (DATA_PATH 'files')")
-options = {"": "", "lake": ", lake := 'lake'", "tiered": ", lake := 'lake', hot_for := '1 second', flush_rows := 3"}[TARGET]
-mirror.execute(f"CALL maniac_attach('db.maniac', routing := true, on_mismatch := '{pick('widen', 'widen', 'null', 'round')}'{options})").fetchall()
+    mirror.execute(
+        f"LOAD '{os.environ['DUCKLAKE']}'; ATTACH 'ducklake:lake.ducklake' AS lake (DATA_PATH 'files')"
+    )
+options = {
+    "": "",
+    "lake": ", lake := 'lake'",
+    "tiered": ", lake := 'lake', hot_for := '1 second', flush_rows := 3",
+}[TARGET]
+mirror.execute(
+    f"CALL maniac_attach('db.maniac', routing := true, on_mismatch := '{pick('widen', 'widen', 'null', 'round')}'{options})"
+).fetchall()
 
 reasons, failures = collections.Counter(), []
 for case in range(CASES):
     if case % 25 == 24:
         write_row(pick("a", "k"), 1, pick(None, pick(*COLUMNS)))
     generator = Generator()
-    sql, order = generator.report() if case % 6 == 0 else generator.query([pick(*KINDS) for _ in range(pick(1, 2, 3))], pick(1, 2))
+    sql, order = (
+        generator.report()
+        if case % 6 == 0
+        else generator.query([pick(*KINDS) for _ in range(pick(1, 2, 3))], pick(1, 2))
+    )
     (routed,) = db.execute("SELECT maniac_route_sql(?)", [f"/*+ mirror */ {sql}"]).fetchall()[0]
     expected, found = (answer(text, generator.parameters) for text in (sql, routed))
     # Whether SQLite overflows depends on the rows that its plan happens to evaluate.
     if expected[1] is not None:
-        reasons[db.execute("SELECT iif(route = 'mirror', route, reason) FROM maniac_route_log LIMIT 1").fetchall()[0][0][:90]] += 1
+        reasons[
+            db.execute(
+                "SELECT iif(route = 'mirror', route, reason) FROM maniac_route_log LIMIT 1"
+            ).fetchall()[0][0][:90]
+        ] += 1
         if (one := comparable(*expected, order)) != (other := comparable(*found, order)):
-            difference = (one[0], other[0]) if one[0] != other[0] else ([*one[1] - other[1]][:3], [*other[1] - one[1]][:3])
-            failures.append(f"case {case}: {sql}\n  {generator.parameters}\n  SQLite, routed: {difference}")
+            difference = (
+                (one[0], other[0])
+                if one[0] != other[0]
+                else ([*one[1] - other[1]][:3], [*other[1] - one[1]][:3])
+            )
+            failures.append(
+                f"case {case}: {sql}\n  {generator.parameters}\n  SQLite, routed: {difference}"
+            )
 print(*(f"{count:6} {reason}" for reason, count in reasons.most_common()), sep="\n")
-assert not failures, f"{len(failures)} failed with MANIAC_SEED={SEED} MANIAC_CASES={CASES}\n" + "\n".join(sorted(failures, key=len)[:8])
+assert not failures, (
+    f"{len(failures)} failed with MANIAC_SEED={SEED} MANIAC_CASES={CASES}\n"
+    + "\n".join(sorted(failures, key=len)[:8])
+)
 assert reasons["mirror"] > CASES / 3, reasons

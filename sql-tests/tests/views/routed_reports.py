@@ -38,26 +38,49 @@ def time_grains():
 def ties():
     db = connect(True)
     for order in "", "ORDER BY 2", "ORDER BY 2 DESC":
-        check(db, f"SELECT e.id, count(t.id) FROM e LEFT JOIN t ON t.n = e.id GROUP BY e.id, amount, at {order} LIMIT 5")
+        check(
+            db,
+            f"SELECT e.id, count(t.id) FROM e LEFT JOIN t ON t.n = e.id GROUP BY e.id, amount, at {order} LIMIT 5",
+        )
         for key in "k", "n":
             check(db, f"SELECT * FROM (SELECT {key}, count(*) FROM t GROUP BY 1) {order} LIMIT 5")
     whole = "OVER (ROWS BETWEEN UNBOUNDED PRECEDING AND UNBOUNDED FOLLOWING) FROM (SELECT k, count(*) AS n FROM e GROUP BY 1)"
     check(db, f"SELECT k, 1.0 * n / sum(n) {whole}")
     check(db, f"SELECT first_value(k) {whole}", "rows tie")
-    check(db, "SELECT * FROM (SELECT id, row_number() OVER (PARTITION BY k ORDER BY amount DESC) AS r FROM e) WHERE r < 3")
+    check(
+        db,
+        "SELECT * FROM (SELECT id, row_number() OVER (PARTITION BY k ORDER BY amount DESC) AS r FROM e) WHERE r < 3",
+    )
     check(db, "SELECT k, rank() OVER (ORDER BY sum(id) DESC) FROM e GROUP BY k")
-    check(db, "SELECT x, id FROM ((SELECT 1 AS x UNION ALL SELECT 2) CROSS JOIN e) LIMIT 3", "rows that tie")
+    check(
+        db,
+        "SELECT x, id FROM ((SELECT 1 AS x UNION ALL SELECT 2) CROSS JOIN e) LIMIT 3",
+        "rows that tie",
+    )
     db.execute("PRAGMA reverse_unordered_selects = 1")
-    check(db, "WITH g AS MATERIALIZED (SELECT k, count(*) FROM t GROUP BY 1) SELECT * FROM g LIMIT 5", "rows that tie")
+    check(
+        db,
+        "WITH g AS MATERIALIZED (SELECT k, count(*) FROM t GROUP BY 1) SELECT * FROM g LIMIT 5",
+        "rows that tie",
+    )
 
 
 def ordered_sums():
     """Rows that are inserted again have another position in the mirror, and a large sort spills."""
-    db, report = connect(True), "SELECT k, sum(price * 0.1 * n), avg(n * 0.01) FILTER (WHERE k > 3) FROM t {} GROUP BY 1 ORDER BY 1 DESC"
-    db.executescript("UPDATE t SET id = -id, price = nullif(price, 1) WHERE id % 97 = 0; PRAGMA cache_size = 10")
+    db, report = (
+        connect(True),
+        "SELECT k, sum(price * 0.1 * n), avg(n * 0.01) FILTER (WHERE k > 3) FROM t {} GROUP BY 1 ORDER BY 1 DESC",
+    )
+    db.executescript(
+        "UPDATE t SET id = -id, price = nullif(price, 1) WHERE id % 97 = 0; PRAGMA cache_size = 10"
+    )
     check(db, report.format(""))
     check(db, report.format("WHERE id > 9").replace("SELECT k,", "SELECT 'a' || k, max(s),"))
-    elsewhere = "mirror: " if sqlite3.sqlite_version_info >= (3, 43) else "may depend on the order of the rows"
+    elsewhere = (
+        "mirror: "
+        if sqlite3.sqlite_version_info >= (3, 43)
+        else "may depend on the order of the rows"
+    )
     check(db, report.format("WHERE n BETWEEN 5 AND 5000"), elsewhere)
     for pragma in "threads = 2", "reverse_unordered_selects = 1":
         (db := connect()).execute(f"PRAGMA {pragma}")
@@ -82,9 +105,15 @@ def peewee_functions():
     def _sqlite_date_trunc(unit, text):
         return text and text[: lengths[unit]] + "0000-01-01 00:00:00"[lengths[unit] :]
 
-    db, lengths = connect(True), {"year": 4, "month": 7, "day": 10, "hour": 13, "minute": 16, "second": 19}
+    db, lengths = (
+        connect(True),
+        {"year": 4, "month": 7, "day": 10, "hour": 13, "minute": 16, "second": 19},
+    )
     for name, function in ("date_part", _sqlite_date_part), ("date_trunc", _sqlite_date_trunc):
-        for function.__module__, expected in ("peewee", "mirror: "), ("other", "its own definition"):
+        for function.__module__, expected in (
+            ("peewee", "mirror: "),
+            ("other", "its own definition"),
+        ):
             db.create_function(name, 2, function)
             for unit in lengths:
                 check(db, by(f"{name}(?, at)"), expected, [unit])
@@ -97,7 +126,15 @@ def django_time_zones():
     from django.db.models.functions import ExtractHour, TruncDate, TruncSecond, TruncWeek
     from django.utils import timezone
 
-    django.conf.settings.configure(DATABASES={"default": {"ENGINE": "sqlite_maniac.django", "NAME": "shop.maniac", "OPTIONS": {"analytics": True}}})
+    django.conf.settings.configure(
+        DATABASES={
+            "default": {
+                "ENGINE": "sqlite_maniac.django",
+                "NAME": "shop.maniac",
+                "OPTIONS": {"analytics": True},
+            }
+        }
+    )
     django.setup()
 
     class Event(models.Model):
@@ -112,15 +149,31 @@ def django_time_zones():
 
     # Chicago changes its clocks at the first two times, and Apia skips a day at the third.
     for change in "2024-03-10 08:00:00", "2024-11-03 07:00:00", "2011-12-30 10:00:00":
-        plain.execute("INSERT INTO e(at) VALUES (?1), (datetime(?1, '-1 second') || '.999999')", [change])
+        plain.execute(
+            "INSERT INTO e(at) VALUES (?1), (datetime(?1, '-1 second') || '.999999')", [change]
+        )
     connection.ensure_connection()
-    named = map(zoneinfo.ZoneInfo, ["Australia/Lord_Howe", "Pacific/Apia", "Africa/Monrovia", "Etc/GMT+5", "America/Port-au-Prince"])
+    named = map(
+        zoneinfo.ZoneInfo,
+        [
+            "Australia/Lord_Howe",
+            "Pacific/Apia",
+            "Africa/Monrovia",
+            "Etc/GMT+5",
+            "America/Port-au-Prince",
+        ],
+    )
     for zone in None, *named, datetime.timezone(datetime.timedelta(hours=-3.5)):
         with timezone.override(zone):
             for function in TruncSecond, TruncWeek, TruncDate, ExtractHour:
                 check_key(function("at"))
     check_key(models.F("at") - TruncWeek("at"))
-    check(connection.connection, by("django_datetime_cast_date(at, ?, ?)"), "another time zone than UTC", ["UTC", "Asia/Tokyo"])
+    check(
+        connection.connection,
+        by("django_datetime_cast_date(at, ?, ?)"),
+        "another time zone than UTC",
+        ["UTC", "Asia/Tokyo"],
+    )
     for outside in "1899-12-31 23:59:59", "2100-01-01 00:00:00":
         plain.execute("UPDATE e SET at = ? WHERE id = 1", [outside])
         check_key(TruncDate("at"), "1900 to 2099")

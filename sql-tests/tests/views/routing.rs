@@ -6,19 +6,45 @@ use maniac_sql_tests::tools::{python, workspace_root};
 
 fn run(duckdb: &str, program: &str, cases: &[&str]) {
     let (venv, ducklake) = (workspace_root().join(".venv"), Tools::find().ducklake);
-    let python = if cases[0].starts_with("apsw") { venv.join("bin/python") } else { python() };
+    let python = if cases[0].starts_with("apsw") {
+        venv.join("bin/python")
+    } else {
+        python()
+    };
     let host = venv.join("hosts").join(duckdb);
-    run_cases_in(&python, program, cases, &[("PYTHONPATH", host.as_os_str()), ("DUCKLAKE", ducklake.as_os_str())]);
+    run_cases_in(
+        &python,
+        program,
+        cases,
+        &[
+            ("PYTHONPATH", host.as_os_str()),
+            ("DUCKLAKE", ducklake.as_os_str()),
+        ],
+    );
 }
 
 #[test]
 fn large_queries_run_in_the_mirror_with_sqlites_result() {
-    run(WITH_DUCKLAKE, "views/routing.py", &["decisions", "results", "connection_state", "command", "encryption"]);
+    run(
+        WITH_DUCKLAKE,
+        "views/routing.py",
+        &[
+            "decisions",
+            "results",
+            "connection_state",
+            "command",
+            "encryption",
+        ],
+    );
 }
 
 #[test]
 fn reports_are_exact_and_slow_ones_return_to_sqlite() {
-    run(WITH_DUCKLAKE, "views/routing.py", &["money", "everyday_reports", "slow_queries"]);
+    run(
+        WITH_DUCKLAKE,
+        "views/routing.py",
+        &["money", "everyday_reports", "slow_queries"],
+    );
 }
 
 #[test]
@@ -26,18 +52,38 @@ fn generated_reports_are_routed() {
     run(
         WITH_DUCKLAKE,
         "views/routed_reports.py",
-        &["time_grains", "ties", "ordered_sums", "low_estimates", "peewee_functions"],
+        &[
+            "time_grains",
+            "ties",
+            "ordered_sums",
+            "low_estimates",
+            "peewee_functions",
+        ],
     );
 }
 
 #[test]
 fn queries_see_their_version_in_the_newest_duckdb() {
-    run(VERSIONS[2], "views/routing.py", &["snapshots", "changes", "concurrent_writers"]);
+    run(
+        VERSIONS[2],
+        "views/routing.py",
+        &["snapshots", "changes", "concurrent_writers"],
+    );
 }
 
 #[test]
 fn queries_survive_the_end_of_a_mirror() {
-    run(WITH_DUCKLAKE, "views/routing.py", &["outages", "forks", "invalid_requests", "interrupts", "idle_mirrors"]);
+    run(
+        WITH_DUCKLAKE,
+        "views/routing.py",
+        &[
+            "outages",
+            "forks",
+            "invalid_requests",
+            "interrupts",
+            "idle_mirrors",
+        ],
+    );
 }
 
 #[test]
@@ -52,13 +98,25 @@ fn random_queries_agree_in_the_newest_hosts() {
 
 #[test]
 fn random_queries_agree_in_lakes() {
-    run(WITH_DUCKLAKE, "views/routed_queries.py", &["apsw,lake", "apsw,tiered"]);
+    run(
+        WITH_DUCKLAKE,
+        "views/routed_queries.py",
+        &["apsw,lake", "apsw,tiered"],
+    );
 }
 
 #[test]
 fn django_reports_are_routed() {
-    run(WITH_DUCKLAKE, "views/routing.py", &["django_reports", "sqlalchemy_url", "node"]);
-    run(WITH_DUCKLAKE, "views/routed_reports.py", &["django_time_zones"]);
+    run(
+        WITH_DUCKLAKE,
+        "views/routing.py",
+        &["django_reports", "sqlalchemy_url", "node"],
+    );
+    run(
+        WITH_DUCKLAKE,
+        "views/routed_reports.py",
+        &["django_time_zones"],
+    );
 }
 
 #[test]

@@ -10,7 +10,10 @@ import apsw
 loader = apsw.Connection(":memory:")
 loader.enable_load_extension(True)
 loader.load_extension(os.environ["DIST"] + "/maniac")
-source = apsw.Connection("file:views.maniac?vfs=maniac", flags=apsw.SQLITE_OPEN_URI | apsw.SQLITE_OPEN_READWRITE | apsw.SQLITE_OPEN_CREATE)
+source = apsw.Connection(
+    "file:views.maniac?vfs=maniac",
+    flags=apsw.SQLITE_OPEN_URI | apsw.SQLITE_OPEN_READWRITE | apsw.SQLITE_OPEN_CREATE,
+)
 source.execute("""BEGIN;
 CREATE TABLE a(id INTEGER PRIMARY KEY, i INT, j INT, r REAL, n NUMERIC, m DECIMAL(9, 2), f BOOLEAN,
     s TEXT, c TEXT COLLATE NOCASE, p TEXT COLLATE RTRIM, d DATETIME, e TEXT, u);
@@ -28,7 +31,11 @@ source.executemany(f"INSERT INTO a VALUES (NULL{', ?' * len(domains)})", rows)
 
 
 def pairs(operands, operators):
-    return [f"{x} {operator} {y}" for operator in operators for x, y in itertools.permutations(operands, 2)]
+    return [
+        f"{x} {operator} {y}"
+        for operator in operators
+        for x, y in itertools.permutations(operands, 2)
+    ]
 
 
 EXPRESSIONS = [
@@ -50,9 +57,16 @@ EXPRESSIONS = [
     d >= '2024-02-29'; d < '2024-02-29'; c IN (SELECT s FROM b); i NOT IN (SELECT i FROM b)
     (SELECT w FROM b WHERE b.i = a.i ORDER BY w DESC); EXISTS (SELECT 1 FROM b WHERE b.s = c)
     rank() OVER (ORDER BY c DESC); sum(i) OVER (PARTITION BY c ORDER BY j) / 2; lag(s) OVER (ORDER BY id)
-    avg(r) OVER (ORDER BY id ROWS BETWEEN 2 PRECEDING AND 1 FOLLOWING)""".replace("\n", ";").split(";"),
+    avg(r) OVER (ORDER BY id ROWS BETWEEN 2 PRECEDING AND 1 FOLLOWING)""".replace("\n", ";").split(
+        ";"
+    ),
 ]
-OFFERED = [f"SELECT id, {', '.join(EXPRESSIONS[n : n + 6])} FROM a" for n in range(0, len(EXPRESSIONS), 6)] + """
+OFFERED = (
+    [
+        f"SELECT id, {', '.join(EXPRESSIONS[n : n + 6])} FROM a"
+        for n in range(0, len(EXPRESSIONS), 6)
+    ]
+    + """
 SELECT sum(i) / count(*), total(j), avg(f), sum(m), count(DISTINCT c), lower(max(c)), min(s), count(u) FROM a
 SELECT sum(i), total(i), count(*) FILTER (WHERE j), length(group_concat(s, '--')) FROM a WHERE id < 0
 SELECT lower(c), count(*) AS k, length(group_concat(s)) FROM a GROUP BY c HAVING k > 1
@@ -68,7 +82,13 @@ WITH b(k) AS (SELECT w / 2 FROM main.b), c AS (SELECT k + 1 AS k FROM b) SELECT 
 WITH RECURSIVE h(k) AS (SELECT 100 UNION ALL SELECT k / 2 FROM h WHERE k > 0) SELECT k FROM h
 SELECT j, sum(n) / 2, max(m) / 2 FROM a GROUP BY j
 SELECT id / 2 FROM v0""".strip().splitlines()
-REFUSED = [f"SELECT {e} FROM a" for e in "max(n, i) / 2; i = s; s + 1; r || s; u = 1; max(u); typeof(i); date('now', 'localtime')".split(";")]
+)
+REFUSED = [
+    f"SELECT {e} FROM a"
+    for e in "max(n, i) / 2; i = s; s + 1; r || s; u = 1; max(u); typeof(i); date('now', 'localtime')".split(
+        ";"
+    )
+]
 REFUSED += ["SELECT * FROM g", "SELECT c FROM a UNION SELECT s FROM a"]
 for number, query in enumerate(OFFERED + REFUSED):
     source.execute(f"CREATE VIEW v{number} AS {query}")
@@ -76,8 +96,13 @@ source.execute("COMMIT")
 
 
 def answer(columns, cursor):
-    plain = lambda value: round(float(value), 9) + 0.0 if isinstance(value, numbers.Number) else value and str(value)
-    return [[column[0] for column in columns], *sorted(([*map(plain, row)] for row in cursor.fetchall()), key=repr)]
+    plain = lambda value: (
+        round(float(value), 9) + 0.0 if isinstance(value, numbers.Number) else value and str(value)
+    )
+    return [
+        [column[0] for column in columns],
+        *sorted(([*map(plain, row)] for row in cursor.fetchall()), key=repr),
+    ]
 
 
 mirror = connect(":memory:")
@@ -90,7 +115,12 @@ for number, query in enumerate(OFFERED + REFUSED):
         # APSW has no description of a result without rows.
         columns = source.execute(f"SELECT name FROM pragma_table_info('v{number}')").fetchall()
         translated = mirror.execute(f"FROM views.v{number}")
-        both = answer(columns, source.execute(f"SELECT * FROM v{number}")), answer(translated.description, translated)
-        if difference := next((pair for pair in itertools.zip_longest(*both) if pair[0] != pair[1]), None):
+        both = (
+            answer(columns, source.execute(f"SELECT * FROM v{number}")),
+            answer(translated.description, translated),
+        )
+        if difference := next(
+            (pair for pair in itertools.zip_longest(*both) if pair[0] != pair[1]), None
+        ):
             print(query, difference)
 print("compared")

@@ -7,8 +7,15 @@ import time
 
 if "FAKETIME_TIMESTAMP_FILE" not in os.environ:
     pathlib.Path("clock").write_text("+0\n")
-    os.environ.update(LD_PRELOAD="/usr/$LIB/faketime/libfaketimeMT.so.1", FAKETIME_TIMESTAMP_FILE="clock")
-    os.environ.update(FAKETIME_NO_CACHE="1", DONT_FAKE_MONOTONIC="1", NO_FAKE_STAT="1", FAKETIME_FORCE_MONOTONIC_FIX="0")
+    os.environ.update(
+        LD_PRELOAD="/usr/$LIB/faketime/libfaketimeMT.so.1", FAKETIME_TIMESTAMP_FILE="clock"
+    )
+    os.environ.update(
+        FAKETIME_NO_CACHE="1",
+        DONT_FAKE_MONOTONIC="1",
+        NO_FAKE_STAT="1",
+        FAKETIME_FORCE_MONOTONIC_FIX="0",
+    )
     os.execv(sys.executable, sys.orig_argv)
 
 STORED = """
@@ -51,7 +58,11 @@ def set_clock(hour):
 def change():
     at = START + dice.randrange(HOURS) * 3600 if dice.random() < 0.95 else "NULL"
     row = f"{dice.randrange(200)}, {dice.randrange(4)}, nullif({dice.randrange(6)}, 5), date({at}, 'unixepoch'), datetime({at}, 'unixepoch'), {at}"
-    return f"INSERT OR REPLACE INTO t VALUES ({row});" if dice.random() < 0.8 else f"DELETE FROM t WHERE id = {dice.randrange(200)};"
+    return (
+        f"INSERT OR REPLACE INTO t VALUES ({row});"
+        if dice.random() < 0.8
+        else f"DELETE FROM t WHERE id = {dice.randrange(200)};"
+    )
 
 
 def compare(hour):
@@ -59,7 +70,12 @@ def compare(hour):
     oracle.run(f"SET TimeZone = '{dice.choice(ZONES)}'")
     for name, query in oracle.views.items():
         (types, rows), (view_types, view_rows) = oracle.answer(query), oracle.answer(f"FROM {name}")
-        assert (types, sorted(rows)) == (view_types, sorted(view_rows)), (hour, query, rows, view_rows)
+        assert (types, sorted(rows)) == (view_types, sorted(view_rows)), (
+            hour,
+            query,
+            rows,
+            view_rows,
+        )
     for index, condition in enumerate(CONDITIONS):
         query = f"SELECT id FROM s{index} ORDER BY id"
         assert oracle.run(query) == oracle.source.execute(query).fetchall(), (hour, condition)
@@ -69,12 +85,19 @@ def compare(hour):
 set_clock(0)
 SETUP = """CREATE TABLE t(id INTEGER PRIMARY KEY, k INT, x INT, day DATE, ts DATETIME, seconds INT);
     CREATE TABLE u(id INTEGER PRIMARY KEY, name TEXT); INSERT INTO u VALUES (0, 'a'), (1, 'b'), (2, 'c'), (7, 'a');"""
-SETUP += "".join(f"CREATE VIEW s{index} AS SELECT id FROM t WHERE {condition};" for index, condition in enumerate(CONDITIONS))
+SETUP += "".join(
+    f"CREATE VIEW s{index} AS SELECT id FROM t WHERE {condition};"
+    for index, condition in enumerate(CONDITIONS)
+)
 oracle = Oracle(lambda db: db.execute(SETUP + "".join(change() for _ in range(300))), LAKE)
 for kind, queries in ("composed", STORED), ("query", UNSTORED):
     for index, query in enumerate(queries):
         assert (reason := oracle.create(f"{kind}{index}", query)) is None, (query, reason)
-assert not (others := oracle.run("SELECT sql, class FROM maniac_views() WHERE kind = 'maintained' AND NOT view ^@ class")), others
+assert not (
+    others := oracle.run(
+        "SELECT sql, class FROM maniac_views() WHERE kind = 'maintained' AND NOT view ^@ class"
+    )
+), others
 assert compare(96) != compare(150), "the window must move without a commit"
 for _ in range(int(os.environ.get("MANIAC_STEPS", 3))):
     oracle.change("".join(change() for _ in range(dice.choice([1, 20]))))
@@ -82,7 +105,10 @@ for _ in range(int(os.environ.get("MANIAC_STEPS", 3))):
 assert not (differences := oracle.differences()), differences
 
 if LAKE:
-    ((snapshot,),), before = oracle.run("SELECT max(snapshot_id) FROM lake.snapshots()"), oracle.run("FROM composed4")
+    ((snapshot,),), before = (
+        oracle.run("SELECT max(snapshot_id) FROM lake.snapshots()"),
+        oracle.run("FROM composed4"),
+    )
     oracle.change("UPDATE t SET x = x + 1")
     assert oracle.run(f"FROM composed4 AT (VERSION => {snapshot})") == before
 oracle.run("CALL maniac_detach('db')")
@@ -100,7 +126,9 @@ assert not (differences := oracle.differences()), differences
 assert oracle.run("SELECT sum(missing + extra) FROM maniac_view_check('db')") == [(0,)]
 
 # A view with an interval stores the rows of its last refresh, also if an input reads the clock.
-oracle.run("SET TimeZone = 'UTC'; CALL maniac_view('db', 'hourly', 'FROM composed0', refresh := '1 hour')")
+oracle.run(
+    "SET TimeZone = 'UTC'; CALL maniac_view('db', 'hourly', 'FROM composed0', refresh := '1 hour')"
+)
 set_clock(230)
 assert oracle.run("FROM hourly") != oracle.run("FROM composed0")
 oracle.run("CALL maniac_view_refresh('db', 'hourly')")

@@ -1,9 +1,17 @@
 """A database closes while its mirror plans views again. A table function takes a second connection
 for that. Follows view_oracle.py."""
 
-oracle = Oracle(lambda db: db.execute("CREATE TABLE t(id INTEGER PRIMARY KEY, n INT, tags JSON); INSERT INTO t VALUES (1, 7, '[1]')"))
+oracle = Oracle(
+    lambda db: db.execute(
+        "CREATE TABLE t(id INTEGER PRIMARY KEY, n INT, tags JSON); INSERT INTO t VALUES (1, 7, '[1]')"
+    )
+)
 for number in range(20):
-    assert (reason := oracle.create(f"v{number}", f"SELECT t.id + {number} AS id, n, j.key FROM t, json_each(tags) j")) is None, reason
+    assert (
+        reason := oracle.create(
+            f"v{number}", f"SELECT t.id + {number} AS id, n, j.key FROM t, json_each(tags) j"
+        )
+    ) is None, reason
 # Each value changes the column's type.
 for value in "x", 7:
     oracle.source.execute("UPDATE t SET n = ?", [value])

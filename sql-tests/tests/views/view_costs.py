@@ -23,8 +23,10 @@ def view(query):
 
 def written_rows():
     """Returns the number of rows that were ever inserted into the tables of the view's steps."""
-    tables = oracle.run("SELECT table_name FROM duckdb_tables() WHERE table_name LIKE '%maniac_step%'")
-    return sum(oracle.run(f"SELECT max(rowid) + 1 FROM {table}")[0][0] for table, in tables)
+    tables = oracle.run(
+        "SELECT table_name FROM duckdb_tables() WHERE table_name LIKE '%maniac_step%'"
+    )
+    return sum(oracle.run(f"SELECT max(rowid) + 1 FROM {table}")[0][0] for (table,) in tables)
 
 
 INSERT = "INSERT INTO reading VALUES (NULL, 1, 500, 0)"
@@ -35,7 +37,9 @@ assert work("UPDATE reading SET seen = 1 WHERE id = 1") == (1, 0)
 assert work("UPDATE device SET seen = 2; INSERT INTO device VALUES (9, 'new', 0)") == (1, 0)
 assert work("UPDATE device SET name = name || '!'") == (0, 1)
 
-view("SELECT device, v FROM (SELECT *, row_number() OVER (PARTITION BY device ORDER BY id DESC) AS n FROM reading) WHERE n = 1")
+view(
+    "SELECT device, v FROM (SELECT *, row_number() OVER (PARTITION BY device ORDER BY id DESC) AS n FROM reading) WHERE n = 1"
+)
 assert written_rows() == 4
 assert work("UPDATE reading SET seen = 3 WHERE id = 1") == (0, 0)
 assert (work("UPDATE reading SET v = 3 WHERE id = 1"), written_rows()) == ((1, 0), 4)

@@ -12,7 +12,9 @@ run = oracle.run
 
 
 def check(event):
-    oracle.change("INSERT INTO t(k, x) SELECT max(id) % 3, max(id) FROM t; UPDATE t SET x = x + 1 WHERE id = 1")
+    oracle.change(
+        "INSERT INTO t(k, x) SELECT max(id) % 3, max(id) FROM t; UPDATE t SET x = x + 1 WHERE id = 1"
+    )
     for name in LATE.keys() & oracle.views.keys():
         run("CALL maniac_view_refresh('db', ?)", name)
     assert not (differences := oracle.differences()), (event, differences)
@@ -39,17 +41,23 @@ create("reader", "SELECT id FROM latest WHERE k NOT IN (SELECT k FROM top)")
 for name, options in LATE.items():
     create(name, "SELECT t.*, s, rank() OVER (ORDER BY id) AS r FROM t JOIN top USING (k)", options)
 check("creation")
-(version,), = run("SELECT applied_version FROM maniac_status()")
+((version,),) = run("SELECT applied_version FROM maniac_status()")
 earlier = {name: oracle.answer(f"FROM {name} ORDER BY ALL") for name in oracle.views}
 oracle.change("ALTER TABLE t ADD note TEXT DEFAULT 'a'")
 check("a new column")
 for name, answer in earlier.items():
-    assert oracle.answer(f"FROM maniac_query_at('db', 'FROM {name} ORDER BY ALL', at := {version})") == answer, name
+    assert (
+        oracle.answer(f"FROM maniac_query_at('db', 'FROM {name} ORDER BY ALL', at := {version})")
+        == answer
+    ), name
 oracle.change("UPDATE t SET x = 0.5 WHERE id = 2")
 check("a widened column")
 
 oracle.change("ALTER TABLE t RENAME x TO y")
-assert run("SELECT view FROM maniac_views() WHERE available ORDER BY 1") == [("latest",), ("totals",)]
+assert run("SELECT view FROM maniac_views() WHERE available ORDER BY 1") == [
+    ("latest",),
+    ("totals",),
+]
 restart()
 oracle.change("ALTER TABLE t RENAME y TO x")
 check("a column that has returned")

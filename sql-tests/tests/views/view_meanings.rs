@@ -58,11 +58,23 @@ const FOLLOWED: [&str; 27] = [
 ];
 
 const REFUSED: [(&str, &str); 5] = [
-    ("SELECT k % 2 AS g, count(*) AS n FROM t GROUP BY ALL HAVING k % 2 >= 0", "a column in HAVING has to be among"),
-    ("SELECT id, [rowid FOR e IN [1]] AS r FROM t", "there is no column rowid"),
-    ("SELECT id, rowid.abs() AS r FROM t", "there is no column rowid"),
+    (
+        "SELECT k % 2 AS g, count(*) AS n FROM t GROUP BY ALL HAVING k % 2 >= 0",
+        "a column in HAVING has to be among",
+    ),
+    (
+        "SELECT id, [rowid FOR e IN [1]] AS r FROM t",
+        "there is no column rowid",
+    ),
+    (
+        "SELECT id, rowid.abs() AS r FROM t",
+        "there is no column rowid",
+    ),
     ("SELECT unnest({'a': x}) FROM t", "makes columns of its own"),
-    ("SELECT DISTINCT unnest({'a': x}) FROM t", "makes columns of its own"),
+    (
+        "SELECT DISTINCT unnest({'a': x}) FROM t",
+        "makes columns of its own",
+    ),
 ];
 
 #[test]
@@ -73,17 +85,24 @@ fn a_query_means_what_it_means_to_duckdb() {
     writer.run(TABLES).unwrap();
     let mut duckdb = Session::new(Kind::Duckdb, &tools, directory.path());
     duckdb.open("olap.db").unwrap();
-    duckdb.run("CALL maniac_attach('shop.maniac', mode := 'streaming'); USE shop").unwrap();
+    duckdb
+        .run("CALL maniac_attach('shop.maniac', mode := 'streaming'); USE shop")
+        .unwrap();
 
     let mut faults = Vec::new();
     for (query, why) in REFUSED {
         let made = duckdb.run(&format!("CALL maniac_view('shop', 'refused', $${query}$$)"));
-        if !made.as_ref().is_err_and(|error| error.to_string().contains(why)) {
+        if !made
+            .as_ref()
+            .is_err_and(|error| error.to_string().contains(why))
+        {
             faults.push(format!("{query}: {made:?}"));
         }
     }
     for (number, query) in FOLLOWED.iter().enumerate() {
-        let made = duckdb.run(&format!("CALL maniac_view('shop', 'v{number}', $${query}$$)"));
+        let made = duckdb.run(&format!(
+            "CALL maniac_view('shop', 'v{number}', $${query}$$)"
+        ));
         faults.extend(made.err().map(|error| format!("{query}: {error}")));
     }
     for change in CHANGES {
@@ -91,16 +110,29 @@ fn a_query_means_what_it_means_to_duckdb() {
         duckdb.run("CALL maniac_wait('shop')").unwrap();
         for (number, query) in FOLLOWED.iter().enumerate() {
             let [shown, computed] = [&format!("FROM v{number}"), *query].map(|rows| {
-                format!("{:?}", duckdb.run(&format!("SELECT COLUMNS(*)::VARCHAR FROM ({rows}) ORDER BY ALL")))
+                format!(
+                    "{:?}",
+                    duckdb.run(&format!(
+                        "SELECT COLUMNS(*)::VARCHAR FROM ({rows}) ORDER BY ALL"
+                    ))
+                )
             });
             if shown != computed {
-                faults.push(format!("{query}, after {change}: {shown} instead of {computed}"));
+                faults.push(format!(
+                    "{query}, after {change}: {shown} instead of {computed}"
+                ));
             }
         }
     }
     assert!(faults.is_empty(), "{}", faults.join("\n"));
     // A statement that fails has its view recomputed, which hides the failure.
-    assert_eq!(duckdb.run("SELECT repaired_tables + errors FROM maniac_status()").unwrap()[0][0].to_string(), "0");
+    assert_eq!(
+        duckdb
+            .run("SELECT repaired_tables + errors FROM maniac_status()")
+            .unwrap()[0][0]
+            .to_string(),
+        "0"
+    );
     duckdb.exit().unwrap();
     writer.exit().unwrap();
 }

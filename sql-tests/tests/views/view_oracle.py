@@ -16,7 +16,11 @@ def canonical(value):
     """Returns a value in which floating-point numbers have ten significant digits."""
     if isinstance(value, float):
         # The factor moves the rounding boundaries away from round decimal numbers.
-        return "nan" if math.isnan(value) else f"{(0.0 if abs(value) < 1e-40 else value) * math.pi:.9e}"
+        return (
+            "nan"
+            if math.isnan(value)
+            else f"{(0.0 if abs(value) < 1e-40 else value) * math.pi:.9e}"
+        )
     return repr(value.normalize() + 0 if isinstance(value, decimal.Decimal) else value)
 
 
@@ -39,8 +43,13 @@ class Oracle:
         self.mirror = connect(":memory:" if self.in_memory else "olap.db")
         self.run("SET threads = 1")
         if lake:
-            self.run(f"LOAD '{os.environ['DUCKLAKE']}'; ATTACH 'ducklake:lake.ducklake' AS lake (DATA_PATH 'files')")
-        self.run("CALL maniac_attach('db.maniac', mode := 'streaming'" + (", lake := 'lake')" if lake else ")"))
+            self.run(
+                f"LOAD '{os.environ['DUCKLAKE']}'; ATTACH 'ducklake:lake.ducklake' AS lake (DATA_PATH 'files')"
+            )
+        self.run(
+            "CALL maniac_attach('db.maniac', mode := 'streaming'"
+            + (", lake := 'lake')" if lake else ")")
+        )
         self.run(f"USE {'lake' if lake else 'memory' if self.in_memory else 'olap'}.db")
 
     def run(self, sql, *parameters):
@@ -61,7 +70,9 @@ class Oracle:
 
     def answer(self, query):
         cursor = self.mirror.execute(query)
-        return [str(column[1]) for column in cursor.description], [tuple(map(canonical, row)) for row in cursor.fetchall()]
+        return [str(column[1]) for column in cursor.description], [
+            tuple(map(canonical, row)) for row in cursor.fetchall()
+        ]
 
     def differences(self, ordered=()):
         """Describes the views that differ from their queries, for `ordered` also in order."""
@@ -70,7 +81,9 @@ class Oracle:
             (types, rows), (view_types, view_rows) = self.answer(query), self.answer(f"FROM {name}")
             missing, extra = collections.Counter(rows), collections.Counter(view_rows)
             if types != view_types or missing != extra or name in ordered and rows != view_rows:
-                found.append(f"{name}: {query}\n{types} {view_types}\nmissing {[*missing - extra][:3]}, extra {[*extra - missing][:3]}")
+                found.append(
+                    f"{name}: {query}\n{types} {view_types}\nmissing {[*missing - extra][:3]}, extra {[*extra - missing][:3]}"
+                )
         # A statement that fails has its view recomputed, which would hide the failure.
         if (status := self.run("SELECT repaired_tables, stopped_views FROM maniac_status()"))[0][0]:
             found.append(f"views were recomputed after errors: {status}")

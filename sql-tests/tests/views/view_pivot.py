@@ -4,17 +4,36 @@ The test defines LAKE."""
 import random
 
 dice = random.Random(os.environ.get("MANIAC_SEED", 1))
-VALUES = ["NULL", "0", "-7", "4503599627370497", "2.5", "-0.125", "'red'", "'it''s'", "'é'", "''", "'n/a'"]
+VALUES = [
+    "NULL",
+    "0",
+    "-7",
+    "4503599627370497",
+    "2.5",
+    "-0.125",
+    "'red'",
+    "'it''s'",
+    "'é'",
+    "''",
+    "'n/a'",
+]
 # Each attribute is read as a text and as a number, in DuckDB's spelling and in SQLite's.
 CASTS = {
     "text": ("value::VARCHAR", "CAST(value AS TEXT)"),
-    "number": ("TRY_CAST(value AS DOUBLE)", "iif(typeof(value) IN ('integer', 'real'), value, NULL)"),
+    "number": (
+        "TRY_CAST(value AS DOUBLE)",
+        "iif(typeof(value) IN ('integer', 'real'), value, NULL)",
+    ),
 }
 listed = [0, 1, 2]
 
 
 def pivot(aggregate, dialect):
-    columns = [f"{aggregate}({cast[dialect]}) FILTER (WHERE attribute = 'a{n}') AS {name}{n}" for n in listed for name, cast in CASTS.items()]
+    columns = [
+        f"{aggregate}({cast[dialect]}) FILTER (WHERE attribute = 'a{n}') AS {name}{n}"
+        for n in listed
+        for name, cast in CASTS.items()
+    ]
     return f"SELECT entity, {', '.join(columns)} FROM facts GROUP BY entity"
 
 
@@ -34,9 +53,20 @@ def change():
 def commit(statements):
     oracle.change(statements)
     expected = oracle.source.execute(pivot("max", 1) + " ORDER BY entity").fetchall()
-    assert (rows := oracle.run("FROM wide ORDER BY entity")) == expected, (statements, rows, expected)
-    as_map = "SELECT entity, unnest(map_entries(attributes), recursive := true) FROM maps ORDER BY 1, 2"
-    assert oracle.run(as_map) == oracle.source.execute("SELECT entity, attribute, CAST(value AS TEXT) FROM facts ORDER BY 1, 2").fetchall()
+    assert (rows := oracle.run("FROM wide ORDER BY entity")) == expected, (
+        statements,
+        rows,
+        expected,
+    )
+    as_map = (
+        "SELECT entity, unnest(map_entries(attributes), recursive := true) FROM maps ORDER BY 1, 2"
+    )
+    assert (
+        oracle.run(as_map)
+        == oracle.source.execute(
+            "SELECT entity, attribute, CAST(value AS TEXT) FROM facts ORDER BY 1, 2"
+        ).fetchall()
+    )
 
 
 TABLE = "CREATE TABLE facts(entity INTEGER, attribute TEXT NOT NULL, value, PRIMARY KEY (entity, attribute));"
@@ -54,7 +84,9 @@ for step in range(int(os.environ.get("MANIAC_STEPS", 12))):
         del listed[0]
         oracle.run("CALL maniac_evolve('db', 'wide', query := ?)", pivot("any_value", 0))
         oracle.change(change())
-        assert oracle.run("SELECT DISTINCT state FROM maniac_evolve_status('db', wait := true)") == [("Done",)]
+        assert oracle.run(
+            "SELECT DISTINCT state FROM maniac_evolve_status('db', wait := true)"
+        ) == [("Done",)]
         commit(change())
 assert oracle.run("SELECT repaired_tables FROM maniac_status()") == [(0,)]
 print("compared")

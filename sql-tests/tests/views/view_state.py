@@ -34,14 +34,21 @@ def measure(name, commits):
         # A checkpoint adds a row group of a constant size (findings/duckdb-in-memory-checkpoint.sh).
         oracle.run("SET wal_autocheckpoint = '1 TB'")
     value = lambda sql: oracle.run(sql)[0][0]
-    names = lambda: {name for name, in oracle.run("SELECT table_name FROM duckdb_tables() WHERE schema_name = 'db'")}
+    names = lambda: {
+        name
+        for (name,) in oracle.run("SELECT table_name FROM duckdb_tables() WHERE schema_name = 'db'")
+    }
     others = names() | {"_maniac_views"}
     assert (reason := oracle.create(name, VIEWS[name])) is None, reason
     own = names() - others
     for first in range(0, commits * ROWS_PER_COMMIT, ROWS_PER_COMMIT):
-        oracle.change(f"{insert(ROWS + first, ROWS_PER_COMMIT)} DELETE FROM entry WHERE id < {first + ROWS_PER_COMMIT}")
+        oracle.change(
+            f"{insert(ROWS + first, ROWS_PER_COMMIT)} DELETE FROM entry WHERE id < {first + ROWS_PER_COMMIT}"
+        )
     assert not (differences := oracle.differences()), differences
-    assert value("SELECT incremental_updates FROM maniac_views()") >= commits, f"{name} was rebuilt, which would hide growth"
+    assert value("SELECT incremental_updates FROM maniac_views()") >= commits, (
+        f"{name} was rebuilt, which would hide growth"
+    )
     if TARGET == "lake":
         oracle.run("CALL maniac_maintain('db')")
     # Without the mirror's transactions, DuckDB frees a dropped table at once.
@@ -49,7 +56,12 @@ def measure(name, commits):
     size = collections.Counter()
     for table in own:
         if TARGET == "lake":
-            files = [file for file, in oracle.run(f"SELECT data_file FROM ducklake_list_files('lake', '{table}', schema := 'db')")]
+            files = [
+                file
+                for (file,) in oracle.run(
+                    f"SELECT data_file FROM ducklake_list_files('lake', '{table}', schema := 'db')"
+                )
+            ]
             size["rows"] += value(f"SELECT count(*) FROM read_parquet({files})")
         else:
             size["rows"] += value(f"SELECT max(rowid) + 1 FROM {table}")
@@ -59,7 +71,9 @@ def measure(name, commits):
             oracle.run("CREATE TABLE cleanup(i INT); DROP TABLE cleanup")
             before = dict(oracle.run(memory))
             oracle.run(f"DROP TABLE {table}")
-            freed = {tag: before[tag] - used for tag, used in oracle.run(memory) if used != before[tag]}
+            freed = {
+                tag: before[tag] - used for tag, used in oracle.run(memory) if used != before[tag]
+            }
             size.update(freed, bytes=sum(freed.values()))
     oracle.mirror.close()
     os.chdir("..")
@@ -69,5 +83,7 @@ def measure(name, commits):
 for name in NAMES:
     start, end = measure(name, 0), measure(name, COMMITS)
     for unit in ["rows", "bytes"] if TARGET == "memory" else ["rows"]:
-        assert 0 < end[unit] <= 2 * start[unit], f"the {unit} of {name} grew in {COMMITS} commits: {start} to {end}"
+        assert 0 < end[unit] <= 2 * start[unit], (
+            f"the {unit} of {name} grew in {COMMITS} commits: {start} to {end}"
+        )
 print("compared")

@@ -35,7 +35,9 @@ SECOND = """
 
 
 def rows(connection):
-    return {table: sorted(map(repr, connection.execute(f"SELECT * FROM {table}"))) for table in TABLES}
+    return {
+        table: sorted(map(repr, connection.execute(f"SELECT * FROM {table}"))) for table in TABLES
+    }
 
 
 def plain():

@@ -45,7 +45,11 @@ class Apsw:
         self.connection = None
 
     def open(self, uri):
-        flags = self.module.SQLITE_OPEN_READWRITE | self.module.SQLITE_OPEN_CREATE | self.module.SQLITE_OPEN_URI
+        flags = (
+            self.module.SQLITE_OPEN_READWRITE
+            | self.module.SQLITE_OPEN_CREATE
+            | self.module.SQLITE_OPEN_URI
+        )
         self.connection = self.module.Connection(uri, flags=flags)
 
     def run(self, sql):

@@ -1,4 +1,5 @@
 """Waits to write for an hour, and is interrupted: prints the exception. Arguments: the extension, the store's URI."""
+
 import sys
 import threading
 import time

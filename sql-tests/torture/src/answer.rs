@@ -17,9 +17,10 @@ const MAX_ROWS: usize = 20_000;
 impl Answer {
     pub fn from_error(error: &Error) -> Answer {
         match error {
-            Error::SqliteFailure(code, message) => {
-                Answer::Error(code.extended_code, without_paths(message.as_deref().unwrap_or_default()))
-            }
+            Error::SqliteFailure(code, message) => Answer::Error(
+                code.extended_code,
+                without_paths(message.as_deref().unwrap_or_default()),
+            ),
             other => Answer::Error(-1, other.to_string()),
         }
     }
@@ -48,7 +49,11 @@ pub fn query(connection: &Connection, sql: &str) -> rusqlite::Result<Vec<Vec<Val
     let mut out = Vec::new();
     while let Some(row) = rows.next()? {
         if out.len() < MAX_ROWS {
-            out.push((0..columns).map(|column| row.get(column)).collect::<rusqlite::Result<_>>()?);
+            out.push(
+                (0..columns)
+                    .map(|column| row.get(column))
+                    .collect::<rusqlite::Result<_>>()?,
+            );
         }
     }
     Ok(out)
@@ -62,7 +67,11 @@ pub fn value(connection: &Connection, sql: &str) -> rusqlite::Result<Value> {
 /// The files of the two engines have different names, which some messages repeat.
 fn without_paths(message: &str) -> String {
     let word = |word: &str| {
-        if word.contains(".db") || word.contains(".maniac") { "PATH".to_string() } else { word.to_string() }
+        if word.contains(".db") || word.contains(".maniac") {
+            "PATH".to_string()
+        } else {
+            word.to_string()
+        }
     };
     message.split(' ').map(word).collect::<Vec<_>>().join(" ")
 }

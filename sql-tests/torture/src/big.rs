@@ -50,7 +50,11 @@ pub fn run(gigabytes: u64) -> Result<(), String> {
     look(directory.path(), gigabytes).map_err(said)?;
     let memory = meanwhile.memory.load(SeqCst) >> 10;
     println!("memory that belongs to no file: at most {memory} MiB");
-    if memory > MAX_MEMORY { Err(format!("more than {MAX_MEMORY} MiB of memory")) } else { Ok(()) }
+    if memory > MAX_MEMORY {
+        Err(format!("more than {MAX_MEMORY} MiB of memory"))
+    } else {
+        Ok(())
+    }
 }
 
 /// One transaction for all rows, one that changes a column of every row, and one that is rolled
@@ -62,7 +66,10 @@ fn grow(connection: &Connection, gigabytes: u64, meanwhile: &Meanwhile) -> rusql
         connection.execute_batch(sql)?;
         let commits = meanwhile.commits.load(SeqCst) - before;
         let memory = meanwhile.memory.load(SeqCst) >> 10;
-        println!("{name}: {:.1?}, {commits} commits on another branch meanwhile, {memory} MiB", start.elapsed());
+        println!(
+            "{name}: {:.1?}, {commits} commits on another branch meanwhile, {memory} MiB",
+            start.elapsed()
+        );
         assert!(commits > 0, "another branch keeps committing");
         Ok(())
     };
@@ -72,11 +79,17 @@ fn grow(connection: &Connection, gigabytes: u64, meanwhile: &Meanwhile) -> rusql
     );
     step("insert of all rows", &insert)?;
     step("update of all rows", "UPDATE big SET half = half + 1")?;
-    step("rollback of the same", "BEGIN; UPDATE big SET half = 0; ROLLBACK")
+    step(
+        "rollback of the same",
+        "BEGIN; UPDATE big SET half = 0; ROLLBACK",
+    )
 }
 
 fn keep_committing(directory: &Path, meanwhile: &Meanwhile) -> rusqlite::Result<()> {
-    let connection = Connection::open(format!("{}&branch=dev", Engine::Maniac.uri(directory, "big")))?;
+    let connection = Connection::open(format!(
+        "{}&branch=dev",
+        Engine::Maniac.uri(directory, "big")
+    ))?;
     while !meanwhile.over.load(SeqCst) {
         connection.execute("INSERT INTO small VALUES (NULL)", ())?;
         meanwhile.commits.fetch_add(1, SeqCst);
@@ -90,8 +103,15 @@ fn keep_committing(directory: &Path, meanwhile: &Meanwhile) -> rusqlite::Result<
 fn watch(meanwhile: &Meanwhile) {
     while !meanwhile.over.load(SeqCst) {
         let status = std::fs::read_to_string("/proc/self/status").expect("a Linux system");
-        let line = status.lines().find_map(|line| line.strip_prefix("RssAnon:")).expect("a field of status");
-        let kilobytes = line.split_whitespace().next().and_then(|number| number.parse().ok()).expect("a number");
+        let line = status
+            .lines()
+            .find_map(|line| line.strip_prefix("RssAnon:"))
+            .expect("a field of status");
+        let kilobytes = line
+            .split_whitespace()
+            .next()
+            .and_then(|number| number.parse().ok())
+            .expect("a number");
         meanwhile.memory.fetch_max(kilobytes, SeqCst);
         std::thread::sleep(Duration::from_millis(20));
     }
@@ -102,15 +122,24 @@ fn look(directory: &Path, gigabytes: u64) -> rusqlite::Result<()> {
     let connection = Engine::Maniac.open(directory, "big")?;
     println!("opened again: {:.1?}", start.elapsed());
     let rows = (gigabytes * ROWS_PER_GIGABYTE) as i64;
-    let sum: i64 = connection.query_row("SELECT sum(half - id / 2) FROM big", (), |row| row.get(0))?;
+    let sum: i64 =
+        connection.query_row("SELECT sum(half - id / 2) FROM big", (), |row| row.get(0))?;
     assert_eq!(sum, rows, "every row once more than half of its number");
-    let (pages, size): (i64, i64) =
-        connection.query_row("SELECT page_count, page_size FROM pragma_page_count, pragma_page_size", (), |row| {
-            Ok((row.get(0)?, row.get(1)?))
-        })?;
-    assert!(gigabytes < 2 || pages * size > 1 << 30, "past the page at 1 GiB");
+    let (pages, size): (i64, i64) = connection.query_row(
+        "SELECT page_count, page_size FROM pragma_page_count, pragma_page_size",
+        (),
+        |row| Ok((row.get(0)?, row.get(1)?)),
+    )?;
+    assert!(
+        gigabytes < 2 || pages * size > 1 << 30,
+        "past the page at 1 GiB"
+    );
     let integrity: String = connection.query_row("PRAGMA integrity_check", (), |row| row.get(0))?;
     assert_eq!(integrity, "ok");
-    println!("{} MiB in {pages} pages, integrity ok: {:.1?}", (pages * size) >> 20, start.elapsed());
+    println!(
+        "{} MiB in {pages} pages, integrity ok: {:.1?}",
+        (pages * size) >> 20,
+        start.elapsed()
+    );
     Ok(())
 }

@@ -43,7 +43,16 @@ impl Round<'_> {
             .map(|(n, (branch, other))| {
                 let first = ((self.number * WRITERS.len() as i64 + n as i64) * STRIDE).to_string();
                 let (large, rekeys) = (self.large.to_string(), self.rekeys.to_string());
-                self.start(&["write", &store, branch, other, &first, self.synchronous, &large, &rekeys])
+                self.start(&[
+                    "write",
+                    &store,
+                    branch,
+                    other,
+                    &first,
+                    self.synchronous,
+                    &large,
+                    &rekeys,
+                ])
             })
             .collect();
         let (reader, _) = self.start(&["read", &store]);
@@ -53,12 +62,21 @@ impl Round<'_> {
         }
         let longest = self.longest.as_micros() as u64;
         std::thread::sleep(Duration::from_micros(longest / 10 + dice.below(longest)));
-        let ended: Vec<_> = others.iter_mut().filter_map(|other| other.try_wait().expect("a child")).collect();
+        let ended: Vec<_> = others
+            .iter_mut()
+            .filter_map(|other| other.try_wait().expect("a child"))
+            .collect();
         if let Some(status) = ended.first() {
             // No child process outlives the test.
-            let all = running.iter_mut().map(|(child, _)| child).chain(&mut others);
+            let all = running
+                .iter_mut()
+                .map(|(child, _)| child)
+                .chain(&mut others);
             all.for_each(|child| child.kill().unwrap_or_default());
-            panic!("round {}: a reader, or who tends the store, has ended: {status}", self.number);
+            panic!(
+                "round {}: a reader, or who tends the store, has ended: {status}",
+                self.number
+            );
         }
         // Sometimes one dies before the others, who then meet what it left.
         if dice.below(2) == 0 {
@@ -67,7 +85,10 @@ impl Round<'_> {
         }
         running.iter_mut().for_each(|(child, _)| kill(child));
         others.iter_mut().for_each(kill);
-        running.into_iter().flat_map(|(_, lines)| lines.join().expect("lines are read")).collect()
+        running
+            .into_iter()
+            .flat_map(|(_, lines)| lines.join().expect("lines are read"))
+            .collect()
     }
 
     fn start(&self, arguments: &[&str]) -> (Child, JoinHandle<Acknowledged>) {
@@ -80,13 +101,20 @@ impl Round<'_> {
                 command
             }
         };
-        let mut child = command.args(arguments).stdout(Stdio::piped()).spawn().expect("the worker starts");
+        let mut child = command
+            .args(arguments)
+            .stdout(Stdio::piped())
+            .spawn()
+            .expect("the worker starts");
         let output = BufReader::new(child.stdout.take().expect("a pipe"));
         let lines = std::thread::spawn(move || {
             let mut seen = Acknowledged::new();
             for line in output.lines().map_while(Result::ok) {
                 let mut words = line.split(' ');
-                let id = words.next().and_then(|id| id.parse().ok()).unwrap_or_else(|| panic!("no number: {line}"));
+                let id = words
+                    .next()
+                    .and_then(|id| id.parse().ok())
+                    .unwrap_or_else(|| panic!("no number: {line}"));
                 seen.extend(words.map(|branch| (branch.to_string(), id)));
             }
             seen
@@ -99,7 +127,11 @@ impl Round<'_> {
 fn kill(child: &mut Child) {
     if let Some(status) = child.try_wait().expect("a child") {
         use std::os::unix::process::ExitStatusExt;
-        assert_eq!(status.signal(), Some(9), "a process has ended by itself: {status}");
+        assert_eq!(
+            status.signal(),
+            Some(9),
+            "a process has ended by itself: {status}"
+        );
         return;
     }
     child.kill().expect("it can be killed");
@@ -109,21 +141,46 @@ fn kill(child: &mut Child) {
 /// All that was acknowledged is there, on every branch, and everything is whole. Gives the number
 /// of batches.
 pub fn check_all(store: &Path, acknowledged: &Acknowledged, what: &str) -> usize {
-    let found: Vec<_> = BRANCHES.iter().map(|branch| check(store, branch, what)).collect();
+    let found: Vec<_> = BRANCHES
+        .iter()
+        .map(|branch| check(store, branch, what))
+        .collect();
     assert_eq!(corruption(store), "", "{what}");
     for (branch, id) in acknowledged {
-        let at = BRANCHES.iter().position(|name| name == branch).expect("a known branch");
-        assert!(found[at].all.contains(id), "{what}: batch {id} was acknowledged on {branch}, and is not there");
+        let at = BRANCHES
+            .iter()
+            .position(|name| name == branch)
+            .expect("a known branch");
+        assert!(
+            found[at].all.contains(id),
+            "{what}: batch {id} was acknowledged on {branch}, and is not there"
+        );
     }
     // A transaction on two branches: on both, or on none.
     for (branch, other) in WRITERS {
-        let at = |name| BRANCHES.iter().position(|branch| *branch == name).expect("a known branch");
-        let (ours, theirs) = (&found[at(branch)], &found[at(other)]);
-        let writer = WRITERS.iter().position(|(name, _)| *name == branch).expect("a writer") as i64;
-        let twin = |batches: &BTreeSet<i64>| -> BTreeSet<i64> {
-            batches.iter().copied().filter(|id| id / STRIDE % WRITERS.len() as i64 == writer).collect()
+        let at = |name| {
+            BRANCHES
+                .iter()
+                .position(|branch| *branch == name)
+                .expect("a known branch")
         };
-        assert_eq!(twin(&ours.twins), twin(&theirs.twins), "{what}: transactions on {branch} and {other}");
+        let (ours, theirs) = (&found[at(branch)], &found[at(other)]);
+        let writer = WRITERS
+            .iter()
+            .position(|(name, _)| *name == branch)
+            .expect("a writer") as i64;
+        let twin = |batches: &BTreeSet<i64>| -> BTreeSet<i64> {
+            batches
+                .iter()
+                .copied()
+                .filter(|id| id / STRIDE % WRITERS.len() as i64 == writer)
+                .collect()
+        };
+        assert_eq!(
+            twin(&ours.twins),
+            twin(&theirs.twins),
+            "{what}: transactions on {branch} and {other}"
+        );
     }
     found.iter().map(|batches| batches.all.len()).sum()
 }

@@ -19,7 +19,10 @@ impl Engine {
     pub fn uri(self, directory: &Path, name: &str) -> String {
         match self {
             Self::Stock => format!("file:{}", directory.join(format!("{name}.db")).display()),
-            Self::Maniac => format!("file:{}?vfs=maniac", directory.join(format!("{name}.maniac")).display()),
+            Self::Maniac => format!(
+                "file:{}?vfs=maniac",
+                directory.join(format!("{name}.maniac")).display()
+            ),
         }
     }
 
@@ -49,7 +52,10 @@ pub fn load_extension() -> rusqlite::Result<()> {
 pub fn scratch() -> tempfile::TempDir {
     let place = place();
     std::fs::create_dir_all(&place).expect("the target directory can be made");
-    tempfile::Builder::new().prefix("data-").tempdir_in(place).expect("a scratch directory")
+    tempfile::Builder::new()
+        .prefix("data-")
+        .tempdir_in(place)
+        .expect("a scratch directory")
 }
 
 fn place() -> PathBuf {

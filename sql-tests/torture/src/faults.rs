@@ -37,11 +37,23 @@ impl Faults {
     /// For the store `name` in `directory`, which need not be there yet. Nothing fails until `arm`.
     pub fn new(directory: &Path, name: &str) -> Faults {
         let control_path = directory.join(format!("faults-{name}.control"));
-        let control = File::options().read(true).write(true).create(true).truncate(true).open(&control_path);
+        let control = File::options()
+            .read(true)
+            .write(true)
+            .create(true)
+            .truncate(true)
+            .open(&control_path);
         let control = control.expect("a new file");
-        control.write_all_at(&[0; 56], 0).expect("room for seven words");
+        control
+            .write_all_at(&[0; 56], 0)
+            .expect("room for seven words");
         let directory = directory.canonicalize().expect("it is there");
-        Faults { store: directory.join(name), control, control_path, notes: None }
+        Faults {
+            store: directory.join(name),
+            control,
+            control_path,
+            notes: None,
+        }
     }
 
     /// Lets the shim note what changes and what is synced.
@@ -62,17 +74,25 @@ impl Faults {
             format!("FAULTS_STORE={}", self.store.display()),
             format!("FAULTS_CONTROL={}", self.control_path.display()),
         ];
-        wrapper.extend(self.notes.iter().map(|notes| format!("FAULTS_NOTES={}", notes.display())));
+        wrapper.extend(
+            self.notes
+                .iter()
+                .map(|notes| format!("FAULTS_NOTES={}", notes.display())),
+        );
         wrapper
     }
 
     fn set(&self, word: u64, value: u64) {
-        self.control.write_all_at(&value.to_le_bytes(), 8 * word).expect("a word of the control file");
+        self.control
+            .write_all_at(&value.to_le_bytes(), 8 * word)
+            .expect("a word of the control file");
     }
 
     fn get(&self, word: u64) -> u64 {
         let mut bytes = [0; 8];
-        self.control.read_exact_at(&mut bytes, 8 * word).expect("a word of the control file");
+        self.control
+            .read_exact_at(&mut bytes, 8 * word)
+            .expect("a word of the control file");
         u64::from_le_bytes(bytes)
     }
 
@@ -117,6 +137,10 @@ impl Faults {
 fn shim() -> PathBuf {
     let path = crate::host::worker().with_file_name("libmaniac_faults.so");
     // The dynamic linker ignores a missing library, and then no call would ever fail.
-    assert!(path.is_file(), "{} is missing: `make test` builds it", path.display());
+    assert!(
+        path.is_file(),
+        "{} is missing: `make test` builds it",
+        path.display()
+    );
     path
 }

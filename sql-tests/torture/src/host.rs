@@ -16,7 +16,12 @@ pub enum HostKind {
 }
 
 impl HostKind {
-    pub const ALL: [HostKind; 4] = [HostKind::CommandLine, HostKind::Python, HostKind::Apsw, HostKind::Rust];
+    pub const ALL: [HostKind; 4] = [
+        HostKind::CommandLine,
+        HostKind::Python,
+        HostKind::Apsw,
+        HostKind::Rust,
+    ];
 }
 
 /// An error as hosts report it. The command line gives no extended codes: there the code is 0.
@@ -30,7 +35,11 @@ pub type Rows = Vec<Vec<String>>;
 
 pub enum Host {
     CommandLine(Box<Session>),
-    Piped { child: Child, input: ChildStdin, output: BufReader<ChildStdout> },
+    Piped {
+        child: Child,
+        input: ChildStdin,
+        output: BufReader<ChildStdout>,
+    },
 }
 
 impl Host {
@@ -52,19 +61,35 @@ impl Host {
             HostKind::Apsw => (root.join(".venv/bin/python"), Some("apsw")),
             HostKind::Rust => (worker(), None),
         };
-        let mut command = Command::new(wrapper.first().map_or(program.as_path(), |wrapper| Path::new(wrapper)));
+        let mut command = Command::new(
+            wrapper
+                .first()
+                .map_or(program.as_path(), |wrapper| Path::new(wrapper)),
+        );
         if let Some((_, rest)) = wrapper.split_first() {
             command.args(rest).arg(&program);
         }
         match what {
-            Some(module) => command.arg(root.join("sql-tests/torture/hosts/host.py")).arg(module),
+            Some(module) => command
+                .arg(root.join("sql-tests/torture/hosts/host.py"))
+                .arg(module),
             None => command.arg("host"),
         };
-        command.arg(tools.sqlite_extension()).current_dir(directory).stdin(Stdio::piped()).stdout(Stdio::piped());
-        let mut child = command.spawn().unwrap_or_else(|error| panic!("{kind:?}: {error} (run `make setup`?)"));
+        command
+            .arg(tools.sqlite_extension())
+            .current_dir(directory)
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped());
+        let mut child = command
+            .spawn()
+            .unwrap_or_else(|error| panic!("{kind:?}: {error} (run `make setup`?)"));
         let input = child.stdin.take().expect("a pipe");
         let output = BufReader::new(child.stdout.take().expect("a pipe"));
-        Host::Piped { child, input, output }
+        Host::Piped {
+            child,
+            input,
+            output,
+        }
     }
 
     pub fn open(&mut self, uri: &str) -> Result<(), Refusal> {
@@ -79,10 +104,14 @@ impl Host {
         match self {
             Host::CommandLine(session) => {
                 let rows = session.run(sql).map_err(refused)?;
-                Ok(rows.iter().map(|row| row.iter().map(text).collect()).collect())
+                Ok(rows
+                    .iter()
+                    .map(|row| row.iter().map(text).collect())
+                    .collect())
             }
             Host::Piped { input, output, .. } => {
-                let sent = writeln!(input, "{}", sql.replace('\n', " ")).and_then(|()| input.flush());
+                let sent =
+                    writeln!(input, "{}", sql.replace('\n', " ")).and_then(|()| input.flush());
                 sent.map_err(|error| gone(&error.to_string()))?;
                 read_answer(output)
             }
@@ -137,20 +166,38 @@ fn read_answer(output: &mut impl BufRead) -> Result<Rows, Refusal> {
     let first = line()?;
     if let Some(count) = first.strip_prefix("rows ") {
         let count: usize = count.parse().expect("a number of rows");
-        return (0..count).map(|_| Ok(line()?.split('\t').map(str::to_owned).collect())).collect();
+        return (0..count)
+            .map(|_| Ok(line()?.split('\t').map(str::to_owned).collect()))
+            .collect();
     }
     let mut words = first.splitn(3, ' ').skip(1);
-    let code = words.next().and_then(|code| code.parse().ok()).unwrap_or_else(|| panic!("no answer: {first}"));
-    Err(Refusal { code, message: words.next().unwrap_or_default().to_owned() })
+    let code = words
+        .next()
+        .and_then(|code| code.parse().ok())
+        .unwrap_or_else(|| panic!("no answer: {first}"));
+    Err(Refusal {
+        code,
+        message: words.next().unwrap_or_default().to_owned(),
+    })
 }
 
 fn gone(message: &str) -> Refusal {
-    Refusal { code: -1, message: message.to_owned() }
+    Refusal {
+        code: -1,
+        message: message.to_owned(),
+    }
 }
 
 fn refused(failure: Failure) -> Refusal {
-    let code = if matches!(failure, Failure::Refused(_)) { 0 } else { -1 };
-    Refusal { code, message: failure.to_string() }
+    let code = if matches!(failure, Failure::Refused(_)) {
+        0
+    } else {
+        -1
+    };
+    Refusal {
+        code,
+        message: failure.to_string(),
+    }
 }
 
 fn text(value: &Value) -> String {
@@ -165,5 +212,8 @@ pub fn worker() -> PathBuf {
     // Beside the directory of the test that is running: cargo names it for tests only, not for a
     // library.
     let test = std::env::current_exe().expect("a test knows its own file");
-    test.parent().and_then(Path::parent).expect("deps/ lies in the build directory").join("torture-worker")
+    test.parent()
+        .and_then(Path::parent)
+        .expect("deps/ lies in the build directory")
+        .join("torture-worker")
 }

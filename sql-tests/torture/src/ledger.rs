@@ -32,7 +32,11 @@ pub fn encrypt(store: &Path) -> std::io::Result<()> {
 
 fn uri(store: &Path, branch: &str) -> String {
     let key = key_file(store);
-    let key = if key.exists() { format!("&keyfile={}", key.display()) } else { String::new() };
+    let key = if key.exists() {
+        format!("&keyfile={}", key.display())
+    } else {
+        String::new()
+    };
     format!("file:{}?vfs=maniac&branch={branch}{key}", store.display())
 }
 
@@ -59,9 +63,11 @@ pub fn prepare(store: &Path) -> rusqlite::Result<()> {
          INSERT INTO accounts WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < {ACCOUNTS}) \
            SELECT i, {CENTS} FROM n; COMMIT;"
     ))?;
-    BRANCHES[1..]
-        .iter()
-        .try_for_each(|branch| connection.query_row("SELECT maniac_branch_create(?1, 'main')", [branch], |_| Ok(())))
+    BRANCHES[1..].iter().try_for_each(|branch| {
+        connection.query_row("SELECT maniac_branch_create(?1, 'main')", [branch], |_| {
+            Ok(())
+        })
+    })
 }
 
 /// What a writer does.
@@ -89,11 +95,16 @@ impl Writer<'_> {
         let alone = open(self.store, self.branch)?;
         // SQLite commits on several databases in three ways; it depends on the first one of a
         // connection.
-        let plain = self.store.with_file_name(format!("{}-beside.db", self.branch));
+        let plain = self
+            .store
+            .with_file_name(format!("{}-beside.db", self.branch));
         let (both, first) = match dice.below(3) {
             0 => (open(self.store, self.branch)?, "main"),
             1 => (open_uri("file::memory:")?, "one"),
-            _ => (open_uri(&format!("file:{}?vfs=unix", plain.display()))?, "one"),
+            _ => (
+                open_uri(&format!("file:{}?vfs=unix", plain.display()))?,
+                "one",
+            ),
         };
         if first == "one" {
             both.execute("ATTACH ?1 AS one", [uri(self.store, self.branch)])?;
@@ -111,8 +122,13 @@ impl Writer<'_> {
                 0 => (3, 900_000),
                 _ => (1 + dice.below(12), dice.below(900)),
             };
-            let sql: String = schemas.iter().map(|schema| batch(schema, id, size, bytes, twin, &mut dice)).collect();
-            while let Err(error) = connection.execute_batch(&format!("BEGIN IMMEDIATE; {sql} COMMIT;")) {
+            let sql: String = schemas
+                .iter()
+                .map(|schema| batch(schema, id, size, bytes, twin, &mut dice))
+                .collect();
+            while let Err(error) =
+                connection.execute_batch(&format!("BEGIN IMMEDIATE; {sql} COMMIT;"))
+            {
                 // Two writers of two branches each may wait for each other until one gives up.
                 let busy = matches!(&error, Error::SqliteFailure(code, _) if code.code == ErrorCode::DatabaseBusy);
                 if !busy {
@@ -123,8 +139,14 @@ impl Writer<'_> {
                 }
             }
             let mut out = std::io::stdout().lock();
-            let branches = if twin { format!("{} {}", self.branch, self.other) } else { self.branch.to_string() };
-            writeln!(out, "{id} {branches}").and_then(|()| out.flush()).expect("the test reads on");
+            let branches = if twin {
+                format!("{} {}", self.branch, self.other)
+            } else {
+                self.branch.to_string()
+            };
+            writeln!(out, "{id} {branches}")
+                .and_then(|()| out.flush())
+                .expect("the test reads on");
             if self.rekeys > 0 && dice.below(self.rekeys) == 0 {
                 // The master key stays, so that everybody finds it.
                 alone.query_row("SELECT maniac_rekey(?1)", [KEY], |_| Ok(()))?;
@@ -135,7 +157,10 @@ impl Writer<'_> {
 }
 
 fn batch(schema: &str, id: i64, size: u64, bytes: u64, twin: bool, dice: &mut Dice) -> String {
-    let (from, to) = (1 + dice.below(ACCOUNTS as u64), 1 + dice.below(ACCOUNTS as u64));
+    let (from, to) = (
+        1 + dice.below(ACCOUNTS as u64),
+        1 + dice.below(ACCOUNTS as u64),
+    );
     format!(
         "INSERT INTO {schema}.batches VALUES ({id}, {size}, {}); \
          INSERT INTO {schema}.parts WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < {size}) \
@@ -151,14 +176,18 @@ pub fn tend(store: &Path, seed: u64) -> Result<(), String> {
     let mut dice = Dice::seeded(seed);
     let mut tend = || -> rusqlite::Result<String> {
         let connection = open(store, "main")?;
-        connection.query_row("SELECT maniac_retain(?1)", [dice.below(200) as i64], |_| Ok(()))?;
+        connection.query_row("SELECT maniac_retain(?1)", [dice.below(200) as i64], |_| {
+            Ok(())
+        })?;
         loop {
             let sql = match dice.below(8) {
                 0 => "SELECT group_concat(file || ': ' || problem) FROM maniac_fsck",
                 1 | 2 => "SELECT maniac_gc() || NULL",
                 _ => "SELECT maniac_checkpoint() || NULL",
             };
-            if let Some(corruption) = connection.query_row(sql, (), |row| row.get::<_, Option<String>>(0))? {
+            if let Some(corruption) =
+                connection.query_row(sql, (), |row| row.get::<_, Option<String>>(0))?
+            {
                 return Ok(corruption);
             }
         }
@@ -173,25 +202,36 @@ pub fn tend(store: &Path, seed: u64) -> Result<(), String> {
 pub fn corruption(store: &Path) -> String {
     let connection = open(store, "main").expect("the store opens");
     let sql = "SELECT coalesce(group_concat(file || ': ' || problem), '') FROM maniac_fsck";
-    connection.query_row(sql, (), |row| row.get(0)).expect("a look through the store")
+    connection
+        .query_row(sql, (), |row| row.get(0))
+        .expect("a look through the store")
 }
 
 /// Looks at every branch again and again; ends with an error when a snapshot is not whole.
 pub fn read(store: &Path) -> Result<(), String> {
     let look = || -> rusqlite::Result<Option<String>> {
-        let connections: Vec<_> = BRANCHES.iter().map(|branch| open(store, branch)).collect::<rusqlite::Result<_>>()?;
+        let connections: Vec<_> = BRANCHES
+            .iter()
+            .map(|branch| open(store, branch))
+            .collect::<rusqlite::Result<_>>()?;
         loop {
             for (connection, branch) in connections.iter().zip(BRANCHES) {
                 connection.execute_batch("BEGIN")?;
                 let sum = |sql: &str| connection.query_row(sql, (), |row| row.get::<_, i64>(0));
-                let before =
-                    (sum("SELECT sum(cents) FROM accounts")?, sum("SELECT sum(size) FROM batches").unwrap_or(0));
+                let before = (
+                    sum("SELECT sum(cents) FROM accounts")?,
+                    sum("SELECT sum(size) FROM batches").unwrap_or(0),
+                );
                 let parts = sum("SELECT count(*) FROM parts")?;
-                let after =
-                    (sum("SELECT sum(cents) FROM accounts")?, sum("SELECT sum(size) FROM batches").unwrap_or(0));
+                let after = (
+                    sum("SELECT sum(cents) FROM accounts")?,
+                    sum("SELECT sum(size) FROM batches").unwrap_or(0),
+                );
                 connection.execute_batch("COMMIT")?;
                 if before != after || before != (ACCOUNTS * CENTS, parts) {
-                    return Ok(Some(format!("{branch}: {before:?}, then {after:?}, with {parts} parts")));
+                    return Ok(Some(format!(
+                        "{branch}: {before:?}, then {after:?}, with {parts} parts"
+                    )));
                 }
             }
         }
@@ -204,22 +244,29 @@ pub fn read(store: &Path) -> Result<(), String> {
 
 /// The batches that a branch holds. Panics when anything is not whole.
 pub fn check(store: &Path, branch: &str, what: &str) -> Batches {
-    let connection = open(store, branch).unwrap_or_else(|error| panic!("{what}, {branch}: {error}"));
+    let connection =
+        open(store, branch).unwrap_or_else(|error| panic!("{what}, {branch}: {error}"));
     let number = |sql: &str| -> i64 {
         connection
             .query_row(sql, (), |row| row.get(0))
             .unwrap_or_else(|error| panic!("{what}, {branch}: {sql}: {error}"))
     };
-    let integrity: String =
-        connection.query_row("PRAGMA integrity_check", (), |row| row.get(0)).expect("a check gives a row");
+    let integrity: String = connection
+        .query_row("PRAGMA integrity_check", (), |row| row.get(0))
+        .expect("a check gives a row");
     assert_eq!(integrity, "ok", "{what}, {branch}");
     assert_eq!(
         number("SELECT sum(cents) FROM accounts"),
         ACCOUNTS * CENTS,
         "{what}, {branch}: the sum of the accounts"
     );
-    let partial = "SELECT count(*) FROM batches WHERE size <> (SELECT count(*) FROM parts WHERE batch = id)";
-    assert_eq!(number(partial), 0, "{what}, {branch}: batches with some of their parts");
+    let partial =
+        "SELECT count(*) FROM batches WHERE size <> (SELECT count(*) FROM parts WHERE batch = id)";
+    assert_eq!(
+        number(partial),
+        0,
+        "{what}, {branch}: batches with some of their parts"
+    );
     let orphans = "SELECT count(*) FROM parts WHERE batch NOT IN (SELECT id FROM batches)";
     assert_eq!(number(orphans), 0, "{what}, {branch}: parts of no batch");
     let ids = |sql: &str| -> BTreeSet<i64> {
@@ -227,7 +274,10 @@ pub fn check(store: &Path, branch: &str, what: &str) -> Batches {
         let rows = statement.query_map((), |row| row.get(0)).expect("rows");
         rows.map(|id| id.expect("an id")).collect()
     };
-    Batches { all: ids("SELECT id FROM batches"), twins: ids("SELECT id FROM batches WHERE twin") }
+    Batches {
+        all: ids("SELECT id FROM batches"),
+        twins: ids("SELECT id FROM batches WHERE twin"),
+    }
 }
 
 pub struct Batches {

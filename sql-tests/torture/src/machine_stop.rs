@@ -17,10 +17,26 @@ const SECTORS: u64 = 4096;
 
 #[derive(Debug)]
 enum Note {
-    Write { path: PathBuf, offset: u64, length: u64, before: Vec<u8>, now: Vec<u8> },
-    Truncate { path: PathBuf, length: u64, to: u64, before: Vec<u8> },
-    Rename { from: PathBuf, to: PathBuf },
-    Sync { path: PathBuf },
+    Write {
+        path: PathBuf,
+        offset: u64,
+        length: u64,
+        before: Vec<u8>,
+        now: Vec<u8>,
+    },
+    Truncate {
+        path: PathBuf,
+        length: u64,
+        to: u64,
+        before: Vec<u8>,
+    },
+    Rename {
+        from: PathBuf,
+        to: PathBuf,
+    },
+    Sync {
+        path: PathBuf,
+    },
 }
 
 /// What happened to the store.
@@ -42,8 +58,15 @@ pub fn stop(store: &Path, notes_path: &Path, dice: &mut Dice) -> TruncationCount
     let places = places(&notes);
     for n in unsynced.iter().rev() {
         match &notes[*n] {
-            Note::Write { offset, length, before, .. } => put(places.get(n), *offset, before, Some(*length)),
-            Note::Truncate { length, to, before, .. } => put(places.get(n), *to, before, Some(*length)),
+            Note::Write {
+                offset,
+                length,
+                before,
+                ..
+            } => put(places.get(n), *offset, before, Some(*length)),
+            Note::Truncate {
+                length, to, before, ..
+            } => put(places.get(n), *to, before, Some(*length)),
             _ => (),
         }
     }
@@ -64,7 +87,9 @@ pub fn stop(store: &Path, notes_path: &Path, dice: &mut Dice) -> TruncationCount
                     at = end;
                 }
             }
-            Note::Truncate { to, .. } if dice.below(100) < kept => put(places.get(n), *to, &[], Some(*to)),
+            Note::Truncate { to, .. } if dice.below(100) < kept => {
+                put(places.get(n), *to, &[], Some(*to))
+            }
             _ => (),
         }
     }
@@ -74,7 +99,8 @@ pub fn stop(store: &Path, notes_path: &Path, dice: &mut Dice) -> TruncationCount
             && to.exists()
         {
             fs::rename(to, from).expect("a name can go back");
-            let replaced = notes_path.with_added_extension(to.file_name().expect("a file has a name"));
+            let replaced =
+                notes_path.with_added_extension(to.file_name().expect("a file has a name"));
             if replaced.exists() {
                 fs::rename(replaced, to).expect("the replaced file returns");
             }
@@ -87,8 +113,11 @@ pub fn stop(store: &Path, notes_path: &Path, dice: &mut Dice) -> TruncationCount
 
 fn put(path: Option<&PathBuf>, offset: u64, bytes: &[u8], length: Option<u64>) {
     // A file that has lost its name since (a segment that came to nothing) is of no interest.
-    let Some(file) = path.and_then(|path| File::options().write(true).open(path).ok()) else { return };
-    file.write_all_at(bytes, offset).expect("the store's own file");
+    let Some(file) = path.and_then(|path| File::options().write(true).open(path).ok()) else {
+        return;
+    };
+    file.write_all_at(bytes, offset)
+        .expect("the store's own file");
     if let Some(length) = length {
         file.set_len(length).expect("the store's own file");
     }
@@ -105,7 +134,9 @@ fn places(notes: &[Note]) -> HashMap<usize, PathBuf> {
                 renamed.insert(from, end);
             }
             Note::Write { path, .. } | Note::Truncate { path, .. } | Note::Sync { path } => {
-                let end = renamed.get(path.as_path()).map_or(path.as_path(), |end| end);
+                let end = renamed
+                    .get(path.as_path())
+                    .map_or(path.as_path(), |end| end);
                 places.insert(n, end.to_path_buf());
             }
         }
@@ -140,21 +171,28 @@ fn unsynced(notes: &[Note]) -> Vec<usize> {
 }
 
 fn is_head(path: &Path) -> bool {
-    path.file_name().is_some_and(|name| name.to_string_lossy().starts_with("HEAD"))
+    path.file_name()
+        .is_some_and(|name| name.to_string_lossy().starts_with("HEAD"))
 }
 
 fn forget_boot(head: &Path, dice: &mut Dice) {
     if dice.below(2) == 0 {
         fs::remove_file(head).expect("a store that was open has one");
     } else {
-        let file = File::options().write(true).open(head).expect("a store that was open has one");
-        file.write_all_at(&[0x5a; 16], 32).expect("room for the boot's identity");
+        let file = File::options()
+            .write(true)
+            .open(head)
+            .expect("a store that was open has one");
+        file.write_all_at(&[0x5a; 16], 32)
+            .expect("room for the boot's identity");
     }
 }
 
 fn parse(bytes: &[u8]) -> Vec<Note> {
     let mut notes = Vec::new();
-    let Some(count) = bytes.first_chunk() else { return notes };
+    let Some(count) = bytes.first_chunk() else {
+        return notes;
+    };
     // A writer that was killed may have left half a note after those that count.
     let mut at = count.len();
     let bytes = &bytes[..(u64::from_le_bytes(*count) as usize).max(at)];
@@ -191,11 +229,23 @@ fn parse_one(bytes: &[u8]) -> Option<(Note, usize)> {
     let mut parts = parts.into_iter();
     let first = path(parts.next()?);
     let note = match (kind, numbers.as_slice()) {
-        ("W", [_, offset, length, ..]) => {
-            Note::Write { path: first, offset: *offset, length: *length, before: parts.next()?, now: parts.next()? }
-        }
-        ("T", [_, length, to, _]) => Note::Truncate { path: first, length: *length, to: *to, before: parts.next()? },
-        ("R", _) => Note::Rename { from: first, to: path(parts.next()?) },
+        ("W", [_, offset, length, ..]) => Note::Write {
+            path: first,
+            offset: *offset,
+            length: *length,
+            before: parts.next()?,
+            now: parts.next()?,
+        },
+        ("T", [_, length, to, _]) => Note::Truncate {
+            path: first,
+            length: *length,
+            to: *to,
+            before: parts.next()?,
+        },
+        ("R", _) => Note::Rename {
+            from: first,
+            to: path(parts.next()?),
+        },
         _ => Note::Sync { path: first },
     };
     Some((note, at + 1))

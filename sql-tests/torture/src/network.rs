@@ -11,9 +11,21 @@ pub struct Network {
 }
 
 fn ip(arguments: &str) -> Result<(), String> {
-    let ran = Command::new("ip").args(arguments.split(' ')).output().map_err(|error| error.to_string())?;
-    let error_message = || format!("ip {arguments}: {}", String::from_utf8_lossy(&ran.stderr).trim());
-    if ran.status.success() { Ok(()) } else { Err(error_message()) }
+    let ran = Command::new("ip")
+        .args(arguments.split(' '))
+        .output()
+        .map_err(|error| error.to_string())?;
+    let error_message = || {
+        format!(
+            "ip {arguments}: {}",
+            String::from_utf8_lossy(&ran.stderr).trim()
+        )
+    };
+    if ran.status.success() {
+        Ok(())
+    } else {
+        Err(error_message())
+    }
 }
 
 /// Returns the MAC address of a machine.
@@ -25,7 +37,11 @@ impl Network {
     /// Machines 1 to `machines`. Only root can make them.
     pub fn new(machines: usize) -> Result<Network, String> {
         static MADE: AtomicU32 = AtomicU32::new(0);
-        let name = format!("maniac{}-{}", std::process::id(), MADE.fetch_add(1, Ordering::Relaxed));
+        let name = format!(
+            "maniac{}-{}",
+            std::process::id(),
+            MADE.fetch_add(1, Ordering::Relaxed)
+        );
         let network = Network { name, machines };
         let bridge = network.namespace(0);
         ip(&format!("netns add {bridge}"))?;
@@ -34,11 +50,19 @@ impl Network {
         for n in 1..=machines {
             let namespace = network.namespace(n);
             ip(&format!("netns add {namespace}"))?;
-            ip(&format!("-n {bridge} link add to{n} type veth peer name card netns {namespace}"))?;
+            ip(&format!(
+                "-n {bridge} link add to{n} type veth peer name card netns {namespace}"
+            ))?;
             ip(&format!("-n {bridge} link set to{n} master bridge up"))?;
-            ip(&format!("-n {namespace} link set card address {} up", hardware(n)))?;
+            ip(&format!(
+                "-n {namespace} link set card address {} up",
+                hardware(n)
+            ))?;
             ip(&format!("-n {namespace} link set lo up"))?;
-            ip(&format!("-n {namespace} address add {}/24 dev card", Network::address(n)))?;
+            ip(&format!(
+                "-n {namespace} address add {}/24 dev card",
+                Network::address(n)
+            ))?;
         }
         network.heal()?;
         Ok(network)
@@ -55,8 +79,11 @@ impl Network {
     /// Sets the MAC address to which one machine sends packets for another. Packets to an unused
     /// address are dropped silently.
     fn route(&self, from: usize, to: usize, card: usize) -> Result<(), String> {
-        let (namespace, address, card) = (self.namespace(from), Network::address(to), hardware(card));
-        ip(&format!("-n {namespace} neighbour replace {address} lladdr {card} dev card nud permanent"))
+        let (namespace, address, card) =
+            (self.namespace(from), Network::address(to), hardware(card));
+        ip(&format!(
+            "-n {namespace} neighbour replace {address} lladdr {card} dev card nud permanent"
+        ))
     }
 
     /// Loses what one machine sends to another. What comes back arrives.
@@ -65,28 +92,51 @@ impl Network {
     }
 
     pub fn heal(&self) -> Result<(), String> {
-        let pairs = (1..=self.machines).flat_map(|from| (1..=self.machines).map(move |to| (from, to)));
-        pairs.filter(|(from, to)| from != to).try_for_each(|(from, to)| self.route(from, to, to))
+        let pairs =
+            (1..=self.machines).flat_map(|from| (1..=self.machines).map(move |to| (from, to)));
+        pairs
+            .filter(|(from, to)| from != to)
+            .try_for_each(|(from, to)| self.route(from, to, to))
     }
 
     /// The processes that run on a machine, from the oldest to the newest.
     pub fn processes(&self, machine: usize) -> Vec<u32> {
-        let listed = Command::new("ip").args(["netns", "pids", &self.namespace(machine)]).output().expect("ip runs");
-        let mut ids: Vec<u32> =
-            String::from_utf8_lossy(&listed.stdout).lines().filter_map(|id| id.trim().parse().ok()).collect();
+        let listed = Command::new("ip")
+            .args(["netns", "pids", &self.namespace(machine)])
+            .output()
+            .expect("ip runs");
+        let mut ids: Vec<u32> = String::from_utf8_lossy(&listed.stdout)
+            .lines()
+            .filter_map(|id| id.trim().parse().ok())
+            .collect();
         ids.sort_unstable();
         ids
     }
 
     /// The bytes that have come to a machine.
     pub fn received(&self, machine: usize) -> u64 {
-        let read = ["netns", "exec", &self.namespace(machine), "cat", "/sys/class/net/card/statistics/rx_bytes"];
+        let read = [
+            "netns",
+            "exec",
+            &self.namespace(machine),
+            "cat",
+            "/sys/class/net/card/statistics/rx_bytes",
+        ];
         let read = Command::new("ip").args(read).output().expect("ip runs");
-        String::from_utf8_lossy(&read.stdout).trim().parse().expect("a number")
+        String::from_utf8_lossy(&read.stdout)
+            .trim()
+            .parse()
+            .expect("a number")
     }
 
     /// A program that runs another one on a machine, under a wrapper.
-    pub fn program(&self, machine: usize, wrapper: &[String], program: &Path, directory: &Path) -> PathBuf {
+    pub fn program(
+        &self,
+        machine: usize,
+        wrapper: &[String],
+        program: &Path,
+        directory: &Path,
+    ) -> PathBuf {
         let path = directory.join(format!("on-{machine}"));
         let script = format!(
             "#!/bin/sh\nexec ip netns exec {} {} {} \"$@\"\n",
@@ -95,7 +145,8 @@ impl Network {
             program.display()
         );
         std::fs::write(&path, script).expect("a script");
-        std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o755)).expect("the right to run it");
+        std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o755))
+            .expect("the right to run it");
         path
     }
 }

@@ -70,18 +70,25 @@ fn every_host_leaves_the_same_changes_behind() {
         let mut host = Host::start(kind, directory.path());
         host.open("file:shop.maniac?vfs=maniac").unwrap();
         for sql in HISTORY {
-            host.run(sql).unwrap_or_else(|error| panic!("{kind:?}: {sql}: {error:?}"));
+            host.run(sql)
+                .unwrap_or_else(|error| panic!("{kind:?}: {sql}: {error:?}"));
         }
         let answers: Vec<_> = ASKED
             .iter()
-            .map(|sql| host.run(sql).unwrap_or_else(|error| panic!("{kind:?}: {sql}: {error:?}")))
+            .map(|sql| {
+                host.run(sql)
+                    .unwrap_or_else(|error| panic!("{kind:?}: {sql}: {error:?}"))
+            })
             .collect();
         assert!(answers.iter().all(|rows| !rows.is_empty()), "{kind:?}");
         match &reported {
             None => reported = Some(answers),
             Some(reported) => {
                 for ((sql, reported), answer) in ASKED.iter().zip(reported).zip(&answers) {
-                    let first = reported.iter().zip(answer).find(|(reported, answer)| reported != answer);
+                    let first = reported
+                        .iter()
+                        .zip(answer)
+                        .find(|(reported, answer)| reported != answer);
                     assert!(
                         reported == answer,
                         "{kind:?}: {sql}: {} and {} rows, {first:?}",
@@ -104,5 +111,10 @@ fn apsw_applies_inverts_and_joins_what_a_store_gives() {
         .current_dir(directory.path())
         .output()
         .unwrap();
-    assert_eq!(String::from_utf8_lossy(&output.stdout), "ok\n", "{}", String::from_utf8_lossy(&output.stderr));
+    assert_eq!(
+        String::from_utf8_lossy(&output.stdout),
+        "ok\n",
+        "{}",
+        String::from_utf8_lossy(&output.stderr)
+    );
 }

@@ -11,14 +11,22 @@ use maniac_torture::network::Network;
 /// A cluster with an empty table, and the disks of its nodes.
 fn cluster(count: usize, directory: &Path) -> (Vec<Node>, Vec<Faults>) {
     let tools = Tools::find();
-    let disks: Vec<Faults> = (1..=count).map(|id| Faults::new(directory, &format!("{id}.maniac"))).collect();
+    let disks: Vec<Faults> = (1..=count)
+        .map(|id| Faults::new(directory, &format!("{id}.maniac")))
+        .collect();
     let node = |id: usize| {
         let mut node = Node::new(&tools, directory, id);
         node.session = Session::new(Kind::Sqlite, &tools, directory);
-        for (name, value) in disks[id - 1].wrapper().iter().filter_map(|variable| variable.split_once('=')) {
+        for (name, value) in disks[id - 1]
+            .wrapper()
+            .iter()
+            .filter_map(|variable| variable.split_once('='))
+        {
             node.session.set_variable(name, value);
         }
-        node.session.open(&format!("file:{id}.maniac?vfs=maniac")).unwrap();
+        node.session
+            .open(&format!("file:{id}.maniac?vfs=maniac"))
+            .unwrap();
         node
     };
     let mut nodes: Vec<Node> = (1..=count).map(node).collect();
@@ -33,9 +41,14 @@ fn normal_waits_for_no_disk() {
     let directory = scratch();
     let (mut nodes, disks) = cluster(5, directory.path());
     disks.iter().for_each(|disk| disk.slow_down(15_000));
-    nodes[0].text("PRAGMA synchronous = NORMAL; INSERT INTO t VALUES (1, 0); INSERT INTO t VALUES (2, 0)");
+    nodes[0].text(
+        "PRAGMA synchronous = NORMAL; INSERT INTO t VALUES (1, 0); INSERT INTO t VALUES (2, 0)",
+    );
     assert_eq!(nodes[4].text("SELECT count(*) FROM t WHERE k > 0"), "0");
-    nodes[0].refuses("PRAGMA synchronous = FULL; INSERT INTO t VALUES (3, 0)", "I/O error");
+    nodes[0].refuses(
+        "PRAGMA synchronous = FULL; INSERT INTO t VALUES (3, 0)",
+        "I/O error",
+    );
     disks.iter().for_each(Faults::disarm);
     nodes[4].comes_to("SELECT count(*) = 4 FROM t");
 }
@@ -51,7 +64,11 @@ fn a_commit_is_one_write_and_one_fsync_on_each_node() {
         (0..COMMITS).for_each(|_| drop(nodes[0].text("INSERT INTO t(x) VALUES (1)")));
         // The log preallocates space, now and then.
         let seen: Vec<u64> = disks.iter().map(Faults::seen).collect();
-        assert!(seen.iter().all(|seen| (COMMITS..COMMITS * 5 / 4).contains(seen)), "calls of kind {calls}: {seen:?}");
+        assert!(
+            seen.iter()
+                .all(|seen| (COMMITS..COMMITS * 5 / 4).contains(seen)),
+            "calls of kind {calls}: {seen:?}"
+        );
     }
 }
 
@@ -62,13 +79,25 @@ fn far_apart(count: usize, directory: &Path) -> (Vec<Node>, Network) {
     certificates(directory);
     let node = |n: usize| {
         let sqlite3 = network.program(n, &[], &tools.sqlite3, directory);
-        let mut node = Node::new(&Tools { sqlite3, ..tools.clone() }, directory, n);
+        let mut node = Node::new(
+            &Tools {
+                sqlite3,
+                ..tools.clone()
+            },
+            directory,
+            n,
+        );
         node.address = format!("{}:5001", Network::address(n));
         node
     };
     let mut nodes: Vec<Node> = (1..=count).map(node).collect();
     nodes[0].text("CREATE TABLE t(k INTEGER PRIMARY KEY, x)");
-    unite(&mut nodes, &format!(r#"{STEADY}, "tls_cert": "by-ca.pem", "tls_key": "by-ca.key", "tls_ca": "ca.pem""#));
+    unite(
+        &mut nodes,
+        &format!(
+            r#"{STEADY}, "tls_cert": "by-ca.pem", "tls_key": "by-ca.key", "tls_ca": "ca.pem""#
+        ),
+    );
     (nodes, network)
 }
 
@@ -104,5 +133,8 @@ fn entries_are_compressed_on_their_way_to_another_machine_in_a_network() {
         nodes[0].text(&format!("INSERT INTO t(x) VALUES ({value})"));
         network.received(2) - before
     });
-    assert!(random > 1_000_000 && regular < 100_000, "{random} and {regular} bytes");
+    assert!(
+        random > 1_000_000 && regular < 100_000,
+        "{random} and {regular} bytes"
+    );
 }

@@ -15,7 +15,9 @@ use maniac_torture::ledger::{encrypt, prepare};
 const ROUNDS_PER_STORE: u64 = 10;
 
 fn rounds() -> u64 {
-    std::env::var("MANIAC_ROUNDS").map_or(15, |rounds| rounds.parse().expect("MANIAC_ROUNDS is a number"))
+    std::env::var("MANIAC_ROUNDS").map_or(15, |rounds| {
+        rounds.parse().expect("MANIAC_ROUNDS is a number")
+    })
 }
 
 #[test]

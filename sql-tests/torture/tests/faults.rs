@@ -59,12 +59,22 @@ fn step(host: &mut Host, sql: &str) -> Result<(), Refusal> {
 
 /// The numbers that must be there after the first `done` steps.
 fn expected(which: &[usize], done: usize) -> String {
-    let numbers: Vec<String> = which.iter().filter(|n| **n < done).map(ToString::to_string).collect();
-    if numbers.is_empty() { "NULL".into() } else { numbers.join(",") }
+    let numbers: Vec<String> = which
+        .iter()
+        .filter(|n| **n < done)
+        .map(ToString::to_string)
+        .collect();
+    if numbers.is_empty() {
+        "NULL".into()
+    } else {
+        numbers.join(",")
+    }
 }
 
 fn numbers(host: &mut Host, table: &str) -> String {
-    host.value(&format!("SELECT group_concat(n) FROM (SELECT n FROM {table} ORDER BY n)"))
+    host.value(&format!(
+        "SELECT group_concat(n) FROM (SELECT n FROM {table} ORDER BY n)"
+    ))
 }
 
 fn check(host: &mut Host, done: usize, what: &str) {
@@ -75,13 +85,21 @@ fn check(host: &mut Host, done: usize, what: &str) {
         assert_eq!(numbers(host, "dev.log"), expected(IN_DEV, done), "{what}");
     }
     assert_eq!(host.value("PRAGMA integrity_check"), "ok", "{what}");
-    assert_eq!(host.value("SELECT count(*) FROM maniac_fsck"), "0", "{what}");
+    assert_eq!(
+        host.value("SELECT count(*) FROM maniac_fsck"),
+        "0",
+        "{what}"
+    );
 }
 
 /// Opens what step 5 has opened in the connection that is gone.
 fn open(directory: &Path, wrapper: &[&str], done: usize, level: &str) -> Result<Host, Refusal> {
     let mut host = Host::start_under(HostKind::Rust, directory, wrapper);
-    host.open(if directory.join("key").exists() { ENCRYPTED } else { STORE })?;
+    host.open(if directory.join("key").exists() {
+        ENCRYPTED
+    } else {
+        STORE
+    })?;
     host.run(&format!("PRAGMA synchronous = {level}"))?;
     host.run("PRAGMA page_size = 512")?;
     host.run("PRAGMA cache_size = 20")?;
@@ -108,23 +126,38 @@ fn run(n: u64, counted: u64, fault: Fault, level: &str, encrypted: bool) -> bool
         _ => error.code & 0xff == IOERR,
     };
     let mut host = open(directory.path(), &wrapper, 0, level).unwrap_or_else(|error| {
-        assert!(right(&error) || error.code == CANTOPEN, "{}: {error:?}", what(0));
+        assert!(
+            right(&error) || error.code == CANTOPEN,
+            "{}: {error:?}",
+            what(0)
+        );
         faults.disarm();
-        open(directory.path(), &wrapper, 0, level).unwrap_or_else(|error| panic!("{}, again: {error:?}", what(0)))
+        open(directory.path(), &wrapper, 0, level)
+            .unwrap_or_else(|error| panic!("{}, again: {error:?}", what(0)))
     });
     for (done, sql) in WORKLOAD.iter().enumerate() {
         if done == 5 {
-            host.run(&format!("PRAGMA dev.synchronous = {level}")).unwrap();
+            host.run(&format!("PRAGMA dev.synchronous = {level}"))
+                .unwrap();
         }
-        let Err(error) = step(&mut host, sql) else { continue };
+        let Err(error) = step(&mut host, sql) else {
+            continue;
+        };
         let reason = host.value("SELECT maniac_last_error()");
         // An SQL function's errors have no codes, and say what happened.
         let by_function = sql.starts_with("SELECT") && error.message.contains("os error");
-        assert!(right(&error) || by_function, "{}: {error:?}, {reason}", what(done));
+        assert!(
+            right(&error) || by_function,
+            "{}: {error:?}, {reason}",
+            what(done)
+        );
         check(&mut host, done, &what(done));
         faults.disarm();
         if let Err(error) = step(&mut host, sql) {
-            panic!("{}: the store is not usable afterwards: {error:?}", what(done));
+            panic!(
+                "{}: the store is not usable afterwards: {error:?}",
+                what(done)
+            );
         }
         check(&mut host, done + 1, &what(done));
     }
@@ -137,8 +170,20 @@ fn run(n: u64, counted: u64, fault: Fault, level: &str, encrypted: bool) -> bool
             std::fs::remove_file(directory.path().join("shop.maniac/HEAD")).unwrap();
         }
         let mut host = open(directory.path(), &[], WORKLOAD.len(), level).unwrap();
-        check(&mut host, WORKLOAD.len(), &format!("{}, reopened, HEAD gone: {without_head}", what(WORKLOAD.len())));
-        assert_eq!(host.value("SELECT maniac_head()"), head, "{}", what(WORKLOAD.len()));
+        check(
+            &mut host,
+            WORKLOAD.len(),
+            &format!(
+                "{}, reopened, HEAD gone: {without_head}",
+                what(WORKLOAD.len())
+            ),
+        );
+        assert_eq!(
+            host.value("SELECT maniac_head()"),
+            head,
+            "{}",
+            what(WORKLOAD.len())
+        );
     }
     faults.failed() > 0
 }
@@ -146,38 +191,103 @@ fn run(n: u64, counted: u64, fault: Fault, level: &str, encrypted: bool) -> bool
 /// `first`: with which call to begin, so that the tests don't all skip the same ones.
 fn every_call(first: u64, encrypted: bool, counted: u64, fault: Fault, level: &str) {
     const STRIDE: u64 = 13;
-    let failures = strided(STRIDE, first).take_while(|n| run(*n, counted, fault, level, encrypted)).count() as u64;
+    let failures = strided(STRIDE, first)
+        .take_while(|n| run(*n, counted, fault, level, encrypted))
+        .count() as u64;
     println!("{failures} calls failed, one after the other, with {fault:?}");
-    assert!(failures * number("MANIAC_STRIDE", STRIDE) >= 60, "the workload makes more calls than that");
+    assert!(
+        failures * number("MANIAC_STRIDE", STRIDE) >= 60,
+        "the workload makes more calls than that"
+    );
 }
 
 #[test]
 fn a_full_disk() {
-    every_call(1, false, WRITES, Fault { errno: ENOSPC, persistent: false, short: false }, "FULL");
+    every_call(
+        1,
+        false,
+        WRITES,
+        Fault {
+            errno: ENOSPC,
+            persistent: false,
+            short: false,
+        },
+        "FULL",
+    );
 }
 
 #[test]
 fn a_disk_that_stays_full_and_takes_the_half_of_a_write() {
-    every_call(2, false, WRITES, Fault { errno: ENOSPC, persistent: true, short: true }, "FULL");
+    every_call(
+        2,
+        false,
+        WRITES,
+        Fault {
+            errno: ENOSPC,
+            persistent: true,
+            short: true,
+        },
+        "FULL",
+    );
 }
 
 #[test]
 fn a_broken_disk() {
-    every_call(3, false, ALL, Fault { errno: EIO, persistent: false, short: false }, "FULL");
+    every_call(
+        3,
+        false,
+        ALL,
+        Fault {
+            errno: EIO,
+            persistent: false,
+            short: false,
+        },
+        "FULL",
+    );
 }
 
 #[test]
 fn a_disk_that_breaks_for_a_while() {
-    every_call(4, false, ALL, Fault { errno: EIO, persistent: true, short: false }, "FULL");
+    every_call(
+        4,
+        false,
+        ALL,
+        Fault {
+            errno: EIO,
+            persistent: true,
+            short: false,
+        },
+        "FULL",
+    );
 }
 
 #[test]
 fn a_broken_disk_below_an_encrypted_store() {
-    every_call(6, true, ALL, Fault { errno: EIO, persistent: false, short: false }, "FULL");
+    every_call(
+        6,
+        true,
+        ALL,
+        Fault {
+            errno: EIO,
+            persistent: false,
+            short: false,
+        },
+        "FULL",
+    );
 }
 
 /// SQLite itself takes less care of several databases with OFF.
 #[test]
 fn a_broken_disk_without_synchronous_commits() {
-    every_call(5, false, WRITES, Fault { errno: EIO, persistent: false, short: false }, "OFF");
+    every_call(
+        5,
+        false,
+        WRITES,
+        Fault {
+            errno: EIO,
+            persistent: false,
+            short: false,
+        },
+        "OFF",
+    );
 }

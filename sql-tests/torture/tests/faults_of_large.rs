@@ -24,20 +24,43 @@ fn rows(count: u32, what: &str) -> String {
 }
 
 fn large_transaction(host: &mut Host, before_commit: impl FnOnce()) -> Result<(), i32> {
-    let rewrite = format!("UPDATE t SET x = 'new' || x WHERE id > {}", OLD_ROWS + NEW_ROWS - 3_000);
-    let sql = ["BEGIN".into(), "UPDATE t SET x = 'new' || x".into(), rows(NEW_ROWS, "new"), rewrite];
-    let written = sql.iter().try_for_each(|sql: &String| host.run(sql).map(drop));
-    written.map(|()| before_commit()).and_then(|()| host.run("COMMIT").map(drop)).map_err(|error| {
-        // SQLite has rolled back by itself where the error left no choice.
-        let _ = host.run("ROLLBACK");
-        error.code
-    })
+    let rewrite = format!(
+        "UPDATE t SET x = 'new' || x WHERE id > {}",
+        OLD_ROWS + NEW_ROWS - 3_000
+    );
+    let sql = [
+        "BEGIN".into(),
+        "UPDATE t SET x = 'new' || x".into(),
+        rows(NEW_ROWS, "new"),
+        rewrite,
+    ];
+    let written = sql
+        .iter()
+        .try_for_each(|sql: &String| host.run(sql).map(drop));
+    written
+        .map(|()| before_commit())
+        .and_then(|()| host.run("COMMIT").map(drop))
+        .map_err(|error| {
+            // SQLite has rolled back by itself where the error left no choice.
+            let _ = host.run("ROLLBACK");
+            error.code
+        })
 }
 
 fn check(host: &mut Host, rows: u32, what: &str) {
     let beginning = if rows == OLD_ROWS { "old" } else { "new" };
-    assert_eq!(host.value("SELECT count(*) FROM t"), rows.to_string(), "{what}");
-    assert_eq!(host.value(&format!("SELECT count(*) FROM t WHERE x NOT GLOB '{beginning}*'")), "0", "{what}");
+    assert_eq!(
+        host.value("SELECT count(*) FROM t"),
+        rows.to_string(),
+        "{what}"
+    );
+    assert_eq!(
+        host.value(&format!(
+            "SELECT count(*) FROM t WHERE x NOT GLOB '{beginning}*'"
+        )),
+        "0",
+        "{what}"
+    );
     assert_eq!(host.value("PRAGMA integrity_check"), "ok", "{what}");
 }
 
@@ -55,24 +78,41 @@ fn a_transaction_larger_than_memory() {
         host
     };
     let mut host = connect();
-    host.run("CREATE TABLE t(id INTEGER PRIMARY KEY, x)").unwrap();
+    host.run("CREATE TABLE t(id INTEGER PRIMARY KEY, x)")
+        .unwrap();
     host.run(&rows(OLD_ROWS, "old")).unwrap();
     // Nothing fails: how many calls there are, on a scratch branch.
     host.value("SELECT maniac_branch_create('counted')");
     host.open(&format!("{STORE}&branch=counted")).unwrap();
     host.run("PRAGMA cache_size = 100").unwrap();
-    faults.arm(u64::MAX, WRITES | MAIN_THREAD, Fault { errno: EIO, persistent: false, short: false });
+    faults.arm(
+        u64::MAX,
+        WRITES | MAIN_THREAD,
+        Fault {
+            errno: EIO,
+            persistent: false,
+            short: false,
+        },
+    );
     let mut calls = 0;
     large_transaction(&mut host, || calls = faults.seen()).unwrap();
     println!("{calls} calls");
-    assert!(calls > 5_000, "a transaction larger than memory writes to files");
+    assert!(
+        calls > 5_000,
+        "a transaction larger than memory writes to files"
+    );
     check(&mut host, OLD_ROWS + NEW_ROWS, "nothing failed");
     host = connect();
     let parts = 12;
     for part in 0..parts {
         // A write that was cut short is retried, and fails only when the disk has not recovered.
-        let (persistent, short) = [(false, false), (true, false), (true, true)][dice.below(3) as usize];
-        let fault = Fault { errno: if part % 2 == 0 { ENOSPC } else { EIO }, persistent, short };
+        let (persistent, short) =
+            [(false, false), (true, false), (true, true)][dice.below(3) as usize];
+        let fault = Fault {
+            errno: if part % 2 == 0 { ENOSPC } else { EIO },
+            persistent,
+            short,
+        };
         // The first and the last calls, and some of each part in between.
         let n = match part {
             0 => 1,
@@ -83,10 +123,18 @@ fn a_transaction_larger_than_memory() {
         faults.arm(n, WRITES | MAIN_THREAD, fault);
         let code = large_transaction(&mut host, || ()).expect_err(&what);
         assert!(faults.failed() > 0, "{what}");
-        assert!(if fault.errno == ENOSPC { code == FULL } else { code & 0xff == IOERR }, "{what}: {code}");
+        assert!(
+            if fault.errno == ENOSPC {
+                code == FULL
+            } else {
+                code & 0xff == IOERR
+            },
+            "{what}: {code}"
+        );
         check(&mut host, OLD_ROWS, &what);
         faults.disarm();
-        host.run("UPDATE t SET x = 'old' || x WHERE id = 1").unwrap_or_else(|error| panic!("{what}, after: {error:?}"));
+        host.run("UPDATE t SET x = 'old' || x WHERE id = 1")
+            .unwrap_or_else(|error| panic!("{what}, after: {error:?}"));
         check(&mut host, OLD_ROWS, &what);
         if part % 4 == 3 {
             host = connect();
@@ -94,9 +142,21 @@ fn a_transaction_larger_than_memory() {
         }
     }
     // The number of a commit's calls depends on the checkpoints before it.
-    let (fault, mut n) = (Fault { errno: ENOSPC, persistent: true, short: false }, 1);
-    while let Err(code) = large_transaction(&mut host, || faults.arm(n, WRITES | MAIN_THREAD, fault)) {
-        assert!(code == FULL && faults.failed() > 0, "call {n} of the commit: {code}");
+    let (fault, mut n) = (
+        Fault {
+            errno: ENOSPC,
+            persistent: true,
+            short: false,
+        },
+        1,
+    );
+    while let Err(code) =
+        large_transaction(&mut host, || faults.arm(n, WRITES | MAIN_THREAD, fault))
+    {
+        assert!(
+            code == FULL && faults.failed() > 0,
+            "call {n} of the commit: {code}"
+        );
         faults.disarm();
         check(&mut host, OLD_ROWS, &format!("call {n} of the commit"));
         n *= 3;
@@ -111,16 +171,29 @@ fn gc_succeeds_without_space_for_a_checkpoint() {
     let directory = scratch();
     let faults = Faults::new(directory.path(), "shop.maniac");
     let wrapper = faults.wrapper();
-    let mut host =
-        Host::start_under(HostKind::Rust, directory.path(), &wrapper.iter().map(String::as_str).collect::<Vec<_>>());
+    let mut host = Host::start_under(
+        HostKind::Rust,
+        directory.path(),
+        &wrapper.iter().map(String::as_str).collect::<Vec<_>>(),
+    );
     host.open(STORE).unwrap();
     host.run("CREATE TABLE t(x)").unwrap();
     host.run(&rows(1000, "old")).unwrap();
     host.value("SELECT maniac_checkpoint()");
     host.value("SELECT maniac_retain(0)");
-    let first = directory.path().join("shop.maniac/log/0000000000000001.wals");
+    let first = directory
+        .path()
+        .join("shop.maniac/log/0000000000000001.wals");
     assert!(first.exists());
-    faults.arm(1, DATA, Fault { errno: ENOSPC, persistent: true, short: false });
+    faults.arm(
+        1,
+        DATA,
+        Fault {
+            errno: ENOSPC,
+            persistent: true,
+            short: false,
+        },
+    );
     host.run("SELECT maniac_gc()").unwrap_err();
     assert!(!first.exists());
     faults.disarm();

@@ -16,14 +16,17 @@ const COMMITS: u64 = 24;
 
 fn connect(directory: &Path, wrapper: &[&str], branch: &str, level: &str) -> Host {
     let mut host = Host::start_under(HostKind::Rust, directory, wrapper);
-    host.open(&format!("file:shop.maniac?vfs=maniac&branch={branch}")).unwrap();
+    host.open(&format!("file:shop.maniac?vfs=maniac&branch={branch}"))
+        .unwrap();
     host.run(&format!("PRAGMA synchronous = {level}")).unwrap();
     host.run("PRAGMA busy_timeout = 60000").unwrap();
     host
 }
 
 fn rounds() -> u64 {
-    std::env::var("MANIAC_ROUNDS").map_or(8, |rounds| rounds.parse().expect("MANIAC_ROUNDS is a number"))
+    std::env::var("MANIAC_ROUNDS").map_or(8, |rounds| {
+        rounds.parse().expect("MANIAC_ROUNDS is a number")
+    })
 }
 
 /// Two rows a commit. Gives those that were acknowledged, and those that were not.
@@ -34,7 +37,10 @@ fn write(mut host: Host, first: u64) -> (BTreeSet<u64>, BTreeSet<u64>) {
         if n % 11 == 3 {
             drop(host.run("SELECT maniac_gc()"));
         }
-        let sql = format!("INSERT INTO t VALUES ({n}, zeroblob({})), ({n}, 'second')", n % 7 * 900);
+        let sql = format!(
+            "INSERT INTO t VALUES ({n}, zeroblob({})), ({n}, 'second')",
+            n % 7 * 900
+        );
         match host.run(&sql) {
             Ok(_) => done.insert(n),
             Err(error) => {
@@ -50,10 +56,21 @@ fn check(directory: &Path, branch: &str, done: &BTreeSet<u64>, what: &str) {
     let mut host = connect(directory, &[], branch, "FULL");
     assert_eq!(host.value("PRAGMA integrity_check"), "ok", "{what}");
     let rows = host.run("SELECT n, count(*) FROM t GROUP BY n").unwrap();
-    assert!(rows.iter().all(|row| row[1] == "2"), "{what}: a part of a commit on {branch}");
+    assert!(
+        rows.iter().all(|row| row[1] == "2"),
+        "{what}: a part of a commit on {branch}"
+    );
     let found: BTreeSet<u64> = rows.iter().map(|row| row[0].parse().unwrap()).collect();
-    assert!(done.is_subset(&found), "{what}: lost on {branch}: {:?}", done - &found);
-    assert!(found.is_subset(done), "{what}: there on {branch}, and was refused: {:?}", &found - done);
+    assert!(
+        done.is_subset(&found),
+        "{what}: lost on {branch}: {:?}",
+        done - &found
+    );
+    assert!(
+        found.is_subset(done),
+        "{what}: there on {branch}, and was refused: {:?}",
+        &found - done
+    );
 }
 
 #[test]
@@ -75,29 +92,52 @@ fn exactly_the_acknowledged_commits_survive() {
             persistent: dice.below(3) == 0,
             short: dice.below(2) == 0,
         };
-        let (n, level) = (1 + dice.below(8 * COMMITS), ["FULL", "FULL", "NORMAL"][dice.below(3) as usize]);
+        let (n, level) = (
+            1 + dice.below(8 * COMMITS),
+            ["FULL", "FULL", "NORMAL"][dice.below(3) as usize],
+        );
         let what = format!("round {round}, call {n}, {fault:?}, {level}");
         let hosts = WRITERS.map(|branch| connect(directory.path(), &wrapper, branch, level));
         faults.arm(n, ALL, fault);
         let outcomes: Vec<_> = std::thread::scope(|scope| {
-            let writers = hosts.into_iter().zip(0..).map(|(host, n)| scope.spawn(move || write(host, 1000 * n)));
-            writers.collect::<Vec<_>>().into_iter().map(|writer| writer.join().unwrap()).collect()
+            let writers = hosts
+                .into_iter()
+                .zip(0..)
+                .map(|(host, n)| scope.spawn(move || write(host, 1000 * n)));
+            writers
+                .collect::<Vec<_>>()
+                .into_iter()
+                .map(|writer| writer.join().unwrap())
+                .collect()
         });
         faults.disarm();
         let mut done = BTreeMap::<&str, BTreeSet<u64>>::new();
         for ((branch, (acked, failed)), n) in WRITERS.iter().zip(outcomes).zip(0..) {
-            let (again, failed_again) = write(connect(directory.path(), &wrapper, branch, level), 1000 * n + 500);
-            assert!(failed_again.is_empty(), "{what}: the store works again: {failed_again:?}");
+            let (again, failed_again) = write(
+                connect(directory.path(), &wrapper, branch, level),
+                1000 * n + 500,
+            );
+            assert!(
+                failed_again.is_empty(),
+                "{what}: the store works again: {failed_again:?}"
+            );
             acknowledged += acked.len() + again.len();
             refused += failed.len();
-            done.entry(branch).or_default().extend(acked.into_iter().chain(again));
+            done.entry(branch)
+                .or_default()
+                .extend(acked.into_iter().chain(again));
         }
         for without_head in [false, true] {
             if without_head {
                 std::fs::remove_file(directory.path().join("shop.maniac/HEAD")).unwrap();
             }
             for (branch, done) in &done {
-                check(directory.path(), branch, done, &format!("{what}, HEAD gone: {without_head}"));
+                check(
+                    directory.path(),
+                    branch,
+                    done,
+                    &format!("{what}, HEAD gone: {without_head}"),
+                );
             }
         }
     }

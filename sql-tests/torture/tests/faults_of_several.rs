@@ -15,7 +15,10 @@ const IOERR: i32 = 10;
 /// What a connection opens first, and what it says before the transaction.
 const WAYS: &[(&str, &str)] = &[
     // A super-journal in this VFS; one in another; none.
-    ("file:shop.maniac?vfs=maniac&branch=third", "PRAGMA cache_size"),
+    (
+        "file:shop.maniac?vfs=maniac&branch=third",
+        "PRAGMA cache_size",
+    ),
     ("file:plain.db?vfs=unix", "PRAGMA cache_size"),
     ("file::memory:", "PRAGMA cache_size"),
     // Which databases have changed shows late, or only at the end.
@@ -23,7 +26,10 @@ const WAYS: &[(&str, &str)] = &[
     ("file::memory:", "PRAGMA journal_mode = off"),
     ("file::memory:", "PRAGMA locking_mode = exclusive"),
     // SQLite makes no super-journal for databases whose synchronous is OFF.
-    ("file:shop.maniac?vfs=maniac&branch=third", "PRAGMA a.synchronous = off"),
+    (
+        "file:shop.maniac?vfs=maniac&branch=third",
+        "PRAGMA a.synchronous = off",
+    ),
     ("file::memory:", "PRAGMA a.synchronous = off"),
 ];
 
@@ -42,14 +48,19 @@ fn connect(directory: &Path, wrapper: &[&str], first: &str, before: &str) -> Hos
     let mut host = Host::start_under(HostKind::Rust, directory, wrapper);
     host.open(first).unwrap();
     for (name, branch) in [("a", "main"), ("b", "dev"), ("idle", "idle")] {
-        host.run(&format!("ATTACH 'file:shop.maniac?vfs=maniac&branch={branch}' AS {name}")).unwrap();
+        host.run(&format!(
+            "ATTACH 'file:shop.maniac?vfs=maniac&branch={branch}' AS {name}"
+        ))
+        .unwrap();
     }
     host.run(before).unwrap();
     host
 }
 
 fn rows(host: &mut Host, schema: &str) -> String {
-    host.value(&format!("SELECT coalesce(group_concat(x), '') FROM (SELECT x FROM {schema}.t ORDER BY x)"))
+    host.value(&format!(
+        "SELECT coalesce(group_concat(x), '') FROM (SELECT x FROM {schema}.t ORDER BY x)"
+    ))
 }
 
 fn commit(host: &mut Host, number: u32) -> Result<(), i32> {
@@ -59,11 +70,13 @@ fn commit(host: &mut Host, number: u32) -> Result<(), i32> {
         format!("INSERT INTO b.t VALUES ({number}, randomblob(9000))"),
         "COMMIT".to_string(),
     ];
-    sql.iter().try_for_each(|sql| host.run(sql).map(drop)).map_err(|error| {
-        // SQLite has rolled back by itself where the error left no choice.
-        let _ = host.run("ROLLBACK");
-        error.code
-    })
+    sql.iter()
+        .try_for_each(|sql| host.run(sql).map(drop))
+        .map_err(|error| {
+            // SQLite has rolled back by itself where the error left no choice.
+            let _ = host.run("ROLLBACK");
+            error.code
+        })
 }
 
 /// False when no call was left to fail.
@@ -83,12 +96,23 @@ fn run(way: (&str, &str), n: u64, fault: Fault) -> bool {
     let expected = match outcome {
         Ok(()) => "1,2",
         Err(code) => {
-            assert!(if fault.errno == ENOSPC { code == FULL } else { code & 0xff == IOERR }, "{what}");
+            assert!(
+                if fault.errno == ENOSPC {
+                    code == FULL
+                } else {
+                    code & 0xff == IOERR
+                },
+                "{what}"
+            );
             "1"
         }
     };
     for round in 0..2 {
-        assert_eq!([rows(&mut host, "a"), rows(&mut host, "b")], [expected; 2], "{what}, round {round}");
+        assert_eq!(
+            [rows(&mut host, "a"), rows(&mut host, "b")],
+            [expected; 2],
+            "{what}, round {round}"
+        );
         assert_eq!(host.value("PRAGMA a.integrity_check"), "ok", "{what}");
         assert_eq!(host.value("PRAGMA b.integrity_check"), "ok", "{what}");
         if round == 0 {
@@ -110,7 +134,11 @@ fn on_both_branches_or_on_none() {
     let mut faults = [(ENOSPC, false), (EIO, true), (ENOSPC, true), (EIO, false)];
     for way in WAYS {
         for (errno, persistent) in sample(1, faults) {
-            let fault = Fault { errno, persistent, short: false };
+            let fault = Fault {
+                errno,
+                persistent,
+                short: false,
+            };
             let failures = (1..).take_while(|n| run(*way, *n, fault)).count();
             println!("{way:?}: {failures} calls failed, one after the other, with {fault:?}");
             assert!(failures >= 2, "{way:?}: a write and an fsync at least");

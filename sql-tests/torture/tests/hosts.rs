@@ -12,7 +12,8 @@ const BUSY_SNAPSHOT: i32 = 517;
 fn hosts(directory: &std::path::Path, kinds: &[HostKind]) -> Vec<Host> {
     let start = |kind: &HostKind| {
         let mut host = Host::start(*kind, directory);
-        host.open(STORE).unwrap_or_else(|error| panic!("{kind:?}: {error:?}"));
+        host.open(STORE)
+            .unwrap_or_else(|error| panic!("{kind:?}: {error:?}"));
         host
     };
     kinds.iter().map(start).collect()
@@ -28,16 +29,25 @@ fn what_one_host_writes_all_others_see() {
     let directory = scratch();
     let mut dice = Dice::new("hosts", 3);
     let mut hosts = hosts(directory.path(), &[HostKind::ALL, HostKind::ALL].concat());
-    hosts[0].run("CREATE TABLE t(id INTEGER PRIMARY KEY, host INTEGER, x TEXT)").unwrap();
+    hosts[0]
+        .run("CREATE TABLE t(id INTEGER PRIMARY KEY, host INTEGER, x TEXT)")
+        .unwrap();
     let mut rows = 0;
     for round in 0..120 {
         let writer = dice.below(hosts.len() as u64) as usize;
         hosts[writer]
-            .run(&format!("INSERT INTO t(host, x) VALUES ({writer}, hex(zeroblob({}))), (NULL, 'y')", dice.below(3000)))
+            .run(&format!(
+                "INSERT INTO t(host, x) VALUES ({writer}, hex(zeroblob({}))), (NULL, 'y')",
+                dice.below(3000)
+            ))
             .unwrap_or_else(|error| panic!("round {round}, host {writer}: {error:?}"));
         rows += 2;
         let reader = dice.below(hosts.len() as u64) as usize;
-        assert_eq!(hosts[reader].value("SELECT count(*) FROM t"), rows.to_string(), "round {round}, host {reader}");
+        assert_eq!(
+            hosts[reader].value("SELECT count(*) FROM t"),
+            rows.to_string(),
+            "round {round}, host {reader}"
+        );
         if dice.below(20) == 0 {
             let killed = dice.below(hosts.len() as u64) as usize;
             hosts[killed].kill();
@@ -63,14 +73,24 @@ fn a_long_reader_sees_one_version_and_may_not_write_afterwards() {
         hosts[0].run("BEGIN").unwrap();
         assert_eq!(hosts[0].value("SELECT sum(x) FROM t"), "1");
         for x in 2..40 {
-            hosts[1].run(&format!("INSERT INTO t VALUES ({x})")).unwrap();
-            assert_eq!(hosts[0].value("SELECT sum(x) FROM t"), "1", "{reader:?} after {x}");
+            hosts[1]
+                .run(&format!("INSERT INTO t VALUES ({x})"))
+                .unwrap();
+            assert_eq!(
+                hosts[0].value("SELECT sum(x) FROM t"),
+                "1",
+                "{reader:?} after {x}"
+            );
         }
         // At once, and not after a timeout: waiting would not help.
         hosts[0].run("PRAGMA busy_timeout = 60000").unwrap();
         let error = hosts[0].run("INSERT INTO t VALUES (0)").unwrap_err();
         assert!(is(&error, BUSY_SNAPSHOT), "{reader:?}: {error:?}");
-        assert_eq!(hosts[0].value("SELECT sum(x) FROM t"), "1", "{reader:?} still reads its version");
+        assert_eq!(
+            hosts[0].value("SELECT sum(x) FROM t"),
+            "1",
+            "{reader:?} still reads its version"
+        );
         hosts[0].run("ROLLBACK").unwrap();
         hosts[0].run("INSERT INTO t VALUES (1000)").unwrap();
         assert_eq!(hosts[0].value("SELECT sum(x) FROM t"), "1780", "{reader:?}");
@@ -99,7 +119,11 @@ fn a_busy_timeout_makes_a_writer_wait_for_its_turn() {
         });
         std::thread::sleep(std::time::Duration::from_millis(150));
         second.run("COMMIT").unwrap();
-        assert_eq!(waiter.join().unwrap(), "1", "{waiting:?} began when the other was done");
+        assert_eq!(
+            waiter.join().unwrap(),
+            "1",
+            "{waiting:?} began when the other was done"
+        );
         assert_eq!(second.value("SELECT count(*) FROM t"), "2", "{waiting:?}");
     }
 }
@@ -119,13 +143,20 @@ fn a_child_of_a_fork_gets_an_error_and_harms_no_other_process() {
             assert_eq!(error.code & 0xff, 21, "{kind:?}, {sql}: {error:?}");
         }
         let reason = hosts[0].value("SELECT maniac_last_error()");
-        assert!(reason.contains("before this process forked; open it again"), "{kind:?}: {reason}");
+        assert!(
+            reason.contains("before this process forked; open it again"),
+            "{kind:?}: {reason}"
+        );
         // The parent's transaction is still open: the child may not release its lock, not even when
         // it closes.
         hosts[0].open(STORE).unwrap();
         let error = hosts[1].run("BEGIN IMMEDIATE").unwrap_err();
         assert!(is(&error, BUSY), "{kind:?}: {error:?}");
-        assert_eq!(hosts[0].value("SELECT count(*) FROM t"), "0", "a connection of the child's own");
+        assert_eq!(
+            hosts[0].value("SELECT count(*) FROM t"),
+            "0",
+            "a connection of the child's own"
+        );
         drop(hosts.remove(0));
         let mut last = hosts.remove(0);
         assert_eq!(last.value("SELECT count(*) FROM t"), "0");
@@ -142,16 +173,25 @@ fn a_child_that_outlives_its_parent_keeps_no_lock() {
         hosts[0].run("INSERT INTO t VALUES (1)").unwrap();
         hosts[0].run(".fork").unwrap();
         let error = hosts[1].run("BEGIN IMMEDIATE").unwrap_err();
-        assert!(is(&error, BUSY), "{kind:?}, while the parent lives: {error:?}");
+        assert!(
+            is(&error, BUSY),
+            "{kind:?}, while the parent lives: {error:?}"
+        );
         hosts[0].kill();
-        hosts[1].run("BEGIN IMMEDIATE").unwrap_or_else(|error| panic!("{kind:?}: {error:?}"));
+        hosts[1]
+            .run("BEGIN IMMEDIATE")
+            .unwrap_or_else(|error| panic!("{kind:?}: {error:?}"));
         hosts[1].run("INSERT INTO t VALUES (2)").unwrap();
         hosts[1].run("COMMIT").unwrap();
         // The child is there, and works with a connection of its own.
         assert!(hosts[0].run("COMMIT").is_err(), "{kind:?}");
         hosts[0].open(STORE).unwrap();
         hosts[0].run("INSERT INTO t VALUES (3)").unwrap();
-        assert_eq!(hosts[1].value("SELECT group_concat(x) FROM t"), "2,3", "{kind:?}");
+        assert_eq!(
+            hosts[1].value("SELECT group_concat(x) FROM t"),
+            "2,3",
+            "{kind:?}"
+        );
         hosts[1].run("DELETE FROM t").unwrap();
     }
 }
@@ -204,9 +244,17 @@ fn pragmas_of_database_layers() {
     for kind in HostKind::ALL {
         let mut host = hosts(directory.path(), &[kind]).remove(0);
         for (sql, expected) in [&django[..], &active_record, &alchemy].concat() {
-            let rows = host.run(sql).unwrap_or_else(|error| panic!("{kind:?}, {sql}: {error:?}"));
-            let first = rows.first().and_then(|row| row.first()).map_or("", String::as_str);
-            assert!(expected == "?" || first == expected, "{kind:?}, {sql}: {rows:?}");
+            let rows = host
+                .run(sql)
+                .unwrap_or_else(|error| panic!("{kind:?}, {sql}: {error:?}"));
+            let first = rows
+                .first()
+                .and_then(|row| row.first())
+                .map_or("", String::as_str);
+            assert!(
+                expected == "?" || first == expected,
+                "{kind:?}, {sql}: {rows:?}"
+            );
         }
         host.run("CREATE TABLE IF NOT EXISTS t(x)").unwrap();
         host.run("INSERT INTO t VALUES (1)").unwrap();

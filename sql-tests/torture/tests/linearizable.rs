@@ -54,19 +54,45 @@ impl Model for Store {
     }
 }
 
-fn operation(client: usize, transaction: Transaction, call_time: i64, return_time: i64) -> Operation<Store> {
-    Operation { client_id: Some(client as u32), call_time, return_time, op: transaction, metadata: None }
+fn operation(
+    client: usize,
+    transaction: Transaction,
+    call_time: i64,
+    return_time: i64,
+) -> Operation<Store> {
+    Operation {
+        client_id: Some(client as u32),
+        call_time,
+        return_time,
+        op: transaction,
+        metadata: None,
+    }
 }
 
 #[test]
 fn the_checker_detects_violations() {
-    let write = Transaction { read: None, write: Some((0, 1)) };
-    let read = |value| Transaction { read: Some([value, 0, 0]), write: None };
-    let history = |first, second| {
-        [operation(0, write.clone(), 0, 10), operation(1, read(first), 2, 4), operation(2, read(second), 5, 7)]
+    let write = Transaction {
+        read: None,
+        write: Some((0, 1)),
     };
-    let is_fine = |first, second| check_operations_timeout(&history(first, second), TIMEOUT) == CheckResult::Ok;
-    assert_eq!([is_fine(0, 0), is_fine(0, 1), is_fine(1, 1), is_fine(1, 0)], [true, true, true, false]);
+    let read = |value| Transaction {
+        read: Some([value, 0, 0]),
+        write: None,
+    };
+    let history = |first, second| {
+        [
+            operation(0, write.clone(), 0, 10),
+            operation(1, read(first), 2, 4),
+            operation(2, read(second), 5, 7),
+        ]
+    };
+    let is_fine = |first, second| {
+        check_operations_timeout(&history(first, second), TIMEOUT) == CheckResult::Ok
+    };
+    assert_eq!(
+        [is_fine(0, 0), is_fine(0, 1), is_fine(1, 1), is_fine(1, 0)],
+        [true, true, true, false]
+    );
 }
 
 /// The clients' operations and their results.
@@ -85,7 +111,11 @@ fn registers(rows: &[Vec<Value>]) -> Registers {
         Value::Integer(value) => value.parse().unwrap(),
         other => panic!("{other:?}"),
     };
-    rows.iter().map(value).collect::<Vec<i64>>().try_into().unwrap()
+    rows.iter()
+        .map(value)
+        .collect::<Vec<i64>>()
+        .try_into()
+        .unwrap()
 }
 
 const READ: &str = "SELECT v FROM r ORDER BY k";
@@ -96,16 +126,23 @@ fn read_one_by_one(session: &mut Session) -> Result<Registers, Failure> {
     session.run("PRAGMA maniac_read = 'local'; BEGIN")?;
     let read = (0..3).map(|register| {
         sleep(Duration::from_millis(5));
-        session.run(&format!("PRAGMA shrink_memory; SELECT v FROM r WHERE k = {register}"))
+        session.run(&format!(
+            "PRAGMA shrink_memory; SELECT v FROM r WHERE k = {register}"
+        ))
     });
     Ok(registers(&read.collect::<Result<Vec<_>, _>>()?.concat()))
 }
 
 /// Whether the client got an error that says that a write did not commit. It is not asked again.
 fn is_refused(session: &mut Session, error: &Failure) -> bool {
-    let Failure::Refused(error) = error else { return false };
+    let Failure::Refused(error) = error else {
+        return false;
+    };
     let reason = session.run("SELECT maniac_last_error()");
-    let reason = reason.map_or_else(|error| error.to_string(), |rows| format!("{:?}", rows[0][0]));
+    let reason = reason.map_or_else(
+        |error| error.to_string(),
+        |rows| format!("{:?}", rows[0][0]),
+    );
     error.contains("locked") || reason.contains("nothing was committed")
 }
 
@@ -124,22 +161,41 @@ impl History {
             let settings = "PRAGMA busy_timeout = 1000; PRAGMA maniac_read = 'linearizable'";
             // No machine loses what it has written here, so that NORMAL is as good as FULL.
             let level = if dice.chance(50) { "NORMAL" } else { "FULL" };
-            if session.run(&format!("{settings}; PRAGMA synchronous = {level}")).is_err() {
+            if session
+                .run(&format!("{settings}; PRAGMA synchronous = {level}"))
+                .is_err()
+            {
                 continue;
             }
             let call = self.now();
-            let done = |transaction| self.done.lock().unwrap().push(operation(client, transaction, call, self.now()));
+            let done = |transaction| {
+                self.done
+                    .lock()
+                    .unwrap()
+                    .push(operation(client, transaction, call, self.now()))
+            };
             if dice.chance(40) {
                 if let Ok(rows) = session.run(READ) {
-                    done(Transaction { read: Some(registers(&rows)), write: None });
+                    done(Transaction {
+                        read: Some(registers(&rows)),
+                        write: None,
+                    });
                     has_read = call;
                 }
                 continue;
             }
             if has_read > 0 && dice.chance(40) {
                 if let Ok(read) = read_one_by_one(session) {
-                    let transaction = Transaction { read: Some(read), write: None };
-                    self.done.lock().unwrap().push(operation(client, transaction, has_read, self.now()));
+                    let transaction = Transaction {
+                        read: Some(read),
+                        write: None,
+                    };
+                    self.done.lock().unwrap().push(operation(
+                        client,
+                        transaction,
+                        has_read,
+                        self.now(),
+                    ));
                     // So that few such reads overlap.
                     has_read = 0;
                 }
@@ -148,12 +204,17 @@ impl History {
             }
             let value = self.last.fetch_add(1, Ordering::Relaxed) + 1;
             let register = dice.below(3) as usize;
-            let mut transaction = Transaction { read: None, write: Some((register, value)) };
+            let mut transaction = Transaction {
+                read: None,
+                write: Some((register, value)),
+            };
             let update = format!("UPDATE r SET v = {value} WHERE k = {register}");
             let outcome = match dice.chance(50) {
                 true => session.run(&update),
                 false => {
-                    let begun = session.run("BEGIN IMMEDIATE").and_then(|_| session.run(READ));
+                    let begun = session
+                        .run("BEGIN IMMEDIATE")
+                        .and_then(|_| session.run(READ));
                     match begun.and_then(|rows| session.run(&update).map(|_| rows)) {
                         Ok(rows) => {
                             transaction.read = Some(registers(&rows));
@@ -169,8 +230,15 @@ impl History {
             };
             match outcome {
                 Ok(_) => done(transaction),
-                Err(error) if is_refused(session, &error) => self.refused.lock().unwrap().push(value),
-                Err(_) => self.open.lock().unwrap().push(operation(client, transaction, call, i64::MAX)),
+                Err(error) if is_refused(session, &error) => {
+                    self.refused.lock().unwrap().push(value)
+                }
+                Err(_) => {
+                    self.open
+                        .lock()
+                        .unwrap()
+                        .push(operation(client, transaction, call, i64::MAX))
+                }
             }
             let _ = session.run("ROLLBACK");
         }
@@ -188,16 +256,26 @@ fn signal(name: &str, processes: &[u32]) {
 #[test]
 fn every_history_is_linearizable_in_a_network() {
     let network = Network::new(NODES).expect("network namespaces");
-    let rounds = std::env::var("MANIAC_ROUNDS").map_or(8, |rounds| rounds.parse().expect("a number"));
+    let rounds =
+        std::env::var("MANIAC_ROUNDS").map_or(8, |rounds| rounds.parse().expect("a number"));
     let mut dice = Dice::new("linearizable", 1);
     let directory = scratch();
     let directory = directory.path();
     certificates(directory);
     let tools = Tools::find();
-    let disks: Vec<Faults> = (1..=NODES).map(|n| Faults::new(directory, &format!("{n}.maniac"))).collect();
+    let disks: Vec<Faults> = (1..=NODES)
+        .map(|n| Faults::new(directory, &format!("{n}.maniac")))
+        .collect();
     let node = |n: usize| {
         let sqlite3 = network.program(n, &disks[n - 1].wrapper(), &tools.sqlite3, directory);
-        let mut node = Node::new(&Tools { sqlite3, ..tools.clone() }, directory, n);
+        let mut node = Node::new(
+            &Tools {
+                sqlite3,
+                ..tools.clone()
+            },
+            directory,
+            n,
+        );
         node.address = format!("{}:{PORT}", Network::address(n));
         node
     };
@@ -213,8 +291,15 @@ fn every_history_is_linearizable_in_a_network() {
             println!("{error}");
             pause();
         }
-        let add = format!("SELECT maniac_cluster_add({}, '{}')", nodes[n].id, nodes[n].address);
-        while n > 0 && !nodes[..n].iter_mut().any(|node| node.session.run(&add).is_ok()) {
+        let add = format!(
+            "SELECT maniac_cluster_add({}, '{}')",
+            nodes[n].id, nodes[n].address
+        );
+        while n > 0
+            && !nodes[..n]
+                .iter_mut()
+                .any(|node| node.session.run(&add).is_ok())
+        {
             pause();
         }
     }
@@ -252,7 +337,15 @@ fn every_history_is_linearizable_in_a_network() {
                 2 => signal("STOP", &processes),
                 3 => network.cut(one, other).unwrap(),
                 4 => disks[one - 1].slow_down(dice.below(1000)),
-                5 => disks[one - 1].arm(1, WRITES, Fault { errno: ENOSPC, persistent: true, short: true }),
+                5 => disks[one - 1].arm(
+                    1,
+                    WRITES,
+                    Fault {
+                        errno: ENOSPC,
+                        persistent: true,
+                        short: true,
+                    },
+                ),
                 _ => (1..=NODES).filter(|n| *n != one).for_each(|n| {
                     network.cut(one, n).unwrap();
                     if fault == 7 {
@@ -271,7 +364,9 @@ fn every_history_is_linearizable_in_a_network() {
             // Every killed process restarts.
             for node in &mut nodes {
                 let mut pause = pauses("a node");
-                while node.session.run("SELECT 1").is_err() || node.try_start(None, settings).is_err() {
+                while node.session.run("SELECT 1").is_err()
+                    || node.try_start(None, settings).is_err()
+                {
                     pause();
                 }
             }
@@ -286,16 +381,34 @@ fn every_history_is_linearizable_in_a_network() {
     // From now on, each write with an unknown outcome is definitely committed or not.
     let reader = &mut nodes[0].session;
     let mut pause = pauses("a linearizable read");
-    while reader.run("PRAGMA maniac_read = 'linearizable'; UPDATE r SET v = v WHERE k = 9").is_err() {
+    while reader
+        .run("PRAGMA maniac_read = 'linearizable'; UPDATE r SET v = v WHERE k = 9")
+        .is_err()
+    {
         pause();
     }
     reader.run("PRAGMA maniac_read = 'local'").unwrap();
-    let mut counts = |value: i64| number(reader, &format!("SELECT count(*) FROM log WHERE v = {value}")).unwrap();
+    let mut counts = |value: i64| {
+        number(
+            reader,
+            &format!("SELECT count(*) FROM log WHERE v = {value}"),
+        )
+        .unwrap()
+    };
     let refused = history.refused.into_inner().unwrap();
-    refused.iter().for_each(|value| assert_eq!(counts(*value), 0, "write {value} was refused, and counts"));
-    let (mut done, open) = (history.done.into_inner().unwrap(), history.open.into_inner().unwrap());
+    refused
+        .iter()
+        .for_each(|value| assert_eq!(counts(*value), 0, "write {value} was refused, and counts"));
+    let (mut done, open) = (
+        history.done.into_inner().unwrap(),
+        history.open.into_inner().unwrap(),
+    );
     let acknowledged = done.len();
-    done.extend(open.iter().filter(|open| counts(open.op.write.expect("a write").1) == 1).cloned());
+    done.extend(
+        open.iter()
+            .filter(|open| counts(open.op.write.expect("a write").1) == 1)
+            .cloned(),
+    );
     println!(
         "{acknowledged} transactions, {} refused; of {} without an answer {} count",
         refused.len(),

@@ -20,7 +20,9 @@ const ROUNDS_PER_STORE: u64 = 6;
 const MAX_EXTRA_ROUNDS: u64 = 100;
 
 fn rounds() -> u64 {
-    std::env::var("MANIAC_ROUNDS").map_or(8, |rounds| rounds.parse().expect("MANIAC_ROUNDS is a number"))
+    std::env::var("MANIAC_ROUNDS").map_or(8, |rounds| {
+        rounds.parse().expect("MANIAC_ROUNDS is a number")
+    })
 }
 
 /// Rounds with one level of durability; gives what was acknowledged and what was lost.
@@ -36,7 +38,8 @@ fn stop_again_and_again(synchronous: &str, seed: u64) -> (usize, usize) {
         prepare(&store).unwrap();
         let mut acknowledged = Acknowledged::new();
         for _ in 0..rounds().saturating_sub(begun).clamp(1, ROUNDS_PER_STORE) {
-            let faults = Faults::new(directory.path(), "bank.maniac").taking_notes(directory.path());
+            let faults =
+                Faults::new(directory.path(), "bank.maniac").taking_notes(directory.path());
             let round = Round {
                 store: &store,
                 number: begun as i64,
@@ -56,12 +59,18 @@ fn stop_again_and_again(synchronous: &str, seed: u64) -> (usize, usize) {
             if synchronous == "FULL" {
                 acknowledged.extend(now);
             }
-            check_all(&store, &acknowledged, &format!("round {begun}, {synchronous}"));
+            check_all(
+                &store,
+                &acknowledged,
+                &format!("round {begun}, {synchronous}"),
+            );
             nothing_is_left_over(&store);
             begun += 1;
         }
     }
-    println!("{begun} rounds with {synchronous}: {in_all} transactions acknowledged, {lost} pieces lost");
+    println!(
+        "{begun} rounds with {synchronous}: {in_all} transactions acknowledged, {lost} pieces lost"
+    );
     (in_all, lost)
 }
 
@@ -76,7 +85,10 @@ fn nothing_is_left_over(store: &Path) {
 #[test]
 fn full_commits_survive_a_power_loss() {
     let (acknowledged, lost) = stop_again_and_again("FULL", 11);
-    assert!(acknowledged > 0 && lost > 0, "a machine that loses nothing proves nothing");
+    assert!(
+        acknowledged > 0 && lost > 0,
+        "a machine that loses nothing proves nothing"
+    );
 }
 
 #[test]

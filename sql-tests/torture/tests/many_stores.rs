@@ -16,11 +16,27 @@ struct Used {
 
 impl Used {
     fn now() -> Used {
-        let status = std::fs::read_to_string("/proc/self/status").expect("the process has a status");
-        let line = status.lines().find_map(|line| line.strip_prefix("RssAnon:")).expect("the status has RssAnon");
-        let kilobytes: u64 = line.trim().trim_end_matches(" kB").parse().expect("a number");
-        let entries = |dir: &str| std::fs::read_dir(dir).expect("the process has a directory").count();
-        Used { memory: kilobytes << 10, files: entries("/proc/self/fd"), threads: entries("/proc/self/task") }
+        let status =
+            std::fs::read_to_string("/proc/self/status").expect("the process has a status");
+        let line = status
+            .lines()
+            .find_map(|line| line.strip_prefix("RssAnon:"))
+            .expect("the status has RssAnon");
+        let kilobytes: u64 = line
+            .trim()
+            .trim_end_matches(" kB")
+            .parse()
+            .expect("a number");
+        let entries = |dir: &str| {
+            std::fs::read_dir(dir)
+                .expect("the process has a directory")
+                .count()
+        };
+        Used {
+            memory: kilobytes << 10,
+            files: entries("/proc/self/fd"),
+            threads: entries("/proc/self/task"),
+        }
     }
 }
 
@@ -28,11 +44,18 @@ impl Used {
 /// last connection, each with its own number of files.
 fn wait_for_idle_stores(directory: &std::path::Path) {
     let directory = directory.canonicalize().unwrap();
-    let entries = |path| std::fs::read_dir(path).unwrap().flatten().map(|entry| entry.path());
+    let entries = |path| {
+        std::fs::read_dir(path)
+            .unwrap()
+            .flatten()
+            .map(|entry| entry.path())
+    };
     let mut pause = maniac_sql_tests::cluster::pauses("idle stores to be closed");
-    while entries("/proc/self/fd").any(|link| link.read_link().is_ok_and(|file| file.starts_with(&directory)))
-        || entries("/proc/self/task")
-            .any(|task| std::fs::read(task.join("comm")).is_ok_and(|name| name.starts_with(b"maniac")))
+    while entries("/proc/self/fd").any(|link| {
+        link.read_link()
+            .is_ok_and(|file| file.starts_with(&directory))
+    }) || entries("/proc/self/task")
+        .any(|task| std::fs::read(task.join("comm")).is_ok_and(|name| name.starts_with(b"maniac")))
     {
         pause();
     }
@@ -53,17 +76,23 @@ fn use_store(directory: &std::path::Path, n: usize) -> rusqlite::Result<()> {
          SELECT maniac_branch_create('dev'), maniac_checkpoint(); INSERT INTO t VALUES (4);",
     )?;
     let other = Connection::open(uri + "&branch=dev")?;
-    assert_eq!(other.query_row("SELECT count(*) FROM t", (), |row| row.get::<_, i64>(0))?, 3);
+    assert_eq!(
+        other.query_row("SELECT count(*) FROM t", (), |row| row.get::<_, i64>(0))?,
+        3
+    );
     if n.is_multiple_of(10) {
-        other.execute_batch("SELECT maniac_gc(), maniac_retain(0); SELECT count(*) FROM maniac_fsck")?;
+        other.execute_batch(
+            "SELECT maniac_gc(), maniac_retain(0); SELECT count(*) FROM maniac_fsck",
+        )?;
     }
     Ok(())
 }
 
 #[test]
 fn nothing_is_left_of_stores_that_were_closed() {
-    let stores: usize =
-        std::env::var("MANIAC_ROUNDS").map_or(100, |rounds| rounds.parse().expect("MANIAC_ROUNDS is a number"));
+    let stores: usize = std::env::var("MANIAC_ROUNDS").map_or(100, |rounds| {
+        rounds.parse().expect("MANIAC_ROUNDS is a number")
+    });
 
     let directory = scratch();
     std::fs::write(directory.path().join("key"), "ab".repeat(32)).unwrap();

@@ -17,22 +17,29 @@ const ACCOUNTS: u64 = 10;
 const SUM: &str = "1000";
 
 fn rounds() -> u64 {
-    std::env::var("MANIAC_ROUNDS").map_or(2, |rounds| rounds.parse().expect("MANIAC_ROUNDS is a number"))
+    std::env::var("MANIAC_ROUNDS").map_or(2, |rounds| {
+        rounds.parse().expect("MANIAC_ROUNDS is a number")
+    })
 }
 
 fn connect(directory: &Path, timeout: u32) -> Host {
     let mut host = Host::start(HostKind::Rust, directory);
     host.open("file:bank.maniac?vfs=maniac").unwrap();
-    host.run(&format!("PRAGMA busy_timeout = {timeout}")).unwrap();
+    host.run(&format!("PRAGMA busy_timeout = {timeout}"))
+        .unwrap();
     host
 }
 
 fn bank(directory: &Path) -> Host {
     let mut host = connect(directory, 60_000);
-    host.run("CREATE TABLE accounts(id INTEGER PRIMARY KEY, cents INTEGER)").unwrap();
-    host.run("CREATE TABLE ledger(writer, n, PRIMARY KEY(writer, n))").unwrap();
-    host.run(&format!("INSERT INTO accounts SELECT value, 100 FROM json_each('[1,2,3,4,5,6,7,8,9,{ACCOUNTS}]')"))
+    host.run("CREATE TABLE accounts(id INTEGER PRIMARY KEY, cents INTEGER)")
         .unwrap();
+    host.run("CREATE TABLE ledger(writer, n, PRIMARY KEY(writer, n))")
+        .unwrap();
+    host.run(&format!(
+        "INSERT INTO accounts SELECT value, 100 FROM json_each('[1,2,3,4,5,6,7,8,9,{ACCOUNTS}]')"
+    ))
+    .unwrap();
     host
 }
 
@@ -49,7 +56,11 @@ fn transfer(host: &Mutex<Host>, writer: usize, count: u64, level: &str, dice: &m
             format!("UPDATE accounts SET cents = cents - 7 WHERE id = {from}"),
             format!("UPDATE accounts SET cents = cents + 7 WHERE id = {to}"),
             format!("INSERT INTO ledger VALUES ({writer}, {n})"),
-            if n % 9 == 8 { "ROLLBACK".to_owned() } else { "COMMIT".to_owned() },
+            if n % 9 == 8 {
+                "ROLLBACK".to_owned()
+            } else {
+                "COMMIT".to_owned()
+            },
         ];
         for sql in &statements {
             match run(sql) {
@@ -76,9 +87,17 @@ fn the_sum_is_constant_and_no_writer_starves() {
         let mut check = bank(directory.path());
         let count = 30;
         let level = ["FULL", "FULL", "NORMAL"][dice.below(3) as usize];
-        let hosts: Vec<_> = (0..WRITERS).map(|_| Mutex::new(connect(directory.path(), 60_000))).collect();
-        let ids: Vec<u32> = hosts.iter().map(|host| host.lock().unwrap().process_id()).collect();
-        let (kills, over) = (dice.below(4).max((round == 0).into()), AtomicBool::new(false));
+        let hosts: Vec<_> = (0..WRITERS)
+            .map(|_| Mutex::new(connect(directory.path(), 60_000)))
+            .collect();
+        let ids: Vec<u32> = hosts
+            .iter()
+            .map(|host| host.lock().unwrap().process_id())
+            .collect();
+        let (kills, over) = (
+            dice.below(4).max((round == 0).into()),
+            AtomicBool::new(false),
+        );
         let acknowledged: Vec<u64> = std::thread::scope(|scope| {
             let writers: Vec<_> = hosts
                 .iter()
@@ -91,7 +110,9 @@ fn the_sum_is_constant_and_no_writer_starves() {
             let reader = scope.spawn(|| {
                 let mut seen = 0;
                 while !over.load(Ordering::SeqCst) {
-                    let rows = check.run("SELECT sum(cents), (SELECT count(*) FROM ledger) FROM accounts").unwrap();
+                    let rows = check
+                        .run("SELECT sum(cents), (SELECT count(*) FROM ledger) FROM accounts")
+                        .unwrap();
                     assert_eq!(rows[0][0], SUM, "round {round}");
                     let now: u64 = rows[0][1].parse().unwrap();
                     assert!(now >= seen, "round {round}: {seen} transfers, then {now}");
@@ -106,7 +127,10 @@ fn the_sum_is_constant_and_no_writer_starves() {
                 std::thread::sleep(Duration::from_millis(dice.below(80)));
                 let victim = ids[dice.below(WRITERS as u64) as usize];
                 // A later victim may be dead already.
-                assert!(maniac_sql_tests::process::signal("KILL", victim) || kill > 0, "no writer was killed");
+                assert!(
+                    maniac_sql_tests::process::signal("KILL", victim) || kill > 0,
+                    "no writer was killed"
+                );
             }
             // The reader has to end before a writer's failure can be told.
             let ended: Vec<_> = writers.into_iter().map(|writer| writer.join()).collect();
@@ -114,16 +138,31 @@ fn the_sum_is_constant_and_no_writer_starves() {
             reader.join().unwrap();
             ended.into_iter().map(Result::unwrap).collect()
         });
-        let served = acknowledged.iter().filter(|transfers| **transfers == count).count();
+        let served = acknowledged
+            .iter()
+            .filter(|transfers| **transfers == count)
+            .count();
         println!("round {round}, {level}: {acknowledged:?}");
-        assert!(served as u64 >= WRITERS as u64 - kills, "round {round}: a writer that lives does all of its work");
+        assert!(
+            served as u64 >= WRITERS as u64 - kills,
+            "round {round}: a writer that lives does all of its work"
+        );
         let mut check = connect(directory.path(), 60_000);
-        assert_eq!(check.value("SELECT sum(cents) FROM accounts"), SUM, "round {round}");
+        assert_eq!(
+            check.value("SELECT sum(cents) FROM accounts"),
+            SUM,
+            "round {round}"
+        );
         assert_eq!(check.value("PRAGMA integrity_check"), "ok", "round {round}");
         for (writer, transfers) in acknowledged.iter().enumerate() {
             let expected = (0..*transfers).filter(|n| n % 9 != 8).count();
-            let sql = format!("SELECT count(*) FROM ledger WHERE writer = {writer} AND n < {transfers}");
-            assert_eq!(check.value(&sql), expected.to_string(), "round {round}, writer {writer}");
+            let sql =
+                format!("SELECT count(*) FROM ledger WHERE writer = {writer} AND n < {transfers}");
+            assert_eq!(
+                check.value(&sql),
+                expected.to_string(),
+                "round {round}, writer {writer}"
+            );
         }
         check.run("INSERT INTO ledger VALUES ('later', 1)").unwrap();
     }
@@ -141,12 +180,17 @@ fn queued(directory: &Path) -> u32 {
 fn waiting_writers_are_queued_and_served() {
     let directory = scratch();
     let mut first = bank(directory.path());
-    first.run("CREATE TABLE served(n INTEGER PRIMARY KEY, writer UNIQUE)").unwrap();
+    first
+        .run("CREATE TABLE served(n INTEGER PRIMARY KEY, writer UNIQUE)")
+        .unwrap();
     first.run("BEGIN IMMEDIATE").unwrap();
     std::thread::scope(|scope| {
         for writer in 0..8 {
             let mut host = connect(directory.path(), 60_000);
-            scope.spawn(move || host.run(&format!("INSERT INTO served(writer) VALUES ({writer})")).unwrap());
+            scope.spawn(move || {
+                host.run(&format!("INSERT INTO served(writer) VALUES ({writer})"))
+                    .unwrap()
+            });
             while queued(directory.path()) <= writer {
                 std::thread::sleep(Duration::from_millis(1));
             }
@@ -172,11 +216,20 @@ fn without_a_timeout_busy_comes_at_once_and_leaves_no_trace() {
     // One whose timeout ends stays away as well.
     holder.run("BEGIN IMMEDIATE").unwrap();
     let mut patient = connect(directory.path(), 30);
-    assert_eq!(patient.run("INSERT INTO ledger VALUES ('patient', 1)").unwrap_err().code & 0xff, 5);
+    assert_eq!(
+        patient
+            .run("INSERT INTO ledger VALUES ('patient', 1)")
+            .unwrap_err()
+            .code
+            & 0xff,
+        5
+    );
     holder.run("COMMIT").unwrap();
     hasty.run("INSERT INTO ledger VALUES ('hasty', 2)").unwrap();
     hasty.run("INSERT INTO ledger VALUES ('hasty', 3)").unwrap();
-    patient.run("INSERT INTO ledger VALUES ('patient', 1)").unwrap();
+    patient
+        .run("INSERT INTO ledger VALUES ('patient', 1)")
+        .unwrap();
 }
 
 /// Where the first database is not a store, SQLite sleeps in another VFS: such a writer polls,
@@ -196,7 +249,9 @@ fn slowly_polling_writers_do_not_starve() {
         poller.run("PRAGMA busy_timeout = 0")?;
         for _ in 0..300 {
             match poller.run("BEGIN IMMEDIATE") {
-                Err(refusal) if refusal.code & 0xff == 5 => std::thread::sleep(Duration::from_millis(200)),
+                Err(refusal) if refusal.code & 0xff == 5 => {
+                    std::thread::sleep(Duration::from_millis(200))
+                }
                 outcome => return outcome.map(drop),
             }
         }
@@ -215,7 +270,8 @@ fn poll_beside_queued_writers(begin: impl Fn(&mut Host) -> Result<(), Refusal>) 
             let over = &over;
             scope.spawn(move || {
                 for n in 0.. {
-                    host.run(&format!("INSERT INTO ledger VALUES ({writer}, {n})")).unwrap();
+                    host.run(&format!("INSERT INTO ledger VALUES ({writer}, {n})"))
+                        .unwrap();
                     if over.load(Ordering::SeqCst) {
                         break;
                     }
@@ -224,7 +280,9 @@ fn poll_beside_queued_writers(begin: impl Fn(&mut Host) -> Result<(), Refusal>) 
         }
         let mut poller = Host::start(HostKind::Rust, directory.path());
         poller.open("file::memory:").unwrap();
-        poller.run("ATTACH 'file:bank.maniac?vfs=maniac' AS bank").unwrap();
+        poller
+            .run("ATTACH 'file:bank.maniac?vfs=maniac' AS bank")
+            .unwrap();
         let outcome = (0..3).try_for_each(|n| {
             begin(&mut poller)?;
             poller.run(&format!("INSERT INTO bank.ledger VALUES ('poller', {n})"))?;
@@ -244,7 +302,13 @@ fn reading_first_makes_stale() {
     one.run("BEGIN").unwrap();
     one.value("SELECT count(*) FROM ledger");
     other.run("INSERT INTO ledger VALUES ('other', 1)").unwrap();
-    assert_eq!(one.run("INSERT INTO ledger VALUES ('one', 1)").unwrap_err().code, 517, "SQLITE_BUSY_SNAPSHOT");
+    assert_eq!(
+        one.run("INSERT INTO ledger VALUES ('one', 1)")
+            .unwrap_err()
+            .code,
+        517,
+        "SQLITE_BUSY_SNAPSHOT"
+    );
     one.run("ROLLBACK").unwrap();
     one.run("BEGIN IMMEDIATE").unwrap();
     assert_eq!(one.value("SELECT count(*) FROM ledger"), "1");
@@ -267,7 +331,14 @@ fn an_interrupt_ends_the_wait() {
         .output()
         .unwrap();
     let told = String::from_utf8_lossy(&output.stdout).into_owned();
-    assert_eq!(told.trim(), "InterruptError", "{}", String::from_utf8_lossy(&output.stderr));
-    holder.run("INSERT INTO ledger VALUES ('holder', 1)").unwrap();
+    assert_eq!(
+        told.trim(),
+        "InterruptError",
+        "{}",
+        String::from_utf8_lossy(&output.stderr)
+    );
+    holder
+        .run("INSERT INTO ledger VALUES ('holder', 1)")
+        .unwrap();
     holder.run("COMMIT").unwrap();
 }

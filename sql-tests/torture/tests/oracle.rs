@@ -6,12 +6,20 @@
 use maniac_torture::oracle::run_case;
 
 fn number(variable: &str, default: u64) -> u64 {
-    std::env::var(variable).map_or(default, |value| value.parse().unwrap_or_else(|_| panic!("{variable}: {value}")))
+    std::env::var(variable).map_or(default, |value| {
+        value
+            .parse()
+            .unwrap_or_else(|_| panic!("{variable}: {value}"))
+    })
 }
 
 #[test]
 fn a_store_answers_as_a_plain_file_does() {
-    let (first, cases, steps) = (number("MANIAC_SEED", 1), number("MANIAC_CASES", 12), number("MANIAC_STEPS", 250));
+    let (first, cases, steps) = (
+        number("MANIAC_SEED", 1),
+        number("MANIAC_CASES", 12),
+        number("MANIAC_STEPS", 250),
+    );
     println!("oracle: MANIAC_SEED={first} MANIAC_CASES={cases} MANIAC_STEPS={steps}");
     let (mut done, mut errors) = (0, 0);
     for seed in first..first + cases {
@@ -21,5 +29,8 @@ fn a_store_answers_as_a_plain_file_does() {
         }
     }
     println!("{done} steps, {errors} of them with errors");
-    assert!(errors > 0 && errors < done / 2, "a run that is all errors, or has none, shows little");
+    assert!(
+        errors > 0 && errors < done / 2,
+        "a run that is all errors, or has none, shows little"
+    );
 }

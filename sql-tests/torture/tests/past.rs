@@ -7,16 +7,26 @@
 use maniac_torture::oracle::run_past;
 
 fn number(variable: &str, default: u64) -> u64 {
-    std::env::var(variable).map_or(default, |value| value.parse().unwrap_or_else(|_| panic!("{variable}: {value}")))
+    std::env::var(variable).map_or(default, |value| {
+        value
+            .parse()
+            .unwrap_or_else(|_| panic!("{variable}: {value}"))
+    })
 }
 
 #[test]
 fn retained_versions_never_change() {
-    let (first, cases, steps) = (number("MANIAC_SEED", 1), number("MANIAC_CASES", 3), number("MANIAC_STEPS", 300));
+    let (first, cases, steps) = (
+        number("MANIAC_SEED", 1),
+        number("MANIAC_CASES", 3),
+        number("MANIAC_STEPS", 300),
+    );
     println!("past: MANIAC_SEED={first} MANIAC_CASES={cases} MANIAC_STEPS={steps}");
     let mut done = 0;
     for seed in first..first + cases {
-        done += run_past(seed, steps).unwrap_or_else(|difference| panic!("{difference}")).steps;
+        done += run_past(seed, steps)
+            .unwrap_or_else(|difference| panic!("{difference}"))
+            .steps;
     }
     println!("{done} steps");
 }

@@ -16,19 +16,41 @@ const READONLY: i32 = 8;
 /// How a host is kept from writing to `store`: a wrapper for its command line.
 fn wrappers(store: &Path) -> Vec<(&'static str, Vec<String>)> {
     let path = store.display();
-    let mount = format!("mount --bind {path} {path} && mount -o remount,bind,ro {path} && exec \"$@\"");
-    let mount = ["unshare", "-rm", "sh", "-c", &mount, "sh"].map(String::from).to_vec();
-    let nobody = ["setpriv", "--reuid=65534", "--regid=65534", "--clear-groups"].map(String::from).to_vec();
+    let mount =
+        format!("mount --bind {path} {path} && mount -o remount,bind,ro {path} && exec \"$@\"");
+    let mount = ["unshare", "-rm", "sh", "-c", &mount, "sh"]
+        .map(String::from)
+        .to_vec();
+    let nobody = [
+        "setpriv",
+        "--reuid=65534",
+        "--regid=65534",
+        "--clear-groups",
+    ]
+    .map(String::from)
+    .to_vec();
     let works = |wrapper: &[String], unless: &str| {
         let mut command = Command::new(&wrapper[0]);
-        command.args(&wrapper[1..]).args(["test", "!", "-w", unless]).stderr(Stdio::null());
+        command
+            .args(&wrapper[1..])
+            .args(["test", "!", "-w", unless])
+            .stderr(Stdio::null());
         command.status().is_ok_and(|status| status.success())
     };
     let lock = store.join("LOCK");
-    let all =
-        [("read-only mount", mount), ("permissions, as another user", nobody), ("permissions", vec!["env".into()])];
-    let possible: Vec<_> = all.into_iter().filter(|(_, wrapper)| works(wrapper, &lock.to_string_lossy())).collect();
-    assert!(!possible.is_empty(), "neither mounts nor permissions keep this user from writing");
+    let all = [
+        ("read-only mount", mount),
+        ("permissions, as another user", nobody),
+        ("permissions", vec!["env".into()]),
+    ];
+    let possible: Vec<_> = all
+        .into_iter()
+        .filter(|(_, wrapper)| works(wrapper, &lock.to_string_lossy()))
+        .collect();
+    assert!(
+        !possible.is_empty(),
+        "neither mounts nor permissions keep this user from writing"
+    );
     possible
 }
 
@@ -43,7 +65,12 @@ fn store(directory: &Path) -> Host {
     writer.run("SELECT maniac_checkpoint()").unwrap();
     writer.run("INSERT INTO t VALUES (3)").unwrap();
     writer.value("SELECT maniac_branch_create('dev')");
-    for place in ["shop.maniac", "shop.maniac/log", "shop.maniac/catalog", "shop.maniac/chunks"] {
+    for place in [
+        "shop.maniac",
+        "shop.maniac/log",
+        "shop.maniac/catalog",
+        "shop.maniac/chunks",
+    ] {
         allow(&directory.join(place), 0o755);
     }
     writer
@@ -55,15 +82,32 @@ fn allow(path: &Path, mode: u32) {
 
 /// Reading works, `rows` are there, and writing is refused by name.
 fn reads_only(host: &mut Host, uri: &str, rows: u32, what: &str) {
-    host.open(uri).unwrap_or_else(|error| panic!("{what}: {error:?}"));
-    assert_eq!(host.value("SELECT count(*) FROM t"), rows.to_string(), "{what}");
+    host.open(uri)
+        .unwrap_or_else(|error| panic!("{what}: {error:?}"));
+    assert_eq!(
+        host.value("SELECT count(*) FROM t"),
+        rows.to_string(),
+        "{what}"
+    );
     assert_eq!(host.value("PRAGMA integrity_check"), "ok", "{what}");
-    for sql in ["INSERT INTO t VALUES (0)", "CREATE TABLE u(x)", "PRAGMA user_version = 3"] {
+    for sql in [
+        "INSERT INTO t VALUES (0)",
+        "CREATE TABLE u(x)",
+        "PRAGMA user_version = 3",
+    ] {
         let error = host.run(sql).expect_err(what);
-        assert!(error.code & 0xff == READONLY || error.message.contains("readonly database"), "{what}: {error:?}");
+        assert!(
+            error.code & 0xff == READONLY || error.message.contains("readonly database"),
+            "{what}: {error:?}"
+        );
     }
-    let error = host.run("SELECT maniac_branch_create('more')").expect_err(what);
-    assert!(error.message.contains("no permission to write to"), "{what}: {error:?}");
+    let error = host
+        .run("SELECT maniac_branch_create('more')")
+        .expect_err(what);
+    assert!(
+        error.message.contains("no permission to write to"),
+        "{what}: {error:?}"
+    );
 }
 
 #[test]
@@ -79,10 +123,18 @@ fn a_reader_follows_a_live_writer_in_a_namespace() {
             let mut reader = Host::start_under(kind, directory.path(), &wrapper);
             reads_only(&mut reader, "file:shop.maniac?vfs=maniac", rows, &what);
             reader.run("BEGIN").unwrap();
-            assert_eq!(reader.value("SELECT count(*) FROM t"), rows.to_string(), "{what}");
+            assert_eq!(
+                reader.value("SELECT count(*) FROM t"),
+                rows.to_string(),
+                "{what}"
+            );
             for _ in 0..50 {
                 writer.run("INSERT INTO t VALUES (4)").unwrap();
-                assert_eq!(reader.value("SELECT count(*) FROM t"), rows.to_string(), "{what}: one version throughout");
+                assert_eq!(
+                    reader.value("SELECT count(*) FROM t"),
+                    rows.to_string(),
+                    "{what}: one version throughout"
+                );
             }
             rows += 50;
             reader.run("COMMIT").unwrap();
@@ -91,7 +143,12 @@ fn a_reader_follows_a_live_writer_in_a_namespace() {
                 rows.to_string(),
                 "{what}: what the writer did meanwhile"
             );
-            reads_only(&mut reader, "file:shop.maniac?vfs=maniac&branch=dev", 3, &what);
+            reads_only(
+                &mut reader,
+                "file:shop.maniac?vfs=maniac&branch=dev",
+                3,
+                &what,
+            );
         }
     }
 }
@@ -130,8 +187,11 @@ fn a_reader_without_a_head_file_follows_later_writers_in_a_namespace() {
             for kind in [HostKind::Python, HostKind::Apsw, HostKind::Rust] {
                 let copy = copied.join("shop.maniac");
                 std::fs::create_dir_all(&copied).unwrap();
-                let status =
-                    Command::new("cp").arg("-rp").arg(directory.path().join("shop.maniac")).arg(&copy).status();
+                let status = Command::new("cp")
+                    .arg("-rp")
+                    .arg(directory.path().join("shop.maniac"))
+                    .arg(&copy)
+                    .status();
                 assert!(status.unwrap().success());
                 if without_head {
                     std::fs::remove_file(copy.join("HEAD")).unwrap();
@@ -145,12 +205,27 @@ fn a_reader_without_a_head_file_follows_later_writers_in_a_namespace() {
                 writer.open("file:shop.maniac?vfs=maniac").unwrap();
                 for rows in 4..20 {
                     // One of them is large, and has a segment of its own.
-                    let filler = if rows == 10 { "randomblob(20000000)" } else { "1" };
-                    writer.run(&format!("INSERT INTO t VALUES ({filler})")).unwrap();
-                    assert_eq!(reader.value("SELECT count(*) FROM t"), rows.to_string(), "{what}");
+                    let filler = if rows == 10 {
+                        "randomblob(20000000)"
+                    } else {
+                        "1"
+                    };
+                    writer
+                        .run(&format!("INSERT INTO t VALUES ({filler})"))
+                        .unwrap();
+                    assert_eq!(
+                        reader.value("SELECT count(*) FROM t"),
+                        rows.to_string(),
+                        "{what}"
+                    );
                 }
                 writer.value("SELECT maniac_branch_create('late')");
-                reads_only(&mut reader, "file:shop.maniac?vfs=maniac&branch=late", 19, &what);
+                reads_only(
+                    &mut reader,
+                    "file:shop.maniac?vfs=maniac&branch=late",
+                    19,
+                    &what,
+                );
                 std::fs::remove_dir_all(&copied).unwrap();
             }
         }

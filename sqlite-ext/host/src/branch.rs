@@ -61,10 +61,20 @@ impl Branch {
     ///
     /// # Errors
     /// Fails as [`BranchWriter::lock`] does.
-    pub fn lock(&self, db: &Connection, should_continue: &dyn Fn() -> bool) -> Result<BranchWriter> {
+    pub fn lock(
+        &self,
+        db: &Connection,
+        should_continue: &dyn Fn() -> bool,
+    ) -> Result<BranchWriter> {
         let timeout: u32 = db.pragma_query_value(None, "busy_timeout", |row| row.get(0))?;
         let timeout = Duration::from_millis(timeout.into());
         self.store.cluster_node().wait_for_pending()?;
-        Ok(BranchWriter::lock(self.vfs.process(), &self.store, self.id, timeout, &|| !should_continue())?)
+        Ok(BranchWriter::lock(
+            self.vfs.process(),
+            &self.store,
+            self.id,
+            timeout,
+            &|| !should_continue(),
+        )?)
     }
 }

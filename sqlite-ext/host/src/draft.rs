@@ -47,7 +47,8 @@ pub fn edit_draft<E: From<HostError>>(
     edit: impl FnOnce(&Connection) -> std::result::Result<(), E>,
 ) -> std::result::Result<Snapshot, E> {
     let (db, file) = DraftFile::open(snapshot)?;
-    db.execute_batch("PRAGMA foreign_keys = OFF; BEGIN").map_err(HostError::from)?;
+    db.execute_batch("PRAGMA foreign_keys = OFF; BEGIN")
+        .map_err(HostError::from)?;
     edit(&db)?;
     db.execute_batch("COMMIT").map_err(HostError::from)?;
     drop(db);

@@ -21,7 +21,10 @@ pub struct HostError {
 impl HostError {
     /// Prepends what was being done to the message.
     pub fn context(self, context: impl Display) -> HostError {
-        HostError { message: format!("{context}: {}", self.message), ..self }
+        HostError {
+            message: format!("{context}: {}", self.message),
+            ..self
+        }
     }
 }
 
@@ -29,15 +32,21 @@ impl From<rusqlite::Error> for HostError {
     fn from(error: rusqlite::Error) -> HostError {
         // An error of the extension that has passed through SQLite has its kind in its message.
         let text = error.to_string();
-        let (kind, message) =
-            Kind::split_label(&text).unwrap_or((error.sqlite_error().map_or(Kind::Input, kind_of), &text));
-        HostError { kind, message: message.to_owned() }
+        let (kind, message) = Kind::split_label(&text)
+            .unwrap_or((error.sqlite_error().map_or(Kind::Input, kind_of), &text));
+        HostError {
+            kind,
+            message: message.to_owned(),
+        }
     }
 }
 
 impl From<maniac_changeset::ChangesetError> for HostError {
     fn from(error: maniac_changeset::ChangesetError) -> HostError {
-        HostError { kind: Kind::Input, message: error.to_string() }
+        HostError {
+            kind: Kind::Input,
+            message: error.to_string(),
+        }
     }
 }
 

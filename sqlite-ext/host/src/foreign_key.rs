@@ -60,11 +60,18 @@ impl ForeignKey {
         ))?;
         let mut keys: Vec<ForeignKey> = Vec::new();
         for row in query.query_map([schema], |row| row.try_into())? {
-            let (child, parent, position, on_delete, on_update, from, to): (_, _, u32, _, _, _, _) = row?;
+            let (child, parent, position, on_delete, on_update, from, to): (_, _, u32, _, _, _, _) =
+                row?;
             let [on_delete, on_update] = [on_delete, on_update].map(ReferentialAction::named);
             match keys.last_mut().filter(|_| position > 0) {
                 Some(key) => key.columns.push((from, to)),
-                None => keys.push(ForeignKey { child, parent, columns: vec![(from, to)], on_delete, on_update }),
+                None => keys.push(ForeignKey {
+                    child,
+                    parent,
+                    columns: vec![(from, to)],
+                    on_delete,
+                    on_update,
+                }),
             }
         }
         Ok(keys)

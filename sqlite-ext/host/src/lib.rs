@@ -20,7 +20,9 @@ pub use branch::{Branch, Vfs};
 pub use draft::{DraftFile, edit_draft};
 pub use error::HostError;
 pub use foreign_key::{ForeignKey, ReferentialAction};
-pub use messages::{Cause, error_in_object, is_constraint, is_missing_column, is_refusal, needs_extension};
+pub use messages::{
+    Cause, error_in_object, is_constraint, is_missing_column, is_refusal, needs_extension,
+};
 pub use transaction::Atomic;
 pub use values::{base_value, encoded, row_values, sql_value};
 

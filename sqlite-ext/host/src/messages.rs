@@ -30,13 +30,17 @@ impl Cause {
         Some(match message.to_string() {
             text if text.starts_with("no such table") => Cause::MissingTable,
             text if text.starts_with("no such module") => Cause::MissingModule,
-            text if text.starts_with("no such function") || text.starts_with("no such collation") => {
+            text if text.starts_with("no such function")
+                || text.starts_with("no such collation") =>
+            {
                 Cause::MissingFunction
             }
             text if text.starts_with("foreign key mismatch") => Cause::ForeignKeyMismatch,
             text if text.starts_with("UNIQUE constraint failed") => Cause::Duplicate,
             text if text.starts_with("cannot modify") => Cause::ReadOnlyView,
-            text if text.starts_with("malformed database schema") && !text.contains("rootpage") => Cause::UnknownSyntax,
+            text if text.starts_with("malformed database schema") && !text.contains("rootpage") => {
+                Cause::UnknownSyntax
+            }
             text if text.contains("tokenizer") => Cause::MissingTokenizer,
             _ => return None,
         })
@@ -45,15 +49,21 @@ impl Cause {
 
 /// Returns true if a message quotes SQLite's error for a missing function, collation or module.
 pub fn needs_extension(message: &str) -> bool {
-    ["no such collation", "no such function", "no such module", "unknown function"]
-        .iter()
-        .any(|words| message.contains(words))
+    [
+        "no such collation",
+        "no such function",
+        "no such module",
+        "unknown function",
+    ]
+    .iter()
+    .any(|words| message.contains(words))
 }
 
 /// Returns the reason if the message of an ALTER TABLE blames the object of this type and name.
 pub fn error_in_object<'m>(message: &'m str, kind: &str, name: &str) -> Option<&'m str> {
     let rest = message.strip_prefix(&format!("error in {kind} {name}"))?;
-    rest.strip_prefix(": ").or(rest.strip_prefix(" after rename: "))
+    rest.strip_prefix(": ")
+        .or(rest.strip_prefix(" after rename: "))
 }
 
 /// Returns true if a statement names a column that does not exist.
@@ -69,9 +79,12 @@ pub fn is_constraint(error: &rusqlite::Error) -> bool {
 /// Returns true if SQLite rejected a statement for its text or a constraint, rather than for an I/O
 /// or locking problem.
 pub fn is_refusal(error: &rusqlite::Error) -> bool {
-    error
-        .sqlite_error()
-        .is_some_and(|error| matches!(error.extended_code & 0xff, ffi::SQLITE_ERROR | ffi::SQLITE_CONSTRAINT))
+    error.sqlite_error().is_some_and(|error| {
+        matches!(
+            error.extended_code & 0xff,
+            ffi::SQLITE_ERROR | ffi::SQLITE_CONSTRAINT
+        )
+    })
 }
 
 pub(crate) fn kind_of(error: &ffi::Error) -> Kind {

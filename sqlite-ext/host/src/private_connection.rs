@@ -22,8 +22,18 @@ const BUSY_TIMEOUT: Duration = Duration::from_secs(30);
 /// Fails if SQLite cannot open a connection.
 pub fn to_snapshot(snapshot: &Snapshot) -> Result<Connection> {
     // No URI names a draft, a merge base on a dropped branch, or a pruned version.
-    let by_uri = || open(snapshot.store(), snapshot.branch(), &format!("at={}", snapshot.version())).ok();
-    (!snapshot.is_draft()).then(by_uri).flatten().map_or_else(|| Ok(DraftFile::open(snapshot)?.0), Ok)
+    let by_uri = || {
+        open(
+            snapshot.store(),
+            snapshot.branch(),
+            &format!("at={}", snapshot.version()),
+        )
+        .ok()
+    };
+    (!snapshot.is_draft())
+        .then(by_uri)
+        .flatten()
+        .map_or_else(|| Ok(DraftFile::open(snapshot)?.0), Ok)
 }
 
 /// Opens a branch for writing, even if it is read-only for users.
@@ -50,14 +60,26 @@ pub fn in_memory() -> Result<Connection> {
 
 /// Turns off triggers and foreign keys, and allows writes to shadow tables.
 fn disable_actions(db: &Connection) -> rusqlite::Result<()> {
-    use DbConfig::{SQLITE_DBCONFIG_DEFENSIVE, SQLITE_DBCONFIG_ENABLE_FKEY, SQLITE_DBCONFIG_ENABLE_TRIGGER};
-    let options = [SQLITE_DBCONFIG_ENABLE_TRIGGER, SQLITE_DBCONFIG_ENABLE_FKEY, SQLITE_DBCONFIG_DEFENSIVE];
-    options.into_iter().try_for_each(|option| db.set_db_config(option, false).map(drop))
+    use DbConfig::{
+        SQLITE_DBCONFIG_DEFENSIVE, SQLITE_DBCONFIG_ENABLE_FKEY, SQLITE_DBCONFIG_ENABLE_TRIGGER,
+    };
+    let options = [
+        SQLITE_DBCONFIG_ENABLE_TRIGGER,
+        SQLITE_DBCONFIG_ENABLE_FKEY,
+        SQLITE_DBCONFIG_DEFENSIVE,
+    ];
+    options
+        .into_iter()
+        .try_for_each(|option| db.set_db_config(option, false).map(drop))
 }
 
 fn open(store: &Arc<Store>, branch: BranchId, parameter: &str) -> Result<Connection> {
-    let flags = OpenFlags::default().difference(OpenFlags::SQLITE_OPEN_CREATE) | OpenFlags::SQLITE_OPEN_PRIVATE_CACHE;
-    Ok(Connection::open_with_flags(format!("{}&{parameter}", branch_uri(store, branch)?), flags)?)
+    let flags = OpenFlags::default().difference(OpenFlags::SQLITE_OPEN_CREATE)
+        | OpenFlags::SQLITE_OPEN_PRIVATE_CACHE;
+    Ok(Connection::open_with_flags(
+        format!("{}&{parameter}", branch_uri(store, branch)?),
+        flags,
+    )?)
 }
 
 /// Returns the URI of a branch. `keyfile` is empty because the store is already unlocked, and the
@@ -73,6 +95,11 @@ pub fn branch_uri(store: &Arc<Store>, branch: BranchId) -> Result<String> {
 
 /// Percent-encodes a path or parameter value for a URI.
 pub fn encode_uri_part(text: &str) -> String {
-    const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'/').remove(b'-').remove(b'.').remove(b'_').remove(b'~');
+    const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC
+        .remove(b'/')
+        .remove(b'-')
+        .remove(b'.')
+        .remove(b'_')
+        .remove(b'~');
     utf8_percent_encode(text, ESCAPED).to_string()
 }

@@ -21,5 +21,9 @@ pub fn parse_statement<'a>(arena: &'a Bump, sql: &'a str) -> Result<Option<ast::
 
 /// Returns a name in lower case, without its quotes.
 pub fn name_of(text: &str) -> String {
-    tokens(text).iter().flatten().map(|token| token.unquoted().to_ascii_lowercase()).collect()
+    tokens(text)
+        .iter()
+        .flatten()
+        .map(|token| token.unquoted().to_ascii_lowercase())
+        .collect()
 }

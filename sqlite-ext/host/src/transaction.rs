@@ -30,7 +30,13 @@ impl<'c> Atomic<'c> {
             (false, true) => "BEGIN IMMEDIATE",
         };
         vfs.execute(db, begin)?;
-        Ok(Atomic { db, vfs, savepoint, done: false, temp_triggers: Vec::new() })
+        Ok(Atomic {
+            db,
+            vfs,
+            savepoint,
+            done: false,
+            temp_triggers: Vec::new(),
+        })
     }
 
     /// Disables TEMP triggers until the commit or rollback.
@@ -63,7 +69,11 @@ impl<'c> Atomic<'c> {
     /// Nothing has changed after an error, unless it says that the commit is in doubt.
     pub fn commit(mut self) -> Result<()> {
         temp_triggers::restore(self.db, &self.temp_triggers)?;
-        let end = if self.savepoint { "RELEASE maniac_apply" } else { "COMMIT" };
+        let end = if self.savepoint {
+            "RELEASE maniac_apply"
+        } else {
+            "COMMIT"
+        };
         self.vfs.execute(self.db, end)?;
         self.done = true;
         Ok(())
@@ -76,7 +86,11 @@ impl Drop for Atomic<'_> {
         if self.done || self.db.is_autocommit() {
             return;
         }
-        let undo = if self.savepoint { "ROLLBACK TO maniac_apply; RELEASE maniac_apply" } else { "ROLLBACK" };
+        let undo = if self.savepoint {
+            "ROLLBACK TO maniac_apply; RELEASE maniac_apply"
+        } else {
+            "ROLLBACK"
+        };
         if self.db.execute_batch(undo).is_err() {
             // After an interrupt, ROLLBACK cannot run until the calling statement ends. However,
             // SQLite rolls back when a writing statement is interrupted, so start one. It has no

@@ -28,12 +28,16 @@ pub fn base_value(value: ValueRef<'_>) -> Value<'_> {
 
 /// Copies the values of a result row.
 pub fn row_values(row: &rusqlite::Row<'_>) -> Vec<Value<'static>> {
-    (0..row.as_ref().column_count()).map(|n| base_value(row.get_ref_unwrap(n)).into_owned()).collect()
+    (0..row.as_ref().column_count())
+        .map(|n| base_value(row.get_ref_unwrap(n)).into_owned())
+        .collect()
 }
 
 /// Encodes values as the record of a changeset, whose bytes are equal for equal values.
 pub fn encoded<'r, 'v: 'r>(values: impl IntoIterator<Item = &'r Value<'v>>) -> Vec<u8> {
     let mut bytes = Vec::new();
-    values.into_iter().for_each(|value| push_value(&mut bytes, value));
+    values
+        .into_iter()
+        .for_each(|value| push_value(&mut bytes, value));
     bytes
 }

@@ -54,7 +54,9 @@ fn entry(table: &Table) -> Option<Option<&'static str>> {
     {
         return Some(Some(COMMON_COLUMNS[0]));
     }
-    let mut named = TABLES.iter().filter(|(name, _)| table.name.eq_ignore_ascii_case(name));
+    let mut named = TABLES
+        .iter()
+        .filter(|(name, _)| table.name.eq_ignore_ascii_case(name));
     let (name, column) = named.find(|(_, column)| column.is_none_or(has))?;
     (*name != AMBIGUOUS_NAME || table.columns.len() == 3).then_some(*column)
 }

@@ -25,13 +25,22 @@ use crate::sides::{Incoming, Sides};
 /// Returns the conflicts of a plan, and whether they prevent it.
 pub fn planned(plan: &MergePlan, policy: Policy) -> Applied {
     let unresolved = plan.schema_conflicts.iter().any(Conflict::is_unresolved);
-    let resolution = if unresolved { Resolution::Aborted } else { policy.resolution() };
+    let resolution = if unresolved {
+        Resolution::Aborted
+    } else {
+        policy.resolution()
+    };
     let conflicts = plan.schema_conflicts.iter().chain(&plan.conflicts);
-    let conflicts = conflicts.map(|conflict| Conflict { resolution, ..conflict.clone() });
+    let conflicts = conflicts.map(|conflict| Conflict {
+        resolution,
+        ..conflict.clone()
+    });
     Applied {
         rows: 0,
         conflicts: conflicts.chain(plan.refusals.iter().cloned()).collect(),
-        rolled_back: unresolved || !plan.refusals.is_empty() || policy == Policy::Abort && !plan.conflicts.is_empty(),
+        rolled_back: unresolved
+            || !plan.refusals.is_empty()
+            || policy == Policy::Abort && !plan.conflicts.is_empty(),
         renumbered: plan.renumbered.clone(),
         unchecked: Vec::new(),
         renumbered_source: Vec::new(),
@@ -51,17 +60,25 @@ impl Check<'_> {
     pub fn run(&mut self, policy: Policy) -> Result<(Merged, bool)> {
         let (db, mut merged) = (self.db, self.sides.summary());
         let header = || {
-            ["schema_version", "user_version", "application_id"]
-                .map(|name| db.pragma_query_value(Some("main"), name, |row| row.get::<_, i64>(0)).ok())
+            ["schema_version", "user_version", "application_id"].map(|name| {
+                db.pragma_query_value(Some("main"), name, |row| row.get::<_, i64>(0))
+                    .ok()
+            })
         };
         let before = matches!(self.sides.source, Incoming::Revert { .. }).then(header);
         let (trial, applied) = (Savepoint::begin(db)?, &mut merged.applied);
         let source_changed = self.attempt(policy, applied)?;
-        if !applied.rolled_back && applied.rows == 0 && before.is_some_and(|before| before == header()) {
+        if !applied.rolled_back
+            && applied.rows == 0
+            && before.is_some_and(|before| before == header())
+        {
             applied.refuse_empty_undo();
         }
         if before.is_some() {
-            applied.conflicts.iter_mut().for_each(Conflict::name_sides_of_undo);
+            applied
+                .conflicts
+                .iter_mut()
+                .for_each(Conflict::name_sides_of_undo);
         }
         if !applied.rolled_back {
             return trial.keep().map(|()| (merged, source_changed));
@@ -79,27 +96,46 @@ impl Check<'_> {
         let (db, guard, Sides { ours, theirs, .. }) = (self.db, self.guard, &self.sides);
         let mut theirs_first = HashSet::new();
         loop {
-            let mut plan = prepared.take().map_or_else(|| self.sides.plan(policy, &theirs_first), Ok)?;
-            let refusals = [virtual_tables::refused(db, &plan), misplaced(db, [ours, theirs], &plan, policy)?];
+            let mut plan = prepared
+                .take()
+                .map_or_else(|| self.sides.plan(policy, &theirs_first), Ok)?;
+            let refusals = [
+                virtual_tables::refused(db, &plan),
+                misplaced(db, [ours, theirs], &plan, policy)?,
+            ];
             plan.refusals.extend(refusals.concat());
             *applied = planned(&plan, policy);
             if !applied.rolled_back && plan.source_changed {
                 let trial = Savepoint::begin(db)?;
                 self.atomic.hide_temp_triggers()?;
-                if let Some(Matching { sides, alignment, .. }) = &self.sides.matching {
-                    relocate(db, &sides[OURS].snapshot, &alignment.sides[OURS], &plan.rules)?;
+                if let Some(Matching {
+                    sides, alignment, ..
+                }) = &self.sides.matching
+                {
+                    relocate(
+                        db,
+                        &sides[OURS].snapshot,
+                        &alignment.sides[OURS],
+                        &plan.rules,
+                    )?;
                 }
-                if let Some(table) = execute_plan(db, &plan, policy, guard, [ours, theirs], applied)? {
+                if let Some(table) =
+                    execute_plan(db, &plan, policy, guard, [ours, theirs], applied)?
+                {
                     theirs_first.insert(table);
                     continue;
                 }
                 if !applied.rolled_back {
-                    let counters = plan.counted.conflicts(&applied.conflicts, &plan.rules, policy);
+                    let counters = plan
+                        .counted
+                        .conflicts(&applied.conflicts, &plan.rules, policy);
                     applied.rolled_back = counters.iter().any(Conflict::is_unresolved);
                     applied.conflicts.extend(counters);
                     applied.renumbered_source = self.sides.reused.new_ids.rows().collect();
                 }
-                applied.conflicts.extend(plan.superseded.into_iter().filter(|_| !applied.rolled_back));
+                applied
+                    .conflicts
+                    .extend(plan.superseded.into_iter().filter(|_| !applied.rolled_back));
                 if let Some(Matching { alignment, .. }) = &self.sides.matching
                     && !applied.rolled_back
                     && !matches!(self.sides.source, Incoming::Base)
@@ -116,9 +152,18 @@ impl Check<'_> {
     /// Tries both policies after a refusal, and returns those that succeed. The conflicts that only
     /// a trial reaches are added to `refused`, so that no policy resolves an unlisted conflict.
     fn viable_policies(&mut self, refused: &mut Applied) -> Result<Vec<&'static str>> {
-        let identity = |conflict: &Conflict| (conflict.kind.name(), conflict.table.clone(), conflict.key.clone());
+        let identity = |conflict: &Conflict| {
+            (
+                conflict.kind.name(),
+                conflict.table.clone(),
+                conflict.key.clone(),
+            )
+        };
         let mut listed: HashSet<_> = refused.conflicts.iter().map(identity).collect();
-        let lists_orphans = refused.conflicts.iter().any(|conflict| conflict.kind == Kind::ForeignKey);
+        let lists_orphans = refused
+            .conflicts
+            .iter()
+            .any(|conflict| conflict.kind == Kind::ForeignKey);
         let mut policies = Vec::new();
         for (name, policy) in [("ours", Policy::Ours), ("theirs", Policy::Theirs)] {
             let trial = Savepoint::begin(self.db)?;
@@ -129,17 +174,32 @@ impl Check<'_> {
                 // An interrupt or a full disk has rolled back the transaction.
                 Err(error) if self.db.is_autocommit() => return Err(error),
                 // Any other error is reported when the caller chooses this policy.
-                outcome => policies.extend((outcome.is_ok() && !applied.rolled_back).then_some(name)),
+                outcome => {
+                    policies.extend((outcome.is_ok() && !applied.rolled_back).then_some(name))
+                }
             }
             // A restored parent row is the resolution of its orphan's conflict, and loses no values.
-            applied.conflicts.retain(|conflict| !(lists_orphans && conflict.restores_parent()));
-            refused
+            applied
                 .conflicts
-                .extend(applied.conflicts.into_iter().filter(|conflict| listed.insert(identity(conflict))));
+                .retain(|conflict| !(lists_orphans && conflict.restores_parent()));
+            refused.conflicts.extend(
+                applied
+                    .conflicts
+                    .into_iter()
+                    .filter(|conflict| listed.insert(identity(conflict))),
+            );
         }
-        for conflict in refused.conflicts.iter_mut().filter(|conflict| !conflict.is_unresolved()) {
+        for conflict in refused
+            .conflicts
+            .iter_mut()
+            .filter(|conflict| !conflict.is_unresolved())
+        {
             // The rest of the reason would describe a resolution that has not happened.
-            if let Some(reason) = conflict.reason.as_mut().filter(|_| conflict.kind == Kind::Constraint) {
+            if let Some(reason) = conflict
+                .reason
+                .as_mut()
+                .filter(|_| conflict.kind == Kind::Constraint)
+            {
                 reason.truncate(reason.find("; ").unwrap_or(reason.len()));
             }
             conflict.resolution = Resolution::Aborted;
@@ -159,13 +219,20 @@ pub fn misplaced(
         return Ok(Vec::new());
     }
     let source = to_snapshot(theirs)?;
-    let ours =
-        Side { db, keys: plan.rules.foreign_keys(db, &*schema_of(ours)?)?, table: |collision| &collision.our_table };
+    let ours = Side {
+        db,
+        keys: plan.rules.foreign_keys(db, &*schema_of(ours)?)?,
+        table: |collision| &collision.our_table,
+    };
     let theirs = Side {
         db: &source,
         keys: plan.rules.foreign_keys(&source, &*schema_of(theirs)?)?,
         table: |collision| &collision.their_table,
     };
-    let (loser, winner) = if policy == Policy::Ours { (theirs, ours) } else { (ours, theirs) };
+    let (loser, winner) = if policy == Policy::Ours {
+        (theirs, ours)
+    } else {
+        (ours, theirs)
+    };
     Ok(misplaced_rows(plan, &loser, &winner)?)
 }

@@ -9,14 +9,26 @@ use crate::bookkeeping::is_bookkeeping;
 /// Returns the table, the index among its stored columns and the parent table of each column that is
 /// named like a reference to an INTEGER PRIMARY KEY.
 pub fn likely_references(schema: &Schema) -> Vec<(&Table, usize, &Table)> {
-    let tables = Vec::from_iter(schema.tables.iter().map(AsRef::as_ref).filter(|table| is_application_table(table)));
+    let tables = Vec::from_iter(
+        schema
+            .tables
+            .iter()
+            .map(AsRef::as_ref)
+            .filter(|table| is_application_table(table)),
+    );
     let (parents, mut found) = (Parents::new(&tables), Vec::new());
     for table in tables {
         for (field, (n, column)) in table.changeset_columns().enumerate() {
-            let is_other_id =
-                |parent: &&Table| parent.rowid_alias.is_some_and(|id| parent.name != table.name || id != n);
+            let is_other_id = |parent: &&Table| {
+                parent
+                    .rowid_alias
+                    .is_some_and(|id| parent.name != table.name || id != n)
+            };
             found.extend(
-                parents.guess(&table.name, &column.name).filter(is_other_id).map(|parent| (table, field, parent)),
+                parents
+                    .guess(&table.name, &column.name)
+                    .filter(is_other_id)
+                    .map(|parent| (table, field, parent)),
             );
         }
     }
@@ -28,11 +40,21 @@ struct Parents<'s>(HashMap<String, &'s Table>);
 
 impl<'s> Parents<'s> {
     fn new(tables: &[&'s Table]) -> Parents<'s> {
-        let names = [("ies", "y"), ("es", ""), ("s", ""), ("", "")].into_iter().flat_map(|(plural, singular)| {
-            tables.iter().filter_map(move |table| {
-                Some((table.name.to_ascii_lowercase().strip_suffix(plural)?.to_owned() + singular, *table))
-            })
-        });
+        let names = [("ies", "y"), ("es", ""), ("s", ""), ("", "")]
+            .into_iter()
+            .flat_map(|(plural, singular)| {
+                tables.iter().filter_map(move |table| {
+                    Some((
+                        table
+                            .name
+                            .to_ascii_lowercase()
+                            .strip_suffix(plural)?
+                            .to_owned()
+                            + singular,
+                        *table,
+                    ))
+                })
+            });
         Parents(names.collect())
     }
 
@@ -41,12 +63,20 @@ impl<'s> Parents<'s> {
     fn guess(&self, table: &str, column: &str) -> Option<&'s Table> {
         let (table, column) = (table.to_ascii_lowercase(), column.to_ascii_lowercase());
         let find = |name: &str| self.0.get(name).copied();
-        match column.strip_suffix("id").map(|stem| stem.trim_end_matches('_')) {
+        match column
+            .strip_suffix("id")
+            .map(|stem| stem.trim_end_matches('_'))
+        {
             Some("parent") => find("parent").or_else(|| find(&table)),
-            Some(stem @ ("entity" | "object" | "owner")) => find(stem).or_else(|| find(table.rsplit_once('_')?.0)),
+            Some(stem @ ("entity" | "object" | "owner")) => {
+                find(stem).or_else(|| find(table.rsplit_once('_')?.0))
+            }
             // A name such as `discogs_albumid` is that of another system's id.
             Some(stem) if !column.ends_with("_id") => find(stem),
-            Some(stem) => find(stem).or_else(|| stem.match_indices('_').find_map(|(at, _)| find(&stem[at + 1..]))),
+            Some(stem) => find(stem).or_else(|| {
+                stem.match_indices('_')
+                    .find_map(|(at, _)| find(&stem[at + 1..]))
+            }),
             None if column == "parent" => find(&column).or_else(|| find(&table)),
             None => find(&column).filter(|parent| !parent.name.eq_ignore_ascii_case(&table)),
         }
@@ -54,7 +84,9 @@ impl<'s> Parents<'s> {
 }
 
 pub fn is_application_table(table: &Table) -> bool {
-    let is_internal = ["sqlite_", "maniac_"].iter().any(|prefix| table.name.starts_with(prefix));
+    let is_internal = ["sqlite_", "maniac_"]
+        .iter()
+        .any(|prefix| table.name.starts_with(prefix));
     matches!(table.kind, TableKind::Ordinary) && !is_internal && !is_bookkeeping(table)
 }
 
@@ -63,5 +95,7 @@ pub fn is_named_as_counter(column: &str) -> bool {
     const WORDS: &str = "balance count counter hits likes qty quantity stock sum total views votes";
     column.ends_with("Count")
         || column.starts_with("num_")
-        || column.split('_').any(|part| WORDS.split(' ').any(|word| part.eq_ignore_ascii_case(word)))
+        || column
+            .split('_')
+            .any(|part| WORDS.split(' ').any(|word| part.eq_ignore_ascii_case(word)))
 }

@@ -114,22 +114,40 @@ impl Conflict {
 
     /// Returns a conflict about a schema object, which `policy` decides.
     pub(crate) fn of_object(kind: &str, name: &str, reason: &str, policy: Policy) -> Conflict {
-        Conflict { kind: Kind::Schema, resolution: policy.resolution(), ..Conflict::broken(kind, name, reason) }
+        Conflict {
+            kind: Kind::Schema,
+            resolution: policy.resolution(),
+            ..Conflict::broken(kind, name, reason)
+        }
     }
 
     /// Returns a conflict about a schema object that no policy resolves.
     pub(crate) fn broken(kind: &str, name: &str, reason: &str) -> Conflict {
         let reason = format!("{kind} \"{name}\": {reason}");
-        Conflict::new(Kind::Broken, "sqlite_schema", object_key(kind, name), Some(reason))
+        Conflict::new(
+            Kind::Broken,
+            "sqlite_schema",
+            object_key(kind, name),
+            Some(reason),
+        )
     }
 
     /// Returns a conflict about an undo as a whole, which no policy resolves.
     pub(crate) fn of_undo(reason: String) -> Conflict {
-        Conflict::new(Kind::Both, "sqlite_schema", object_key("database", "main"), Some(reason))
+        Conflict::new(
+            Kind::Both,
+            "sqlite_schema",
+            object_key("database", "main"),
+            Some(reason),
+        )
     }
 
     pub(crate) fn of_virtual_table(table: &str, reason: &str) -> Conflict {
-        Conflict { kind: Kind::VirtualTable, table: table.to_owned(), ..Conflict::broken("table", table, reason) }
+        Conflict {
+            kind: Kind::VirtualTable,
+            table: table.to_owned(),
+            ..Conflict::broken("table", table, reason)
+        }
     }
 
     /// Rewords the reason for an undo, which has no branches.
@@ -141,8 +159,11 @@ impl Conflict {
             ("both branches", "the undo and a later version"),
             (" on one branch", ""),
         ];
-        self.reason =
-            self.reason.take().map(|reason| PHRASES.iter().fold(reason, |text, (old, new)| text.replace(old, new)));
+        self.reason = self.reason.take().map(|reason| {
+            PHRASES
+                .iter()
+                .fold(reason, |text, (old, new)| text.replace(old, new))
+        });
     }
 
     pub(crate) fn is_unresolved(&self) -> bool {
@@ -151,13 +172,30 @@ impl Conflict {
 
     /// Returns true if a deletion has lost against a row that refers to the deleted one.
     pub(crate) fn restores_parent(&self) -> bool {
-        let lost = if self.resolution == Resolution::Replaced { &self.current } else { &self.new };
+        let lost = if self.resolution == Resolution::Replaced {
+            &self.current
+        } else {
+            &self.new
+        };
         self.kind == Kind::ForeignKey && !self.is_unresolved() && lost.is_none()
     }
 
     pub(crate) fn of_change(kind: Kind, change: TableRow, current: Option<String>) -> Conflict {
-        let TableRow { table, op, key, old, new, .. } = change;
-        Conflict { op: Some(op), old, new, current, ..Conflict::new(kind, &table, key, None) }
+        let TableRow {
+            table,
+            op,
+            key,
+            old,
+            new,
+            ..
+        } = change;
+        Conflict {
+            op: Some(op),
+            old,
+            new,
+            current,
+            ..Conflict::new(kind, &table, key, None)
+        }
     }
 
     pub(crate) fn advising(mut self, target: &str, rule: &impl std::fmt::Display) -> Conflict {

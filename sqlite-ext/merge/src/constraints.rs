@@ -18,18 +18,39 @@ const UNIQUE_KEYS: &str = "SELECT lower(s.name), \
 
 /// `db` has the content of `snapshot`.
 pub fn read(db: &Connection, snapshot: &Snapshot, rules: &Rules) -> Result<Constraints> {
-    let references = |ForeignKey { child, parent, columns, .. }| {
+    let references = |ForeignKey {
+                          child,
+                          parent,
+                          columns,
+                          ..
+                      }| {
         columns.into_iter().map(move |(from, to)| Reference {
             child: (child.to_ascii_lowercase(), from.to_ascii_lowercase()),
-            parent: (parent.to_ascii_lowercase(), to.unwrap_or_default().to_ascii_lowercase()),
+            parent: (
+                parent.to_ascii_lowercase(),
+                to.unwrap_or_default().to_ascii_lowercase(),
+            ),
         })
     };
     let unique_key = |row: &rusqlite::Row<'_>| {
-        Ok((row.get(0)?, row.get::<_, String>(1)?.split('\x1f').map(str::to_owned).collect()))
+        Ok((
+            row.get(0)?,
+            row.get::<_, String>(1)?
+                .split('\x1f')
+                .map(str::to_owned)
+                .collect(),
+        ))
     };
     Ok(Constraints {
-        foreign_keys: rules.foreign_keys(db, &*schema_of(snapshot)?)?.into_iter().flat_map(references).collect(),
-        unique_keys: db.prepare(UNIQUE_KEYS)?.query_map([], unique_key)?.collect::<rusqlite::Result<_>>()?,
+        foreign_keys: rules
+            .foreign_keys(db, &*schema_of(snapshot)?)?
+            .into_iter()
+            .flat_map(references)
+            .collect(),
+        unique_keys: db
+            .prepare(UNIQUE_KEYS)?
+            .query_map([], unique_key)?
+            .collect::<rusqlite::Result<_>>()?,
         ..Constraints::default()
     })
 }
@@ -56,17 +77,24 @@ pub struct Constraints {
 impl Constraints {
     /// Returns true if a table is renumbered, and its id does not refer to that of another table.
     pub fn assigns_ids(&self, table: &Table) -> bool {
-        id_column(table)
-            .is_some_and(|id| self.renumbered.contains(&id.0) && self.foreign_keys.iter().all(|key| key.child != id))
+        id_column(table).is_some_and(|id| {
+            self.renumbered.contains(&id.0) && self.foreign_keys.iter().all(|key| key.child != id)
+        })
     }
 }
 
 /// Returns the lower-case names of a table and of its INTEGER PRIMARY KEY.
 pub fn id_column(table: &Table) -> Option<(String, String)> {
-    Some((table.name.to_ascii_lowercase(), table.columns[table.rowid_alias?].name.to_ascii_lowercase()))
+    Some((
+        table.name.to_ascii_lowercase(),
+        table.columns[table.rowid_alias?].name.to_ascii_lowercase(),
+    ))
 }
 
 /// Returns true if the table has a unique index, which an INTEGER PRIMARY KEY is not.
 pub fn has_unique_key(schema: &Schema, table: &str) -> bool {
-    schema.rows.iter().any(|row| row.table_name.eq_ignore_ascii_case(table) && row.is_unique_index())
+    schema
+        .rows
+        .iter()
+        .any(|row| row.table_name.eq_ignore_ascii_case(table) && row.is_unique_index())
 }

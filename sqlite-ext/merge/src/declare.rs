@@ -14,29 +14,49 @@ const INSERT: &str = "INSERT INTO main.maniac_merge_rules VALUES (?1, ?2, ?3, ?4
      ON CONFLICT (table_name, column_name, kind) DO UPDATE SET rule = ?4 WHERE rule <> ?4";
 const DELETE: &str = "DELETE FROM main.maniac_merge_rules \
      WHERE table_name || CASE column_name WHEN '' THEN '' ELSE '.' END || column_name = ? COLLATE NOCASE";
-const DEFINITION: &str =
-    "SELECT name, sql FROM main.sqlite_master WHERE type = 'table' AND rootpage AND name = ? COLLATE NOCASE";
+const DEFINITION: &str = "SELECT name, sql FROM main.sqlite_master WHERE type = 'table' AND rootpage AND name = ? COLLATE NOCASE";
 
 /// Declares a rule for `target`, which is `table` or `table.column`. `None` removes the target's
 /// rules. Returns the number of changed rules. The change is part of any open transaction.
 ///
 /// # Errors
 /// `BadArgument` if the rule is unknown or does not fit the target, or `Host`.
-pub fn declare_rule(db: &Connection, vfs: &dyn Vfs, target: &str, rule: Option<&str>) -> Result<usize> {
+pub fn declare_rule(
+    db: &Connection,
+    vfs: &dyn Vfs,
+    target: &str,
+    rule: Option<&str>,
+) -> Result<usize> {
     let Some(rule) = rule else {
-        return Ok(if definition(db, RULES_TABLE)?.is_some() { db.execute(DELETE, [target])? } else { 0 });
+        return Ok(if definition(db, RULES_TABLE)?.is_some() {
+            db.execute(DELETE, [target])?
+        } else {
+            0
+        });
     };
-    let refuse =
-        |reason: String| MergeError::BadArgument(format!("cannot declare a merge rule for {target}: {reason}"));
+    let refuse = |reason: String| {
+        MergeError::BadArgument(format!(
+            "cannot declare a merge rule for {target}: {reason}"
+        ))
+    };
     let rule = Rule::parse(rule).map_err(refuse)?;
     let atomic = Atomic::begin(db, vfs, true)?;
-    let (table, column) = resolve(db, target)?.ok_or_else(|| refuse("there is no such ordinary table".into()))?;
+    let (table, column) =
+        resolve(db, target)?.ok_or_else(|| refuse("there is no such ordinary table".into()))?;
     rule.check(&table, column).map_err(refuse)?;
     if let Rule::References(parent) = &rule {
         referenced_id(parent, definition(db, parent)?.as_ref()).map_err(refuse)?;
     }
     db.execute_batch(CREATE)?;
-    let changed = db.execute(INSERT, (&table.name, column.to_ascii_lowercase(), rule.kind(), rule.to_string()))?;
+    let changed = db.execute(
+        INSERT,
+        (
+            &table.name,
+            column.to_ascii_lowercase(),
+            rule.kind(),
+            rule.to_string(),
+        ),
+    )?;
     atomic.commit()?;
     Ok(changed)
 }
@@ -53,7 +73,9 @@ fn resolve<'t>(db: &Connection, target: &'t str) -> Result<Option<(Table, &'t st
 
 /// Reads a table through the connection, because its transaction may have created the table.
 fn definition(db: &Connection, name: &str) -> Result<Option<Table>> {
-    let row: Option<(String, String)> = db.query_row(DEFINITION, [name], |row| row.try_into()).optional()?;
+    let row: Option<(String, String)> = db
+        .query_row(DEFINITION, [name], |row| row.try_into())
+        .optional()?;
     let table = row.map(|(name, sql)| Table::from_sql(&name, &sql, Encoding::default()));
     table.transpose().map_err(MergeError::BadArgument)
 }

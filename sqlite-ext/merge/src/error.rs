@@ -42,13 +42,19 @@ pub enum MergeError {
     UnknownSyntax(String),
     /// This SQLite could harm a followed file.
     #[error("{} was not changed, because {reason}. Run the undo's SQL with the application's own library", file.display())]
-    UnsafeFile { file: std::path::PathBuf, reason: String },
+    UnsafeFile {
+        file: std::path::PathBuf,
+        reason: String,
+    },
     /// Rows that have different ids on the two sides cannot be brought under one.
     #[error("nothing changed, because the renumbered rows of {table} cannot be matched: {reason}")]
     UnmatchedRows { table: String, reason: String },
     /// A clone and its origin have different schema versions.
     #[error("upgrade first: {difference}, so nothing was merged. {remedy}; then pull again")]
-    UpgradeFirst { difference: String, remedy: &'static str },
+    UpgradeFirst {
+        difference: String,
+        remedy: &'static str,
+    },
     /// The base of a virtual table cannot be derived.
     #[error(
         "nothing changed, because the upgrade has filled the virtual table \"{table}\" differently on the two sides: drop it \
@@ -67,7 +73,12 @@ pub enum MergeError {
          If it did, give '{{\"{table}.{from}\": \"{to}\"}}' and the table's other renames in the argument renames \
          (--rename {table}.{from}={to}). If it did not, give '{{\"{table}.{name}\": \"{name}\"}}'"
     )]
-    AmbiguousRename { table: String, from: String, to: String, name: String },
+    AmbiguousRename {
+        table: String,
+        from: String,
+        to: String,
+        name: String,
+    },
 }
 
 impl MergeError {

@@ -34,12 +34,19 @@ pub fn fast_forward(
 ) -> Result<Option<Merged>> {
     let base = &bases.newest;
     let has_one_base = bases.others.is_empty() && bases.pruned.is_empty();
-    if !has_one_base || !options.renames.is_empty() || is_small(base, theirs)? || !is_unchanged(base, ours)? {
+    if !has_one_base
+        || !options.renames.is_empty()
+        || is_small(base, theirs)?
+        || !is_unchanged(base, ours)?
+    {
         return Ok(None);
     }
     // A row merge keeps the rows of local tables, and reports the rules that do not fit.
     let [here, there] = [Rules::read(ours)?, Rules::read(theirs)?];
-    if here.iter().chain(there.iter()).any(|(.., rule)| *rule == Rule::Local)
+    if here
+        .iter()
+        .chain(there.iter())
+        .any(|(.., rule)| *rule == Rule::Local)
         || there.mismatches(&*schema_of(theirs)?).count() > 0
     {
         return Ok(None);
@@ -49,7 +56,9 @@ pub fn fast_forward(
         return Ok(None);
     }
     // A row merge lists the rows that violate a foreign key.
-    if db.db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY)? && Violations::count(&to_snapshot(theirs)?)? > 0 {
+    if db.db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY)?
+        && Violations::count(&to_snapshot(theirs)?)? > 0
+    {
         return Ok(None);
     }
     if !options.is_dry_run {
@@ -59,24 +68,33 @@ pub fn fast_forward(
         }
         writer.fast_forward(theirs)?;
     }
-    Ok(Some(Merged { ancestor: base.version(), source: theirs.version(), is_fast_forward: true, ..Merged::default() }))
+    Ok(Some(Merged {
+        ancestor: base.version(),
+        source: theirs.version(),
+        is_fast_forward: true,
+        ..Merged::default()
+    }))
 }
 
 fn is_small(from: &Snapshot, to: &Snapshot) -> Result<bool> {
     // Deleting rows frees pages without writing them.
-    let freed = free_pages(from)?.abs_diff(free_pages(to)?) + from.page_count().saturating_sub(to.page_count());
+    let freed = free_pages(from)?.abs_diff(free_pages(to)?)
+        + from.page_count().saturating_sub(to.page_count());
     Ok(to.page_count() == 0 || from.differing_pages(to)?.len() + freed as usize <= MAX_SMALL_PAGES)
 }
 
 fn free_pages(snapshot: &Snapshot) -> Result<u32> {
     let mut count = [0; 4];
     if snapshot.page_count() > 0 {
-        snapshot.read(PageNo(1), FREE_PAGES, &mut count).map_err(maniac_connection::ConnectionError::from)?;
+        snapshot
+            .read(PageNo(1), FREE_PAGES, &mut count)
+            .map_err(maniac_connection::ConnectionError::from)?;
     }
     Ok(u32::from_be_bytes(count))
 }
 
 /// Returns true if the branch has the content of the base, as it also does after a small merge.
 fn is_unchanged(base: &Snapshot, ours: &Snapshot) -> Result<bool> {
-    Ok(has_same_pages(base, ours)? || is_small(base, ours)? && difference_rows(base, ours, None)?.next().is_none())
+    Ok(has_same_pages(base, ours)?
+        || is_small(base, ours)? && difference_rows(base, ours, None)?.next().is_none())
 }

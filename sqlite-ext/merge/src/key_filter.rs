@@ -27,6 +27,9 @@ impl KeyFilter {
         let mut hasher = DefaultHasher::new();
         key.hash(&mut hasher);
         let hash = hasher.finish();
-        ((hash >> 32) as usize % self.0.len(), (0..5).fold(0, |bits, n| bits | 1 << (hash >> (6 * n) & 63)))
+        (
+            (hash >> 32) as usize % self.0.len(),
+            (0..5).fold(0, |bits, n| bits | 1 << (hash >> (6 * n) & 63)),
+        )
     }
 }

@@ -57,12 +57,22 @@ pub struct LocalRows {
 impl LocalRows {
     pub fn of(snapshot: &Snapshot) -> Result<LocalRows> {
         let rules = Rules::known(snapshot)?;
-        let tables = schema_of(snapshot)?.tables.iter().filter(|table| rules.is_local(&table.name)).cloned().collect();
-        Ok(LocalRows { snapshot: snapshot.clone(), tables })
+        let tables = schema_of(snapshot)?
+            .tables
+            .iter()
+            .filter(|table| rules.is_local(&table.name))
+            .cloned()
+            .collect();
+        Ok(LocalRows {
+            snapshot: snapshot.clone(),
+            tables,
+        })
     }
 
     fn has(&self, name: &str) -> bool {
-        self.tables.iter().any(|table| table.name.eq_ignore_ascii_case(name))
+        self.tables
+            .iter()
+            .any(|table| table.name.eq_ignore_ascii_case(name))
     }
 
     /// Returns true if there are local tables, and `other` differs in nothing but their rows.
@@ -71,10 +81,16 @@ impl LocalRows {
             return Ok(false);
         }
         let mut settings = [Settings::read(&self.snapshot)?, Settings::read(other)?];
-        settings.iter_mut().for_each(|side| side.sequences.retain(|table, _| !self.has(table)));
+        settings
+            .iter_mut()
+            .for_each(|side| side.sequences.retain(|table, _| !self.has(table)));
         let (schema, pieces) = difference_in_pieces(&self.snapshot, other)?;
         for piece in pieces {
-            if !Spool::in_memory(&piece?)?.tables().iter().all(|table| self.has(table)) {
+            if !Spool::in_memory(&piece?)?
+                .tables()
+                .iter()
+                .all(|table| self.has(table))
+            {
                 return Ok(false);
             }
         }
@@ -89,7 +105,10 @@ impl LocalRows {
         let (staging, db) = stage(main, &self.snapshot, &self.snapshot)?;
         db.pragma_update(None, "secure_delete", true)?;
         for (table, rows) in self.selections()? {
-            db.execute_batch(&format!("DELETE FROM {} {rows}", quote_identifier(&table.name)))?;
+            db.execute_batch(&format!(
+                "DELETE FROM {} {rows}",
+                quote_identifier(&table.name)
+            ))?;
         }
         db.execute_batch("COMMIT")?;
         clear_free_pages(staging.lock(&db, &|| true)?)?;
@@ -99,17 +118,36 @@ impl LocalRows {
     /// Returns `origin` with the local rows, or `None` if only a merge of rows can combine them.
     pub fn add_to(&self, main: &Branch, origin: &Snapshot) -> Result<Option<Snapshot>> {
         let theirs = LocalRows::of(origin)?.tables;
-        if !self.tables.iter().map(|table| &table.sql).eq(theirs.iter().map(|table| &table.sql)) {
+        if !self
+            .tables
+            .iter()
+            .map(|table| &table.sql)
+            .eq(theirs.iter().map(|table| &table.sql))
+        {
             return Ok(None);
         } else if self.tables.is_empty() {
             return Ok(Some(origin.clone()));
         }
-        let (from, (staging, db)) = (to_snapshot(&self.snapshot)?, stage(main, &self.snapshot, origin)?);
+        let (from, (staging, db)) = (
+            to_snapshot(&self.snapshot)?,
+            stage(main, &self.snapshot, origin)?,
+        );
         let has_orphans = |table: &Arc<Table>| {
-            db.prepare(&format!("PRAGMA foreign_key_check({})", quote_identifier(&table.name)))?.exists([])
+            db.prepare(&format!(
+                "PRAGMA foreign_key_check({})",
+                quote_identifier(&table.name)
+            ))?
+            .exists([])
         };
-        let copied = self.selections()?.iter().try_for_each(|(table, rows)| copy(&from, &db, table, rows));
-        match copied.and_then(|()| self.tables.iter().try_fold(false, |any, table| Ok(any || has_orphans(table)?))) {
+        let copied = self
+            .selections()?
+            .iter()
+            .try_for_each(|(table, rows)| copy(&from, &db, table, rows));
+        match copied.and_then(|()| {
+            self.tables
+                .iter()
+                .try_fold(false, |any, table| Ok(any || has_orphans(table)?))
+        }) {
             Ok(false) => db.execute_batch("COMMIT")?,
             Err(error) if !is_refusal(&error) => return Err(error.into()),
             _ => return Ok(None),
@@ -119,12 +157,21 @@ impl LocalRows {
 
     /// Returns the tables that have local rows, each with the clause that selects those.
     fn selections(&self) -> Result<Vec<(Arc<Table>, String)>> {
-        let names = Vec::from_iter(self.tables.iter().map(|table| quote_literal(&table.name))).join(", ");
+        let names =
+            Vec::from_iter(self.tables.iter().map(|table| quote_literal(&table.name))).join(", ");
         let schema = schema_of(&self.snapshot)?;
-        let internal = BOOKKEEPING
+        let internal = BOOKKEEPING.iter().filter_map(|(table, column)| {
+            Some((
+                schema.table(table)?.clone(),
+                format!("WHERE {column} IN ({names})"),
+            ))
+        });
+        Ok(self
+            .tables
             .iter()
-            .filter_map(|(table, column)| Some((schema.table(table)?.clone(), format!("WHERE {column} IN ({names})"))));
-        Ok(self.tables.iter().map(|table| (table.clone(), String::new())).chain(internal).collect())
+            .map(|table| (table.clone(), String::new()))
+            .chain(internal)
+            .collect())
     }
 }
 
@@ -133,13 +180,22 @@ impl LocalRows {
 fn stage(main: &Branch, head: &Snapshot, content: &Snapshot) -> Result<(Branch, Connection)> {
     let (refs, fork) = (main.store.refs(), VersionRef::Version(head.version()));
     let id = match refs.branch(STAGING_BRANCH) {
-        Err(StoreError::NoSuchBranch { .. }) => {
-            refs.create_branch(STAGING_BRANCH, &refs.branch_by_id(main.id)?.name, Some(fork))
-        }
+        Err(StoreError::NoSuchBranch { .. }) => refs.create_branch(
+            STAGING_BRANCH,
+            &refs.branch_by_id(main.id)?.name,
+            Some(fork),
+        ),
         known => known,
     }?
     .id;
-    let (staging, db) = (Branch { vfs: main.vfs, store: main.store.clone(), id }, to_branch(&main.store, id)?);
+    let (staging, db) = (
+        Branch {
+            vfs: main.vfs,
+            store: main.store.clone(),
+            id,
+        },
+        to_branch(&main.store, id)?,
+    );
     staging.lock(&db, &|| true)?.fast_forward(content)?;
     db.execute_batch("BEGIN IMMEDIATE")?;
     Ok((staging, db))
@@ -148,15 +204,31 @@ fn stage(main: &Branch, head: &Snapshot, content: &Snapshot) -> Result<(Branch, 
 /// Replaces the selected rows of a table with those of another database, rowids included.
 fn copy(from: &Connection, to: &Connection, table: &Table, rows: &str) -> rusqlite::Result<()> {
     let keeps_rowid = rows.is_empty() && !table.without_rowid && table.rowid_alias.is_none();
-    let mut columns = Vec::from_iter(table.changeset_columns().map(|(_, column)| quote_identifier(&column.name)));
-    columns.extend(rowid_name([table]).filter(|_| keeps_rowid).map(str::to_owned));
-    let (name, list, marks) = (quote_identifier(&table.name), columns.join(", "), vec!["?"; columns.len()].join(", "));
+    let mut columns = Vec::from_iter(
+        table
+            .changeset_columns()
+            .map(|(_, column)| quote_identifier(&column.name)),
+    );
+    columns.extend(
+        rowid_name([table])
+            .filter(|_| keeps_rowid)
+            .map(str::to_owned),
+    );
+    let (name, list, marks) = (
+        quote_identifier(&table.name),
+        columns.join(", "),
+        vec!["?"; columns.len()].join(", "),
+    );
     to.execute_batch(&format!("DELETE FROM {name} {rows}"))?;
-    let mut insert = to.prepare(&format!("INSERT OR ABORT INTO {name}({list}) VALUES ({marks})"))?;
+    let mut insert = to.prepare(&format!(
+        "INSERT OR ABORT INTO {name}({list}) VALUES ({marks})"
+    ))?;
     let mut query = from.prepare(&format!("SELECT {list} FROM {name} {rows}"))?;
     let mut found = query.query([])?;
     while let Some(row) = found.next()? {
-        insert.execute(params_from_iter((0..columns.len()).map(|n| ToSqlOutput::Borrowed(row.get_ref_unwrap(n)))))?;
+        insert.execute(params_from_iter(
+            (0..columns.len()).map(|n| ToSqlOutput::Borrowed(row.get_ref_unwrap(n))),
+        ))?;
     }
     Ok(())
 }
@@ -164,7 +236,10 @@ fn copy(from: &Connection, to: &Connection, table: &Table, rows: &str) -> rusqli
 /// Zeroes the free pages, which may hold deleted local rows. A trunk page of the freelist has the
 /// next trunk, the number of its leaves, and the leaves, as 32-bit numbers.
 fn clear_free_pages(writer: BranchWriter) -> std::result::Result<(), ConnectionError> {
-    let (head, mut transaction) = (writer.head().clone(), Transaction::new(writer.head().clone()));
+    let (head, mut transaction) = (
+        writer.head().clone(),
+        Transaction::new(writer.head().clone()),
+    );
     let number = |page: &[u8], at: usize| u32::from_be_bytes(page.as_chunks().0[at / 4]);
     let mut clear = |no: u32, from: usize| -> std::result::Result<(), ConnectionError> {
         let mut page = head.page(PageNo(no))?;
@@ -174,11 +249,16 @@ fn clear_free_pages(writer: BranchWriter) -> std::result::Result<(), ConnectionE
         }
         Ok(())
     };
-    let (mut trunk, mut seen) = (number(&head.page(PageNo(1))?, FIRST_TRUNK), std::collections::HashSet::new());
+    let (mut trunk, mut seen) = (
+        number(&head.page(PageNo(1))?, FIRST_TRUNK),
+        std::collections::HashSet::new(),
+    );
     while trunk != 0 && seen.insert(trunk) {
         let page = head.page(PageNo(trunk))?;
         let end = page.len().min(8 + 4 * number(&page, 4) as usize);
-        (8..end).step_by(4).try_for_each(|at| clear(number(&page, at), 0))?;
+        (8..end)
+            .step_by(4)
+            .try_for_each(|at| clear(number(&page, at), 0))?;
         clear(trunk, end)?;
         trunk = number(&page, 0);
     }

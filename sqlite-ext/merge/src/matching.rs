@@ -43,17 +43,25 @@ impl Identities {
         rules: Rules,
         is_pull: bool,
     ) -> Result<Identities> {
-        let (ledger, mut tables, mut has_changed_ids) = (Ledger::open(&[ours, theirs])?, BTreeSet::new(), false);
-        for table in
-            [schema_of(base)?, schema_of(ours)?, schema_of(theirs)?].iter().flat_map(|schema| tables_with_ids(schema))
+        let (ledger, mut tables, mut has_changed_ids) =
+            (Ledger::open(&[ours, theirs])?, BTreeSet::new(), false);
+        for table in [schema_of(base)?, schema_of(ours)?, schema_of(theirs)?]
+            .iter()
+            .flat_map(|schema| tables_with_ids(schema))
         {
             let has_changed = !is_pull && ledger.has_merges(ours.store(), &table.name)?;
             has_changed_ids |= has_changed;
-            if has_changed || constraints.is_some_and(|constraints| constraints.assigns_ids(table)) {
+            if has_changed || constraints.is_some_and(|constraints| constraints.assigns_ids(table))
+            {
                 tables.insert(table.name.to_ascii_lowercase());
             }
         }
-        Ok(Identities { ledger, rules, tables, has_changed_ids })
+        Ok(Identities {
+            ledger,
+            rules,
+            tables,
+            has_changed_ids,
+        })
     }
 }
 
@@ -75,24 +83,55 @@ impl Matching {
         keeper: usize,
         lookup_ids: &NewIds,
     ) -> Result<(Matching, [Snapshot; 3])> {
-        let mut alignment =
-            Aligner { ledger: &identities.ledger, base: &base.node, sides, keeper }.run(&identities.tables)?;
-        lookup_ids.rows().for_each(|row| alignment.sides[1 - keeper].insert(&row.table, row.old, row.new));
-        let [ours, theirs] =
-            [OURS, THEIRS].map(|side| relocated(&sides[side].snapshot, &alignment.sides[side], &identities.rules));
-        let (aligned, mut disputes) = (relocated(&base.node.snapshot, &alignment.base, &identities.rules)?, None);
+        let mut alignment = Aligner {
+            ledger: &identities.ledger,
+            base: &base.node,
+            sides,
+            keeper,
+        }
+        .run(&identities.tables)?;
+        lookup_ids
+            .rows()
+            .for_each(|row| alignment.sides[1 - keeper].insert(&row.table, row.old, row.new));
+        let [ours, theirs] = [OURS, THEIRS].map(|side| {
+            relocated(
+                &sides[side].snapshot,
+                &alignment.sides[side],
+                &identities.rules,
+            )
+        });
+        let (aligned, mut disputes) = (
+            relocated(&base.node.snapshot, &alignment.base, &identities.rules)?,
+            None,
+        );
         if let Some(rival) = &base.rival {
             let ids = alignment.base.clone().with_displaced(&rival.snapshot)?;
-            disputes = Disputes::between(&aligned, &relocated(&rival.snapshot, &ids, &identities.rules)?)?;
+            disputes = Disputes::between(
+                &aligned,
+                &relocated(&rival.snapshot, &ids, &identities.rules)?,
+            )?;
         }
         let (identities, base, sides) = (identities.clone(), base.clone(), sides.map(Node::clone));
-        Ok((Matching { identities, base, sides, alignment, disputes }, [aligned, ours?, theirs?]))
+        Ok((
+            Matching {
+                identities,
+                base,
+                sides,
+                alignment,
+                disputes,
+            },
+            [aligned, ours?, theirs?],
+        ))
     }
 
     /// Moves further rows of their side, which `theirs` shows after the earlier moves.
     pub fn renumber_theirs(&mut self, theirs: &Snapshot, rows: &[Renumbered]) -> Result<Snapshot> {
         self.alignment.sides[THEIRS] = self.alignment.sides[THEIRS].clone().with(rows);
-        relocated(theirs, &NewIds::default().with(rows), &self.identities.rules)
+        relocated(
+            theirs,
+            &NewIds::default().with(rows),
+            &self.identities.rules,
+        )
     }
 
     /// Plans the merge with `plan_from`, and adds the conflicts that only the history shows.
@@ -105,7 +144,8 @@ impl Matching {
     ) -> Result<MergePlan> {
         let (mut bases, mut conflicts) = (bases.clone(), Vec::new());
         if let Some(disputes) = &self.disputes {
-            (bases.newest, conflicts) = disputes.settle(&bases.newest, &self.base.collisions, sides, policy)?;
+            (bases.newest, conflicts) =
+                disputes.settle(&bases.newest, &self.base.collisions, sides, policy)?;
         }
         if !bases.others.is_empty() && self.identities.has_changed_ids {
             let reason = "the merge bases cannot be merged, so renumbered rows may be confused (either policy merges \
@@ -123,20 +163,46 @@ impl Matching {
         }
         reuse::explain(&mut plan.conflicts, &replaced);
         pruned::add_conflicts(&self.base.node, &self.sides, sides, &mut plan)?;
-        let (of_rows, of_tables): (Vec<_>, _) = conflicts.into_iter().partition(|conflict| conflict.kind == Kind::Both);
+        let (of_rows, of_tables): (Vec<_>, _) = conflicts
+            .into_iter()
+            .partition(|conflict| conflict.kind == Kind::Both);
         plan.conflicts.extend(of_rows);
         plan.schema_conflicts.extend(of_tables);
         Ok(plan)
     }
 
     /// Returns the rows that one side has replaced and the other one uses, unless ids may change.
-    fn replaced_rows(&self, plan: &MergePlan, known: &BTreeSet<(String, i64)>) -> Result<BTreeSet<(String, i64)>> {
-        let (Identities { ledger, rules, tables, .. }, mut rows) = (&*self.identities, BTreeSet::new());
+    fn replaced_rows(
+        &self,
+        plan: &MergePlan,
+        known: &BTreeSet<(String, i64)>,
+    ) -> Result<BTreeSet<(String, i64)>> {
+        let (
+            Identities {
+                ledger,
+                rules,
+                tables,
+                ..
+            },
+            mut rows,
+        ) = (&*self.identities, BTreeSet::new());
         for (side, mut updates) in self.sides.iter().zip(plan.shared_updates.clone()) {
-            reuse::add_children([&self.base.node.snapshot, &side.snapshot], rules, known, &mut updates)?;
-            for (table, ids) in updates.iter().filter(|(table, _)| !tables.contains(&table.to_ascii_lowercase())) {
-                let replaced =
-                    reuse::replaced(ledger, [&self.base.node, side], table, &Vec::from_iter(ids.iter().copied()))?;
+            reuse::add_children(
+                [&self.base.node.snapshot, &side.snapshot],
+                rules,
+                known,
+                &mut updates,
+            )?;
+            for (table, ids) in updates
+                .iter()
+                .filter(|(table, _)| !tables.contains(&table.to_ascii_lowercase()))
+            {
+                let replaced = reuse::replaced(
+                    ledger,
+                    [&self.base.node, side],
+                    table,
+                    &Vec::from_iter(ids.iter().copied()),
+                )?;
                 rows.extend(replaced.into_iter().map(|id| (table.clone(), id)));
             }
         }
@@ -146,6 +212,9 @@ impl Matching {
     /// Returns the node for the result of a virtual merge, in which the planner has `renumbered` rows.
     pub fn into_node(self, snapshot: Snapshot, renumbered: &[Renumbered]) -> Node {
         let ([ours, theirs], [our_ids, their_ids]) = (self.sides, self.alignment.sides);
-        Node { snapshot, sides: Rc::new([(ours, our_ids.with(renumbered)), (theirs, their_ids)]) }
+        Node {
+            snapshot,
+            sides: Rc::new([(ours, our_ids.with(renumbered)), (theirs, their_ids)]),
+        }
     }
 }

@@ -35,7 +35,11 @@ pub fn merge(db: &Connection, branch: &Branch, source: &str, options: &Options) 
     let (bases, theirs) = source.resolve(&ours)?;
     // A source without new commits merges even if a schema is unreadable.
     if bases.is_up_to_date && bases.newest.version() == theirs.version() {
-        return Ok(Merged { ancestor: theirs.version(), source: theirs.version(), ..Merged::default() });
+        return Ok(Merged {
+            ancestor: theirs.version(),
+            source: theirs.version(),
+            ..Merged::default()
+        });
     }
     maniac_connection::check_is_plain(&theirs)?;
     fast_forward(db, branch, &bases, &ours, &theirs, options)?
@@ -43,7 +47,12 @@ pub fn merge(db: &Connection, branch: &Branch, source: &str, options: &Options) 
 }
 
 /// Merges changes row by row.
-pub fn merge_rows(db: &Connection, branch: &Branch, source: Incoming<'_>, options: &Options) -> Result<Merged> {
+pub fn merge_rows(
+    db: &Connection,
+    branch: &Branch,
+    source: Incoming<'_>,
+    options: &Options,
+) -> Result<Merged> {
     if options.is_dry_run {
         let ours = branch.head()?;
         if is_self_contained(&ours)? && is_self_contained(&source.resolve(&ours)?.1)? {
@@ -55,7 +64,12 @@ pub fn merge_rows(db: &Connection, branch: &Branch, source: Incoming<'_>, option
     // Take the write lock first, so that no commit falls between the comparison and the merge.
     let atomic = Atomic::begin(db, branch.vfs, true)?;
     let ours = &branch.vfs.snapshot(db)?;
-    let mut check = Check { db, guard, atomic, sides: sides(db, branch.vfs, ours, source, options)? };
+    let mut check = Check {
+        db,
+        guard,
+        atomic,
+        sides: sides(db, branch.vfs, ours, source, options)?,
+    };
     let (merged, has_changes) = check.run(options.policy)?;
     if has_changes && !options.is_dry_run {
         if matches!(source, Incoming::Origin) {
@@ -81,8 +95,16 @@ pub fn preview(
     let mut merged = Merged::default();
     let draft = edit_draft(ours, |db| {
         db.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY, checks_keys)?;
-        let (guard, sides) = (&SettingsGuard::new(db)?, sides(db, vfs, ours, source, options)?);
-        let mut check = Check { db, guard, atomic: Atomic::begin(db, vfs, true)?, sides };
+        let (guard, sides) = (
+            &SettingsGuard::new(db)?,
+            sides(db, vfs, ours, source, options)?,
+        );
+        let mut check = Check {
+            db,
+            guard,
+            atomic: Atomic::begin(db, vfs, true)?,
+            sides,
+        };
         (merged, _) = check.run(options.policy)?;
         Result::Ok(check.atomic.commit()?)
     })?;
@@ -94,7 +116,12 @@ fn is_self_contained(snapshot: &Snapshot) -> Result<bool> {
     let db = to_snapshot(snapshot)?;
     let _guard = SettingsGuard::new(&db)?;
     Ok(schema_of(snapshot)?.tables.iter().all(|table| {
-        let error = db.prepare(&format!("INSERT INTO {} DEFAULT VALUES", quote_identifier(&table.name))).err();
+        let error = db
+            .prepare(&format!(
+                "INSERT INTO {} DEFAULT VALUES",
+                quote_identifier(&table.name)
+            ))
+            .err();
         error.is_none_or(|error| table.kind != TableKind::Ordinary && Cause::of(error).is_none())
     }))
 }
@@ -109,9 +136,15 @@ fn sides<'m>(
     if options.scope.is_some() {
         return Sides::of_undo(source, ours, options);
     }
-    Sides::of_merge(db, source, ours, options, &|identities, base, nodes, policy| {
-        merge_drafts(vfs, options, identities, base, nodes, policy)
-    })
+    Sides::of_merge(
+        db,
+        source,
+        ours,
+        options,
+        &|identities, base, nodes, policy| {
+            merge_drafts(vfs, options, identities, base, nodes, policy)
+        },
+    )
 }
 
 /// Merges two merge bases into a draft. Also returns their conflicts.
@@ -123,16 +156,30 @@ fn merge_drafts(
     nodes: [&Node; 2],
     policy: Policy,
 ) -> Result<(Node, Vec<Conflict>)> {
-    let options = Options { policy, renames: Vec::new(), ..options.clone() };
+    let options = Options {
+        policy,
+        renames: Vec::new(),
+        ..options.clone()
+    };
     let (mut applied, mut matching) = (Applied::default(), None);
     let draft = edit_draft(&nodes[OURS].snapshot, |db| {
-        let (guard, sides) = (&SettingsGuard::new(db)?, Sides::of_bases(db, &options, identities, base, nodes)?);
-        let mut merge = Check { db, guard, atomic: Atomic::begin(db, vfs, true)?, sides };
+        let (guard, sides) = (
+            &SettingsGuard::new(db)?,
+            Sides::of_bases(db, &options, identities, base, nodes)?,
+        );
+        let mut merge = Check {
+            db,
+            guard,
+            atomic: Atomic::begin(db, vfs, true)?,
+            sides,
+        };
         merge.attempt(policy, &mut applied)?;
         applied.outcome("between merge bases")?;
         matching = merge.sides.matching;
         Result::Ok(merge.atomic.commit()?)
     })?;
-    let node = matching.expect("merge bases are matched").into_node(draft, &applied.renumbered);
+    let node = matching
+        .expect("merge bases are matched")
+        .into_node(draft, &applied.renumbered);
     Ok((node, applied.conflicts))
 }

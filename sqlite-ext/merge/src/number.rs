@@ -23,7 +23,11 @@ impl Number {
 
     /// Like [`Number::of`], but NULL counts as 0.
     pub fn or_zero(value: &Value<'_>) -> Option<Number> {
-        if value.is_null() { Some(Number::ZERO) } else { Number::of(value) }
+        if value.is_null() {
+            Some(Number::ZERO)
+        } else {
+            Number::of(value)
+        }
     }
 
     /// Returns `None` if the number is out of range.

@@ -52,7 +52,9 @@ impl Options {
             if let Some((target, rule)) = word.split_once('=') {
                 match Rule::parse(rule).map_err(MergeError::BadArgument)? {
                     Rule::Local => {
-                        return Err(MergeError::BadArgument("declare 'local' with maniac_merge_rule".into()));
+                        return Err(MergeError::BadArgument(
+                            "declare 'local' with maniac_merge_rule".into(),
+                        ));
                     }
                     rule => options.rules.push((target.trim().to_owned(), rule)),
                 }
@@ -80,7 +82,10 @@ impl Options {
                 "on_conflict can have only one of 'abort', 'ours' and 'theirs'".into(),
             ));
         }
-        Ok(Options { policy: policies.pop().unwrap_or_default(), ..options })
+        Ok(Options {
+            policy: policies.pop().unwrap_or_default(),
+            ..options
+        })
     }
 
     /// Adds the renames of a JSON object.
@@ -88,12 +93,19 @@ impl Options {
     /// # Errors
     /// `BadArgument` unless the object maps names to names.
     pub fn with_renames(self, json: Option<&str>) -> Result<Options> {
-        let renames: BTreeMap<String, String> = serde_json::from_str(json.unwrap_or("{}")).map_err(|error| {
-            MergeError::BadArgument(format!(
-                r#"renames must be a JSON object such as {{"users.city": "town"}}: {error}"#
-            ))
-        })?;
-        Ok(Options { renames: renames.into_iter().map(|(from, to)| Rename { from, to }).collect(), ..self })
+        let renames: BTreeMap<String, String> = serde_json::from_str(json.unwrap_or("{}"))
+            .map_err(|error| {
+                MergeError::BadArgument(format!(
+                    r#"renames must be a JSON object such as {{"users.city": "town"}}: {error}"#
+                ))
+            })?;
+        Ok(Options {
+            renames: renames
+                .into_iter()
+                .map(|(from, to)| Rename { from, to })
+                .collect(),
+            ..self
+        })
     }
 }
 

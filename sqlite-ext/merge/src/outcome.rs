@@ -26,7 +26,10 @@ pub struct Applied {
 
 impl Applied {
     pub(crate) fn refuse_empty_undo(&mut self) {
-        self.conflicts.insert(0, Conflict::of_undo("the undo would restore nothing".into()));
+        self.conflicts.insert(
+            0,
+            Conflict::of_undo("the undo would restore nothing".into()),
+        );
         self.rolled_back = true;
     }
 
@@ -39,8 +42,12 @@ impl Applied {
             return Ok(self.rows);
         }
         let message = match self.conflicts.len() {
-            1 => format!("1 conflict, nothing changed; SELECT * FROM maniac_conflicts shows it, {advice}"),
-            n => format!("{n} conflicts, nothing changed; SELECT * FROM maniac_conflicts lists them, {advice}"),
+            1 => format!(
+                "1 conflict, nothing changed; SELECT * FROM maniac_conflicts shows it, {advice}"
+            ),
+            n => format!(
+                "{n} conflicts, nothing changed; SELECT * FROM maniac_conflicts lists them, {advice}"
+            ),
         };
         Err(MergeError::Conflicts(message))
     }
@@ -77,14 +84,22 @@ impl Merged {
             .conflicts
             .iter()
             .filter(|conflict| conflict.kind == Kind::Both || self.viable_policies.is_none());
-        advice.extend(of_rows.find_map(|conflict| Some(format!("; {}", conflict.reason.as_ref()?))));
+        advice
+            .extend(of_rows.find_map(|conflict| Some(format!("; {}", conflict.reason.as_ref()?))));
         let is_unique = |conflict: &Conflict| {
-            conflict.reason.as_ref().is_some_and(|reason| Cause::of(reason) == Some(Cause::Duplicate))
+            conflict
+                .reason
+                .as_ref()
+                .is_some_and(|reason| Cause::of(reason) == Some(Cause::Duplicate))
         };
         if self.applied.conflicts.iter().any(is_unique) {
             advice += "; a row that loses its unique key leaves with its children, unless its table has the rule 'identified by'";
         }
-        let rule = self.applied.conflicts.iter().find_map(|conflict| conflict.rules.first());
+        let rule = self
+            .applied
+            .conflicts
+            .iter()
+            .find_map(|conflict| conflict.rules.first());
         advice.extend(rule.map(|rule| format!("; consider the rule {rule}")));
         let rows = self.applied.outcome(&advice)?;
         Ok((!self.is_fast_forward).then_some(rows))
@@ -100,23 +115,35 @@ fn advice(conflicts: &[Conflict], viable_policies: &[&str]) -> String {
     if let Some(reason) = reason(Kind::VirtualTable).filter(|_| viable_policies.is_empty()) {
         return reason.to_owned();
     }
-    let mut constraints = conflicts.iter().filter(|conflict| conflict.kind == Kind::Constraint);
-    if let Some(reason) =
-        constraints.find_map(|conflict| conflict.reason.as_deref()).filter(|_| viable_policies.is_empty())
+    let mut constraints = conflicts
+        .iter()
+        .filter(|conflict| conflict.kind == Kind::Constraint);
+    if let Some(reason) = constraints
+        .find_map(|conflict| conflict.reason.as_deref())
+        .filter(|_| viable_policies.is_empty())
     {
         return reason.to_owned();
     }
     if reason(Kind::ForeignKey).is_some() && viable_policies.is_empty() {
-        return "first fix, on one branch, the rows whose parent row would be deleted or replaced".into();
+        return "first fix, on one branch, the rows whose parent row would be deleted or replaced"
+            .into();
     }
     let which = if conflicts.len() == 1 { "it" } else { "them" };
-    let named: Vec<String> = viable_policies.iter().map(|way| format!("'{way}'")).collect();
+    let named: Vec<String> = viable_policies
+        .iter()
+        .map(|way| format!("'{way}'"))
+        .collect();
     let resolves = match &named[..] {
         [] => "change the schema of one branch first".to_owned(),
-        [one] => format!("on_conflict {one} resolves {which}, or change the schema of one branch first"),
+        [one] => {
+            format!("on_conflict {one} resolves {which}, or change the schema of one branch first")
+        }
         _ => format!("on_conflict {} resolves {which}", named.join(" or ")),
     };
-    match reason(Kind::Broken).or(reason(Kind::Schema)).or(reason(Kind::Counter)) {
+    match reason(Kind::Broken)
+        .or(reason(Kind::Schema))
+        .or(reason(Kind::Counter))
+    {
         Some(reason) => format!("{reason}; {resolves}"),
         None => resolves,
     }

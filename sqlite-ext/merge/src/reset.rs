@@ -42,9 +42,9 @@ fn resolve(branch: &Branch, to: &Point) -> Result<Snapshot> {
     }
     match branch.store.refs().branch(text) {
         Err(StoreError::NoSuchBranch { .. }) => resolve_version(branch, text),
-        Ok(_) if resolve_version(branch, text).is_ok() => {
-            refuse(format!("\"{text}\" names a branch, and also a tag, version or time; rename the branch first"))
-        }
+        Ok(_) if resolve_version(branch, text).is_ok() => refuse(format!(
+            "\"{text}\" names a branch, and also a tag, version or time; rename the branch first"
+        )),
         source => Ok(branch.store.newest_snapshot(source?.id)?.1),
     }
 }
@@ -53,7 +53,12 @@ fn resolve(branch: &Branch, to: &Point) -> Result<Snapshot> {
 fn resolve_version(branch: &Branch, text: &str) -> Result<Snapshot> {
     let (store, at) = (&branch.store, VersionRef::parse(text)?);
     if let VersionRef::Tag(name) = &at {
-        return match store.refs().tags()?.into_iter().find(|tag| tag.name == *name) {
+        return match store
+            .refs()
+            .tags()?
+            .into_iter()
+            .find(|tag| tag.name == *name)
+        {
             Some(tag) => Ok(store.snapshot(tag.branch, tag.version)?),
             None => refuse(format!("there is no branch or tag \"{name}\"")),
         };

@@ -56,7 +56,9 @@ impl Rule {
             [word] if word.is("min") => Ok(Rule::Min),
             [word] if word.is("local") => Ok(Rule::Local),
             [word] if word.is("renumber") => Ok(Rule::Renumber),
-            [word, table] if word.is("references") && table.can_be_name() => Ok(Rule::References(table.unquoted())),
+            [word, table] if word.is("references") && table.can_be_name() => {
+                Ok(Rule::References(table.unquoted()))
+            }
             [newest, by, column] if newest.is("newest") && by.is("by") && column.can_be_name() => {
                 Ok(Rule::NewestBy(column.unquoted()))
             }
@@ -70,10 +72,18 @@ impl Rule {
                     && !names.is_empty() =>
             {
                 let names = names.iter().filter(|name| !name.is_sign(","));
-                Ok(Rule::IdentifiedBy(names.map(|name| name.unquoted().to_ascii_lowercase()).collect()))
+                Ok(Rule::IdentifiedBy(
+                    names
+                        .map(|name| name.unquoted().to_ascii_lowercase())
+                        .collect(),
+                ))
             }
-            [word, by, index] if word.is("indexed") && by.is("by") => Ok(Rule::IndexedBy(index.unquoted(), None)),
-            [word, by, index, dot, column] if word.is("indexed") && by.is("by") && dot.is_sign(".") => {
+            [word, by, index] if word.is("indexed") && by.is("by") => {
+                Ok(Rule::IndexedBy(index.unquoted(), None))
+            }
+            [word, by, index, dot, column]
+                if word.is("indexed") && by.is("by") && dot.is_sign(".") =>
+            {
                 Ok(Rule::IndexedBy(index.unquoted(), Some(column.unquoted())))
             }
             [word, value @ ..]
@@ -102,20 +112,29 @@ impl Rule {
             }
             Some(n) => Ok(&table.columns[n]),
         };
-        match (self, (!column.is_empty()).then(|| find(column)).transpose()?) {
-            _ if table.name == RULES_TABLE || table.name.starts_with("sqlite_") => Err("the table is internal".into()),
+        match (
+            self,
+            (!column.is_empty()).then(|| find(column)).transpose()?,
+        ) {
+            _ if table.name == RULES_TABLE || table.name.starts_with("sqlite_") => {
+                Err("the table is internal".into())
+            }
             (Rule::Sum | Rule::Max | Rule::Min | Rule::References(_) | Rule::Default(_), None) => {
                 Err(format!("'{self}' needs a column, as table.column"))
             }
             (Rule::Local | Rule::Renumber | Rule::IdentifiedBy(_), Some(_)) => {
                 Err(format!("'{self}' is a rule for a whole table"))
             }
-            (Rule::Sum, Some(found)) if found.affinity == Affinity::Text => Err(format!("{column} holds text")),
+            (Rule::Sum, Some(found)) if found.affinity == Affinity::Text => {
+                Err(format!("{column} holds text"))
+            }
             (Rule::Renumber, _) if table.rowid_alias.is_none() && !table.key.is_empty() => {
                 Err("its key is not an INTEGER PRIMARY KEY".into())
             }
             (Rule::NewestBy(time), _) => find(time).map(drop),
-            (Rule::IdentifiedBy(names), _) => names.iter().try_for_each(|name| find(name).map(drop)),
+            (Rule::IdentifiedBy(names), _) => {
+                names.iter().try_for_each(|name| find(name).map(drop))
+            }
             _ => Ok(()),
         }
     }
@@ -140,13 +159,20 @@ const DEFAULT: &str = "default";
 /// Evaluates a literal as the default of a column is evaluated.
 fn literal(sql: &str) -> Option<Value<'static>> {
     let sql = format!("CREATE TABLE t(c DEFAULT {sql})");
-    let column = Table::from_sql("t", &sql, Encoding::default()).ok()?.columns.pop()?;
+    let column = Table::from_sql("t", &sql, Encoding::default())
+        .ok()?
+        .columns
+        .pop()?;
     column.default.is_some().then(|| column.default_value())
 }
 
 /// Returns the ways to split a target into a table and a column. Both names may contain dots.
 pub fn splits(target: &str) -> impl Iterator<Item = (&str, &str)> {
-    std::iter::once((target, "")).chain(target.rmatch_indices('.').map(|(at, _)| (&target[..at], &target[at + 1..])))
+    std::iter::once((target, "")).chain(
+        target
+            .rmatch_indices('.')
+            .map(|(at, _)| (&target[..at], &target[at + 1..])),
+    )
 }
 
 impl fmt::Display for Rule {
@@ -156,12 +182,22 @@ impl fmt::Display for Rule {
             Rule::Max => out.write_str("max"),
             Rule::Min => out.write_str("min"),
             Rule::Local => out.write_str("local"),
-            Rule::Prefer(side) => out.write_str(if *side == Policy::Ours { "ours" } else { "theirs" }),
+            Rule::Prefer(side) => out.write_str(if *side == Policy::Ours {
+                "ours"
+            } else {
+                "theirs"
+            }),
             Rule::IdentifiedBy(names) => {
-                write!(out, "identified by ({})", Vec::from_iter(names.iter().map(|name| spelled(name))).join(", "))
+                write!(
+                    out,
+                    "identified by ({})",
+                    Vec::from_iter(names.iter().map(|name| spelled(name))).join(", ")
+                )
             }
             Rule::IndexedBy(index, None) => write!(out, "indexed by {}", spelled(index)),
-            Rule::IndexedBy(index, Some(column)) => write!(out, "indexed by {}.{}", spelled(index), spelled(column)),
+            Rule::IndexedBy(index, Some(column)) => {
+                write!(out, "indexed by {}.{}", spelled(index), spelled(column))
+            }
             Rule::Default(value) => write!(out, "default {value}"),
             Rule::Renumber => out.write_str("renumber"),
             Rule::NewestBy(column) => write!(out, "newest by {}", spelled(column)),
@@ -179,7 +215,10 @@ fn spelled(name: &str) -> String {
 }
 
 /// Returns the id column of the table that a rule 'references' names, or the reason if it has none.
-pub fn referenced_id<'t>(name: &str, table: Option<&'t Table>) -> std::result::Result<&'t str, String> {
+pub fn referenced_id<'t>(
+    name: &str,
+    table: Option<&'t Table>,
+) -> std::result::Result<&'t str, String> {
     let id = table.and_then(|table| Some(table.columns[table.rowid_alias?].name.as_str()));
     id.ok_or_else(|| format!("there is no table {name} with an INTEGER PRIMARY KEY"))
 }
@@ -207,11 +246,17 @@ impl Rules {
         };
         let (mut rules, mut unknown) = (BTreeMap::new(), None);
         each_row(snapshot, stored, &mut |_, values| {
-            let [table, column, text] = [0, 1, 3].map(|n| values.get(n).and_then(Value::as_str).unwrap_or_default());
+            let [table, column, text] =
+                [0, 1, 3].map(|n| values.get(n).and_then(Value::as_str).unwrap_or_default());
             match Rule::parse(text) {
-                Ok(rule) => {
-                    drop(rules.insert((table.to_ascii_lowercase(), column.to_ascii_lowercase(), rule.kind()), rule))
-                }
+                Ok(rule) => drop(rules.insert(
+                    (
+                        table.to_ascii_lowercase(),
+                        column.to_ascii_lowercase(),
+                        rule.kind(),
+                    ),
+                    rule,
+                )),
                 Err(reason) => unknown = Some(bad_rule(table, column, reason)),
             }
         })?;
@@ -224,13 +269,21 @@ impl Rules {
     }
 
     /// Returns the rules that hold after a merge, which are also those that the merge follows.
-    pub fn merged(base: &Snapshot, ours: &Snapshot, theirs: &Snapshot, policy: Policy) -> Result<Rules> {
+    pub fn merged(
+        base: &Snapshot,
+        ours: &Snapshot,
+        theirs: &Snapshot,
+        policy: Policy,
+    ) -> Result<Rules> {
         let Rules(base) = Rules::known(base)?;
         let (Rules(ours), Rules(theirs)) = (Rules::read(ours)?, Rules::read(theirs)?);
         let entries = ours.keys().chain(theirs.keys()).filter_map(|key| {
             let [before, here, there] = [&base, &ours, &theirs].map(|side| side.get(key));
             let takes_theirs = here == before || there != before && policy == Policy::Theirs;
-            Some((key.clone(), if takes_theirs { there } else { here }?.clone()))
+            Some((
+                key.clone(),
+                if takes_theirs { there } else { here }?.clone(),
+            ))
         });
         Ok(Rules(entries.collect()))
     }
@@ -241,12 +294,24 @@ impl Rules {
             let fit = |schema: &Schema| {
                 let found = splits(target).find(|(table, _)| schema.table(table).is_some());
                 let (table, column) = found.ok_or("there is no such table")?;
-                self.mismatch(schema, table, column, rule).map_or(Ok((table, column)), Err)
+                self.mismatch(schema, table, column, rule)
+                    .map_or(Ok((table, column)), Err)
             };
-            let (table, column) = fit(&*schema_of(sides[1])?).or(fit(&*schema_of(sides[0])?)).map_err(|reason| {
-                MergeError::BadArgument(format!("the rule {target}={rule} does not fit: {reason}"))
-            })?;
-            self.0.insert((table.to_ascii_lowercase(), column.to_ascii_lowercase(), rule.kind()), rule.clone());
+            let (table, column) = fit(&*schema_of(sides[1])?)
+                .or(fit(&*schema_of(sides[0])?))
+                .map_err(|reason| {
+                    MergeError::BadArgument(format!(
+                        "the rule {target}={rule} does not fit: {reason}"
+                    ))
+                })?;
+            self.0.insert(
+                (
+                    table.to_ascii_lowercase(),
+                    column.to_ascii_lowercase(),
+                    rule.kind(),
+                ),
+                rule.clone(),
+            );
         }
         Ok(self)
     }
@@ -259,18 +324,28 @@ impl Rules {
 
     /// Returns the columns of the table's rule 'identified by'.
     pub fn identity(&self, table: &str) -> Option<&[String]> {
-        if let Rule::IdentifiedBy(columns) = self.get(table, "", IDENTITY)? { Some(columns) } else { None }
+        if let Rule::IdentifiedBy(columns) = self.get(table, "", IDENTITY)? {
+            Some(columns)
+        } else {
+            None
+        }
     }
 
     /// Returns the value of the column's rule 'default'.
     pub fn default_of(&self, table: &str, column: &str) -> Option<Value<'static>> {
-        if let Rule::Default(value) = self.get(table, column, DEFAULT)? { literal(value) } else { None }
+        if let Rule::Default(value) = self.get(table, column, DEFAULT)? {
+            literal(value)
+        } else {
+            None
+        }
     }
 
     /// Returns the table, its key and the column of the index, if a rule 'indexed by' names the index.
     pub fn indexed_by(&self, index: &str) -> Option<(&str, &str, Option<&str>)> {
         self.iter().find_map(|(table, key, rule)| match rule {
-            Rule::IndexedBy(name, column) if name.eq_ignore_ascii_case(index) => Some((table, key, column.as_deref())),
+            Rule::IndexedBy(name, column) if name.eq_ignore_ascii_case(index) => {
+                Some((table, key, column.as_deref()))
+            }
             _ => None,
         })
     }
@@ -287,7 +362,8 @@ impl Rules {
 
     /// Returns the rule for the values of a column: its own, or else that of its table.
     pub fn of_column(&self, table: &str, column: &str) -> Option<&Rule> {
-        self.get(table, column, VALUES).or_else(|| self.get(table, "", VALUES))
+        self.get(table, column, VALUES)
+            .or_else(|| self.get(table, "", VALUES))
     }
 
     /// Returns the rule that is declared for the column itself.
@@ -298,8 +374,12 @@ impl Rules {
     /// Returns the rules 'references' that fit a schema, as foreign keys without actions.
     pub fn references(&self, schema: &Schema) -> impl Iterator<Item = ForeignKey> {
         self.iter().filter_map(|(table, column, rule)| {
-            let Rule::References(parent) = rule else { return None };
-            let child = schema.table(table).filter(|child| rule.check(child, column).is_ok())?;
+            let Rule::References(parent) = rule else {
+                return None;
+            };
+            let child = schema
+                .table(table)
+                .filter(|child| rule.check(child, column).is_ok())?;
             let id = referenced_id(parent, schema.table(parent).map(AsRef::as_ref)).ok()?;
             Some(ForeignKey {
                 child: child.name.clone(),
@@ -312,22 +392,38 @@ impl Rules {
     }
 
     /// Returns the foreign keys of `db`, which has this schema, and those that the rules add.
-    pub fn foreign_keys(&self, db: &Connection, schema: &Schema) -> rusqlite::Result<Vec<ForeignKey>> {
-        Ok(ForeignKey::all(db, "main")?.into_iter().chain(self.references(schema)).collect())
+    pub fn foreign_keys(
+        &self,
+        db: &Connection,
+        schema: &Schema,
+    ) -> rusqlite::Result<Vec<ForeignKey>> {
+        Ok(ForeignKey::all(db, "main")?
+            .into_iter()
+            .chain(self.references(schema))
+            .collect())
     }
 
     /// Returns the rules that do not fit a schema, as [`Rules::iter`] does, each with the reason.
-    pub fn mismatches(&self, schema: &Schema) -> impl Iterator<Item = ((&str, &str, &Rule), String)> {
-        self.iter()
-            .filter_map(|entry @ (table, column, rule)| Some((entry, self.mismatch(schema, table, column, rule)?)))
+    pub fn mismatches(
+        &self,
+        schema: &Schema,
+    ) -> impl Iterator<Item = ((&str, &str, &Rule), String)> {
+        self.iter().filter_map(|entry @ (table, column, rule)| {
+            Some((entry, self.mismatch(schema, table, column, rule)?))
+        })
     }
 
     fn mismatch(&self, schema: &Schema, table: &str, column: &str, rule: &Rule) -> Option<String> {
         match schema.table(table) {
             None => Some(format!("there is no table {table}")),
-            Some(found) if found.kind != TableKind::Ordinary => Some(format!("{table} is not an ordinary table")),
+            Some(found) if found.kind != TableKind::Ordinary => {
+                Some(format!("{table} is not an ordinary table"))
+            }
             Some(_) if *rule == Rule::Local => {
-                let mut shared = schema.tables.iter().filter(|other| !self.is_local(&other.name));
+                let mut shared = schema
+                    .tables
+                    .iter()
+                    .filter(|other| !self.is_local(&other.name));
                 let user = shared.find(|other| depends_on(other, table));
                 user.map(|user| format!("{} is not local, but refers to its rows", user.name))
             }
@@ -335,13 +431,26 @@ impl Rules {
                 Rule::References(parent) if self.is_local(parent) && !self.is_local(table) => {
                     Some(format!("{parent} is local"))
                 }
-                Rule::References(parent) => referenced_id(parent, schema.table(parent).map(AsRef::as_ref)).err(),
+                Rule::References(parent) => {
+                    referenced_id(parent, schema.table(parent).map(AsRef::as_ref)).err()
+                }
                 Rule::IndexedBy(index, column) => {
-                    let call = schema.table(index).and_then(|index| ModuleCall::parse(&index.sql));
-                    let Some(call) = call else { return Some(format!("there is no virtual table {index}")) };
-                    let is_missing =
-                        |name: &&String| !call.arguments.iter().any(|known| known.name.eq_ignore_ascii_case(name));
-                    column.as_ref().filter(is_missing).map(|column| format!("{index} has no column {column}"))
+                    let call = schema
+                        .table(index)
+                        .and_then(|index| ModuleCall::parse(&index.sql));
+                    let Some(call) = call else {
+                        return Some(format!("there is no virtual table {index}"));
+                    };
+                    let is_missing = |name: &&String| {
+                        !call
+                            .arguments
+                            .iter()
+                            .any(|known| known.name.eq_ignore_ascii_case(name))
+                    };
+                    column
+                        .as_ref()
+                        .filter(is_missing)
+                        .map(|column| format!("{index} has no column {column}"))
                 }
                 _ => None,
             }),
@@ -350,24 +459,38 @@ impl Rules {
 
     /// Returns each rule with its table and its column.
     pub fn iter(&self) -> impl Iterator<Item = (&str, &str, &Rule)> {
-        self.0.iter().map(|((table, column, _), rule)| (table.as_str(), column.as_str(), rule))
+        self.0
+            .iter()
+            .map(|((table, column, _), rule)| (table.as_str(), column.as_str(), rule))
     }
 
     fn get(&self, table: &str, column: &str, kind: &str) -> Option<&Rule> {
-        self.0.get(&(table.to_ascii_lowercase(), column.to_ascii_lowercase(), kind.to_owned()))
+        self.0.get(&(
+            table.to_ascii_lowercase(),
+            column.to_ascii_lowercase(),
+            kind.to_owned(),
+        ))
     }
 }
 
 /// Returns true if `table` has a foreign key to `other`, or is a full-text index of it.
 fn depends_on(table: &Table, other: &str) -> bool {
-    let arguments = ModuleCall::parse(&table.sql).into_iter().flat_map(|call| call.arguments);
-    let mut contents = arguments.filter(|one| one.name.eq_ignore_ascii_case("content")).filter_map(|one| one.value);
+    let arguments = ModuleCall::parse(&table.sql)
+        .into_iter()
+        .flat_map(|call| call.arguments);
+    let mut contents = arguments
+        .filter(|one| one.name.eq_ignore_ascii_case("content"))
+        .filter_map(|one| one.value);
     table.refers_to(other) || contents.any(|name| name.eq_ignore_ascii_case(other))
 }
 
 /// Returns the error for a stored rule that cannot be followed.
 pub fn bad_rule(table: &str, column: &str, reason: String) -> MergeError {
-    let target = if column.is_empty() { table.to_owned() } else { format!("{table}.{column}") };
+    let target = if column.is_empty() {
+        table.to_owned()
+    } else {
+        format!("{table}.{column}")
+    };
     MergeError::BadRule { target, reason }
 }
 
@@ -389,7 +512,11 @@ mod tests {
             ("n", "local", Err("'local' is a rule for a whole table")),
             ("", "newest by x", Err("t has no column x")),
         ] {
-            assert_eq!(Rule::parse(rule).unwrap().check(&table, column), expected.map_err(String::from), "{rule}");
+            assert_eq!(
+                Rule::parse(rule).unwrap().check(&table, column),
+                expected.map_err(String::from),
+                "{rule}"
+            );
         }
     }
 }

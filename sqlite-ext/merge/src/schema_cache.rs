@@ -18,7 +18,9 @@ thread_local! {
 
 /// Returns the same as [`maniac_history::schema_of`].
 pub fn schema_of(snapshot: &Snapshot) -> Result<Arc<Schema>, HistoryError> {
-    let Ok(rows) = stored_rows(snapshot) else { return maniac_history::schema_of(snapshot) };
+    let Ok(rows) = stored_rows(snapshot) else {
+        return maniac_history::schema_of(snapshot);
+    };
     SCHEMAS.with_borrow_mut(|schemas| {
         let schema = match schemas.iter().position(|(known, _)| *known == rows) {
             Some(position) => schemas.remove(position).1,

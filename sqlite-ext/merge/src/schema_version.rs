@@ -25,12 +25,27 @@ pub struct Stamp {
 
 impl Stamp {
     pub fn read(snapshot: &Snapshot, schema: &Schema) -> Result<Stamp> {
-        let user_version = Settings::read(snapshot)?.header.get("user_version").copied().unwrap_or_default();
-        let mut stamp = Stamp { user_version, ..Stamp::default() };
+        let user_version = Settings::read(snapshot)?
+            .header
+            .get("user_version")
+            .copied()
+            .unwrap_or_default();
+        let mut stamp = Stamp {
+            user_version,
+            ..Stamp::default()
+        };
         for table in &schema.tables {
-            let Some(column) = migration_column(table) else { continue };
-            let field = |name: &str| table.changeset_columns().position(|(_, own)| own.name.eq_ignore_ascii_case(name));
-            each_row(snapshot, table, &mut |_, values| stamp.add(column, &|name| values.get(field(name)?).cloned()))?;
+            let Some(column) = migration_column(table) else {
+                continue;
+            };
+            let field = |name: &str| {
+                table
+                    .changeset_columns()
+                    .position(|(_, own)| own.name.eq_ignore_ascii_case(name))
+            };
+            each_row(snapshot, table, &mut |_, values| {
+                stamp.add(column, &|name| values.get(field(name)?).cloned())
+            })?;
         }
         Ok(stamp)
     }
@@ -42,12 +57,18 @@ impl Stamp {
             Value::Real(number) => number.to_string(),
             value => value.as_str().unwrap_or_default().to_owned(),
         };
-        let name = ["app", "migration_set", column].into_iter().filter_map(get).map(text).collect::<Vec<_>>().join(".");
+        let name = ["app", "migration_set", column]
+            .into_iter()
+            .filter_map(get)
+            .map(text)
+            .collect::<Vec<_>>()
+            .join(".");
         let is = |column, number| get(column) == Some(Value::Integer(number));
         if get("rolled_back_at").is_some_and(|time| !time.is_null()) {
             return;
         }
-        self.is_unfinished |= is("dirty", 1) || is("success", 0) || get("finished_at") == Some(Value::Null);
+        self.is_unfinished |=
+            is("dirty", 1) || is("success", 0) || get("finished_at") == Some(Value::Null);
         match is("is_applied", 0) {
             true => self.migrations.remove(&name),
             false => self.migrations.insert(name),
@@ -57,7 +78,10 @@ impl Stamp {
     /// Describes a difference from the stamp of the other side, which is `there`.
     pub fn difference(&self, other: &Stamp, there: &str) -> Option<String> {
         if self.user_version != other.user_version {
-            return Some(format!("user_version is {} here and {} {there}", self.user_version, other.user_version));
+            return Some(format!(
+                "user_version is {} here and {} {there}",
+                self.user_version, other.user_version
+            ));
         }
         let only = |(one, other, place): (&Stamp, &Stamp, &str)| {
             let unfinished = one.is_unfinished && !other.is_unfinished;
@@ -66,12 +90,17 @@ impl Stamp {
                 .or(name.map(|name| format!("migration {name} is recorded only {place}")))
         };
         let sides = [(self, other, "here"), (other, self, there)];
-        sides.into_iter().filter_map(only).reduce(|one, other| format!("{one}, and {other}"))
+        sides
+            .into_iter()
+            .filter_map(only)
+            .reduce(|one, other| format!("{one}, and {other}"))
     }
 
     /// Returns true if this stamp is known to precede the other one.
     pub fn is_older_than(&self, other: &Stamp) -> bool {
-        self != other && self.user_version <= other.user_version && self.migrations.is_subset(&other.migrations)
+        self != other
+            && self.user_version <= other.user_version
+            && self.migrations.is_subset(&other.migrations)
     }
 }
 
@@ -84,23 +113,39 @@ pub struct SchemaVersion {
 impl SchemaVersion {
     pub fn read(snapshot: &Snapshot) -> Result<SchemaVersion> {
         let schema = schema_of(snapshot)?;
-        Ok(SchemaVersion { stamp: Stamp::read(snapshot, &schema)?, schema, rules: Rules::read(snapshot)? })
+        Ok(SchemaVersion {
+            stamp: Stamp::read(snapshot, &schema)?,
+            schema,
+            rules: Rules::read(snapshot)?,
+        })
     }
 
     /// Returns true if the table has rows of the application that are synced.
     pub fn is_data(&self, table: &str) -> bool {
         !table.starts_with("maniac_")
             && !self.rules.is_local(table)
-            && self.schema.table(table).is_none_or(|table| !is_bookkeeping(table) && table.kind != TableKind::Internal)
+            && self
+                .schema
+                .table(table)
+                .is_none_or(|table| !is_bookkeeping(table) && table.kind != TableKind::Internal)
     }
 
     /// Returns the definitions that count in a comparison with `other`, by type and name.
     fn objects(&self, other: &SchemaVersion) -> BTreeMap<(&str, &str), &str> {
-        let is_shadow =
-            |name| self.schema.table(name).is_some_and(|table| matches!(table.kind, TableKind::Shadow { .. }));
-        let rows = self.schema.rows.iter().filter(|row| !is_optional(row) && !is_shadow(&row.table_name));
-        let rows = rows.filter(|row| self.is_data(&row.table_name) && other.is_data(&row.table_name));
-        rows.filter_map(|row| Some(((&row.kind[..], &row.name[..]), row.sql.as_deref()?))).collect()
+        let is_shadow = |name| {
+            self.schema
+                .table(name)
+                .is_some_and(|table| matches!(table.kind, TableKind::Shadow { .. }))
+        };
+        let rows = self
+            .schema
+            .rows
+            .iter()
+            .filter(|row| !is_optional(row) && !is_shadow(&row.table_name));
+        let rows =
+            rows.filter(|row| self.is_data(&row.table_name) && other.is_data(&row.table_name));
+        rows.filter_map(|row| Some(((&row.kind[..], &row.name[..]), row.sql.as_deref()?)))
+            .collect()
     }
 
     /// Describes a difference from the schema version of the other side, which is `there`.
@@ -108,7 +153,9 @@ impl SchemaVersion {
         let (ours, theirs) = (self.objects(other), other.objects(self));
         let describe = |id @ (kind, name): &(&str, &str)| match (ours.get(id), theirs.get(id)) {
             (Some(a), Some(b))
-                if a == b || same_statement(a, b) || *kind == "table" && self.is_reordered(other, name) =>
+                if a == b
+                    || same_statement(a, b)
+                    || *kind == "table" && self.is_reordered(other, name) =>
             {
                 None
             }
@@ -116,7 +163,9 @@ impl SchemaVersion {
             (Some(_), None) => Some(format!("{kind} \"{name}\" exists only here")),
             (None, _) => Some(format!("{kind} \"{name}\" exists only {there}")),
         };
-        self.stamp.difference(&other.stamp, there).or_else(|| ours.keys().chain(theirs.keys()).find_map(describe))
+        self.stamp
+            .difference(&other.stamp, there)
+            .or_else(|| ours.keys().chain(theirs.keys()).find_map(describe))
     }
 
     /// Returns true if two definitions of a table differ only in their quotes and in the order of
@@ -124,10 +173,16 @@ impl SchemaVersion {
     fn is_reordered(&self, other: &SchemaVersion, name: &str) -> bool {
         let parts = |version: &SchemaVersion| {
             let table = version.schema.table(name)?;
-            let sql = table.sql.replace(|c: char| c.is_whitespace() || "\"`()".contains(c), "");
+            let sql = table
+                .sql
+                .replace(|c: char| c.is_whitespace() || "\"`()".contains(c), "");
             let mut parts: Vec<_> = sql.split(',').map(str::to_owned).collect();
             parts.sort();
-            Some((parts, table.key_columns(), Vec::from_iter(table.columns.iter().map(|column| column.name.clone()))))
+            Some((
+                parts,
+                table.key_columns(),
+                Vec::from_iter(table.columns.iter().map(|column| column.name.clone())),
+            ))
         };
         parts(self) == parts(other)
     }

@@ -39,7 +39,10 @@ pub enum Incoming<'s> {
     /// Those of another merge base, for a virtual one.
     Base,
     /// The inverse of the transaction between two snapshots. No merge is recorded.
-    Revert { before: &'s Snapshot, after: &'s Snapshot },
+    Revert {
+        before: &'s Snapshot,
+        after: &'s Snapshot,
+    },
 }
 
 impl Incoming<'_> {
@@ -50,18 +53,25 @@ impl Incoming<'_> {
             Incoming::Origin => maniac_sync::TRACKING_BRANCH,
             Incoming::Base => unreachable!("merge bases are found by the merge that needs them"),
             Incoming::Revert { before, after } => {
-                let bases =
-                    MergeBases { newest: after.clone(), others: Vec::new(), pruned: Vec::new(), is_up_to_date: true };
+                let bases = MergeBases {
+                    newest: after.clone(),
+                    others: Vec::new(),
+                    pruned: Vec::new(),
+                    is_up_to_date: true,
+                };
                 return Ok((bases, before.clone()));
             }
         };
-        let (_, theirs) = ours.store().newest_snapshot(ours.store().refs().branch(name)?.id)?;
+        let (_, theirs) = ours
+            .store()
+            .newest_snapshot(ours.store().refs().branch(name)?.id)?;
         Ok((ours.merge_bases(&theirs)?, theirs))
     }
 }
 
 /// Merges two nodes into a draft, and also returns their conflicts.
-type MergeBasesWith<'m> = &'m dyn Fn(&Rc<Identities>, &Base, [&Node; 2], Policy) -> Result<(Node, Vec<Conflict>)>;
+type MergeBasesWith<'m> =
+    &'m dyn Fn(&Rc<Identities>, &Base, [&Node; 2], Policy) -> Result<(Node, Vec<Conflict>)>;
 
 /// The inputs of a merge.
 pub struct Sides<'m> {
@@ -88,8 +98,20 @@ impl<'m> Sides<'m> {
         ours: Snapshot,
         options: &Options,
     ) -> Sides<'m> {
-        let ((constraints, matching, upgrade, reused, prepared), options) = (Default::default(), options.clone());
-        Sides { source, bases, ours, theirs, options, constraints, matching, upgrade, reused, prepared }
+        let ((constraints, matching, upgrade, reused, prepared), options) =
+            (Default::default(), options.clone());
+        Sides {
+            source,
+            bases,
+            ours,
+            theirs,
+            options,
+            constraints,
+            matching,
+            upgrade,
+            reused,
+            prepared,
+        }
     }
 
     /// Returns the inputs of a merge or a pull. `db` has the content of `ours`.
@@ -110,11 +132,18 @@ impl<'m> Sides<'m> {
         let mut sides = Sides::new(source, source.resolve(ours)?, ours.clone(), options);
         let mut plan = sides.plan(options.policy, &HashSet::new())?;
         if !plan.reused_ids.is_empty() {
-            sides.reused =
-                ReusedIds::resolve([&sides.bases.newest, ours], &mut sides.theirs, &plan, &mut sides.options)?;
+            sides.reused = ReusedIds::resolve(
+                [&sides.bases.newest, ours],
+                &mut sides.theirs,
+                &plan,
+                &mut sides.options,
+            )?;
             plan = sides.plan(options.policy, &HashSet::new())?;
         }
-        Ok(Sides { prepared: Some(plan), ..sides })
+        Ok(Sides {
+            prepared: Some(plan),
+            ..sides
+        })
     }
 
     /// Returns the inputs for a merge of two merge bases. `db` has the content of the first.
@@ -125,43 +154,86 @@ impl<'m> Sides<'m> {
         base: &Base,
         nodes: [&Node; 2],
     ) -> Result<Sides<'m>> {
-        let (matching, [newest, ours, theirs]) = Matching::new(identities, base, nodes, OURS, &Default::default())?;
-        let bases = MergeBases { newest, others: Vec::new(), pruned: Vec::new(), is_up_to_date: false };
-        let mut sides =
-            Sides { matching: Some(matching), ..Sides::new(Incoming::Base, (bases, theirs), ours, options) };
+        let (matching, [newest, ours, theirs]) =
+            Matching::new(identities, base, nodes, OURS, &Default::default())?;
+        let bases = MergeBases {
+            newest,
+            others: Vec::new(),
+            pruned: Vec::new(),
+            is_up_to_date: false,
+        };
+        let mut sides = Sides {
+            matching: Some(matching),
+            ..Sides::new(Incoming::Base, (bases, theirs), ours, options)
+        };
         sides.read_constraints(db)?;
         let mut renumbered = sides.constraints.take().unwrap_or_default().renumbered;
         renumbered.extend(identities.tables.iter().cloned());
-        sides.constraints = Some(Constraints { renumbered, ..constraints::read(db, &sides.ours, &identities.rules)? });
+        sides.constraints = Some(Constraints {
+            renumbered,
+            ..constraints::read(db, &sides.ours, &identities.rules)?
+        });
         Ok(sides)
     }
 
     /// Reduces the bases to one in the schema version of both sides, and gives each row one id.
     fn match_rows(&mut self, merge: MergeBasesWith<'_>) -> Result<()> {
-        let (snapshots, is_pull) =
-            ([&self.bases.newest, &self.ours, &self.theirs], matches!(self.source, Incoming::Origin));
-        let identities =
-            Rc::new(Identities::read(snapshots, self.constraints.as_ref(), self.rules(self.options.policy)?, is_pull)?);
-        let base = virtual_base::build(&self.bases, &|base, nodes, policy| merge(&identities, base, nodes, policy))?;
-        let base = base.inspect(|_| self.bases.others.clear()).unwrap_or_else(|| Base::stored(&self.bases.newest));
-        let (stored, policy) = ([&base.node.snapshot, &self.ours, &self.theirs], self.options.policy);
-        let keeper = if self.ours.branch() == BranchId::MAIN && !is_pull { OURS } else { THEIRS };
-        let upgrade =
-            UpgradeOptions { policy, rules: &identities.rules, renames: &self.options.renames, is_pull, keeper };
+        let (snapshots, is_pull) = (
+            [&self.bases.newest, &self.ours, &self.theirs],
+            matches!(self.source, Incoming::Origin),
+        );
+        let identities = Rc::new(Identities::read(
+            snapshots,
+            self.constraints.as_ref(),
+            self.rules(self.options.policy)?,
+            is_pull,
+        )?);
+        let base = virtual_base::build(&self.bases, &|base, nodes, policy| {
+            merge(&identities, base, nodes, policy)
+        })?;
+        let base = base
+            .inspect(|_| self.bases.others.clear())
+            .unwrap_or_else(|| Base::stored(&self.bases.newest));
+        let (stored, policy) = (
+            [&base.node.snapshot, &self.ours, &self.theirs],
+            self.options.policy,
+        );
+        let keeper = if self.ours.branch() == BranchId::MAIN && !is_pull {
+            OURS
+        } else {
+            THEIRS
+        };
+        let upgrade = UpgradeOptions {
+            policy,
+            rules: &identities.rules,
+            renames: &self.options.renames,
+            is_pull,
+            keeper,
+        };
         self.upgrade = match is_pull && !self.options.merges_schemas {
             true => UpgradeOutcome::of_pull(stored, upgrade)?,
             false => UpgradeOutcome::of_branches(stored, upgrade)?,
         };
         let nodes = [&self.ours, &self.theirs].map(Node::stored);
-        let (mut matching, aligned) =
-            Matching::new(&identities, &base, nodes.each_ref(), keeper, &self.upgrade.lookup_ids)?;
+        let (mut matching, aligned) = Matching::new(
+            &identities,
+            &base,
+            nodes.each_ref(),
+            keeper,
+            &self.upgrade.lookup_ids,
+        )?;
         [self.bases.newest, self.ours, self.theirs] = aligned;
         if let Some(upgraded) = &self.upgrade.base {
             // That base has the new names already.
             self.options.renames.clear();
             self.bases.newest = relocated(upgraded, &matching.alignment.base, &identities.rules)?;
         }
-        let has_origin = self.ours.store().refs().branch(maniac_sync::TRACKING_BRANCH).is_ok();
+        let has_origin = self
+            .ours
+            .store()
+            .refs()
+            .branch(maniac_sync::TRACKING_BRANCH)
+            .is_ok();
         if keeper == OURS && has_origin && self.constraints.is_some() {
             // Pushed ids never change, so their rows get the new ids, as in the opposite merge.
             std::mem::swap(&mut self.ours, &mut self.theirs);
@@ -175,7 +247,10 @@ impl<'m> Sides<'m> {
 
     /// Enables renumbering for the tables that the rules or the options name.
     fn read_constraints(&mut self, db: &Connection) -> Result<()> {
-        let (rules, is_pull) = (self.rules(self.options.policy)?, matches!(self.source, Incoming::Origin));
+        let (rules, is_pull) = (
+            self.rules(self.options.policy)?,
+            matches!(self.source, Incoming::Origin),
+        );
         let is_renumbered = |table: &&Arc<Table>| match self.options.renumbers {
             _ if rules.is_local(&table.name) || is_bookkeeping(table) => false,
             // Nothing refers to a row without a key, and two devices may well record equal events.
@@ -184,18 +259,33 @@ impl<'m> Sides<'m> {
             Renumbers::Nothing => false,
         };
         let schema = schema_of(&self.ours)?;
-        let tables =
-            HashSet::from_iter(schema.tables.iter().filter(is_renumbered).map(|table| table.name.to_ascii_lowercase()));
+        let tables = HashSet::from_iter(
+            schema
+                .tables
+                .iter()
+                .filter(is_renumbered)
+                .map(|table| table.name.to_ascii_lowercase()),
+        );
         if !tables.is_empty() {
-            self.constraints = Some(Constraints { renumbered: tables, ..constraints::read(db, &self.ours, &rules)? });
+            self.constraints = Some(Constraints {
+                renumbered: tables,
+                ..constraints::read(db, &self.ours, &rules)?
+            });
         }
         Ok(())
     }
 
     /// Returns the result of a merge that has changed nothing yet.
     pub fn summary(&self) -> Merged {
-        let ancestor = self.upgrade.upgraded_from.unwrap_or(self.bases.newest.version());
-        Merged { ancestor, source: self.theirs.version(), ..Merged::default() }
+        let ancestor = self
+            .upgrade
+            .upgraded_from
+            .unwrap_or(self.bases.newest.version());
+        Merged {
+            ancestor,
+            source: self.theirs.version(),
+            ..Merged::default()
+        }
     }
 
     /// Returns the rules that the merge follows.
@@ -221,17 +311,30 @@ impl<'m> Sides<'m> {
         };
         let plan_from = |bases: &MergeBases| merge_plan(bases, &self.ours, &self.theirs, options);
         let mut plan = match &self.matching {
-            Some(matching) => matching.plan(&self.bases, [&self.ours, &self.theirs], policy, &plan_from)?,
+            Some(matching) => {
+                matching.plan(&self.bases, [&self.ours, &self.theirs], policy, &plan_from)?
+            }
             None => plan_from(&self.bases)?,
         };
         self.reused.add_to(&mut plan);
-        if self.matching.iter().flat_map(|matching| &matching.alignment.sides).any(|ids| !ids.is_empty()) {
+        if self
+            .matching
+            .iter()
+            .flat_map(|matching| &matching.alignment.sides)
+            .any(|ids| !ids.is_empty())
+        {
             let indexes = undeclared_indexes(&*schema_of(&self.ours)?, &plan.rules);
-            let mut conflicts = Vec::from_iter(indexes.iter().map(|index| undeclared_index(index, policy)));
-            conflicts.retain(|conflict| plan.schema_conflicts.iter().all(|known| known.key != conflict.key));
+            let mut conflicts =
+                Vec::from_iter(indexes.iter().map(|index| undeclared_index(index, policy)));
+            conflicts.retain(|conflict| {
+                plan.schema_conflicts
+                    .iter()
+                    .all(|known| known.key != conflict.key)
+            });
             plan.schema_conflicts.extend(conflicts);
         }
-        plan.conflicts.extend(self.upgrade.conflicts.iter().cloned());
+        plan.conflicts
+            .extend(self.upgrade.conflicts.iter().cloned());
         plan.source_changed |= self.upgrade.base.is_some();
         Ok(plan)
     }

@@ -44,19 +44,28 @@ pub struct Section {
 
 impl Section {
     pub fn header(&self) -> TableHeader<'_> {
-        TableHeader { name: &self.name, key: &self.key }
+        TableHeader {
+            name: &self.name,
+            key: &self.key,
+        }
     }
 }
 
 impl Spool {
     /// Creates an empty spool that spills to the directory of `store`.
     pub fn new(store: &Arc<Store>) -> Spool {
-        Spool { store: Some(store.clone()), ..Spool::default() }
+        Spool {
+            store: Some(store.clone()),
+            ..Spool::default()
+        }
     }
 
     /// Creates an empty spool that spills where this one does.
     pub fn sibling(&self) -> Spool {
-        Spool { store: self.store.clone(), ..Spool::default() }
+        Spool {
+            store: self.store.clone(),
+            ..Spool::default()
+        }
     }
 
     /// Copies a changeset that is in memory already.
@@ -76,7 +85,10 @@ impl Spool {
 
     /// Returns the lower-case names of the tables.
     pub fn tables(&self) -> HashSet<String> {
-        self.sections.iter().map(|section| Target::of(&section.header()).table.to_ascii_lowercase()).collect()
+        self.sections
+            .iter()
+            .map(|section| Target::of(&section.header()).table.to_ascii_lowercase())
+            .collect()
     }
 
     /// Appends a change. If the disk is full, the next read reports that.
@@ -87,8 +99,12 @@ impl Spool {
         section.updates += usize::from(change.op == Op::Update);
         section.has_old |= change.old.is_some();
         section.has_new |= change.new.is_some();
-        self.tail.extend([change.op as u8, u8::from(change.indirect)]);
-        [change.old, change.new].iter().flatten().for_each(|record| self.tail.extend_from_slice(record.bytes()));
+        self.tail
+            .extend([change.op as u8, u8::from(change.indirect)]);
+        [change.old, change.new]
+            .iter()
+            .flatten()
+            .for_each(|record| self.tail.extend_from_slice(record.bytes()));
         if self.tail.len() >= PIECE_BYTES
             && let Some(store) = self.store.clone()
         {
@@ -102,10 +118,20 @@ impl Spool {
     }
 
     fn begin(&mut self, header: &TableHeader<'_>) {
-        let is_new = self.sections.last().is_none_or(|section| section.header() != *header);
+        let is_new = self
+            .sections
+            .last()
+            .is_none_or(|section| section.header() != *header);
         if is_new {
             let (name, key) = (header.name.to_owned(), header.key.to_vec());
-            self.sections.push(Section { name, key, rows: 0, updates: 0, has_old: false, has_new: false });
+            self.sections.push(Section {
+                name,
+                key,
+                rows: 0,
+                updates: 0,
+                has_old: false,
+                has_new: false,
+            });
         }
         if is_new || self.tail.is_empty() {
             header.write(&mut self.tail);
@@ -113,13 +139,19 @@ impl Spool {
     }
 
     fn spill(&mut self, store: &Arc<Store>) -> std::result::Result<(), StoreError> {
-        let (start, failed) = (self.spilled_bytes(), || StoreError::io(store.path(), "spill changes in"));
+        let (start, failed) = (self.spilled_bytes(), || {
+            StoreError::io(store.path(), "spill changes in")
+        });
         // The application of a followed file needs the same disk.
-        let _claim =
-            store.followed_file().path()?.map(|_| store.space_guard().admit(self.tail.len() as u64)).transpose()?;
+        let _claim = store
+            .followed_file()
+            .path()?
+            .map(|_| store.space_guard().admit(self.tail.len() as u64))
+            .transpose()?;
         let file = match &mut self.file {
             Some(file) => file,
-            none => none.insert(SpillFile::create(store.path(), store.is_encrypted()).map_err(failed())?),
+            none => none
+                .insert(SpillFile::create(store.path(), store.is_encrypted()).map_err(failed())?),
         };
         file.write(&self.tail, start as u64).map_err(failed())?;
         self.spilled.push(start..start + self.tail.len());
@@ -146,19 +178,29 @@ impl Spool {
     /// Returns the byte ranges of the pieces.
     pub fn pieces(&self) -> impl Iterator<Item = Range<usize>> {
         let start = self.spilled_bytes();
-        self.spilled.iter().cloned().chain(std::iter::once(start..start + self.tail.len()))
+        self.spilled
+            .iter()
+            .cloned()
+            .chain(std::iter::once(start..start + self.tail.len()))
     }
 
     /// Reads a piece, or a part of one.
     pub fn read(&self, range: Range<usize>) -> std::result::Result<Cow<'_, [u8]>, StoreError> {
-        let Some(store) = &self.store else { return Ok(Cow::Borrowed(&self.tail[range])) };
-        let (start, failed) = (self.spilled_bytes(), StoreError::io(store.path(), "read spilled changes in"));
+        let Some(store) = &self.store else {
+            return Ok(Cow::Borrowed(&self.tail[range]));
+        };
+        let (start, failed) = (
+            self.spilled_bytes(),
+            StoreError::io(store.path(), "read spilled changes in"),
+        );
         if self.is_lost {
             let again = || failed(std::io::Error::other("an earlier write has failed"));
             return Err(self.failure.take().unwrap_or_else(again));
         }
         let Some(file) = self.file.as_ref().filter(|_| range.start < start) else {
-            return Ok(Cow::Borrowed(&self.tail[range.start - start..range.end - start]));
+            return Ok(Cow::Borrowed(
+                &self.tail[range.start - start..range.end - start],
+            ));
         };
         let mut bytes = vec![0; range.len()];
         file.read(&mut bytes, range.start as u64).map_err(failed)?;
@@ -167,11 +209,15 @@ impl Spool {
 
     /// Passes `call` each change, with the header of its table.
     pub fn for_each(&self, call: &mut dyn FnMut(TableHeader<'_>, Change<'_>)) -> Result<()> {
-        self.pieces().try_for_each(|piece| each(&self.read(piece)?, &mut *call))
+        self.pieces()
+            .try_for_each(|piece| each(&self.read(piece)?, &mut *call))
     }
 
     /// Like [`Spool::for_each`], but makes no call after the first one that fails.
-    pub fn try_for_each(&self, call: &mut dyn FnMut(TableHeader<'_>, Change<'_>) -> Result<()>) -> Result<()> {
+    pub fn try_for_each(
+        &self,
+        call: &mut dyn FnMut(TableHeader<'_>, Change<'_>) -> Result<()>,
+    ) -> Result<()> {
         let mut outcome = Ok(());
         self.for_each(&mut |header, change| {
             if outcome.is_ok() {
@@ -182,7 +228,10 @@ impl Spool {
     }
 
     /// Returns the changes that `is_wanted` accepts, as a changeset in memory.
-    pub fn select(&self, is_wanted: &mut dyn FnMut(&TableHeader<'_>, &Change<'_>) -> bool) -> Result<Vec<u8>> {
+    pub fn select(
+        &self,
+        is_wanted: &mut dyn FnMut(&TableHeader<'_>, &Change<'_>) -> bool,
+    ) -> Result<Vec<u8>> {
         let mut selected = Spool::default();
         self.for_each(&mut |header, change| {
             if is_wanted(&header, &change) {
@@ -193,7 +242,10 @@ impl Spool {
     }
 
     /// Returns a new spool, with what `rewrite` appends to it for each change.
-    pub fn rewritten(&self, rewrite: &mut dyn FnMut(&mut Spool, TableHeader<'_>, Change<'_>)) -> Result<Spool> {
+    pub fn rewritten(
+        &self,
+        rewrite: &mut dyn FnMut(&mut Spool, TableHeader<'_>, Change<'_>),
+    ) -> Result<Spool> {
         let mut out = self.sibling();
         self.for_each(&mut |header, change| rewrite(&mut out, header, change))?;
         Ok(out)
@@ -201,7 +253,10 @@ impl Spool {
 }
 
 /// Passes `call` each change of a changeset in memory, with the header of its table.
-pub fn each<'c>(changeset: &'c [u8], mut call: impl FnMut(TableHeader<'c>, Change<'c>)) -> Result<()> {
+pub fn each<'c>(
+    changeset: &'c [u8],
+    mut call: impl FnMut(TableHeader<'c>, Change<'c>),
+) -> Result<()> {
     let mut table = None;
     for item in Reader::new(changeset) {
         match (item?, table) {
@@ -215,5 +270,8 @@ pub fn each<'c>(changeset: &'c [u8], mut call: impl FnMut(TableHeader<'c>, Chang
 
 /// Returns the defined values of a record, with their column indexes.
 pub fn defined<'c>(record: Record<'c>) -> impl Iterator<Item = (usize, Value<'c>)> {
-    record.values().enumerate().filter_map(|(n, value)| Some((n, value?)))
+    record
+        .values()
+        .enumerate()
+        .filter_map(|(n, value)| Some((n, value?)))
 }

@@ -33,19 +33,50 @@ fn options_are_a_list_of_words() {
 #[test]
 fn advice_names_only_policies_that_work() {
     for (kind, reason, viable_policies, expected) in [
-        (Kind::Both, None, vec!["ours", "theirs"], "on_conflict 'ours' or 'theirs' resolves it"),
-        (Kind::Schema, Some("why"), vec!["ours"], "why; on_conflict 'ours' resolves it, or change the schema"),
-        (Kind::Broken, Some("why"), vec![], "why; change the schema of one branch first"),
+        (
+            Kind::Both,
+            None,
+            vec!["ours", "theirs"],
+            "on_conflict 'ours' or 'theirs' resolves it",
+        ),
+        (
+            Kind::Schema,
+            Some("why"),
+            vec!["ours"],
+            "why; on_conflict 'ours' resolves it, or change the schema",
+        ),
+        (
+            Kind::Broken,
+            Some("why"),
+            vec![],
+            "why; change the schema of one branch first",
+        ),
         (Kind::ForeignKey, None, vec![], "first fix, on one branch"),
         (Kind::VirtualTable, Some("why"), vec![], "why"),
     ] {
-        let conflicts = vec![Conflict::new(kind, "t", "{}".into(), reason.map(str::to_owned))];
-        let applied = Applied { conflicts, rolled_back: true, ..Applied::default() };
-        let message = Merged { applied, viable_policies: Some(viable_policies), ..Merged::default() }
-            .outcome()
-            .unwrap_err()
-            .to_string();
-        assert!(message.contains(&format!("shows it, {expected}")), "{message}");
+        let conflicts = vec![Conflict::new(
+            kind,
+            "t",
+            "{}".into(),
+            reason.map(str::to_owned),
+        )];
+        let applied = Applied {
+            conflicts,
+            rolled_back: true,
+            ..Applied::default()
+        };
+        let message = Merged {
+            applied,
+            viable_policies: Some(viable_policies),
+            ..Merged::default()
+        }
+        .outcome()
+        .unwrap_err()
+        .to_string();
+        assert!(
+            message.contains(&format!("shows it, {expected}")),
+            "{message}"
+        );
     }
 }
 
@@ -73,17 +104,67 @@ fn changeset(changes: &[(i64, Option<i64>, Option<i64>)]) -> Vec<u8> {
 #[test]
 fn a_policy_decides_each_change_on_a_plain_database() {
     for (changes, policy, expected, conflicts) in [
-        (&[(3, None, Some(30)), (1, Some(10), None)][..], Abort, "2,20 3,30", ""),
-        (&[(1, Some(10), Some(20)), (2, Some(20), Some(10))], Abort, "1,20 2,10", ""),
-        (&[(3, None, Some(10)), (1, Some(10), None)], Abort, "2,20 3,10", ""),
-        (&[(1, Some(9), Some(11))], Abort, "1,10 2,20", "data aborted"),
+        (
+            &[(3, None, Some(30)), (1, Some(10), None)][..],
+            Abort,
+            "2,20 3,30",
+            "",
+        ),
+        (
+            &[(1, Some(10), Some(20)), (2, Some(20), Some(10))],
+            Abort,
+            "1,20 2,10",
+            "",
+        ),
+        (
+            &[(3, None, Some(10)), (1, Some(10), None)],
+            Abort,
+            "2,20 3,10",
+            "",
+        ),
+        (
+            &[(1, Some(9), Some(11))],
+            Abort,
+            "1,10 2,20",
+            "data aborted",
+        ),
         (&[(1, Some(9), Some(11))], Ours, "1,10 2,20", "data omitted"),
-        (&[(1, Some(9), Some(11))], Theirs, "1,11 2,20", "data replaced"),
-        (&[(3, Some(30), Some(31))], Theirs, "1,10 2,20", "not found omitted"),
-        (&[(1, None, Some(11))], Theirs, "1,11 2,20", "exists replaced"),
-        (&[(3, None, Some(10))], Ours, "1,10 2,20", "constraint omitted"),
-        (&[(3, None, Some(10))], Theirs, "2,20 3,10", "constraint replaced"),
-        (&[(1, None, Some(-1))], Theirs, "1,10 2,20", "exists omitted, constraint omitted"),
+        (
+            &[(1, Some(9), Some(11))],
+            Theirs,
+            "1,11 2,20",
+            "data replaced",
+        ),
+        (
+            &[(3, Some(30), Some(31))],
+            Theirs,
+            "1,10 2,20",
+            "not found omitted",
+        ),
+        (
+            &[(1, None, Some(11))],
+            Theirs,
+            "1,11 2,20",
+            "exists replaced",
+        ),
+        (
+            &[(3, None, Some(10))],
+            Ours,
+            "1,10 2,20",
+            "constraint omitted",
+        ),
+        (
+            &[(3, None, Some(10))],
+            Theirs,
+            "2,20 3,10",
+            "constraint replaced",
+        ),
+        (
+            &[(1, None, Some(-1))],
+            Theirs,
+            "1,10 2,20",
+            "exists omitted, constraint omitted",
+        ),
     ] {
         let db = database(
             "CREATE TABLE t(id INTEGER PRIMARY KEY, a UNIQUE CHECK (a > 0)); INSERT INTO t VALUES (1, 10), (2, 20)",
@@ -91,9 +172,16 @@ fn a_policy_decides_each_change_on_a_plain_database() {
         let changeset = Spool::in_memory(&changeset(changes)).unwrap();
         let mut engine = Engine::new(&db, "main", policy);
         engine.run(&changeset).unwrap();
-        let found = engine.conflicts.iter().map(|one| format!("{} {}", one.kind.name(), one.resolution.name()));
+        let found = engine
+            .conflicts
+            .iter()
+            .map(|one| format!("{} {}", one.kind.name(), one.resolution.name()));
         assert_eq!(Vec::from_iter(found).join(", "), conflicts, "{changes:?}");
-        assert_eq!(rows(&db, "SELECT * FROM t ORDER BY id"), expected, "{changes:?}");
+        assert_eq!(
+            rows(&db, "SELECT * FROM t ORDER BY id"),
+            expected,
+            "{changes:?}"
+        );
     }
 }
 
@@ -102,7 +190,12 @@ fn a_policy_decides_each_change_on_a_plain_database() {
 fn an_invalid_foreign_key_hides_no_violation_of_another() {
     for (parent, column, key, options) in [
         ("a INTEGER PRIMARY KEY, b", "", "(x) REFERENCES p", ""),
-        ("a INTEGER PRIMARY KEY, b", "TEXT", "(x) REFERENCES p", "WITHOUT ROWID"),
+        (
+            "a INTEGER PRIMARY KEY, b",
+            "TEXT",
+            "(x) REFERENCES p",
+            "WITHOUT ROWID",
+        ),
         ("a TEXT UNIQUE, b", "INTEGER", "(x) REFERENCES p(a)", ""),
         ("a UNIQUE, b", "TEXT", "(x) REFERENCES p(a)", ""),
         ("a, b UNIQUE COLLATE NOCASE", "", "(x) REFERENCES p(b)", ""),
@@ -116,13 +209,23 @@ fn an_invalid_foreign_key_hides_no_violation_of_another() {
                  CREATE TABLE c(id PRIMARY KEY, x {column}, code {invalid}, FOREIGN KEY {key}) {options};
                  INSERT INTO c(id, x) VALUES (1, 'a'), (2, 'A'), (3, 1), (4, '1'), (5, 2), (6, NULL), (7, 1.0)"
             ));
-            let conflicts = Violations::find(&db, "main", &["C".into()]).unwrap().since(&Violations::default());
+            let conflicts = Violations::find(&db, "main", &["C".into()])
+                .unwrap()
+                .since(&Violations::default());
             (Violations::count(&db).unwrap(), format!("{conflicts:?}"))
         };
         let expected = violations("");
         assert!(expected.0 > 0);
-        for invalid in ["REFERENCES k(code)", "REFERENCES k", "REFERENCES k(missing)"] {
-            assert_eq!(violations(invalid), expected, "{parent}; {column}; {invalid}");
+        for invalid in [
+            "REFERENCES k(code)",
+            "REFERENCES k",
+            "REFERENCES k(missing)",
+        ] {
+            assert_eq!(
+                violations(invalid),
+                expected,
+                "{parent}; {column}; {invalid}"
+            );
         }
     }
 }

@@ -11,8 +11,8 @@ use maniac_changeset::Op;
 use maniac_sqlite_format::{Schema, SchemaRow, Token, has_keyword, tokens};
 use maniac_sqlite_host::syntax::ast::fmt::ToTokens;
 use maniac_sqlite_host::syntax::ast::{
-    Expr, Id, Literal, Name, OneSelect, Operator, ResolveType, ResultColumn, Select, Set, Stmt, TriggerCmd,
-    TriggerEvent, UpsertDo,
+    Expr, Id, Literal, Name, OneSelect, Operator, ResolveType, ResultColumn, Select, Set, Stmt,
+    TriggerCmd, TriggerEvent, UpsertDo,
 };
 use maniac_sqlite_host::syntax::{Bump, name_of, parse_statement};
 
@@ -81,7 +81,9 @@ impl Trigger {
 
     /// Returns the triggers of a schema that may write to a table.
     pub fn writers<'s>(schema: &'s Schema, table: &str) -> Vec<(&'s SchemaRow, Rc<Trigger>)> {
-        Trigger::all(schema).filter(|(_, trigger)| trigger.writes_to(table)).collect()
+        Trigger::all(schema)
+            .filter(|(_, trigger)| trigger.writes_to(table))
+            .collect()
     }
 
     pub fn read(sql: &str) -> Rc<Trigger> {
@@ -92,18 +94,32 @@ impl Trigger {
                 cache.clear();
             }
             let trigger = Trigger::parse(sql).unwrap_or_else(|| Trigger::unknown(sql));
-            cache.entry(sql.to_owned()).or_insert(Rc::new(trigger)).clone()
+            cache
+                .entry(sql.to_owned())
+                .or_insert(Rc::new(trigger))
+                .clone()
         })
     }
 
     pub fn writes_to(&self, table: &str) -> bool {
-        self.writes.iter().any(|write| write.table.eq_ignore_ascii_case(table))
+        self.writes
+            .iter()
+            .any(|write| write.table.eq_ignore_ascii_case(table))
     }
 
     fn unknown(sql: &str) -> Trigger {
-        let names = tokens(sql).into_iter().flatten().filter(|token| token.can_be_name());
-        let writes = names.map(|name| Write { table: name_of(name.text), ..Write::default() });
-        Trigger { writes: writes.collect(), ..Trigger::default() }
+        let names = tokens(sql)
+            .into_iter()
+            .flatten()
+            .filter(|token| token.can_be_name());
+        let writes = names.map(|name| Write {
+            table: name_of(name.text),
+            ..Write::default()
+        });
+        Trigger {
+            writes: writes.collect(),
+            ..Trigger::default()
+        }
     }
 
     fn parse(sql: &str) -> Option<Trigger> {
@@ -112,10 +128,20 @@ impl Trigger {
             return None;
         }
         let statement = parse_statement(&arena, sql).ok()??;
-        let Stmt::CreateTrigger { event, when_clause, commands, .. } = &statement else { return None };
+        let Stmt::CreateTrigger {
+            event,
+            when_clause,
+            commands,
+            ..
+        } = &statement
+        else {
+            return None;
+        };
         let printer = Printer::new(sql, &statement)?;
         let is_plain = |command: &TriggerCmd<'_>| match command {
-            TriggerCmd::Update { or_conflict, from, .. } => or_conflict.is_none() && from.is_none(),
+            TriggerCmd::Update {
+                or_conflict, from, ..
+            } => or_conflict.is_none() && from.is_none(),
             TriggerCmd::Insert { or_conflict, .. } => or_conflict.is_none(),
             TriggerCmd::Delete { .. } => true,
             TriggerCmd::Select(_) => false,
@@ -127,8 +153,12 @@ impl Trigger {
                 TriggerEvent::Delete => Op::Delete,
             }),
             when: when_clause.as_ref().map(|when| printer.text(when)),
-            writes: commands.iter().filter_map(|command| Write::read(command, printer)).collect(),
-            is_plain: commands.iter().all(is_plain) && !words.iter().any(|word| word.is_any(&["select", "raise"])),
+            writes: commands
+                .iter()
+                .filter_map(|command| Write::read(command, printer))
+                .collect(),
+            is_plain: commands.iter().all(is_plain)
+                && !words.iter().any(|word| word.is_any(&["select", "raise"])),
         })
     }
 }
@@ -136,20 +166,43 @@ impl Trigger {
 impl Write {
     fn read(command: &TriggerCmd<'_>, printer: Printer) -> Option<Write> {
         use TriggerCmd::{Delete, Insert, Update};
-        let (Insert { tbl_name, .. } | Update { tbl_name, .. } | Delete { tbl_name, .. }) = command else {
+        let (Insert { tbl_name, .. } | Update { tbl_name, .. } | Delete { tbl_name, .. }) = command
+        else {
             return None;
         };
-        let mut write = Write { table: name_of(tbl_name.name.0), sql: printer.text(command), ..Write::default() };
-        if let Update { sets, from, where_clause, .. } = command {
+        let mut write = Write {
+            table: name_of(tbl_name.name.0),
+            sql: printer.text(command),
+            ..Write::default()
+        };
+        if let Update {
+            sets,
+            from,
+            where_clause,
+            ..
+        } = command
+        {
             write.add_assignments(sets, printer);
             if let Some(from) = from {
                 write.add_source(&printer.text(from));
             }
-            where_clause.iter().filter(|_| from.is_none()).for_each(|condition| write.add_condition(condition));
-        } else if let Insert { or_conflict, col_names, select, upsert, .. } = command {
+            where_clause
+                .iter()
+                .filter(|_| from.is_none())
+                .for_each(|condition| write.add_condition(condition));
+        } else if let Insert {
+            or_conflict,
+            col_names,
+            select,
+            upsert,
+            ..
+        } = command
+        {
             write.query = printer.text(select);
             write.replaces = matches!(or_conflict, Some(ResolveType::Replace));
-            let columns = col_names.as_ref().map(|names| names.iter().map(|name| name_of(name.0)).collect());
+            let columns = col_names
+                .as_ref()
+                .map(|names| names.iter().map(|name| name_of(name.0)).collect());
             write.row = InsertedRow::read(columns, select, printer);
             for upsert in std::iter::successors(*upsert, |upsert| upsert.next) {
                 if let UpsertDo::Set { sets, .. } = &upsert.do_clause {
@@ -162,7 +215,11 @@ impl Write {
 
     fn add_assignments(&mut self, sets: &[Set<'_>], printer: Printer) {
         for Set { col_names, expr } in sets {
-            self.assignments.extend(col_names.iter().map(|name| (name_of(name.0), printer.text(expr))));
+            self.assignments.extend(
+                col_names
+                    .iter()
+                    .map(|name| (name_of(name.0), printer.text(expr))),
+            );
         }
     }
 
@@ -170,12 +227,21 @@ impl Write {
     /// there may compute the value.
     fn add_source(&mut self, from: &str) {
         let names = |sql: &str| -> Vec<String> {
-            let words = tokens(sql).into_iter().flatten().filter(|token| token.can_be_name());
-            words.filter(|word| !word.is_any(&["new", "old"])).map(|word| name_of(word.text)).collect()
+            let words = tokens(sql)
+                .into_iter()
+                .flatten()
+                .filter(|token| token.can_be_name());
+            words
+                .filter(|word| !word.is_any(&["new", "old"]))
+                .map(|word| name_of(word.text))
+                .collect()
         };
         let known = names(from);
         for (_, value) in &mut self.assignments {
-            if names(value.as_str()).iter().any(|name| known.contains(name)) {
+            if names(value.as_str())
+                .iter()
+                .any(|name| known.contains(name))
+            {
                 *value = format!("{value} FROM {from}");
             }
         }
@@ -190,8 +256,12 @@ impl Write {
             }
             Expr::Binary(left, Operator::Equals | Operator::Is, right) => {
                 for (own, row) in [(left, right), (right, left)] {
-                    let (own, row) = (column_of(own, &["", &self.table]), column_of(row, &["new", "old"]));
-                    self.matched_columns.extend(own.filter(|own| Some(own) == row.as_ref()));
+                    let (own, row) = (
+                        column_of(own, &["", &self.table]),
+                        column_of(row, &["new", "old"]),
+                    );
+                    self.matched_columns
+                        .extend(own.filter(|own| Some(own) == row.as_ref()));
                 }
             }
             _ => {}
@@ -200,27 +270,48 @@ impl Write {
 }
 
 impl InsertedRow {
-    fn read(columns: Option<Vec<String>>, select: &Select<'_>, printer: Printer) -> Option<InsertedRow> {
+    fn read(
+        columns: Option<Vec<String>>,
+        select: &Select<'_>,
+        printer: Printer,
+    ) -> Option<InsertedRow> {
         let value = |value: &Expr<'_>| InsertedValue {
             sql: printer.text(value),
             copied_column: column_of(value, &["new"]),
-            is_literal: matches!(value, Expr::Literal(Literal::String(_) | Literal::Numeric(_))),
+            is_literal: matches!(
+                value,
+                Expr::Literal(Literal::String(_) | Literal::Numeric(_))
+            ),
         };
         let (values, clauses) = match &select.body.select {
             _ if select.with.is_some() => return None,
-            OneSelect::Values(rows) if rows.len() > 1 || select.body.compounds.is_some() => return None,
+            OneSelect::Values(rows) if rows.len() > 1 || select.body.compounds.is_some() => {
+                return None;
+            }
             OneSelect::Values(rows) => (rows.first()?.iter().map(value).collect(), String::new()),
-            OneSelect::Select { columns: results, .. } => {
+            OneSelect::Select {
+                columns: results, ..
+            } => {
                 let values = results.iter().map(|result| match result {
                     ResultColumn::Expr(expression, _) => Some(value(expression)),
                     _ => None,
                 });
-                let list = Vec::from_iter(results.iter().map(|result| printer.text(result))).join(", ");
-                let clauses = printer.text(select).split_once(&format!(" {list}"))?.1.trim_start().to_owned();
+                let list =
+                    Vec::from_iter(results.iter().map(|result| printer.text(result))).join(", ");
+                let clauses = printer
+                    .text(select)
+                    .split_once(&format!(" {list}"))?
+                    .1
+                    .trim_start()
+                    .to_owned();
                 (values.collect::<Option<_>>()?, clauses)
             }
         };
-        Some(InsertedRow { columns, values, clauses })
+        Some(InsertedRow {
+            columns,
+            values,
+            clauses,
+        })
     }
 }
 
@@ -231,7 +322,9 @@ fn may_be_too_deep(words: &[Token<'_>]) -> bool {
         depth += 1;
         match word.text {
             "(" => lists.push((depth, depth)),
-            "," if let Some((start, deepest)) = lists.last_mut() => (*deepest, depth) = (depth.max(*deepest), *start),
+            "," if let Some((start, deepest)) = lists.last_mut() => {
+                (*deepest, depth) = (depth.max(*deepest), *start)
+            }
             ")" => depth = lists.pop().map_or(depth, |(_, deepest)| depth.max(deepest)),
             "," | ";" => depth = 0,
             _ => {}
@@ -248,7 +341,9 @@ fn column_of(value: &Expr<'_>, qualifiers: &[&str]) -> Option<String> {
         Expr::Qualified(qualifier, Name(name)) => (qualifier.0, name),
         _ => return None,
     };
-    qualifiers.contains(&&*name_of(qualifier)).then(|| name_of(name))
+    qualifiers
+        .contains(&&*name_of(qualifier))
+        .then(|| name_of(name))
 }
 
 /// Turns the nodes of one statement back into SQL. sqlite3-parser 0.17 prints `LIMIT a, b` as
@@ -261,15 +356,31 @@ struct Printer {
 impl Printer {
     /// Returns `None` if the statement has both forms.
     fn new(sql: &str, statement: &Stmt<'_>) -> Option<Printer> {
-        let offsets = |sql: &str| tokens(sql).iter().flatten().filter(|token| token.is("offset")).count();
-        let restores_commas = offsets(&Printer { restores_commas: false }.text(statement)) > offsets(sql);
+        let offsets = |sql: &str| {
+            tokens(sql)
+                .iter()
+                .flatten()
+                .filter(|token| token.is("offset"))
+                .count()
+        };
+        let restores_commas = offsets(
+            &Printer {
+                restores_commas: false,
+            }
+            .text(statement),
+        ) > offsets(sql);
         (!restores_commas || !has_keyword(sql, "offset")).then_some(Printer { restores_commas })
     }
 
     fn text(self, node: &impl ToTokens) -> String {
         let mut text = fmt::from_fn(|formatter| node.to_fmt(formatter)).to_string();
         if self.restores_commas {
-            for token in tokens(&text.clone()).iter().flatten().rev().filter(|token| token.is("offset")) {
+            for token in tokens(&text.clone())
+                .iter()
+                .flatten()
+                .rev()
+                .filter(|token| token.is("offset"))
+            {
                 text.replace_range(token.start..token.end(), ",");
             }
         }
@@ -282,47 +393,83 @@ mod tests {
     use super::*;
 
     fn trigger(body: &str) -> Rc<Trigger> {
-        Trigger::read(&format!("CREATE TRIGGER g AFTER UPDATE OF begin ON t BEGIN {body}; END"))
+        Trigger::read(&format!(
+            "CREATE TRIGGER g AFTER UPDATE OF begin ON t BEGIN {body}; END"
+        ))
     }
 
     #[test]
     fn only_the_targets_of_statements_are_written() {
         for (body, tables, is_plain) in [
-            ("INSERT INTO \"Docs\"(rowid) VALUES (old.id)", &["docs"][..], true),
-            ("DELETE FROM [my docs]; UPDATE u SET a = 'from docs' /* into v */", &["my docs", "u"], true),
+            (
+                "INSERT INTO \"Docs\"(rowid) VALUES (old.id)",
+                &["docs"][..],
+                true,
+            ),
+            (
+                "DELETE FROM [my docs]; UPDATE u SET a = 'from docs' /* into v */",
+                &["my docs", "u"],
+                true,
+            ),
             ("UPDATE OR IGNORE docs SET a = 1", &["docs"], false),
             ("REPLACE INTO docs VALUES (1)", &["docs"], false),
             ("UPDATE u SET a = b FROM docs", &["u"], false),
             ("SELECT RAISE(IGNORE) FROM docs", &[], false),
         ] {
             let trigger = trigger(body);
-            assert_eq!(Vec::from_iter(trigger.writes.iter().map(|write| &*write.table)), tables, "{body}");
-            assert_eq!((trigger.event, trigger.is_plain), (Some(Op::Update), is_plain), "{body}");
+            assert_eq!(
+                Vec::from_iter(trigger.writes.iter().map(|write| &*write.table)),
+                tables,
+                "{body}"
+            );
+            assert_eq!(
+                (trigger.event, trigger.is_plain),
+                (Some(Op::Update), is_plain),
+                "{body}"
+            );
         }
     }
 
     #[test]
     fn a_trigger_that_cannot_be_parsed_may_write_to_each_name() {
-        for body in ["MERGE INTO docs", "INSERT INTO docs VALUES ((SELECT 1 LIMIT 1, 2), (SELECT 1 LIMIT 1 OFFSET 2))"]
-        {
+        for body in [
+            "MERGE INTO docs",
+            "INSERT INTO docs VALUES ((SELECT 1 LIMIT 1, 2), (SELECT 1 LIMIT 1 OFFSET 2))",
+        ] {
             let trigger = trigger(body);
-            assert!(trigger.event.is_none() && !trigger.is_plain && trigger.writes_to("docs"), "{body}");
+            assert!(
+                trigger.event.is_none() && !trigger.is_plain && trigger.writes_to("docs"),
+                "{body}"
+            );
         }
     }
 
     #[test]
     fn inserted_rows_are_split_into_values_and_clauses() {
         for (query, expected) in [
-            ("VALUES (new.id, new.a || ',')", Some("new.id; new.a || ','; ")),
-            ("SELECT DISTINCT new.id AS n, b FROM u WHERE c", Some("new.id; b; FROM u WHERE c")),
+            (
+                "VALUES (new.id, new.a || ',')",
+                Some("new.id; new.a || ','; "),
+            ),
+            (
+                "SELECT DISTINCT new.id AS n, b FROM u WHERE c",
+                Some("new.id; b; FROM u WHERE c"),
+            ),
             ("SELECT a FROM u LIMIT 3, 1", Some("a; FROM u LIMIT 3 , 1")),
-            ("SELECT a FROM u LIMIT 1 OFFSET 3", Some("a; FROM u LIMIT 1 OFFSET 3")),
+            (
+                "SELECT a FROM u LIMIT 1 OFFSET 3",
+                Some("a; FROM u LIMIT 1 OFFSET 3"),
+            ),
             ("VALUES (1), (2)", None),
             ("SELECT * FROM u", None),
         ] {
-            let found = trigger(&format!("INSERT INTO docs {query}")).writes[0].row.clone();
-            let found =
-                found.map(|row| String::from_iter(row.values.into_iter().map(|value| value.sql + "; ")) + &row.clauses);
+            let found = trigger(&format!("INSERT INTO docs {query}")).writes[0]
+                .row
+                .clone();
+            let found = found.map(|row| {
+                String::from_iter(row.values.into_iter().map(|value| value.sql + "; "))
+                    + &row.clauses
+            });
             assert_eq!(found.as_deref(), expected, "{query}");
         }
     }
@@ -336,7 +483,11 @@ mod tests {
             ("id = new.parent", ""),
         ] {
             let trigger = trigger(&format!("UPDATE t SET n = n + 1 WHERE {condition}"));
-            assert_eq!(trigger.writes[0].matched_columns.join(" "), expected, "{condition}");
+            assert_eq!(
+                trigger.writes[0].matched_columns.join(" "),
+                expected,
+                "{condition}"
+            );
         }
     }
 }

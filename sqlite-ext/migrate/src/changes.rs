@@ -29,8 +29,12 @@ pub struct ChangeFinder {
 
 impl ChangeFinder {
     pub fn new(snapshot: Snapshot) -> Result<ChangeFinder> {
-        let tracker = Tracker::with_selection(&snapshot, Selection::ByRowid)
-            .map_err(|source| HistoryError::Diff { version: snapshot.version(), source })?;
+        let tracker = Tracker::with_selection(&snapshot, Selection::ByRowid).map_err(|source| {
+            HistoryError::Diff {
+                version: snapshot.version(),
+                source,
+            }
+        })?;
         Ok(ChangeFinder { snapshot, tracker })
     }
 
@@ -40,9 +44,15 @@ impl ChangeFinder {
 
     /// Moves to `newer`, and returns the changes. Returns `None` if the schema differs.
     pub fn advance(&mut self, newer: &Snapshot) -> Result<Option<Changes>> {
-        let (pages, objects) = (self.snapshot.differing_pages(newer)?, objects_of(self.schema()));
+        let (pages, objects) = (
+            self.snapshot.differing_pages(newer)?,
+            objects_of(self.schema()),
+        );
         let captured = self.tracker.capture(&self.snapshot, newer, &pages);
-        let captured = captured.map_err(|source| HistoryError::Diff { version: newer.version(), source })?;
+        let captured = captured.map_err(|source| HistoryError::Diff {
+            version: newer.version(),
+            source,
+        })?;
         self.tracker.advance(captured.update);
         self.snapshot = newer.clone();
         if objects_of(self.schema()) != objects {
@@ -50,9 +60,17 @@ impl ChangeFinder {
         }
         let (mut changes, mut reader) = (Changes::new(), Reader::new(&captured.changeset));
         while let Some(item) = reader.next() {
-            let (Item::Change(change), Some(header)) = (item?, reader.table()) else { continue };
-            let key = change.keyed().values().enumerate().filter(|(n, _)| header.is_key(*n));
-            let key: Key = key.map(|(_, value)| value.unwrap_or_default().into_owned()).collect();
+            let (Item::Change(change), Some(header)) = (item?, reader.table()) else {
+                continue;
+            };
+            let key = change
+                .keyed()
+                .values()
+                .enumerate()
+                .filter(|(n, _)| header.is_key(*n));
+            let key: Key = key
+                .map(|(_, value)| value.unwrap_or_default().into_owned())
+                .collect();
             let keys = changes.entry(header.name.to_owned()).or_default();
             keys.old.extend(change.old.map(|_| key.clone()));
             keys.new.extend(change.new.map(|_| key));
@@ -63,5 +81,10 @@ impl ChangeFinder {
 
 /// Returns the definitions of the application's objects, which VACUUM and ANALYZE do not change.
 pub fn objects_of(schema: &Schema) -> BTreeSet<String> {
-    schema.rows.iter().filter(|row| !row.name.starts_with("sqlite_")).filter_map(|row| row.sql.clone()).collect()
+    schema
+        .rows
+        .iter()
+        .filter(|row| !row.name.starts_with("sqlite_"))
+        .filter_map(|row| row.sql.clone())
+        .collect()
 }

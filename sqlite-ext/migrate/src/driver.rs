@@ -66,7 +66,12 @@ impl<'o> Migration<'o> {
         let _lock = TaskLock::wait(branch.store.log(), Task::Migrate, observer.should_continue)?;
         let record = Record::read(&branch.store, branch.id, name)?
             .ok_or_else(|| MigrateError::NotFound { name: name.into() })?;
-        Ok(Migration { record, vfs: branch.vfs, observer, _lock })
+        Ok(Migration {
+            record,
+            vfs: branch.vfs,
+            observer,
+            _lock,
+        })
     }
 
     /// Creates a migration, or opens the one that has this name and script, unless it has failed
@@ -83,7 +88,11 @@ impl<'o> Migration<'o> {
         observer: Observer<'o>,
     ) -> Result<Migration<'o>> {
         let store = &branch.store;
-        if let Some(file) = store.followed_file().path()?.filter(|_| branch.id == BranchId::MAIN) {
+        if let Some(file) = store
+            .followed_file()
+            .path()?
+            .filter(|_| branch.id == BranchId::MAIN)
+        {
             return Err(maniac_connection::ConnectionError::Followed { file }.into());
         }
         let _lock = TaskLock::wait(store.log(), Task::Migrate, observer.should_continue)?;
@@ -91,11 +100,17 @@ impl<'o> Migration<'o> {
         if let Some(record) = latest(source, name)?.filter(|record| record.state != State::Failed)
             && !is_undone(&record, source, observer)?
         {
-            let is_same_setting = record.foreign_keys == foreign_keys || record.state == State::Completed;
+            let is_same_setting =
+                record.foreign_keys == foreign_keys || record.state == State::Completed;
             if record.script != script || !is_same_setting {
                 return Err(MigrateError::Exists { name: name.into() });
             }
-            return Ok(Migration { record, vfs: branch.vfs, observer, _lock });
+            return Ok(Migration {
+                record,
+                vfs: branch.vfs,
+                observer,
+                _lock,
+            });
         }
         let (name, script, state) = (name.to_owned(), script.to_owned(), State::Created);
         let mut record = Record {
@@ -111,7 +126,12 @@ impl<'o> Migration<'o> {
             warnings: Vec::new(),
         };
         record.warnings = plan(&record, source)?.admit(&to_snapshot(source)?)?;
-        let migration = Migration { record, vfs: branch.vfs, observer, _lock };
+        let migration = Migration {
+            record,
+            vfs: branch.vfs,
+            observer,
+            _lock,
+        };
         migration.remove()?;
         migration.fork(&migration.record.branch(Role::State), None)?;
         save(&migration.record)?;
@@ -142,8 +162,14 @@ impl<'o> Migration<'o> {
     pub fn cut_over(branch: &Branch, name: &str, observer: Observer<'o>) -> Result<Version> {
         let _lock = TaskLock::wait(branch.store.log(), Task::Migrate, observer.should_continue)?;
         let head = branch.head()?;
-        let record = latest(&head, name)?.ok_or_else(|| MigrateError::NotFound { name: name.into() })?;
-        let mut migration = Migration { record, vfs: branch.vfs, observer, _lock };
+        let record =
+            latest(&head, name)?.ok_or_else(|| MigrateError::NotFound { name: name.into() })?;
+        let mut migration = Migration {
+            record,
+            vfs: branch.vfs,
+            observer,
+            _lock,
+        };
         if migration.record.state == State::Completed {
             let is_undone = is_undone(&migration.record, &head, observer)?;
             let version = head.merge_of(&migration.migrated()?).filter(|_| !is_undone);
@@ -197,23 +223,42 @@ impl<'o> Migration<'o> {
 
     /// Runs a step, and stores the error that holds the migration or makes it fail.
     fn recording_errors<T>(&mut self, step: impl FnOnce(&mut Self) -> Result<T>) -> Result<T> {
-        let (name, _clock) = (self.record.name.clone(), StoppedClock::at(self.record.started_ms));
+        let (name, _clock) = (
+            self.record.name.clone(),
+            StoppedClock::at(self.record.started_ms),
+        );
         if self.record.state == State::Failed {
-            return Err(MigrateError::Failed { name, reason: self.record.error.clone().unwrap_or_default() });
+            return Err(MigrateError::Failed {
+                name,
+                reason: self.record.error.clone().unwrap_or_default(),
+            });
         }
         let error = match step(self) {
             Err(error) if matches!(error.kind(), Kind::Input | Kind::Misuse) => error,
             outcome => return outcome,
         };
         let is_held = error.kind() == Kind::Input && self.record.migrated()?.is_some();
-        (self.record.state, self.record.error) =
-            (if is_held { State::ReplayingChangesets } else { State::Failed }, Some(error.to_string()));
+        (self.record.state, self.record.error) = (
+            if is_held {
+                State::ReplayingChangesets
+            } else {
+                State::Failed
+            },
+            Some(error.to_string()),
+        );
         save(&self.record)?;
         if is_held {
-            return Err(MigrateError::Held { name, reason: error.to_string() });
+            return Err(MigrateError::Held {
+                name,
+                reason: error.to_string(),
+            });
         }
-        self.drop_branch(&self.record.branch(Role::Work)).and(self.untag())?;
-        Err(MigrateError::Failed { name, reason: error.to_string() })
+        self.drop_branch(&self.record.branch(Role::Work))
+            .and(self.untag())?;
+        Err(MigrateError::Failed {
+            name,
+            reason: error.to_string(),
+        })
     }
 
     fn set_state(&mut self, state: State) -> Result<()> {
@@ -224,7 +269,9 @@ impl<'o> Migration<'o> {
     }
 
     fn migrated(&self) -> Result<Snapshot> {
-        self.record.migrated()?.ok_or_else(|| MigrateError::Diverged("its branch was dropped".into()))
+        self.record
+            .migrated()?
+            .ok_or_else(|| MigrateError::Diverged("its branch was dropped".into()))
     }
 
     fn catch_up(&mut self) -> Result<Session> {
@@ -236,9 +283,17 @@ impl<'o> Migration<'o> {
         }
         let migrated = self.migrated()?;
         let replayed = self.record.replayed(&migrated)?;
-        let (plan, target, old) =
-            (plan(&self.record, &replayed)?, to_branch(migrated.store(), migrated.branch())?, to_snapshot(&replayed)?);
-        let mut session = Session { plan, target, old, finder: ChangeFinder::new(replayed)? };
+        let (plan, target, old) = (
+            plan(&self.record, &replayed)?,
+            to_branch(migrated.store(), migrated.branch())?,
+            to_snapshot(&replayed)?,
+        );
+        let mut session = Session {
+            plan,
+            target,
+            old,
+            finder: ChangeFinder::new(replayed)?,
+        };
         let (mut fewest, mut slow_rounds) = (usize::MAX, 0);
         while slow_rounds < MAX_SLOW_ROUNDS {
             let start = Instant::now();
@@ -260,19 +315,33 @@ impl<'o> Migration<'o> {
         self.set_state(State::ApplyingDdl)?;
         let fork = self.fork(&self.record.branch(Role::Work), None)?;
         let source = fork.store().snapshot(self.record.source, fork.version())?;
-        let (plan, db) = (plan(&self.record, &source)?, to_branch(fork.store(), fork.branch())?);
+        let (plan, db) = (
+            plan(&self.record, &source)?,
+            to_branch(fork.store(), fork.branch())?,
+        );
         let atomic = Atomic::begin(&db, self.vfs, true)?;
-        let (total, mut done, mut saved) =
-            (plan.statements.iter().flat_map(|statement| &statement.scanned_table).count().max(1), 0, Instant::now());
+        let (total, mut done, mut saved) = (
+            plan.statements
+                .iter()
+                .flat_map(|statement| &statement.scanned_table)
+                .count()
+                .max(1),
+            0,
+            Instant::now(),
+        );
         for statement in &plan.statements {
             let (expected, mut steps) = (
-                statement.scanned_table.as_ref().map_or(f64::INFINITY, |table| estimate_steps(&db, statement, table)),
+                statement
+                    .scanned_table
+                    .as_ref()
+                    .map_or(f64::INFINITY, |table| estimate_steps(&db, statement, table)),
                 0.0,
             );
             let mut tick = || {
                 steps += f64::from(STEP);
-                self.record.percent =
-                    (100.0 * (done as f64 + (steps / expected).min(0.99)) / total as f64).min(99.0) as u8;
+                self.record.percent = (100.0 * (done as f64 + (steps / expected).min(0.99))
+                    / total as f64)
+                    .min(99.0) as u8;
                 (self.observer.report)(State::ApplyingDdl, self.record.percent);
                 if saved.elapsed() >= SAVE_INTERVAL {
                     saved = Instant::now();
@@ -296,14 +365,33 @@ impl<'o> Migration<'o> {
         // The tag keeps the version until a checkpoint pins it as a merge base, and for a rollback.
         self.untag()?;
         let tag = self.record.branch(Role::Work);
-        head.store().refs().create_tag(&tag, self.record.source, Some(VersionRef::Version(head.version())))?;
-        let changed =
-            || MigrateError::Diverged("the schema of the source has changed since the start; start it again".into());
-        let (changes, new) = (session.finder.advance(head)?.ok_or_else(changed)?, to_snapshot(head)?);
+        head.store().refs().create_tag(
+            &tag,
+            self.record.source,
+            Some(VersionRef::Version(head.version())),
+        )?;
+        let changed = || {
+            MigrateError::Diverged(
+                "the schema of the source has changed since the start; start it again".into(),
+            )
+        };
+        let (changes, new) = (
+            session.finder.advance(head)?.ok_or_else(changed)?,
+            to_snapshot(head)?,
+        );
         let atomic = Atomic::begin(&session.target, self.vfs, true)?;
-        let replay = Replay { plan: &session.plan, old: &session.old, new: &new, target: &session.target };
+        let replay = Replay {
+            plan: &session.plan,
+            old: &session.old,
+            new: &new,
+            target: &session.target,
+        };
         new.execute_batch("BEGIN")?;
-        let rows = watch(&session.target, &mut || (self.observer.should_continue)(), || replay.run(&changes))?;
+        let rows = watch(
+            &session.target,
+            &mut || (self.observer.should_continue)(),
+            || replay.run(&changes),
+        )?;
         atomic.commit_merge(head)?;
         session.old = new;
         Ok(rows)
@@ -313,16 +401,28 @@ impl<'o> Migration<'o> {
     fn undo(&self) -> Result<()> {
         let _clock = StoppedClock::at(self.record.started_ms);
         let (store, name, cutover) = (&self.record.store, &self.record.name, self.migrated()?);
-        let tag = store.refs().resolve(self.record.source, VersionRef::Tag(self.record.branch(Role::Work)))?;
+        let tag = store.refs().resolve(
+            self.record.source,
+            VersionRef::Tag(self.record.branch(Role::Work)),
+        )?;
         let before = self.fork(&self.record.branch(Role::Undo), Some(tag))?;
-        let (plan, target) = (plan(&self.record, &before)?, to_branch(store, before.branch())?);
+        let (plan, target) = (
+            plan(&self.record, &before)?,
+            to_branch(store, before.branch())?,
+        );
         let (old, mut finder) = (to_snapshot(&cutover)?, ChangeFinder::new(cutover)?);
         let writer = self.lock_source()?;
-        let changes =
-            finder.advance(writer.head())?.ok_or_else(|| MigrateError::SchemaChanged { name: name.clone() })?;
+        let changes = finder
+            .advance(writer.head())?
+            .ok_or_else(|| MigrateError::SchemaChanged { name: name.clone() })?;
         let atomic = Atomic::begin(&target, self.vfs, true)?;
-        let lost =
-            Undo { plan: &plan, cutover: &old, head: &to_snapshot(writer.head())?, target: &target }.run(&changes)?;
+        let lost = Undo {
+            plan: &plan,
+            cutover: &old,
+            head: &to_snapshot(writer.head())?,
+            target: &target,
+        }
+        .run(&changes)?;
         if !lost.is_empty() {
             return Err(MigrateError::LostWrites(lost));
         }
@@ -333,15 +433,24 @@ impl<'o> Migration<'o> {
 
     fn lock_source(&self) -> Result<BranchWriter> {
         let stop = || !(self.observer.should_continue)();
-        Ok(BranchWriter::lock(self.vfs.process(), &self.record.store, self.record.source, LOCK_TIMEOUT, &stop)?)
+        Ok(BranchWriter::lock(
+            self.vfs.process(),
+            &self.record.store,
+            self.record.source,
+            LOCK_TIMEOUT,
+            &stop,
+        )?)
     }
 
     /// Creates a branch of the source, in place of any earlier one, and returns its snapshot.
     fn fork(&self, name: &str, at: Option<Version>) -> Result<Snapshot> {
         self.drop_branch(name)?;
         let (store, refs) = (&self.record.store, self.record.store.refs());
-        let branch =
-            refs.create_branch(name, &refs.branch_by_id(self.record.source)?.name, at.map(VersionRef::Version))?;
+        let branch = refs.create_branch(
+            name,
+            &refs.branch_by_id(self.record.source)?.name,
+            at.map(VersionRef::Version),
+        )?;
         Ok(store.newest_snapshot(branch.id)?.1)
     }
 
@@ -352,31 +461,48 @@ impl<'o> Migration<'o> {
 
     fn untag(&self) -> Result<()> {
         let (refs, name) = (self.record.store.refs(), self.record.branch(Role::Work));
-        Ok(if refs.tags()?.iter().any(|tag| tag.name == name) { refs.drop_tag(&name) } else { Ok(()) }?)
+        Ok(if refs.tags()?.iter().any(|tag| tag.name == name) {
+            refs.drop_tag(&name)
+        } else {
+            Ok(())
+        }?)
     }
 }
 
 /// Returns the newest migration with this name: the branch's own, or one whose cutover the branch
 /// has inherited. Fails if the record of an inherited cutover is gone.
 fn latest(head: &Snapshot, name: &str) -> Result<Option<Record>> {
-    let (store, has_role) = (head.store(), |role: Role, branch: &str| role.migration_of(branch) == Some(name));
+    let (store, has_role) = (head.store(), |role: Role, branch: &str| {
+        role.migration_of(branch) == Some(name)
+    });
     let own = Record::read(store, head.branch(), name)?;
-    let started = own.as_ref().map(|own| store.refs().branch(&own.branch(Role::State))).transpose()?;
-    let switches = head.merged_branches(&|branch| has_role(Role::Work, branch) || has_role(Role::Undo, branch));
+    let started = own
+        .as_ref()
+        .map(|own| store.refs().branch(&own.branch(Role::State)))
+        .transpose()?;
+    let switches = head
+        .merged_branches(&|branch| has_role(Role::Work, branch) || has_role(Role::Undo, branch));
     let inherited = switches.into_iter().max().filter(|last| {
         has_role(Role::Work, &last.name)
             && last.parent != head.branch()
             && started.is_none_or(|own| own.fork < last.version)
     });
-    let Some(work) = inherited else { return Ok(own) };
-    record_of(head, &work)?.map(Some).ok_or_else(|| MigrateError::EffectUnknown { name: name.into() })
+    let Some(work) = inherited else {
+        return Ok(own);
+    };
+    record_of(head, &work)?
+        .map(Some)
+        .ok_or_else(|| MigrateError::EffectUnknown { name: name.into() })
 }
 
 /// Returns the completed migration of a work branch, unless it was dropped or replaced.
 fn record_of(head: &Snapshot, work: &MergedBranch) -> Result<Option<Record>> {
     let exists = find_branch(head.store(), &work.name)?.is_some_and(|branch| branch.id == work.id);
-    let Some(name) = Role::Work.migration_of(&work.name).filter(|_| exists) else { return Ok(None) };
-    Ok(Record::read(head.store(), work.parent, name)?.filter(|record| record.state == State::Completed))
+    let Some(name) = Role::Work.migration_of(&work.name).filter(|_| exists) else {
+        return Ok(None);
+    };
+    Ok(Record::read(head.store(), work.parent, name)?
+        .filter(|record| record.state == State::Completed))
 }
 
 /// Returns true if the migration was completed and `head` lacks its effect. Fails if that is open.
@@ -384,14 +510,34 @@ fn is_undone(record: &Record, head: &Snapshot, observer: Observer<'_>) -> Result
     if record.state != State::Completed || record.cutover_version()? == Some(head.version()) {
         return Ok(false);
     }
-    let unknown = || MigrateError::EffectUnknown { name: record.name.clone() };
+    let unknown = || MigrateError::EffectUnknown {
+        name: record.name.clone(),
+    };
     let cutover @ [before, after] = &record.around_cutover()?.ok_or_else(unknown)?;
-    let (mut merged, mut later) = (head.merged_branches(&|name| Role::Work.migration_of(name).is_some()), Vec::new());
+    let (mut merged, mut later) = (
+        head.merged_branches(&|name| Role::Work.migration_of(name).is_some()),
+        Vec::new(),
+    );
     merged.sort();
-    for work in merged.iter().rev().take_while(|work| work.id != after.branch()) {
-        later.extend(record_of(head, work)?.map(|record| record.around_cutover()).transpose()?.flatten());
+    for work in merged
+        .iter()
+        .rev()
+        .take_while(|work| work.id != after.branch())
+    {
+        later.extend(
+            record_of(head, work)?
+                .map(|record| record.around_cutover())
+                .transpose()?
+                .flatten(),
+        );
     }
-    match effect(cutover, &plan(record, before)?.changed, head, &later, observer.should_continue)? {
+    match effect(
+        cutover,
+        &plan(record, before)?.changed,
+        head,
+        &later,
+        observer.should_continue,
+    )? {
         Effect::Unknown => Err(unknown()),
         effect => Ok(effect == Effect::Undone),
     }
@@ -399,15 +545,28 @@ fn is_undone(record: &Record, head: &Snapshot, observer: Observer<'_>) -> Result
 
 fn plan(record: &Record, source: &Snapshot) -> Result<Plan> {
     let statements = script::parse(&record.script, record.foreign_keys)?;
-    Plan::new(statements, &to_snapshot(source)?, &*schema_of(source)?, in_memory()?)
+    Plan::new(
+        statements,
+        &to_snapshot(source)?,
+        &*schema_of(source)?,
+        in_memory()?,
+    )
 }
 
 /// Estimates the instructions of a statement, as if it ran half of its program for each row.
 fn estimate_steps(db: &Connection, statement: &Statement, table: &str) -> f64 {
     let estimate = || {
-        let count = format!("SELECT count(*) FROM {}", maniac_sqlite_format::quote_identifier(table));
-        let instructions = db.prepare(&format!("EXPLAIN {}", statement.sql))?.query_map([], |_| Ok(()))?.count();
-        db.query_row(&count, [], |row| Ok(row.get::<_, f64>(0)? * instructions as f64 / 2.0))
+        let count = format!(
+            "SELECT count(*) FROM {}",
+            maniac_sqlite_format::quote_identifier(table)
+        );
+        let instructions = db
+            .prepare(&format!("EXPLAIN {}", statement.sql))?
+            .query_map([], |_| Ok(()))?
+            .count();
+        db.query_row(&count, [], |row| {
+            Ok(row.get::<_, f64>(0)? * instructions as f64 / 2.0)
+        })
     };
     // The statement itself reports any error.
     estimate().unwrap_or(f64::INFINITY).max(1.0)

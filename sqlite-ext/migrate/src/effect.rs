@@ -52,9 +52,14 @@ pub fn effect(
     let snapshots = cutover.iter().chain([head]).chain(later.iter().flatten());
     let dbs = snapshots.map(to_snapshot).collect::<Result<Vec<_>, _>>()?;
     dbs.iter().try_for_each(|db| db.execute_batch("BEGIN"))?;
-    let (schemas, mut findings) = (dbs.iter().map(definitions).collect::<Result<Vec<_>>>()?, BTreeSet::new());
+    let (schemas, mut findings) = (
+        dbs.iter().map(definitions).collect::<Result<Vec<_>>>()?,
+        BTreeSet::new(),
+    );
     for name in schemas[BEFORE].keys().chain(schemas[AFTER].keys()) {
-        findings.extend(classify(&Vec::from_iter(schemas.iter().map(|schema| schema.get(name)))));
+        findings.extend(classify(&Vec::from_iter(
+            schemas.iter().map(|schema| schema.get(name)),
+        )));
     }
     let changes_schema = !findings.is_empty();
     for table in tables.iter().filter(|table| !table.starts_with("sqlite_")) {
@@ -64,7 +69,9 @@ pub fn effect(
     let is_as_before = || -> Result<bool> {
         Ok(match changes_schema {
             true => objects_of(&*schema_of(&cutover[BEFORE])?) == objects_of(&*schema_of(head)?),
-            false => ChangeFinder::new(cutover[BEFORE].clone())?.advance(head)?.is_some_and(|rows| rows.is_empty()),
+            false => ChangeFinder::new(cutover[BEFORE].clone())?
+                .advance(head)?
+                .is_some_and(|rows| rows.is_empty()),
         })
     };
     Ok(match Vec::from_iter(findings).as_slice() {
@@ -78,9 +85,13 @@ pub fn effect(
 /// Takes one thing's value in each database. Returns `None` if the cutover did not change it.
 fn classify<T: PartialEq>(values: &[Option<T>]) -> Option<Finding> {
     let (before, after, head) = (&values[BEFORE], &values[AFTER], &values[HEAD]);
-    let without_later = values[HEAD + 1..]
-        .chunks(2)
-        .fold(head, |value, later| if value != after && *value == later[AFTER] { &later[BEFORE] } else { value });
+    let without_later = values[HEAD + 1..].chunks(2).fold(head, |value, later| {
+        if value != after && *value == later[AFTER] {
+            &later[BEFORE]
+        } else {
+            value
+        }
+    });
     (before != after).then_some(match (without_later == after, head == before) {
         (true, false) if after.is_some() => Finding::Kept,
         (true, false) => Finding::Missing,
@@ -98,7 +109,9 @@ fn definitions(db: &Connection) -> Result<BTreeMap<String, String>> {
          SELECT quote(o.name) || '.' || c.name, c.type \
          FROM o, pragma_table_xinfo(CASE WHEN o.type = 'table' AND o.rootpage THEN o.name ELSE '' END) c",
     )?;
-    let mut all: BTreeMap<String, String> = select.query_map([], |row| row.try_into())?.collect::<Result<_, _>>()?;
+    let mut all: BTreeMap<String, String> = select
+        .query_map([], |row| row.try_into())?
+        .collect::<Result<_, _>>()?;
     for field in HEADER_FIELDS {
         all.insert(field.to_owned(), header_field(db, field)?.to_string());
     }
@@ -106,8 +119,15 @@ fn definitions(db: &Connection) -> Result<BTreeMap<String, String>> {
 }
 
 /// Compares the changed values in the columns that a table has before and after the cutover.
-fn compare_rows(dbs: &[Connection], table: &str, should_continue: &dyn Fn() -> bool) -> Result<BTreeSet<Finding>> {
-    let layouts = dbs.iter().map(|db| Layout::read(db, table, false)).collect::<Result<Vec<_>>>()?;
+fn compare_rows(
+    dbs: &[Connection],
+    table: &str,
+    should_continue: &dyn Fn() -> bool,
+) -> Result<BTreeSet<Finding>> {
+    let layouts = dbs
+        .iter()
+        .map(|db| Layout::read(db, table, false))
+        .collect::<Result<Vec<_>>>()?;
     let (mut columns, mut findings) = (layouts[BEFORE].values(), BTreeSet::new());
     columns.retain(|column| layouts[AFTER].values().contains(column));
     if columns.is_empty() {
@@ -115,16 +135,46 @@ fn compare_rows(dbs: &[Connection], table: &str, should_continue: &dyn Fn() -> b
     }
     // VACUUM and rebuilds keep declared keys, but not hidden rowids.
     let is_declared = !layouts[BEFORE].declared_key().is_empty();
-    let key_of = |layout: &Layout| if is_declared { layout.declared_key() } else { layout.key() };
-    let (table, key_len, mut lookups) = (quote_identifier(table), key_of(&layouts[BEFORE]).len(), Vec::new());
+    let key_of = |layout: &Layout| {
+        if is_declared {
+            layout.declared_key()
+        } else {
+            layout.key()
+        }
+    };
+    let (table, key_len, mut lookups) = (
+        quote_identifier(table),
+        key_of(&layouts[BEFORE]).len(),
+        Vec::new(),
+    );
     for (db, layout) in dbs.iter().zip(&layouts) {
         let (key, own) = (key_of(layout), layout.values());
-        let values = Vec::from_iter(columns.iter().map(|name| if own.contains(name) { name } else { "'(dropped)'" }));
-        let sql = format!("SELECT {} FROM {table} WHERE {} IS ?", values.join(", "), key.join(" IS ? AND "));
-        lookups.push((key.len() == key_len).then(|| db.prepare(&sql)).transpose()?);
+        let values = Vec::from_iter(columns.iter().map(|name| {
+            if own.contains(name) {
+                name
+            } else {
+                "'(dropped)'"
+            }
+        }));
+        let sql = format!(
+            "SELECT {} FROM {table} WHERE {} IS ?",
+            values.join(", "),
+            key.join(" IS ? AND ")
+        );
+        lookups.push(
+            (key.len() == key_len)
+                .then(|| db.prepare(&sql))
+                .transpose()?,
+        );
     }
-    for side in [BEFORE, AFTER].into_iter().filter(|side| key_of(&layouts[*side]).len() == key_len) {
-        let mut select = dbs[side].prepare(&format!("SELECT {} FROM {table}", key_of(&layouts[side]).join(", ")))?;
+    for side in [BEFORE, AFTER]
+        .into_iter()
+        .filter(|side| key_of(&layouts[*side]).len() == key_len)
+    {
+        let mut select = dbs[side].prepare(&format!(
+            "SELECT {} FROM {table}",
+            key_of(&layouts[side]).join(", ")
+        ))?;
         for key in select.query_map([], |row| Ok(row_values(row)))? {
             if !should_continue() {
                 return Err(MigrateError::Interrupted);
@@ -136,20 +186,37 @@ fn compare_rows(dbs: &[Connection], table: &str, should_continue: &dyn Fn() -> b
 }
 
 /// Compares the row with a key from `side`. A row that both sides have counts for the first one.
-fn compare_row(lookups: &mut [Option<Statement<'_>>], key: &Key, side: usize) -> Result<Option<Finding>> {
+fn compare_row(
+    lookups: &mut [Option<Statement<'_>>],
+    key: &Key,
+    side: usize,
+) -> Result<Option<Finding>> {
     let read = |lookup: &mut Option<Statement<'_>>| {
-        let Some(lookup) = lookup else { return Ok(None) };
-        let values = |row: &rusqlite::Row<'_>| Ok(Vec::from_iter(row_values(row).iter().map(|value| encoded([value]))));
-        lookup.query_row(params_from_iter(key.iter().map(sql_value)), values).optional()
+        let Some(lookup) = lookup else {
+            return Ok(None);
+        };
+        let values = |row: &rusqlite::Row<'_>| {
+            Ok(Vec::from_iter(
+                row_values(row).iter().map(|value| encoded([value])),
+            ))
+        };
+        lookup
+            .query_row(params_from_iter(key.iter().map(sql_value)), values)
+            .optional()
     };
     let before = read(&mut lookups[BEFORE])?;
     if side == AFTER && before.is_some() || before == read(&mut lookups[AFTER])? {
         return Ok(None);
     }
-    let mut rows = lookups.iter_mut().map(read).collect::<Result<Vec<_>, _>>()?;
+    let mut rows = lookups
+        .iter_mut()
+        .map(read)
+        .collect::<Result<Vec<_>, _>>()?;
     if let Some((before, after)) = before.zip(rows[AFTER].clone()) {
         for unchanged in (0..before.len()).filter(|n| before[*n] == after[*n]) {
-            rows.iter_mut().flatten().for_each(|row| row[unchanged].clear());
+            rows.iter_mut()
+                .flatten()
+                .for_each(|row| row[unchanged].clear());
         }
     }
     Ok(classify(&rows))

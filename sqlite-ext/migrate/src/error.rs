@@ -8,18 +8,25 @@ pub type Result<T, E = MigrateError> = std::result::Result<T, E>;
 
 /// An error in a step of a migration. Repeating the step is always safe.
 #[derive(Debug, thiserror::Error)]
-#[allow(missing_docs, reason = "the messages explain the variants and their fields")]
+#[allow(
+    missing_docs,
+    reason = "the messages explain the variants and their fields"
+)]
 pub enum MigrateError {
     #[error(transparent)]
     Host(HostError),
-    #[error("there is no migration \"{name}\" on this branch; maniac_migrations lists them with their branches")]
+    #[error(
+        "there is no migration \"{name}\" on this branch; maniac_migrations lists them with their branches"
+    )]
     NotFound { name: String },
     #[error(
         "migration \"{name}\" exists with another script or setting of foreign_keys: choose another name, \
          or call maniac_migration_drop"
     )]
     Exists { name: String },
-    #[error("migration \"{name}\" was undone after its cutover: call maniac_migration_start to run it again")]
+    #[error(
+        "migration \"{name}\" was undone after its cutover: call maniac_migration_start to run it again"
+    )]
     Undone { name: String },
     #[error(
         "migration \"{name}\" has already run, and the history does not show whether this branch still has its \
@@ -33,7 +40,11 @@ pub enum MigrateError {
     #[error("table {table}: its columns hide all names of its rowid")]
     HiddenRowid { table: String },
     #[error("the row {row} of {table} is rejected: {reason}")]
-    Rejected { table: String, row: String, reason: String },
+    Rejected {
+        table: String,
+        row: String,
+        reason: String,
+    },
     /// The work branch can no longer follow its source.
     #[error("{0}")]
     Diverged(String),

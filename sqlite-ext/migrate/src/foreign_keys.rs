@@ -22,29 +22,50 @@ struct Side {
 impl Side {
     /// Returns the child and the parent of a valid key.
     fn both(key: &ForeignKey) -> Option<(Side, Side)> {
-        let pairs = key.columns.iter().map(|(from, to)| Some((from, to.as_ref()?)));
+        let pairs = key
+            .columns
+            .iter()
+            .map(|(from, to)| Some((from, to.as_ref()?)));
         let (from, to): (Vec<_>, Vec<_>) = pairs.collect::<Option<_>>()?;
         let side = |table: &str, columns: Vec<&String>| Side {
             table: table.to_ascii_lowercase(),
-            columns: columns.iter().map(|name| name.to_ascii_lowercase()).collect(),
+            columns: columns
+                .iter()
+                .map(|name| name.to_ascii_lowercase())
+                .collect(),
         };
         Some((side(&key.child, from), side(&key.parent, to)))
     }
 
     fn query(&self) -> String {
-        let conditions = Vec::from_iter(self.columns.iter().map(|name| format!("{} = ?", quote_identifier(name))));
-        format!("SELECT 1 FROM {} WHERE {}", quote_identifier(&self.table), conditions.join(" AND "))
+        let conditions = Vec::from_iter(
+            self.columns
+                .iter()
+                .map(|name| format!("{} = ?", quote_identifier(name))),
+        );
+        format!(
+            "SELECT 1 FROM {} WHERE {}",
+            quote_identifier(&self.table),
+            conditions.join(" AND ")
+        )
     }
 
     fn has(&self, db: &Connection, values: &Key) -> rusqlite::Result<bool> {
-        db.prepare(&self.query())?.exists(params_from_iter(values.iter().map(sql_value)))
+        db.prepare(&self.query())?
+            .exists(params_from_iter(values.iter().map(sql_value)))
     }
 
     /// Returns the values of a row of this side's table, unless one is NULL.
     fn values(&self, table: &Layout, row: &Row<'_>) -> Option<Key> {
         let value = |name: &String| Some(base_value(row.get_ref(name.as_str()).ok()?).into_owned());
-        let values = self.columns.iter().map(|name| value(name).filter(|value| !value.is_null()));
-        table.name.eq_ignore_ascii_case(&self.table).then(|| values.collect())?
+        let values = self
+            .columns
+            .iter()
+            .map(|name| value(name).filter(|value| !value.is_null()));
+        table
+            .name
+            .eq_ignore_ascii_case(&self.table)
+            .then(|| values.collect())?
     }
 }
 
@@ -56,10 +77,15 @@ pub struct CheckedKey {
 
 impl CheckedKey {
     /// Returns the keys of `db` that `other` lacks, or that involve one of the `tables`.
-    pub fn all(other: &Connection, db: &Connection, tables: &BTreeSet<String>) -> Result<Vec<CheckedKey>> {
+    pub fn all(
+        other: &Connection,
+        db: &Connection,
+        tables: &BTreeSet<String>,
+    ) -> Result<Vec<CheckedKey>> {
         let (known, mut keys) = (CheckedKey::declared(other)?, CheckedKey::declared(db)?);
         keys.retain(|key| {
-            let is_involved = tables.contains(&key.child.table) || tables.contains(&key.parent.table);
+            let is_involved =
+                tables.contains(&key.child.table) || tables.contains(&key.parent.table);
             (is_involved || !known.contains(key)) && db.prepare(&key.parent.query()).is_ok()
         });
         Ok(keys)
@@ -67,45 +93,83 @@ impl CheckedKey {
 
     pub fn declared(db: &Connection) -> Result<Vec<CheckedKey>> {
         let keys = ForeignKey::all(db, "main")?;
-        Ok(keys.iter().filter_map(Side::both).map(|(child, parent)| CheckedKey { child, parent }).collect())
+        Ok(keys
+            .iter()
+            .filter_map(Side::both)
+            .map(|(child, parent)| CheckedKey { child, parent })
+            .collect())
     }
 
     /// Returns the referring columns as expressions that compare as the referenced ones do.
     fn operands(&self, db: &Connection) -> Option<Vec<String>> {
-        let (child, parent) = (Definition::read(db, &self.child.table)?, Definition::read(db, &self.parent.table)?);
+        let (child, parent) = (
+            Definition::read(db, &self.child.table)?,
+            Definition::read(db, &self.parent.table)?,
+        );
         let is_numeric = |affinity| !matches!(affinity, Affinity::Text | Affinity::Blob);
         let operand = |(from, to): (&String, &String)| {
             let (from, to) = (child.column(from)?, parent.column(to)?);
             // A plus sign removes the column's own affinity, but also rules out its index.
-            let sign = if from.affinity == to.affinity || is_numeric(to.affinity) { "" } else { "+" };
-            Some(format!("{sign}{} COLLATE {}", quote_identifier(&from.name), quote_identifier(to.collation.name())))
+            let sign = if from.affinity == to.affinity || is_numeric(to.affinity) {
+                ""
+            } else {
+                "+"
+            };
+            Some(format!(
+                "{sign}{} COLLATE {}",
+                quote_identifier(&from.name),
+                quote_identifier(to.collation.name())
+            ))
         };
-        self.child.columns.iter().zip(&self.parent.columns).map(operand).collect()
+        self.child
+            .columns
+            .iter()
+            .zip(&self.parent.columns)
+            .map(operand)
+            .collect()
     }
 
     /// Returns one child for each of the removed parents that has any. Writers may be waiting, so a
     /// table without an index is scanned once for all of them.
     fn children_of(&self, db: &Connection, removed: &[Key]) -> Result<Vec<Orphan<'_>>> {
-        let Some(operands) = self.operands(db).map(|all| all.join(", ")) else { return Ok(Vec::new()) };
-        let (columns, parent) = (column_list(&self.parent.columns), quote_identifier(&self.parent.table));
+        let Some(operands) = self.operands(db).map(|all| all.join(", ")) else {
+            return Ok(Vec::new());
+        };
+        let (columns, parent) = (
+            column_list(&self.parent.columns),
+            quote_identifier(&self.parent.table),
+        );
         // The table has the affinities of the referenced columns.
-        db.execute_batch(&format!("CREATE TEMP TABLE maniac_removed AS SELECT {columns} FROM {parent} WHERE 0"))?;
+        db.execute_batch(&format!(
+            "CREATE TEMP TABLE maniac_removed AS SELECT {columns} FROM {parent} WHERE 0"
+        ))?;
         let marks = vec!["?"; self.parent.columns.len()].join(", ");
-        let mut insert = db.prepare(&format!("INSERT INTO temp.maniac_removed VALUES ({marks})"))?;
+        let mut insert =
+            db.prepare(&format!("INSERT INTO temp.maniac_removed VALUES ({marks})"))?;
         for values in removed {
             insert.execute(params_from_iter(values.iter().map(sql_value)))?;
         }
         let layout = Layout::read(db, &self.child.table, false)?;
-        let (stored, referring, child) =
-            (layout.values().join(", "), column_list(&self.child.columns), layout.quoted_name());
+        let (stored, referring, child) = (
+            layout.values().join(", "),
+            column_list(&self.child.columns),
+            layout.quoted_name(),
+        );
         let query = format!(
             "SELECT {stored}, {referring} FROM {child} WHERE ({operands}) IN temp.maniac_removed GROUP BY {operands}"
         );
         let orphan = |row: &Row<'_>| {
             let values = self.child.values(&layout, row).unwrap_or_default();
-            Ok(Orphan { key: self, row: layout.describe(row), values })
+            Ok(Orphan {
+                key: self,
+                row: layout.describe(row),
+                values,
+            })
         };
-        let orphans = db.prepare(&query)?.query_map([], orphan)?.collect::<Result<_, _>>()?;
+        let orphans = db
+            .prepare(&query)?
+            .query_map([], orphan)?
+            .collect::<Result<_, _>>()?;
         db.execute_batch("DROP TABLE temp.maniac_removed")?;
         Ok(orphans)
     }
@@ -125,12 +189,16 @@ impl Orphan<'_> {
     }
 
     pub fn reason(&self) -> String {
-        format!("its foreign key refers to no row of {}", self.key.parent.table)
+        format!(
+            "its foreign key refers to no row of {}",
+            self.key.parent.table
+        )
     }
 
     /// Returns true if another database with this key has the same reference without a parent.
     pub fn is_also_in(&self, db: &Connection) -> rusqlite::Result<bool> {
-        let has_parent = db.prepare(&self.key.parent.query()).is_ok() && self.key.parent.has(db, &self.values)?;
+        let has_parent = db.prepare(&self.key.parent.query()).is_ok()
+            && self.key.parent.has(db, &self.values)?;
         Ok(!has_parent && self.key.child.has(db, &self.values)?)
     }
 }
@@ -153,17 +221,33 @@ pub struct References<'p> {
 
 impl<'p> References<'p> {
     pub fn new(keys: &'p [CheckedKey]) -> References<'p> {
-        References { keys, balances: BTreeMap::new() }
+        References {
+            keys,
+            balances: BTreeMap::new(),
+        }
     }
 
     /// Counts those of these rows of a table that `db` has.
-    pub fn count_keys(&mut self, db: &Connection, table: &str, keys: &[Key], sign: i64) -> Result<()> {
+    pub fn count_keys(
+        &mut self,
+        db: &Connection,
+        table: &str,
+        keys: &[Key],
+        sign: i64,
+    ) -> Result<()> {
         let name = table.to_ascii_lowercase();
-        if self.keys.iter().any(|key| key.child.table == name || key.parent.table == name) {
+        if self
+            .keys
+            .iter()
+            .any(|key| key.child.table == name || key.parent.table == name)
+        {
             let layout = Layout::read(db, table, true)?;
             let mut select = layout.select_by_key(db)?;
             for key in keys {
-                if let Some(row) = select.query(params_from_iter(key.iter().map(sql_value)))?.next()? {
+                if let Some(row) = select
+                    .query(params_from_iter(key.iter().map(sql_value)))?
+                    .next()?
+                {
                     self.count(&layout, row, sign);
                 }
             }
@@ -185,18 +269,36 @@ impl<'p> References<'p> {
     }
 
     fn balance(&mut self, key: usize, values: Key) -> &mut Balance {
-        self.balances.entry((key, encoded(&values))).or_insert(Balance { values, ..Balance::default() })
+        self.balances
+            .entry((key, encoded(&values)))
+            .or_insert(Balance {
+                values,
+                ..Balance::default()
+            })
     }
 
     /// Returns one row for each reference that the counted changes have left without a parent.
     pub fn orphans(self, db: &Connection) -> Result<Vec<Orphan<'p>>> {
         let (mut orphans, mut removed) = (Vec::new(), BTreeMap::<usize, Vec<Key>>::new());
-        for ((n, _), Balance { values, children, parents, child }) in self.balances {
+        for (
+            (n, _),
+            Balance {
+                values,
+                children,
+                parents,
+                child,
+            },
+        ) in self.balances
+        {
             let key = &self.keys[n];
             if (children <= 0 && parents >= 0) || key.parent.has(db, &values)? {
                 continue;
             } else if children > 0 {
-                orphans.push(Orphan { key, row: child, values });
+                orphans.push(Orphan {
+                    key,
+                    row: child,
+                    values,
+                });
             } else {
                 removed.entry(n).or_default().push(values);
             }

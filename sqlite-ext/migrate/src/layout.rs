@@ -35,21 +35,48 @@ impl Layout {
     pub fn read(db: &Connection, name: &str, keeps_rowids: bool) -> Result<Layout> {
         let mut query = db.prepare("SELECT name, pk > 0, hidden FROM pragma_table_xinfo(?)")?;
         let all = query.query_map([name], |row| {
-            Ok((Column { name: row.get(0)?, is_in_key: row.get(1)? }, row.get::<_, u8>(2)?))
+            Ok((
+                Column {
+                    name: row.get(0)?,
+                    is_in_key: row.get(1)?,
+                },
+                row.get::<_, u8>(2)?,
+            ))
         })?;
         let all: Vec<(Column, u8)> = all.collect::<Result<_, _>>()?;
-        let free =
-            ROWID_NAMES.iter().find(|rowid| all.iter().all(|(column, _)| !column.name.eq_ignore_ascii_case(rowid)));
-        let free = free.ok_or_else(|| MigrateError::HiddenRowid { table: name.to_owned() })?;
-        let rowid =
-            db.prepare(&format!("SELECT {free} FROM {}", quote_identifier(name))).is_ok().then(|| free.to_string());
-        let columns: Vec<Column> =
-            all.into_iter().filter(|(_, hidden)| *hidden == 0).map(|(column, _)| column).collect();
-        let has_key_index: bool =
-            db.query_row("SELECT count(*) FROM pragma_index_list(?) WHERE origin = 'pk'", [name], |row| row.get(0))?;
-        let id = columns.iter().position(|column| column.is_in_key).filter(|_| rowid.is_some() && !has_key_index);
+        let free = ROWID_NAMES.iter().find(|rowid| {
+            all.iter()
+                .all(|(column, _)| !column.name.eq_ignore_ascii_case(rowid))
+        });
+        let free = free.ok_or_else(|| MigrateError::HiddenRowid {
+            table: name.to_owned(),
+        })?;
+        let rowid = db
+            .prepare(&format!("SELECT {free} FROM {}", quote_identifier(name)))
+            .is_ok()
+            .then(|| free.to_string());
+        let columns: Vec<Column> = all
+            .into_iter()
+            .filter(|(_, hidden)| *hidden == 0)
+            .map(|(column, _)| column)
+            .collect();
+        let has_key_index: bool = db.query_row(
+            "SELECT count(*) FROM pragma_index_list(?) WHERE origin = 'pk'",
+            [name],
+            |row| row.get(0),
+        )?;
+        let id = columns
+            .iter()
+            .position(|column| column.is_in_key)
+            .filter(|_| rowid.is_some() && !has_key_index);
         let copies_rowid = keeps_rowids && rowid.is_some() && id.is_none();
-        Ok(Layout { name: name.to_owned(), columns, id, rowid, copies_rowid })
+        Ok(Layout {
+            name: name.to_owned(),
+            columns,
+            id,
+            rowid,
+            copies_rowid,
+        })
     }
 
     /// Returns true if a row has the same key wherever it is copied to.
@@ -64,17 +91,30 @@ impl Layout {
     /// Returns the quoted names of the copied values.
     pub fn values(&self) -> Vec<String> {
         let rowid = self.rowid.clone().filter(|_| self.copies_rowid);
-        rowid.into_iter().chain(self.columns.iter().map(|column| quote_identifier(&column.name))).collect()
+        rowid
+            .into_iter()
+            .chain(
+                self.columns
+                    .iter()
+                    .map(|column| quote_identifier(&column.name)),
+            )
+            .collect()
     }
 
     /// Returns the quoted names that a [`Key`] has values for.
     pub fn key(&self) -> Vec<String> {
-        self.rowid.clone().map_or_else(|| self.declared_key(), |rowid| vec![rowid])
+        self.rowid
+            .clone()
+            .map_or_else(|| self.declared_key(), |rowid| vec![rowid])
     }
 
     /// Returns the quoted names of the primary key's columns.
     pub fn declared_key(&self) -> Vec<String> {
-        self.columns.iter().filter(|column| column.is_in_key).map(|column| quote_identifier(&column.name)).collect()
+        self.columns
+            .iter()
+            .filter(|column| column.is_in_key)
+            .map(|column| quote_identifier(&column.name))
+            .collect()
     }
 
     /// Returns a condition on the key. It also tells apart keys that only a column's collation
@@ -84,23 +124,42 @@ impl Layout {
     }
 
     pub fn select_all<'c>(&self, db: &'c Connection) -> rusqlite::Result<Statement<'c>> {
-        db.prepare(&format!("SELECT {} FROM {}", self.values().join(", "), self.quoted_name()))
+        db.prepare(&format!(
+            "SELECT {} FROM {}",
+            self.values().join(", "),
+            self.quoted_name()
+        ))
     }
 
     pub fn select_by_key<'c>(&self, db: &'c Connection) -> rusqlite::Result<Statement<'c>> {
-        db.prepare(&format!("SELECT {} FROM {} WHERE {}", self.values().join(", "), self.quoted_name(), self.has_key()))
+        db.prepare(&format!(
+            "SELECT {} FROM {} WHERE {}",
+            self.values().join(", "),
+            self.quoted_name(),
+            self.has_key()
+        ))
     }
 
     pub fn insert<'c>(&self, db: &'c Connection) -> rusqlite::Result<Statement<'c>> {
         let values = self.values();
         let marks = vec!["?"; values.len()].join(", ");
-        db.prepare(&format!("INSERT OR ABORT INTO {}({}) VALUES ({marks})", self.quoted_name(), values.join(", ")))
+        db.prepare(&format!(
+            "INSERT OR ABORT INTO {}({}) VALUES ({marks})",
+            self.quoted_name(),
+            values.join(", ")
+        ))
     }
 
     /// Prepares the deletion of one row that has exactly the bound values at these positions.
-    pub fn delete_by_values<'c>(&self, db: &'c Connection, positions: &[usize]) -> rusqlite::Result<Statement<'c>> {
+    pub fn delete_by_values<'c>(
+        &self,
+        db: &'c Connection,
+        positions: &[usize],
+    ) -> rusqlite::Result<Statement<'c>> {
         let (table, values) = (self.quoted_name(), self.values());
-        let condition = is_exactly(&Vec::from_iter(positions.iter().map(|n| values[*n].clone())));
+        let condition = is_exactly(&Vec::from_iter(
+            positions.iter().map(|n| values[*n].clone()),
+        ));
         db.prepare(&match &self.rowid {
             Some(rowid) => {
                 format!("DELETE FROM {table} WHERE {rowid} = (SELECT {rowid} FROM {table} WHERE {condition})")
@@ -109,9 +168,21 @@ impl Layout {
         })
     }
 
-    pub fn delete_keys<'k>(&self, db: &Connection, keys: impl IntoIterator<Item = &'k Key>) -> rusqlite::Result<()> {
-        let mut delete = db.prepare(&format!("DELETE FROM {} WHERE {}", self.quoted_name(), self.has_key()))?;
-        keys.into_iter().try_for_each(|key| delete.execute(params_from_iter(key.iter().map(sql_value))).map(drop))
+    pub fn delete_keys<'k>(
+        &self,
+        db: &Connection,
+        keys: impl IntoIterator<Item = &'k Key>,
+    ) -> rusqlite::Result<()> {
+        let mut delete = db.prepare(&format!(
+            "DELETE FROM {} WHERE {}",
+            self.quoted_name(),
+            self.has_key()
+        ))?;
+        keys.into_iter().try_for_each(|key| {
+            delete
+                .execute(params_from_iter(key.iter().map(sql_value)))
+                .map(drop)
+        })
     }
 
     /// Copies those of the rows that exist.
@@ -124,7 +195,9 @@ impl Layout {
         let (mut select, mut insert) = (self.select_by_key(from)?, self.insert(to)?);
         keys.into_iter().try_for_each(|key| {
             select
-                .query_row(params_from_iter(key.iter().map(sql_value)), |row| pass(row, &mut insert))
+                .query_row(params_from_iter(key.iter().map(sql_value)), |row| {
+                    pass(row, &mut insert)
+                })
                 .optional()
                 .map(drop)
         })
@@ -132,25 +205,46 @@ impl Layout {
 
     /// Describes a row of [`Layout::select_all`] by its key, or by all values if it has none.
     pub fn describe(&self, row: &Row<'_>) -> String {
-        let (mut object, has_key) =
-            (maniac_base::JsonObject::default(), self.columns.iter().any(|column| column.is_in_key));
-        for (n, column) in self.columns.iter().enumerate().filter(|(_, column)| column.is_in_key || !has_key) {
-            object.add(&column.name, &base_value(row.get_ref_unwrap(n + usize::from(self.copies_rowid))));
+        let (mut object, has_key) = (
+            maniac_base::JsonObject::default(),
+            self.columns.iter().any(|column| column.is_in_key),
+        );
+        for (n, column) in self
+            .columns
+            .iter()
+            .enumerate()
+            .filter(|(_, column)| column.is_in_key || !has_key)
+        {
+            object.add(
+                &column.name,
+                &base_value(row.get_ref_unwrap(n + usize::from(self.copies_rowid))),
+            );
         }
         object.finish()
     }
 
     pub fn describe_key(&self, db: &Connection, key: &Key) -> rusqlite::Result<String> {
-        self.select_by_key(db)?.query_row(params_from_iter(key.iter().map(sql_value)), |row| Ok(self.describe(row)))
+        self.select_by_key(db)?
+            .query_row(params_from_iter(key.iter().map(sql_value)), |row| {
+                Ok(self.describe(row))
+            })
     }
 }
 
 /// Compares columns with numbered parameters. The first comparison can use indexes.
 fn is_exactly(columns: &[String]) -> String {
     let list = |item: &dyn Fn(&str, usize) -> String| {
-        columns.iter().zip(1..).map(|(name, n)| item(name, n)).collect::<Vec<_>>().join(", ")
+        columns
+            .iter()
+            .zip(1..)
+            .map(|(name, n)| item(name, n))
+            .collect::<Vec<_>>()
+            .join(", ")
     };
-    let (names, marks) = (list(&|name, _| name.to_owned()), list(&|_, n| format!("?{n}")));
+    let (names, marks) = (
+        list(&|name, _| name.to_owned()),
+        list(&|_, n| format!("?{n}")),
+    );
     let (exact, exact_marks) = (
         list(&|name, _| format!("+{name} COLLATE BINARY, typeof({name})")),
         list(&|_, n| format!("?{n}, typeof(?{n})")),
@@ -160,18 +254,26 @@ fn is_exactly(columns: &[String]) -> String {
 
 /// Runs a statement with the values of a row, and returns the number of changed rows.
 pub fn pass(row: &Row<'_>, statement: &mut Statement<'_>) -> rusqlite::Result<usize> {
-    let values = (0..row.as_ref().column_count()).map(|n| ToSqlOutput::Borrowed(row.get_ref_unwrap(n)));
+    let values =
+        (0..row.as_ref().column_count()).map(|n| ToSqlOutput::Borrowed(row.get_ref_unwrap(n)));
     statement.execute(params_from_iter(values))
 }
 
 /// Returns the encoded row with this key, if there is one.
 pub fn record(select: &mut Statement<'_>, key: &Key) -> rusqlite::Result<Option<Vec<u8>>> {
-    select.query_row(params_from_iter(key.iter().map(sql_value)), |row| Ok(encoded(&row_values(row)))).optional()
+    select
+        .query_row(params_from_iter(key.iter().map(sql_value)), |row| {
+            Ok(encoded(&row_values(row)))
+        })
+        .optional()
 }
 
 /// Returns the AUTOINCREMENT counters, or `None` if the database has no table for them.
 pub fn counters(db: &Connection) -> rusqlite::Result<Option<Vec<(String, i64)>>> {
-    if !db.prepare("SELECT 1 FROM main.sqlite_master WHERE name = 'sqlite_sequence'")?.exists([])? {
+    if !db
+        .prepare("SELECT 1 FROM main.sqlite_master WHERE name = 'sqlite_sequence'")?
+        .exists([])?
+    {
         return Ok(None);
     }
     db.prepare("SELECT name, seq FROM main.sqlite_sequence")?

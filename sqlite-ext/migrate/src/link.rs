@@ -35,7 +35,12 @@ pub struct Selection {
 
 impl Selection {
     pub fn of(table: &str, extent: Extent) -> Selection {
-        Selection { table: table.to_owned(), alias: table.to_owned(), extent, ..Selection::default() }
+        Selection {
+            table: table.to_owned(),
+            alias: table.to_owned(),
+            extent,
+            ..Selection::default()
+        }
     }
 
     /// Returns true if the rows are those in which some value is NULL.
@@ -46,27 +51,51 @@ impl Selection {
     /// Returns false if the rows are found by a unique key, so that their query has no loop, or if
     /// they are those that lack their primary key.
     pub fn can_be_many(&self, db: &Connection, layout: &Layout) -> rusqlite::Result<bool> {
-        let is_key =
-            |name: &String| layout.columns.iter().any(|one| one.is_in_key && one.name.eq_ignore_ascii_case(name));
+        let is_key = |name: &String| {
+            layout
+                .columns
+                .iter()
+                .any(|one| one.is_in_key && one.name.eq_ignore_ascii_case(name))
+        };
         let lacks_key = self.columns.values().all(is_key) && self.selects_nulls();
         let mut program = db.prepare(&format!("EXPLAIN SELECT 1 {}", self.clauses(layout)))?;
-        let opcodes: Vec<String> = program.query_map([], |row| row.get("opcode"))?.collect::<Result<_, _>>()?;
-        Ok(self.extent == Extent::All && !lacks_key && opcodes.iter().any(|opcode| opcode == "Next"))
+        let opcodes: Vec<String> = program
+            .query_map([], |row| row.get("opcode"))?
+            .collect::<Result<_, _>>()?;
+        Ok(self.extent == Extent::All
+            && !lacks_key
+            && opcodes.iter().any(|opcode| opcode == "Next"))
     }
 
     /// Returns the FROM and WHERE clauses. The key's columns have the names of [`key_names`].
     pub fn clauses(&self, layout: &Layout) -> String {
         let key = layout.key();
-        let keys = key.iter().enumerate().map(|(n, name)| format!("{name} AS maniac_key{n}"));
-        let renamed = self.columns.iter().map(|(to, from)| [from, to].map(|name| quote_identifier(name)).join(" AS "));
+        let keys = key
+            .iter()
+            .enumerate()
+            .map(|(n, name)| format!("{name} AS maniac_key{n}"));
+        let renamed = self
+            .columns
+            .iter()
+            .map(|(to, from)| [from, to].map(|name| quote_identifier(name)).join(" AS "));
         let limit = match &self.extent {
             Extent::All => String::new(),
             Extent::SmallestKey => format!("ORDER BY {} LIMIT 1", key.join(", ")),
             Extent::Largest(id) => format!("ORDER BY {} DESC LIMIT 1", quote_identifier(id)),
         };
-        let (columns, alias) = (Vec::from_iter(keys.chain(renamed)).join(", "), quote_identifier(&self.alias));
-        let filter = if self.filters.is_empty() { "1".to_owned() } else { self.filters.join(") AND (") };
-        format!("FROM (SELECT {columns} FROM {} {limit}) AS {alias} WHERE ({filter})", layout.quoted_name())
+        let (columns, alias) = (
+            Vec::from_iter(keys.chain(renamed)).join(", "),
+            quote_identifier(&self.alias),
+        );
+        let filter = if self.filters.is_empty() {
+            "1".to_owned()
+        } else {
+            self.filters.join(") AND (")
+        };
+        format!(
+            "FROM (SELECT {columns} FROM {} {limit}) AS {alias} WHERE ({filter})",
+            layout.quoted_name()
+        )
     }
 }
 

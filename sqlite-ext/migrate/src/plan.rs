@@ -55,7 +55,12 @@ impl Plan {
     ///
     /// # Errors
     /// `Input` names the first statement that does not compile, or cannot be replayed.
-    pub fn new(statements: Vec<Statement>, source: &Connection, schema: &Schema, scratch: Connection) -> Result<Plan> {
+    pub fn new(
+        statements: Vec<Statement>,
+        source: &Connection,
+        schema: &Schema,
+        scratch: Connection,
+    ) -> Result<Plan> {
         let mut unusable = copy_schema(source, schema, &scratch)?;
         let mut analysis = Analysis::default();
         scratch.execute_batch("BEGIN")?;
@@ -65,25 +70,57 @@ impl Plan {
             }
             analysis.step(&scratch, statement)?;
             for name in &analysis.sources {
-                if schema.table(name).is_none_or(|table| table.kind != TableKind::Ordinary) {
-                    return Err(statement.refuse(format!("{name} is an internal table. Use it after the cutover")));
+                if schema
+                    .table(name)
+                    .is_none_or(|table| table.kind != TableKind::Ordinary)
+                {
+                    return Err(statement.refuse(format!(
+                        "{name} is an internal table. Use it after the cutover"
+                    )));
                 }
                 unusable.remove(name).map_or(Ok(()), Err)?;
             }
         }
         drop_temporary_tables(&scratch)?;
         analysis.finish(&scratch)?;
-        let (outputs, foreign_keys) =
-            (outputs(&scratch, &analysis)?, CheckedKey::all(source, &scratch, &analysis.enforced)?);
+        let (outputs, foreign_keys) = (
+            outputs(&scratch, &analysis)?,
+            CheckedKey::all(source, &scratch, &analysis.enforced)?,
+        );
         roll_back(&scratch)?;
-        let Analysis { tables, sources, detached: mut changed, links, pinned, bounded, warnings, .. } = analysis;
+        let Analysis {
+            tables,
+            sources,
+            detached: mut changed,
+            links,
+            pinned,
+            bounded,
+            warnings,
+            ..
+        } = analysis;
         let mut inputs = BTreeMap::new();
         for name in sources {
-            changed.extend(tables.get(&name).is_none_or(|table| !table.is_untouched).then(|| name.clone()));
+            changed.extend(
+                tables
+                    .get(&name)
+                    .is_none_or(|table| !table.is_untouched)
+                    .then(|| name.clone()),
+            );
             inputs.extend(read_layout(&scratch, &name, true)?.map(|layout| (name, layout)));
         }
         changed.extend(outputs.keys().cloned());
-        Ok(Plan { statements, inputs, outputs, changed, links, pinned, foreign_keys, scratch, bounded, warnings })
+        Ok(Plan {
+            statements,
+            inputs,
+            outputs,
+            changed,
+            links,
+            pinned,
+            foreign_keys,
+            scratch,
+            bounded,
+            warnings,
+        })
     }
 
     /// Decides whether the script may start on the rows of `source`, and returns its warnings.
@@ -92,10 +129,21 @@ impl Plan {
     /// `Refused` if a statement needs too many rows at once.
     pub fn admit(&self, source: &Connection) -> Result<Vec<String>> {
         let (mut warnings, mut warned) = (self.warnings.clone(), BTreeSet::new());
-        for Bounded { rows, statement, reason, is_routine } in &self.bounded {
+        for Bounded {
+            rows,
+            statement,
+            reason,
+            is_routine,
+        } in &self.bounded
+        {
             let (layout, statement) = (&self.inputs[&rows.table], statement.clone());
             let (clauses, table) = (rows.clauses(layout), &layout.name);
-            if source.prepare(&format!("SELECT 1 {clauses} LIMIT 1 OFFSET {MAX_SMALL_ROWS}"))?.exists([])? {
+            if source
+                .prepare(&format!(
+                    "SELECT 1 {clauses} LIMIT 1 OFFSET {MAX_SMALL_ROWS}"
+                ))?
+                .exists([])?
+            {
                 let reason = format!(
                     "{reason}, so it needs more than {MAX_SMALL_ROWS} rows of {table} at once. Run it on its own, \
                      before or after the migration"
@@ -114,15 +162,44 @@ impl Plan {
 
 fn outputs(migrated: &Connection, analysis: &Analysis) -> Result<BTreeMap<String, Output>> {
     let mut outputs = BTreeMap::new();
-    for (name, table) in analysis.tables.iter().filter(|(_, table)| !table.is_untouched) {
+    for (name, table) in analysis
+        .tables
+        .iter()
+        .filter(|(_, table)| !table.is_untouched)
+    {
         let sources = table.sources();
-        let is_whole = sources.iter().all(|source| analysis.pinned.contains(&Selection::of(source, Extent::All)));
-        let Some(layout) = read_layout(migrated, name, is_whole || !table.is_renumbered)? else { continue };
-        let (values, random) =
-            (layout.values(), Vec::from_iter(table.random_columns.iter().map(|name| quote_identifier(name))));
-        let repeatable = (0..values.len()).filter(|n| !random.contains(&values[*n].to_ascii_lowercase())).collect();
+        let is_whole = sources.iter().all(|source| {
+            analysis
+                .pinned
+                .contains(&Selection::of(source, Extent::All))
+        });
+        let Some(layout) = read_layout(migrated, name, is_whole || !table.is_renumbered)? else {
+            continue;
+        };
+        let (values, random) = (
+            layout.values(),
+            Vec::from_iter(
+                table
+                    .random_columns
+                    .iter()
+                    .map(|name| quote_identifier(name)),
+            ),
+        );
+        let repeatable = (0..values.len())
+            .filter(|n| !random.contains(&values[*n].to_ascii_lowercase()))
+            .collect();
         let (is_filled, has_partial_counter) = (table.is_filled, table.has_partial_counter);
-        outputs.insert(name.clone(), Output { layout, sources, is_whole, is_filled, has_partial_counter, repeatable });
+        outputs.insert(
+            name.clone(),
+            Output {
+                layout,
+                sources,
+                is_whole,
+                is_filled,
+                has_partial_counter,
+                repeatable,
+            },
+        );
     }
     Ok(outputs)
 }
@@ -130,14 +207,22 @@ fn outputs(migrated: &Connection, analysis: &Analysis) -> Result<BTreeMap<String
 fn read_layout(db: &Connection, name: &str, keeps_rowids: bool) -> Result<Option<Layout>> {
     let query = "SELECT name FROM main.sqlite_master WHERE type = 'table' AND lower(name) = ?";
     let stored: Option<String> = db.query_row(query, [name], |row| row.get(0)).optional()?;
-    stored.map(|name| Layout::read(db, &name, keeps_rowids)).transpose()
+    stored
+        .map(|name| Layout::read(db, &name, keeps_rowids))
+        .transpose()
 }
 
 /// Drops the TEMP tables that a script has left, which are no part of its result.
 fn drop_temporary_tables(db: &Connection) -> rusqlite::Result<()> {
-    let query = "SELECT name FROM temp.sqlite_master WHERE type = 'table' AND name != 'sqlite_sequence'";
-    let names: Vec<String> = db.prepare(query)?.query_map([], |row| row.get(0))?.collect::<Result<_, _>>()?;
-    names.iter().try_for_each(|name| db.execute_batch(&format!("DROP TABLE temp.{}", quote_identifier(name))))
+    let query =
+        "SELECT name FROM temp.sqlite_master WHERE type = 'table' AND name != 'sqlite_sequence'";
+    let names: Vec<String> = db
+        .prepare(query)?
+        .query_map([], |row| row.get(0))?
+        .collect::<Result<_, _>>()?;
+    names.iter().try_for_each(|name| {
+        db.execute_batch(&format!("DROP TABLE temp.{}", quote_identifier(name)))
+    })
 }
 
 /// Undoes a script, including its settings.
@@ -150,20 +235,38 @@ pub fn roll_back(scratch: &Connection) -> rusqlite::Result<()> {
 
 /// Creates the source's objects in `scratch`. Returns an error for each table that needs a module,
 /// a function or a collation of the application.
-fn copy_schema(source: &Connection, schema: &Schema, scratch: &Connection) -> Result<BTreeMap<String, HostError>> {
+fn copy_schema(
+    source: &Connection,
+    schema: &Schema,
+    scratch: &Connection,
+) -> Result<BTreeMap<String, HostError>> {
     let encoding: String = source.pragma_query_value(None, "encoding", |row| row.get(0))?;
     scratch.pragma_update(None, "encoding", encoding)?;
     // This creates sqlite_sequence.
     scratch.execute_batch("CREATE TABLE t(id INTEGER PRIMARY KEY AUTOINCREMENT); DROP TABLE t")?;
     let (mut unusable, mut rows) = (BTreeMap::new(), Vec::from_iter(schema.rows.iter()));
     // A virtual table comes first, because it creates its shadow tables.
-    rows.sort_by_key(|row| (row.kind != "table", row.kind == "trigger", row.kind == "table" && row.root != 0));
-    for row in rows.into_iter().filter(|row| !row.name.starts_with("sqlite_")) {
+    rows.sort_by_key(|row| {
+        (
+            row.kind != "table",
+            row.kind == "trigger",
+            row.kind == "table" && row.root != 0,
+        )
+    });
+    for row in rows
+        .into_iter()
+        .filter(|row| !row.name.starts_with("sqlite_"))
+    {
         if let Some(Err(error)) = row.sql.as_deref().map(|sql| scratch.execute_batch(sql))
-            && !scratch.prepare("SELECT 1 FROM sqlite_master WHERE name = ?")?.exists([&row.name])?
+            && !scratch
+                .prepare("SELECT 1 FROM sqlite_master WHERE name = ?")?
+                .exists([&row.name])?
         {
-            let error = HostError::from(error).context(format!("{} cannot be migrated online", row.name));
-            unusable.entry(row.table_name.to_ascii_lowercase()).or_insert(error);
+            let error =
+                HostError::from(error).context(format!("{} cannot be migrated online", row.name));
+            unusable
+                .entry(row.table_name.to_ascii_lowercase())
+                .or_insert(error);
         }
     }
     Ok(unusable)

@@ -13,8 +13,30 @@ pub fn save(record: &Record) -> Result<()> {
     let branch = record.store.refs().branch(&record.branch(Role::State))?;
     let db = private_connection::to_branch(&record.store, branch.id)?;
     db.execute_batch(&format!("BEGIN IMMEDIATE; {CREATE}"))?;
-    let Record { source, script, state, percent, error, foreign_keys, started_ms, warnings, .. } = record;
-    let row = (source.0, script, state.name(), percent, error, foreign_keys, started_ms, warnings.join("\n"));
-    db.execute("INSERT INTO maniac_migration VALUES (1, ?, ?, ?, ?, ?, ?, ?, ?)", row)?;
+    let Record {
+        source,
+        script,
+        state,
+        percent,
+        error,
+        foreign_keys,
+        started_ms,
+        warnings,
+        ..
+    } = record;
+    let row = (
+        source.0,
+        script,
+        state.name(),
+        percent,
+        error,
+        foreign_keys,
+        started_ms,
+        warnings.join("\n"),
+    );
+    db.execute(
+        "INSERT INTO maniac_migration VALUES (1, ?, ?, ?, ?, ?, ?, ?, ?)",
+        row,
+    )?;
     Ok(db.execute_batch("COMMIT")?)
 }

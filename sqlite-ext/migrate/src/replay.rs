@@ -42,10 +42,16 @@ impl<'r> Replay<'r> {
     /// # Errors
     /// `Rejected` names a row that the script or a new constraint rejects.
     pub fn run(&self, changes: &Changes) -> Result<usize> {
-        let (snapshots, mut references) = ([self.old, self.new], References::new(&self.plan.foreign_keys));
+        let (snapshots, mut references) = (
+            [self.old, self.new],
+            References::new(&self.plan.foreign_keys),
+        );
         let rows = affected(self.plan, snapshots, changes)?;
         let mut count = rows.count();
-        for (name, keys) in changes.iter().filter(|(name, _)| !self.plan.changed.contains(&name.to_ascii_lowercase())) {
+        for (name, keys) in changes
+            .iter()
+            .filter(|(name, _)| !self.plan.changed.contains(&name.to_ascii_lowercase()))
+        {
             copy_changes(name, keys, self.new, self.target)?;
             references.count_keys(self.old, name, &keys.old, -1)?;
             references.count_keys(self.new, name, &keys.new, 1)?;
@@ -64,11 +70,22 @@ impl<'r> Replay<'r> {
         }
         self.copy_statistics()?;
         // A copy raises the counter to the largest id of all rows.
-        for layout in self.plan.outputs.values().filter(|table| table.has_partial_counter).map(|table| &table.layout) {
+        for layout in self
+            .plan
+            .outputs
+            .values()
+            .filter(|table| table.has_partial_counter)
+            .map(|table| &table.layout)
+        {
             if layout.id.is_some() && counters(self.target)?.is_some() {
-                let largest = format!("(SELECT max({}) FROM {})", layout.key()[0], layout.quoted_name());
-                let raise =
-                    format!("UPDATE main.sqlite_sequence SET seq = {largest} WHERE name = ? AND seq < {largest}");
+                let largest = format!(
+                    "(SELECT max({}) FROM {})",
+                    layout.key()[0],
+                    layout.quoted_name()
+                );
+                let raise = format!(
+                    "UPDATE main.sqlite_sequence SET seq = {largest} WHERE name = ? AND seq < {largest}"
+                );
                 self.target.execute(&raise, [&layout.name])?;
             }
         }
@@ -85,11 +102,22 @@ impl<'r> Replay<'r> {
         // This creates sqlite_stat1 without analyzing a table.
         self.target.execute_batch("ANALYZE sqlite_master")?;
         for (table, index, figures) in new {
-            let is_kept = self.plan.outputs.get(&table.to_ascii_lowercase()).is_none_or(|table| !table.is_filled);
-            let exists = "SELECT 1 FROM sqlite_master WHERE tbl_name = ?1 AND name = ifnull(?2, ?1)";
+            let is_kept = self
+                .plan
+                .outputs
+                .get(&table.to_ascii_lowercase())
+                .is_none_or(|table| !table.is_filled);
+            let exists =
+                "SELECT 1 FROM sqlite_master WHERE tbl_name = ?1 AND name = ifnull(?2, ?1)";
             if is_kept && self.target.prepare(exists)?.exists((&table, &index))? {
-                self.target.execute("DELETE FROM sqlite_stat1 WHERE tbl = ? AND idx IS ?", (&table, &index))?;
-                self.target.execute("INSERT INTO sqlite_stat1 VALUES (?, ?, ?)", (&table, &index, figures))?;
+                self.target.execute(
+                    "DELETE FROM sqlite_stat1 WHERE tbl = ? AND idx IS ?",
+                    (&table, &index),
+                )?;
+                self.target.execute(
+                    "INSERT INTO sqlite_stat1 VALUES (?, ?, ?)",
+                    (&table, &index, figures),
+                )?;
             }
         }
         Ok(())
@@ -97,16 +125,45 @@ impl<'r> Replay<'r> {
 
     /// Deletes or inserts the result of a slice, in runs on smaller slices. These can overlap. The
     /// overlap with earlier runs is a slice too, so its result can be computed and left out.
-    fn apply(&self, pass: Pass, mut pending: RowSet<'r>, references: &mut References<'_>) -> Result<()> {
-        let (source, mut is_first) = (if pass == Pass::DeleteOld { self.old } else { self.new }, true);
+    fn apply(
+        &self,
+        pass: Pass,
+        mut pending: RowSet<'r>,
+        references: &mut References<'_>,
+    ) -> Result<()> {
+        let (source, mut is_first) = (
+            if pass == Pass::DeleteOld {
+                self.old
+            } else {
+                self.new
+            },
+            true,
+        );
         while is_first || pending.count() > 0 {
             let is_only = is_first && pending.count() <= MAX_ROWS;
             let rows = pending.rows().take(MAX_ROWS).collect();
-            let rows = if is_only { rows } else { slice(self.plan, &[source], rows)? };
-            let overlap = rows.rows().filter(|(table, key)| !pending.remove(table, key)).collect();
-            let mut done = if is_first { Counts::new() } else { self.count_result(source, &overlap)? };
-            let migrated = Migrated::new(self.plan, source, &rows).map_err(|error| self.blame(source, &rows, error))?;
-            for table in self.plan.outputs.values().filter(|table| is_first || !table.is_whole) {
+            let rows = if is_only {
+                rows
+            } else {
+                slice(self.plan, &[source], rows)?
+            };
+            let overlap = rows
+                .rows()
+                .filter(|(table, key)| !pending.remove(table, key))
+                .collect();
+            let mut done = if is_first {
+                Counts::new()
+            } else {
+                self.count_result(source, &overlap)?
+            };
+            let migrated = Migrated::new(self.plan, source, &rows)
+                .map_err(|error| self.blame(source, &rows, error))?;
+            for table in self
+                .plan
+                .outputs
+                .values()
+                .filter(|table| is_first || !table.is_whole)
+            {
                 if table.is_whole && pass == Pass::DeleteOld {
                     self.clear(&table.layout, references)?;
                 } else {
@@ -124,8 +181,14 @@ impl<'r> Replay<'r> {
     fn count_result(&self, source: &Connection, rows: &RowSet<'_>) -> Result<Counts<'r>> {
         let (migrated, mut counts) = (Migrated::new(self.plan, source, rows)?, Counts::new());
         for table in self.plan.outputs.values().filter(|table| !table.is_whole) {
-            for values in table.layout.select_all(&migrated)?.query_map([], |row| Ok(repeatable(table, row)))? {
-                *counts.entry((&table.layout.name, encoded(&values?))).or_default() += 1;
+            for values in table
+                .layout
+                .select_all(&migrated)?
+                .query_map([], |row| Ok(repeatable(table, row)))?
+            {
+                *counts
+                    .entry((&table.layout.name, encoded(&values?)))
+                    .or_default() += 1;
             }
         }
         Ok(counts)
@@ -137,7 +200,8 @@ impl<'r> Replay<'r> {
         while let Some(row) = rows.next()? {
             references.count(table, row, -1);
         }
-        self.target.execute_batch(&format!("DELETE FROM {}", table.quoted_name()))
+        self.target
+            .execute_batch(&format!("DELETE FROM {}", table.quoted_name()))
     }
 
     /// Deletes or inserts the rows of one table of `migrated`, except those that are `done`.
@@ -158,16 +222,23 @@ impl<'r> Replay<'r> {
         let mut rows = select.query([])?;
         while let Some(row) = rows.next()? {
             if !done.is_empty()
-                && let Some(count @ 1..) = done.get_mut(&(layout.name.as_str(), encoded(&repeatable(table, row))))
+                && let Some(count @ 1..) =
+                    done.get_mut(&(layout.name.as_str(), encoded(&repeatable(table, row))))
             {
                 *count -= 1;
                 continue;
             }
             if kind == Pass::InsertNew {
-                pass(row, &mut write).map_err(|error| rejected(error.into(), layout, &layout.describe(row)))?;
-            } else if write.execute(params_from_iter(repeatable(table, row).iter().map(sql_value)))? != 1 {
+                pass(row, &mut write)
+                    .map_err(|error| rejected(error.into(), layout, &layout.describe(row)))?;
+            } else if write.execute(params_from_iter(
+                repeatable(table, row).iter().map(sql_value),
+            ))? != 1
+            {
                 let (row, table) = (layout.describe(row), &layout.name);
-                let message = format!("the script gives another result than before for the row {row} of {table}");
+                let message = format!(
+                    "the script gives another result than before for the row {row} of {table}"
+                );
                 return Err(MigrateError::Diverged(message));
             }
             references.count(layout, row, sign);
@@ -182,7 +253,9 @@ impl<'r> Replay<'r> {
             Migrated::new(self.plan, source, &rows).map(drop)
         };
         let count = Vec::from_iter(0..rows.count()).partition_point(|count| run(*count).is_ok());
-        let Some((table, key)) = rows.rows().take(count).last() else { return error };
+        let Some((table, key)) = rows.rows().take(count).last() else {
+            return error;
+        };
         let layout = &self.plan.inputs[table];
         match layout.describe_key(source, key) {
             Ok(row) => rejected(run(count).err().unwrap_or(error), layout, &row),
@@ -192,25 +265,39 @@ impl<'r> Replay<'r> {
 }
 
 fn repeatable(table: &Output, row: &Row<'_>) -> Key {
-    table.repeatable.iter().map(|n| base_value(row.get_ref_unwrap(*n)).into_owned()).collect()
+    table
+        .repeatable
+        .iter()
+        .map(|n| base_value(row.get_ref_unwrap(*n)).into_owned())
+        .collect()
 }
 
 /// Copies the changed rows of a table that has the same columns in both databases.
-pub fn copy_changes(name: &str, keys: &ChangedKeys, from: &Connection, to: &Connection) -> Result<()> {
+pub fn copy_changes(
+    name: &str,
+    keys: &ChangedKeys,
+    from: &Connection,
+    to: &Connection,
+) -> Result<()> {
     let layout = Layout::read(from, name, true)?;
     layout.delete_keys(to, &keys.old)?;
     let (mut select, mut insert) = (layout.select_by_key(from)?, layout.insert(to)?);
     for key in &keys.new {
         let mut rows = select.query(params_from_iter(key.iter().map(sql_value)))?;
         let row = rows.next()?.ok_or(rusqlite::Error::QueryReturnedNoRows)?;
-        pass(row, &mut insert).map_err(|error| rejected(error.into(), &layout, &layout.describe(row)))?;
+        pass(row, &mut insert)
+            .map_err(|error| rejected(error.into(), &layout, &layout.describe(row)))?;
     }
     Ok(())
 }
 
 fn rejected(error: MigrateError, layout: &Layout, row: &str) -> MigrateError {
     if error.kind() == Kind::Input {
-        MigrateError::Rejected { table: layout.name.clone(), row: row.to_owned(), reason: error.to_string() }
+        MigrateError::Rejected {
+            table: layout.name.clone(),
+            row: row.to_owned(),
+            reason: error.to_string(),
+        }
     } else {
         error
     }
@@ -218,8 +305,13 @@ fn rejected(error: MigrateError, layout: &Layout, row: &str) -> MigrateError {
 
 /// Returns the rows of `sqlite_stat1`: table, index and figures.
 fn statistics(db: &Connection) -> rusqlite::Result<Vec<(String, Option<String>, String)>> {
-    if !db.prepare("SELECT 1 FROM sqlite_master WHERE name = 'sqlite_stat1'")?.exists([])? {
+    if !db
+        .prepare("SELECT 1 FROM sqlite_master WHERE name = 'sqlite_stat1'")?
+        .exists([])?
+    {
         return Ok(Vec::new());
     }
-    db.prepare("SELECT tbl, idx, stat FROM sqlite_stat1")?.query_map([], |row| row.try_into())?.collect()
+    db.prepare("SELECT tbl, idx, stat FROM sqlite_stat1")?
+        .query_map([], |row| row.try_into())?
+        .collect()
 }

@@ -20,7 +20,9 @@ impl<'p> Migrated<'p> {
     pub fn new(plan: &'p Plan, source: &Connection, slice: &RowSet<'_>) -> Result<Migrated<'p>> {
         plan.scratch.execute_batch("BEGIN")?;
         let scratch = Migrated(&plan.scratch);
-        plan.inputs.iter().try_for_each(|(name, table)| table.copy_keys(source, &scratch, slice.keys(name)))?;
+        plan.inputs
+            .iter()
+            .try_for_each(|(name, table)| table.copy_keys(source, &scratch, slice.keys(name)))?;
         copy_settings(source, &scratch)?;
         for statement in &plan.statements {
             if statement.has_foreign_keys {
@@ -58,11 +60,16 @@ pub fn header_field(db: &Connection, name: &str) -> rusqlite::Result<i32> {
 
 /// Gives `to` the header fields and the AUTOINCREMENT counters of `from`.
 pub fn copy_settings(from: &Connection, to: &Connection) -> rusqlite::Result<()> {
-    HEADER_FIELDS.into_iter().try_for_each(|name| to.pragma_update(None, name, header_field(from, name)?))?;
+    HEADER_FIELDS
+        .into_iter()
+        .try_for_each(|name| to.pragma_update(None, name, header_field(from, name)?))?;
     if counters(to)?.is_some() {
         to.execute_batch("DELETE FROM main.sqlite_sequence")?;
         let mut insert = to.prepare("INSERT INTO main.sqlite_sequence VALUES (?, ?)")?;
-        counters(from)?.into_iter().flatten().try_for_each(|counter| insert.execute(counter).map(drop))?;
+        counters(from)?
+            .into_iter()
+            .flatten()
+            .try_for_each(|counter| insert.execute(counter).map(drop))?;
     }
     Ok(())
 }

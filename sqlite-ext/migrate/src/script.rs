@@ -26,8 +26,14 @@ const IGNORED_PRAGMAS: &[&str] = &[
     "synchronous",
     "temp_store",
 ];
-const APPLIED_PRAGMAS: &[&str] = &["application_id", "defer_foreign_keys", "legacy_alter_table", "user_version"];
-const UNSUPPORTED: &str = "a script can only have CREATE, ALTER, DROP, INSERT, UPDATE, DELETE and ANALYZE";
+const APPLIED_PRAGMAS: &[&str] = &[
+    "application_id",
+    "defer_foreign_keys",
+    "legacy_alter_table",
+    "user_version",
+];
+const UNSUPPORTED: &str =
+    "a script can only have CREATE, ALTER, DROP, INSERT, UPDATE, DELETE and ANALYZE";
 const MAX_QUOTED_CHARS: usize = 200;
 
 /// The effect of a statement on rows. All names are in lower case.
@@ -71,7 +77,10 @@ pub struct Statement {
 impl Statement {
     /// Returns the error for a statement whose result could differ from an offline migration.
     pub fn refuse(&self, reason: impl std::fmt::Display) -> MigrateError {
-        MigrateError::Refused { statement: self.describe(), reason: reason.to_string() }
+        MigrateError::Refused {
+            statement: self.describe(),
+            reason: reason.to_string(),
+        }
     }
 
     pub fn describe(&self) -> String {
@@ -126,9 +135,13 @@ pub fn with_actions<T>(
 pub fn parse(file: &str, foreign_keys: bool) -> Result<Vec<Statement>> {
     let up = UpSection::of(file)?;
     let all = tokens(&up.sql).ok_or(MigrateError::BadScript("has a quote that is not closed"))?;
-    let (mut statements, mut is_in_transaction, mut asks_for_foreign_keys) = (Vec::new(), false, foreign_keys);
+    let (mut statements, mut is_in_transaction, mut asks_for_foreign_keys) =
+        (Vec::new(), false, foreign_keys);
     for (index, tokens) in split(&up.sql, &all).into_iter().enumerate() {
-        let (sql, arena) = (&up.sql[tokens[0].start..tokens[tokens.len() - 1].end()], Bump::new());
+        let (sql, arena) = (
+            &up.sql[tokens[0].start..tokens[tokens.len() - 1].end()],
+            Bump::new(),
+        );
         let statement = Statement {
             sql: sql.to_owned(),
             number: index + 1,
@@ -144,11 +157,17 @@ pub fn parse(file: &str, foreign_keys: bool) -> Result<Vec<Statement>> {
             Stmt::Commit(_) => is_in_transaction = false,
             Stmt::Savepoint(_) | Stmt::Release(_) => {}
             // A placeholder such as SELECT 1 has no effect.
-            Stmt::Select(_) if !tokens.iter().any(|token| token.is_sign("(") || token.is("from")) => {}
+            Stmt::Select(_)
+                if !tokens
+                    .iter()
+                    .any(|token| token.is_sign("(") || token.is("from")) => {}
             Stmt::Pragma(pragma, body) => match (name_of(pragma.name.0).as_str(), body) {
                 // SQLite ignores this pragma in a transaction.
-                ("foreign_keys", Some(PragmaBody::Equals(value) | PragmaBody::Call(value))) if !is_in_transaction => {
-                    asks_for_foreign_keys = !["0", "off", "no", "false"].contains(&&*name_of(&value.to_string()));
+                ("foreign_keys", Some(PragmaBody::Equals(value) | PragmaBody::Call(value)))
+                    if !is_in_transaction =>
+                {
+                    asks_for_foreign_keys =
+                        !["0", "off", "no", "false"].contains(&&*name_of(&value.to_string()));
                 }
                 (name, _) if name == "foreign_keys" || IGNORED_PRAGMAS.contains(&name) => {}
                 (name, _) if APPLIED_PRAGMAS.contains(&name) => statements.push(statement),
@@ -156,7 +175,11 @@ pub fn parse(file: &str, foreign_keys: bool) -> Result<Vec<Statement>> {
             },
             _ => {
                 let action = classify(&parsed).ok_or_else(|| statement.refuse(UNSUPPORTED))?;
-                statements.push(Statement { action, scanned_table: scanned_table(&parsed), ..statement });
+                statements.push(Statement {
+                    action,
+                    scanned_table: scanned_table(&parsed),
+                    ..statement
+                });
             }
         }
     }
@@ -187,23 +210,34 @@ fn is_complete(sql: &str) -> bool {
 fn classify(statement: &Stmt<'_>) -> Option<Action> {
     use Stmt::*;
     Some(match statement {
-        CreateIndex { .. } | CreateView { .. } | CreateTrigger { .. } | Analyze(_) | Reindex { .. } => Action::Other,
+        CreateIndex { .. }
+        | CreateView { .. }
+        | CreateTrigger { .. }
+        | Analyze(_)
+        | Reindex { .. } => Action::Other,
         DropIndex { .. } | DropView { .. } | DropTrigger { .. } => Action::Other,
         DropTable { tbl_name, .. } => Action::Drop(name_of(tbl_name.name.0)),
-        CreateTable { tbl_name, body, .. } => {
-            Action::Create { table: name_of(tbl_name.name.0), is_copy: matches!(body, CreateTableBody::AsSelect(_)) }
-        }
+        CreateTable { tbl_name, body, .. } => Action::Create {
+            table: name_of(tbl_name.name.0),
+            is_copy: matches!(body, CreateTableBody::AsSelect(_)),
+        },
         CreateVirtualTable { .. } => Action::CreateVirtual,
-        AlterTable(from, AlterTableBody::RenameTo(to)) => {
-            Action::Rename { from: name_of(from.name.0), to: name_of(to.0) }
-        }
+        AlterTable(from, AlterTableBody::RenameTo(to)) => Action::Rename {
+            from: name_of(from.name.0),
+            to: name_of(to.0),
+        },
         AlterTable(table, body) => {
             let column = match body {
-                AlterTableBody::RenameColumn { old, new } => Some((name_of(old.0), Some(name_of(new.0)))),
+                AlterTableBody::RenameColumn { old, new } => {
+                    Some((name_of(old.0), Some(name_of(new.0))))
+                }
                 AlterTableBody::DropColumn(old) => Some((name_of(old.0), None)),
                 _ => None,
             };
-            Action::Alter { table: name_of(table.name.0), column }
+            Action::Alter {
+                table: name_of(table.name.0),
+                column,
+            }
         }
         Insert { tbl_name, .. } => Action::Insert(name_of(tbl_name.name.0)),
         Update { tbl_name, .. } => Action::Update(name_of(tbl_name.name.0)),
@@ -215,12 +249,27 @@ fn classify(statement: &Stmt<'_>) -> Option<Action> {
 fn scanned_table(statement: &Stmt<'_>) -> Option<String> {
     let select = match statement {
         Stmt::CreateIndex { tbl_name, .. } => return Some(name_of(tbl_name.0)),
-        Stmt::Update { tbl_name, .. } | Stmt::Delete { tbl_name, .. } => return Some(name_of(tbl_name.name.0)),
-        Stmt::Insert { body: InsertBody::Select(select, _), .. } => select,
-        Stmt::CreateTable { body: CreateTableBody::AsSelect(select), .. } => select,
+        Stmt::Update { tbl_name, .. } | Stmt::Delete { tbl_name, .. } => {
+            return Some(name_of(tbl_name.name.0));
+        }
+        Stmt::Insert {
+            body: InsertBody::Select(select, _),
+            ..
+        } => select,
+        Stmt::CreateTable {
+            body: CreateTableBody::AsSelect(select),
+            ..
+        } => select,
         _ => return None,
     };
-    let OneSelect::Select { from: Some(from), .. } = &select.body.select else { return None };
-    let SelectTable::Table(table, ..) = from.select? else { return None };
+    let OneSelect::Select {
+        from: Some(from), ..
+    } = &select.body.select
+    else {
+        return None;
+    };
+    let SelectTable::Table(table, ..) = from.select? else {
+        return None;
+    };
     Some(name_of(table.name.0))
 }

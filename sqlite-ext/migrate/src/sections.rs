@@ -6,8 +6,10 @@ use crate::error::{MigrateError, Result};
 const BREAKPOINT: &str = "--> statement-breakpoint";
 const MISSING_STEP: &str = "lacks an operation that \"cannot be written as SQL\", such as Django's RunPython. Run the \
                             migration with its own tool, or replace that comment by SQL";
-const VARIABLES: &str = "asks goose to substitute environment variables. Substitute them, and remove ENVSUB";
-const OUTSIDE: &str = "has statements before its first section. Move them below the line that begins the up section";
+const VARIABLES: &str =
+    "asks goose to substitute environment variables. Substitute them, and remove ENVSUB";
+const OUTSIDE: &str =
+    "has statements before its first section. Move them below the line that begins the up section";
 
 /// The part of a file that its tool runs to migrate forwards.
 pub struct UpSection {
@@ -22,12 +24,17 @@ impl UpSection {
     pub fn of(file: &str) -> Result<UpSection> {
         let (mut sql, mut is_up, mut has_up, mut opts_out) = (String::new(), None, false, false);
         for line in file.trim_start_matches('\u{feff}').split_inclusive('\n') {
-            let comment = line.trim().strip_prefix("--").unwrap_or_default().to_ascii_lowercase();
+            let comment = line
+                .trim()
+                .strip_prefix("--")
+                .unwrap_or_default()
+                .to_ascii_lowercase();
             let was_outside = is_up.is_none();
             match Vec::from_iter(comment.split_whitespace()).as_slice() {
                 ["+goose" | "+migrate", "up", options @ ..] | ["migrate:up", options @ ..] => {
                     (is_up, has_up) = (Some(true), true);
-                    opts_out |= options.contains(&"notransaction") || options.contains(&"transaction:false");
+                    opts_out |= options.contains(&"notransaction")
+                        || options.contains(&"transaction:false");
                     sql.push_str(if was_outside { "" } else { ";" });
                 }
                 ["+goose" | "+migrate", "down", ..] | ["migrate:down", ..] => is_up = Some(false),
@@ -38,15 +45,27 @@ impl UpSection {
                 [.., "cannot", "be", "written", "as", "sql" | "sql:"] => {
                     return Err(MigrateError::BadScript(MISSING_STEP));
                 }
-                _ => sql.extend(line.trim_end().strip_suffix(BREAKPOINT).map_or([line, ""], |end| [end, "\n;"])),
+                _ => sql.extend(
+                    line.trim_end()
+                        .strip_suffix(BREAKPOINT)
+                        .map_or([line, ""], |end| [end, "\n;"]),
+                ),
             }
-            if was_outside && is_up.is_some() && maniac_sqlite_format::tokens(&sql).is_none_or(|all| !all.is_empty()) {
+            if was_outside
+                && is_up.is_some()
+                && maniac_sqlite_format::tokens(&sql).is_none_or(|all| !all.is_empty())
+            {
                 return Err(MigrateError::BadScript(OUTSIDE));
             }
         }
         if is_up.is_some() && !has_up {
-            return Err(MigrateError::BadScript("has a down section, but no up section"));
+            return Err(MigrateError::BadScript(
+                "has a down section, but no up section",
+            ));
         }
-        Ok(UpSection { sql, is_in_transaction: (has_up || file.contains(BREAKPOINT)) && !opts_out })
+        Ok(UpSection {
+            sql,
+            is_in_transaction: (has_up || file.contains(BREAKPOINT)) && !opts_out,
+        })
     }
 }

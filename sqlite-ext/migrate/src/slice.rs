@@ -27,12 +27,18 @@ pub struct RowSet<'p>(BTreeMap<&'p str, BTreeMap<Vec<u8>, Key>>);
 impl<'p> RowSet<'p> {
     /// Returns true if the row is new.
     pub fn insert(&mut self, table: &'p str, key: &Key) -> bool {
-        self.0.entry(table).or_default().insert(encoded(key), key.clone()).is_none()
+        self.0
+            .entry(table)
+            .or_default()
+            .insert(encoded(key), key.clone())
+            .is_none()
     }
 
     /// Returns true if the row was in the set.
     pub fn remove(&mut self, table: &str, key: &Key) -> bool {
-        self.0.get_mut(table).is_some_and(|keys| keys.remove(&encoded(key)).is_some())
+        self.0
+            .get_mut(table)
+            .is_some_and(|keys| keys.remove(&encoded(key)).is_some())
     }
 
     pub fn keys(&self, table: &str) -> impl Iterator<Item = &Key> {
@@ -40,7 +46,9 @@ impl<'p> RowSet<'p> {
     }
 
     pub fn rows(&self) -> impl Iterator<Item = (&'p str, &Key)> {
-        self.0.iter().flat_map(|(table, keys)| keys.values().map(|key| (*table, key)))
+        self.0
+            .iter()
+            .flat_map(|(table, keys)| keys.values().map(|key| (*table, key)))
     }
 
     pub fn count(&self) -> usize {
@@ -65,20 +73,35 @@ impl<'p, 'k> FromIterator<(&'p str, &'k Key)> for RowSet<'p> {
 }
 
 /// Extends `rows` to a set that is a slice of each of the snapshots.
-pub fn slice<'p>(plan: &'p Plan, snapshots: &[&Connection], mut rows: RowSet<'p>) -> Result<RowSet<'p>> {
+pub fn slice<'p>(
+    plan: &'p Plan,
+    snapshots: &[&Connection],
+    mut rows: RowSet<'p>,
+) -> Result<RowSet<'p>> {
     for db in snapshots {
-        plan.pinned.iter().try_for_each(|pinned| select(plan, db, pinned, "1", &[], &mut rows))?;
+        plan.pinned
+            .iter()
+            .try_for_each(|pinned| select(plan, db, pinned, "1", &[], &mut rows))?;
     }
     close(plan, snapshots, rows, |link| (&link.from, &link.to))
 }
 
 /// Returns the rows whose result may differ between two snapshots: the changed ones, and those
 /// that need a changed one.
-pub fn affected<'p>(plan: &'p Plan, snapshots: [&Connection; 2], changes: &Changes) -> Result<RowSet<'p>> {
+pub fn affected<'p>(
+    plan: &'p Plan,
+    snapshots: [&Connection; 2],
+    changes: &Changes,
+) -> Result<RowSet<'p>> {
     let (mut changed, mut dependents) = (RowSet::default(), RowSet::default());
     for (name, keys) in changes {
         if let Some((name, _)) = plan.inputs.get_key_value(&name.to_ascii_lowercase()) {
-            changed.extend(keys.old.iter().chain(&keys.new).map(|key| (name.as_str(), key)));
+            changed.extend(
+                keys.old
+                    .iter()
+                    .chain(&keys.new)
+                    .map(|key| (name.as_str(), key)),
+            );
         }
     }
     for link in &plan.links {
@@ -92,7 +115,11 @@ pub fn affected<'p>(plan: &'p Plan, snapshots: [&Connection; 2], changes: &Chang
         }
     }
     changed.extend(close(plan, &snapshots, dependents, |link| (&link.to, &link.from))?.rows());
-    changed.0.retain(|table, _| plan.outputs.values().any(|output| output.sources.contains(*table)));
+    changed.0.retain(|table, _| {
+        plan.outputs
+            .values()
+            .any(|output| output.sources.contains(*table))
+    });
     Ok(changed)
 }
 
@@ -104,9 +131,20 @@ fn relevant_changes<'k>(
     changed: &'k RowSet<'_>,
 ) -> Result<Vec<&'k Key>> {
     let (layout, keys) = (&plan.inputs[&link.to.table], changed.keys(&link.to.table));
-    let Some(watched) = &link.watched else { return Ok(keys.collect()) };
-    let columns = [layout.key(), watched.iter().map(|name| quote_identifier(name)).collect()].concat().join(", ");
-    let sql = format!("SELECT {columns} FROM {} WHERE {}", layout.quoted_name(), layout.has_key());
+    let Some(watched) = &link.watched else {
+        return Ok(keys.collect());
+    };
+    let columns = [
+        layout.key(),
+        watched.iter().map(|name| quote_identifier(name)).collect(),
+    ]
+    .concat()
+    .join(", ");
+    let sql = format!(
+        "SELECT {columns} FROM {} WHERE {}",
+        layout.quoted_name(),
+        layout.has_key()
+    );
     let (mut old, mut new, mut relevant) = (old.prepare(&sql)?, new.prepare(&sql)?, Vec::new());
     for key in keys {
         relevant.extend((record(&mut old, key)? != record(&mut new, key)?).then_some(key));
@@ -118,7 +156,11 @@ fn relevant_changes<'k>(
 /// An AUTOINCREMENT counter can advance without leaving a changed row.
 fn has_new_ids(link: &Link, [old, new]: [&Connection; 2]) -> Result<bool> {
     let counter = |db| {
-        counters(db).map(|all| all.into_iter().flatten().find(|(name, _)| name.eq_ignore_ascii_case(&link.to.table)))
+        counters(db).map(|all| {
+            all.into_iter()
+                .flatten()
+                .find(|(name, _)| name.eq_ignore_ascii_case(&link.to.table))
+        })
     };
     Ok(link.watched.is_none() && link.to.values.is_empty() && counter(old)? != counter(new)?)
 }
@@ -130,16 +172,28 @@ fn close<'p>(
     mut rows: RowSet<'p>,
     direction: fn(&Link) -> (&Selection, &Selection),
 ) -> Result<RowSet<'p>> {
-    let is_linked = |table: &str| plan.links.iter().any(|link| direction(link).0.table == table);
-    let (mut newest, given) = (RowSet::from_iter(rows.rows().filter(|(table, _)| is_linked(table))), rows.count());
+    let is_linked = |table: &str| {
+        plan.links
+            .iter()
+            .any(|link| direction(link).0.table == table)
+    };
+    let (mut newest, given) = (
+        RowSet::from_iter(rows.rows().filter(|(table, _)| is_linked(table))),
+        rows.count(),
+    );
     while newest.count() > 0 {
         let mut found = RowSet::default();
         for ends in plan.links.iter().map(direction) {
             let keys = Vec::from_iter(newest.keys(&ends.0.table));
-            snapshots.iter().try_for_each(|db| follow(plan, db, ends, &keys, &mut found))?;
+            snapshots
+                .iter()
+                .try_for_each(|db| follow(plan, db, ends, &keys, &mut found))?;
             check_size(rows.count() - given, ends.1)?;
         }
-        newest = found.rows().filter(|(table, key)| rows.insert(table, key)).collect();
+        newest = found
+            .rows()
+            .filter(|(table, key)| rows.insert(table, key))
+            .collect();
     }
     Ok(rows)
 }
@@ -157,12 +211,22 @@ fn follow<'p>(
     let width = layout.key().len();
     for keys in keys.chunks(MAX_PARAMETERS / width) {
         let list = vec![vec!["?"; width].join(", "); keys.len()].join("), (");
-        let rows =
-            format!("{} AND ({}) IN (SELECT * FROM (VALUES ({list})))", start.clauses(layout), key_names(layout));
+        let rows = format!(
+            "{} AND ({}) IN (SELECT * FROM (VALUES ({list})))",
+            start.clauses(layout),
+            key_names(layout)
+        );
         if !start.values.is_empty() {
-            let condition = format!("({}) IN (SELECT {} {rows})", end.values.join(", "), start.values.join(", "));
+            let condition = format!(
+                "({}) IN (SELECT {} {rows})",
+                end.values.join(", "),
+                start.values.join(", ")
+            );
             select(plan, db, end, &condition, keys, found)?;
-        } else if db.prepare(&format!("SELECT 1 {rows}"))?.exists(parameters(keys))? {
+        } else if db
+            .prepare(&format!("SELECT 1 {rows}"))?
+            .exists(parameters(keys))?
+        {
             return select(plan, db, end, "1", &[], found);
         }
     }
@@ -178,8 +242,15 @@ fn select<'p>(
     found: &mut RowSet<'p>,
 ) -> Result<()> {
     let (layout, before) = (&plan.inputs[&selection.table], found.count());
-    let sql = format!("SELECT {} {} AND {condition}", key_names(layout), selection.clauses(layout));
-    for key in db.prepare(&sql)?.query_map(parameters(keys), |row| Ok(row_values(row)))? {
+    let sql = format!(
+        "SELECT {} {} AND {condition}",
+        key_names(layout),
+        selection.clauses(layout)
+    );
+    for key in db
+        .prepare(&sql)?
+        .query_map(parameters(keys), |row| Ok(row_values(row)))?
+    {
         found.insert(&selection.table, &key?);
         check_size(found.count() - before, selection)?;
     }

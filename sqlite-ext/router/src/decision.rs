@@ -73,12 +73,19 @@ impl Decision {
     ///
     /// # Errors
     /// `Sql` if the statement does not compile, or `Store`.
-    pub fn new(router: &Router<'_>, text: &StatementText<'_>, parameters: &[Cell]) -> Result<Decision> {
+    pub fn new(
+        router: &Router<'_>,
+        text: &StatementText<'_>,
+        parameters: &[Cell],
+    ) -> Result<Decision> {
         if let Some(reason) = text.store_rule() {
             return Ok(Decision::by_rule(reason, None));
         }
         if router.is_attached {
-            return Ok(Decision::by_rule("the store is not the main database", None));
+            return Ok(Decision::by_rule(
+                "the store is not the main database",
+                None,
+            ));
         }
         if router.is_writing {
             return Ok(Decision {
@@ -89,35 +96,58 @@ impl Decision {
         let snapshot = router.vfs.snapshot(router.db)?;
         let pages = Database::open(&snapshot).map_err(HostError::from)?;
         let Some(pages) = pages.filter(|pages| pages.header().encoding == Encoding::Utf8) else {
-            return Ok(Decision::by_rule("the database is empty or uses UTF-16", None));
+            return Ok(Decision::by_rule(
+                "the database is empty or uses UTF-16",
+                None,
+            ));
         };
         let program = cached_program(router, text.sql(), &pages)?;
         if let Some(reason) = program.store_rule() {
             return Ok(Decision::by_rule(reason, None));
         }
-        let (work, shape, is_hinted) =
-            (estimate_work(&program, &pages, parameters), text.shape(), text.hint().is_some());
+        let (work, shape, is_hinted) = (
+            estimate_work(&program, &pages, parameters),
+            text.shape(),
+            text.hint().is_some(),
+        );
         let mut state = router.state.lock();
         if program.is_point_read() && !is_hinted {
-            return Ok(Decision::by_rule("it is a point read", state.estimator.choose(shape, &work).costs));
+            return Ok(Decision::by_rule(
+                "it is a point read",
+                state.estimator.choose(shape, &work).costs,
+            ));
         }
-        let tier = state.client.tier().inspect(|tier| state.estimator.set_tier(*tier));
+        let tier = state
+            .client
+            .tier()
+            .inspect(|tier| state.estimator.set_tier(*tier));
         if let Some(ratio) = store_times::excess(shape, &work) {
             state.estimator.adopt(shape, &work, ratio);
         }
         let estimated = state.estimator.choose(shape, &work);
         let choice = match state.refusals.get(&shape) {
-            _ if tier.is_none() => Choice::store("no mirror with routing := true is up", estimated.costs),
+            _ if tier.is_none() => {
+                Choice::store("no mirror with routing := true is up", estimated.costs)
+            }
             _ if is_hinted => Choice {
                 engine: Engine::Mirror,
                 stage: Stage::Rule,
                 reason: "a hint asks for the mirror".into(),
                 ..estimated
             },
-            Some((reason, retry)) if Instant::now() < *retry => Choice::store(reason, estimated.costs),
+            Some((reason, retry)) if Instant::now() < *retry => {
+                Choice::store(reason, estimated.costs)
+            }
             _ => estimated,
         };
-        Ok(Decision { choice, work: Some(work), tier, is_hinted, shape, version: snapshot.version() })
+        Ok(Decision {
+            choice,
+            work: Some(work),
+            tier,
+            is_hinted,
+            shape,
+            version: snapshot.version(),
+        })
     }
 
     /// Sends the query to the mirror if that is the choice. A refusal changes the choice.
@@ -140,18 +170,41 @@ impl Decision {
         let outcome = match describe(db, sql, parameters) {
             Ok(Ok(query)) => {
                 // The first use of a time zone is slow, which says nothing about later queries.
-                let setup = if query.time_zones.is_empty() { Duration::ZERO } else { start.elapsed() };
-                let gain = Duration::from_secs_f64(((store_ms - mirror_ms) / 2.0).clamp(0.0, MAX_WAIT_MS) / 1e3);
-                let max_wait = if self.is_hinted { MAX_WAIT_WITH_HINT } else { gain };
+                let setup = if query.time_zones.is_empty() {
+                    Duration::ZERO
+                } else {
+                    start.elapsed()
+                };
+                let gain = Duration::from_secs_f64(
+                    ((store_ms - mirror_ms) / 2.0).clamp(0.0, MAX_WAIT_MS) / 1e3,
+                );
+                let max_wait = if self.is_hinted {
+                    MAX_WAIT_WITH_HINT
+                } else {
+                    gain
+                };
                 let is_pinned = holds_snapshot(db) || router.is_at_fixed_version;
-                let time_limit = Duration::try_from_secs_f64((MIN_LIMIT_MS + LIMIT_FACTOR * store_ms) / 1e3).ok();
+                let time_limit =
+                    Duration::try_from_secs_f64((MIN_LIMIT_MS + LIMIT_FACTOR * store_ms) / 1e3)
+                        .ok();
                 let time_limit = time_limit.filter(|_| !self.is_hinted && !is_dry_run);
-                let request = Request { query, version: self.version.0, is_pinned, max_wait, is_dry_run, time_limit };
-                let (mut client, mut progress) = (router.state.lock().client, ProgressCheck::new(db));
+                let request = Request {
+                    query,
+                    version: self.version.0,
+                    is_pinned,
+                    max_wait,
+                    is_dry_run,
+                    time_limit,
+                };
+                let (mut client, mut progress) =
+                    (router.state.lock().client, ProgressCheck::new(db));
                 let outcome = client.query(tier, &request, &mut || progress.should_continue());
                 progress.finish()?;
                 router.state.lock().client = client;
-                outcome.map(|answer| Answer { waited: answer.waited + setup, ..answer })
+                outcome.map(|answer| Answer {
+                    waited: answer.waited + setup,
+                    ..answer
+                })
             }
             Ok(Err(reason)) => Err(Refusal::Unsupported(reason.into())),
             Err(error) => Err(Refusal::Unsupported(error.to_string())),
@@ -161,18 +214,32 @@ impl Decision {
             Err(refusal) => refusal,
         };
         self.choice = Choice::store(reason, self.choice.costs);
-        if matches!(outcome, Err(Refusal::Unsupported(_))) && !is_dry_run && !router.vfs.is_interrupted(db) {
-            router.state.lock().refusals.put(self.shape, (reason.clone(), start + start.elapsed() * RETRY_FACTOR));
+        if matches!(outcome, Err(Refusal::Unsupported(_)))
+            && !is_dry_run
+            && !router.vfs.is_interrupted(db)
+        {
+            router.state.lock().refusals.put(
+                self.shape,
+                (reason.clone(), start + start.elapsed() * RETRY_FACTOR),
+            );
         }
         Ok(None)
     }
 
     /// Logs the execution. `engine_time` is the part of `elapsed` that the chosen engine needed for
     /// all rows, if the caller has read them all.
-    pub fn record(self, router: &Router<'_>, sql: String, elapsed: Duration, engine_time: Option<Duration>) {
+    pub fn record(
+        self,
+        router: &Router<'_>,
+        sql: String,
+        elapsed: Duration,
+        engine_time: Option<Duration>,
+    ) {
         let mut state = router.state.lock();
         if let (Some(work), Some(time), Some(_)) = (self.work, engine_time, self.tier) {
-            state.estimator.observe(self.shape, &work, self.choice.engine, millis(time));
+            state
+                .estimator
+                .observe(self.shape, &work, self.choice.engine, millis(time));
             if self.choice.engine == Engine::Store {
                 store_times::observe(self.shape, &work, millis(time));
             }
@@ -189,9 +256,21 @@ impl Decision {
 pub fn explain(router: &Router<'_>, sql: &str, parameters: &[Cell]) -> Result<String> {
     let text = StatementText::new(sql);
     let decide = || Decision::new(router, &text, parameters);
-    let mut decision = if text.store_rule().is_some() { decide() } else { while_reading(router.db, decide) }?;
+    let mut decision = if text.store_rule().is_some() {
+        decide()
+    } else {
+        while_reading(router.db, decide)
+    }?;
     decision.ask_mirror(router, sql, parameters, true)?;
-    let (Choice { engine, stage, reason, costs }, tier) = (decision.choice, router.state.lock().client.tier());
+    let (
+        Choice {
+            engine,
+            stage,
+            reason,
+            costs,
+        },
+        tier,
+    ) = (decision.choice, router.state.lock().client.tier());
     let rounded = |ms: f64| (ms * 1e3).round() / 1e3;
     let [store_ms, mirror_ms] = [0, 1].map(|engine| costs.map(|costs| rounded(costs[engine])));
     let object = json!({
@@ -202,13 +281,26 @@ pub fn explain(router: &Router<'_>, sql: &str, parameters: &[Cell]) -> Result<St
 }
 
 fn cached_program(router: &Router<'_>, sql: &str, pages: &Database<'_>) -> Result<Arc<Program>> {
-    let header = pages.page(PageNo(1), PageNo(1), 0).map_err(HostError::from)?;
+    let header = pages
+        .page(PageNo(1), PageNo(1), 0)
+        .map_err(HostError::from)?;
     let cookie = std::array::from_fn(|index| header[SCHEMA_COOKIE + index]);
-    if let Some((_, program)) = router.state.lock().programs.get(sql).filter(|cached| cached.0 == cookie).cloned() {
+    if let Some((_, program)) = router
+        .state
+        .lock()
+        .programs
+        .get(sql)
+        .filter(|cached| cached.0 == cookie)
+        .cloned()
+    {
         return Ok(program);
     }
     let program = Arc::new(compile(router.db, sql, &[])?.0);
-    router.state.lock().programs.put(sql.to_string(), (cookie, program.clone()));
+    router
+        .state
+        .lock()
+        .programs
+        .put(sql.to_string(), (cookie, program.clone()));
     Ok(program)
 }
 

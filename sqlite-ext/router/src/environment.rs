@@ -24,7 +24,11 @@ pub fn while_reading<T, E: From<rusqlite::Error>>(
     db: &Connection,
     work: impl FnOnce() -> Result<T, E>,
 ) -> Result<T, E> {
-    db.query_row("SELECT count(*) FROM main.sqlite_master WHERE 0", [], |_| Ok(work()))?
+    db.query_row(
+        "SELECT count(*) FROM main.sqlite_master WHERE 0",
+        [],
+        |_| Ok(work()),
+    )?
 }
 
 /// Returns true if the snapshot outlasts the calling statement, because a transaction or another
@@ -32,9 +36,14 @@ pub fn while_reading<T, E: From<rusqlite::Error>>(
 pub fn holds_snapshot(db: &Connection) -> bool {
     // SAFETY: the connection is open, and its statements are not finalized during the iteration.
     let running = unsafe {
-        let next = |statement| Some(ffi::sqlite3_next_stmt(db.handle(), statement)).filter(|next| !next.is_null());
-        let statements = std::iter::successors(next(std::ptr::null_mut()), |statement| next(*statement));
-        statements.filter(|statement| ffi::sqlite3_stmt_busy(*statement) != 0).count()
+        let next = |statement| {
+            Some(ffi::sqlite3_next_stmt(db.handle(), statement)).filter(|next| !next.is_null())
+        };
+        let statements =
+            std::iter::successors(next(std::ptr::null_mut()), |statement| next(*statement));
+        statements
+            .filter(|statement| ffi::sqlite3_stmt_busy(*statement) != 0)
+            .count()
     };
     running > 1 || !db.is_autocommit()
 }
@@ -48,16 +57,23 @@ pub struct ProgressCheck<'c> {
 }
 
 impl<'c> ProgressCheck<'c> {
-    const LOOP: &'static str =
-        "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i FROM n LIMIT 2000) SELECT count(*) FROM n";
+    const LOOP: &'static str = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i FROM n LIMIT 2000) SELECT count(*) FROM n";
 
     pub fn new(db: &'c Connection) -> ProgressCheck<'c> {
-        ProgressCheck { db, statement: None, outcome: Ok(()) }
+        ProgressCheck {
+            db,
+            statement: None,
+            outcome: Ok(()),
+        }
     }
 
     pub fn should_continue(&mut self) -> bool {
-        let statement = self.statement.take().map_or_else(|| self.db.prepare(Self::LOOP), Ok);
-        self.outcome = statement.and_then(|statement| self.statement.insert(statement).query_row([], |_| Ok(())));
+        let statement = self
+            .statement
+            .take()
+            .map_or_else(|| self.db.prepare(Self::LOOP), Ok);
+        self.outcome = statement
+            .and_then(|statement| self.statement.insert(statement).query_row([], |_| Ok(())));
         self.outcome.is_ok()
     }
 
@@ -72,27 +88,56 @@ pub fn compile(db: &Connection, sql: &str, parameters: &[Cell]) -> Result<(Progr
     let mut statement = db.prepare(&format!("EXPLAIN {sql}"))?;
     bind(&mut statement, parameters)?;
     let instruction = |row: &Row<'_>| {
-        let text = |column: usize| row.get_ref(column).ok().and_then(|value| value.as_str().ok()).unwrap_or_default();
-        Ok(Instruction::new(text(1), [row.get(2)?, row.get(3)?, row.get(4)?], || text(5)))
+        let text = |column: usize| {
+            row.get_ref(column)
+                .ok()
+                .and_then(|value| value.as_str().ok())
+                .unwrap_or_default()
+        };
+        Ok(Instruction::new(
+            text(1),
+            [row.get(2)?, row.get(3)?, row.get(4)?],
+            || text(5),
+        ))
     };
-    let program = Program(statement.raw_query().mapped(instruction).collect::<Result<_>>()?);
+    let program = Program(
+        statement
+            .raw_query()
+            .mapped(instruction)
+            .collect::<Result<_>>()?,
+    );
     Ok((program, parameter_names(&statement)))
 }
 
 /// Describes a query for a mirror, or returns the reason why only this connection can answer it.
-pub fn describe(db: &Connection, sql: &str, parameters: &[Cell]) -> Result<Result<Query, &'static str>> {
+pub fn describe(
+    db: &Connection,
+    sql: &str,
+    parameters: &[Cell],
+) -> Result<Result<Query, &'static str>> {
     // A cached plan is good enough for costs, but ties are decided by the plan of this execution.
     let (text, (program, names)) = (StatementText::new(sql), compile(db, sql, parameters)?);
     if let Some(reason) = program.store_rule() {
         return Ok(Err(reason));
     }
-    if texts(db, "SELECT name FROM temp.sqlite_master")?.iter().any(|name| text.mentions(name)) {
+    if texts(db, "SELECT name FROM temp.sqlite_master")?
+        .iter()
+        .any(|name| text.mentions(name))
+    {
         return Ok(Err("it names a temporary object"));
     }
-    let standard = text.with_standard_strings(|sql| !db.prepare(sql).is_err_and(|error| is_missing_column(&error)));
+    let standard = text.with_standard_strings(|sql| {
+        !db.prepare(sql)
+            .is_err_and(|error| is_missing_column(&error))
+    });
     let Parameterized { sql, constants } = StatementText::new(&standard).parameterized(&names);
-    let list: String = constants.iter().flat_map(|constant| [", ", constant]).collect();
-    let mut statement = db.prepare(&format!("SELECT 'É' < 'é' COLLATE NOCASE AND 'z' < 'É' COLLATE NOCASE{list}"))?;
+    let list: String = constants
+        .iter()
+        .flat_map(|constant| [", ", constant])
+        .collect();
+    let mut statement = db.prepare(&format!(
+        "SELECT 'É' < 'é' COLLATE NOCASE AND 'z' < 'É' COLLATE NOCASE{list}"
+    ))?;
     bind(&mut statement, parameters)?;
     let mut rows = statement.raw_query();
     let Some(row) = rows.next()?.filter(|row| row.get(0) == Ok(true)) else {
@@ -102,16 +147,23 @@ pub fn describe(db: &Connection, sql: &str, parameters: &[Cell]) -> Result<Resul
     parameters.resize(names.len(), Cell::Null);
     parameters.extend((1..=constants.len()).map(|column| cell_of(row.get_ref_unwrap(column))));
     // `PRAGMA case_sensitive_like` also defines a function.
-    let mut custom_functions = texts(db, "SELECT name FROM main.pragma_function_list WHERE NOT builtin")?;
+    let mut custom_functions = texts(
+        db,
+        "SELECT name FROM main.pragma_function_list WHERE NOT builtin",
+    )?;
     let defines = |name| custom_functions.iter().any(|custom| custom == name);
-    let time_zones =
-        if defines(TRANSITIONS) && sql.contains("django_") { time_zones(db, &parameters) } else { BTreeMap::new() };
+    let time_zones = if defines(TRANSITIONS) && sql.contains("django_") {
+        time_zones(db, &parameters)
+    } else {
+        BTreeMap::new()
+    };
     if defines(KNOWN_FUNCTIONS) {
         let names = texts(db, &format!("SELECT {KNOWN_FUNCTIONS}()"))?.concat();
         custom_functions.extend(names.split_whitespace().map(String::from));
     }
     // SQLite's sorter promises to keep the order within a group only without worker threads.
-    let aggregates_by_rowid = program.scans_by_rowid() && db.query_row("PRAGMA threads", [], |row| row.get(0)) == Ok(0);
+    let aggregates_by_rowid =
+        program.scans_by_rowid() && db.query_row("PRAGMA threads", [], |row| row.get(0)) == Ok(0);
     let (compensates_sums, truncates_times, rounds_to_milliseconds) =
         db.query_row(ROUNDING, [], |row| row.try_into())?;
     Ok(Ok(Query {
@@ -136,12 +188,18 @@ fn time_zones(db: &Connection, parameters: &[Cell]) -> BTreeMap<String, String> 
             .as_str()
             .filter(|name| *name != "UTC" && pair[1].value().as_str() == Some("UTC"))?
             .to_string();
-        let transitions = db.query_row(&format!("SELECT {TRANSITIONS}(?)"), [&name], |row| row.get(0)).ok()?;
+        let transitions = db
+            .query_row(&format!("SELECT {TRANSITIONS}(?)"), [&name], |row| {
+                row.get(0)
+            })
+            .ok()?;
         Some((name, transitions))
     };
     parameters.windows(2).filter_map(describe).collect()
 }
 
 fn texts(db: &Connection, sql: &str) -> Result<Vec<String>> {
-    db.prepare(sql)?.query_map([], |row| Ok(row.get::<_, String>(0)?.to_ascii_lowercase()))?.collect()
+    db.prepare(sql)?
+        .query_map([], |row| Ok(row.get::<_, String>(0)?.to_ascii_lowercase()))?
+        .collect()
 }

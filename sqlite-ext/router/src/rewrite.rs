@@ -46,13 +46,22 @@ pub fn rewrite<'c>(
         Decision { work: None, .. } => Ok(None),
         Decision {
             work: Some(work),
-            choice: Choice { costs: Some([..MIN_ROUTED_MS, _]), .. },
+            choice:
+                Choice {
+                    costs: Some([..MIN_ROUTED_MS, _]),
+                    ..
+                },
             is_hinted: false,
             ..
         } if !work.is_speculative() => Ok(None),
         Decision {
             work: Some(work),
-            choice: Choice { engine: Engine::Store, stage: Stage::Cost | Stage::Model, .. },
+            choice:
+                Choice {
+                    engine: Engine::Store,
+                    stage: Stage::Cost | Stage::Model,
+                    ..
+                },
             ..
         } if work.result_values > MAX_OBSERVED_VALUES => Ok(None),
         Decision { tier: None, .. } => Ok(Some(sql.to_string())),
@@ -61,24 +70,43 @@ pub fn rewrite<'c>(
     rewritten.unwrap_or_else(|_| Some(sql.to_string()))
 }
 
-fn select_from_table(db: &Connection, sql: &str, table_for: TableFor<'_>) -> Result<Option<String>> {
+fn select_from_table(
+    db: &Connection,
+    sql: &str,
+    table_for: TableFor<'_>,
+) -> Result<Option<String>> {
     let statement = db.prepare(sql)?;
     let (columns, parameters) = (statement.columns(), parameter_names(&statement));
     if parameters.len() > MAX_PARAMETERS || columns.len() > MAX_COLUMNS {
         return Ok(None);
     }
-    let table = table_for(columns.iter().map(|column| column.decl_type().unwrap_or_default().to_string()).collect())?;
-    let list =
-        columns.iter().enumerate().map(|(index, column)| format!("c{index} AS {}", quote_identifier(column.name())));
+    let table = table_for(
+        columns
+            .iter()
+            .map(|column| column.decl_type().unwrap_or_default().to_string())
+            .collect(),
+    )?;
+    let list = columns
+        .iter()
+        .enumerate()
+        .map(|(index, column)| format!("c{index} AS {}", quote_identifier(column.name())));
     let pack = |packed, chunk: &[String]| format!("{PACK}({packed}, {})", chunk.join(", "));
-    let packed = parameters.chunks(PARAMETERS_PER_CALL).fold("x''".to_string(), pack);
+    let packed = parameters
+        .chunks(PARAMETERS_PER_CALL)
+        .fold("x''".to_string(), pack);
     let (list, quoted) = (list.collect::<Vec<_>>().join(", "), quote_literal(sql));
-    Ok(Some(format!("SELECT {list} FROM main.{table}({quoted}, {}, {packed})", signature(&statement))))
+    Ok(Some(format!(
+        "SELECT {list} FROM main.{table}({quoted}, {}, {packed})",
+        signature(&statement)
+    )))
 }
 
 /// Returns a hash of the names and the declared types of a statement's columns.
 pub fn signature(statement: &Statement<'_>) -> i64 {
     let mut hasher = DefaultHasher::new();
-    statement.columns().iter().for_each(|column| (column.name(), column.decl_type()).hash(&mut hasher));
+    statement
+        .columns()
+        .iter()
+        .for_each(|column| (column.name(), column.decl_type()).hash(&mut hasher));
     (hasher.finish() >> 1) as i64
 }

@@ -47,7 +47,11 @@ impl RouterState {
     pub fn new(store: &Store, branch: BranchId) -> std::io::Result<RouterState> {
         let directory = store.disk().stat(store.path())?.identity;
         Ok(RouterState {
-            client: MirrorClient::new(Address::new(&format!("{:032x}", store.id().0), directory, branch.0)),
+            client: MirrorClient::new(Address::new(
+                &format!("{:032x}", store.id().0),
+                directory,
+                branch.0,
+            )),
             estimator: Estimator::new(Tier::Native),
             programs: LruCache::new(CACHED_STATEMENTS),
             refusals: LruCache::new(CACHED_STATEMENTS),
@@ -58,7 +62,12 @@ impl RouterState {
     /// Adds a query to the log, which lists the newest one first.
     pub(crate) fn record(&mut self, sql: String, choice: Choice, elapsed_ms: f64) {
         let id = self.log.front().map_or(1, |last| last.id + 1);
-        self.log.push_front(LoggedQuery { id, sql, choice, elapsed_ms });
+        self.log.push_front(LoggedQuery {
+            id,
+            sql,
+            choice,
+            elapsed_ms,
+        });
         self.log.truncate(LOGGED_QUERIES);
     }
 }

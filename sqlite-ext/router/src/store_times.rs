@@ -16,11 +16,15 @@ const MAX_SHAPES: NonZero<usize> = NonZero::new(256).unwrap();
 /// For each shape and size class of query, its last time over the formula's, and when it ran.
 type Ratios = LruCache<(u64, i32), (f64, Instant)>;
 
-static RATIOS: ProcessLocal<Mutex<Ratios>> = ProcessLocal::new(|| Mutex::new(LruCache::new(MAX_SHAPES)));
+static RATIOS: ProcessLocal<Mutex<Ratios>> =
+    ProcessLocal::new(|| Mutex::new(LruCache::new(MAX_SHAPES)));
 
 /// Records the milliseconds that SQLite has needed.
 pub fn observe(shape: u64, work: &Work, elapsed_ms: f64) {
-    RATIOS.lock().put((shape, work.size_class()), (elapsed_ms / work.store_ms(), Instant::now()));
+    RATIOS.lock().put(
+        (shape, work.size_class()),
+        (elapsed_ms / work.store_ms(), Instant::now()),
+    );
 }
 
 /// Returns the factor by which SQLite has recently been slower than the formula, if it has.

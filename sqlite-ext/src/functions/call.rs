@@ -28,13 +28,19 @@ pub struct Call<'c> {
 impl Call<'_> {
     /// Returns an argument as it is, or NULL if it is missing.
     pub fn raw(&self, index: usize) -> ValueRef<'_> {
-        if index < self.arguments.len() { self.arguments.get_raw(index) } else { ValueRef::Null }
+        if index < self.arguments.len() {
+            self.arguments.get_raw(index)
+        } else {
+            ValueRef::Null
+        }
     }
 
     /// Reads a required argument.
     pub fn get<T: FromSql>(&self, index: usize) -> VfsResult<T> {
         self.arguments.get(index).map_err(|error| {
-            let Error::InvalidFunctionParameterType(_, found) = error else { return error.into() };
+            let Error::InvalidFunctionParameterType(_, found) = error else {
+                return error.into();
+            };
             let found = match found {
                 Type::Null => "NULL",
                 Type::Integer => "an integer",
@@ -42,20 +48,32 @@ impl Call<'_> {
                 Type::Text => "a text",
                 Type::Blob => "a blob",
             };
-            VfsError::input(format!("argument {} of {} cannot be {found}", index + 1, self.name))
+            VfsError::input(format!(
+                "argument {} of {} cannot be {found}",
+                index + 1,
+                self.name
+            ))
         })
     }
 
     /// Reads an optional text argument. Returns `None` if it is missing or NULL.
     pub fn optional(&self, index: usize) -> VfsResult<Option<String>> {
-        if index < self.arguments.len() { self.get(index) } else { Ok(None) }
+        if index < self.arguments.len() {
+            self.get(index)
+        } else {
+            Ok(None)
+        }
     }
 
     /// Returns true if the call has an argument at `index`, which can only be `word`.
     pub fn flag(&self, index: usize, word: &str) -> VfsResult<bool> {
         let is_given = index < self.arguments.len();
         if is_given && self.raw(index) != word.into() {
-            return Err(VfsError::input(format!("argument {} of {} can only be '{word}'", index + 1, self.name)));
+            return Err(VfsError::input(format!(
+                "argument {} of {} can only be '{word}'",
+                index + 1,
+                self.name
+            )));
         }
         Ok(is_given)
     }
@@ -66,7 +84,9 @@ impl Call<'_> {
             ValueRef::Null => return Ok(None),
             ValueRef::Integer(version) => version.to_string(),
             ValueRef::Real(number) => number.to_string(),
-            ValueRef::Text(text) | ValueRef::Blob(text) => String::from_utf8_lossy(text).into_owned(),
+            ValueRef::Text(text) | ValueRef::Blob(text) => {
+                String::from_utf8_lossy(text).into_owned()
+            }
         };
         Ok(Some(VersionRef::parse(&text)?))
     }
@@ -84,14 +104,20 @@ impl Call<'_> {
         match self.raw(index) {
             ValueRef::Null => Ok(Duration::MAX),
             ValueRef::Text(_) => {
-                duration::parse_option("timeout", &self.get::<String>(index)?, Duration::ZERO).map_err(VfsError::input)
+                duration::parse_option("timeout", &self.get::<String>(index)?, Duration::ZERO)
+                    .map_err(VfsError::input)
             }
-            _ => Err(VfsError::input("timeout must be a duration with a unit, such as '5 seconds'")),
+            _ => Err(VfsError::input(
+                "timeout must be a duration with a unit, such as '5 seconds'",
+            )),
         }
     }
 
     /// Runs `work` with the connection's view of its store.
-    pub fn with_database<T>(&self, work: impl FnOnce(&mut Database) -> VfsResult<T>) -> VfsResult<T> {
+    pub fn with_database<T>(
+        &self,
+        work: impl FnOnce(&mut Database) -> VfsResult<T>,
+    ) -> VfsResult<T> {
         with_session(self.db, |session| work(&mut session.database))
     }
 
@@ -115,24 +141,42 @@ impl Call<'_> {
     pub fn check_writable(&self) -> VfsResult<()> {
         let why = self.with_database(|database| {
             let path = database.store().path().display();
-            Ok(match (database.store().is_writable(), database.connection.is_read_only()) {
-                (false, _) => Some(format!("this process has no permission to write to {path}")),
-                (true, true) => Some("the store is open read-only (mode=ro or at=)".to_owned()),
-                (true, false) => None,
-            })
+            Ok(
+                match (
+                    database.store().is_writable(),
+                    database.connection.is_read_only(),
+                ) {
+                    (false, _) => {
+                        Some(format!("this process has no permission to write to {path}"))
+                    }
+                    (true, true) => Some("the store is open read-only (mode=ro or at=)".to_owned()),
+                    (true, false) => None,
+                },
+            )
         })?;
         self.refuse(why.as_deref())
     }
 
     /// Fails if the connection is read-only. It need not have a store open.
     pub fn check_connection_writable(&self) -> VfsResult<()> {
-        self.refuse(self.db.is_readonly("main")?.then_some("the database is open read-only"))
+        self.refuse(
+            self.db
+                .is_readonly("main")?
+                .then_some("the database is open read-only"),
+        )
     }
 
     fn refuse(&self, why: Option<&str>) -> VfsResult<()> {
-        let query_only: bool = self.db.pragma_query_value(None, "query_only", |row| row.get(0))?;
-        let Some(why) = why.or(query_only.then_some("PRAGMA query_only is on")) else { return Ok(()) };
-        let message = format!("attempt to write a readonly database: {} is refused because {why}", self.name);
+        let query_only: bool = self
+            .db
+            .pragma_query_value(None, "query_only", |row| row.get(0))?;
+        let Some(why) = why.or(query_only.then_some("PRAGMA query_only is on")) else {
+            return Ok(());
+        };
+        let message = format!(
+            "attempt to write a readonly database: {} is refused because {why}",
+            self.name
+        );
         Err(VfsError::new(Kind::ReadOnly, message))
     }
 

@@ -2,8 +2,8 @@
 
 use super::function::{Access, Function};
 use super::{
-    cluster, drill, erase, follow, history, key, merge, migration, process, remote, route, storage, sync, transfer,
-    undo,
+    cluster, drill, erase, follow, history, key, merge, migration, process, remote, route, storage,
+    sync, transfer, undo,
 };
 
 /// Builds a [`Function`] from each description, SQL signature, [`Access`] and implementation.

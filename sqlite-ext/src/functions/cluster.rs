@@ -28,9 +28,19 @@ pub fn create(call: &Call<'_>) -> VfsResult<i64> {
 
 /// Runs `work` with the store whose URI is the second argument, or else with the connection's.
 /// Newer versions of SQLite read the schema for any SELECT, which a copy of a node may refuse.
-fn with_named_store<T>(call: &Call<'_>, work: impl FnOnce(&mut Database) -> VfsResult<T>) -> VfsResult<T> {
-    let Some(uri) = call.optional(1)? else { return call.check_writable().and_then(|()| call.with_database(work)) };
-    let named = Connection::open_with_flags(uri, OpenFlags::default().difference(OpenFlags::SQLITE_OPEN_CREATE))?;
+fn with_named_store<T>(
+    call: &Call<'_>,
+    work: impl FnOnce(&mut Database) -> VfsResult<T>,
+) -> VfsResult<T> {
+    let Some(uri) = call.optional(1)? else {
+        return call
+            .check_writable()
+            .and_then(|()| call.with_database(work));
+    };
+    let named = Connection::open_with_flags(
+        uri,
+        OpenFlags::default().difference(OpenFlags::SQLITE_OPEN_CREATE),
+    )?;
     with_session(&named, |session| work(&mut session.database))
 }
 
@@ -38,19 +48,31 @@ pub fn recover(call: &Call<'_>) -> VfsResult<i64> {
     let path: String = call.get(0)?;
     let mut report = call.progress("recovered");
     with_named_store(call, |database| {
-        Ok(database.store().backup().recover_node(Path::new(&path), &mut report)?.0 as i64)
+        Ok(database
+            .store()
+            .backup()
+            .recover_node(Path::new(&path), &mut report)?
+            .0 as i64)
     })
 }
 
 pub fn start(call: &Call<'_>) -> VfsResult<i64> {
     let config: String = call.get(0)?;
     with_named_store(call, |database| {
-        Ok(maniac_cluster::start(database.store(), &Config::parse(&config)?, &call.should_continue())? as i64)
+        Ok(maniac_cluster::start(
+            database.store(),
+            &Config::parse(&config)?,
+            &call.should_continue(),
+        )? as i64)
     })
 }
 
 pub fn add(call: &Call<'_>) -> VfsResult<i64> {
-    let kind = if call.flag(2, "learner")? { ChangeKind::AddLearner } else { ChangeKind::AddVoter };
+    let kind = if call.flag(2, "learner")? {
+        ChangeKind::AddLearner
+    } else {
+        ChangeKind::AddVoter
+    };
     change(call, kind, &call.get::<String>(1)?)
 }
 
@@ -69,20 +91,35 @@ pub fn transfer_leader(call: &Call<'_>) -> VfsResult<i64> {
 /// Applies a change to the node whose id is the first argument.
 fn change(call: &Call<'_>, kind: ChangeKind, address: &str) -> VfsResult<i64> {
     let id: i64 = call.get(0)?;
-    maniac_cluster::change(&*call.store()?, (kind, id as u64, address), &call.should_continue())?;
+    maniac_cluster::change(
+        &*call.store()?,
+        (kind, id as u64, address),
+        &call.should_continue(),
+    )?;
     Ok(id)
 }
 
 pub fn committed(call: &Call<'_>) -> VfsResult<Option<i64>> {
     let text: String = call.get(0)?;
-    let bad = || format!("{text:?} is not a commit id: maniac_last_error() shows the id after an in-doubt commit");
+    let bad = || {
+        format!(
+            "{text:?} is not a commit id: maniac_last_error() shows the id after an in-doubt commit"
+        )
+    };
     let id = CommitId::parse(&text).ok_or_else(|| VfsError::input(bad()))?;
     call.with_database(|database| {
         // This connection's transaction may be based on that commit, before it has reached a
         // quorum.
         database.version()?;
-        database.store().replication_target().read_within(Duration::ZERO)?;
-        Ok(database.store().cluster_node().committed_as(id)?.map(|version| version.0 as i64))
+        database
+            .store()
+            .replication_target()
+            .read_within(Duration::ZERO)?;
+        Ok(database
+            .store()
+            .cluster_node()
+            .committed_as(id)?
+            .map(|version| version.0 as i64))
     })
 }
 
@@ -97,7 +134,9 @@ pub fn stop(call: &Call<'_>) -> VfsResult<bool> {
 
 pub fn serve(call: &Call<'_>) -> VfsResult<Option<i64>> {
     if !maniac_cluster::is_started(&*call.store()?) {
-        return Err(VfsError::input("this process is not a node of a cluster: call maniac_cluster_start first"));
+        return Err(VfsError::input(
+            "this process is not a node of a cluster: call maniac_cluster_start first",
+        ));
     }
     let should_continue = call.should_continue();
     while should_continue() {

@@ -20,7 +20,10 @@ const LOCK_INTERVAL: Duration = Duration::from_millis(50);
 pub fn verify(call: &Call<'_>) -> VfsResult<String> {
     let (directory, report): (Option<String>, _) = (call.optional(0)?, call.progress("verified"));
     let store = &call.store()?;
-    let (file, remote) = (store.followed_file().path()?, store.upload_state().remote()?);
+    let (file, remote) = (
+        store.followed_file().path()?,
+        store.upload_state().remote()?,
+    );
     if let Some(file) = &file
         && let Some(PageNo(no)) = maniac_follow::first_difference(store, file, &report)?
     {
@@ -33,12 +36,24 @@ pub fn verify(call: &Call<'_>) -> VfsResult<String> {
     }
     let (version, pages) = match &remote {
         Some(remote) => {
-            let scratch = Scratch::new(store, directory.as_deref().map_or(store.path(), Path::new), &report)?;
-            restore_and_compare(store, (&remote.url, &remote.options), &scratch.copy, &report)?
+            let scratch = Scratch::new(
+                store,
+                directory.as_deref().map_or(store.path(), Path::new),
+                &report,
+            )?;
+            restore_and_compare(
+                store,
+                (&remote.url, &remote.options),
+                &scratch.copy,
+                &report,
+            )?
         }
         None => (store.refresh()?, 0),
     };
-    let (file, url) = (file.map(|file| file.display().to_string()), remote.map(|remote| remote.url));
+    let (file, url) = (
+        file.map(|file| file.display().to_string()),
+        remote.map(|remote| remote.url),
+    );
     Ok(json!({"version": version.0, "file": file, "url": url, "pages": pages}).to_string())
 }
 
@@ -60,19 +75,34 @@ fn restore_and_compare(
     }
     maniac_remote::wait(store, version, UPLOAD_TIMEOUT, &|| report(0, 0))?;
     let target = directory.join("store");
-    maniac_remote::restore(url, options, &target, Some(&VersionRef::Version(version)), report).map_err(|error| {
-        match VfsError::from(error) {
-            error if matches!(error.kind, Kind::Corrupt | Kind::NotFound) => {
-                let message = format!("the restore has failed: {}", error.message);
-                VfsError::new(Kind::Corrupt, message)
-            }
-            error => error.context("the restore has failed"),
+    maniac_remote::restore(
+        url,
+        options,
+        &target,
+        Some(&VersionRef::Version(version)),
+        report,
+    )
+    .map_err(|error| match VfsError::from(error) {
+        error if matches!(error.kind, Kind::Corrupt | Kind::NotFound) => {
+            let message = format!("the restore has failed: {}", error.message);
+            VfsError::new(Kind::Corrupt, message)
         }
+        error => error.context("the restore has failed"),
     })?;
-    let key = store.log().keys().map_or(KeyChoice::None, |keys| keys.choice().clone());
-    let (copy, mut pages) = (Store::open_with(&target, maniac_remote::open_options(), &key)?, 0);
+    let key = store
+        .log()
+        .keys()
+        .map_or(KeyChoice::None, |keys| keys.choice().clone());
+    let (copy, mut pages) = (
+        Store::open_with(&target, maniac_remote::open_options(), &key)?,
+        0,
+    );
     for (name, original) in &originals {
-        if let Some(no) = first_difference(original, &copy.snapshot(original.branch(), version)?, report)? {
+        if let Some(no) = first_difference(
+            original,
+            &copy.snapshot(original.branch(), version)?,
+            report,
+        )? {
             let message = format!(
                 "page {no} of branch \"{name}\" at version {version} differs between the store and {url}: check the \
                  store with maniac_fsck, and upload it to another prefix"
@@ -84,12 +114,18 @@ fn restore_and_compare(
     Ok((version, pages))
 }
 
-fn first_difference(original: &Snapshot, copy: &Snapshot, report: Progress<'_>) -> VfsResult<Option<u32>> {
+fn first_difference(
+    original: &Snapshot,
+    copy: &Snapshot,
+    report: Progress<'_>,
+) -> VfsResult<Option<u32>> {
     let count = original.page_count().min(copy.page_count());
     let bytes = |pages: u32| u64::from(pages) * original.page_size() as u64;
     for no in 1..=count {
-        let [one, other] =
-            [original, copy].map(|side| side.page(PageNo(no)).map_err(maniac_connection::ConnectionError::from));
+        let [one, other] = [original, copy].map(|side| {
+            side.page(PageNo(no))
+                .map_err(maniac_connection::ConnectionError::from)
+        });
         if one? != other? {
             return Ok(Some(no));
         } else if no % 4096 == 0 {
@@ -101,7 +137,14 @@ fn first_difference(original: &Snapshot, copy: &Snapshot, report: Progress<'_>) 
 }
 
 fn check_interrupt(should_continue: bool) -> VfsResult<()> {
-    if should_continue { Ok(()) } else { Err(VfsError::new(Kind::Interrupted, "the verification was interrupted")) }
+    if should_continue {
+        Ok(())
+    } else {
+        Err(VfsError::new(
+            Kind::Interrupted,
+            "the verification was interrupted",
+        ))
+    }
 }
 
 fn copy_in(parent: &Path, store: &Store) -> PathBuf {
@@ -111,13 +154,18 @@ fn copy_in(parent: &Path, store: &Store) -> PathBuf {
 /// Removes the copy that a killed drill has left in the store. Returns false if a drill is using
 /// it.
 pub fn remove_abandoned_copy(store: &Store) -> VfsResult<bool> {
-    let (disk, path, copy) = (store.disk(), store.path().join("VERIFY"), copy_in(store.path(), store));
+    let (disk, path, copy) = (
+        store.disk(),
+        store.path().join("VERIFY"),
+        copy_in(store.path(), store),
+    );
     if disk.stat(&copy).is_ok() {
         let lock = disk.locks(&path).map_err(StoreError::io(&path, "open"))?;
         if !lock.try_lock(0).map_err(StoreError::io(&path, "lock"))? {
             return Ok(false);
         }
-        disk.remove_directory(&copy).map_err(StoreError::io(&copy, "remove"))?;
+        disk.remove_directory(&copy)
+            .map_err(StoreError::io(&copy, "remove"))?;
     }
     Ok(true)
 }
@@ -140,19 +188,31 @@ impl<'s> Scratch<'s> {
         }
         let copy = copy_in(parent, store);
         if disk.stat(&copy).is_ok() {
-            disk.remove_directory(&copy).map_err(StoreError::io(&copy, "remove"))?;
+            disk.remove_directory(&copy)
+                .map_err(StoreError::io(&copy, "remove"))?;
         }
-        let (status, space) =
-            (store.status()?, disk.space(parent).map_err(StoreError::io(parent, "use the directory"))?);
-        let needed = status.pack_bytes + status.log_bytes + status.history.min_free_bytes.min(space.total / 20);
+        let (status, space) = (
+            store.status()?,
+            disk.space(parent)
+                .map_err(StoreError::io(parent, "use the directory"))?,
+        );
+        let needed = status.pack_bytes
+            + status.log_bytes
+            + status.history.min_free_bytes.min(space.total / 20);
         if space.total > 0 && space.free < needed {
             let (parent, needed) = (parent.display(), needed.div_ceil(1_000_000));
-            let message =
-                format!("the restore needs {needed} MB of free space in {parent}: name a directory on another disk");
+            let message = format!(
+                "the restore needs {needed} MB of free space in {parent}: name a directory on another disk"
+            );
             return Err(VfsError::new(Kind::Full, message));
         }
-        disk.create_directory_for(&copy, process_access().private()).map_err(StoreError::io(&copy, "create"))?;
-        Ok(Scratch { store, copy, _lock: lock })
+        disk.create_directory_for(&copy, process_access().private())
+            .map_err(StoreError::io(&copy, "create"))?;
+        Ok(Scratch {
+            store,
+            copy,
+            _lock: lock,
+        })
     }
 }
 

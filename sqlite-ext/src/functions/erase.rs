@@ -17,13 +17,16 @@ const FREELIST_COUNT: usize = 36;
 pub fn erase(call: &Call<'_>) -> VfsResult<String> {
     let dry_run = call.flag(1, "dry run")?;
     // NULL is an error, because a failed lookup must not erase everything.
-    let missing = || VfsError::input("maniac_erase needs a version, a time, a tag or 'all history'");
+    let missing =
+        || VfsError::input("maniac_erase needs a version, a time, a tag or 'all history'");
     let before = match call.raw(0) {
         ValueRef::Text(b"all history") => None,
         _ => Some(call.version_ref(0)?.ok_or_else(missing)?),
     };
     if !call.db.is_autocommit() {
-        return Err(VfsError::input("maniac_erase cannot run inside a transaction"));
+        return Err(VfsError::input(
+            "maniac_erase cannot run inside a transaction",
+        ));
     }
     call.with_database(|database| {
         let store = database.store();
@@ -62,7 +65,8 @@ fn holder(holder: &Holder) -> Value {
 }
 
 fn in_store(store: &Arc<Store>, first: Version) -> VfsResult<Vec<Value>> {
-    let (snapshot, mut count, mut found) = (store.snapshot(BranchId::MAIN, first)?, [0; 4], Vec::new());
+    let (snapshot, mut count, mut found) =
+        (store.snapshot(BranchId::MAIN, first)?, [0; 4], Vec::new());
     if snapshot.page_count() > 0 {
         snapshot
             .read(PageNo(1), FREELIST_COUNT, &mut count)
@@ -71,23 +75,41 @@ fn in_store(store: &Arc<Store>, first: Version) -> VfsResult<Vec<Value>> {
     let remedy = "unless the rows were deleted with secure_delete on, run VACUUM, and then erase all history";
     found.push(item(
         "free space",
-        &format!("{} free pages, and the gaps in other pages", u32::from_be_bytes(count)),
+        &format!(
+            "{} free pages, and the gaps in other pages",
+            u32::from_be_bytes(count)
+        ),
         remedy,
     ));
     if let Some(file) = store.followed_file().path()? {
-        for (suffix, remedy) in
-            [("-wal", "run PRAGMA wal_checkpoint(TRUNCATE)"), ("-journal", "use journal_mode = DELETE")]
-        {
+        for (suffix, remedy) in [
+            ("-wal", "run PRAGMA wal_checkpoint(TRUNCATE)"),
+            ("-journal", "use journal_mode = DELETE"),
+        ] {
             let path = format!("{}{suffix}", file.display());
-            if store.disk().stat(path.as_ref()).is_ok_and(|stat| stat.length > 0) {
+            if store
+                .disk()
+                .stat(path.as_ref())
+                .is_ok_and(|stat| stat.length > 0)
+            {
                 found.push(item("journal", &path, remedy));
             }
         }
     }
     let log = store.path().join("log");
-    for path in store.disk().list(&log).map_err(StoreError::io(&log, "list"))?.iter().map(|name| log.join(name)) {
+    for path in store
+        .disk()
+        .list(&log)
+        .map_err(StoreError::io(&log, "list"))?
+        .iter()
+        .map(|name| log.join(name))
+    {
         if path.extension().is_some_and(|extension| extension == "new") {
-            found.push(item("unfinished write", &path.to_string_lossy(), "delete it while the store is closed"));
+            found.push(item(
+                "unfinished write",
+                &path.to_string_lossy(),
+                "delete it while the store is closed",
+            ));
         }
     }
     Ok(found)
@@ -107,20 +129,38 @@ fn elsewhere(store: &Store) -> VfsResult<Vec<Value>> {
         (None, None) => (),
     }
     let own = store.upload_state().last_url()?;
-    if let Some(url) = maniac_remote::restored_from(store.path()).filter(|url| Some(url) != own.as_ref()) {
-        found.push(item("source of the restore", &url, "erase the store that uploads there, or delete it"));
+    if let Some(url) =
+        maniac_remote::restored_from(store.path()).filter(|url| Some(url) != own.as_ref())
+    {
+        found.push(item(
+            "source of the restore",
+            &url,
+            "erase the store that uploads there, or delete it",
+        ));
     }
     if store.disk().stat(&store.path().join("SYNC")).is_ok() {
-        found.push(item("origin", "see maniac_origin", "it has every pushed commit: replace it with a new origin"));
+        found.push(item(
+            "origin",
+            "see maniac_origin",
+            "it has every pushed commit: replace it with a new origin",
+        ));
     }
     found.extend([
-        item("mirrors", "if any", "create DuckDB files again, and expire the snapshots of lakes"),
+        item(
+            "mirrors",
+            "if any",
+            "create DuckDB files again, and expire the snapshots of lakes",
+        ),
         item(
             "clones and copies",
             "if any",
             "erase or delete clones, backups, exports, restored stores and other users' caches",
         ),
-        item("published events", "if any", "delete them at their destination"),
+        item(
+            "published events",
+            "if any",
+            "delete them at their destination",
+        ),
     ]);
     Ok(found)
 }

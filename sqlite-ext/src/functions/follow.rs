@@ -21,9 +21,13 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 pub fn store_of(call: &Call<'_>) -> VfsResult<Value> {
     let is_new = call.flag(1, "new")?;
     let file = path_from_bytes(call.raw(0).as_bytes().map_err(VfsError::input)?);
-    let store = Some(maniac_follow::default_store(file)).filter(|store| is_new || !file.is_dir() && store.is_dir());
+    let store = Some(maniac_follow::default_store(file))
+        .filter(|store| is_new || !file.is_dir() && store.is_dir());
     Ok(store.map_or(Value::Null, |store| {
-        store.into_os_string().into_string().map_or_else(|path| path.into_encoded_bytes().into(), Value::Text)
+        store
+            .into_os_string()
+            .into_string()
+            .map_or_else(|path| path.into_encoded_bytes().into(), Value::Text)
     }))
 }
 
@@ -55,7 +59,9 @@ pub fn follow(call: &Call<'_>) -> VfsResult<i64> {
     let mut report = phase_progress(call);
     with_session(call.db, |session| {
         if session.database.has_write_transaction() {
-            return Err(VfsError::input("maniac_follow cannot run inside a transaction that writes; commit first"));
+            return Err(VfsError::input(
+                "maniac_follow cannot run inside a transaction that writes; commit first",
+            ));
         }
         let store = session.database.store().clone();
         if let Some(path) = &path {
@@ -67,11 +73,13 @@ pub fn follow(call: &Call<'_>) -> VfsResult<i64> {
             let capture = match session.capture.take() {
                 Some(capture) if capture.follows(Path::new(path)) => capture,
                 // A refused call leaves the previous capture running.
-                previous => {
-                    FileCapture::start(&store, Path::new(path), replaces).inspect_err(|_| session.capture = previous)?
-                }
+                previous => FileCapture::start(&store, Path::new(path), replaces)
+                    .inspect_err(|_| session.capture = previous)?,
             };
-            session.capture.insert(capture).catch_up(TIMEOUT, &mut report)?;
+            session
+                .capture
+                .insert(capture)
+                .catch_up(TIMEOUT, &mut report)?;
         } else {
             session.capture = None;
             maniac_follow::unfollow(&store)?;

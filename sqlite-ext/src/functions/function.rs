@@ -46,30 +46,54 @@ pub enum Access {
 impl Function {
     /// Registers the function for each valid number of arguments, so that SQLite rejects the
     /// others.
-    pub fn register(&'static self, connection: &Connection, registration: &Arc<Registration>) -> Result<()> {
+    pub fn register(
+        &'static self,
+        connection: &Connection,
+        registration: &Arc<Registration>,
+    ) -> Result<()> {
         let flags = match self.access {
             Access::Read => FunctionFlags::SQLITE_INNOCUOUS,
             // SQLite 3.40 enforces DIRECTONLY in CHECK constraints only for deterministic
             // functions.
             _ => FunctionFlags::SQLITE_DIRECTONLY | FunctionFlags::SQLITE_DETERMINISTIC,
         };
-        let required = self.parameters.iter().filter(|name| !name.starts_with('[')).count();
+        let required = self
+            .parameters
+            .iter()
+            .filter(|name| !name.starts_with('['))
+            .count();
         (required..=self.parameters.len()).try_for_each(|count| {
             let registration = registration.clone();
             let call = move |context: &Context<'_>| {
                 // SAFETY: the reference ends with the call, and no function sends it to a thread.
                 let db = unsafe { context.get_connection() }?;
-                let call = Call { name: self.name, arguments: context, db: &db };
+                let call = Call {
+                    name: self.name,
+                    arguments: context,
+                    db: &db,
+                };
                 let result = self.check_access(&call).and_then(|()| (self.run)(&call));
-                result.map_err(|error| Error::UserFunctionError(registration.error_slot.record(error).into()))
+                result.map_err(|error| {
+                    Error::UserFunctionError(registration.error_slot.record(error).into())
+                })
             };
-            connection.create_scalar_function(self.name, count as c_int, flags | FunctionFlags::SQLITE_UTF8, call)
+            connection.create_scalar_function(
+                self.name,
+                count as c_int,
+                flags | FunctionFlags::SQLITE_UTF8,
+                call,
+            )
         })
     }
 
     pub fn describe(&self) -> FunctionInfo {
         let parameters = self.parameters.iter().map(ToString::to_string).collect();
-        FunctionInfo { name: self.name, description: self.description, parameters, ..FunctionInfo::default() }
+        FunctionInfo {
+            name: self.name,
+            description: self.description,
+            parameters,
+            ..FunctionInfo::default()
+        }
     }
 
     fn check_access(&self, call: &Call<'_>) -> VfsResult<()> {

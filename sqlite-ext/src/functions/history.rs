@@ -31,9 +31,15 @@ pub fn wait_commit(call: &Call<'_>) -> VfsResult<i64> {
     call.with_database(|database| {
         let after = after.version(database.store(), database.branch())?;
         loop {
-            let (store, branch, left) = (database.store(), database.branch(), timeout.saturating_sub(start.elapsed()));
+            let (store, branch, left) = (
+                database.store(),
+                database.branch(),
+                timeout.saturating_sub(start.elapsed()),
+            );
             let has_commit = || store.branch_head(branch).map_or(true, |head| head > after);
-            let is_over = store.wait_until(Some(left.min(SLICE)), has_commit)? || left <= SLICE || !should_continue();
+            let is_over = store.wait_until(Some(left.min(SLICE)), has_commit)?
+                || left <= SLICE
+                || !should_continue();
             if is_over || !store.is_in_place() {
                 database.refresh_store()?;
             }
@@ -49,12 +55,23 @@ pub fn changeset(call: &Call<'_>) -> VfsResult<Vec<u8>> {
     let (from, to) = (call.point(0)?, call.point(1)?);
     call.with_database(|database| {
         let (store, branch) = (database.store(), database.branch());
-        Ok(maniac_history::changeset(store, branch, from.version(store, branch)?, to.version(store, branch)?)?)
+        Ok(maniac_history::changeset(
+            store,
+            branch,
+            from.version(store, branch)?,
+            to.version(store, branch)?,
+        )?)
     })
 }
 
 pub fn branch(call: &Call<'_>) -> VfsResult<String> {
-    call.with_database(|database| Ok(database.store().refs().branch_by_id(database.branch())?.name))
+    call.with_database(|database| {
+        Ok(database
+            .store()
+            .refs()
+            .branch_by_id(database.branch())?
+            .name)
+    })
 }
 
 pub fn branch_create(call: &Call<'_>) -> VfsResult<i64> {
@@ -65,9 +82,20 @@ pub fn branch_create(call: &Call<'_>) -> VfsResult<i64> {
     call.with_database(|database| {
         let from = match from {
             Some(from) => from,
-            None => database.store().refs().branch_by_id(database.branch())?.name,
+            None => {
+                database
+                    .store()
+                    .refs()
+                    .branch_by_id(database.branch())?
+                    .name
+            }
         };
-        Ok(database.store().refs().create_branch(&name, &from, at)?.fork.0 as i64)
+        Ok(database
+            .store()
+            .refs()
+            .create_branch(&name, &from, at)?
+            .fork
+            .0 as i64)
     })
 }
 
@@ -92,7 +120,12 @@ pub fn tag(call: &Call<'_>) -> VfsResult<i64> {
             Some(at) => at,
             None => VersionRef::Version(database.version()?),
         };
-        Ok(database.store().refs().create_tag(&name, database.branch(), Some(at))?.version.0 as i64)
+        Ok(database
+            .store()
+            .refs()
+            .create_tag(&name, database.branch(), Some(at))?
+            .version
+            .0 as i64)
     })
 }
 

@@ -16,7 +16,10 @@ pub fn check_restored(path: &str) -> VfsResult<()> {
     let check = || -> VfsResult<()> {
         let store = Store::open(Path::new(path), maniac_remote::open_options())?;
         for branch in store.refs().all_branches()? {
-            let (name, (_, snapshot)) = (format!("branch \"{}\"", branch.name), store.newest_snapshot(branch.id)?);
+            let (name, (_, snapshot)) = (
+                format!("branch \"{}\"", branch.name),
+                store.newest_snapshot(branch.id)?,
+            );
             for omission in check_snapshot(&snapshot).map_err(|error| error.context(&name))? {
                 print_warning(&format!("{name}: {omission}"));
             }
@@ -24,7 +27,9 @@ pub fn check_restored(path: &str) -> VfsResult<()> {
         Ok(())
     };
     check().map_err(|error| match error.kind {
-        Kind::Corrupt => error.context(format!("{path} is restored, but does not pass PRAGMA integrity_check")),
+        Kind::Corrupt => error.context(format!(
+            "{path} is restored, but does not pass PRAGMA integrity_check"
+        )),
         _ => error.context(format!("{path} is restored, but cannot be checked")),
     })
 }
@@ -35,15 +40,21 @@ fn check_snapshot(snapshot: &Snapshot) -> VfsResult<Vec<String>> {
     if integrity_check(&db, "1")?.is_none() {
         return Ok(Vec::new());
     }
-    let mut roots = db.prepare("SELECT rootpage FROM sqlite_schema WHERE tbl_name = ? AND rootpage > 0")?;
+    let mut roots =
+        db.prepare("SELECT rootpage FROM sqlite_schema WHERE tbl_name = ? AND rootpage > 0")?;
     // The check of `sqlite_master` includes the list of free pages.
-    let mut tables = db.prepare("SELECT name FROM sqlite_schema WHERE type = 'table' UNION SELECT 'sqlite_master'")?;
+    let mut tables = db.prepare(
+        "SELECT name FROM sqlite_schema WHERE type = 'table' UNION SELECT 'sqlite_master'",
+    )?;
     let mut omissions = Vec::new();
     for table in tables.query_map([], |row| row.get::<_, String>(0))? {
         let table = table?;
-        let Some(reason) = integrity_check(&db, &quote_literal(&table))? else { continue };
+        let Some(reason) = integrity_check(&db, &quote_literal(&table))? else {
+            continue;
+        };
         for root in roots.query_map([&table], |row| row.get(0).map(PageNo))? {
-            read_tree(snapshot, root?).map_err(|error| VfsError::new(error.kind(), error).context(&table))?;
+            read_tree(snapshot, root?)
+                .map_err(|error| VfsError::new(error.kind(), error).context(&table))?;
         }
         omissions.push(format!(
             "table \"{table}\" is readable, but its indexes and constraints cannot be checked: {reason}"
@@ -54,14 +65,21 @@ fn check_snapshot(snapshot: &Snapshot) -> VfsResult<Vec<String>> {
 
 /// Returns the reason if SQLite cannot compile the check.
 fn integrity_check(db: &Connection, argument: &str) -> VfsResult<Option<String>> {
-    match db.query_row(&format!("PRAGMA integrity_check({argument})"), [], |row| row.get::<_, String>(0)) {
+    match db.query_row(&format!("PRAGMA integrity_check({argument})"), [], |row| {
+        row.get::<_, String>(0)
+    }) {
         Ok(found) if found == "ok" => Ok(None),
         Ok(found) => Err(VfsError::new(Kind::Corrupt, found)),
-        Err(error) => match (error.sqlite_error().map(|error| error.extended_code & 0xff), error.to_string()) {
+        Err(error) => match (
+            error.sqlite_error().map(|error| error.extended_code & 0xff),
+            error.to_string(),
+        ) {
             (None | Some(ffi::SQLITE_ERROR), reason) => Ok(Some(reason)),
-            (_, reason) if Cause::of(&reason) == Some(Cause::UnknownSyntax) => Err(VfsError::input(format!(
-                "{reason}. Restore a plain file, and check it with the application's SQLite"
-            ))),
+            (_, reason) if Cause::of(&reason) == Some(Cause::UnknownSyntax) => {
+                Err(VfsError::input(format!(
+                    "{reason}. Restore a plain file, and check it with the application's SQLite"
+                )))
+            }
             _ => Err(error.into()),
         },
     }
@@ -69,7 +87,9 @@ fn integrity_check(db: &Connection, argument: &str) -> VfsResult<Option<String>>
 
 /// Reads every cell of a b-tree, with its overflow pages.
 fn read_tree(snapshot: &Snapshot, root: PageNo) -> Result<(), FormatError> {
-    let Some(database) = Database::open(snapshot)? else { return Ok(()) };
+    let Some(database) = Database::open(snapshot)? else {
+        return Ok(());
+    };
     let mut walk = TreeWalk::new(&database, root)?;
     while let Some(cell) = walk.next()? {
         chain(&database, &cell)?;

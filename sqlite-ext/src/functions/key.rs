@@ -8,7 +8,9 @@ use crate::errors::{VfsError, VfsResult};
 
 /// Sets the key for stores that this process opens later, and returns its id. NULL clears it.
 pub fn set(call: &Call<'_>) -> VfsResult<Option<String>> {
-    let key = (call.raw(0) != ValueRef::Null).then(|| parse(call)).transpose()?;
+    let key = (call.raw(0) != ValueRef::Null)
+        .then(|| parse(call))
+        .transpose()?;
     let id = key.as_ref().map(|key| key.id().to_string());
     set_process_key(key);
     Ok(id)
@@ -29,7 +31,10 @@ fn parse(call: &Call<'_>) -> VfsResult<MasterKey> {
         _ => None,
     };
     key.ok_or_else(|| {
-        let message = format!("{} takes a key: a blob of 32 bytes, or 64 hexadecimal digits", call.name);
+        let message = format!(
+            "{} takes a key: a blob of 32 bytes, or 64 hexadecimal digits",
+            call.name
+        );
         VfsError::input(message)
     })
 }

@@ -9,13 +9,23 @@ use crate::connection::{StoreVfs, schema_of, with_session};
 use crate::errors::{VfsError, VfsResult};
 
 pub fn apply(call: &Call<'_>) -> VfsResult<i64> {
-    let changeset = call.raw(0).as_blob_or_null().map_err(rusqlite::Error::from)?.unwrap_or_default();
-    let policy = match call.optional(1)?.map(|word| word.to_ascii_lowercase()).as_deref() {
+    let changeset = call
+        .raw(0)
+        .as_blob_or_null()
+        .map_err(rusqlite::Error::from)?
+        .unwrap_or_default();
+    let policy = match call
+        .optional(1)?
+        .map(|word| word.to_ascii_lowercase())
+        .as_deref()
+    {
         None | Some("abort") => Policy::Abort,
         Some("replace") => Policy::Theirs,
         Some("omit") => Policy::Ours,
         Some(other) => {
-            return Err(VfsError::input(format!("on_conflict must be 'abort', 'replace' or 'omit', not '{other}'")));
+            return Err(VfsError::input(format!(
+                "on_conflict must be 'abort', 'replace' or 'omit', not '{other}'"
+            )));
         }
     };
     let db = call.db;
@@ -26,16 +36,23 @@ pub fn apply(call: &Call<'_>) -> VfsResult<i64> {
 }
 
 pub fn merge(call: &Call<'_>) -> VfsResult<String> {
-    let (source, words, renames): (String, _, _) = (call.get(0)?, call.optional(1)?, call.optional(2)?);
+    let (source, words, renames): (String, _, _) =
+        (call.get(0)?, call.optional(1)?, call.optional(2)?);
     let branch = call.branch()?;
     let options = Options::parse(words.as_deref())?.with_renames(renames.as_deref())?;
-    report(call.db, maniac_merge::merge(call.db, &branch, &source, &options)?).map(to_json)
+    report(
+        call.db,
+        maniac_merge::merge(call.db, &branch, &source, &options)?,
+    )
+    .map(to_json)
 }
 
 pub fn rule(call: &Call<'_>) -> VfsResult<i64> {
     let (target, rule, db): (String, _, _) = (call.get(0)?, call.optional(1)?, call.db);
     if call.is_store_attached()? {
-        return Err(VfsError::input("maniac_merge_rule needs the store as the main database, and not attached"));
+        return Err(VfsError::input(
+            "maniac_merge_rule needs the store as the main database, and not attached",
+        ));
     }
     Ok(maniac_merge::declare_rule(db, &StoreVfs, &target, rule.as_deref())? as i64)
 }
@@ -44,7 +61,11 @@ pub fn revert(call: &Call<'_>) -> VfsResult<String> {
     let (version, words) = (call.get(0)?, call.optional(1)?);
     let branch = call.branch()?;
     let options = Options::parse(words.as_deref())?;
-    report(call.db, maniac_merge::revert(call.db, &branch, version, &options)?).map(to_json)
+    report(
+        call.db,
+        maniac_merge::revert(call.db, &branch, version, &options)?,
+    )
+    .map(to_json)
 }
 
 pub fn reset(call: &Call<'_>) -> VfsResult<i64> {
@@ -66,16 +87,23 @@ pub fn report(db: &Connection, merged: Merged) -> VfsResult<Vec<(&'static str, V
     let (rows, count) = (merged.outcome(), merged.applied.conflicts.len());
     set_conflicts(db, merged.applied.conflicts)?;
     let mut fields = vec![
-        ("version", json!(with_session(db, |session| session.database.version())?.0)),
+        (
+            "version",
+            json!(with_session(db, |session| session.database.version())?.0),
+        ),
         ("ancestor", json!(merged.ancestor.0)),
         ("source", json!(merged.source.0)),
         ("rows", json!(rows?)),
         ("conflicts", json!(count)),
     ];
-    let moved = [("renumbered", &merged.applied.renumbered), ("renumbered_source", &merged.applied.renumbered_source)];
+    let moved = [
+        ("renumbered", &merged.applied.renumbered),
+        ("renumbered_source", &merged.applied.renumbered_source),
+    ];
     for (name, rows) in moved.into_iter().filter(|(_, rows)| !rows.is_empty()) {
         let mut tables = json!({});
-        rows.iter().for_each(|row| tables[&row.table][row.old.to_string()] = json!(row.new));
+        rows.iter()
+            .for_each(|row| tables[&row.table][row.old.to_string()] = json!(row.new));
         fields.push((name, tables));
     }
     if !merged.applied.unchecked.is_empty() {
@@ -86,6 +114,9 @@ pub fn report(db: &Connection, merged: Merged) -> VfsResult<Vec<(&'static str, V
 
 /// Returns a JSON object that has the fields in this order.
 pub fn to_json(fields: Vec<(&str, Value)>) -> String {
-    let fields: Vec<String> = fields.iter().map(|(name, value)| format!("\"{name}\":{value}")).collect();
+    let fields: Vec<String> = fields
+        .iter()
+        .map(|(name, value)| format!("\"{name}\":{value}"))
+        .collect();
     format!("{{{}}}", fields.join(","))
 }

@@ -11,22 +11,32 @@ use super::progress::Progress;
 use crate::errors::{VfsError, VfsResult, print_warning};
 
 /// Runs a step with the name in the first argument, and shows its progress.
-fn observe<T>(call: &Call<'_>, step: impl FnOnce(&Branch, &str, Observer<'_>) -> VfsResult<T>) -> VfsResult<T> {
+fn observe<T>(
+    call: &Call<'_>,
+    step: impl FnOnce(&Branch, &str, Observer<'_>) -> VfsResult<T>,
+) -> VfsResult<T> {
     let (name, bar): (String, _) = (call.get(0)?, Progress::new("migrated"));
     let report = |state: State, percent| bar.report_percent(state.name(), percent);
-    let observer = Observer { should_continue: &call.should_continue(), report: &report };
+    let observer = Observer {
+        should_continue: &call.should_continue(),
+        report: &report,
+    };
     let branch = call.branch()?;
     let result = step(&branch, &name, observer)?;
     // SQLite compiles DDL against its cached schema, which only a read brings up to date. If
     // this one fails, the step has still committed.
-    let _ = call.db.execute_batch("SELECT 1 FROM main.sqlite_master WHERE 0");
+    let _ = call
+        .db
+        .execute_batch("SELECT 1 FROM main.sqlite_master WHERE 0");
     Ok(result)
 }
 
 pub fn start(call: &Call<'_>) -> VfsResult<String> {
     // The shell's readfile() returns a blob.
     let script = match call.raw(1).as_blob() {
-        Ok(bytes) => std::str::from_utf8(bytes).map_err(VfsError::input)?.to_owned(),
+        Ok(bytes) => std::str::from_utf8(bytes)
+            .map_err(VfsError::input)?
+            .to_owned(),
         Err(_) => call.get(1)?,
     };
     let foreign_keys = call.db.db_config(SQLITE_DBCONFIG_ENABLE_FKEY)?;
@@ -40,12 +50,17 @@ pub fn start(call: &Call<'_>) -> VfsResult<String> {
 }
 
 pub fn cutover(call: &Call<'_>) -> VfsResult<i64> {
-    observe(call, |branch, name, observer| Ok(Migration::cut_over(branch, name, observer)?.0 as i64))
+    observe(call, |branch, name, observer| {
+        Ok(Migration::cut_over(branch, name, observer)?.0 as i64)
+    })
 }
 
 pub fn rollback(call: &Call<'_>) -> VfsResult<i64> {
     observe(call, |branch, name, observer| {
-        let (db, outcome) = (call.db, Migration::open(branch, name, observer)?.roll_back());
+        let (db, outcome) = (
+            call.db,
+            Migration::open(branch, name, observer)?.roll_back(),
+        );
         match &outcome {
             Ok(_) => set_conflicts(db, Vec::new())?,
             Err(MigrateError::LostWrites(lost)) => set_conflicts(db, lost.clone())?,

@@ -32,7 +32,9 @@ use crate::last_error::Registration;
 /// Registers all scalar functions. They keep `registration` alive until the connection closes.
 pub fn register(connection: &Connection, registration: Registration) -> Result<()> {
     let registration = Arc::new(registration);
-    FUNCTIONS.iter().try_for_each(|function| function.register(connection, &registration))
+    FUNCTIONS
+        .iter()
+        .try_for_each(|function| function.register(connection, &registration))
 }
 
 /// Describes all scalar functions.

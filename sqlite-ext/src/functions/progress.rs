@@ -7,7 +7,8 @@ use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 
 /// Shorter calls show nothing.
 const DELAY: Duration = Duration::from_secs(1);
-const TEMPLATE: &str = "maniac: {percent:>3}% {msg} [{wide_bar}] {decimal_bytes_per_sec}, {eta} left";
+const TEMPLATE: &str =
+    "maniac: {percent:>3}% {msg} [{wide_bar}] {decimal_bytes_per_sec}, {eta} left";
 const PERCENT_TEMPLATE: &str = "maniac: {percent:>3}% {msg} [{wide_bar}] {prefix}, {eta} left";
 const ELAPSED_TEMPLATE: &str = "maniac: {msg} for {elapsed}";
 
@@ -20,7 +21,11 @@ pub struct Progress {
 
 impl Progress {
     pub fn new(verb: &'static str) -> Progress {
-        Progress { verb, start: Instant::now(), bar: OnceCell::new() }
+        Progress {
+            verb,
+            start: Instant::now(),
+            bar: OnceCell::new(),
+        }
     }
 
     /// Updates the bar. The amounts are in bytes.
@@ -31,7 +36,11 @@ impl Progress {
     /// Updates a bar that has a phase instead of a rate.
     pub fn report_percent(&self, phase: &'static str, percent: u8) {
         self.update(PERCENT_TEMPLATE, percent.into(), 100);
-        self.bar.get().iter().filter(|bar| bar.prefix() != phase).for_each(|bar| bar.set_prefix(phase));
+        self.bar
+            .get()
+            .iter()
+            .filter(|bar| bar.prefix() != phase)
+            .for_each(|bar| bar.set_prefix(phase));
     }
 
     /// Shows only the time, for work whose amount is unknown.
@@ -44,8 +53,13 @@ impl Progress {
             return;
         }
         let bar = self.bar.get_or_init(|| {
-            let style = ProgressStyle::with_template(template).expect("the template is valid").progress_chars("=> ");
-            let bar = ProgressBar::new(total).with_style(style).with_message(self.verb).with_position(completed);
+            let style = ProgressStyle::with_template(template)
+                .expect("the template is valid")
+                .progress_chars("=> ");
+            let bar = ProgressBar::new(total)
+                .with_style(style)
+                .with_message(self.verb)
+                .with_position(completed);
             // The work before the delay must not count towards the rate.
             bar.reset_eta();
             bar.with_finish(ProgressFinish::AndClear)

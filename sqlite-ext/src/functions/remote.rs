@@ -19,7 +19,9 @@ pub fn connect(call: &Call<'_>) -> VfsResult<Option<String>> {
     let replaces = call.flag(2, "replace")?;
     let store = &call.store()?;
     match &url {
-        Some(url) => maniac_remote::connect(store, url, &options, replaces, &call.should_continue())?,
+        Some(url) => {
+            maniac_remote::connect(store, url, &options, replaces, &call.should_continue())?
+        }
         None => maniac_remote::disconnect(store)?,
     }
     Ok(store.upload_state().remote()?.map(|remote| remote.url))
@@ -27,8 +29,8 @@ pub fn connect(call: &Call<'_>) -> VfsResult<Option<String>> {
 
 pub fn lease(call: &Call<'_>) -> VfsResult<String> {
     let (url, store, action): (String, String, String) = (call.get(0)?, call.get(1)?, call.get(2)?);
-    let store =
-        std::path::absolute(store).map_err(|_| VfsError::input("_maniac_remote_lease needs the path of a store"))?;
+    let store = std::path::absolute(store)
+        .map_err(|_| VfsError::input("_maniac_remote_lease needs the path of a store"))?;
     match action.as_str() {
         "acquire" | "request" => {
             let lease = Lease::open(&url, &call.optional(3)?.unwrap_or_default(), &store)?;
@@ -36,14 +38,21 @@ pub fn lease(call: &Call<'_>) -> VfsResult<String> {
         }
         "release" => Lease::find(&url, &store).map_or(Ok(()), |lease| lease.release())?,
         "status" => (),
-        _ => return Err(VfsError::input("the action must be 'acquire', 'request', 'status' or 'release'")),
+        _ => {
+            return Err(VfsError::input(
+                "the action must be 'acquire', 'request', 'status' or 'release'",
+            ));
+        }
     }
-    let state = match Lease::find(&url, &store).map_or(LeaseState::Released, |lease| lease.state()) {
+    let state = match Lease::find(&url, &store).map_or(LeaseState::Released, |lease| lease.state())
+    {
         LeaseState::Released => json!({"state": "released"}),
         LeaseState::Held => json!({"state": "held"}),
         LeaseState::Requested(by) => json!({"state": "requested", "by": by}),
         LeaseState::Shared => json!({"state": "shared"}),
-        LeaseState::Taken(by, timeout) => json!({"state": "taken", "by": by, "timeout_ms": timeout.as_millis() as u64}),
+        LeaseState::Taken(by, timeout) => {
+            json!({"state": "taken", "by": by, "timeout_ms": timeout.as_millis() as u64})
+        }
     };
     Ok(state.to_string())
 }
@@ -74,7 +83,8 @@ pub fn is_fenced(call: &Call<'_>) -> VfsResult<bool> {
 
 pub fn compare(call: &Call<'_>) -> VfsResult<String> {
     let (url, options) = bucket(call)?;
-    let comparison = maniac_remote::compare(&call.store()?, &url, &options, &call.should_continue())?;
+    let comparison =
+        maniac_remote::compare(&call.store()?, &url, &options, &call.should_continue())?;
     let name = match comparison {
         Comparison::Equal => "equal",
         Comparison::Ahead => "ahead",
@@ -87,14 +97,22 @@ pub fn compare(call: &Call<'_>) -> VfsResult<String> {
 
 pub fn upload_diverged(call: &Call<'_>) -> VfsResult<String> {
     let (url, options) = bucket(call)?;
-    let (url, uploaded) = maniac_remote::upload_diverged(&call.store()?, &url, &options, &call.should_continue())?;
+    let (url, uploaded) =
+        maniac_remote::upload_diverged(&call.store()?, &url, &options, &call.should_continue())?;
     Ok(json!({"url": url, "uploaded": uploaded}).to_string())
 }
 
 pub fn histories(call: &Call<'_>) -> VfsResult<String> {
     let (url, options) = bucket(call)?;
-    let describe = |History { url, kind, newest, key_id }| {
-        let (version, time) = newest.map(|(version, time_ms)| (version.0, time_text(time_ms))).unzip();
+    let describe = |History {
+                        url,
+                        kind,
+                        newest,
+                        key_id,
+                    }| {
+        let (version, time) = newest
+            .map(|(version, time_ms)| (version.0, time_text(time_ms)))
+            .unzip();
         let key_id = key_id.map(|id| format!("{id:016x}"));
         json!({"url": url, "kind": kind, "version": version, "committed_at": time, "key_id": key_id})
     };
@@ -108,7 +126,9 @@ fn bucket(call: &Call<'_>) -> VfsResult<(String, String)> {
 }
 
 pub fn wait(call: &Call<'_>) -> VfsResult<i64> {
-    let at = (call.raw(0) != ValueRef::Null).then(|| call.point(0)).transpose()?;
+    let at = (call.raw(0) != ValueRef::Null)
+        .then(|| call.point(0))
+        .transpose()?;
     let timeout = call.timeout(1)?;
     let report = call.progress("uploaded");
     call.with_database(|database| {
@@ -120,11 +140,15 @@ pub fn wait(call: &Call<'_>) -> VfsResult<i64> {
             store.replication_target().read_within(Duration::ZERO)?;
             let head = store.refresh()?;
             if version > head {
-                let message = format!("version {version} is not committed: the newest one is {head}");
+                let message =
+                    format!("version {version} is not committed: the newest one is {head}");
                 return Err(VfsError::input(message));
             }
         }
-        Ok(maniac_remote::wait(store, version, timeout, &|| report_transfer(store, &report))?.0 as i64)
+        Ok(
+            maniac_remote::wait(store, version, timeout, &|| report_transfer(store, &report))?.0
+                as i64,
+        )
     })
 }
 

@@ -14,23 +14,42 @@ pub fn explain(call: &Call<'_>) -> VfsResult<String> {
             "the parameters of maniac_route are a JSON array of numbers, texts and nulls, such as json_array(7, 'ada')",
         )
     };
-    let parameters = call.optional(1)?.map_or(Some(Vec::new()), |json| cells_of(&json)).ok_or_else(invalid)?;
+    let parameters = call
+        .optional(1)?
+        .map_or(Some(Vec::new()), |json| cells_of(&json))
+        .ok_or_else(invalid)?;
     let db = call.db;
-    Ok(maniac_router::explain(&router_of(db)?, &call.get::<String>(0)?, &parameters)?)
+    Ok(maniac_router::explain(
+        &router_of(db)?,
+        &call.get::<String>(0)?,
+        &parameters,
+    )?)
 }
 
 pub fn rewrite(call: &Call<'_>) -> VfsResult<Option<String>> {
     let db = call.db;
     let table_for = |types| Ok(routed::for_types(db, types)?);
-    Ok(maniac_router::rewrite(db, &call.get::<String>(0)?, || Ok(router_of(db)?), &table_for))
+    Ok(maniac_router::rewrite(
+        db,
+        &call.get::<String>(0)?,
+        || Ok(router_of(db)?),
+        &table_for,
+    ))
 }
 
 fn cells_of(json: &str) -> Option<Vec<Cell>> {
     let cell = |value| match value {
         Value::Null => Some(Cell::Null),
-        Value::Number(number) => number.as_i64().map(Cell::Integer).or(number.as_f64().map(Cell::Real)),
+        Value::Number(number) => number
+            .as_i64()
+            .map(Cell::Integer)
+            .or(number.as_f64().map(Cell::Real)),
         Value::String(text) => Some(Cell::Text(text.into())),
         _ => None,
     };
-    serde_json::from_str::<Vec<Value>>(json).ok()?.into_iter().map(cell).collect()
+    serde_json::from_str::<Vec<Value>>(json)
+        .ok()?
+        .into_iter()
+        .map(cell)
+        .collect()
 }

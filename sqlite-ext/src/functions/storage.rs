@@ -24,14 +24,27 @@ pub fn rebuild(call: &Call<'_>) -> VfsResult<i64> {
 pub fn gc(call: &Call<'_>) -> VfsResult<String> {
     let dry_run = call.flag(0, "dry run")?;
     let store = call.store()?;
-    let garbage = if dry_run { store.garbage_collector().dry_run()? } else { store.garbage_collector().collect()? };
-    let files: Vec<_> = garbage.files.iter().map(|file| file.to_string_lossy()).collect();
+    let garbage = if dry_run {
+        store.garbage_collector().dry_run()?
+    } else {
+        store.garbage_collector().collect()?
+    };
+    let files: Vec<_> = garbage
+        .files
+        .iter()
+        .map(|file| file.to_string_lossy())
+        .collect();
     Ok(json!({"bytes": garbage.bytes, "files": files}).to_string())
 }
 
 pub fn retain(call: &Call<'_>) -> VfsResult<String> {
-    let retention = text_argument(call, 0)?.map(|text| Retention::parse(&text)).transpose()?;
-    let (max_size, min_free) = (size_argument(call, 1, "max_size")?, size_argument(call, 2, "min_free")?);
+    let retention = text_argument(call, 0)?
+        .map(|text| Retention::parse(&text))
+        .transpose()?;
+    let (max_size, min_free) = (
+        size_argument(call, 1, "max_size")?,
+        size_argument(call, 2, "min_free")?,
+    );
     let store = &call.store()?;
     let settings = store.settings();
     let before = settings.size_limits()?;
@@ -43,10 +56,13 @@ pub fn retain(call: &Call<'_>) -> VfsResult<String> {
         settings.set_size_limits(limits)?;
     }
     retention.map_or(Ok(()), |retention| settings.set_retention(retention))?;
-    let limits = [("at most ", limits.max_bytes, ""), ("", limits.min_free_bytes, " free")];
-    let limits = limits
-        .into_iter()
-        .filter_map(|(before, bytes, after)| Some(format!(", {before}{}{after}", size::format(bytes?))));
+    let limits = [
+        ("at most ", limits.max_bytes, ""),
+        ("", limits.min_free_bytes, " free"),
+    ];
+    let limits = limits.into_iter().filter_map(|(before, bytes, after)| {
+        Some(format!(", {before}{}{after}", size::format(bytes?)))
+    });
     Ok(store.retention()?.to_string() + &limits.collect::<String>())
 }
 
@@ -64,9 +80,9 @@ fn text_argument(call: &Call<'_>, index: usize) -> VfsResult<Option<String>> {
 fn size_argument(call: &Call<'_>, index: usize, name: &str) -> VfsResult<Option<Option<u64>>> {
     let parse = |text: String| match text.trim().eq_ignore_ascii_case("default") {
         true => Ok(None),
-        false => {
-            size::parse(&text).map(Some).map_err(|reason| VfsError::input(format!("maniac_retain: {name}: {reason}")))
-        }
+        false => size::parse(&text)
+            .map(Some)
+            .map_err(|reason| VfsError::input(format!("maniac_retain: {name}: {reason}"))),
     };
     text_argument(call, index)?.map(parse).transpose()
 }
@@ -84,6 +100,8 @@ pub fn compress(call: &Call<'_>) -> VfsResult<String> {
     };
 
     let store = &call.store()?;
-    compression.map_or(Ok(()), |compression| store.settings().set_compression(compression))?;
+    compression.map_or(Ok(()), |compression| {
+        store.settings().set_compression(compression)
+    })?;
     Ok(store.settings().compression()?.to_string())
 }

@@ -29,7 +29,13 @@ pub fn clone(call: &Call<'_>) -> VfsResult<i64> {
     let (url, path, options): (String, String, _) = (call.get(0)?, call.get(1)?, call.optional(2)?);
     check_is_path(&path)?;
     let location = Location::new(&url, &options.unwrap_or_default())?;
-    let version = maniac_sync::clone(&PROCESS, location, path.as_ref(), &call.should_continue(), &progress("cloned"));
+    let version = maniac_sync::clone(
+        &PROCESS,
+        location,
+        path.as_ref(),
+        &call.should_continue(),
+        &progress("cloned"),
+    );
     Ok(version?.0 as i64)
 }
 
@@ -37,9 +43,22 @@ pub fn pull(call: &Call<'_>) -> VfsResult<String> {
     let (words, renames) = (call.optional(0)?, call.optional(1)?);
     let branch = call.branch()?;
     let options = Options::parse(words.as_deref())?.with_renames(renames.as_deref())?;
-    let (main, should_continue, progress) = (only_main(branch)?, call.should_continue(), progress("pulled"));
-    let origin = Origin::open(&PROCESS, &main.store, Location::of(&main.store)?, &should_continue, &progress)?;
-    let mut summary = report(call.db, maniac_merge::pull(call.db, &main, &origin, &options)?)?;
+    let (main, should_continue, progress) = (
+        only_main(branch)?,
+        call.should_continue(),
+        progress("pulled"),
+    );
+    let origin = Origin::open(
+        &PROCESS,
+        &main.store,
+        Location::of(&main.store)?,
+        &should_continue,
+        &progress,
+    )?;
+    let mut summary = report(
+        call.db,
+        maniac_merge::pull(call.db, &main, &origin, &options)?,
+    )?;
     let Transfer { commits, bytes } = origin.transfer();
     summary.extend([("fetched", commits.into()), ("bytes", bytes.into())]);
     Ok(to_json(summary))
@@ -48,22 +67,42 @@ pub fn pull(call: &Call<'_>) -> VfsResult<String> {
 pub fn push(call: &Call<'_>) -> VfsResult<String> {
     let (url, options) = (call.optional(0)?, call.optional(1)?);
     if url.is_none() && options.is_some() {
-        return Err(VfsError::input("maniac_push takes options only together with a URL"));
+        return Err(VfsError::input(
+            "maniac_push takes options only together with a URL",
+        ));
     }
     let branch = call.branch()?;
-    let (main, should_continue, progress) = (only_main(branch)?, call.should_continue(), progress("pushed"));
-    let location = url
-        .as_ref()
-        .map_or_else(|| Location::of(&main.store), |url| Location::new(url, &options.unwrap_or_default()))?;
+    let (main, should_continue, progress) = (
+        only_main(branch)?,
+        call.should_continue(),
+        progress("pushed"),
+    );
+    let location = url.as_ref().map_or_else(
+        || Location::of(&main.store),
+        |url| Location::new(url, &options.unwrap_or_default()),
+    )?;
     let origin = Origin::open(&PROCESS, &main.store, location, &should_continue, &progress)?;
-    let warnings = if url.is_some() { maniac_merge::sync_check(&main.head()?)? } else { Vec::new() };
+    let warnings = if url.is_some() {
+        maniac_merge::sync_check(&main.head()?)?
+    } else {
+        Vec::new()
+    };
     if url.is_some() {
         origin.adopt()?;
     }
     let pushed = maniac_merge::push(&main, &origin)?;
-    let mut summary = vec![("pushed", pushed.into()), ("bytes", origin.transfer().bytes.into())];
-    let describe = |SyncWarning { target, problem, remedy }| format!("{target}: {problem} {remedy}");
-    summary.extend((!warnings.is_empty()).then(|| ("warnings", warnings.into_iter().map(describe).collect())));
+    let mut summary = vec![
+        ("pushed", pushed.into()),
+        ("bytes", origin.transfer().bytes.into()),
+    ];
+    let describe = |SyncWarning {
+                        target,
+                        problem,
+                        remedy,
+                    }| format!("{target}: {problem} {remedy}");
+    summary.extend(
+        (!warnings.is_empty()).then(|| ("warnings", warnings.into_iter().map(describe).collect())),
+    );
     Ok(to_json(summary))
 }
 
@@ -72,33 +111,54 @@ pub fn background(call: &Call<'_>) -> VfsResult<Option<String>> {
     let branch = call.branch()?;
     let options = Options::parse(words.as_deref())?;
     if options.is_dry_run {
-        return Err(VfsError::input("maniac_sync has no dry run; use maniac_pull('dry run')"));
+        return Err(VfsError::input(
+            "maniac_sync has no dry run; use maniac_pull('dry run')",
+        ));
     }
-    let parse = |text: &String| duration::parse_option("interval", text, MIN_INTERVAL).map_err(VfsError::input);
-    let thread = interval.as_ref().map(|text| start(call.db, parse(text)?, only_main(branch)?, options)).transpose()?;
-    drop(with_session(call.db, |session| Ok(std::mem::replace(&mut session.background_sync, thread)))?);
+    let parse = |text: &String| {
+        duration::parse_option("interval", text, MIN_INTERVAL).map_err(VfsError::input)
+    };
+    let thread = interval
+        .as_ref()
+        .map(|text| start(call.db, parse(text)?, only_main(branch)?, options))
+        .transpose()?;
+    drop(with_session(call.db, |session| {
+        Ok(std::mem::replace(&mut session.background_sync, thread))
+    })?);
     Ok(interval)
 }
 
 fn only_main(branch: Branch) -> VfsResult<Branch> {
     match branch.id {
         BranchId::MAIN => Ok(branch),
-        _ => Err(VfsError::input("only the main branch is pushed and pulled: open it, or merge this branch into it")),
+        _ => Err(VfsError::input(
+            "only the main branch is pushed and pulled: open it, or merge this branch into it",
+        )),
     }
 }
 
 /// Starts a thread that pulls and pushes at an interval. It enforces foreign keys if `db` does.
-fn start(db: &Connection, interval: Duration, main: Branch, options: Options) -> VfsResult<BackgroundThread> {
+fn start(
+    db: &Connection,
+    interval: Duration,
+    main: Branch,
+    options: Options,
+) -> VfsResult<BackgroundThread> {
     let foreign_keys = db.db_config(SQLITE_DBCONFIG_ENABLE_FKEY)?;
     Location::of(&main.store)?;
     BackgroundThread::spawn("maniac-sync", move |control| {
         let mut has_failed = false;
         while control.should_continue() {
-            let error = maniac_merge::sync(&main, &options, foreign_keys, &|| control.should_continue()).err();
+            let error =
+                maniac_merge::sync(&main, &options, foreign_keys, &|| control.should_continue())
+                    .err();
             let is_race = matches!(error, Some(MergeError::Sync(SyncError::PullFirst { .. })));
             if is_race {
                 tracing::debug!("another clone has pushed first; retrying");
-            } else if let Some(error) = error.as_ref().filter(|_| control.should_continue() && !has_failed) {
+            } else if let Some(error) = error
+                .as_ref()
+                .filter(|_| control.should_continue() && !has_failed)
+            {
                 tracing::error!(kind = ?error.kind(), "a background sync failed; retrying");
             }
             has_failed = error.is_some() && !is_race;

@@ -25,33 +25,44 @@ const MAX_BUSY_WAIT: Duration = Duration::from_secs(1);
 pub fn import(call: &Call<'_>) -> VfsResult<i64> {
     let path = &call.get::<String>(0)?;
     if !call.db.is_autocommit() {
-        return Err(VfsError::input("maniac_import cannot run inside a transaction"));
+        return Err(VfsError::input(
+            "maniac_import cannot run inside a transaction",
+        ));
     }
-    let timeout: u32 = call.db.pragma_query_value(None, "busy_timeout", |row| row.get(0))?;
+    let timeout: u32 = call
+        .db
+        .pragma_query_value(None, "busy_timeout", |row| row.get(0))?;
     let timeout = Duration::from_millis(timeout.into());
     check_is_path(path)?;
     let store = &call.store()?;
     let (branch, is_writing) =
         call.with_database(|database| Ok((database.branch(), database.has_write_transaction())))?;
     if is_writing {
-        let message = "maniac_import cannot run inside a statement that writes; call it with SELECT";
+        let message =
+            "maniac_import cannot run inside a statement that writes; call it with SELECT";
         return Err(VfsError::input(message));
     }
     if Path::new(path).is_dir() {
-        let message =
-            format!("{path} is a directory, not an SQLite file: open it as a store, and maniac_export it to one");
+        let message = format!(
+            "{path} is a directory, not an SQLite file: open it as a store, and maniac_export it to one"
+        );
         return Err(VfsError::input(message));
     }
     let from = open_file(path)?;
     // Hold a read transaction, or the backup would restart whenever another process writes the
     // file.
     from.execute_batch("BEGIN")
-        .and_then(|()| from.query_row("SELECT count(*) FROM sqlite_schema", (), |row| row.get::<_, i64>(0)))
+        .and_then(|()| {
+            from.query_row("SELECT count(*) FROM sqlite_schema", (), |row| {
+                row.get::<_, i64>(0)
+            })
+        })
         .map_err(|error| failed(path, "cannot be read as a SQLite database", error))?;
     let mut to = open_branch(&branch_uri(store, branch)?)?;
     let have = i64::from(store.page_size());
-    let asked: i64 =
-        from.query_row("PRAGMA page_size", (), |row| row.get(0)).map_err(|e| failed(path, "page size", e))?;
+    let asked: i64 = from
+        .query_row("PRAGMA page_size", (), |row| row.get(0))
+        .map_err(|e| failed(path, "page size", e))?;
     if have != 0 && have != asked {
         let message = format!(
             "{path} has pages of {asked} bytes, this store has pages of {have}: import into a new store, or run PRAGMA \
@@ -61,12 +72,21 @@ pub fn import(call: &Call<'_>) -> VfsResult<i64> {
     }
     let file = Path::new(path);
     if store.branch_head(BranchId::MAIN)? == Version(0) {
-        store
-            .permissions()
-            .restrict_to(file, store.disk().stat(file).map_err(StoreError::io(file, "look at"))?.access)?;
+        store.permissions().restrict_to(
+            file,
+            store
+                .disk()
+                .stat(file)
+                .map_err(StoreError::io(file, "look at"))?
+                .access,
+        )?;
     }
     to.busy_timeout(timeout.min(MAX_BUSY_WAIT))
-        .and_then(|()| with_vfs_message(id_of(&to), || copy(&from, &mut to, timeout, &call.should_continue())))
+        .and_then(|()| {
+            with_vfs_message(id_of(&to), || {
+                copy(&from, &mut to, timeout, &call.should_continue())
+            })
+        })
         .map_err(|error| failed("the import of", path, error))?;
     drop(to);
     Ok(store.branch_head(branch)?.0 as i64)
@@ -76,9 +96,14 @@ pub fn import(call: &Call<'_>) -> VfsResult<i64> {
 pub fn export(call: &Call<'_>) -> VfsResult<i64> {
     let (path, store) = (&call.get::<String>(0)?, call.store()?);
     check_is_path(path)?;
-    let folder = Path::new(".").join(path).parent().and_then(|folder| folder.canonicalize().ok());
+    let folder = Path::new(".")
+        .join(path)
+        .parent()
+        .and_then(|folder| folder.canonicalize().ok());
     if folder.is_some_and(|folder| folder.starts_with(store.path())) {
-        return Err(VfsError::input(format!("{path} is inside the store; choose another path")));
+        return Err(VfsError::input(format!(
+            "{path} is inside the store; choose another path"
+        )));
     }
     if Path::new(path).symlink_metadata().is_ok() {
         let message = format!("{path} exists already; choose another name, or remove it first");
@@ -86,25 +111,39 @@ pub fn export(call: &Call<'_>) -> VfsResult<i64> {
     }
     check_has_not_written(call)?;
     let leftovers = ["-wal", "-shm", "-journal"].map(|suffix| format!("{path}{suffix}"));
-    if let Some(leftover) = leftovers.iter().find(|leftover| Path::new(leftover).exists()) {
-        let message = format!("{leftover} would corrupt the exported file: choose another name, or move it away");
+    if let Some(leftover) = leftovers
+        .iter()
+        .find(|leftover| Path::new(leftover).exists())
+    {
+        let message = format!(
+            "{leftover} would corrupt the exported file: choose another name, or move it away"
+        );
         return Err(VfsError::new(Kind::Exists, message));
     }
     let snapshot = call.with_database(Database::snapshot)?;
-    Ok(maniac_connection::export(&snapshot, Path::new(path), &mut call.progress("exported"))? as i64)
+    Ok(
+        maniac_connection::export(&snapshot, Path::new(path), &mut call.progress("exported"))?
+            as i64,
+    )
 }
 
 /// Copies the whole store, and returns the latest version in the copy.
 pub fn backup(call: &Call<'_>) -> VfsResult<i64> {
     let path: String = call.get(0)?;
     check_has_not_written(call)?;
-    Ok(call.store()?.backup().create(Path::new(&path), &mut call.progress("backed up"))?.0 as i64)
+    Ok(call
+        .store()?
+        .backup()
+        .create(Path::new(&path), &mut call.progress("backed up"))?
+        .0 as i64)
 }
 
 fn check_has_not_written(call: &Call<'_>) -> VfsResult<()> {
     if call.with_database(|database| Ok(database.has_write_transaction()))? {
-        let message =
-            format!("{} cannot run inside a transaction that has written; commit or roll back first", call.name);
+        let message = format!(
+            "{} cannot run inside a transaction that has written; commit or roll back first",
+            call.name
+        );
         return Err(VfsError::input(message));
     }
     Ok(())
@@ -113,7 +152,9 @@ fn check_has_not_written(call: &Call<'_>) -> VfsResult<()> {
 /// Rejects names that SQLite would interpret as a temporary database or a URI.
 pub fn check_is_path(path: &str) -> VfsResult<()> {
     if path.is_empty() || path == ":memory:" || path.starts_with("file:") {
-        return Err(VfsError::input(format!("'{path}' is not a path: give a file name, such as 'shop.db'")));
+        return Err(VfsError::input(format!(
+            "'{path}' is not a path: give a file name, such as 'shop.db'"
+        )));
     }
     Ok(())
 }
@@ -148,15 +189,25 @@ fn copy(
             StepResult::More => {}
             _ if began.elapsed() < timeout => std::thread::sleep(Duration::from_millis(20)),
             _ => {
-                let message = "database is locked: try again later, or wait with PRAGMA busy_timeout";
-                return Err(rusqlite::Error::SqliteFailure(ffi::Error::new(ffi::SQLITE_BUSY), Some(message.into())));
+                let message =
+                    "database is locked: try again later, or wait with PRAGMA busy_timeout";
+                return Err(rusqlite::Error::SqliteFailure(
+                    ffi::Error::new(ffi::SQLITE_BUSY),
+                    Some(message.into()),
+                ));
             }
         }
         let progress = backup.progress();
         let bytes = |pages: i32| pages.max(0) as u64 * u64::from(page_size);
-        reporter.report(bytes(progress.pagecount - progress.remaining), bytes(progress.pagecount));
+        reporter.report(
+            bytes(progress.pagecount - progress.remaining),
+            bytes(progress.pagecount),
+        );
     }
-    Err(rusqlite::Error::SqliteFailure(ffi::Error::new(ffi::SQLITE_INTERRUPT), Some("interrupted".into())))
+    Err(rusqlite::Error::SqliteFailure(
+        ffi::Error::new(ffi::SQLITE_INTERRUPT),
+        Some("interrupted".into()),
+    ))
 }
 
 fn failed(what: &str, how: &str, error: rusqlite::Error) -> VfsError {

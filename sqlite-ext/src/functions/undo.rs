@@ -21,29 +21,48 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 const LOCKED_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub fn writable_file(call: &Call<'_>) -> VfsResult<String> {
-    Ok(maniac_merge::writable_file(&call.store()?)?.display().to_string())
+    Ok(maniac_merge::writable_file(&call.store()?)?
+        .display()
+        .to_string())
 }
 
 pub fn needs_confirmation(call: &Call<'_>) -> VfsResult<bool> {
-    Ok(matches!(Undo::parse(&call.branch()?, &call.get::<String>(0)?), Err(MergeError::Unconfirmed(_))))
+    Ok(matches!(
+        Undo::parse(&call.branch()?, &call.get::<String>(0)?),
+        Err(MergeError::Unconfirmed(_))
+    ))
 }
 
 pub fn undo(call: &Call<'_>) -> VfsResult<String> {
     let request: String = call.get(0)?;
-    let outcome = if call.is_store_attached()? { undo_file(call.db, &request) } else { in_branch(call, &request) };
+    let outcome = if call.is_store_attached()? {
+        undo_file(call.db, &request)
+    } else {
+        in_branch(call, &request)
+    };
     outcome.map_err(VfsError::with_extension_advice)
 }
 
 fn in_branch(call: &Call<'_>, request: &str) -> VfsResult<String> {
     call.check_writable()?;
     let branch = call.branch()?;
-    report(call.db, Undo::parse(&branch, request)?.apply_to_branch(call.db, &branch)?).map(to_json)
+    report(
+        call.db,
+        Undo::parse(&branch, request)?.apply_to_branch(call.db, &branch)?,
+    )
+    .map(to_json)
 }
 
 fn undo_file(db: &Connection, request: &str) -> VfsResult<String> {
-    let (store, id) = with_session(db, |session| Ok((session.database.store().clone(), session.database.branch())))?;
+    let (store, id) = with_session(db, |session| {
+        Ok((session.database.store().clone(), session.database.branch()))
+    })?;
     let file = maniac_merge::writable_file(&store)?;
-    let is_open = db.path().and_then(|path| store.disk().resolve(Path::new(path)).ok()).as_ref() == Some(&file);
+    let is_open = db
+        .path()
+        .and_then(|path| store.disk().resolve(Path::new(path)).ok())
+        .as_ref()
+        == Some(&file);
     if !is_open || id != BranchId::MAIN || !db.is_autocommit() {
         return Err(VfsError::input(format!(
             "maniac_undo needs a connection to {} that has the store's main branch attached, and no open transaction",
@@ -54,20 +73,34 @@ fn undo_file(db: &Connection, request: &str) -> VfsResult<String> {
     let catch_up = || {
         let start = Instant::now();
         let is_late = || !db.is_autocommit() && start.elapsed() > LOCKED_TIMEOUT;
-        match capture.catch_up(TIMEOUT, &mut |_, _| !is_late() && !StoreVfs.is_interrupted(db)) {
+        match capture.catch_up(TIMEOUT, &mut |_, _| {
+            !is_late() && !StoreVfs.is_interrupted(db)
+        }) {
             Err(FollowError::Interrupted) if is_late() => Err(VfsError::new(
                 Kind::Busy,
-                format!("the capture of {} is behind, nothing changed: try again", file.display()),
+                format!(
+                    "the capture of {} is behind, nothing changed: try again",
+                    file.display()
+                ),
             )),
             outcome => Ok(outcome?),
         }
     };
     catch_up()?;
-    let main = Branch { vfs: &StoreVfs, store, id };
-    let (merged, locked) = Undo::parse(&main, request)?.apply_to_file(db, &main, &|| Ok(catch_up()?))?;
+    let main = Branch {
+        vfs: &StoreVfs,
+        store,
+        id,
+    };
+    let (merged, locked) =
+        Undo::parse(&main, request)?.apply_to_file(db, &main, &|| Ok(catch_up()?))?;
     let mut fields = vec![("file", json!(file.display().to_string()))];
     // The version of the undo does not exist until the capture has read it.
-    fields.extend(report(db, merged)?.into_iter().filter(|(name, _)| *name != "version"));
+    fields.extend(
+        report(db, merged)?
+            .into_iter()
+            .filter(|(name, _)| *name != "version"),
+    );
     fields.push(("locked_ms", json!(locked.as_micros() as f64 / 1000.0)));
     Ok(to_json(fields))
 }

@@ -21,10 +21,25 @@ const RELATION: Relation = Relation {
 pub const DURABILITY: TableFunction = TableFunction::new(RELATION, durability);
 
 fn durability(Session { database, .. }: &mut Session, _: &Arguments) -> VfsResult<Rows> {
-    let rows = database.store().cluster_node().stages()?.into_iter().map(|stages| {
-        let versions = [Some(stages.written), Some(stages.durable), Some(stages.committed), stages.checkpointed];
-        let versions = versions.map(|version| version.map_or(Field::Null, |version| Field::Integer(version.0 as i64)));
-        Ok([Field::Text(stages.branch)].into_iter().chain(versions).collect())
-    });
+    let rows = database
+        .store()
+        .cluster_node()
+        .stages()?
+        .into_iter()
+        .map(|stages| {
+            let versions = [
+                Some(stages.written),
+                Some(stages.durable),
+                Some(stages.committed),
+                stages.checkpointed,
+            ];
+            let versions = versions.map(|version| {
+                version.map_or(Field::Null, |version| Field::Integer(version.0 as i64))
+            });
+            Ok([Field::Text(stages.branch)]
+                .into_iter()
+                .chain(versions)
+                .collect())
+        });
     Ok(Box::new(rows))
 }

@@ -40,7 +40,9 @@ fn log(Session { database, .. }: &mut Session, arguments: &Arguments) -> VfsResu
 pub const BLAME: TableFunction = TableFunction {
     arguments: &[("only_table", "TEXT"), ("only_key", ""), ("to_version", "")],
     required: 2,
-    ..TableFunction::new(relations::BLAME, |session, arguments| of_row(session, arguments, relations::blame))
+    ..TableFunction::new(relations::BLAME, |session, arguments| {
+        of_row(session, arguments, relations::blame)
+    })
 };
 
 pub const ROW_HISTORY: TableFunction = TableFunction {
@@ -48,7 +50,9 @@ pub const ROW_HISTORY: TableFunction = TableFunction {
     filters: &VERSION_FILTERS,
     rows: |session, arguments| {
         let after = versions_within(arguments.filters()).0.unwrap_or(Version(0));
-        of_row(session, arguments, |at, table, key| relations::row_history(at, table, key, after))
+        of_row(session, arguments, |at, table, key| {
+            relations::row_history(at, table, key, after)
+        })
     },
     ..BLAME
 };
@@ -60,7 +64,11 @@ fn of_row(
 ) -> VfsResult<Rows> {
     let row = arguments.text("only_table")?.zip(arguments.key("only_key"));
     let (table, key) = row.ok_or_else(|| VfsError::input("a table and a key are required"))?;
-    Ok(read(&snapshot(session, arguments.point("to_version")?)?, table, key)?)
+    Ok(read(
+        &snapshot(session, arguments.point("to_version")?)?,
+        table,
+        key,
+    )?)
 }
 
 /// Returns the snapshot at a point, or else the one that this connection sees.
@@ -73,10 +81,21 @@ fn snapshot(Session { database, .. }: &mut Session, point: Option<Point>) -> Vfs
 }
 
 pub const CHANGES: TableFunction = TableFunction {
-    arguments: &[("from_version", "INTEGER"), ("to_version", "INTEGER"), ("branch", "TEXT")],
+    arguments: &[
+        ("from_version", "INTEGER"),
+        ("to_version", "INTEGER"),
+        ("branch", "TEXT"),
+    ],
     filters: {
         let [equal, at_least, above, at_most, below] = VERSION_FILTERS;
-        &[equal, at_least, above, at_most, below, (2, SQLITE_INDEX_CONSTRAINT_EQ)]
+        &[
+            equal,
+            at_least,
+            above,
+            at_most,
+            below,
+            (2, SQLITE_INDEX_CONSTRAINT_EQ),
+        ]
     },
     ..TableFunction::new(relations::CHANGES, changes)
 };
@@ -132,14 +151,23 @@ fn events(Session { database, .. }: &mut Session, arguments: &Arguments) -> VfsR
 }
 
 pub const DIFF: TableFunction = TableFunction {
-    arguments: &[("from_version", ""), ("to_version", ""), ("only_table", "TEXT"), ("only_key", "")],
+    arguments: &[
+        ("from_version", ""),
+        ("to_version", ""),
+        ("only_table", "TEXT"),
+        ("only_key", ""),
+    ],
     required: 1,
     filters: &[(0, SQLITE_INDEX_CONSTRAINT_EQ)],
     ..TableFunction::new(relations::DIFF, diff)
 };
 
 pub const DIFF_SQL: TableFunction = TableFunction {
-    arguments: &[("from_version", ""), ("to_version", ""), ("only_table", "TEXT")],
+    arguments: &[
+        ("from_version", ""),
+        ("to_version", ""),
+        ("only_table", "TEXT"),
+    ],
     required: 1,
     ..TableFunction::new(relations::DIFF_SQL, diff_sql)
 };
@@ -150,18 +178,30 @@ fn compared(session: &mut Session, arguments: &Arguments) -> VfsResult<[Snapshot
         let message = "from_version is required: give a branch, version, time or tag";
         return Err(VfsError::input(message));
     };
-    Ok([snapshot(session, Some(from))?, snapshot(session, arguments.point("to_version")?)?])
+    Ok([
+        snapshot(session, Some(from))?,
+        snapshot(session, arguments.point("to_version")?)?,
+    ])
 }
 
 fn diff_sql(session: &mut Session, arguments: &Arguments) -> VfsResult<Rows> {
     let [from, to] = compared(session, arguments)?;
-    Ok(relations::diff_sql(&from, &to, arguments.text("only_table")?)?)
+    Ok(relations::diff_sql(
+        &from,
+        &to,
+        arguments.text("only_table")?,
+    )?)
 }
 
 fn diff(session: &mut Session, arguments: &Arguments) -> VfsResult<Rows> {
     let [from, to] = compared(session, arguments)?;
     if let Some(key) = arguments.key("only_key") {
-        return Ok(relations::row_diff(&from, &to, arguments.text("only_table")?, key)?);
+        return Ok(relations::row_diff(
+            &from,
+            &to,
+            arguments.text("only_table")?,
+            key,
+        )?);
     }
     let (only, is_filter) = match (arguments.text("only_table")?, &arguments.filters()[0]) {
         (None, Value::Text(table)) => (Some(table.clone()), true),
@@ -174,13 +214,21 @@ fn diff(session: &mut Session, arguments: &Arguments) -> VfsResult<Rows> {
     }
 }
 
-pub const COLUMNS: TableFunction =
-    TableFunction { arguments: &[("branch", "TEXT")], ..TableFunction::new(relations::TABLES, columns) };
+pub const COLUMNS: TableFunction = TableFunction {
+    arguments: &[("branch", "TEXT")],
+    ..TableFunction::new(relations::TABLES, columns)
+};
 
 /// Reads the schema at the version that this connection sees, or at the head of another branch.
 fn columns(Session { database, .. }: &mut Session, arguments: &Arguments) -> VfsResult<Rows> {
     let branch = database.branch_named(arguments.text("branch")?.as_deref())?;
     let own = branch == database.branch();
-    let version = if own { database.version()? } else { database.store().branch_head(branch)? };
-    Ok(relations::tables(&*Stream::new(database.store(), branch).schema(version)?))
+    let version = if own {
+        database.version()?
+    } else {
+        database.store().branch_head(branch)?
+    };
+    Ok(relations::tables(
+        &*Stream::new(database.store(), branch).schema(version)?,
+    ))
 }

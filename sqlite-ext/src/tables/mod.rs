@@ -17,7 +17,9 @@ use crate::functions;
 use crate::last_error::ErrorSlot;
 
 const TABLES: &[TableFunction] = &[
-    TableFunction::new(maniac_inspect::CLUSTER, |session, _| Ok(maniac_inspect::cluster(session.database.store())?)),
+    TableFunction::new(maniac_inspect::CLUSTER, |session, _| {
+        Ok(maniac_inspect::cluster(session.database.store())?)
+    }),
     durability::DURABILITY,
     conflicts::CONFLICTS,
     history::BLAME,
@@ -36,11 +38,21 @@ const TABLES: &[TableFunction] = &[
     status::FSCK,
     status::METRICS,
     status::STORE,
-    TableFunction::new(maniac_follow::CAPTURE, |session, _| Ok(maniac_follow::capture(session.database.store())?)),
-    TableFunction::new(relations::BRANCHES, |session, _| Ok(relations::branches(session.database.store())?)),
-    TableFunction::new(relations::MIGRATIONS, |session, _| Ok(relations::migrations(session.database.store())?)),
-    TableFunction::new(relations::REMOTE, |session, _| Ok(relations::remote(session.database.store())?)),
-    TableFunction::new(relations::TAGS, |session, _| Ok(relations::tags(session.database.store())?)),
+    TableFunction::new(maniac_follow::CAPTURE, |session, _| {
+        Ok(maniac_follow::capture(session.database.store())?)
+    }),
+    TableFunction::new(relations::BRANCHES, |session, _| {
+        Ok(relations::branches(session.database.store())?)
+    }),
+    TableFunction::new(relations::MIGRATIONS, |session, _| {
+        Ok(relations::migrations(session.database.store())?)
+    }),
+    TableFunction::new(relations::REMOTE, |session, _| {
+        Ok(relations::remote(session.database.store())?)
+    }),
+    TableFunction::new(relations::TAGS, |session, _| {
+        Ok(relations::tags(session.database.store())?)
+    }),
     TableFunction {
         rows_without_store: |_| Ok(Some(list_functions())),
         ..TableFunction::new(relations::FUNCTIONS, |_, _| Ok(list_functions()))
@@ -49,10 +61,18 @@ const TABLES: &[TableFunction] = &[
 
 /// Registers all table-valued functions with a connection.
 pub fn register(connection: &Connection, error_slot: &ErrorSlot) -> Result<()> {
-    TABLES.iter().try_for_each(|table| table_function::register(table, connection, error_slot))
+    TABLES
+        .iter()
+        .try_for_each(|table| table_function::register(table, connection, error_slot))
 }
 
 /// Returns the rows of `maniac_functions`, which also works on a connection without a store.
 fn list_functions() -> Rows {
-    relations::functions(TABLES.iter().map(describe).chain(functions::describe_all()).collect())
+    relations::functions(
+        TABLES
+            .iter()
+            .map(describe)
+            .chain(functions::describe_all())
+            .collect(),
+    )
 }

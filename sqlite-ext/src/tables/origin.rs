@@ -25,31 +25,52 @@ pub const ORIGIN: TableFunction = TableFunction::new(RELATION, origin);
 
 fn origin(session: &mut Session, _: &Arguments) -> VfsResult<Rows> {
     let store = session.database.store();
-    let Some(tracking) = Tracking::read(store)? else { return Ok(Box::new(std::iter::empty())) };
+    let Some(tracking) = Tracking::read(store)? else {
+        return Ok(Box::new(std::iter::empty()));
+    };
     let url = match Location::of(store) {
         Err(SyncError::NoOrigin { .. }) => None,
         location => Some(location?.url().to_owned()),
     };
-    let divergence = maniac_merge::divergence(&tracking, &store.newest_snapshot(BranchId::MAIN)?.1)?;
+    let divergence =
+        maniac_merge::divergence(&tracking, &store.newest_snapshot(BranchId::MAIN)?.1)?;
     let thread = session.background_sync.as_ref();
     let mut row = vec![url.into(), Field::Integer(tracking.commits() as i64)];
     row.extend(
-        [divergence.has_outgoing, divergence.has_incoming, thread.is_some()].map(|is| Field::Integer(is.into())),
+        [
+            divergence.has_outgoing,
+            divergence.has_incoming,
+            thread.is_some(),
+        ]
+        .map(|is| Field::Integer(is.into())),
     );
-    row.push(thread.and_then(|thread| thread.control.last_error.lock().clone()).into());
+    row.push(
+        thread
+            .and_then(|thread| thread.control.last_error.lock().clone())
+            .into(),
+    );
     Ok(Box::new(std::iter::once(Ok(row))))
 }
 
 const WARNINGS: Relation = Relation {
     name: "maniac_sync_check",
     description: "Lists the tables and columns of main that will conflict between clones, each with its remedy.",
-    columns: &[("target", Type::Text), ("problem", Type::Text), ("remedy", Type::Text)],
+    columns: &[
+        ("target", Type::Text),
+        ("problem", Type::Text),
+        ("remedy", Type::Text),
+    ],
 };
 
 pub const SYNC_CHECK: TableFunction = TableFunction::new(WARNINGS, sync_check);
 
 fn sync_check(session: &mut Session, _: &Arguments) -> VfsResult<Rows> {
-    let warnings = maniac_merge::sync_check(&session.database.store().newest_snapshot(BranchId::MAIN)?.1)?;
-    let rows = warnings.into_iter().map(|warning| [warning.target, warning.problem, warning.remedy]);
-    Ok(Box::new(rows.map(|row| Ok(row.map(|text| Some(text).into()).into()))))
+    let warnings =
+        maniac_merge::sync_check(&session.database.store().newest_snapshot(BranchId::MAIN)?.1)?;
+    let rows = warnings
+        .into_iter()
+        .map(|warning| [warning.target, warning.problem, warning.remedy]);
+    Ok(Box::new(
+        rows.map(|row| Ok(row.map(|text| Some(text).into()).into())),
+    ))
 }

@@ -14,8 +14,14 @@ pub const UNDO_DIFF: TableFunction = TableFunction {
     required: 1,
     is_innocuous: false,
     ..TableFunction::new(
-        Relation { name: "maniac_undo_diff", description: "Lists the changes that maniac_undo would make.", ..DIFF },
-        |session, arguments| preview(session, arguments, false).map_err(VfsError::with_extension_advice),
+        Relation {
+            name: "maniac_undo_diff",
+            description: "Lists the changes that maniac_undo would make.",
+            ..DIFF
+        },
+        |session, arguments| {
+            preview(session, arguments, false).map_err(VfsError::with_extension_advice)
+        },
     )
 };
 
@@ -30,14 +36,26 @@ pub const UNDO_SQL: TableFunction = TableFunction {
 };
 
 fn preview(
-    Session { database, conflicts, .. }: &mut Session,
+    Session {
+        database,
+        conflicts,
+        ..
+    }: &mut Session,
     arguments: &Arguments,
     is_script: bool,
 ) -> VfsResult<Rows> {
     conflicts.clear();
-    let branch = Branch { vfs: &StoreVfs, store: database.store().clone(), id: database.branch() };
+    let branch = Branch {
+        vfs: &StoreVfs,
+        store: database.store().clone(),
+        id: database.branch(),
+    };
     let undo = Undo::parse(&branch, &arguments.text("request")?.unwrap_or_default())?;
-    let (merged, rows) = if is_script { undo.script(&branch.head()?) } else { undo.preview(&branch) }?;
+    let (merged, rows) = if is_script {
+        undo.script(&branch.head()?)
+    } else {
+        undo.preview(&branch)
+    }?;
     let outcome = merged.outcome();
     *conflicts = merged.applied.conflicts;
     Ok(outcome.map(|_| rows)?)

@@ -22,14 +22,35 @@ const RELATION: Relation = Relation {
     ],
 };
 
-pub const ROUTE_LOG: TableFunction = TableFunction { is_innocuous: false, ..TableFunction::new(RELATION, route_log) };
+pub const ROUTE_LOG: TableFunction = TableFunction {
+    is_innocuous: false,
+    ..TableFunction::new(RELATION, route_log)
+};
 
 fn route_log(session: &mut Session, _: &Arguments) -> VfsResult<Rows> {
-    let rows = session.router()?.lock().log.clone().into_iter().map(|LoggedQuery { id, sql, choice, elapsed_ms }| {
-        let [store_ms, mirror_ms] = choice.costs.map_or([Field::Null, Field::Null], |costs| costs.map(Field::Real));
-        let [route, stage] = [choice.engine.name(), choice.stage.name()].map(Field::text);
-        let (id, elapsed_ms) = (Field::Integer(id), Field::Real(elapsed_ms));
-        Ok(vec![id, Field::Text(sql), route, Field::Text(choice.reason), stage, store_ms, mirror_ms, elapsed_ms])
-    });
+    let rows = session.router()?.lock().log.clone().into_iter().map(
+        |LoggedQuery {
+             id,
+             sql,
+             choice,
+             elapsed_ms,
+         }| {
+            let [store_ms, mirror_ms] = choice
+                .costs
+                .map_or([Field::Null, Field::Null], |costs| costs.map(Field::Real));
+            let [route, stage] = [choice.engine.name(), choice.stage.name()].map(Field::text);
+            let (id, elapsed_ms) = (Field::Integer(id), Field::Real(elapsed_ms));
+            Ok(vec![
+                id,
+                Field::Text(sql),
+                route,
+                Field::Text(choice.reason),
+                stage,
+                store_ms,
+                mirror_ms,
+                elapsed_ms,
+            ])
+        },
+    );
     Ok(Box::new(rows))
 }

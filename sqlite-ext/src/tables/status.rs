@@ -15,14 +15,21 @@ pub const STORE: TableFunction = TableFunction::new(relations::STORE, store);
 
 fn store(Session { database, .. }: &mut Session, _: &Arguments) -> VfsResult<Rows> {
     let version = database.version()?;
-    Ok(relations::store(database.store(), database.branch(), version)?)
+    Ok(relations::store(
+        database.store(),
+        database.branch(),
+        version,
+    )?)
 }
 
 pub const METRICS: TableFunction = TableFunction::new(maniac_inspect::METRICS, metrics);
 
 fn metrics(Session { database, .. }: &mut Session, _: &Arguments) -> VfsResult<Rows> {
     let status = StoreStatus::read(&StoreTables::new(database.store().clone()));
-    Ok(maniac_inspect::metrics(&Observation { stores: vec![status], ..Observation::default() }))
+    Ok(maniac_inspect::metrics(&Observation {
+        stores: vec![status],
+        ..Observation::default()
+    }))
 }
 
 pub const FSCK: TableFunction = TableFunction {
@@ -38,6 +45,12 @@ fn fsck(Session { database, .. }: &mut Session, _: &Arguments) -> VfsResult<Rows
 
 /// Checks a store by path, because a corrupt store may fail to open.
 fn fsck_path(arguments: &Arguments) -> VfsResult<Option<Rows>> {
-    let Some(path) = arguments.text("path")? else { return Ok(None) };
-    Ok(Some(relations::fsck(maniac_store::fsck(Path::new(&path), maniac_remote::open_options(), &KeyChoice::Ambient)?)))
+    let Some(path) = arguments.text("path")? else {
+        return Ok(None);
+    };
+    Ok(Some(relations::fsck(maniac_store::fsck(
+        Path::new(&path),
+        maniac_remote::open_options(),
+        &KeyChoice::Ambient,
+    )?)))
 }

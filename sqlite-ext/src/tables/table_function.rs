@@ -11,7 +11,8 @@ use maniac_history::relations::{Field, FunctionInfo, Point, Relation, Row, Rows,
 use maniac_store::time_text;
 use rusqlite::types::Value;
 use rusqlite::vtab::{
-    Context, Filters, IndexConstraintOp, IndexInfo, Module, VTab, VTabConfig, VTabConnection, VTabCursor,
+    Context, Filters, IndexConstraintOp, IndexInfo, Module, VTab, VTabConfig, VTabConnection,
+    VTabCursor,
 };
 use rusqlite::{Connection, Result, ffi};
 
@@ -40,7 +41,10 @@ pub struct TableFunction {
 
 impl TableFunction {
     /// Declares an innocuous function without arguments.
-    pub const fn new(relation: Relation, rows: fn(&mut Session, &Arguments) -> VfsResult<Rows>) -> TableFunction {
+    pub const fn new(
+        relation: Relation,
+        rows: fn(&mut Session, &Arguments) -> VfsResult<Rows>,
+    ) -> TableFunction {
         let rows_without_store = |_: &Arguments| Ok(None);
         TableFunction {
             relation,
@@ -55,17 +59,37 @@ impl TableFunction {
 }
 
 pub fn describe(function: &TableFunction) -> FunctionInfo {
-    let Relation { name, description, columns } = function.relation;
+    let Relation {
+        name,
+        description,
+        columns,
+    } = function.relation;
     let (required, optional) = function.arguments.split_at(function.required);
     let required = required.iter().map(|(name, _)| name.to_string());
-    let parameters = required.chain(optional.iter().map(|(name, _)| format!("[{name}]"))).collect();
+    let parameters = required
+        .chain(optional.iter().map(|(name, _)| format!("[{name}]")))
+        .collect();
     let columns = columns.iter().map(|(name, _)| *name).collect();
-    FunctionInfo { name, description, is_table: true, parameters, columns }
+    FunctionInfo {
+        name,
+        description,
+        is_table: true,
+        parameters,
+        columns,
+    }
 }
 
-pub fn register(function: &'static TableFunction, connection: &Connection, error_slot: &ErrorSlot) -> Result<()> {
+pub fn register(
+    function: &'static TableFunction,
+    connection: &Connection,
+    error_slot: &ErrorSlot,
+) -> Result<()> {
     let module = const { &Module::<Table>::eponymous_only_module() };
-    connection.create_module(function.relation.name, module, Some((function, error_slot.clone())))
+    connection.create_module(
+        function.relation.name,
+        module,
+        Some((function, error_slot.clone())),
+    )
 }
 
 /// Returns the `CREATE TABLE` statement: the result columns, then a hidden column per argument.
@@ -76,7 +100,10 @@ fn declaration(function: &TableFunction) -> CString {
         Type::Text | Type::Time => format!("\"{name}\" TEXT"),
     };
     let columns = function.relation.columns.iter().map(column);
-    let arguments = function.arguments.iter().map(|(name, kind)| format!("\"{name}\" {kind} HIDDEN"));
+    let arguments = function
+        .arguments
+        .iter()
+        .map(|(name, kind)| format!("\"{name}\" {kind} HIDDEN"));
     let all = columns.chain(arguments).collect::<Vec<_>>().join(", ");
     CString::new(format!("CREATE TABLE x({all})")).expect("names without a zero")
 }
@@ -114,10 +141,22 @@ unsafe impl<'t> VTab<'t> for Table {
         _: &[&[u8]],
     ) -> Result<(Cow<'static, CStr>, Self)> {
         let (function, error_slot) = registered.cloned().ok_or(rusqlite::Error::InvalidQuery)?;
-        db.config(if function.is_innocuous { VTabConfig::Innocuous } else { VTabConfig::DirectOnly })?;
+        db.config(if function.is_innocuous {
+            VTabConfig::Innocuous
+        } else {
+            VTabConfig::DirectOnly
+        })?;
         // SAFETY: the handle is kept for as long as the table, which the connection outlives.
         let db = unsafe { Connection::from_handle(db.handle()) }?;
-        Ok((declaration(function).into(), Table { base: ffi::sqlite3_vtab::default(), db, error_slot, function }))
+        Ok((
+            declaration(function).into(),
+            Table {
+                base: ffi::sqlite3_vtab::default(),
+                db,
+                error_slot,
+                function,
+            },
+        ))
     }
 
     /// Claims the equality constraints on hidden columns, and those in `filters`. Bit n of the
@@ -128,7 +167,9 @@ unsafe impl<'t> VTab<'t> for Table {
         for (at, constraint) in info.constraints().enumerate() {
             let column = constraint.column() as usize;
             let slot = match column.checked_sub(function.relation.columns.len()) {
-                Some(argument) if constraint.operator() == IndexConstraintOp::SQLITE_INDEX_CONSTRAINT_EQ => {
+                Some(argument)
+                    if constraint.operator() == IndexConstraintOp::SQLITE_INDEX_CONSTRAINT_EQ =>
+                {
                     if !constraint.is_usable() {
                         return Ok(false);
                     }
@@ -136,8 +177,13 @@ unsafe impl<'t> VTab<'t> for Table {
                 }
                 Some(_) => None,
                 None => {
-                    let known = function.filters.iter().position(|filter| *filter == (column, constraint.operator()));
-                    known.filter(|_| constraint.is_usable()).map(|n| function.arguments.len() + n)
+                    let known = function
+                        .filters
+                        .iter()
+                        .position(|filter| *filter == (column, constraint.operator()));
+                    known
+                        .filter(|_| constraint.is_usable())
+                        .map(|n| function.arguments.len() + n)
                 }
             };
             if let Some(slot) = slot.and_then(|slot| chosen.get_mut(slot)) {
@@ -160,8 +206,17 @@ unsafe impl<'t> VTab<'t> for Table {
     }
 
     fn open(&'t mut self) -> Result<Cursor<'t>> {
-        let arguments = Arguments { declared: self.function.arguments, values: Vec::new() };
-        Ok(Cursor { base: ffi::sqlite3_vtab_cursor::default(), table: self, arguments, rows: None, row: None })
+        let arguments = Arguments {
+            declared: self.function.arguments,
+            values: Vec::new(),
+        };
+        Ok(Cursor {
+            base: ffi::sqlite3_vtab_cursor::default(),
+            table: self,
+            arguments,
+            rows: None,
+            row: None,
+        })
     }
 }
 
@@ -180,13 +235,23 @@ unsafe impl VTabCursor for Cursor<'_> {
     fn filter(&mut self, plan: c_int, _: Option<&str>, values: &Filters<'_>) -> Result<()> {
         let (function, mut values) = (self.table.function, values.iter());
         self.arguments.values = (0..function.arguments.len() + function.filters.len())
-            .map(|n| (plan & 1 << n != 0).then(|| values.next()).flatten().map_or(Ok(Value::Null), Value::try_from))
+            .map(|n| {
+                (plan & 1 << n != 0)
+                    .then(|| values.next())
+                    .flatten()
+                    .map_or(Ok(Value::Null), Value::try_from)
+            })
             .collect::<Result<_, _>>()
             .map_err(|error| rusqlite::Error::ModuleError(error.to_string()))?;
-        let rows = catch_panic(|| match (function.rows_without_store)(&self.arguments).transpose() {
-            Some(rows) => rows,
-            None => with_session(&self.table.db, |session| (function.rows)(session, &self.arguments)),
-        });
+        let rows =
+            catch_panic(
+                || match (function.rows_without_store)(&self.arguments).transpose() {
+                    Some(rows) => rows,
+                    None => with_session(&self.table.db, |session| {
+                        (function.rows)(session, &self.arguments)
+                    }),
+                },
+            );
         self.rows = Some(rows.map_err(|error| self.failed(error))?);
         self.next()
     }
@@ -204,7 +269,13 @@ unsafe impl VTabCursor for Cursor<'_> {
     fn column(&self, context: &mut Context, n: c_int) -> Result<()> {
         let (n, columns) = (n as usize, self.table.function.relation.columns.len());
         match n.checked_sub(columns) {
-            None => context.set_result(&self.row.as_ref().and_then(|row| row.get(n)).map_or(Value::Null, value)),
+            None => context.set_result(
+                &self
+                    .row
+                    .as_ref()
+                    .and_then(|row| row.get(n))
+                    .map_or(Value::Null, value),
+            ),
             Some(n) => context.set_result(self.arguments.values.get(n).unwrap_or(&Value::Null)),
         }
     }
@@ -212,7 +283,14 @@ unsafe impl VTabCursor for Cursor<'_> {
     /// Returns a hash of the row, because SQLite deduplicates the branches of an OR by rowid.
     fn rowid(&self) -> Result<i64> {
         let mut hasher = DefaultHasher::new();
-        (&self.row, format!("{:?}", &self.arguments.values[..self.arguments.declared.len()])).hash(&mut hasher);
+        (
+            &self.row,
+            format!(
+                "{:?}",
+                &self.arguments.values[..self.arguments.declared.len()]
+            ),
+        )
+            .hash(&mut hasher);
         Ok(hasher.finish() as i64)
     }
 }
@@ -241,7 +319,10 @@ pub fn versions_within(filters: &[Value]) -> (Option<Version>, Option<Version>) 
     let before = |version: Version| Version(version.0.saturating_sub(1));
     let after = [bound(0).map(before), bound(1).map(before), bound(2)];
     let up_to = [bound(0), bound(3), bound(4).map(before)];
-    (after.into_iter().flatten().max(), up_to.into_iter().flatten().min())
+    (
+        after.into_iter().flatten().max(),
+        up_to.into_iter().flatten().min(),
+    )
 }
 
 /// The values of one call. Those that were not given are NULL.
@@ -281,15 +362,24 @@ impl Arguments {
             Value::Integer(number) => Some(number.to_string()),
             Value::Real(number) => Some(format!("{number:?}")),
             Value::Text(text) => Some(text.clone()),
-            Value::Blob(bytes) => Some(maniac_history::sql_literal(&maniac_base::Value::Blob(bytes.into()))),
+            Value::Blob(bytes) => Some(maniac_history::sql_literal(&maniac_base::Value::Blob(
+                bytes.into(),
+            ))),
         }
     }
 
     fn named(&self, name: &str) -> &Value {
-        &self.values[self.declared.iter().position(|(known, _)| *known == name).expect("a declared argument")]
+        &self.values[self
+            .declared
+            .iter()
+            .position(|(known, _)| *known == name)
+            .expect("a declared argument")]
     }
 }
 
 fn wrong_type(name: &str, wanted: &str, found: &Value) -> VfsError {
-    VfsError::input(format!("the argument {name} must be {wanted}, not a {}", found.data_type()))
+    VfsError::input(format!(
+        "the argument {name} must be {wanted}, not a {}",
+        found.data_type()
+    ))
 }

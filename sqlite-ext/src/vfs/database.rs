@@ -20,7 +20,11 @@ pub static PROCESS: ProcessLocal<Arc<Process>> = ProcessLocal::new(|| Process::n
 
 /// Parses the value of `maniac_read`. A bare number is in milliseconds, as in the pragma's result.
 fn max_staleness(value: &str) -> VfsResult<Option<Duration>> {
-    let age = value.parse().map(Duration::from_millis).ok().or_else(|| duration::parse(value));
+    let age = value
+        .parse()
+        .map(Duration::from_millis)
+        .ok()
+        .or_else(|| duration::parse(value));
     match (value.to_ascii_lowercase().as_str(), age) {
         ("local", _) => Ok(None),
         ("linearizable", _) => Ok(Some(Duration::ZERO)),
@@ -34,7 +38,10 @@ fn max_staleness(value: &str) -> VfsResult<Option<Duration>> {
 /// Uploads pending commits. SQLite ignores errors at close, so a failure is printed and logged.
 pub fn finish_uploads(store: &Arc<Store>) {
     if let Err(error) = maniac_remote::finish(store) {
-        let message = format!("the upload of {} is incomplete: {error}", store.path().display());
+        let message = format!(
+            "the upload of {} is incomplete: {error}",
+            store.path().display()
+        );
         print(&format!("maniac: {message}"));
         tracing::warn!(%error, "the final upload failed");
         warn(&message);
@@ -65,10 +72,12 @@ impl Replica {
             let age = self.freshness.max_staleness.filter(|_| store.is_in_place());
             return Ok(age.map_or(Ok(()), |age| store.replication_target().read_within(age))?);
         }
-        self.freshness.wait(store, &self.request.path.to_string_lossy()).map_err(|error| {
-            let remedy = "SQLite reads the cached version if the URI has maniac_read=local";
-            VfsError::new(error.kind(), format!("{error}. {remedy}"))
-        })
+        self.freshness
+            .wait(store, &self.request.path.to_string_lossy())
+            .map_err(|error| {
+                let remedy = "SQLite reads the cached version if the URI has maniac_read=local";
+                VfsError::new(error.kind(), format!("{error}. {remedy}"))
+            })
     }
 }
 
@@ -96,24 +105,44 @@ impl Database {
                     SourceKind::Cluster => {
                         "a cluster's URL can only be read: open it with mode=ro, or write to the store of a node"
                     }
-                    _ => "a bucket can only be read: open it with mode=ro, or restore it with maniac_restore",
+                    _ => {
+                        "a bucket can only be read: open it with mode=ro, or restore it with maniac_restore"
+                    }
                 };
                 return Err(VfsError::input(message).on_opening());
             }
             Some(url) => {
                 let separator = if url.contains('?') { '&' } else { '?' };
-                let query =
-                    request.cache_dir.as_deref().map(|path| format!("{separator}cache_dir={}", encode_uri_part(path)));
+                let query = request
+                    .cache_dir
+                    .as_deref()
+                    .map(|path| format!("{separator}cache_dir={}", encode_uri_part(path)));
                 let url = format!("{url}{}", query.unwrap_or_default());
                 match maniac_cluster::Location::parse(&url)? {
-                    Some(cluster) => return Ok(maniac_cluster::open_read_replica(&cluster, &request.key, true)?),
+                    Some(cluster) => {
+                        return Ok(maniac_cluster::open_read_replica(
+                            &cluster,
+                            &request.key,
+                            true,
+                        )?);
+                    }
                     None => maniac_remote::replica(&url, &request.key)?,
                 }
             }
             None => {
-                let Request { create, is_joining, compression, .. } = *request;
-                let options =
-                    OpenOptions { create, is_joining, compression, stays_idle: true, ..maniac_remote::open_options() };
+                let Request {
+                    create,
+                    is_joining,
+                    compression,
+                    ..
+                } = *request;
+                let options = OpenOptions {
+                    create,
+                    is_joining,
+                    compression,
+                    stays_idle: true,
+                    ..maniac_remote::open_options()
+                };
                 Store::open_with(&request.path, options, &request.key)?
             }
         };
@@ -122,37 +151,69 @@ impl Database {
         maniac_remote::use_archive(&store);
         if let Err(error) = maniac_remote::resume(&store) {
             tracing::error!(%error, "cannot start the uploader");
-            warn(&format!("cannot upload {}: {error}", store.path().display()));
+            warn(&format!(
+                "cannot upload {}: {error}",
+                store.path().display()
+            ));
         }
         Ok(store)
     }
 
     /// Opens the requested branch and version of a store.
     pub fn open(store: Arc<Store>, request: &Request) -> VfsResult<Database> {
-        let staleness = request.maniac_read.as_deref().map(max_staleness).transpose().map_err(VfsError::on_opening)?;
+        let staleness = request
+            .maniac_read
+            .as_deref()
+            .map(max_staleness)
+            .transpose()
+            .map_err(VfsError::on_opening)?;
         let mut replica = request.url().map(|_| Replica {
             request: request.clone(),
             freshness: staleness.map_or_else(Freshness::default, Freshness::new),
         });
         // Only a version number means the same in a stale replica.
-        if let Some(replica) = replica.as_mut().filter(|_| !matches!(request.at, Some(VersionRef::Version(_)))) {
+        if let Some(replica) = replica
+            .as_mut()
+            .filter(|_| !matches!(request.at, Some(VersionRef::Version(_))))
+        {
             replica.check(&store)?;
         }
         if request.at.is_some() || request.has_no_locks {
             store.cluster_node().wait_for_pending()?;
         }
         let tagged = match (&request.branch, &request.at) {
-            (None, Some(VersionRef::Tag(name))) => store.refs().tags()?.into_iter().find(|tag| tag.name == *name),
+            (None, Some(VersionRef::Tag(name))) => store
+                .refs()
+                .tags()?
+                .into_iter()
+                .find(|tag| tag.name == *name),
             _ => None,
         };
         let branch = match tagged {
             Some(tag) => tag.branch,
-            None => store.refs().branch(request.branch.as_deref().unwrap_or("main"))?.id,
+            None => {
+                store
+                    .refs()
+                    .branch(request.branch.as_deref().unwrap_or("main"))?
+                    .id
+            }
         };
-        let at = request.at.clone().map(|at| store.refs().resolve(branch, at)).transpose()?;
-        let at = at.or(request.has_no_locks.then(|| store.branch_head(branch)).transpose()?);
-        let target = Target { branch, at, read_only: request.read_only };
-        let mut connection = maniac_connection::Database::open(&PROCESS, Arc::new(StoreCommitter), store, target);
+        let at = request
+            .at
+            .clone()
+            .map(|at| store.refs().resolve(branch, at))
+            .transpose()?;
+        let at = at.or(request
+            .has_no_locks
+            .then(|| store.branch_head(branch))
+            .transpose()?);
+        let target = Target {
+            branch,
+            at,
+            read_only: request.read_only,
+        };
+        let mut connection =
+            maniac_connection::Database::open(&PROCESS, Arc::new(StoreCommitter), store, target);
         if let Some(staleness) = staleness.filter(|_| replica.is_none()) {
             *connection.max_staleness() = staleness;
         }
@@ -160,7 +221,9 @@ impl Database {
             connection,
             stream: None,
             replica,
-            branch_name: at.is_none().then(|| request.branch.as_deref().unwrap_or("main").to_owned()),
+            branch_name: at
+                .is_none()
+                .then(|| request.branch.as_deref().unwrap_or("main").to_owned()),
             last_upload_poll: Instant::now(),
             is_shared: false,
             is_at_fixed_version: at.is_some(),
@@ -174,9 +237,18 @@ impl Database {
             && let Some(store) = self.store().replacement()?
         {
             maniac_cluster::attach(&store);
-            let target = Target { branch: BranchId::MAIN, at: None, read_only: self.connection.is_read_only() };
+            let target = Target {
+                branch: BranchId::MAIN,
+                at: None,
+                read_only: self.connection.is_read_only(),
+            };
             let staleness = *self.connection.max_staleness();
-            self.connection = maniac_connection::Database::open(&PROCESS, Arc::new(StoreCommitter), store, target);
+            self.connection = maniac_connection::Database::open(
+                &PROCESS,
+                Arc::new(StoreCommitter),
+                store,
+                target,
+            );
             *self.connection.max_staleness() = staleness;
         }
         Ok(())
@@ -219,13 +291,18 @@ impl Database {
     /// Returns the change stream of a branch.
     pub fn stream(&mut self, branch: BranchId) -> &Stream {
         let store = self.connection.store();
-        self.stream.take_if(|stream| !Arc::ptr_eq(stream.source().0, store) || stream.source().1 != branch);
-        self.stream.get_or_insert_with(|| Stream::new(store, branch))
+        self.stream.take_if(|stream| {
+            !Arc::ptr_eq(stream.source().0, store) || stream.source().1 != branch
+        });
+        self.stream
+            .get_or_insert_with(|| Stream::new(store, branch))
     }
 
     /// Returns the branch with this name, or this connection's branch for `None`.
     pub fn branch_named(&self, name: Option<&str>) -> VfsResult<BranchId> {
-        name.map_or(Ok(self.branch()), |name| Ok(self.store().refs().branch(name)?.id))
+        name.map_or(Ok(self.branch()), |name| {
+            Ok(self.store().refs().branch(name)?.id)
+        })
     }
 
     /// Returns the snapshot that this connection sees.
@@ -277,7 +354,9 @@ impl Database {
 
     /// Enforces the staleness bound of a replica, and reopens one that was discarded.
     fn refresh_replica(&mut self) -> VfsResult<()> {
-        let Some(replica) = &mut self.replica else { return Ok(()) };
+        let Some(replica) = &mut self.replica else {
+            return Ok(());
+        };
         let store = self.connection.store();
         if !self.is_at_fixed_version {
             replica.check(store)?;
@@ -287,25 +366,38 @@ impl Database {
             let bookmark = Bookmark::at_head(store, self.connection.branch())?;
             let again = Database::open(Database::open_store(request)?, request)?;
             // SQLite identifies its cached pages and schema by counters that another history reuses.
-            if again.branch() != bookmark.branch || matches!(bookmark.find_in(again.store())?, Presence::Absent { .. })
+            if again.branch() != bookmark.branch
+                || matches!(bookmark.find_in(again.store())?, Presence::Absent { .. })
             {
                 let url = request.path.display();
-                let message = format!("{url} now contains a different store or history: open it again");
+                let message =
+                    format!("{url} now contains a different store or history: open it again");
                 return Err(VfsError::new(Kind::Unavailable, message));
             }
-            *self = Database { replica: self.replica.take(), ..again };
+            *self = Database {
+                replica: self.replica.take(),
+                ..again
+            };
         }
         self.check_name()
     }
 
     /// Fails if the name with which the connection was opened now means another store or branch.
     pub fn check_name(&self) -> VfsResult<()> {
-        let changed = |event: String| VfsError::new(Kind::NotFound, format!("{event}: open the store again"));
+        let changed =
+            |event: String| VfsError::new(Kind::NotFound, format!("{event}: open the store again"));
         // A replica is reopened by the next transaction.
         if self.replica.is_none() && !self.store().is_in_place() {
-            return Err(changed(format!("{} was deleted, moved or replaced", self.store().path().display())));
+            return Err(changed(format!(
+                "{} was deleted, moved or replaced",
+                self.store().path().display()
+            )));
         }
-        match self.branch_name.as_ref().map(|name| named_head(self.store(), self.branch(), name)) {
+        match self
+            .branch_name
+            .as_ref()
+            .map(|name| named_head(self.store(), self.branch(), name))
+        {
             Some(Err(error)) if error.kind() == Kind::NotFound => Err(changed(error.to_string())),
             outcome => Ok(outcome.transpose().map(drop)?),
         }
@@ -332,14 +424,24 @@ impl Database {
         // In this phase, SQLite rolls back only for these two codes.
         let late = |error: VfsError| match error.code {
             ffi::SQLITE_FULL => error,
-            _ => VfsError { code: ffi::SQLITE_IOERR, ..error },
+            _ => VfsError {
+                code: ffi::SQLITE_IOERR,
+                ..error
+            },
         };
         self.poll_upload_settings();
-        self.connection.finish_commit().map_err(|error| late(error.into()))
+        self.connection
+            .finish_commit()
+            .map_err(|error| late(error.into()))
     }
 
     /// Intercepts the pragmas that concern the store. `autocommit` is true outside a transaction.
-    pub fn pragma(&mut self, name: &str, value: Option<&str>, autocommit: bool) -> VfsResult<Pragma> {
+    pub fn pragma(
+        &mut self,
+        name: &str,
+        value: Option<&str>,
+        autocommit: bool,
+    ) -> VfsResult<Pragma> {
         match (name.to_ascii_lowercase().as_str(), value) {
             // A store always behaves like a database in WAL mode.
             ("journal_mode", _) => Ok(Pragma::Row("wal".into())),
@@ -374,8 +476,14 @@ impl Database {
 
 /// Parses `PRAGMA synchronous` as SQLite does, using the low three bits of any leading number.
 fn durability(value: &str) -> Durability {
-    let digits = value.split(|character: char| !character.is_ascii_digit()).next().unwrap_or_default();
-    match (digits.parse::<i32>().map(|level| level & 7), value.to_ascii_lowercase().as_str()) {
+    let digits = value
+        .split(|character: char| !character.is_ascii_digit())
+        .next()
+        .unwrap_or_default();
+    match (
+        digits.parse::<i32>().map(|level| level & 7),
+        value.to_ascii_lowercase().as_str(),
+    ) {
         (Ok(0 | 7), _) | (_, "off" | "no" | "false") => Durability::Off,
         (Ok(2..), _) | (_, "full" | "extra") => Durability::Full,
         _ => Durability::Normal,
@@ -388,8 +496,17 @@ mod tests {
 
     #[test]
     fn synchronous_is_read_as_sqlite_reads_it() {
-        assert_eq!(["0", "00", "OFF", "7", "8"].map(durability), [Durability::Off; 5]);
-        assert_eq!(["1", "normal", "on", "-2", "nonsense"].map(durability), [Durability::Normal; 5]);
-        assert_eq!(["2", "02", "3.0", "4", "Extra"].map(durability), [Durability::Full; 5]);
+        assert_eq!(
+            ["0", "00", "OFF", "7", "8"].map(durability),
+            [Durability::Off; 5]
+        );
+        assert_eq!(
+            ["1", "normal", "on", "-2", "nonsense"].map(durability),
+            [Durability::Normal; 5]
+        );
+        assert_eq!(
+            ["2", "02", "3.0", "4", "Extra"].map(durability),
+            [Durability::Full; 5]
+        );
     }
 }

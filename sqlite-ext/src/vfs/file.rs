@@ -53,7 +53,8 @@ unsafe fn is_inherited(file: *mut ffi::sqlite3_file) -> bool {
 /// Returns the error for an inherited file. A process prints it once, since SQLite hides the text.
 fn fork_error() -> VfsError {
     static PRINTED: ProcessLocal<Once> = ProcessLocal::new(Once::new);
-    let message = "the connection was opened before this process forked; open it again in the child";
+    let message =
+        "the connection was opened before this process forked; open it again in the child";
     let error = VfsError::new(Kind::Misuse, message);
     PRINTED.call_once(|| print(&error.labelled()));
     error
@@ -77,7 +78,10 @@ pub unsafe fn session_of<'a>(file: *mut ffi::sqlite3_file) -> Option<&'a mut Ses
 }
 
 /// Runs a VFS call. Converts an error or a panic to a result code, and records its message.
-pub fn contain(error_slot: impl FnOnce() -> ErrorSlot, call: impl FnOnce() -> VfsResult<c_int>) -> c_int {
+pub fn contain(
+    error_slot: impl FnOnce() -> ErrorSlot,
+    call: impl FnOnce() -> VfsResult<c_int>,
+) -> c_int {
     catch_panic(call).unwrap_or_else(|error| report(error, &error_slot()))
 }
 
@@ -85,7 +89,10 @@ pub fn contain(error_slot: impl FnOnce() -> ErrorSlot, call: impl FnOnce() -> Vf
 ///
 /// # Safety
 /// `file` is a handle that `open` has filled, as all handles with `METHODS` are.
-unsafe fn on_file(file: *mut ffi::sqlite3_file, call: impl FnOnce(&mut OpenFile) -> VfsResult<c_int>) -> c_int {
+unsafe fn on_file(
+    file: *mut ffi::sqlite3_file,
+    call: impl FnOnce(&mut OpenFile) -> VfsResult<c_int>,
+) -> c_int {
     // SAFETY: guaranteed by the caller.
     if unsafe { is_inherited(file) } {
         return contain(ErrorSlot::of_thread, || Err(fork_error()));
@@ -107,15 +114,27 @@ unsafe fn connection_of(file: *mut ffi::sqlite3_file) -> *mut ffi::sqlite3 {
     // SAFETY: guaranteed by the caller. The connection pointer is valid while the file is open.
     unsafe {
         let connection = (*file.cast::<FileHandle>()).connection;
-        if connection.is_null() { std::ptr::null_mut() } else { *connection }
+        if connection.is_null() {
+            std::ptr::null_mut()
+        } else {
+            *connection
+        }
     }
 }
 
 /// Converts an error of the journal's spill file.
 fn spill_error(error: std::io::Error) -> VfsError {
     let full = error.kind() == std::io::ErrorKind::StorageFull;
-    let (kind, code) = if full { (Kind::Full, ffi::SQLITE_FULL) } else { (Kind::Unavailable, ffi::SQLITE_IOERR) };
-    VfsError { kind, code, message: format!("cannot spill the rollback journal to disk: {error}") }
+    let (kind, code) = if full {
+        (Kind::Full, ffi::SQLITE_FULL)
+    } else {
+        (Kind::Unavailable, ffi::SQLITE_IOERR)
+    };
+    VfsError {
+        kind,
+        code,
+        message: format!("cannot spill the rollback journal to disk: {error}"),
+    }
 }
 
 pub static METHODS: ffi::sqlite3_io_methods = {
@@ -154,43 +173,73 @@ unsafe extern "C" fn close(file: *mut ffi::sqlite3_file) -> c_int {
     })
 }
 
-unsafe extern "C" fn read(file: *mut ffi::sqlite3_file, out: *mut c_void, amount: c_int, offset: i64) -> c_int {
+unsafe extern "C" fn read(
+    file: *mut ffi::sqlite3_file,
+    out: *mut c_void,
+    amount: c_int,
+    offset: i64,
+) -> c_int {
     // SAFETY: SQLite passes a writable buffer of `amount` bytes.
-    let (out, offset) = unsafe { (std::slice::from_raw_parts_mut(out.cast::<u8>(), amount as usize), offset as u64) };
+    let (out, offset) = unsafe {
+        (
+            std::slice::from_raw_parts_mut(out.cast::<u8>(), amount as usize),
+            offset as u64,
+        )
+    };
     // SAFETY: `file` is open, so its connection is too.
     unsafe {
         let connection = connection_of(file);
         on_file(file, |file| {
             let whole = match file {
                 OpenFile::Database(session) => {
-                    let read = waiting::read_for(connection, || session.database.connection.read(out, offset));
+                    let read = waiting::read_for(connection, || {
+                        session.database.connection.read(out, offset)
+                    });
                     if read.is_err() && waiting::is_interrupted(connection) {
                         return Ok(ffi::SQLITE_INTERRUPT);
                     }
                     read?
                 }
-                OpenFile::Draft(draft) => bytes::read(&*draft.pages(), out, offset).map_err(ConnectionError::from)?,
+                OpenFile::Draft(draft) => {
+                    bytes::read(&*draft.pages(), out, offset).map_err(ConnectionError::from)?
+                }
                 OpenFile::Journal(journal) => {
                     let n = journal.read(out, offset as usize).map_err(spill_error)?;
                     out[n..].fill(0);
                     n == out.len()
                 }
             };
-            Ok(if whole { ffi::SQLITE_OK } else { ffi::SQLITE_IOERR_SHORT_READ })
+            Ok(if whole {
+                ffi::SQLITE_OK
+            } else {
+                ffi::SQLITE_IOERR_SHORT_READ
+            })
         })
     }
 }
 
-unsafe extern "C" fn write(file: *mut ffi::sqlite3_file, bytes: *const c_void, amount: c_int, offset: i64) -> c_int {
+unsafe extern "C" fn write(
+    file: *mut ffi::sqlite3_file,
+    bytes: *const c_void,
+    amount: c_int,
+    offset: i64,
+) -> c_int {
     // SAFETY: SQLite passes a buffer of `amount` bytes.
-    let (bytes, offset) = unsafe { (std::slice::from_raw_parts(bytes.cast::<u8>(), amount as usize), offset as u64) };
+    let (bytes, offset) = unsafe {
+        (
+            std::slice::from_raw_parts(bytes.cast::<u8>(), amount as usize),
+            offset as u64,
+        )
+    };
     // SAFETY: `file` was initialized by `open`.
     unsafe {
         on_file(file, |file| {
             match file {
                 OpenFile::Database(session) => session.database.connection.write(bytes, offset)?,
                 OpenFile::Draft(draft) => draft.pages().write(bytes, offset)?,
-                OpenFile::Journal(journal) => journal.write(bytes, offset as usize).map_err(spill_error)?,
+                OpenFile::Journal(journal) => {
+                    journal.write(bytes, offset as usize).map_err(spill_error)?
+                }
             }
             Ok(ffi::SQLITE_OK)
         })
@@ -237,8 +286,11 @@ unsafe extern "C" fn lock(file: *mut ffi::sqlite3_file, level: c_int) -> c_int {
         let connection = connection_of(file);
         let code = on_file(file, |file| {
             if let OpenFile::Database(session) = file {
-                let locked = session.lock(level, (!connection.is_null()).then(|| connection.addr()));
-                if locked.as_ref().is_err_and(VfsError::is_busy) && waiting::is_interrupted(connection) {
+                let locked =
+                    session.lock(level, (!connection.is_null()).then(|| connection.addr()));
+                if locked.as_ref().is_err_and(VfsError::is_busy)
+                    && waiting::is_interrupted(connection)
+                {
                     // With `SQLITE_BUSY`, the busy handler would keep waiting.
                     return Ok(ffi::SQLITE_INTERRUPT);
                 }
@@ -282,7 +334,11 @@ unsafe extern "C" fn check_reserved_lock(_: *mut ffi::sqlite3_file, out: *mut c_
     ffi::SQLITE_OK
 }
 
-unsafe extern "C" fn file_control(file: *mut ffi::sqlite3_file, op: c_int, argument: *mut c_void) -> c_int {
+unsafe extern "C" fn file_control(
+    file: *mut ffi::sqlite3_file,
+    op: c_int,
+    argument: *mut c_void,
+) -> c_int {
     // SAFETY: `file` was initialized by `open`, and `argument` has the type documented for `op`.
     unsafe {
         if op == ffi::SQLITE_FCNTL_HAS_MOVED {
@@ -292,7 +348,10 @@ unsafe extern "C" fn file_control(file: *mut ffi::sqlite3_file, op: c_int, argum
         if op == ffi::SQLITE_FCNTL_PDB {
             // SQLite sends this for each connection that opens the file. A second call is the only
             // sign of a shared cache.
-            let before = std::mem::replace(&mut (*file.cast::<FileHandle>()).connection, argument.cast());
+            let before = std::mem::replace(
+                &mut (*file.cast::<FileHandle>()).connection,
+                argument.cast(),
+            );
             return on_file(file, |file| {
                 if let OpenFile::Database(session) = file {
                     session.database.is_shared = !before.is_null();
@@ -304,7 +363,8 @@ unsafe extern "C" fn file_control(file: *mut ffi::sqlite3_file, op: c_int, argum
         on_file(file, |file| match (file, op) {
             (OpenFile::Database(session), ffi::SQLITE_FCNTL_SYNC) => {
                 let super_journal = argument.cast::<c_char>().cast_const();
-                let super_journal = (!super_journal.is_null()).then(|| CStr::from_ptr(super_journal).to_bytes());
+                let super_journal =
+                    (!super_journal.is_null()).then(|| CStr::from_ptr(super_journal).to_bytes());
                 session.database.connection.commit(super_journal)?;
                 Ok(ffi::SQLITE_OK)
             }
@@ -313,25 +373,27 @@ unsafe extern "C" fn file_control(file: *mut ffi::sqlite3_file, op: c_int, argum
                 Ok(ffi::SQLITE_OK)
             }
             (OpenFile::Database(session), ffi::SQLITE_FCNTL_PRAGMA) => {
-                let autocommit = connection.is_null() || ffi::sqlite3_get_autocommit(*connection) != 0;
+                let autocommit =
+                    connection.is_null() || ffi::sqlite3_get_autocommit(*connection) != 0;
                 let texts = argument.cast::<*mut c_char>();
                 let text = |n: usize| {
                     let text = *texts.add(n);
                     (!text.is_null()).then(|| CStr::from_ptr(text).to_string_lossy().into_owned())
                 };
                 let (name, value) = (text(1).unwrap_or_default(), text(2));
-                let (code, answer) = match session.database.pragma(&name, value.as_deref(), autocommit) {
-                    Ok(Pragma::Unhandled) => return Ok(ffi::SQLITE_NOTFOUND),
-                    Ok(Pragma::Ignored) => {
-                        // A pragma that the VFS handles always has a result column, which drivers
-                        // do not expect here. SQLite therefore executes it, with its own copy of
-                        // the value emptied.
-                        **texts.add(2) = 0;
-                        return Ok(ffi::SQLITE_NOTFOUND);
-                    }
-                    Ok(Pragma::Row(answer)) => (ffi::SQLITE_OK, answer),
-                    Err(error) => (error.code, ErrorSlot::of(connection).record(error)),
-                };
+                let (code, answer) =
+                    match session.database.pragma(&name, value.as_deref(), autocommit) {
+                        Ok(Pragma::Unhandled) => return Ok(ffi::SQLITE_NOTFOUND),
+                        Ok(Pragma::Ignored) => {
+                            // A pragma that the VFS handles always has a result column, which drivers
+                            // do not expect here. SQLite therefore executes it, with its own copy of
+                            // the value emptied.
+                            **texts.add(2) = 0;
+                            return Ok(ffi::SQLITE_NOTFOUND);
+                        }
+                        Ok(Pragma::Row(answer)) => (ffi::SQLITE_OK, answer),
+                        Err(error) => (error.code, ErrorSlot::of(connection).record(error)),
+                    };
                 *texts = host_string(&answer);
                 Ok(code)
             }
@@ -366,5 +428,7 @@ unsafe extern "C" fn sector_size(_: *mut ffi::sqlite3_file) -> c_int {
 }
 
 unsafe extern "C" fn device_characteristics(_: *mut ffi::sqlite3_file) -> c_int {
-    ffi::SQLITE_IOCAP_SAFE_APPEND | ffi::SQLITE_IOCAP_SEQUENTIAL | ffi::SQLITE_IOCAP_POWERSAFE_OVERWRITE
+    ffi::SQLITE_IOCAP_SAFE_APPEND
+        | ffi::SQLITE_IOCAP_SEQUENTIAL
+        | ffi::SQLITE_IOCAP_POWERSAFE_OVERWRITE
 }

@@ -50,7 +50,15 @@ impl Journal {
 
     /// Creates an empty journal that spills to `directory`.
     pub fn new(directory: PathBuf, encrypted: bool, in_use: Journalled) -> Journal {
-        Journal { directory, encrypted, in_use, blocks: Vec::new(), file: None, length: 0, super_journal: None }
+        Journal {
+            directory,
+            encrypted,
+            in_use,
+            blocks: Vec::new(),
+            file: None,
+            length: 0,
+            super_journal: None,
+        }
     }
 
     pub fn len(&self) -> usize {
@@ -60,7 +68,8 @@ impl Journal {
     /// Reads from `offset`, and returns the number of bytes read.
     pub fn read(&self, out: &mut [u8], offset: usize) -> io::Result<usize> {
         let count = out.len().min(self.length.saturating_sub(offset));
-        let (in_memory, spilled) = out[..count].split_at_mut(count.min(Self::MEMORY.saturating_sub(offset)));
+        let (in_memory, spilled) =
+            out[..count].split_at_mut(count.min(Self::MEMORY.saturating_sub(offset)));
         let mut done = 0;
         while done < in_memory.len() {
             let (block, at) = ((offset + done) / Self::BLOCK, (offset + done) % Self::BLOCK);
@@ -85,7 +94,8 @@ impl Journal {
             self.super_journal = Some(name);
             return self.write(&[0; MAGIC.len()], offset);
         }
-        let (in_memory, spilled) = bytes.split_at(bytes.len().min(Self::MEMORY.saturating_sub(offset)));
+        let (in_memory, spilled) =
+            bytes.split_at(bytes.len().min(Self::MEMORY.saturating_sub(offset)));
         let mut done = 0;
         while done < in_memory.len() {
             let (block, at) = ((offset + done) / Self::BLOCK, (offset + done) % Self::BLOCK);
@@ -113,10 +123,17 @@ impl Journal {
     /// Removes the super-journal of a failed commit. If a plain file's journal may still need it,
     /// leaves that to SQLite.
     fn release_super_journal(&mut self) {
-        let Some(name) = self.super_journal.take() else { return };
+        let Some(name) = self.super_journal.take() else {
+            return;
+        };
         PROCESS.close_group(&name);
-        let Ok(journals) = fs::read(path_from_bytes(&name)) else { return };
-        if !journals.split(|byte| *byte == 0).any(|journal| path_from_bytes(journal).exists()) {
+        let Ok(journals) = fs::read(path_from_bytes(&name)) else {
+            return;
+        };
+        if !journals
+            .split(|byte| *byte == 0)
+            .any(|journal| path_from_bytes(journal).exists())
+        {
             // A leftover super-journal is harmless.
             if let Err(error) = fs::remove_file(path_from_bytes(&name)) {
                 tracing::debug!(%error, "cannot remove a super-journal");
@@ -132,7 +149,11 @@ impl Journal {
                     last.resize(Self::BLOCK, 0);
                     self.blocks.push(Vec::with_capacity(Self::BLOCK));
                 }
-                None => self.blocks.push(SPARE.take().unwrap_or_else(|| Vec::with_capacity(Self::BLOCK))),
+                None => self.blocks.push(
+                    SPARE
+                        .take()
+                        .unwrap_or_else(|| Vec::with_capacity(Self::BLOCK)),
+                ),
             }
         }
         let block = &mut self.blocks[block];
@@ -198,13 +219,24 @@ mod tests {
         (0..pieces).for_each(|n| journal.write(&piece, n * piece.len()).unwrap());
         let mut out = vec![0; piece.len()];
         for n in 0..pieces {
-            assert_eq!(journal.read(&mut out, n * piece.len()).unwrap(), piece.len());
+            assert_eq!(
+                journal.read(&mut out, n * piece.len()).unwrap(),
+                piece.len()
+            );
             assert!(out == piece, "piece {n}");
         }
-        assert_eq!(std::fs::read_dir(directory.path()).unwrap().count(), 0, "the file has no name");
+        assert_eq!(
+            std::fs::read_dir(directory.path()).unwrap().count(),
+            0,
+            "the file has no name"
+        );
         journal.truncate(10);
         assert_eq!(journal.read(&mut out, 0).unwrap(), 10);
-        let nowhere = Journal::new(directory.path().join("missing"), false, Journalled::default());
+        let nowhere = Journal::new(
+            directory.path().join("missing"),
+            false,
+            Journalled::default(),
+        );
         assert!({ nowhere }.write(&piece, Journal::MEMORY).is_err());
     }
 }

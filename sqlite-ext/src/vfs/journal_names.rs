@@ -20,7 +20,11 @@ pub struct JournalName((usize, usize));
 impl JournalName {
     /// # Safety
     /// The arguments are those of `xOpen` for a main database with a name.
-    pub unsafe fn register(name: *const c_char, file: *mut ffi::sqlite3_file, flags: c_int) -> JournalName {
+    pub unsafe fn register(
+        name: *const c_char,
+        file: *mut ffi::sqlite3_file,
+        flags: c_int,
+    ) -> JournalName {
         // SAFETY: guaranteed by the caller. A name with `SQLITE_OPEN_URI` is SQLite's own.
         let journal = unsafe {
             match flags & ffi::SQLITE_OPEN_URI {
@@ -46,9 +50,13 @@ impl Drop for JournalName {
 /// `journal` was passed to the running `xOpen`.
 pub unsafe fn database_of(journal: *const c_char) -> Option<*mut ffi::sqlite3_file> {
     let names = NAMES.lock();
-    let mut known = names.range((journal.addr(), 0)..=(journal.addr(), usize::MAX)).peekable();
+    let mut known = names
+        .range((journal.addr(), 0)..=(journal.addr(), usize::MAX))
+        .peekable();
     known.peek()?;
     // SAFETY: the name is at the address where SQLite keeps it for an open database.
     let database = unsafe { ffi::sqlite3_database_file_object(journal) };
-    known.any(|(_, file)| *file == database.addr()).then_some(database)
+    known
+        .any(|(_, file)| *file == database.addr())
+        .then_some(database)
 }

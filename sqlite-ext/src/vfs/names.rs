@@ -18,11 +18,17 @@ use crate::last_error::ErrorSlot;
 pub unsafe fn is_journal(vfs: *mut ffi::sqlite3_vfs, name: *const c_char) -> bool {
     // SAFETY: guaranteed by the caller.
     let (name, all) = unsafe { (CStr::from_ptr(name).to_bytes(), !forwards_plain_files(vfs)) };
-    let database = name.strip_suffix(b"-journal").or_else(|| name.strip_suffix(b"-wal"));
+    let database = name
+        .strip_suffix(b"-journal")
+        .or_else(|| name.strip_suffix(b"-wal"));
     database.is_some_and(|database| all || uri::names_a_store(database))
 }
 
-pub unsafe extern "C" fn delete(vfs: *mut ffi::sqlite3_vfs, name: *const c_char, sync_dir: c_int) -> c_int {
+pub unsafe extern "C" fn delete(
+    vfs: *mut ffi::sqlite3_vfs,
+    name: *const c_char,
+    sync_dir: c_int,
+) -> c_int {
     // SAFETY: SQLite's arguments are valid, and are forwarded unchanged.
     let call = || unsafe {
         // SQLite also deletes a super-journal after a rollback, but sets `sync_dir` only for a
@@ -66,23 +72,39 @@ pub unsafe extern "C" fn full_pathname(
 ) -> c_int {
     // SAFETY: `name` is a C string, and `out` has `size` bytes.
     let call = || unsafe {
-        let Some(full) = (*parent(vfs)).xFullPathname else { return Ok(ffi::SQLITE_CANTOPEN) };
+        let Some(full) = (*parent(vfs)).xFullPathname else {
+            return Ok(ffi::SQLITE_CANTOPEN);
+        };
         let name = CStr::from_ptr(name);
-        let plain = forwards_plain_files(vfs).then(|| PlainName::parse(name.to_bytes())).flatten();
+        let plain = forwards_plain_files(vfs)
+            .then(|| PlainName::parse(name.to_bytes()))
+            .flatten();
         let is_store = plain.is_some() || !forwards_plain_files(vfs);
-        let PlainName { path, query } = plain.unwrap_or(PlainName { path: name.to_bytes().into(), query: b"" });
+        let PlainName { path, query } = plain.unwrap_or(PlainName {
+            path: name.to_bytes().into(),
+            query: b"",
+        });
         let (code, path) = if maniac_base::SourceKind::of(&name.to_string_lossy()).is_remote() {
-            (ffi::SQLITE_OK, &name.to_bytes()[..name.count_bytes() - query.len()])
+            (
+                ffi::SQLITE_OK,
+                &name.to_bytes()[..name.count_bytes() - query.len()],
+            )
         } else {
             // Symbolic links are resolved without the parameters, which are appended again below.
-            let Ok(path) = CString::new(&*path) else { return Ok(ffi::SQLITE_CANTOPEN) };
+            let Ok(path) = CString::new(&*path) else {
+                return Ok(ffi::SQLITE_CANTOPEN);
+            };
             let code = full(parent(vfs), path.as_ptr(), size, out);
             if code & 0xff != ffi::SQLITE_OK {
                 return Ok(code);
             }
             (code, CStr::from_ptr(out).to_bytes())
         };
-        let suffix = if is_store { private_cache::suffix(name) } else { b"" };
+        let suffix = if is_store {
+            private_cache::suffix(name)
+        } else {
+            b""
+        };
         let result = [path, suffix, query, b"\0"].concat();
         if result.len() > size as usize {
             return Ok(ffi::SQLITE_CANTOPEN);

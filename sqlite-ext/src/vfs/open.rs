@@ -43,7 +43,8 @@ unsafe fn belongs_to_parent(vfs: *mut ffi::sqlite3_vfs, name: *const c_char, fla
 /// Prints and returns the error for a journal whose database is unknown. A VFS on top of ours is
 /// refused, because it might withhold the file controls that commit.
 fn unknown_journal() -> VfsError {
-    let message = "cannot write to a store through another VFS, or with a connection from before a fork";
+    let message =
+        "cannot write to a store through another VFS, or with a connection from before a fork";
     let error = VfsError::input(message).on_opening();
     print(&error.labelled());
     error
@@ -83,8 +84,12 @@ pub unsafe extern "C" fn open(
         if flags & ffi::SQLITE_OPEN_WAL != 0 {
             // In exclusive locking mode, SQLite can use a WAL file without shared memory. Its
             // commits would never reach the store.
-            let reason = "a store has no separate WAL file; run PRAGMA locking_mode = normal and try again";
-            return report(VfsError::input(reason).on_opening(), &ErrorSlot::of_thread());
+            let reason =
+                "a store has no separate WAL file; run PRAGMA locking_mode = normal and try again";
+            return report(
+                VfsError::input(reason).on_opening(),
+                &ErrorSlot::of_thread(),
+            );
         }
         let code = contain(ErrorSlot::of_thread, || {
             let mut connection = std::ptr::null_mut();
@@ -94,12 +99,18 @@ pub unsafe extern "C" fn open(
             } else if flags & ffi::SQLITE_OPEN_MAIN_DB != 0 {
                 let whole = CStr::from_ptr(name).to_bytes();
                 // If URIs are disabled, the parameters are still part of the name.
-                let plain = forwards_plain_files(vfs).then(|| PlainName::parse(whole)).flatten();
+                let plain = forwards_plain_files(vfs)
+                    .then(|| PlainName::parse(whole))
+                    .flatten();
                 let path = plain.as_ref().map_or(whole, |plain| &plain.path);
                 let path = PathBuf::from(path_from_bytes(private_cache::opened(path)));
                 // SQLite's functions for parameters read before and after the name. As in its own
                 // VFS, they get null without this flag, because a host may pass a bare string.
-                let uri = if flags & ffi::SQLITE_OPEN_URI != 0 { name } else { std::ptr::null() };
+                let uri = if flags & ffi::SQLITE_OPEN_URI != 0 {
+                    name
+                } else {
+                    std::ptr::null()
+                };
                 let parameter = |key: &str| {
                     if let Some(value) = plain.as_ref().and_then(|plain| plain.parameter(key)) {
                         return Some(value);
@@ -112,9 +123,15 @@ pub unsafe extern "C" fn open(
                     .map(|n| ffi::sqlite3_uri_key(uri, n))
                     .take_while(|key| !key.is_null())
                     .map(|key| CStr::from_ptr(key).to_string_lossy().into_owned())
-                    .chain(plain.iter().flat_map(PlainName::parameters).map(|(key, _)| key))
+                    .chain(
+                        plain
+                            .iter()
+                            .flat_map(PlainName::parameters)
+                            .map(|(key, _)| key),
+                    )
                     .collect();
-                let session = Request::new(path, flags, &keys, parameter).and_then(|request| Session::open(&request));
+                let session = Request::new(path, flags, &keys, parameter)
+                    .and_then(|request| Session::open(&request));
                 let session = session.map_err(VfsError::on_opening);
                 if let (Err(error), None) = (&session, parameter("quiet")) {
                     print(&error.labelled());
@@ -123,27 +140,38 @@ pub unsafe extern "C" fn open(
             } else {
                 let file = database_of(name).ok_or_else(unknown_journal)?;
                 let (store, journalled) = match &*(*file.cast::<FileHandle>()).file {
-                    OpenFile::Database(session) => {
-                        (session.database.store().clone(), session.database.connection.journalled())
+                    OpenFile::Database(session) => (
+                        session.database.store().clone(),
+                        session.database.connection.journalled(),
+                    ),
+                    OpenFile::Draft(draft) => {
+                        (draft.pages().base().store().clone(), Default::default())
                     }
-                    OpenFile::Draft(draft) => (draft.pages().base().store().clone(), Default::default()),
                     OpenFile::Journal(_) => return Err(unknown_journal()),
                 };
                 connection = (*file.cast::<FileHandle>()).connection;
-                OpenFile::Journal(Journal::new(store.path().to_owned(), store.is_encrypted(), journalled))
+                OpenFile::Journal(Journal::new(
+                    store.path().to_owned(),
+                    store.is_encrypted(),
+                    journalled,
+                ))
             };
             if !out_flags.is_null() {
-                let read_only =
-                    matches!(&opened, OpenFile::Database(session) if session.database.connection.is_read_only());
-                let mode = if read_only { ffi::SQLITE_OPEN_READONLY } else { ffi::SQLITE_OPEN_READWRITE };
-                *out_flags = flags & !(ffi::SQLITE_OPEN_READONLY | ffi::SQLITE_OPEN_READWRITE) | mode;
+                let read_only = matches!(&opened, OpenFile::Database(session) if session.database.connection.is_read_only());
+                let mode = if read_only {
+                    ffi::SQLITE_OPEN_READONLY
+                } else {
+                    ffi::SQLITE_OPEN_READWRITE
+                };
+                *out_flags =
+                    flags & !(ffi::SQLITE_OPEN_READONLY | ffi::SQLITE_OPEN_READWRITE) | mode;
             }
             (*file.cast::<FileHandle>()).file = Box::into_raw(Box::new(opened));
             (*file.cast::<FileHandle>()).connection = connection;
             (*file.cast::<FileHandle>()).was_busy = false;
             (*file.cast::<FileHandle>()).forks = Os.forks();
-            let journal_name =
-                (flags & ffi::SQLITE_OPEN_MAIN_DB != 0).then(|| JournalName::register(name, file, flags));
+            let journal_name = (flags & ffi::SQLITE_OPEN_MAIN_DB != 0)
+                .then(|| JournalName::register(name, file, flags));
             (&raw mut (*file.cast::<FileHandle>()).journal_name).write(journal_name);
             Ok(ffi::SQLITE_OK)
         });

@@ -54,7 +54,11 @@ pub unsafe extern "C" fn sleep(vfs: *mut ffi::sqlite3_vfs, microseconds: c_int) 
         return microseconds;
     }
     // SAFETY: `vfs` is ours, so its parent is a valid VFS.
-    unsafe { (*parent(vfs)).xSleep.map_or(0, |sleep| sleep(parent(vfs), microseconds)) }
+    unsafe {
+        (*parent(vfs))
+            .xSleep
+            .map_or(0, |sleep| sleep(parent(vfs), microseconds))
+    }
 }
 
 /// Reports the Julian day in milliseconds. The time stands still for the script of a migration.
@@ -62,7 +66,9 @@ pub unsafe extern "C" fn current_time_int64(vfs: *mut ffi::sqlite3_vfs, out: *mu
     const UNIX_EPOCH_MS: i64 = 210_866_760_000_000;
     // SAFETY: the arguments are SQLite's own.
     unsafe {
-        let Some(time_ms) = maniac_migrate::script_time_ms() else { return real_time(vfs, out) };
+        let Some(time_ms) = maniac_migrate::script_time_ms() else {
+            return real_time(vfs, out);
+        };
         *out = UNIX_EPOCH_MS.saturating_add(time_ms);
     }
     ffi::SQLITE_OK

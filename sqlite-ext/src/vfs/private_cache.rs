@@ -28,5 +28,7 @@ pub fn suffix(name: &CStr) -> &'static [u8] {
 /// Records a call of `xOpen` for a store, and returns its path without the suffix.
 pub fn opened(path: &[u8]) -> &[u8] {
     RESOLVED.set(None);
-    path.strip_suffix(b"/").filter(|path| !path.is_empty()).unwrap_or(path)
+    path.strip_suffix(b"/")
+        .filter(|path| !path.is_empty())
+        .unwrap_or(path)
 }

@@ -24,7 +24,10 @@ pub fn register() -> rusqlite::Result<()> {
         }
         let platform = ffi::sqlite3_vfs_find(std::ptr::null());
         if platform.is_null() {
-            return Err(rusqlite::Error::SqliteFailure(ffi::Error::new(ffi::SQLITE_ERROR), None));
+            return Err(rusqlite::Error::SqliteFailure(
+                ffi::Error::new(ffi::SQLITE_ERROR),
+                None,
+            ));
         }
         set_platform(platform);
         add(make(NAME, platform), false)
@@ -74,8 +77,10 @@ unsafe fn make(name: &'static CStr, parent: *mut ffi::sqlite3_vfs) -> *mut ffi::
     vfs.xSleep = Some(parent::sleep);
     vfs.xCurrentTime = Some(parent::current_time);
     vfs.xGetLastError = Some(parent::get_last_error);
-    vfs.xCurrentTimeInt64 =
-        other.xCurrentTimeInt64.filter(|_| other.iVersion >= 2).map(|_| parent::current_time_int64 as _);
+    vfs.xCurrentTimeInt64 = other
+        .xCurrentTimeInt64
+        .filter(|_| other.iVersion >= 2)
+        .map(|_| parent::current_time_int64 as _);
     Box::into_raw(Box::new(vfs))
 }
 

@@ -65,14 +65,24 @@ impl Request {
         parameter: impl Fn(&str) -> Option<String>,
     ) -> VfsResult<Request> {
         // Drivers have parameters of their own, which begin with an underscore.
-        let unknown = keys.iter().find(|key| !key.starts_with('_') && !PARAMETERS.contains(&&***key));
+        let unknown = keys
+            .iter()
+            .find(|key| !key.starts_with('_') && !PARAMETERS.contains(&&***key));
         if let Some(key) = unknown {
-            let message = format!("no such URI parameter: {key}; use branch, at, keyfile, compression, mode");
+            let message =
+                format!("no such URI parameter: {key}; use branch, at, keyfile, compression, mode");
             return Err(VfsError::input(message));
         }
-        let at = parameter("at").map(|text| VersionRef::parse(&text)).transpose()?;
-        let is_on = |value: String| !["0", "no", "off", "false"].contains(&value.to_ascii_lowercase().as_str());
-        let has_no_locks = ["nolock", "immutable"].into_iter().filter_map(&parameter).any(is_on);
+        let at = parameter("at")
+            .map(|text| VersionRef::parse(&text))
+            .transpose()?;
+        let is_on = |value: String| {
+            !["0", "no", "off", "false"].contains(&value.to_ascii_lowercase().as_str())
+        };
+        let has_no_locks = ["nolock", "immutable"]
+            .into_iter()
+            .filter_map(&parameter)
+            .any(is_on);
         // SQLite translates a URI's mode into flags, but not the mode in a plain name.
         let (only_reads, must_exist) = match parameter("mode").as_deref() {
             None | Some("rwc") => (false, false),
@@ -83,13 +93,23 @@ impl Request {
                 return Err(VfsError::input(message));
             }
         };
-        let url = path.to_str().filter(|text| SourceKind::of(text).is_remote());
-        let url = url.map(SourceName::parse).transpose().map_err(VfsError::input)?;
+        let url = path
+            .to_str()
+            .filter(|text| SourceKind::of(text).is_remote());
+        let url = url
+            .map(SourceName::parse)
+            .transpose()
+            .map_err(VfsError::input)?;
         let branch = parameter("branch").or(url.and_then(|url| url.branch));
-        let is_reserved =
-            branch.as_ref().is_some_and(|name| name.starts_with(RESERVED_PREFIX)) && parameter(INTERNAL).is_none();
-        let read_only =
-            at.is_some() || has_no_locks || only_reads || is_reserved || flags & ffi::SQLITE_OPEN_READONLY != 0;
+        let is_reserved = branch
+            .as_ref()
+            .is_some_and(|name| name.starts_with(RESERVED_PREFIX))
+            && parameter(INTERNAL).is_none();
+        let read_only = at.is_some()
+            || has_no_locks
+            || only_reads
+            || is_reserved
+            || flags & ffi::SQLITE_OPEN_READONLY != 0;
         // A new store has only `main` and no history, so a request for anything else must not
         // create one.
         let create = flags & ffi::SQLITE_OPEN_CREATE != 0
@@ -117,7 +137,9 @@ impl Request {
 
     /// Returns the path, if it is the URL of a bucket or a cluster.
     pub fn url(&self) -> Option<&str> {
-        self.path.to_str().filter(|text| SourceKind::of(text).is_remote())
+        self.path
+            .to_str()
+            .filter(|text| SourceKind::of(text).is_remote())
     }
 }
 
@@ -135,11 +157,20 @@ impl<'a> PlainName<'a> {
     pub fn parse(name: &'a [u8]) -> Option<PlainName<'a>> {
         let uri = name.strip_prefix(b"file:");
         let path = |path: &'a [u8]| match uri {
-            Some(_) => Cow::Owned(decode(path.strip_prefix(b"//localhost/").map_or(path, |_| &path[11..]))),
+            Some(_) => Cow::Owned(decode(
+                path.strip_prefix(b"//localhost/")
+                    .map_or(path, |_| &path[11..]),
+            )),
             None => Cow::Borrowed(path),
         };
-        let name = uri.map_or(name, |rest| rest.split(|byte| *byte == b'#').next().unwrap_or(rest));
-        let marks = name.iter().enumerate().filter(|(_, byte)| **byte == b'?').map(|(at, _)| at);
+        let name = uri.map_or(name, |rest| {
+            rest.split(|byte| *byte == b'#').next().unwrap_or(rest)
+        });
+        let marks = name
+            .iter()
+            .enumerate()
+            .filter(|(_, byte)| **byte == b'?')
+            .map(|(at, _)| at);
         marks.chain([name.len()]).find_map(|at| {
             let (path, query) = (path(&name[..at]), &name[at..]);
             is_store(&path).then_some(PlainName { path, query })
@@ -147,15 +178,25 @@ impl<'a> PlainName<'a> {
     }
 
     pub fn parameter(&self, key: &str) -> Option<String> {
-        self.parameters().find(|(name, _)| name == key).map(|(_, value)| value)
+        self.parameters()
+            .find(|(name, _)| name == key)
+            .map(|(_, value)| value)
     }
 
     /// Returns the decoded names and values, including repeated ones.
     pub fn parameters(&self) -> impl Iterator<Item = (String, String)> {
         let text = |bytes: &[u8]| String::from_utf8_lossy(&decode(bytes)).into_owned();
-        let pairs = self.query.strip_prefix(b"?").unwrap_or_default().split(|byte| *byte == b'&');
+        let pairs = self
+            .query
+            .strip_prefix(b"?")
+            .unwrap_or_default()
+            .split(|byte| *byte == b'&');
         pairs.filter(|pair| !pair.is_empty()).map(move |pair| {
-            let (name, value) = pair.split_at(pair.iter().position(|byte| *byte == b'=').unwrap_or(pair.len()));
+            let (name, value) = pair.split_at(
+                pair.iter()
+                    .position(|byte| *byte == b'=')
+                    .unwrap_or(pair.len()),
+            );
             (text(name), text(value.strip_prefix(b"=").unwrap_or(value)))
         })
     }
@@ -167,7 +208,10 @@ pub fn names_a_store(name: &[u8]) -> bool {
 }
 
 fn is_store(path: &[u8]) -> bool {
-    let trimmed = path.iter().rposition(|byte| *byte != b'/').map_or(path, |last| &path[..=last]);
+    let trimmed = path
+        .iter()
+        .rposition(|byte| *byte != b'/')
+        .map_or(path, |last| &path[..=last]);
     trimmed.ends_with(b".maniac") || Store::is_at(path_from_bytes(path))
 }
 
@@ -194,14 +238,33 @@ mod tests {
     fn store_names_are_recognized() {
         assert_eq!(parsed("/a/shop.maniac"), some("/a/shop.maniac", ""));
         assert_eq!(parsed("shop.maniac/"), some("shop.maniac/", ""));
-        assert_eq!(parsed("shop.maniac?branch=dev"), some("shop.maniac", "?branch=dev"));
-        assert_eq!(parsed("what?shop.maniac?at=3"), some("what?shop.maniac", "?at=3"));
-        assert_eq!(parsed("shop.maniac?branch=a.maniac"), some("shop.maniac", "?branch=a.maniac"));
+        assert_eq!(
+            parsed("shop.maniac?branch=dev"),
+            some("shop.maniac", "?branch=dev")
+        );
+        assert_eq!(
+            parsed("what?shop.maniac?at=3"),
+            some("what?shop.maniac", "?at=3")
+        );
+        assert_eq!(
+            parsed("shop.maniac?branch=a.maniac"),
+            some("shop.maniac", "?branch=a.maniac")
+        );
         assert_eq!(parsed("100%25.maniac"), some("100%25.maniac", ""));
-        assert_eq!(parsed("file:a%20b.maniac?branch=x#y"), some("a b.maniac", "?branch=x"));
+        assert_eq!(
+            parsed("file:a%20b.maniac?branch=x#y"),
+            some("a b.maniac", "?branch=x")
+        );
         assert_eq!(parsed("file://localhost/a.maniac"), some("/a.maniac", ""));
         assert_eq!(parsed("file:///a.maniac"), some("///a.maniac", ""));
-        for other in ["shop.db", "shop.maniac.db", "shop.db?branch=dev", "", "shop.maniac-journal", ":memory:"] {
+        for other in [
+            "shop.db",
+            "shop.maniac.db",
+            "shop.db?branch=dev",
+            "",
+            "shop.maniac-journal",
+            ":memory:",
+        ] {
             assert_eq!(parsed(other), None, "{other}");
         }
     }

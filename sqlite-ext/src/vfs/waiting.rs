@@ -41,20 +41,36 @@ thread_local! {
 pub fn record_ticket(ticket: Arc<QueueTicket>, connection: *mut ffi::sqlite3) {
     // This fails only while the thread exits.
     let _ = WAITING.try_with(|waiting| {
-        *waiting.borrow_mut() = Some(Waiting { ticket, connection, recorded: Instant::now() });
+        *waiting.borrow_mut() = Some(Waiting {
+            ticket,
+            connection,
+            recorded: Instant::now(),
+        });
     });
 }
 
 /// Waits at most `microseconds` until the connection that was just refused may write. Returns false
 /// without waiting if there is no such connection.
 pub fn sleep(microseconds: c_int) -> bool {
-    let waiting = WAITING.try_with(|waiting| waiting.borrow_mut().take()).ok().flatten();
-    let Some(waiting) = waiting.filter(|waiting| waiting.recorded.elapsed() < MAX_TICKET_AGE) else { return false };
+    let waiting = WAITING
+        .try_with(|waiting| waiting.borrow_mut().take())
+        .ok()
+        .flatten();
+    let Some(waiting) = waiting.filter(|waiting| waiting.recorded.elapsed() < MAX_TICKET_AGE)
+    else {
+        return false;
+    };
     let timeout = Duration::from_micros(microseconds.max(0) as u64);
     // SAFETY: the host may have closed the connection, but then `while_open` does not run the
     // closure.
-    let is_interrupted = || while_open(waiting.connection, |connection| unsafe { is_interrupted(connection) });
-    waiting.ticket.wait(timeout, &|| is_interrupted().unwrap_or(false));
+    let is_interrupted = || {
+        while_open(waiting.connection, |connection| unsafe {
+            is_interrupted(connection)
+        })
+    };
+    waiting
+        .ticket
+        .wait(timeout, &|| is_interrupted().unwrap_or(false));
     true
 }
 
@@ -106,5 +122,7 @@ pub unsafe fn is_interrupted(connection: *mut ffi::sqlite3) -> bool {
     }
     type IsInterrupted = unsafe extern "C" fn(*mut ffi::sqlite3) -> c_int;
     // SAFETY: the function has this type, and the caller guarantees that the connection is open.
-    unsafe { std::mem::transmute::<*mut std::ffi::c_void, IsInterrupted>(function)(connection) != 0 }
+    unsafe {
+        std::mem::transmute::<*mut std::ffi::c_void, IsInterrupted>(function)(connection) != 0
+    }
 }

@@ -12,22 +12,52 @@ const MAX_PREVIEWS: usize = 8;
 
 /// The first word of each advised rule, and what it assumes.
 const MEANINGS: [(&str, &str); 7] = [
-    ("renumber", "keeps both rows of one id. Only declared references follow the new id."),
-    ("references", "declares that the column holds ids of that table."),
-    ("indexed", "declares that the index has the rowids of that table."),
-    ("sum", "treats the column as a counter, and keeps the differences of both sides."),
-    ("default", "fills the column in the rows that lack it. Put in the right value."),
-    ("identified", "treats two rows with this key as one, with the children of both."),
-    ("theirs", "keeps the other side's values, which suits times and random values."),
+    (
+        "renumber",
+        "keeps both rows of one id. Only declared references follow the new id.",
+    ),
+    (
+        "references",
+        "declares that the column holds ids of that table.",
+    ),
+    (
+        "indexed",
+        "declares that the index has the rowids of that table.",
+    ),
+    (
+        "sum",
+        "treats the column as a counter, and keeps the differences of both sides.",
+    ),
+    (
+        "default",
+        "fills the column in the rows that lack it. Put in the right value.",
+    ),
+    (
+        "identified",
+        "treats two rows with this key as one, with the children of both.",
+    ),
+    (
+        "theirs",
+        "keeps the other side's values, which suits times and random values.",
+    ),
 ];
 
 /// Prints the running command with the options under which `preview` succeeds, or else the
 /// conflicts that remain. `session` has the conflicts of the last call of `preview`.
-pub fn print(session: &Session, given: &Policy, is_undo: bool, preview: &dyn Fn(&Policy) -> Result) -> Result {
+pub fn print(
+    session: &Session,
+    given: &Policy,
+    is_undo: bool,
+    preview: &dyn Fn(&Policy) -> Result,
+) -> Result {
     let (mut policy, mut working, mut remaining) = (given.clone(), None, Conflicts(Vec::new()));
     for _ in 0..MAX_PREVIEWS {
         let (works, conflicts) = (preview(&policy).is_ok(), Conflicts::read(session)?);
-        let mut rules = Vec::from_iter(conflicts.rules().filter(|rule| !policy.rules.contains(rule)));
+        let mut rules = Vec::from_iter(
+            conflicts
+                .rules()
+                .filter(|rule| !policy.rules.contains(rule)),
+        );
         rules.sort();
         rules.dedup();
         match works {
@@ -54,7 +84,10 @@ pub fn print(session: &Session, given: &Policy, is_undo: bool, preview: &dyn Fn(
         conflict["resolution"] == "aborted" && conflict["table_name"] == "sqlite_schema"
             || conflict["kind"] != "both changed"
     });
-    remaining.print(Some("No options were found that resolve the conflicts. These would remain:"), false)?;
+    remaining.print(
+        Some("No options were found that resolve the conflicts. These would remain:"),
+        false,
+    )?;
     policy.on_conflict = "theirs".into();
     if is_undo && preview(&policy).is_ok() {
         let mut terminal = Terminal::new();
@@ -69,17 +102,30 @@ pub fn print(session: &Session, given: &Policy, is_undo: bool, preview: &dyn Fn(
 }
 
 fn print_command(given: &Policy, working: &Policy, is_undo: bool) -> Result {
-    let mut added = Vec::from_iter(working.rules[given.rules.len()..].iter().map(|(target, rule)| {
-        let meaning = MEANINGS.iter().find(|(word, _)| rule.starts_with(word)).map_or("", |(_, meaning)| meaning);
-        (format!("--rule {}", quote(&format!("{target}={rule}"))), meaning)
-    }));
+    let mut added = Vec::from_iter(working.rules[given.rules.len()..].iter().map(
+        |(target, rule)| {
+            let meaning = MEANINGS
+                .iter()
+                .find(|(word, _)| rule.starts_with(word))
+                .map_or("", |(_, meaning)| meaning);
+            (
+                format!("--rule {}", quote(&format!("{target}={rule}"))),
+                meaning,
+            )
+        },
+    ));
     let meaning = match (is_undo, working.on_conflict.as_str()) {
-        (true, _) => "keeps the later values, and undoes the rest. A counter needs --rule TABLE.COLUMN=sum.",
-        (_, "ours") => "keeps our values and loses theirs; `theirs` does the opposite. --dry-run lists the losses.",
+        (true, _) => {
+            "keeps the later values, and undoes the rest. A counter needs --rule TABLE.COLUMN=sum."
+        }
+        (_, "ours") => {
+            "keeps our values and loses theirs; `theirs` does the opposite. --dry-run lists the losses."
+        }
         _ => "takes their values, and loses ours. --dry-run lists the losses.",
     };
     added.extend(
-        (working.on_conflict != given.on_conflict).then(|| (format!("--on-conflict {}", working.on_conflict), meaning)),
+        (working.on_conflict != given.on_conflict)
+            .then(|| (format!("--on-conflict {}", working.on_conflict), meaning)),
     );
     let mut terminal = Terminal::new();
     terminal.line(0, [])?;
@@ -90,11 +136,19 @@ fn print_command(given: &Policy, working: &Policy, is_undo: bool) -> Result {
     }
     terminal.paragraph(0, Style::Plain, "If that is right, run:")?;
     terminal.flush()?;
-    let (mut line, arguments) =
-        ("  maniac".to_owned(), std::env::args_os().skip(1).map(|word| quote(&word.to_string_lossy())));
+    let (mut line, arguments) = (
+        "  maniac".to_owned(),
+        std::env::args_os()
+            .skip(1)
+            .map(|word| quote(&word.to_string_lossy())),
+    );
     for word in arguments.chain(added.into_iter().map(|(option, _)| option)) {
         if width_of(&line) + width_of(&word) + 3 > terminal.width {
-            writeln!(stdout(), "{} \\", std::mem::replace(&mut line, "   ".into()))?;
+            writeln!(
+                stdout(),
+                "{} \\",
+                std::mem::replace(&mut line, "   ".into())
+            )?;
         }
         line = format!("{line} {word}");
     }
@@ -103,7 +157,11 @@ fn print_command(given: &Policy, working: &Policy, is_undo: bool) -> Result {
 
 /// Quotes a word for a POSIX shell.
 fn quote(word: &str) -> String {
-    if !word.is_empty() && word.chars().all(|letter| letter.is_alphanumeric() || "-_./=:+,@".contains(letter)) {
+    if !word.is_empty()
+        && word
+            .chars()
+            .all(|letter| letter.is_alphanumeric() || "-_./=:+,@".contains(letter))
+    {
         word.to_owned()
     } else if word.contains(['"', '$', '`', '\\', '!']) {
         format!("'{}'", word.replace('\'', r"'\''"))

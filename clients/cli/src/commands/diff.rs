@@ -12,7 +12,13 @@ use crate::output::terminal::{Terminal, width_of};
 use crate::output::text;
 
 pub fn diff(context: &Context, args: &Diff) -> Result {
-    let session = context.open(&args.store, &Selection { branch: args.options.branch.clone(), at: None })?;
+    let session = context.open(
+        &args.store,
+        &Selection {
+            branch: args.options.branch.clone(),
+            at: None,
+        },
+    )?;
     let range = match &args.to {
         Some(to) => (&*args.from, &**to),
         None => args.from.split_once("..").unwrap_or((&args.from, "")),
@@ -21,11 +27,16 @@ pub fn diff(context: &Context, args: &Diff) -> Result {
 }
 
 pub fn show(context: &Context, args: &Show) -> Result {
-    let selection = Selection { branch: args.options.branch.clone(), at: Some(args.version.clone()) };
+    let selection = Selection {
+        branch: args.options.branch.clone(),
+        at: Some(args.version.clone()),
+    };
     let session = context.open(&args.store, &selection)?;
     let version = args.version.parse().unwrap_or(session.head()?);
     let Some(entry) = log::entry(&session, version)? else {
-        let message = format!("the log of this branch has no version {version}: see `maniac log`, or give --branch");
+        let message = format!(
+            "the log of this branch has no version {version}: see `maniac log`, or give --branch"
+        );
         return Err(Failure::new(Kind::NotFound, message));
     };
     if !context.output.json && !args.options.sql {
@@ -34,18 +45,35 @@ pub fn show(context: &Context, args: &Show) -> Result {
         terminal.line(0, [])?;
         terminal.flush()?;
     }
-    print(context, &session, (&(version - 1).to_string(), &version.to_string()), &args.options)
+    print(
+        context,
+        &session,
+        (&(version - 1).to_string(), &version.to_string()),
+        &args.options,
+    )
 }
 
 /// Prints a difference. An empty `to` is the head of the branch.
-fn print(context: &Context, session: &Session, (from, to): (&str, &str), options: &DiffOptions) -> Result {
+fn print(
+    context: &Context,
+    session: &Session,
+    (from, to): (&str, &str),
+    options: &DiffOptions,
+) -> Result {
     const SCRIPT: &str = "SELECT sql FROM maniac_diff_sql(?, ifnull(?, maniac_branch()), ?)";
     // A shadow table that is asked for by name is printed like any other.
     const ROWS: &str = "SELECT table_name, op, key, old, new, iif(?3 IS NULL, shadow_of, NULL) \
                         FROM maniac_diff(?1, ifnull(?2, maniac_branch()), ?3, ?4)";
     // A number is a version, even if a branch has that name.
-    let point = |text: &str| text.parse().map_or_else(|_| Value::Text(text.to_owned()), Value::Integer);
-    let (from, to, RowFilter { table, key }) = (point(from), (!to.is_empty()).then(|| point(to)), &options.rows);
+    let point = |text: &str| {
+        text.parse()
+            .map_or_else(|_| Value::Text(text.to_owned()), Value::Integer)
+    };
+    let (from, to, RowFilter { table, key }) = (
+        point(from),
+        (!to.is_empty()).then(|| point(to)),
+        &options.rows,
+    );
     if options.stat {
         diff_view::print_stat(context.output, session, ROWS, (from, to, table, key))
     } else if options.sql {
@@ -61,11 +89,21 @@ pub fn blame(context: &Context, args: &Blame) -> Result {
     let session = context.open(&args.store, &args.selection)?;
     let rows = session.records("SELECT * FROM maniac_blame(?, ?)", [&args.table, &args.key])?;
     let columns = ["column_name", "version", "time", "value"].map(str::to_owned);
-    let names = rows.iter().map(|row| width_of(&text(&row["column_name"]))).fold(columns[0].len(), usize::max);
+    let names = rows
+        .iter()
+        .map(|row| width_of(&text(&row["column_name"])))
+        .fold(columns[0].len(), usize::max);
     let width = Terminal::new().width.saturating_sub(names + FIXED_WIDTH);
     let rows = rows.into_iter().map(|mut row| {
-        let value = row["value"].as_str().and_then(|json| serde_json::from_str(json).ok()).unwrap_or_default();
-        row["value"] = if context.output.json { value } else { diff_view::abbreviate(&value, 0, width).into() };
+        let value = row["value"]
+            .as_str()
+            .and_then(|json| serde_json::from_str(json).ok())
+            .unwrap_or_default();
+        row["value"] = if context.output.json {
+            value
+        } else {
+            diff_view::abbreviate(&value, 0, width).into()
+        };
         Ok(row.into_values().collect())
     });
     context.output.rows(&columns, rows)

@@ -15,39 +15,82 @@ use crate::output::text;
 pub fn run(context: &Context, args: &Erase) -> Result {
     let database = context.locate_current(&args.store)?;
     let (session, store) = (Session::new(database.branch("main")?), database.path());
-    let sql = if args.yes { "SELECT maniac_erase(?)" } else { "SELECT maniac_erase(?, 'dry run')" };
+    let sql = if args.yes {
+        "SELECT maniac_erase(?)"
+    } else {
+        "SELECT maniac_erase(?, 'dry run')"
+    };
     let mut report = session.json(sql, [args.before.as_deref().unwrap_or("all history")])?;
     let item = |kind, path: &Path, remedy| json!({"kind": kind, "name": path.to_string_lossy(), "remedy": remedy});
     let mut remaining = Vec::new();
     if report["bucket"].is_null() && bucket_note::read(store).is_some() {
-        remaining.push(item("unreached bucket", store, "erase again when the service has connected"));
+        remaining.push(item(
+            "unreached bucket",
+            store,
+            "erase again when the service has connected",
+        ));
     }
     for path in mirror::discard_kept(store, !args.yes)? {
-        remaining.push(item("mirror", &path, "stop the process that uses it, and delete it"));
+        remaining.push(item(
+            "mirror",
+            &path,
+            "stop the process that uses it, and delete it",
+        ));
     }
-    let kept = format!("{}.corrupt-*", glob::Pattern::escape(&store.canonicalize()?.to_string_lossy()));
+    let kept = format!(
+        "{}.corrupt-*",
+        glob::Pattern::escape(&store.canonicalize()?.to_string_lossy())
+    );
     remaining.extend(
-        glob::glob(&kept).into_iter().flatten().flatten().map(|path| item("corrupt store", &path, "delete it")),
+        glob::glob(&kept)
+            .into_iter()
+            .flatten()
+            .flatten()
+            .map(|path| item("corrupt store", &path, "delete it")),
     );
     if args.yes {
         let files = session.records("SELECT file FROM maniac_capture", [])?;
-        for target in files.iter().map(|row| PathBuf::from(text(&row["file"]))).chain([store.to_owned()]) {
+        for target in files
+            .iter()
+            .map(|row| PathBuf::from(text(&row["file"])))
+            .chain([store.to_owned()])
+        {
             Staging::discard(&target);
             let left = Some(staging::directory_for(&target)).filter(|path| path.exists());
             remaining.extend(left.map(|path| item("unfinished restore", &path, "delete it")));
         }
     }
-    remaining.extend(report["remaining"].as_array().into_iter().flatten().cloned());
+    remaining.extend(
+        report["remaining"]
+            .as_array()
+            .into_iter()
+            .flatten()
+            .cloned(),
+    );
     let line = |item: &Value| {
-        format!("\n  {} ({})\n      {}", text(&item["kind"]), text(&item["name"]), text(&item["remedy"]))
+        format!(
+            "\n  {} ({})\n      {}",
+            text(&item["kind"]),
+            text(&item["name"]),
+            text(&item["remedy"])
+        )
     };
-    let (verb, advice) =
-        if args.yes { ("Erased", "") } else { ("Would erase", "\nThis cannot be undone. Add --yes to do it.") };
+    let (verb, advice) = if args.yes {
+        ("Erased", "")
+    } else {
+        (
+            "Would erase",
+            "\nThis cannot be undone. Add --yes to do it.",
+        )
+    };
     let message = format!(
         "{verb} the history before version {} from {}{}.\nOld data may remain in:{}{advice}",
         report["before"],
         store.display(),
-        report["bucket"].as_str().map(|url| format!(" and {url}")).unwrap_or_default(),
+        report["bucket"]
+            .as_str()
+            .map(|url| format!(" and {url}"))
+            .unwrap_or_default(),
         remaining.iter().map(line).collect::<String>()
     );
     report["remaining"] = remaining.into();

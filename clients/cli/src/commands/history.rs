@@ -11,15 +11,20 @@ use crate::extensions::{self, IndexGuard};
 use crate::failure::{Failure, Result};
 
 pub fn sql(context: &Context, args: Sql) -> Result {
-    let script = args.sql.map_or_else(|| std::io::read_to_string(std::io::stdin()), Ok)?;
-    let session = match args.create && !args.store.exists() && !source_name(&args.store)?.kind.is_remote() {
-        true => Session::new(context.database(&args.store).create()?),
-        false => context.open(&args.store, &args.selection)?,
-    }
-    .with_schema()?;
+    let script = args
+        .sql
+        .map_or_else(|| std::io::read_to_string(std::io::stdin()), Ok)?;
+    let session =
+        match args.create && !args.store.exists() && !source_name(&args.store)?.kind.is_remote() {
+            true => Session::new(context.database(&args.store).create()?),
+            false => context.open(&args.store, &args.selection)?,
+        }
+        .with_schema()?;
     // The bundled SQLite enforces foreign keys by default. Scripts for `sqlite3` do not expect that
     // dropping a table deletes the rows of other tables.
-    session.connection().pragma_update(None, "foreign_keys", false)?;
+    session
+        .connection()
+        .pragma_update(None, "foreign_keys", false)?;
     extensions::load(session.connection(), &args.load)?;
     let mut indexes = IndexGuard::default();
     let mut statements = Batch::new(session.connection(), &script);
@@ -29,9 +34,10 @@ pub fn sql(context: &Context, args: Sql) -> Result {
     }
     match session.connection().is_autocommit() {
         true => Ok(()),
-        false => {
-            Err(Failure::new(Kind::Input, "the script ends inside a transaction, which was rolled back: add COMMIT"))
-        }
+        false => Err(Failure::new(
+            Kind::Input,
+            "the script ends inside a transaction, which was rolled back: add COMMIT",
+        )),
     }
 }
 
@@ -41,8 +47,14 @@ fn routed<'s>(session: &'s Session, statement: Statement<'s>) -> Result<Statemen
     if statement.column_count() == 0 || statement.parameter_count() > 0 {
         return Ok(statement);
     }
-    match session.value("SELECT maniac_route_sql(?)", [statement.expanded_sql()])?.as_str() {
-        Some(rewritten) => session.connection().prepare(rewritten).map_err(|error| session.explain(error)),
+    match session
+        .value("SELECT maniac_route_sql(?)", [statement.expanded_sql()])?
+        .as_str()
+    {
+        Some(rewritten) => session
+            .connection()
+            .prepare(rewritten)
+            .map_err(|error| session.explain(error)),
         None => Ok(statement),
     }
 }
@@ -52,29 +64,56 @@ pub fn branch(context: &Context, args: &Branch) -> Result {
     let branch = args.rename.as_ref().and(args.name.clone());
     let session = context.open(&args.store, &Selection { branch, at: None })?;
     let Some(name) = &args.name else {
-        let sql = "SELECT name, parent, fork_version, head_version, created_at FROM maniac_branches";
+        let sql =
+            "SELECT name, parent, fork_version, head_version, created_at FROM maniac_branches";
         return session.print(context.output, sql, []);
     };
     if args.delete {
         session.value("SELECT maniac_branch_drop(?)", [name])?;
-        context.output.done(&format!("Deleted branch {name}."), &json!({"branch": name}))
+        context
+            .output
+            .done(&format!("Deleted branch {name}."), &json!({"branch": name}))
     } else if let Some(new_name) = &args.rename {
         session.value("SELECT maniac_branch_rename(?, ?)", [name, new_name])?;
-        context.output.done(&format!("Renamed branch {name} to {new_name}."), &json!({"branch": new_name}))
+        context.output.done(
+            &format!("Renamed branch {name} to {new_name}."),
+            &json!({"branch": new_name}),
+        )
     } else {
-        let version = session.value("SELECT maniac_branch_create(?, ?, ?)", (name, &args.from, &args.at))?;
-        let text = format!("Created branch {name} from version {version} of {}.", args.from);
-        context.output.done(&text, &json!({"branch": name, "version": version}))
+        let version = session.value(
+            "SELECT maniac_branch_create(?, ?, ?)",
+            (name, &args.from, &args.at),
+        )?;
+        let text = format!(
+            "Created branch {name} from version {version} of {}.",
+            args.from
+        );
+        context
+            .output
+            .done(&text, &json!({"branch": name, "version": version}))
     }
 }
 
 pub fn tag(context: &Context, args: &Tag) -> Result {
-    let session = context.open(&args.store, &Selection { branch: args.branch.clone(), at: None })?;
-    let Some(name) = &args.name else { return session.print(context.output, "SELECT * FROM maniac_tags", []) };
+    let session = context.open(
+        &args.store,
+        &Selection {
+            branch: args.branch.clone(),
+            at: None,
+        },
+    )?;
+    let Some(name) = &args.name else {
+        return session.print(context.output, "SELECT * FROM maniac_tags", []);
+    };
     if args.delete {
         session.value("SELECT maniac_untag(?)", [name])?;
-        return context.output.done(&format!("Deleted tag {name}."), &json!({"tag": name}));
+        return context
+            .output
+            .done(&format!("Deleted tag {name}."), &json!({"tag": name}));
     }
     let version = session.value("SELECT maniac_tag(?, ?)", (name, &args.at))?;
-    context.output.done(&format!("Tagged version {version} as {name}."), &json!({"tag": name, "version": version}))
+    context.output.done(
+        &format!("Tagged version {version} as {name}."),
+        &json!({"tag": name, "version": version}),
+    )
 }

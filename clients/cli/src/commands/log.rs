@@ -12,8 +12,11 @@ use crate::output::text;
 use crate::signals;
 
 /// The name, the sign and the colour of each count.
-const OPERATIONS: [(&str, char, Style); 3] =
-    [("insert", '+', Style::Green), ("update", '~', Style::Yellow), ("delete", '-', Style::Red)];
+const OPERATIONS: [(&str, char, Style); 3] = [
+    ("insert", '+', Style::Green),
+    ("update", '~', Style::Yellow),
+    ("delete", '-', Style::Red),
+];
 /// A version lists this many tables, and this many schema changes.
 const MAX_LISTED: usize = 8;
 /// The longest range of versions in one query, which a signal cannot interrupt between two matches.
@@ -26,8 +29,19 @@ pub fn run(context: &Context, args: &Log) -> Result {
     let operations = (!args.op.is_empty()).then(|| args.op.join(","));
     let read = |since: &Option<String>, after: i64, up_to: i64, limit: i64| {
         signals::check()?;
-        let parameters = (&args.rows.table, &args.rows.key, &operations, since, &args.until, after, up_to, limit);
-        session.records(SQL, parameters).map(|rows| rows.into_iter().map(nested))
+        let parameters = (
+            &args.rows.table,
+            &args.rows.key,
+            &operations,
+            since,
+            &args.until,
+            after,
+            up_to,
+            limit,
+        );
+        session
+            .records(SQL, parameters)
+            .map(|rows| rows.into_iter().map(nested))
     };
     let mut head = session.head()?;
     // The log can only be read forwards, so ever longer ranges are read, from the head backwards.
@@ -43,7 +57,9 @@ pub fn run(context: &Context, args: &Log) -> Result {
         if context.output.json || versions.is_empty() {
             return context.output.done("No version matches.", &versions.into());
         }
-        versions.iter().try_for_each(|version| print(&mut terminal, version, head))?;
+        versions
+            .iter()
+            .try_for_each(|version| print(&mut terminal, version, head))?;
         return terminal.flush();
     }
     loop {
@@ -58,19 +74,28 @@ pub fn run(context: &Context, args: &Log) -> Result {
             // This records the file's commits even if no capture runs.
             context.locate_current(&args.store)?;
         }
-        let newest = session.value("SELECT maniac_wait_commit(?, '1 second')", [head])?.as_i64().unwrap_or(head);
+        let newest = session
+            .value("SELECT maniac_wait_commit(?, '1 second')", [head])?
+            .as_i64()
+            .unwrap_or(head);
         (versions, head) = (read(&None, head, newest, -1)?.collect(), newest.max(head));
     }
 }
 
 /// Returns the row of `maniac_log` for one version, if the branch has it.
 pub fn entry(session: &Session, version: i64) -> Result<Option<Value>> {
-    Ok(session.records("SELECT * FROM maniac_log WHERE version = ?", [version])?.pop().map(nested))
+    Ok(session
+        .records("SELECT * FROM maniac_log WHERE version = ?", [version])?
+        .pop()
+        .map(nested))
 }
 
 fn nested(mut row: JsonObject) -> Value {
     for column in ["tables", "operations"] {
-        row[column] = row[column].as_str().and_then(|json| serde_json::from_str(json).ok()).unwrap_or_default();
+        row[column] = row[column]
+            .as_str()
+            .and_then(|json| serde_json::from_str(json).ok())
+            .unwrap_or_default();
     }
     row.into()
 }
@@ -78,8 +103,10 @@ fn nested(mut row: JsonObject) -> Value {
 /// Prints one version, with its number aligned to that of `head`.
 pub fn print(terminal: &mut Terminal, row: &Value, head: i64) -> Result {
     let (digits, time) = (head.to_string().len(), text(&row["time"]));
-    let mut spans =
-        vec![(Style::Bold, format!("{:>digits$}", text(&row["version"]))), (Style::Plain, format!("  {time}"))];
+    let mut spans = vec![
+        (Style::Bold, format!("{:>digits$}", text(&row["version"]))),
+        (Style::Plain, format!("  {time}")),
+    ];
     let changes = changes(row);
     if changes.is_empty() || row["kind"] != "transaction" && row["kind"] != "schema" {
         spans.push((Style::Bold, format!("  ({})", text(&row["kind"]))));
@@ -91,23 +118,44 @@ pub fn print(terminal: &mut Terminal, row: &Value, head: i64) -> Result {
 
 /// Describes what a version has changed. Deletes and drops come first, so they are omitted last.
 fn changes(row: &Value) -> Vec<Span> {
-    let mut tables: Vec<_> = row["operations"].as_object().into_iter().flatten().collect();
-    let mut objects: Vec<_> = tables.iter().filter_map(|(_, of)| of["schema"].as_array()).flatten().map(text).collect();
+    let mut tables: Vec<_> = row["operations"]
+        .as_object()
+        .into_iter()
+        .flatten()
+        .collect();
+    let mut objects: Vec<_> = tables
+        .iter()
+        .filter_map(|(_, of)| of["schema"].as_array())
+        .flatten()
+        .map(text)
+        .collect();
     objects.sort_by_key(|summary| !summary.starts_with("drop table"));
     tables.retain(|(_, of)| OPERATIONS.iter().any(|(name, ..)| of[name].is_number()));
     tables.sort_by_key(|(_, of)| std::cmp::Reverse(of["delete"].as_u64()));
     let omitted = |all: usize, what| {
-        (all > MAX_LISTED).then(|| (Style::Plain, format!("  and {} more {what}", all - MAX_LISTED)))
+        (all > MAX_LISTED).then(|| {
+            (
+                Style::Plain,
+                format!("  and {} more {what}", all - MAX_LISTED),
+            )
+        })
     };
     let mut spans = Vec::new();
     for (table, of) in tables.iter().take(MAX_LISTED) {
         spans.push((Style::Plain, format!("  {table}")));
         spans.extend(
-            OPERATIONS.iter().filter_map(|(name, sign, style)| Some((*style, format!(" {sign}{}", of.get(name)?)))),
+            OPERATIONS.iter().filter_map(|(name, sign, style)| {
+                Some((*style, format!(" {sign}{}", of.get(name)?)))
+            }),
         );
     }
     spans.extend(omitted(tables.len(), "tables"));
-    spans.extend(objects.iter().take(MAX_LISTED).map(|summary| (Style::Cyan, format!("  {summary}"))));
+    spans.extend(
+        objects
+            .iter()
+            .take(MAX_LISTED)
+            .map(|summary| (Style::Cyan, format!("  {summary}"))),
+    );
     spans.extend(omitted(objects.len(), "schema changes"));
     spans
 }

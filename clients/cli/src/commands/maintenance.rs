@@ -16,16 +16,25 @@ use crate::output::text;
 pub fn status(context: &Context, args: &Store) -> Result {
     let database = context.locate(&args.store)?;
     let described = describe(&Session::new(database.read(None, None)?), database.path())?;
-    let is_encrypted = Path::new(described.store["path"].as_str().unwrap_or_default()).join("KEY").exists();
+    let is_encrypted = Path::new(described.store["path"].as_str().unwrap_or_default())
+        .join("KEY")
+        .exists();
     let rebuilt = RebuildReport::read(database.path());
     let status = json!({"store": described.store, "capture": described.capture, "remote": described.remote, "cluster": described.cluster, "encrypted": is_encrypted, "rebuilt": rebuilt});
     let field = |table: &str, column: &str| text(&status[table][column]);
     let megabytes = |columns: &[&str]| {
-        let bytes: f64 = columns.iter().filter_map(|column| status["store"][column].as_f64()).sum();
+        let bytes: f64 = columns
+            .iter()
+            .filter_map(|column| status["store"][column].as_f64())
+            .sum();
         format!("{:.1} MB", bytes / 1e6)
     };
-    let (oldest, since) = (field("store", "oldest_version"), field("store", "oldest_time"));
-    let has_bucket = source_name(&args.store)?.kind == maniac_base::SourceKind::Bucket || !status["remote"].is_null();
+    let (oldest, since) = (
+        field("store", "oldest_version"),
+        field("store", "oldest_time"),
+    );
+    let has_bucket = source_name(&args.store)?.kind == maniac_base::SourceKind::Bucket
+        || !status["remote"].is_null();
     let older = if has_bucket && status["store"]["oldest_version"] != 0 {
         " locally, and older retained versions are read from the bucket"
     } else {
@@ -46,12 +55,16 @@ pub fn status(context: &Context, args: &Store) -> Result {
         format!("Encrypted:  {}", if is_encrypted { "yes" } else { "no" }),
     ];
     if !status["capture"].is_null() {
-        let [file, state, mode] = ["file", "state", "journal_mode"].map(|column| field("capture", column));
+        let [file, state, mode] =
+            ["file", "state", "journal_mode"].map(|column| field("capture", column));
         lines.push(format!("Follows:    {file} ({state}, journal mode {mode})"));
     }
     if !status["remote"].is_null() {
-        let [url, version, lag] = ["url", "version", "lag_versions"].map(|column| field("remote", column));
-        lines.push(format!("Bucket:     {url} has version {version}, {lag} behind"));
+        let [url, version, lag] =
+            ["url", "version", "lag_versions"].map(|column| field("remote", column));
+        lines.push(format!(
+            "Bucket:     {url} has version {version}, {lag} behind"
+        ));
     }
     lines.extend(rebuilt.map(|report| format!("Rebuilt:    {report}")));
     if let Some(node) = described.local_node() {
@@ -62,9 +75,15 @@ pub fn status(context: &Context, args: &Store) -> Result {
             text(&node["role"])
         ));
     }
-    let warnings = ["capture", "remote"].into_iter().filter_map(|table| status[table]["warning"].as_str());
+    let warnings = ["capture", "remote"]
+        .into_iter()
+        .filter_map(|table| status[table]["warning"].as_str());
     lines.extend(warnings.map(|warning| format!("Warning:    {warning}")));
-    lines.extend(described.unreachable_nodes().map(|problem| format!("Warning:    {problem}")));
+    lines.extend(
+        described
+            .unreachable_nodes()
+            .map(|problem| format!("Warning:    {problem}")),
+    );
     context.output.done(&lines.join("\n"), &status)?;
     if status["capture"].is_null() && described.failure.is_none() && args.store.is_file() {
         let file = args.store.display();
@@ -82,24 +101,56 @@ pub fn status(context: &Context, args: &Store) -> Result {
 
 pub fn fsck(context: &Context, args: &Store) -> Result {
     let database = context.locate(&args.store)?;
-    let issues = Session::without_store(context)?.records("SELECT * FROM maniac_fsck(?)", [utf8(database.path())?])?;
-    let Some(first) = issues.first() else { return context.output.done("No corruption was found.", &json!([])) };
+    let issues = Session::without_store(context)?
+        .records("SELECT * FROM maniac_fsck(?)", [utf8(database.path())?])?;
+    let Some(first) = issues.first() else {
+        return context.output.done("No corruption was found.", &json!([]));
+    };
     let columns: Vec<String> = first.keys().cloned().collect();
-    context.output.rows(&columns, issues.iter().map(|issue| Ok(issue.values().cloned().collect())))?;
+    context.output.rows(
+        &columns,
+        issues
+            .iter()
+            .map(|issue| Ok(issue.values().cloned().collect())),
+    )?;
     let advice = match is_node(database.path()) {
-        true => "if the other nodes are healthy, stop this one, delete its store, and let it join again",
+        true => {
+            "if the other nodes are healthy, stop this one, delete its store, and let it join again"
+        }
         false => "try SELECT maniac_rebuild(), or restore a backup",
     };
-    Err(Failure::new(FailureKind::Problem, format!("the store is corrupt: {advice}")))
+    Err(Failure::new(
+        FailureKind::Problem,
+        format!("the store is corrupt: {advice}"),
+    ))
 }
 
 pub fn gc(context: &Context, args: &Gc) -> Result {
-    let (function, list) = if args.remote { ("maniac_gc_remote", "objects") } else { ("maniac_gc", "files") };
-    let (argument, verb) = if args.dry_run { ("'dry run'", "Would delete") } else { ("", "Deleted") };
+    let (function, list) = if args.remote {
+        ("maniac_gc_remote", "objects")
+    } else {
+        ("maniac_gc", "files")
+    };
+    let (argument, verb) = if args.dry_run {
+        ("'dry run'", "Would delete")
+    } else {
+        ("", "Deleted")
+    };
     let garbage = Session::new(context.locate(&args.store)?.branch("main")?)
         .json(&format!("SELECT {function}({argument})"), [])?;
-    let names: Vec<String> = garbage[list].as_array().into_iter().flatten().map(|name| text(name) + "\n").collect();
-    context
-        .output
-        .done(&format!("{}{verb} {} {list}, {} bytes.", names.concat(), names.len(), garbage["bytes"]), &garbage)
+    let names: Vec<String> = garbage[list]
+        .as_array()
+        .into_iter()
+        .flatten()
+        .map(|name| text(name) + "\n")
+        .collect();
+    context.output.done(
+        &format!(
+            "{}{verb} {} {list}, {} bytes.",
+            names.concat(),
+            names.len(),
+            garbage["bytes"]
+        ),
+        &garbage,
+    )
 }

@@ -19,10 +19,20 @@ const MAX_LISTED_IDS: usize = 100;
 const REFUSAL: &str = "nothing changed, because of these conflicts";
 
 /// Opens the branch to change. The store of a followed file stands for the file beside it.
-fn open(context: &Context, store: &Path, branch: Option<&str>, flags: &Undo) -> Result<(Session, PathBuf)> {
-    let (mut session, mut path, beside) = (context.write(store, branch)?, store.to_owned(), store.with_extension(""));
+fn open(
+    context: &Context,
+    store: &Path,
+    branch: Option<&str>,
+    flags: &Undo,
+) -> Result<(Session, PathBuf)> {
+    let (mut session, mut path, beside) = (
+        context.write(store, branch)?,
+        store.to_owned(),
+        store.with_extension(""),
+    );
     let is_namesake = |file: String| Path::new(&file).file_name() == beside.file_name();
-    if store.is_dir() && beside.is_file() && undo::followed_file(&session)?.is_some_and(is_namesake) {
+    if store.is_dir() && beside.is_file() && undo::followed_file(&session)?.is_some_and(is_namesake)
+    {
         (session, path) = (context.write(&beside, branch)?, beside);
     }
     extensions::load_everywhere(session.connection(), &flags.load)?;
@@ -34,16 +44,39 @@ pub fn merge(context: &Context, args: &Merge) -> Result {
     let (session, store) = &open(context, &args.store, args.into.as_deref(), flags)?;
     if undo::followed_file(session)?.is_some() {
         let request = json!({"merge": args.source});
-        return UndoCommand { context, session, store, flags, request, is_confirmed: false }.run(&args.policy, done);
+        return UndoCommand {
+            context,
+            session,
+            store,
+            flags,
+            request,
+            is_confirmed: false,
+        }
+        .run(&args.policy, done);
     } else if flags.sql {
-        return Err(Failure::new(FailureKind::Usage, "a merge takes --sql only into a followed file"));
+        return Err(Failure::new(
+            FailureKind::Usage,
+            "a merge takes --sql only into a followed file",
+        ));
     } else if flags.ignore_foreign_keys {
-        session.connection().pragma_update(None, "foreign_keys", false)?;
+        session
+            .connection()
+            .pragma_update(None, "foreign_keys", false)?;
     }
-    run(context, session, done, &args.policy, flags.dry_run, &|policy, is_dry_run| {
-        let options = policy.with(&[(flags.renumber, "renumber"), (is_dry_run, "dry run")]);
-        session.json("SELECT maniac_merge(?, ?, ?)", [&args.source, &options, &flags.renames.to_json().to_string()])
-    })
+    run(
+        context,
+        session,
+        done,
+        &args.policy,
+        flags.dry_run,
+        &|policy, is_dry_run| {
+            let options = policy.with(&[(flags.renumber, "renumber"), (is_dry_run, "dry run")]);
+            session.json(
+                "SELECT maniac_merge(?, ?, ?)",
+                [&args.source, &options, &flags.renames.to_json().to_string()],
+            )
+        },
+    )
 }
 
 /// Runs a merge of branches or a pull, and prints its summary or its conflicts. The second argument
@@ -58,14 +91,28 @@ pub fn run(
 ) -> Result {
     let summary = merge(policy, is_dry_run).or_else(|failure| {
         refuse(context, session, failure, &|| {
-            advice::print(session, policy, false, &|policy| merge(policy, true).map(drop))
+            advice::print(session, policy, false, &|policy| {
+                merge(policy, true).map(drop)
+            })
         })
     })?;
-    let done = format!("{}{done}", if is_dry_run { "Dry run, nothing changed. " } else { "" });
+    let done = format!(
+        "{}{done}",
+        if is_dry_run {
+            "Dry run, nothing changed. "
+        } else {
+            ""
+        }
+    );
     report(context, session, &done, &summary)
 }
 
-fn refuse<T>(context: &Context, session: &Session, failure: Failure, advise: &dyn Fn() -> Result) -> Result<T> {
+fn refuse<T>(
+    context: &Context,
+    session: &Session,
+    failure: Failure,
+    advise: &dyn Fn() -> Result,
+) -> Result<T> {
     list_conflicts(context, session, failure, REFUSAL).or_else(|failure| {
         if matches!(failure.kind, FailureKind::Conflict) && !context.output.json {
             advise()?;
@@ -77,20 +124,38 @@ fn refuse<T>(context: &Context, session: &Session, failure: Failure, advise: &dy
 pub fn revert(context: &Context, args: &Revert) -> Result {
     let (flags, done) = (&args.undo, &format!("Reverted {}", args.version));
     let (session, store) = &open(context, &args.store, args.branch.as_deref(), flags)?;
-    let is_preview = !flags.sql && (flags.dry_run || !flags.apply && undo::followed_file(session)?.is_some());
+    let is_preview =
+        !flags.sql && (flags.dry_run || !flags.apply && undo::followed_file(session)?.is_some());
     let request = json!({"revert": args.version, "table": args.rows.table, "key": args.rows.key});
-    let command = UndoCommand { context, session, store, flags, request, is_confirmed: args.yes };
-    let needs_confirmation = || session.value("SELECT _maniac_needs_confirmation(?)", [command.request(&args.policy)]);
+    let command = UndoCommand {
+        context,
+        session,
+        store,
+        flags,
+        request,
+        is_confirmed: args.yes,
+    };
+    let needs_confirmation = || {
+        session.value(
+            "SELECT _maniac_needs_confirmation(?)",
+            [command.request(&args.policy)],
+        )
+    };
     match command.run(&args.policy, done) {
         // A preview changes nothing, so it only warns of the missing confirmation.
-        Err(Failure { kind: FailureKind::Shared(Kind::Input), message })
-            if is_preview && needs_confirmation()? == 1 =>
-        {
+        Err(Failure {
+            kind: FailureKind::Shared(Kind::Input),
+            message,
+        }) if is_preview && needs_confirmation()? == 1 => {
             match context.output.json {
                 true => eprintln!("{}", json!({"warning": message})),
                 false => eprintln!("maniac: warning: {message}"),
             }
-            UndoCommand { is_confirmed: true, ..command }.run(&args.policy, done)
+            UndoCommand {
+                is_confirmed: true,
+                ..command
+            }
+            .run(&args.policy, done)
         }
         outcome => outcome,
     }
@@ -110,28 +175,48 @@ struct UndoCommand<'c> {
 impl UndoCommand<'_> {
     fn request(&self, policy: &Policy) -> String {
         let (mut request, flags) = (self.request.clone(), self.flags);
-        request["on_conflict"] =
-            policy.with(&[(flags.renumber, "renumber"), (self.is_confirmed, "several"), (flags.force, "force")]).into();
-        (request["renames"], request["foreign_keys"]) = (flags.renames.to_json(), json!(!flags.ignore_foreign_keys));
+        request["on_conflict"] = policy
+            .with(&[
+                (flags.renumber, "renumber"),
+                (self.is_confirmed, "several"),
+                (flags.force, "force"),
+            ])
+            .into();
+        (request["renames"], request["foreign_keys"]) =
+            (flags.renames.to_json(), json!(!flags.ignore_foreign_keys));
         request.to_string()
     }
 
     /// Changes a branch at once, and a followed file only with `--apply`.
     fn run(&self, policy: &Policy, done: &str) -> Result {
-        let UndoCommand { context, session, store, flags, .. } = *self;
+        let UndoCommand {
+            context,
+            session,
+            store,
+            flags,
+            ..
+        } = *self;
         let (request, file) = (self.request(policy), undo::followed_file(session)?);
         if flags.sql {
             return undo::print_sql(context, session, &request);
         } else if !flags.dry_run && (flags.apply || file.is_none()) {
-            let client = file.as_ref().map(|_| undo::open_file(context, session, store, flags)).transpose()?;
+            let client = file
+                .as_ref()
+                .map(|_| undo::open_file(context, session, store, flags))
+                .transpose()?;
             let client = client.as_ref().unwrap_or(session);
             let summary = client
                 .json("SELECT maniac_undo(?)", [request])
                 .or_else(|failure| self.refuse(client, policy, failure))?;
             return report(context, client, done, &summary);
         }
-        diff_view::print(context.output, session, "SELECT * FROM maniac_undo_diff(?)", [request])
-            .or_else(|failure| self.refuse(session, policy, failure))?;
+        diff_view::print(
+            context.output,
+            session,
+            "SELECT * FROM maniac_undo_diff(?)",
+            [request],
+        )
+        .or_else(|failure| self.refuse(session, policy, failure))?;
         print_resolved(context, session)?;
         match file.filter(|_| !flags.dry_run) {
             _ if context.output.json => {}
@@ -149,28 +234,49 @@ impl UndoCommand<'_> {
     /// Fails, after printing the conflicts of `client` and the options that resolve them.
     fn refuse<T>(&self, client: &Session, policy: &Policy, failure: Failure) -> Result<T> {
         let preview = |policy: &Policy| {
-            self.session.records("SELECT 1 FROM maniac_undo_diff(?) LIMIT 1", [self.request(policy)]).map(drop)
+            self.session
+                .records(
+                    "SELECT 1 FROM maniac_undo_diff(?) LIMIT 1",
+                    [self.request(policy)],
+                )
+                .map(drop)
         };
         refuse(self.context, client, failure, &|| {
-            advice::print(self.session, policy, !self.request["revert"].is_null(), &preview)
+            advice::print(
+                self.session,
+                policy,
+                !self.request["revert"].is_null(),
+                &preview,
+            )
         })
     }
 }
 
 pub fn reset(context: &Context, args: &Reset) -> Result {
-    let version =
-        context.write(&args.store, args.branch.as_deref())?.value("SELECT maniac_reset(?)", [&args.version])?;
-    context.output.done(&format!("Reset to {}: version {version}.", args.version), &json!({"version": version}))
+    let version = context
+        .write(&args.store, args.branch.as_deref())?
+        .value("SELECT maniac_reset(?)", [&args.version])?;
+    context.output.done(
+        &format!("Reset to {}: version {version}.", args.version),
+        &json!({"version": version}),
+    )
 }
 
 /// Prints what has lost to a policy or a rule. As JSON, it goes to standard error.
 fn print_resolved(context: &Context, session: &Session) -> Result {
     let conflicts = Conflicts::read(session)?;
     if !context.output.json {
-        return conflicts
-            .print(Some("These conflicts are resolved, and the losing values are missing from the result:"), true);
+        return conflicts.print(
+            Some(
+                "These conflicts are resolved, and the losing values are missing from the result:",
+            ),
+            true,
+        );
     }
-    conflicts.0.iter().for_each(|conflict| eprintln!("{}", json!({"resolved": conflict})));
+    conflicts
+        .0
+        .iter()
+        .for_each(|conflict| eprintln!("{}", json!({"resolved": conflict})));
     Ok(())
 }
 
@@ -178,23 +284,33 @@ fn print_resolved(context: &Context, session: &Session) -> Result {
 fn report(context: &Context, session: &Session, done: &str, summary: &Value) -> Result {
     let [version, rows, conflicts] = ["version", "rows", "conflicts"].map(|name| &summary[name]);
     let mut text = match (summary["file"].as_str(), rows) {
-        (Some(file), _) => format!("{done} in {file}: {rows} rows, {conflicts} conflicts resolved."),
+        (Some(file), _) => {
+            format!("{done} in {file}: {rows} rows, {conflicts} conflicts resolved.")
+        }
         (_, Value::Null) => format!("{done}: version {version}, fast-forward."),
         _ => format!("{done}: version {version}, {rows} rows, {conflicts} conflicts resolved."),
     };
     for (field, whose) in [("renumbered", ""), ("renumbered_source", "their ")] {
         for (table, ids) in summary[field].as_object().into_iter().flatten() {
             match ids.as_object().filter(|ids| ids.len() <= MAX_LISTED_IDS) {
-                Some(ids) => {
-                    ids.iter().for_each(|(old, new)| text += &format!("\n{table}: {whose}id {old} is now {new}."))
-                }
+                Some(ids) => ids.iter().for_each(|(old, new)| {
+                    text += &format!("\n{table}: {whose}id {old} is now {new}.")
+                }),
                 None => {
-                    text += &format!("\n{table}: {} rows have new ids.", ids.as_object().map_or(0, |ids| ids.len()))
+                    text += &format!(
+                        "\n{table}: {} rows have new ids.",
+                        ids.as_object().map_or(0, |ids| ids.len())
+                    )
                 }
             }
         }
     }
-    for key in summary["unchecked"].as_array().into_iter().flatten().filter_map(Value::as_str) {
+    for key in summary["unchecked"]
+        .as_array()
+        .into_iter()
+        .flatten()
+        .filter_map(Value::as_str)
+    {
         text += &format!("\nThe foreign key {key} is invalid, and was not checked.");
     }
     context.output.done(&text, summary)?;

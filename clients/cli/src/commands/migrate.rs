@@ -14,13 +14,18 @@ pub fn run(context: &Context, args: &Migrate) -> Result {
     if let Some(name) = &args.rollback {
         let advice = "nothing was rolled back, because the old schema cannot hold these rows";
         let version = session.value("SELECT maniac_migration_rollback(?)", [name]);
-        let version = version.or_else(|failure| list_conflicts(context, &session, failure, advice))?;
-        return context
-            .output
-            .done(&format!("Rolled back {name}: version {version}."), &json!({"name": name, "version": version}));
+        let version =
+            version.or_else(|failure| list_conflicts(context, &session, failure, advice))?;
+        return context.output.done(
+            &format!("Rolled back {name}: version {version}."),
+            &json!({"name": name, "version": version}),
+        );
     } else if let Some(name) = &args.drop {
         session.value("SELECT maniac_migration_drop(?)", [name])?;
-        return context.output.done(&format!("Dropped migration {name}."), &json!({"name": name}));
+        return context.output.done(
+            &format!("Dropped migration {name}."),
+            &json!({"name": name}),
+        );
     }
     let Some(path) = &args.script else {
         let sql = "SELECT name, branch, state, percent, lag_versions, cutover_version, error FROM maniac_migrations";
@@ -28,16 +33,25 @@ pub fn run(context: &Context, args: &Migrate) -> Result {
     };
     let (script, default_name) = read_script(path).map_err(at_path(path))?;
     let name = args.name.clone().unwrap_or(default_name);
-    session.connection().pragma_update(None, "foreign_keys", args.foreign_keys)?;
+    session
+        .connection()
+        .pragma_update(None, "foreign_keys", args.foreign_keys)?;
     let state = session.value("SELECT maniac_migration_start(?, ?)", [&name, &script])?;
     if args.no_cutover && state != "Completed" {
-        let text = format!("Migration {name} is ready. Run it again without --no-cutover to finish it.");
-        return context.output.done(&text, &json!({"name": name, "state": state}));
+        let text =
+            format!("Migration {name} is ready. Run it again without --no-cutover to finish it.");
+        return context
+            .output
+            .done(&text, &json!({"name": name, "state": state}));
     }
     let version = session.value("SELECT maniac_migration_cutover(?)", [&name])?;
-    let text =
-        format!("Migrated: version {version}. --rollback {name} undoes it, and --drop {name} frees the old data.");
-    context.output.done(&text, &json!({"name": name, "state": "Completed", "version": version}))
+    let text = format!(
+        "Migrated: version {version}. --rollback {name} undoes it, and --drop {name} frees the old data."
+    );
+    context.output.done(
+        &text,
+        &json!({"name": name, "state": "Completed", "version": version}),
+    )
 }
 
 /// Returns the script, and a name that is the same whenever it is run.
@@ -47,8 +61,17 @@ fn read_script(path: &Path) -> std::io::Result<(String, String)> {
         let name = format!("script-{:016x}", maniac_base::checksum(script.as_bytes()));
         return Ok((script, name));
     }
-    let (stem, absolute) = (path.file_stem().unwrap_or_default(), std::path::absolute(path)?);
+    let (stem, absolute) = (
+        path.file_stem().unwrap_or_default(),
+        std::path::absolute(path)?,
+    );
     // Prisma and Diesel give each migration a folder, and all scripts the same name.
-    let folder = absolute.parent().and_then(Path::file_name).filter(|_| stem == "migration" || stem == "up");
-    Ok((std::fs::read_to_string(path)?, folder.unwrap_or(stem).to_string_lossy().into_owned()))
+    let folder = absolute
+        .parent()
+        .and_then(Path::file_name)
+        .filter(|_| stem == "migration" || stem == "up");
+    Ok((
+        std::fs::read_to_string(path)?,
+        folder.unwrap_or(stem).to_string_lossy().into_owned(),
+    ))
 }

@@ -19,23 +19,42 @@ pub fn run(context: &Context, args: &Restore) -> Result {
             ));
         }
         discard_staging(&args.target, &default_store(&args.target)?);
-        return context.output.done(&format!("{target} exists, so nothing was restored."), &json!({"version": null}));
+        return context.output.done(
+            &format!("{target} exists, so nothing was restored."),
+            &json!({"version": null}),
+        );
     }
-    let is_store = args.target.extension().is_some_and(|extension| extension == "maniac");
-    let version = match (source_name(args.source.as_ref())?.kind == maniac_base::SourceKind::Bucket, is_store) {
+    let is_store = args
+        .target
+        .extension()
+        .is_some_and(|extension| extension == "maniac");
+    let version = match (
+        source_name(args.source.as_ref())?.kind == maniac_base::SourceKind::Bucket,
+        is_store,
+    ) {
         (true, true) => Bucket { context, args }.download(&args.target, args.at.as_deref())?,
         (true, false) => restore_file(context, args, &default_store(&args.target)?)?,
         (false, true) if args.at.is_some() => {
             let message = "a backup directory is restored with all its versions: omit --at, or restore to a plain file";
             return Err(Failure::new(Kind::Input, message));
         }
-        (false, true) => Session::for_copying(&context.locate(args.source.as_ref())?, &Selection::default())?
-            .value("SELECT maniac_backup(?)", [utf8(&args.target)?])?,
+        (false, true) => Session::for_copying(
+            &context.locate(args.source.as_ref())?,
+            &Selection::default(),
+        )?
+        .value("SELECT maniac_backup(?)", [utf8(&args.target)?])?,
         (false, false) => {
             let file = StagedFile::begin(context, &args.target)?;
-            let version = file.export(context.locate(args.source.as_ref())?.path(), args.at.clone(), &args.source)?;
+            let version = file.export(
+                context.locate(args.source.as_ref())?.path(),
+                args.at.clone(),
+                &args.source,
+            )?;
             file.publish().map(|()| version)?
         }
     };
-    context.output.done(&format!("Restored version {version} to {target}."), &json!({"version": version}))
+    context.output.done(
+        &format!("Restored version {version} to {target}."),
+        &json!({"version": version}),
+    )
 }

@@ -21,9 +21,10 @@ pub fn import(context: &Context, args: &Import) -> Result {
         session.discard_if_empty(&args.store);
     }
     let version = version?;
-    context
-        .output
-        .done(&format!("Imported {} as version {version}.", args.file.display()), &json!({"version": version}))
+    context.output.done(
+        &format!("Imported {} as version {version}.", args.file.display()),
+        &json!({"version": version}),
+    )
 }
 
 pub fn export(context: &Context, args: &Export) -> Result {
@@ -32,7 +33,10 @@ pub fn export(context: &Context, args: &Export) -> Result {
         committed_version(&source, utf8(&args.store)?)?;
     }
     let bytes = source.value("SELECT maniac_export(?)", [utf8(&args.file)?])?;
-    context.output.done(&format!("Wrote {bytes} bytes to {}.", args.file.display()), &json!({"bytes": bytes}))
+    context.output.done(
+        &format!("Wrote {bytes} bytes to {}.", args.file.display()),
+        &json!({"bytes": bytes}),
+    )
 }
 
 pub fn backup(context: &Context, args: &Backup) -> Result {
@@ -44,33 +48,60 @@ pub fn backup(context: &Context, args: &Backup) -> Result {
     }
     let beside = default_store(&args.store)?;
     if args.store.is_file() && !beside.exists() {
-        context.create_for(&args.store, &beside)?.follow(&args.store)?;
+        context
+            .create_for(&args.store, &beside)?
+            .follow(&args.store)?;
     }
     let session = context.open(&args.store, &Selection::default())?;
     let version = match is_url(&args.destination) {
         true => upload(&session, args)?,
         false => session.value("SELECT maniac_backup(?)", [&args.destination])?,
     };
-    context.output.done(&format!("{} has version {version}.", args.destination), &json!({"version": version}))
+    context.output.done(
+        &format!("{} has version {version}.", args.destination),
+        &json!({"version": version}),
+    )
 }
 
 /// Uploads the store, unless that would silently end its uploads to another bucket.
-fn upload(session: &Session, Backup { destination: url, options, replace, .. }: &Backup) -> Result<Value> {
-    let other =
-        session.value("SELECT (SELECT url FROM maniac_remote WHERE rtrim(url, '/') <> rtrim(?, '/'))", [url])?;
+fn upload(
+    session: &Session,
+    Backup {
+        destination: url,
+        options,
+        replace,
+        ..
+    }: &Backup,
+) -> Result<Value> {
+    let other = session.value(
+        "SELECT (SELECT url FROM maniac_remote WHERE rtrim(url, '/') <> rtrim(?, '/'))",
+        [url],
+    )?;
     if let Some(other) = other.as_str() {
-        let message =
-            format!("the store is uploaded to {other}, and can have one bucket: to change it, call maniac_remote");
+        let message = format!(
+            "the store is uploaded to {other}, and can have one bucket: to change it, call maniac_remote"
+        );
         return Err(Failure::new(Kind::Exists, message));
     }
-    let sql = if *replace { "SELECT maniac_remote(?, ?, 'replace')" } else { "SELECT maniac_remote(?, ?)" };
+    let sql = if *replace {
+        "SELECT maniac_remote(?, ?, 'replace')"
+    } else {
+        "SELECT maniac_remote(?, ?)"
+    };
     session.value(sql, (url, options_text(options.as_ref())))?;
     session.wait_for_upload()
 }
 
 pub fn histories(context: &Context, args: &Histories) -> Result {
-    let columns =
-        ["kind", "version", "committed_at", "key_id", "url"].map(|name| format!("value ->> '{name}' AS {name}"));
-    let sql = format!("SELECT {} FROM json_each(_maniac_remote_histories(?, ?))", columns.join(", "));
-    Session::without_store(context)?.print(context.output, &sql, (&args.url, options_text(args.options.as_ref())))
+    let columns = ["kind", "version", "committed_at", "key_id", "url"]
+        .map(|name| format!("value ->> '{name}' AS {name}"));
+    let sql = format!(
+        "SELECT {} FROM json_each(_maniac_remote_histories(?, ?))",
+        columns.join(", ")
+    );
+    Session::without_store(context)?.print(
+        context.output,
+        &sql,
+        (&args.url, options_text(args.options.as_ref())),
+    )
 }

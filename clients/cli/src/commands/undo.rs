@@ -19,14 +19,25 @@ const MAX_BUSY_PAUSES: i32 = 10_000;
 
 /// Returns the file that the session's branch follows.
 pub fn followed_file(session: &Session) -> Result<Option<String>> {
-    let file = session.value("SELECT max(file) FROM maniac_capture WHERE maniac_branch() = 'main'", [])?;
+    let file = session.value(
+        "SELECT max(file) FROM maniac_capture WHERE maniac_branch() = 'main'",
+        [],
+    )?;
     Ok(file.as_str().map(str::to_owned))
 }
 
 /// Opens the followed file as an ordinary client, with its store attached.
-pub fn open_file(context: &Context, session: &Session, store: &Path, args: &Undo) -> Result<Session> {
+pub fn open_file(
+    context: &Context,
+    session: &Session,
+    store: &Path,
+    args: &Undo,
+) -> Result<Session> {
     // The checks need the file's current header, and the undo should be a version of its own.
-    session.value("SELECT maniac_follow(?)", [followed_file(session)?.unwrap_or_default()])?;
+    session.value(
+        "SELECT maniac_follow(?)",
+        [followed_file(session)?.unwrap_or_default()],
+    )?;
     let path = session.value("SELECT _maniac_writable_file()", [])?;
     let path = path.as_str().unwrap_or_default();
     if !args.assume_locks
@@ -37,11 +48,16 @@ pub fn open_file(context: &Context, session: &Session, store: &Path, args: &Undo
     }
     let flags = OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_URI;
     let mut db = Connection::open_with_flags_and_vfs(path, flags, c"unix")?;
-    db.busy_handler(Some(|pauses| pauses < MAX_BUSY_PAUSES && signals::sleep(BUSY_PAUSE).is_ok()))?;
+    db.busy_handler(Some(|pauses| {
+        pauses < MAX_BUSY_PAUSES && signals::sleep(BUSY_PAUSE).is_ok()
+    }))?;
 
     // This also reads the text encoding, which ATTACH needs.
     db.execute_batch("PRAGMA synchronous = FULL")?;
-    db.execute("ATTACH ? AS maniac", [context.locate(store)?.uri(None, None) + "&mode=ro"])?;
+    db.execute(
+        "ATTACH ? AS maniac",
+        [context.locate(store)?.uri(None, None) + "&mode=ro"],
+    )?;
     Ok(Session::of(db))
 }
 
@@ -68,12 +84,25 @@ pub fn lock_risk(session: &Session, path: &str) -> Result<Option<String>> {
 
 /// The output may be piped to a client, so it never has the text of conflicting rows.
 pub fn print_sql(context: &Context, session: &Session, request: &str) -> Result {
-    let outcome = session.print_script(context.output, "SELECT sql FROM maniac_undo_sql(?)", [request]);
+    let outcome = session.print_script(
+        context.output,
+        "SELECT sql FROM maniac_undo_sql(?)",
+        [request],
+    );
     let Conflicts(conflicts) = Conflicts::read(session)?;
-    if conflicts.iter().any(|conflict| conflict["resolution"] == "aborted") {
-        return Err(Failure::new(FailureKind::Conflict, "there are conflicts: omit --sql to list them"));
+    if conflicts
+        .iter()
+        .any(|conflict| conflict["resolution"] == "aborted")
+    {
+        return Err(Failure::new(
+            FailureKind::Conflict,
+            "there are conflicts: omit --sql to list them",
+        ));
     } else if !conflicts.is_empty() && !context.output.json {
-        eprintln!("maniac: warning: the script resolves {} conflicts: omit --sql to list them", conflicts.len());
+        eprintln!(
+            "maniac: warning: the script resolves {} conflicts: omit --sql to list them",
+            conflicts.len()
+        );
     }
     outcome
 }

@@ -12,7 +12,8 @@ const NAME: &str = "CONNECTING";
 pub fn write(store: &Path, reason: &str) {
     remove(store);
     // Unlike opening an existing file, this follows no link that the store's owner has made.
-    let _ = File::create_new(store.join(NAME)).and_then(|mut file| file.write_all(reason.as_bytes()));
+    let _ =
+        File::create_new(store.join(NAME)).and_then(|mut file| file.write_all(reason.as_bytes()));
 }
 
 pub fn remove(store: &Path) {
@@ -22,5 +23,10 @@ pub fn remove(store: &Path) {
 /// Returns the problem that the note describes. It counts only while the store has no bucket.
 pub fn read(store: &Path) -> Option<String> {
     let path = store.join(NAME);
-    path.exists().then(|| format!("nothing has been uploaded yet: {}", fs::read_to_string(path).unwrap_or_default()))
+    path.exists().then(|| {
+        format!(
+            "nothing has been uploaded yet: {}",
+            fs::read_to_string(path).unwrap_or_default()
+        )
+    })
 }

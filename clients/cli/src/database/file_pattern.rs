@@ -20,42 +20,72 @@ pub struct FilePattern {
 
 impl FilePattern {
     /// Returns `None` if `file`, which is relative to `directory`, is the name of one file.
-    pub fn parse(directory: &Path, file: &Path) -> std::result::Result<Option<FilePattern>, PatternError> {
-        let wildcard = file.iter().position(|part| part.to_string_lossy().contains(['*', '?', '[']));
-        let Some(wildcard) = wildcard.filter(|_| !directory.join(file).exists()) else { return Ok(None) };
+    pub fn parse(
+        directory: &Path,
+        file: &Path,
+    ) -> std::result::Result<Option<FilePattern>, PatternError> {
+        let wildcard = file
+            .iter()
+            .position(|part| part.to_string_lossy().contains(['*', '?', '[']));
+        let Some(wildcard) = wildcard.filter(|_| !directory.join(file).exists()) else {
+            return Ok(None);
+        };
         let rest: PathBuf = file.iter().skip(wildcard).collect();
         Pattern::new(&rest.to_string_lossy())?;
-        let directory = Path::new(".").join(directory).join(PathBuf::from_iter(file.iter().take(wildcard)));
-        Ok(Some(FilePattern { directory: std::path::absolute(&directory).unwrap_or(directory), rest }))
+        let directory = Path::new(".")
+            .join(directory)
+            .join(PathBuf::from_iter(file.iter().take(wildcard)));
+        Ok(Some(FilePattern {
+            directory: std::path::absolute(&directory).unwrap_or(directory),
+            rest,
+        }))
     }
 
     /// Returns true if a path relative to `directory` matches, or is the pattern itself.
     pub fn covers(&self, relative: &Path) -> bool {
-        let options = glob::MatchOptions { require_literal_separator: true, ..glob::MatchOptions::new() };
+        let options = glob::MatchOptions {
+            require_literal_separator: true,
+            ..glob::MatchOptions::new()
+        };
         let pattern = Pattern::new(&self.rest.to_string_lossy());
-        relative == self.rest || pattern.is_ok_and(|pattern| pattern.matches_path_with(relative, options))
+        relative == self.rest
+            || pattern.is_ok_and(|pattern| pattern.matches_path_with(relative, options))
     }
 
     /// Returns the matches relative to `directory`, and a failure for each unreadable directory.
     pub fn list(&self) -> Vec<Result<PathBuf>> {
-        let paths = self.directory.read_dir().map_err(at_path(&self.directory)).and_then(|_| {
-            let pattern = Path::new(&Pattern::escape(utf8(&self.directory)?)).join(&self.rest);
-            glob::glob(utf8(&pattern)?).map_err(|error| Failure::new(Kind::Input, error))
-        });
+        let paths = self
+            .directory
+            .read_dir()
+            .map_err(at_path(&self.directory))
+            .and_then(|_| {
+                let pattern = Path::new(&Pattern::escape(utf8(&self.directory)?)).join(&self.rest);
+                glob::glob(utf8(&pattern)?).map_err(|error| Failure::new(Kind::Input, error))
+            });
         let database = |path: glob::GlobResult| match path {
             Ok(path) => {
-                let is_sibling = SIBLINGS.iter().any(|suffix| path.to_string_lossy().ends_with(suffix));
-                self.relative(&path).filter(|_| !is_sibling && path.is_file()).map(Ok)
+                let is_sibling = SIBLINGS
+                    .iter()
+                    .any(|suffix| path.to_string_lossy().ends_with(suffix));
+                self.relative(&path)
+                    .filter(|_| !is_sibling && path.is_file())
+                    .map(Ok)
             }
-            Err(error) => self.relative(error.path()).map(|_| Err(Failure::new(Kind::Unavailable, &error))),
+            Err(error) => self
+                .relative(error.path())
+                .map(|_| Err(Failure::new(Kind::Unavailable, &error))),
         };
-        paths.map_or_else(|failure| vec![Err(failure)], |paths| paths.filter_map(database).collect())
+        paths.map_or_else(
+            |failure| vec![Err(failure)],
+            |paths| paths.filter_map(database).collect(),
+        )
     }
 
     /// Returns `None` for a path that is hidden, or belongs to Maniac or to the file system.
     fn relative(&self, path: &Path) -> Option<PathBuf> {
         let relative = path.strip_prefix(&self.directory).ok()?;
-        let is_skipped = |part: &str| part.starts_with('.') || part.contains(".maniac") || part == "lost+found";
+        let is_skipped =
+            |part: &str| part.starts_with('.') || part.contains(".maniac") || part == "lost+found";
         (!relative.to_string_lossy().split('/').any(is_skipped)).then(|| relative.to_owned())
     }
 }

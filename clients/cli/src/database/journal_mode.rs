@@ -17,10 +17,18 @@ const RETRY_DELAY: Duration = Duration::from_millis(1);
 /// Switches a file to WAL mode, unless its application needs more than a stock SQLite to write it.
 pub fn enable_wal(file: &Path) -> Result {
     let failure = |kind, reason: &str| {
-        Err(Failure::new(kind, format!("{} cannot be switched to WAL mode: {reason}", file.display())))
+        Err(Failure::new(
+            kind,
+            format!(
+                "{} cannot be switched to WAL mode: {reason}",
+                file.display()
+            ),
+        ))
     };
     let (path, mut header) = (file.canonicalize().map_err(at_path(file))?, Vec::new());
-    File::open(&path).and_then(|opened| opened.take(21).read_to_end(&mut header)).map_err(at_path(file))?;
+    File::open(&path)
+        .and_then(|opened| opened.take(21).read_to_end(&mut header))
+        .map_err(at_path(file))?;
     match header.strip_prefix(b"SQLite format 3\0") {
         Some([_, _, 2, 2, _]) => return Ok(()),
         Some([.., 1..=u8::MAX]) => {
@@ -30,23 +38,32 @@ pub fn enable_wal(file: &Path) -> Result {
             );
         }
         _ if path.with_added_extension("lock").is_dir() => {
-            return failure(Kind::Input, "its application locks it with a .lock directory, and cannot share a WAL");
+            return failure(
+                Kind::Input,
+                "its application locks it with a .lock directory, and cannot share a WAL",
+            );
         }
         _ => {}
     }
-    let connection = Connection::open_with_flags_and_vfs(&path, OpenFlags::SQLITE_OPEN_READ_WRITE, c"unix")?;
+    let connection =
+        Connection::open_with_flags_and_vfs(&path, OpenFlags::SQLITE_OPEN_READ_WRITE, c"unix")?;
     // A waiting writer would keep the application's readers out.
     connection.busy_timeout(Duration::ZERO)?;
     let start = Instant::now();
     loop {
-        match connection.query_row("PRAGMA journal_mode = WAL", [], |row| row.get::<_, String>(0)) {
+        match connection.query_row("PRAGMA journal_mode = WAL", [], |row| {
+            row.get::<_, String>(0)
+        }) {
             Ok(mode) if mode == "wal" => return Ok(()),
             Ok(mode) => return failure(Kind::Input, &format!("SQLite keeps the mode {mode}")),
             Err(error) if error.sqlite_error_code() != Some(ErrorCode::DatabaseBusy) => {
                 return failure(Kind::Input, &error.to_string());
             }
             Err(_) if start.elapsed() > TIMEOUT => {
-                return failure(Kind::Busy, "it stays locked. Stop the application, and try again");
+                return failure(
+                    Kind::Busy,
+                    "it stays locked. Stop the application, and try again",
+                );
             }
             Err(_) => thread::sleep(RETRY_DELAY),
         }

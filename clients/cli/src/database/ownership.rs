@@ -54,9 +54,15 @@ fn parse<T: DeserializeOwned>(value: Value) -> Result<T> {
 /// Probes, lists and repairs the store's bucket. Describes the repair, if one was needed. Unless it
 /// `is_quick`, it downloads all objects.
 pub fn verify_bucket(session: &Session, is_quick: bool) -> Result<Option<String>> {
-    let sql = if is_quick { "SELECT maniac_remote_verify('quick')" } else { "SELECT maniac_remote_verify()" };
+    let sql = if is_quick {
+        "SELECT maniac_remote_verify('quick')"
+    } else {
+        "SELECT maniac_remote_verify()"
+    };
     let repaired = &session.json(sql, [])?["repaired"];
-    Ok(repaired.get(0).map(|_| format!("the lost or corrupt objects {repaired} were uploaded again")))
+    Ok(repaired
+        .get(0)
+        .map(|_| format!("the lost or corrupt objects {repaired} were uploaded again")))
 }
 
 /// A store's claim to a prefix. Dropping it releases the lease, so the store must be closed first.
@@ -71,15 +77,35 @@ pub struct Ownership {
 }
 
 impl Ownership {
-    pub fn new(context: &Context, url: String, options: Option<String>, store: PathBuf) -> Ownership {
-        Ownership { url, options, store, context: context.clone(), compared: None }
+    pub fn new(
+        context: &Context,
+        url: String,
+        options: Option<String>,
+        store: PathBuf,
+    ) -> Ownership {
+        Ownership {
+            url,
+            options,
+            store,
+            context: context.clone(),
+            compared: None,
+        }
     }
 
     pub fn lease(&self, session: &Session, action: &str) -> Result<Lease> {
         let parameters = (&self.url, utf8(&self.store)?, action, &self.options);
         if let Some(parent) = PARENT.get() {
-            let (url, options, store) = (self.url.clone(), self.options.clone(), self.store.clone());
-            return parent.call(ToParent::Lease { url, options, store, action: action.into() }, Duration::MAX);
+            let (url, options, store) =
+                (self.url.clone(), self.options.clone(), self.store.clone());
+            return parent.call(
+                ToParent::Lease {
+                    url,
+                    options,
+                    store,
+                    action: action.into(),
+                },
+                Duration::MAX,
+            );
         }
         parse(session.json("SELECT _maniac_remote_lease(?, ?, ?, ?)", parameters)?)
     }
@@ -92,8 +118,15 @@ impl Ownership {
 
     /// Releases the lease, and logs a failure.
     pub fn release(&self) {
-        if let Err(failure) = Stop::default().enter(|| self.lease(&Session::without_key()?, "release")) {
-            log(&self.context, "error", &self.url, &format!("the lease stays until it expires: {}", failure.message));
+        if let Err(failure) =
+            Stop::default().enter(|| self.lease(&Session::without_key()?, "release"))
+        {
+            log(
+                &self.context,
+                "error",
+                &self.url,
+                &format!("the lease stays until it expires: {}", failure.message),
+            );
         }
     }
 
@@ -104,27 +137,41 @@ impl Ownership {
 
     /// Compares the store with the prefix. The owner first repairs a root or index that prevents that.
     pub fn compare(&self, session: &Session) -> Result<Comparison> {
-        let compare = || parse(session.value("SELECT _maniac_remote_compare(?, ?)", (&self.url, &self.options))?);
+        let compare = || {
+            parse(session.value(
+                "SELECT _maniac_remote_compare(?, ?)",
+                (&self.url, &self.options),
+            )?)
+        };
         match compare() {
-            Err(failure) if failure.is(Kind::Corrupt) => self.verify(session).and_then(|()| compare()),
+            Err(failure) if failure.is(Kind::Corrupt) => {
+                self.verify(session).and_then(|()| compare())
+            }
             comparison => comparison,
         }
     }
 
     pub fn upload_diverged(&self, session: &Session) -> Result<DivergedUpload> {
-        parse(session.json("SELECT _maniac_remote_upload_diverged(?, ?)", (&self.url, &self.options))?)
+        parse(session.json(
+            "SELECT _maniac_remote_upload_diverged(?, ?)",
+            (&self.url, &self.options),
+        )?)
     }
 
     /// Makes the store the prefix's writer, which fences the previous one.
     pub fn claim(&self, session: &Session) -> Result {
-        session.value("SELECT maniac_remote(?, ?)", (&self.url, &self.options)).map(drop)
+        session
+            .value("SELECT maniac_remote(?, ?)", (&self.url, &self.options))
+            .map(drop)
     }
 
     /// Takes the lease, and starts the uploads. Fails with `Busy` or `Stale` if the service shall
     /// stand by and call again. Each call uploads a diverged store as a diverged history.
     pub fn connect(&mut self, session: &Session) -> Result {
-        let (version, is_first) =
-            (session.value("SELECT latest_version FROM maniac_store", [])?, self.compared.is_none());
+        let (version, is_first) = (
+            session.value("SELECT latest_version FROM maniac_store", [])?,
+            self.compared.is_none(),
+        );
         let comparison = match &self.compared {
             Some((compared, comparison)) if *compared == version => *comparison,
             _ => self.compare(session)?,
@@ -143,24 +190,48 @@ impl Ownership {
             let is_mistake = is_first && self.lease(session, "acquire")? == Lease::Held;
             self.lease(session, "release")?;
             let failure = self.refusal(comparison, &self.upload_diverged(session)?);
-            return Err(if is_mistake { failure } else { Failure::new(Kind::Stale, failure.message) });
+            return Err(if is_mistake {
+                failure
+            } else {
+                Failure::new(Kind::Stale, failure.message)
+            });
         } else if let Lease::Taken { by, .. } = self.lease(session, "acquire")? {
-            return Err(Failure::new(Kind::Busy, format!("standing by: {by} holds the lease of {}", self.url)));
+            return Err(Failure::new(
+                Kind::Busy,
+                format!("standing by: {by} holds the lease of {}", self.url),
+            ));
         }
         // The previous owner may have uploaded since the comparison.
         self.compared = Some((Value::Null, comparison));
         let has_uploaded = session.value("SELECT max(version) > 0 FROM maniac_remote", [])? == 1;
         match self.claim(session) {
-            Err(failure) if failure.is(Kind::Input) && self.compare(session)? != comparison => self.connect(session),
-            claimed => claimed.and_then(|()| if has_uploaded { self.verify(session) } else { Ok(()) }),
+            Err(failure) if failure.is(Kind::Input) && self.compare(session)? != comparison => {
+                self.connect(session)
+            }
+            claimed => claimed.and_then(|()| {
+                if has_uploaded {
+                    self.verify(session)
+                } else {
+                    Ok(())
+                }
+            }),
         }
     }
 
     /// Verifies the bucket if the store uploads there, and logs the outcome. The status shows a
     /// lasting loss.
     fn verify(&self, session: &Session) -> Result {
-        if session.value("SELECT count(*) FROM maniac_remote WHERE url = rtrim(?, '/')", [&self.url])? == 1 {
-            let failed = |failure: Failure| Some(format!("the bucket's verification has failed: {}", failure.message));
+        if session.value(
+            "SELECT count(*) FROM maniac_remote WHERE url = rtrim(?, '/')",
+            [&self.url],
+        )? == 1
+        {
+            let failed = |failure: Failure| {
+                Some(format!(
+                    "the bucket's verification has failed: {}",
+                    failure.message
+                ))
+            };
             if let Some(message) = verify_bucket(session, true).unwrap_or_else(failed) {
                 log(&self.context, "warning", &self.url, &message);
             }
@@ -183,7 +254,9 @@ impl Ownership {
             // With corrupt settings, no upload starts, and so none reports an error.
             (_, None) if remote["lag_versions"].as_u64() > Some(0) => {
                 match session.value("SELECT maniac_wait_remote(0, '0 seconds')", []) {
-                    Err(failure) if failure.is(Kind::Input) => Err(Failure::new(Kind::Unavailable, failure.message)),
+                    Err(failure) if failure.is(Kind::Input) => {
+                        Err(Failure::new(Kind::Unavailable, failure.message))
+                    }
                     _ => Ok(()),
                 }
             }
@@ -203,9 +276,16 @@ impl Ownership {
         }
         while let Lease::Taken { by, timeout_ms } = self.lease(session, "acquire")? {
             if since.is_none() {
-                log(&self.context, "info", &self.url, &format!("waiting for the lease of {by}"));
+                log(
+                    &self.context,
+                    "info",
+                    &self.url,
+                    &format!("waiting for the lease of {by}"),
+                );
             }
-            if since.get_or_insert_with(Instant::now).elapsed() > Duration::from_millis(timeout_ms) + POLL_INTERVAL {
+            if since.get_or_insert_with(Instant::now).elapsed()
+                > Duration::from_millis(timeout_ms) + POLL_INTERVAL
+            {
                 break;
             }
             signals::sleep(POLL_INTERVAL)?;
@@ -216,7 +296,9 @@ impl Ownership {
     /// Connects before an exit. Returns false if the store stands by and has nothing to upload.
     /// Commits that the prefix rejects are uploaded as a diverged history, and are an error.
     pub fn connect_finally(&mut self, session: &Session) -> Result<bool> {
-        let Err(failure) = self.connect(session) else { return Ok(true) };
+        let Err(failure) = self.connect(session) else {
+            return Ok(true);
+        };
         let stands_by = failure.is(Kind::Busy) || failure.is(Kind::Stale);
         if stands_by || failure.is(Kind::Corrupt) {
             self.rescue(session)?;
@@ -230,8 +312,11 @@ impl Ownership {
             Ok(Comparison::Equal | Comparison::Behind) => Ok(()),
             Ok(comparison) => Err(self.refusal(comparison, &self.upload_diverged(session)?)),
             Err(failure) if failure.is(Kind::Corrupt) => {
-                let message =
-                    format!("{}. The store was uploaded to {}", failure.message, self.upload_diverged(session)?.url);
+                let message = format!(
+                    "{}. The store was uploaded to {}",
+                    failure.message,
+                    self.upload_diverged(session)?.url
+                );
                 Err(Failure::new(Kind::Corrupt, message))
             }
             Err(failure) => Err(failure),
@@ -246,7 +331,9 @@ impl Ownership {
             _ => "does not accept uploads from this instance",
         };
         let advice = match comparison {
-            Comparison::Unrelated => " (if a current file has only lost its store, see --rebuild-store)",
+            Comparison::Unrelated => {
+                " (if a current file has only lost its store, see --rebuild-store)"
+            }
             _ => "",
         };
         let message = format!(

@@ -19,7 +19,9 @@ use crate::output::service_log::log;
 /// Without `at`, it fails with `NotFound` only if the prefix is known to have no transaction.
 pub fn restore_file(context: &Context, args: &Restore, store: &Path) -> Result<Value> {
     let bucket = Bucket { context, args };
-    let has_store = store.read_dir().map_or(store.exists(), |mut entries| entries.next().is_some());
+    let has_store = store
+        .read_dir()
+        .map_or(store.exists(), |mut entries| entries.next().is_some());
     let info = |message: &str| log(context, "info", &store.display().to_string(), message);
     let comparison = match has_store.then(|| bucket.compare(store)).transpose() {
         // An earlier version may be intact.
@@ -32,7 +34,9 @@ pub fn restore_file(context: &Context, args: &Restore, store: &Path) -> Result<V
     };
     let version = match comparison.as_ref().and_then(Value::as_str) {
         None => with_new_store(),
-        Some("equal" | "ahead") if args.at.is_some() => bucket.restore_version(args.at.as_deref(), None),
+        Some("equal" | "ahead") if args.at.is_some() => {
+            bucket.restore_version(args.at.as_deref(), None)
+        }
         Some("equal") if bucket.is_drill() => bucket.restore_version(None, None),
         Some("equal") => restore_from_store(context, store, &args.target),
         Some("ahead") => {
@@ -44,7 +48,10 @@ pub fn restore_file(context: &Context, args: &Restore, store: &Path) -> Result<V
             with_new_store()
         }
         Some("behind") => {
-            let message = format!("{} is older than the bucket, and in use: stop its capture", store.display());
+            let message = format!(
+                "{} is older than the bucket, and in use: stop its capture",
+                store.display()
+            );
             Err(Failure::new(Kind::Busy, message))
         }
         _ => {
@@ -97,18 +104,34 @@ pub struct Bucket<'a> {
 impl Bucket<'_> {
     /// Returns true if the bucket's content must be checked, so that no local copy can stand in.
     fn is_drill(&self) -> bool {
-        self.args.options.as_ref().is_some_and(|options| options.contains_key("integrity_check"))
+        self.args
+            .options
+            .as_ref()
+            .is_some_and(|options| options.contains_key("integrity_check"))
     }
 
     pub fn download(&self, directory: &Path, at: Option<&str>) -> Result<Value> {
-        let parameters = (&self.args.source, utf8(directory)?, at, options_text(self.args.options.as_ref()));
+        let parameters = (
+            &self.args.source,
+            utf8(directory)?,
+            at,
+            options_text(self.args.options.as_ref()),
+        );
         Session::without_store(self.context)?.value("SELECT maniac_restore(?, ?, ?, ?)", parameters)
     }
 
     fn compare(&self, store: &Path) -> Result<Value> {
-        let branch =
-            self.context.database(store).read(None, None).map_err(Failure::from).map_err(|failure| Failure {
-                message: format!("{}. To restore without {}, move it away", failure.message, store.display()),
+        let branch = self
+            .context
+            .database(store)
+            .read(None, None)
+            .map_err(Failure::from)
+            .map_err(|failure| Failure {
+                message: format!(
+                    "{}. To restore without {}, move it away",
+                    failure.message,
+                    store.display()
+                ),
                 ..failure
             })?;
         let parameters = (&self.args.source, options_text(self.args.options.as_ref()));
@@ -122,7 +145,9 @@ impl Bucket<'_> {
         if staged.exists() {
             match self.compare(&staged) {
                 Ok(comparison) if comparison == "equal" && !self.is_drill() => return Ok(staging),
-                Err(failure) if failure.is(Kind::Unavailable) || failure.is(Kind::Interrupted) => return Err(failure),
+                Err(failure) if failure.is(Kind::Unavailable) || failure.is(Kind::Interrupted) => {
+                    return Err(failure);
+                }
                 _ => staging.remove_store()?,
             }
         }
@@ -150,12 +175,21 @@ impl Bucket<'_> {
         match new_store.map(|store| (store, self.stage_newest(store))) {
             Some((store, Ok(staging))) => file.publish_with(&staging, store)?,
             // Beside an older store, the file would pass for a stale copy.
-            Some((store, Err(failure))) if failure.is(Kind::Interrupted) || store.join("log").exists() => {
+            Some((store, Err(failure)))
+                if failure.is(Kind::Interrupted) || store.join("log").exists() =>
+            {
                 return Err(failure);
             }
             Some((store, Err(failure))) => {
-                let message = format!("it was not restored, so the file cannot continue in this prefix: {failure}");
-                log(self.context, "warning", &store.display().to_string(), &message);
+                let message = format!(
+                    "it was not restored, so the file cannot continue in this prefix: {failure}"
+                );
+                log(
+                    self.context,
+                    "warning",
+                    &store.display().to_string(),
+                    &message,
+                );
                 file.publish()?;
             }
             None => file.publish()?,
@@ -177,22 +211,34 @@ impl<'a> StagedFile<'a> {
         for suffix in ["-wal", "-shm", "-journal"] {
             let leftover = format!("{}{suffix}", utf8(target)?);
             if Path::new(&leftover).exists() {
-                let message =
-                    format!("{leftover} would corrupt the restored file: stop the application, and move it away");
+                let message = format!(
+                    "{leftover} would corrupt the restored file: stop the application, and move it away"
+                );
                 return Err(Failure::new(Kind::Exists, message));
             }
         }
         let staging = Staging::open(target).map_err(not_empty)?;
-        Ok(StagedFile { context, target, path: staging.path("file"), staging })
+        Ok(StagedFile {
+            context,
+            target,
+            path: staging.path("file"),
+            staging,
+        })
     }
 
     /// Writes a version of `store`, and returns its number. Errors name `source`.
     pub fn export(&self, store: &Path, at: Option<String>, source: &str) -> Result<Value> {
         let selection = Selection { branch: None, at };
         let session = Session::for_copying(&self.context.database(store), &selection);
-        let session = if selection.at.is_some() { session? } else { session.map_err(not_empty)? };
+        let session = if selection.at.is_some() {
+            session?
+        } else {
+            session.map_err(not_empty)?
+        };
         let version = committed_version(&session, source)?;
-        session.value("SELECT maniac_export(?)", [utf8(&self.path)?]).map_err(not_empty)?;
+        session
+            .value("SELECT maniac_export(?)", [utf8(&self.path)?])
+            .map_err(not_empty)?;
         Ok(version)
     }
 
@@ -206,7 +252,9 @@ impl<'a> StagedFile<'a> {
     fn publish_with(&self, staging: &Staging, store: &Path) -> Result {
         let staged = staging.path(STORE);
         assign(self.context, &staged, &self.path)?;
-        let handed_over = Os.stat(&self.path).and_then(|file| hand_over(&staged, file.access));
+        let handed_over = Os
+            .stat(&self.path)
+            .and_then(|file| hand_over(&staged, file.access));
         handed_over.map_err(at_path(store)).map_err(not_empty)?;
         if store.exists() {
             rename(store, &staging.path("replaced"))?;
@@ -219,7 +267,11 @@ impl<'a> StagedFile<'a> {
 
 /// Keeps a missing local file from passing for an empty bucket, on which a container starts empty.
 fn not_empty(failure: Failure) -> Failure {
-    if failure.is(Kind::NotFound) { Failure::new(Kind::Unavailable, failure.message) } else { failure }
+    if failure.is(Kind::NotFound) {
+        Failure::new(Kind::Unavailable, failure.message)
+    } else {
+        failure
+    }
 }
 
 pub fn discard_staging(file: &Path, store: &Path) {
@@ -231,17 +283,27 @@ pub fn sync_parent(path: &Path) -> std::io::Result<()> {
 }
 
 pub fn rename(from: &Path, to: &Path) -> Result {
-    fs::rename(from, to).and_then(|()| sync_parent(to)).map_err(at_path(from)).map_err(not_empty)
+    fs::rename(from, to)
+        .and_then(|()| sync_parent(to))
+        .map_err(at_path(from))
+        .map_err(not_empty)
 }
 
 /// Returns `None` if the store follows no file.
 fn capture_state(context: &Context, store: &Path) -> Result<Option<String>> {
-    let read = || context.read_store(store)?.value("SELECT max(state) FROM maniac_capture", []);
+    let read = || {
+        context
+            .read_store(store)?
+            .value("SELECT max(state) FROM maniac_capture", [])
+    };
     Ok(read().map_err(not_empty)?.as_str().map(str::to_owned))
 }
 
 /// Makes a store follow the file that was exported from it, without comparing the two.
 pub fn assign(context: &Context, store: &Path, file: &Path) -> Result {
     let session = context.open_store(store).map_err(not_empty)?;
-    session.value("SELECT maniac_follow(?, 'replace later')", [utf8(file)?]).map(drop).map_err(not_empty)
+    session
+        .value("SELECT maniac_follow(?, 'replace later')", [utf8(file)?])
+        .map(drop)
+        .map_err(not_empty)
 }

@@ -18,7 +18,11 @@ use crate::context::options_text;
 use crate::context::{Context, Session, utf8};
 use crate::failure::{Failure, Result, at_path};
 
-const ESCAPED_IN_URL: &AsciiSet = &NON_ALPHANUMERIC.remove(b'/').remove(b'.').remove(b'-').remove(b'_');
+const ESCAPED_IN_URL: &AsciiSet = &NON_ALPHANUMERIC
+    .remove(b'/')
+    .remove(b'.')
+    .remove(b'-')
+    .remove(b'_');
 
 /// One `[[database]]` of the configuration file. `docs/reference/command.md` describes the
 /// settings.
@@ -64,9 +68,18 @@ impl DatabaseSettings {
     pub fn for_match(&self, relative: &Path) -> DatabaseSettings {
         let name = percent_encode(relative.as_os_str().as_encoded_bytes(), ESCAPED_IN_URL);
         DatabaseSettings {
-            file: self.pattern.as_ref().map(|pattern| pattern.directory.join(relative)),
-            store: self.store.as_ref().map(|stores| stores.join(relative).with_added_extension("maniac")),
-            remote: self.remote.as_ref().map(|url| format!("{}/{name}", url.trim_end_matches('/'))),
+            file: self
+                .pattern
+                .as_ref()
+                .map(|pattern| pattern.directory.join(relative)),
+            store: self
+                .store
+                .as_ref()
+                .map(|stores| stores.join(relative).with_added_extension("maniac")),
+            remote: self
+                .remote
+                .as_ref()
+                .map(|url| format!("{}/{name}", url.trim_end_matches('/'))),
             pattern: None,
             is_match: true,
             ..self.clone()
@@ -75,17 +88,30 @@ impl DatabaseSettings {
 
     /// Returns `None` without a bucket, and for a node, whose cluster elects the writer.
     pub fn ownership(&self, context: &Context) -> Result<Option<Ownership>> {
-        let Some(url) = self.remote.clone().filter(|_| self.cluster.is_none()) else { return Ok(None) };
+        let Some(url) = self.remote.clone().filter(|_| self.cluster.is_none()) else {
+            return Ok(None);
+        };
         // The path identifies the lease, so it must not change when the file or the store appears.
         let store = Path::new(".").join(self.directory()?);
-        let resolved = store.with_file_name("").canonicalize().ok().zip(store.file_name());
+        let resolved = store
+            .with_file_name("")
+            .canonicalize()
+            .ok()
+            .zip(store.file_name());
         let store = resolved.map_or(store.clone(), |(parent, name)| parent.join(name));
-        Ok(Some(Ownership::new(context, url, options_text(self.remote_options.as_ref()), store)))
+        Ok(Some(Ownership::new(
+            context,
+            url,
+            options_text(self.remote_options.as_ref()),
+            store,
+        )))
     }
 
     /// Returns `None` unless the store follows a file and has a bucket.
     pub fn rebuilder(&self, context: &Context) -> Result<Option<Rebuilder>> {
-        let Some((file, source)) = self.file.clone().zip(self.remote.clone()) else { return Ok(None) };
+        let Some((file, source)) = self.file.clone().zip(self.remote.clone()) else {
+            return Ok(None);
+        };
         let restore = Restore::newest(source, self.directory()?, self.remote_options.clone());
         Ok(Some(Rebuilder::new(context, file, restore, self.rebuild)))
     }
@@ -93,7 +119,10 @@ impl DatabaseSettings {
     /// Returns the error for a file that does not exist.
     pub fn missing_file(&self) -> Option<Failure> {
         let file = self.file.as_ref()?;
-        file.metadata().map_err(at_path(file)).err().filter(|failure| failure.is(Kind::NotFound))
+        file.metadata()
+            .map_err(at_path(file))
+            .err()
+            .filter(|failure| failure.is(Kind::NotFound))
     }
 
     pub fn open(&self, context: &Context) -> Result<Session> {
@@ -103,57 +132,107 @@ impl DatabaseSettings {
         }
         let joins = |node: &JsonObject| node.contains_key("join") || node.contains_key("members");
         match &self.file {
-            Some(file) if self.enables_wal => enable_wal(file).and_then(|()| context.create_for(file, database.path())),
+            Some(file) if self.enables_wal => {
+                enable_wal(file).and_then(|()| context.create_for(file, database.path()))
+            }
             Some(file) => context.create_for(file, database.path()),
             None if self.creates_cluster => Ok(Session::new(database.create()?)),
             // An application may commit as soon as the store exists, which is before the node starts.
-            None if self.cluster.as_ref().is_some_and(joins) => Ok(Session::new(database.create_joining()?)),
+            None if self.cluster.as_ref().is_some_and(joins) => {
+                Ok(Session::new(database.create_joining()?))
+            }
             None => self.open_existing(context),
         }
     }
 
     pub fn open_existing(&self, context: &Context) -> Result<Session> {
-        Ok(Session::new(context.locate(&self.directory()?)?.branch("main")?))
+        Ok(Session::new(
+            context.locate(&self.directory()?)?.branch("main")?,
+        ))
     }
 
     /// Starts to follow the file, and waits until its commits are recorded.
     pub fn record(&self, session: &Session) -> Result {
-        let Some(file) = &self.file else { return Ok(()) };
-        let sql = if self.replaces { "SELECT maniac_follow(?, 'replace')" } else { "SELECT maniac_follow(?)" };
+        let Some(file) = &self.file else {
+            return Ok(());
+        };
+        let sql = if self.replaces {
+            "SELECT maniac_follow(?, 'replace')"
+        } else {
+            "SELECT maniac_follow(?)"
+        };
         session.value(sql, [utf8(file)?]).map(drop)
     }
 
     /// Like `record`, but ignores a failure if the capture keeps trying and may overcome it.
     pub fn follow(&self, session: &Session) -> Result {
-        let Err(failure) = self.record(session) else { return Ok(()) };
-        let is_running = || session.value("SELECT state != 'stopped' FROM maniac_capture", []).is_ok_and(|is| is == 1);
-        if (failure.is(Kind::Busy) || failure.is(Kind::Full)) && is_running() { Ok(()) } else { Err(failure) }
+        let Err(failure) = self.record(session) else {
+            return Ok(());
+        };
+        let is_running = || {
+            session
+                .value("SELECT state != 'stopped' FROM maniac_capture", [])
+                .is_ok_and(|is| is == 1)
+        };
+        if (failure.is(Kind::Busy) || failure.is(Kind::Full)) && is_running() {
+            Ok(())
+        } else {
+            Err(failure)
+        }
     }
 
     /// Starts the node, if there is one. The store's connection may be unusable until then.
     pub fn start_node(&self, context: &Context, session: &Session) -> Result {
-        let Some(mut node) = self.cluster.clone() else { return Ok(()) };
+        let Some(mut node) = self.cluster.clone() else {
+            return Ok(());
+        };
         if self.creates_cluster {
-            return session.value("SELECT maniac_cluster_create(?)", [options_text(Some(&node))]).map(drop);
+            return session
+                .value(
+                    "SELECT maniac_cluster_create(?)",
+                    [options_text(Some(&node))],
+                )
+                .map(drop);
         }
         if let Some(url) = &self.remote {
-            node.insert("bucket".into(), json!([url, options_text(self.remote_options.as_ref()).unwrap_or_default()]));
+            node.insert(
+                "bucket".into(),
+                json!([
+                    url,
+                    options_text(self.remote_options.as_ref()).unwrap_or_default()
+                ]),
+            );
         }
-        let arguments = (options_text(Some(&node)), context.database(&self.directory()?).uri(None, None));
-        Session::without_key()?.value("SELECT maniac_cluster_start(?, ?)", arguments).map(drop)
+        let arguments = (
+            options_text(Some(&node)),
+            context.database(&self.directory()?).uri(None, None),
+        );
+        Session::without_key()?
+            .value("SELECT maniac_cluster_start(?, ?)", arguments)
+            .map(drop)
     }
 
     /// Sets the retention.
     pub fn configure(&self, session: &Session) -> Result {
         if self.retention.is_some() || self.max_size.is_some() {
-            session.value("SELECT maniac_retain(?, ?)", (&self.retention, &self.max_size))?;
+            session.value(
+                "SELECT maniac_retain(?, ?)",
+                (&self.retention, &self.max_size),
+            )?;
         }
         Ok(())
     }
 
     /// Starts the uploads without a lease.
     pub fn connect(&self, session: &Session) -> Result {
-        let Some(url) = &self.remote else { return Ok(()) };
-        session.value("SELECT maniac_remote(?, ?)", (url, options_text(self.remote_options.as_ref()))).map(drop)
+        let Some(url) = &self.remote else {
+            return Ok(());
+        };
+        session
+            .value(
+                "SELECT maniac_remote(?, ?)",
+                (url, options_text(self.remote_options.as_ref())),
+            )
+            .map(drop)
     }
 }

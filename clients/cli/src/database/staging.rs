@@ -26,7 +26,10 @@ pub struct Staging {
 }
 
 pub fn directory_for(target: &Path) -> PathBuf {
-    target.with_file_name(format!(".{}.restoring", target.file_name().unwrap_or_default().display()))
+    target.with_file_name(format!(
+        ".{}.restoring",
+        target.file_name().unwrap_or_default().display()
+    ))
 }
 
 impl Staging {
@@ -34,30 +37,53 @@ impl Staging {
         let directory = directory_for(target);
         match DirBuilder::new().mode(MODE).create(&directory) {
             Err(error) if error.kind() == ErrorKind::NotFound => {
-                let message = format!("the directory of {} does not exist: create or mount it", target.display());
+                let message = format!(
+                    "the directory of {} does not exist: create or mount it",
+                    target.display()
+                );
                 return Err(Failure::new(Kind::Input, message));
             }
-            Err(error) if error.kind() != ErrorKind::AlreadyExists => return Err(at_path(&directory)(error)),
+            Err(error) if error.kind() != ErrorKind::AlreadyExists => {
+                return Err(at_path(&directory)(error));
+            }
             _ => {}
         }
-        let (found, path) = (directory.symlink_metadata().map_err(at_path(&directory))?, directory.join(LOCK));
-        let is_empty = || directory.read_dir().is_ok_and(|mut entries| entries.next().is_none());
-        if !found.is_dir() || found.uid() != process_access().user || !path.exists() && !is_empty() {
-            let message = format!("{} is not from a restore by this user: move it away", directory.display());
+        let (found, path) = (
+            directory.symlink_metadata().map_err(at_path(&directory))?,
+            directory.join(LOCK),
+        );
+        let is_empty = || {
+            directory
+                .read_dir()
+                .is_ok_and(|mut entries| entries.next().is_none())
+        };
+        if !found.is_dir() || found.uid() != process_access().user || !path.exists() && !is_empty()
+        {
+            let message = format!(
+                "{} is not from a restore by this user: move it away",
+                directory.display()
+            );
             return Err(Failure::new(Kind::Exists, message));
         }
-        fs::set_permissions(&directory, Permissions::from_mode(MODE)).map_err(at_path(&directory))?;
+        fs::set_permissions(&directory, Permissions::from_mode(MODE))
+            .map_err(at_path(&directory))?;
         let lock = File::create(&path).map_err(at_path(&path))?;
         match lock.try_lock() {
             // The previous holder removes the file before it releases the lock.
             Ok(()) if lock.metadata()?.nlink() > 0 => {}
             Err(TryLockError::Error(error)) => return Err(at_path(&path)(error)),
             _ => {
-                let message = format!("another process is restoring {}: wait for it", target.display());
+                let message = format!(
+                    "another process is restoring {}: wait for it",
+                    target.display()
+                );
                 return Err(Failure::new(Kind::Busy, message));
             }
         }
-        let staging = Staging { directory, _lock: lock };
+        let staging = Staging {
+            directory,
+            _lock: lock,
+        };
         staging.retain(&[STORE, UNFINISHED])?;
         Ok(staging)
     }
@@ -84,11 +110,19 @@ impl Staging {
 
     /// Removes all entries but the named ones and the lock.
     fn retain(&self, names: &[&str]) -> Result {
-        for entry in self.directory.read_dir().map_err(at_path(&self.directory))? {
+        for entry in self
+            .directory
+            .read_dir()
+            .map_err(at_path(&self.directory))?
+        {
             let path = entry?.path();
             if !names.iter().chain(&[LOCK]).any(|name| path.ends_with(name)) {
-                if path.is_dir() { fs::remove_dir_all(&path) } else { fs::remove_file(&path) }
-                    .map_err(at_path(&path))?;
+                if path.is_dir() {
+                    fs::remove_dir_all(&path)
+                } else {
+                    fs::remove_file(&path)
+                }
+                .map_err(at_path(&path))?;
             }
         }
         Ok(())
@@ -98,7 +132,10 @@ impl Staging {
 impl Drop for Staging {
     fn drop(&mut self) {
         // After a failure, the next restore removes the rest.
-        if self.retain(&[STORE, UNFINISHED]).is_ok() && !self.path(STORE).exists() && !self.path(UNFINISHED).exists() {
+        if self.retain(&[STORE, UNFINISHED]).is_ok()
+            && !self.path(STORE).exists()
+            && !self.path(UNFINISHED).exists()
+        {
             let _ = fs::remove_file(self.path(LOCK)).and_then(|()| fs::remove_dir(&self.directory));
         }
     }

@@ -40,7 +40,11 @@ pub struct Mirror {
 pub fn served(path: &Path) -> Result<Vec<Mirror>> {
     let mut mirrors = Vec::new();
     for socket in Socket::all_of(path) {
-        mirrors.extend(read_label(&socket)?.map(|label| Mirror { label, socket, _owned: None }));
+        mirrors.extend(read_label(&socket)?.map(|label| Mirror {
+            label,
+            socket,
+            _owned: None,
+        }));
     }
     mirrors.sort_by(|one, other| one.name().cmp(other.name()));
     Ok(mirrors)
@@ -50,7 +54,9 @@ pub fn served(path: &Path) -> Result<Vec<Mirror>> {
 fn read_label(socket: &Socket) -> Result<Option<Label>> {
     match socket.ask(&Command::Label) {
         Err(failure) if failure.is(Kind::Unavailable) => Ok(None),
-        label => Ok(label?.as_str().and_then(|json| serde_json::from_str(json).ok())),
+        label => Ok(label?
+            .as_str()
+            .and_then(|json| serde_json::from_str(json).ok())),
     }
 }
 
@@ -76,10 +82,16 @@ impl Mirror {
         with_progress(
             || socket.progress(name),
             || {
-                while !self.label.is_ready && read_label(socket)?.is_some_and(|label| !label.is_ready) {
+                while !self.label.is_ready
+                    && read_label(socket)?.is_some_and(|label| !label.is_ready)
+                {
                     signals::sleep(POLL_INTERVAL)?;
                 }
-                self.records(&format!("FROM maniac_wait({}, timeout := '10 minutes')", literal(name))).map(drop)
+                self.records(&format!(
+                    "FROM maniac_wait({}, timeout := '10 minutes')",
+                    literal(name)
+                ))
+                .map(drop)
             },
         )
     }
@@ -87,7 +99,11 @@ impl Mirror {
     /// Runs one SELECT on the tables as they are, and returns the warnings about them. Waits while
     /// too many other queries run.
     pub fn query(&self, sql: &str, format: Format, out: &mut dyn Write) -> Result<Vec<String>> {
-        let request = Command::Select { mirror: self.name().into(), sql: sql.into(), format };
+        let request = Command::Select {
+            mirror: self.name().into(),
+            sql: sql.into(),
+            format,
+        };
         loop {
             match serde_json::from_value(self.socket.request_into(&request, Duration::MAX, out)?) {
                 Ok(warnings) => return Ok(warnings),

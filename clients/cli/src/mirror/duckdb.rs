@@ -28,14 +28,27 @@ const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// Returns the path of DuckDB's shell.
 pub fn find_program() -> Result<PathBuf> {
     let (candidates, problem) = match env::var_os("MANIAC_DUCKDB").filter(|path| !path.is_empty()) {
-        Some(path) => {
-            (vec![PathBuf::from(&path)], format!("MANIAC_DUCKDB names {}, which is not a file", path.display()))
-        }
+        Some(path) => (
+            vec![PathBuf::from(&path)],
+            format!(
+                "MANIAC_DUCKDB names {}, which is not a file",
+                path.display()
+            ),
+        ),
         None => {
-            let (bundled, path) =
-                (duckdb_extension()?.with_file_name("duckdb"), env::var_os("PATH").unwrap_or_default());
-            let directories = [bundled].into_iter().chain(env::split_paths(&path).filter(|path| path.is_absolute()));
-            (directories.map(|directory| directory.join("duckdb")).collect(), "there is no `duckdb` in PATH".into())
+            let (bundled, path) = (
+                duckdb_extension()?.with_file_name("duckdb"),
+                env::var_os("PATH").unwrap_or_default(),
+            );
+            let directories = [bundled]
+                .into_iter()
+                .chain(env::split_paths(&path).filter(|path| path.is_absolute()));
+            (
+                directories
+                    .map(|directory| directory.join("duckdb"))
+                    .collect(),
+                "there is no `duckdb` in PATH".into(),
+            )
         }
     };
     let program = candidates.into_iter().find(|path| path.is_file()).ok_or_else(|| {
@@ -63,12 +76,25 @@ impl DuckDb {
     ) -> Result<DuckDb> {
         let (program, (output, writer)) = (find_program()?, io::pipe()?);
         let mut command = Command::new(&program);
-        command.args(["-unsigned", "-batch", "-bail", "-list", "-noheader", "-no-init"]);
+        command.args([
+            "-unsigned",
+            "-batch",
+            "-bail",
+            "-list",
+            "-noheader",
+            "-no-init",
+        ]);
         let create = match database.filter(|path| !path.exists()).zip(block_bytes) {
             // The shell has no option for the size of blocks.
             Some((path, bytes)) => {
-                let escaped = utf8(path)?.replace('\\', r"\\").replace('"', "\\\"").replace('\n', r"\n");
-                format!("ATTACH {} AS created (BLOCK_SIZE {bytes});\n.open \"{escaped}\"\n", literal(utf8(path)?))
+                let escaped = utf8(path)?
+                    .replace('\\', r"\\")
+                    .replace('"', "\\\"")
+                    .replace('\n', r"\n");
+                format!(
+                    "ATTACH {} AS created (BLOCK_SIZE {bytes});\n.open \"{escaped}\"\n",
+                    literal(utf8(path)?)
+                )
             }
             None => {
                 command.args(database);
@@ -76,40 +102,69 @@ impl DuckDb {
             }
         };
         // In a group of its own, it does not receive the terminal's signals.
-        command.stdin(Stdio::piped()).stdout(writer.try_clone()?).stderr(writer).process_group(0);
+        command
+            .stdin(Stdio::piped())
+            .stdout(writer.try_clone()?)
+            .stderr(writer)
+            .process_group(0);
         if let Some(keyfile) = env::var_os("MANIAC_KEYFILE").filter(|path| !path.is_empty()) {
             command.env("MANIAC_KEYFILE", std::path::absolute(keyfile)?);
         }
         configure(&mut command);
-        let socket = Socket(format!("maniac/duckdb/{:x}", RandomState::new().hash_one(())));
-        let mut duckdb = DuckDb { child: command.spawn().map_err(at_path(&program))?, program, socket };
+        let socket = Socket(format!(
+            "maniac/duckdb/{:x}",
+            RandomState::new().hash_one(())
+        ));
+        let mut duckdb = DuckDb {
+            child: command.spawn().map_err(at_path(&program))?,
+            program,
+            socket,
+        };
         drop(command);
         prefer_for_oom_kill(duckdb.child.id());
         let script = format!(
             "{create}LOAD {}; SET allow_unsigned_extensions = false; {} CALL _maniac_command_socket({});\n",
             literal(utf8(&duckdb_extension()?)?),
-            if database.is_none() { "SET temp_directory = '';" } else { "" },
+            if database.is_none() {
+                "SET temp_directory = '';"
+            } else {
+                ""
+            },
             literal(&duckdb.socket.0),
         );
         // If the shell has exited, its output has the reason.
-        let _ = duckdb.child.stdin.as_mut().map(|input| input.write_all(script.as_bytes()));
+        let _ = duckdb
+            .child
+            .stdin
+            .as_mut()
+            .map(|input| input.write_all(script.as_bytes()));
         // DuckDB first replays its write-ahead log, for which each MiB adds a second.
         let wal = database.and_then(|path| path.with_added_extension("wal").metadata().ok());
         let timeout = ANSWER_TIMEOUT + Duration::from_secs(wal.map_or(0, |wal| wal.len() >> 20));
-        duckdb.wait_until_listening(output, timeout).map(|()| duckdb)
+        duckdb
+            .wait_until_listening(output, timeout)
+            .map(|()| duckdb)
     }
 
     /// Waits until the shell prints the socket's name. Its later output goes to standard error.
     fn wait_until_listening(&self, output: io::PipeReader, timeout: Duration) -> Result {
         let ((sender, lines), mut printed) = (mpsc::channel(), String::new());
         threads::spawn("maniac-duckdb", move || {
-            for line in BufReader::new(output).split(b'\n').map_while(io::Result::ok) {
-                if let Err(mpsc::SendError(line)) = sender.send(String::from_utf8_lossy(&line).into_owned()) {
+            for line in BufReader::new(output)
+                .split(b'\n')
+                .map_while(io::Result::ok)
+            {
+                if let Err(mpsc::SendError(line)) =
+                    sender.send(String::from_utf8_lossy(&line).into_owned())
+                {
                     let _ = io::stderr().write_all((line + "\n").as_bytes());
                 }
             }
         })?;
-        let (start, mut problem) = (Instant::now(), format!("is not ready after {} s", timeout.as_secs()));
+        let (start, mut problem) = (
+            Instant::now(),
+            format!("is not ready after {} s", timeout.as_secs()),
+        );
         while start.elapsed() < timeout {
             match lines.recv_timeout(POLL_INTERVAL) {
                 // A warning leaves the escape sequence that ends its colour at the start of the line.
@@ -122,27 +177,54 @@ impl DuckDb {
                 }
             }
         }
-        let message = format!("{}, which must be DuckDB 1.5 or newer, {problem}:{printed}", self.program.display());
+        let message = format!(
+            "{}, which must be DuckDB 1.5 or newer, {problem}:{printed}",
+            self.program.display()
+        );
         Err(Failure::new(Kind::Unavailable, message.trim_end()))
     }
 
     /// Loads one of DuckDB's extensions from the shell's directory, or has DuckDB install it.
     pub fn load(&self, name: &str) -> Result {
-        let file = self.program.with_file_name(format!("{name}.duckdb_extension"));
+        let file = self
+            .program
+            .with_file_name(format!("{name}.duckdb_extension"));
         if file.is_file() {
-            return self.socket.execute(&format!("LOAD {}", literal(utf8(&file)?)));
+            return self
+                .socket
+                .execute(&format!("LOAD {}", literal(utf8(&file)?)));
         }
         let load = || self.socket.execute(&format!("LOAD {name}"));
-        load().or_else(|_| self.socket.execute(&format!("INSTALL {name}")).and_then(|()| load())).map_err(|cause| {
-            let advice = format!("run `INSTALL {name}` in DuckDB as this user, or provide {}", file.display());
-            Failure::new(cause.kind, format!("DuckDB lacks its extension {name}: {advice}. {}", cause.message))
-        })
+        load()
+            .or_else(|_| {
+                self.socket
+                    .execute(&format!("INSTALL {name}"))
+                    .and_then(|()| load())
+            })
+            .map_err(|cause| {
+                let advice = format!(
+                    "run `INSTALL {name}` in DuckDB as this user, or provide {}",
+                    file.display()
+                );
+                Failure::new(
+                    cause.kind,
+                    format!(
+                        "DuckDB lacks its extension {name}: {advice}. {}",
+                        cause.message
+                    ),
+                )
+            })
     }
 
     /// Replaces a failure by the exit status, if the process has ended.
     pub fn explain(&mut self, failure: Failure) -> Failure {
-        let Some(status) = self.wait(10 * POLL_INTERVAL) else { return failure };
-        Failure::new(Kind::Unavailable, format!("DuckDB has ended ({status}). If it lacked memory, set `memory_limit`"))
+        let Some(status) = self.wait(10 * POLL_INTERVAL) else {
+            return failure;
+        };
+        Failure::new(
+            Kind::Unavailable,
+            format!("DuckDB has ended ({status}). If it lacked memory, set `memory_limit`"),
+        )
     }
 
     fn wait(&mut self, timeout: Duration) -> Option<ExitStatus> {

@@ -18,15 +18,33 @@ pub fn resolved(path: &Path) -> PathBuf {
         return path.to_owned();
     }
     let path = link_target(std::path::absolute(path).unwrap_or_else(|_| path.to_owned()));
-    let resolve = |base: &Path| Some(base.canonicalize().ok()?.iter().chain(path.strip_prefix(base).ok()?).collect());
+    let resolve = |base: &Path| {
+        Some(
+            base.canonicalize()
+                .ok()?
+                .iter()
+                .chain(path.strip_prefix(base).ok()?)
+                .collect(),
+        )
+    };
     path.ancestors().find_map(resolve).unwrap_or(path)
 }
 
 /// Returns `app` for `app.db` and for its store, and `app__dev` for their branch `dev`.
 pub fn default_name(path: &Path, branch: &str) -> String {
-    let name = source_name(path).ok().and_then(|source| source.file_name()).unwrap_or_default();
-    let stem = Path::new(name.trim_end_matches(".maniac")).file_stem().unwrap_or("mirror".as_ref()).to_string_lossy();
-    if branch == "main" { stem.into() } else { format!("{stem}__{branch}") }
+    let name = source_name(path)
+        .ok()
+        .and_then(|source| source.file_name())
+        .unwrap_or_default();
+    let stem = Path::new(name.trim_end_matches(".maniac"))
+        .file_stem()
+        .unwrap_or("mirror".as_ref())
+        .to_string_lossy();
+    if branch == "main" {
+        stem.into()
+    } else {
+        format!("{stem}__{branch}")
+    }
 }
 
 /// Returns the name of a database file. The prefix distinguishes its catalog from the schema.
@@ -41,8 +59,15 @@ pub fn is_encrypted(store: &Path) -> bool {
 /// Returns the directory beside the store in which this user keeps mirrors. Users do not share it,
 /// because opening a DuckDB file means trusting its author.
 pub fn directory_of(store: &Path) -> io::Result<PathBuf> {
-    let (mut path, user) = (store.canonicalize()?.into_os_string(), process_access().user);
-    path.push(if fs::metadata(store)?.uid() == user { "-mirrors".into() } else { format!("-mirrors-{user}") });
+    let (mut path, user) = (
+        store.canonicalize()?.into_os_string(),
+        process_access().user,
+    );
+    path.push(if fs::metadata(store)?.uid() == user {
+        "-mirrors".into()
+    } else {
+        format!("-mirrors-{user}")
+    });
     Ok(path.into())
 }
 
@@ -51,6 +76,9 @@ pub fn create_private(directory: &Path) -> io::Result<()> {
     match DirBuilder::new().mode(0o700).create(directory) {
         Err(error) if error.kind() != ErrorKind::AlreadyExists => Err(error),
         _ if fs::symlink_metadata(directory)?.uid() == process_access().user => Ok(()),
-        _ => Err(io::Error::new(ErrorKind::PermissionDenied, "it belongs to another user")),
+        _ => Err(io::Error::new(
+            ErrorKind::PermissionDenied,
+            "it belongs to another user",
+        )),
     }
 }

@@ -7,7 +7,9 @@ use serde_json::json;
 
 use super::client::{Label, Mirror};
 use super::duckdb::{DuckDb, find_program};
-use super::files::{create_private, database_name, default_name, directory_of, is_encrypted, resolved};
+use super::files::{
+    create_private, database_name, default_name, directory_of, is_encrypted, resolved,
+};
 use super::progress::with_progress;
 use super::socket::POLL_INTERVAL;
 use super::sql::call;
@@ -24,8 +26,11 @@ const MAX_WAL_BYTES: u64 = 256 << 10;
 /// Starts the mirrors that earlier queries have left for a file or store.
 pub fn existing(context: &Context, path: &Path) -> Result<Vec<Mirror>> {
     let store = context.locate(path)?;
-    let Ok(directory) = directory_of(store.path()) else { return Ok(Vec::new()) };
-    let branches = Session::new(store.read(None, None)?).records("SELECT name FROM maniac_branches", [])?;
+    let Ok(directory) = directory_of(store.path()) else {
+        return Ok(Vec::new());
+    };
+    let branches =
+        Session::new(store.read(None, None)?).records("SELECT name FROM maniac_branches", [])?;
     let names = branches.iter().filter_map(|branch| branch["name"].as_str());
     let kept = names.filter(|name| directory.join(database_name(PREFIX, name)).exists());
     kept.map(|name| open(context, store.path(), name)).collect()
@@ -36,11 +41,16 @@ pub fn existing(context: &Context, path: &Path) -> Result<Vec<Mirror>> {
 pub fn discard(store: &Path, dry_run: bool) -> Result<Vec<PathBuf>> {
     let list = |path: &Path| {
         path.read_dir()
-            .and_then(|all| all.map(|entry| Ok(entry?.path())).collect::<std::io::Result<Vec<_>>>())
+            .and_then(|all| {
+                all.map(|entry| Ok(entry?.path()))
+                    .collect::<std::io::Result<Vec<_>>>()
+            })
             .map_err(at_path(path))
     };
-    let (own, prefix) =
-        (directory_of(store).map_err(at_path(store))?, format!("{}-mirrors", resolved(store).display()));
+    let (own, prefix) = (
+        directory_of(store).map_err(at_path(store))?,
+        format!("{}-mirrors", resolved(store).display()),
+    );
     let mut left = list(own.parent().unwrap_or(store))?;
     left.retain(|path| path.to_string_lossy().starts_with(&prefix));
     if !left.contains(&own) || create_private(&own).is_err() {
@@ -49,12 +59,22 @@ pub fn discard(store: &Path, dry_run: bool) -> Result<Vec<PathBuf>> {
     left.retain(|path| *path != own);
     for path in list(&own)? {
         let name = path.file_name().unwrap_or_default().to_string_lossy();
-        let Some((stem, _)) = name.split_once(".duckdb") else { continue };
-        let lock = stem.starts_with(PREFIX).then(|| File::create(own.join(format!("{stem}.lock")))).transpose()?;
+        let Some((stem, _)) = name.split_once(".duckdb") else {
+            continue;
+        };
+        let lock = stem
+            .starts_with(PREFIX)
+            .then(|| File::create(own.join(format!("{stem}.lock"))))
+            .transpose()?;
         if lock.as_ref().is_none_or(|lock| lock.try_lock().is_err()) {
             left.push(path);
         } else if !dry_run {
-            if path.is_dir() { fs::remove_dir_all(&path) } else { fs::remove_file(&path) }.map_err(at_path(&path))?;
+            if path.is_dir() {
+                fs::remove_dir_all(&path)
+            } else {
+                fs::remove_file(&path)
+            }
+            .map_err(at_path(&path))?;
         }
     }
     Ok(left)
@@ -70,7 +90,13 @@ pub fn open(context: &Context, store: &Path, branch: &str) -> Result<Mirror> {
     let store = resolved(store);
     let (database, lock) = lock_database(&store, branch)?.unzip();
     let (name, keyfile) = (default_name(&store, branch), context.keyfile.clone());
-    let label = Label { name, branch: branch.into(), store, keyfile, is_ready: true };
+    let label = Label {
+        name,
+        branch: branch.into(),
+        store,
+        keyfile,
+        is_ready: true,
+    };
     let existing = database.as_ref().filter(|path| path.exists());
     let duckdb = match (attach(database.as_deref(), &label), existing) {
         // The store may have been restored, or the file may be corrupt or of a newer DuckDB.
@@ -82,17 +108,35 @@ pub fn open(context: &Context, store: &Path, branch: &str) -> Result<Mirror> {
         }
         (outcome, _) => outcome?,
     };
-    Ok(Mirror { label, socket: duckdb.socket.clone(), _owned: Some((duckdb, lock)) })
+    Ok(Mirror {
+        label,
+        socket: duckdb.socket.clone(),
+        _owned: Some((duckdb, lock)),
+    })
 }
 
 fn attach(database: Option<&Path>, label: &Label) -> Result<DuckDb> {
     let duckdb = DuckDb::start(database, Some(BLOCK_BYTES), |_| ())?;
     let keyfile = label.keyfile.as_deref().map(utf8).transpose()?;
     let options = json!({"schema": label.name, "branch": label.branch, "keyfile": keyfile});
-    let (socket, statement) = (&duckdb.socket, call("maniac_attach", Some(utf8(&label.store)?), &options));
-    with_progress(|| socket.progress(&label.name), || socket.execute(&statement))?;
-    duckdb.socket.execute(&call("maniac_wait", Some(&label.name), &json!({"timeout": "1 day"})))?;
-    if database.is_some_and(|path| wal_of(path).metadata().is_ok_and(|wal| wal.len() > MAX_WAL_BYTES)) {
+    let (socket, statement) = (
+        &duckdb.socket,
+        call("maniac_attach", Some(utf8(&label.store)?), &options),
+    );
+    with_progress(
+        || socket.progress(&label.name),
+        || socket.execute(&statement),
+    )?;
+    duckdb.socket.execute(&call(
+        "maniac_wait",
+        Some(&label.name),
+        &json!({"timeout": "1 day"}),
+    ))?;
+    if database.is_some_and(|path| {
+        wal_of(path)
+            .metadata()
+            .is_ok_and(|wal| wal.len() > MAX_WAL_BYTES)
+    }) {
         // This fails while the mirror applies a commit, and the next command tries again.
         let _ = duckdb.socket.execute("CHECKPOINT");
     }
@@ -106,11 +150,17 @@ fn wal_of(database: &Path) -> PathBuf {
 /// Returns `None` if the rows must not or cannot be written beside the store.
 fn lock_database(store: &Path, branch: &str) -> Result<Option<(PathBuf, File)>> {
     let create = || {
-        let directory = directory_of(store).ok().filter(|path| !is_encrypted(store) && create_private(path).is_ok())?;
+        let directory = directory_of(store)
+            .ok()
+            .filter(|path| !is_encrypted(store) && create_private(path).is_ok())?;
         let database = directory.join(database_name(PREFIX, branch));
-        File::create(database.with_extension("lock")).ok().map(|lock| (database, lock))
+        File::create(database.with_extension("lock"))
+            .ok()
+            .map(|lock| (database, lock))
     };
-    let Some((database, lock)) = create() else { return Ok(None) };
+    let Some((database, lock)) = create() else {
+        return Ok(None);
+    };
     loop {
         match lock.try_lock() {
             Ok(()) => return Ok(Some((database, lock))),

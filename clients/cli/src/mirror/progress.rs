@@ -10,7 +10,10 @@ const INTERVAL: Duration = Duration::from_millis(200);
 const CLEAR: &str = "\r\x1b[K";
 
 /// Runs `work`, and meanwhile shows the line that `describe` returns.
-pub fn with_progress<T>(describe: impl Fn() -> Option<String> + Send, work: impl FnOnce() -> T) -> T {
+pub fn with_progress<T>(
+    describe: impl Fn() -> Option<String> + Send,
+    work: impl FnOnce() -> T,
+) -> T {
     if !stderr().is_terminal() {
         return work();
     }
@@ -19,7 +22,8 @@ pub fn with_progress<T>(describe: impl Fn() -> Option<String> + Send, work: impl
         scope.spawn(move || {
             let mut last = "";
             while done.recv_timeout(INTERVAL) == Err(RecvTimeoutError::Timeout) {
-                if describe().is_some_and(|line| write!(stderr(), "{CLEAR}maniac: {line}").is_ok()) {
+                if describe().is_some_and(|line| write!(stderr(), "{CLEAR}maniac: {line}").is_ok())
+                {
                     last = CLEAR;
                 }
             }

@@ -47,14 +47,18 @@ pub struct Quack {
 impl Quack {
     /// Checks the settings, and reads the token.
     pub fn resolve(&mut self, directory: &Path) -> std::result::Result<(), String> {
-        self.token = maniac_http::read_token(&directory.join(&self.token_file)).map_err(|error| error.to_string())?;
+        self.token = maniac_http::read_token(&directory.join(&self.token_file))
+            .map_err(|error| error.to_string())?;
         let timeout = self.timeout.as_deref().unwrap_or(DEFAULT_TIMEOUT);
         self.max_age = duration::parse_option("timeout", timeout, Duration::from_secs(1))?;
         Ok(())
     }
 
     pub fn address(&self) -> SocketAddr {
-        SocketAddr::new(self.address.unwrap_or(Ipv4Addr::LOCALHOST.into()), self.port.map_or(DEFAULT_PORT, u16::from))
+        SocketAddr::new(
+            self.address.unwrap_or(Ipv4Addr::LOCALHOST.into()),
+            self.port.map_or(DEFAULT_PORT, u16::from),
+        )
     }
 
     pub fn uri(&self) -> String {
@@ -63,13 +67,24 @@ impl Quack {
 
     /// Restricts the process for the rest of its life, and only then listens.
     pub fn start(&self, duckdb: &DuckDb) -> Result {
-        let version = duckdb.socket.ask(&Command::Value("SELECT version()".into()))?;
-        if !version.as_str().is_some_and(|version| version.starts_with(SUPPORTED_RELEASE)) {
-            let message = format!("`quack` cannot keep clients read-only in DuckDB {version}: use 1.5, or a `lake`");
+        let version = duckdb
+            .socket
+            .ask(&Command::Value("SELECT version()".into()))?;
+        if !version
+            .as_str()
+            .is_some_and(|version| version.starts_with(SUPPORTED_RELEASE))
+        {
+            let message = format!(
+                "`quack` cannot keep clients read-only in DuckDB {version}: use 1.5, or a `lake`"
+            );
             return Err(Failure::new(Kind::Input, message));
         }
-        ["httpfs", "quack"].into_iter().try_for_each(|name| duckdb.load(name))?;
-        RESTRICTIONS.into_iter().try_for_each(|sql| duckdb.socket.execute(sql))?;
+        ["httpfs", "quack"]
+            .into_iter()
+            .try_for_each(|name| duckdb.load(name))?;
+        RESTRICTIONS
+            .into_iter()
+            .try_for_each(|sql| duckdb.socket.execute(sql))?;
         duckdb.socket.execute(&self.serve())
     }
 
@@ -89,7 +104,10 @@ impl Quack {
         if socket.ask(&Command::Value(overdue))?.is_null() {
             return Ok(false);
         }
-        for sql in [call("quack_stop", Some(&self.uri()), &json!({})), self.serve()] {
+        for sql in [
+            call("quack_stop", Some(&self.uri()), &json!({})),
+            self.serve(),
+        ] {
             socket.ask(&Command::Execute(sql))?;
         }
         Ok(true)

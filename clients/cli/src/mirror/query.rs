@@ -25,20 +25,48 @@ pub fn run(context: &Context, args: &Query) -> Result {
         (true, false, false) => Format::Csv,
         (false, true, false) if !stdout().is_terminal() => Format::Parquet,
         (false, true, false) => {
-            return Err(Failure::new(FailureKind::Usage, "Parquet is binary: redirect it to a file"));
+            return Err(Failure::new(
+                FailureKind::Usage,
+                "Parquet is binary: redirect it to a file",
+            ));
         }
         (false, false, true) => Format::Json,
-        _ => return Err(Failure::new(FailureKind::Usage, "give only one of --csv, --parquet and --json")),
+        _ => {
+            return Err(Failure::new(
+                FailureKind::Usage,
+                "give only one of --csv, --parquet and --json",
+            ));
+        }
     };
-    let sql = args.sql.clone().map_or_else(|| std::io::read_to_string(std::io::stdin()), Ok)?;
+    let sql = args
+        .sql
+        .clone()
+        .map_or_else(|| std::io::read_to_string(std::io::stdin()), Ok)?;
     // Only a file gets the result at once, because a pager would block the mirror.
-    let (mut file, mut buffer) = (File::from(stdout().as_fd().try_clone_to_owned()?), Vec::new());
-    let out: &mut dyn Write =
-        if format != Format::Rows && file.metadata()?.is_file() { &mut file } else { &mut buffer };
-    let warnings = open(context, args)?.query(&sql, format, out).map_err(|failure| {
-        if failure.is(Kind::Input) { Failure { kind: FailureKind::Sql, ..failure } } else { failure }
-    })?;
-    warnings.iter().for_each(|warning| log(context, "warning", &args.store.to_string_lossy(), warning));
+    let (mut file, mut buffer) = (
+        File::from(stdout().as_fd().try_clone_to_owned()?),
+        Vec::new(),
+    );
+    let out: &mut dyn Write = if format != Format::Rows && file.metadata()?.is_file() {
+        &mut file
+    } else {
+        &mut buffer
+    };
+    let warnings = open(context, args)?
+        .query(&sql, format, out)
+        .map_err(|failure| {
+            if failure.is(Kind::Input) {
+                Failure {
+                    kind: FailureKind::Sql,
+                    ..failure
+                }
+            } else {
+                failure
+            }
+        })?;
+    warnings
+        .iter()
+        .for_each(|warning| log(context, "warning", &args.store.to_string_lossy(), warning));
     if format != Format::Rows {
         return Ok(file.write_all(&buffer)?);
     }
@@ -48,13 +76,25 @@ pub fn run(context: &Context, args: &Query) -> Result {
     context.output.rows(&columns, rows)
 }
 
-fn open(context: &Context, Query { store: path, branch, mirror: name, no_wait, .. }: &Query) -> Result<Mirror> {
+fn open(
+    context: &Context,
+    Query {
+        store: path,
+        branch,
+        mirror: name,
+        no_wait,
+        ..
+    }: &Query,
+) -> Result<Mirror> {
     let branch = &source_name(path)?.branch_or(branch.as_deref());
     let mut mirrors = served(path)?;
     if let Some(store) = store_of(path)? {
         mirrors.extend(served(&store)?);
     }
-    let is_wanted = |mirror: &Mirror| name.as_ref().map_or(mirror.branch() == branch, |name| mirror.name() == name);
+    let is_wanted = |mirror: &Mirror| {
+        name.as_ref()
+            .map_or(mirror.branch() == branch, |name| mirror.name() == name)
+    };
     match (mirrors.into_iter().find(is_wanted), name) {
         (Some(mirror), _) if *no_wait => Ok(mirror),
         (Some(mirror), _) => {
@@ -67,7 +107,10 @@ fn open(context: &Context, Query { store: path, branch, mirror: name, no_wait, .
             mirror.wait().map(|()| mirror)
         }
         (None, Some(name)) => {
-            let message = format!("no service of this user runs a mirror {name} of {}: see its log", path.display());
+            let message = format!(
+                "no service of this user runs a mirror {name} of {}: see its log",
+                path.display()
+            );
             Err(Failure::new(Kind::NotFound, message))
         }
         (None, None) => kept::open(context, &current_store(context, path)?, branch),
@@ -83,8 +126,10 @@ fn current_store(context: &Context, path: &Path) -> Result<PathBuf> {
     let store = store_of(path)?.map_or_else(|| default_store(path), Ok)?;
     let (is_new, session) = (!store.exists(), context.create_for(path, &store)?);
     let file = utf8(path)?;
-    let followed =
-        with_progress(|| Some(format!("reading {file}")), || session.value("SELECT maniac_follow(?)", [file]));
+    let followed = with_progress(
+        || Some(format!("reading {file}")),
+        || session.value("SELECT maniac_follow(?)", [file]),
+    );
     if followed.is_err() && is_new {
         session.discard_if_empty(&store);
     }

@@ -48,24 +48,44 @@ pub struct MirrorSettings {
 }
 
 /// Makes relative paths start at `directory`, and checks the settings.
-pub fn resolve(mirrors: &mut [MirrorSettings], directory: &Path, databases: &[DatabaseSettings]) -> Checked {
+pub fn resolve(
+    mirrors: &mut [MirrorSettings],
+    directory: &Path,
+    databases: &[DatabaseSettings],
+) -> Checked {
     let mut used = HashSet::new();
     for (number, mirror) in (1..).zip(mirrors) {
         let locate = |problem| format!("[[mirror]] number {number}: {problem}");
         mirror.directory = resolved(&Path::new(".").join(directory));
-        mirror.resolve(databases).and_then(|()| mirror.check()).map_err(locate)?;
+        mirror
+            .resolve(databases)
+            .and_then(|()| mirror.check())
+            .map_err(locate)?;
         for (setting, value) in [
             ("name", Some(mirror.name.to_lowercase())),
-            ("database", mirror.database.as_ref().map(|path| path.display().to_string())),
+            (
+                "database",
+                mirror
+                    .database
+                    .as_ref()
+                    .map(|path| path.display().to_string()),
+            ),
             ("quack", mirror.quack.as_ref().map(Quack::uri)),
         ] {
             if value.is_some_and(|value| !used.insert((setting, value))) {
-                return Err(locate(format!("an earlier one has the same `{setting}`: choose another")));
+                return Err(locate(format!(
+                    "an earlier one has the same `{setting}`: choose another"
+                )));
             }
         }
-        if mirror.lake.as_ref().is_some_and(|lake| lake.contains("sqlite:") && !used.insert(("lake", lake.clone()))) {
+        if mirror
+            .lake
+            .as_ref()
+            .is_some_and(|lake| lake.contains("sqlite:") && !used.insert(("lake", lake.clone())))
+        {
             return Err(locate(
-                "an earlier one has the same `lake`: several writers need a catalog in PostgreSQL".into(),
+                "an earlier one has the same `lake`: several writers need a catalog in PostgreSQL"
+                    .into(),
             ));
         }
     }
@@ -86,24 +106,43 @@ impl MirrorSettings {
             return Err("give either `file`, a plain SQLite file, or `store`".into());
         }
         let given = self.file.clone().unwrap_or_else(|| self.store.clone());
-        let named = source_name(&given).map_err(|failure| failure.message)?.branch;
+        let named = source_name(&given)
+            .map_err(|failure| failure.message)?
+            .branch;
         self.branch = self.branch.take().or(named);
-        let is_pattern = given.to_string_lossy().contains(['*', '?', '[']) && !self.directory.join(&given).exists();
+        let is_pattern = given.to_string_lossy().contains(['*', '?', '['])
+            && !self.directory.join(&given).exists();
         self.has_tenants = is_pattern && self.is_local() || self.options.contains_key("branches");
-        let paths = [&mut self.file, &mut self.keyfile, &mut self.database, &mut self.data_path, &mut self.config];
+        let paths = [
+            &mut self.file,
+            &mut self.keyfile,
+            &mut self.database,
+            &mut self.data_path,
+            &mut self.config,
+        ];
         for path in paths.into_iter().flatten().chain([&mut self.store]) {
             if !is_url(&path.to_string_lossy()) {
                 *path = resolved(&self.directory.join(&*path));
             }
         }
-        match databases.iter().filter_map(|database| self.source_in(database)).min_by_key(|source| source.is_match) {
+        match databases
+            .iter()
+            .filter_map(|database| self.source_in(database))
+            .min_by_key(|source| source.is_match)
+        {
             Some(source) => {
                 self.store = resolved(&source.directory().map_err(|failure| failure.message)?);
                 self.file = source.file.as_deref().map(resolved);
-                self.keyfile = self.keyfile.take().or(source.keyfile.as_deref().map(resolved));
+                self.keyfile = self
+                    .keyfile
+                    .take()
+                    .or(source.keyfile.as_deref().map(resolved));
             }
             None if self.file.is_some() || self.store.is_file() => {
-                return Err(format!("no [[database]] has the `file` {}: add one, or name a store", given.display()));
+                return Err(format!(
+                    "no [[database]] has the `file` {}: add one, or name a store",
+                    given.display()
+                ));
             }
             None => {}
         }
@@ -113,50 +152,75 @@ impl MirrorSettings {
         }
         if let Some(catalog) = &mut self.iceberg_catalog {
             catalog.resolve(&self.directory);
-            catalog.options().validate().map_err(|error| format!("`iceberg_catalog`: {error}"))?;
+            catalog
+                .options()
+                .validate()
+                .map_err(|error| format!("`iceberg_catalog`: {error}"))?;
         }
-        self.quack.iter_mut().try_for_each(|quack| quack.resolve(&self.directory))
+        self.quack
+            .iter_mut()
+            .try_for_each(|quack| quack.resolve(&self.directory))
     }
 
     /// Returns the settings of the mirror's source, if `database` serves it.
     fn source_in(&self, database: &DatabaseSettings) -> Option<DatabaseSettings> {
         let path = self.file.as_ref().unwrap_or(&self.store);
         let Some(pattern) = &database.pattern else {
-            let is_named = database.file.iter().chain(&database.directory()).any(|own| resolved(own) == *path);
+            let is_named = database
+                .file
+                .iter()
+                .chain(&database.directory())
+                .any(|own| resolved(own) == *path);
             return is_named.then(|| database.clone());
         };
-        let relative = self.file.as_ref()?.strip_prefix(resolved(&pattern.directory)).ok()?;
-        pattern.covers(relative).then(|| database.for_match(relative))
+        let relative = self
+            .file
+            .as_ref()?
+            .strip_prefix(resolved(&pattern.directory))
+            .ok()?;
+        pattern
+            .covers(relative)
+            .then(|| database.for_match(relative))
     }
 
     /// Reads `config`, which supplies the defaults of `name` and `branch`.
     fn read_config(&mut self) -> Checked {
-        let Some(path) = &self.config else { return Ok(()) };
-        let text = fs::read_to_string(path).map_err(|error| format!("{}: {error}", path.display()))?;
+        let Some(path) = &self.config else {
+            return Ok(());
+        };
+        let text =
+            fs::read_to_string(path).map_err(|error| format!("{}: {error}", path.display()))?;
         let text = text + "\n";
         let invalid = |error| format!("{}: {error}", path.display());
-        let config =
-            Document::open(&text).and_then(|document| document.read()).map_err(|error| invalid(error.to_string()))?;
+        let config = Document::open(&text)
+            .and_then(|document| document.read())
+            .map_err(|error| invalid(error.to_string()))?;
         let at_key = |(key, problem)| invalid(format!("{key}: {problem}"));
         config.parameters().map_err(at_key)?;
         if self.name.is_empty() {
-            self.name =
-                config::resolved("mirror", "schema", &config.mirror.schema).map_err(at_key)?.unwrap_or_default();
+            self.name = config::resolved("mirror", "schema", &config.mirror.schema)
+                .map_err(at_key)?
+                .unwrap_or_default();
         }
         self.branch =
-            self.branch.take().or(config::resolved("mirror", "branch", &config.mirror.branch).map_err(at_key)?);
+            self.branch
+                .take()
+                .or(config::resolved("mirror", "branch", &config.mirror.branch).map_err(at_key)?);
         self.config_text = Some(text);
         Ok(())
     }
 
     fn check(&self) -> Checked {
-        self.options.iter().try_for_each(|(name, value)| check_option(name, value))?;
+        self.options
+            .iter()
+            .try_for_each(|(name, value)| check_option(name, value))?;
         let needs_lake = self.data_path.is_some()
             || self.iceberg_catalog.is_some()
             || ["tiered", "hot_for", "iceberg"]
                 .iter()
                 .any(|name| self.options.get(*name).is_some_and(|value| *value != false));
-        let needs_access = self.lake.is_some() || !self.setup.is_empty() || self.has_tenants || !self.is_local();
+        let needs_access =
+            self.lake.is_some() || !self.setup.is_empty() || self.has_tenants || !self.is_local();
         let problem = if self.has_tenants && (self.name.is_empty() || self.database.is_none()) {
             "a mirror of tenants needs `name` and `database`"
         } else if needs_lake && self.lake.is_none() {
@@ -164,7 +228,11 @@ impl MirrorSettings {
         } else if self.quack.is_some() && needs_access {
             "`quack` turns off DuckDB's access to files and secrets, which `lake`, `setup`, tenants and URLs need. \
              Let clients read a lake, or add a native [[mirror]] for them"
-        } else if self.memory_limit.as_ref().is_some_and(|limit| size::parse(limit).is_err()) {
+        } else if self
+            .memory_limit
+            .as_ref()
+            .is_some_and(|limit| size::parse(limit).is_err())
+        {
             "`memory_limit` must be a size such as \"2 GB\""
         } else {
             return Ok(());
@@ -177,12 +245,20 @@ impl MirrorSettings {
 fn check_option(name: &str, value: &Value) -> Checked {
     let is_one_of = |choices: &[&str]| choices.iter().any(|choice| value == choice);
     let (is_valid, expected) = match name {
-        "mode" => (is_one_of(&["streaming", "micro_batch"]), "streaming or micro_batch"),
-        "on_mismatch" => (is_one_of(&["widen", "error", "round", "null"]), "widen, error, round or null"),
+        "mode" => (
+            is_one_of(&["streaming", "micro_batch"]),
+            "streaming or micro_batch",
+        ),
+        "on_mismatch" => (
+            is_one_of(&["widen", "error", "round", "null"]),
+            "widen, error, round or null",
+        ),
         "cold_path" | "branches" | "tenant_config" => (value.is_string(), "a text"),
         "tables" | "exclude_tables" => (value.is_array(), "a list"),
         "age_column" | "keep_hot" | "temperature_weights" => (value.is_object(), "a table"),
-        "tiered" | "iceberg" | "routing" | "resync" | "combine" => (value.is_boolean(), "true or false"),
+        "tiered" | "iceberg" | "routing" | "resync" | "combine" => {
+            (value.is_boolean(), "true or false")
+        }
         "batch_size" | "flush_rows" | "dirty_percent" | "temperature_rows" | "threads" => {
             (value.is_u64(), "an integer")
         }
@@ -193,10 +269,19 @@ fn check_option(name: &str, value: &Value) -> Checked {
         | "hot_for"
         | "cold_after"
         | "flush_interval"
-        | "temperature_half_life" => {
-            (value.is_u64() || value.as_str().and_then(duration::parse).is_some(), "a duration such as \"1 minute\"")
+        | "temperature_half_life" => (
+            value.is_u64() || value.as_str().and_then(duration::parse).is_some(),
+            "a duration such as \"1 minute\"",
+        ),
+        _ => {
+            return Err(format!(
+                "`{name}` is not among the `options`: see docs/guides/query.md"
+            ));
         }
-        _ => return Err(format!("`{name}` is not among the `options`: see docs/guides/query.md")),
     };
-    if is_valid { Ok(()) } else { Err(format!("the option `{name}` must be {expected}")) }
+    if is_valid {
+        Ok(())
+    } else {
+        Err(format!("the option `{name}` must be {expected}"))
+    }
 }

@@ -28,12 +28,14 @@ impl Socket {
     /// Returns the sockets at which the served mirrors of a file or store may listen.
     pub fn all_of(path: &Path) -> impl Iterator<Item = Socket> + use<> {
         let path = resolved(path);
-        (0..MAX_MIRRORS).map(move |slot| Socket(served_socket(path.as_os_str().as_encoded_bytes(), slot)))
+        (0..MAX_MIRRORS)
+            .map(move |slot| Socket(served_socket(path.as_os_str().as_encoded_bytes(), slot)))
     }
 
     /// Runs a statement, however long it takes.
     pub fn execute(&self, sql: &str) -> Result {
-        self.request(&Command::Execute(sql.into()), Duration::MAX).map(drop)
+        self.request(&Command::Execute(sql.into()), Duration::MAX)
+            .map(drop)
     }
 
     /// Returns the result of a request that takes no time.
@@ -44,10 +46,12 @@ impl Socket {
     /// Describes the table that a mirror is loading, if there is one.
     pub fn progress(&self, mirror: &str) -> Option<String> {
         let status = self.ask(&Command::Status(mirror.into())).ok()?;
-        status["mirrors"]
-            .as_array()?
-            .iter()
-            .find_map(|row| Some(format!("loading {}", text(row.get("copying").filter(|it| it.is_string())?))))
+        status["mirrors"].as_array()?.iter().find_map(|row| {
+            Some(format!(
+                "loading {}",
+                text(row.get("copying").filter(|it| it.is_string())?)
+            ))
+        })
     }
 
     /// Fails with `Unavailable` if the process is gone, and with `Busy` at the timeout.
@@ -56,22 +60,38 @@ impl Socket {
     }
 
     /// Like `request`, and writes the command's output to `out`.
-    pub fn request_into(&self, request: &Command, timeout: Duration, out: &mut dyn Write) -> Result<Value> {
+    pub fn request_into(
+        &self,
+        request: &Command,
+        timeout: Duration,
+        out: &mut dyn Write,
+    ) -> Result<Value> {
         let (start, mut status) = (Instant::now(), Ok(()));
-        let outcome = exchange::<CommandOutcome>(&self.0, request, POLL_INTERVAL, &mut |progress| {
-            status = signals::check().and_then(|()| match progress {
-                Progress::Output(bytes) => Ok(out.write_all(bytes)?),
-                _ if start.elapsed() <= timeout => Ok(()),
-                _ => Err(Failure::new(Kind::Busy, format!("the mirror's DuckDB has not answered for {timeout:?}"))),
+        let outcome =
+            exchange::<CommandOutcome>(&self.0, request, POLL_INTERVAL, &mut |progress| {
+                status = signals::check().and_then(|()| match progress {
+                    Progress::Output(bytes) => Ok(out.write_all(bytes)?),
+                    _ if start.elapsed() <= timeout => Ok(()),
+                    _ => Err(Failure::new(
+                        Kind::Busy,
+                        format!("the mirror's DuckDB has not answered for {timeout:?}"),
+                    )),
+                });
+                status.is_ok()
             });
-            status.is_ok()
-        });
         status?;
-        match outcome.transpose().expect("only a failure cancels the request") {
-            Ok(Ok(json)) => serde_json::from_str(&json).map_err(|error| Failure::new(Kind::Internal, error)),
+        match outcome
+            .transpose()
+            .expect("only a failure cancels the request")
+        {
+            Ok(Ok(json)) => {
+                serde_json::from_str(&json).map_err(|error| Failure::new(Kind::Internal, error))
+            }
             Ok(Err((kind, message))) => Err(Failure::new(kind, message)),
             Err(error) => {
-                let message = format!("the mirror's DuckDB has ended ({error}): try again, or see the service's log");
+                let message = format!(
+                    "the mirror's DuckDB has ended ({error}): try again, or see the service's log"
+                );
                 Err(Failure::new(Kind::Unavailable, message))
             }
         }

@@ -22,19 +22,32 @@ pub struct Conflicts(pub Vec<JsonObject>);
 
 impl Conflicts {
     pub fn read(session: &Session) -> Result<Conflicts> {
-        session.records("SELECT * FROM maniac_conflicts", []).map(Conflicts)
+        session
+            .records("SELECT * FROM maniac_conflicts", [])
+            .map(Conflicts)
     }
 
     /// Returns the advised rules with their targets.
     pub fn rules(&self) -> impl Iterator<Item = (String, String)> {
-        let lists =
-            self.0.iter().filter_map(|conflict| serde_json::from_str::<Vec<String>>(conflict["rules"].as_str()?).ok());
-        lists.flatten().filter_map(|rule| rule.split_once('=').map(|(target, rule)| (target.into(), rule.into())))
+        let lists = self.0.iter().filter_map(|conflict| {
+            serde_json::from_str::<Vec<String>>(conflict["rules"].as_str()?).ok()
+        });
+        lists.flatten().filter_map(|rule| {
+            rule.split_once('=')
+                .map(|(target, rule)| (target.into(), rule.into()))
+        })
     }
 
     pub fn print(&self, heading: Option<&str>, are_resolved: bool) -> Result {
-        let (mut terminal, mut last, max) =
-            (Terminal::new(), None, if are_resolved { usize::MAX } else { MAX_UNRESOLVED });
+        let (mut terminal, mut last, max) = (
+            Terminal::new(),
+            None,
+            if are_resolved {
+                usize::MAX
+            } else {
+                MAX_UNRESOLVED
+            },
+        );
         if let Some(heading) = heading.filter(|_| !self.0.is_empty()) {
             terminal.line(0, [])?;
             terminal.paragraph(0, Style::Plain, heading)?;
@@ -50,7 +63,11 @@ impl Conflicts {
             }
         }
         if self.0.len() > max {
-            terminal.paragraph(0, Style::Bold, &format!("... and {} more; --json lists all", self.0.len() - max))?;
+            terminal.paragraph(
+                0,
+                Style::Bold,
+                &format!("... and {} more; --json lists all", self.0.len() - max),
+            )?;
         }
         terminal.flush()
     }
@@ -58,35 +75,69 @@ impl Conflicts {
 
 /// Returns the table, the key and the columns that differ.
 fn describe(conflict: &JsonObject, is_resolved: bool) -> Vec<Span> {
-    let [key, ours, theirs] =
-        ["key", "current", "new"].map(|name| serde_json::from_str::<JsonObject>(conflict[name].as_str()?).ok());
-    let (key, show) = (key.unwrap_or_default(), |value: &Value| abbreviate(value, 0, VALUE_WIDTH));
-    let mut spans = vec![format!("  {}", conflict["table_name"].as_str().unwrap_or_default())];
-    spans.extend(key.iter().map(|(name, value)| format!(" {name}={}", show(value))));
+    let [key, ours, theirs] = ["key", "current", "new"]
+        .map(|name| serde_json::from_str::<JsonObject>(conflict[name].as_str()?).ok());
+    let (key, show) = (key.unwrap_or_default(), |value: &Value| {
+        abbreviate(value, 0, VALUE_WIDTH)
+    });
+    let mut spans = vec![format!(
+        "  {}",
+        conflict["table_name"].as_str().unwrap_or_default()
+    )];
+    spans.extend(
+        key.iter()
+            .map(|(name, value)| format!(" {name}={}", show(value))),
+    );
     if let (Some(ours), Some(theirs)) = (&ours, &theirs) {
-        let mut shared = Vec::from_iter(ours.iter().filter_map(|(name, here)| Some((name, here, theirs.get(name)?))));
+        let mut shared = Vec::from_iter(
+            ours.iter()
+                .filter_map(|(name, here)| Some((name, here, theirs.get(name)?))),
+        );
         let differs = shared.iter().any(|(_, here, there)| here != there);
         shared.retain(|(name, here, there)| here != there || !differs && !key.contains_key(*name));
         for (name, here, there) in shared {
-            spans.extend([format!("  {name}: ours {},", show(here)), format!(" theirs {}", show(there))]);
+            spans.extend([
+                format!("  {name}: ours {},", show(here)),
+                format!(" theirs {}", show(there)),
+            ]);
         }
     } else if let Some(row) = ours.as_ref().or(theirs.as_ref()) {
-        spans.push(if ours.is_some() { "  ours:" } else { "  theirs:" }.into());
+        spans.push(
+            if ours.is_some() {
+                "  ours:"
+            } else {
+                "  theirs:"
+            }
+            .into(),
+        );
         spans.extend(
             row.iter()
                 .filter(|(name, _)| !key.contains_key(*name))
                 .map(|(name, value)| format!(" {name}={}", show(value))),
         );
     }
-    let outcome = if conflict["resolution"] == "omitted" { "  (theirs omitted)" } else { "  (ours replaced)" };
+    let outcome = if conflict["resolution"] == "omitted" {
+        "  (theirs omitted)"
+    } else {
+        "  (ours replaced)"
+    };
     spans.extend(is_resolved.then(|| outcome.into()));
     spans.into_iter().map(|text| (Style::Plain, text)).collect()
 }
 
 /// Prints the conflicts that have caused a failure, if any, and fails.
-pub fn list_conflicts<T>(context: &Context, session: &Session, failure: Failure, advice: &str) -> Result<T> {
+pub fn list_conflicts<T>(
+    context: &Context,
+    session: &Session,
+    failure: Failure,
+    advice: &str,
+) -> Result<T> {
     let conflicts = Conflicts::read(session)?;
-    if !conflicts.0.iter().any(|conflict| conflict["resolution"] == "aborted") {
+    if !conflicts
+        .0
+        .iter()
+        .any(|conflict| conflict["resolution"] == "aborted")
+    {
         return Err(failure);
     } else if context.output.json {
         session.print(

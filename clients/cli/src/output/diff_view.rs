@@ -18,8 +18,11 @@ use crate::failure::Result;
 use crate::output::Output;
 
 /// The name, the sign and the colour of each operation.
-const OPERATIONS: [(&str, &str, Style); 3] =
-    [("INSERT", "+", Style::Green), ("UPDATE", "~", Style::Yellow), ("DELETE", "-", Style::Red)];
+const OPERATIONS: [(&str, &str, Style); 3] = [
+    ("INSERT", "+", Style::Green),
+    ("UPDATE", "~", Style::Yellow),
+    ("DELETE", "-", Style::Red),
+];
 /// A terminal gets this many rows of each table.
 const MAX_ROWS: u64 = 100;
 const INDENT: usize = 4;
@@ -31,10 +34,17 @@ const CONTEXT_BYTES: usize = 8;
 /// Prints a query that has the columns of `maniac_diff`. Shadow tables are only counted.
 pub fn print(output: Output, session: &Session, sql: &str, parameters: impl Params) -> Result {
     if output.json {
-        return session.print(output, &format!("SELECT table_name, op, key, old, new FROM ({sql})"), parameters);
+        return session.print(
+            output,
+            &format!("SELECT table_name, op, key, old, new FROM ({sql})"),
+            parameters,
+        );
     }
     let mut view = DiffView::new();
-    let mut statement = session.connection().prepare(sql).map_err(|error| session.explain(error))?;
+    let mut statement = session
+        .connection()
+        .prepare(sql)
+        .map_err(|error| session.explain(error))?;
     for change in statement.query_map(parameters, RowChange::read)? {
         view.row(&change.map_err(|error| session.explain(error))?)?;
     }
@@ -63,7 +73,14 @@ struct RowChange {
 impl RowChange {
     fn read(row: &Row<'_>) -> rusqlite::Result<RowChange> {
         let (table, op, key, old, new, shadow_of) = row.try_into()?;
-        Ok(RowChange { table, op, key, old, new, shadow_of })
+        Ok(RowChange {
+            table,
+            op,
+            key,
+            old,
+            new,
+            shadow_of,
+        })
     }
 }
 
@@ -80,13 +97,27 @@ struct DiffView {
 
 impl DiffView {
     fn new() -> DiffView {
-        let max_rows = if stdout().is_terminal() { MAX_ROWS } else { u64::MAX };
-        DiffView { terminal: Terminal::new(), table: None, rows: 0, max_rows, shadows: Vec::new() }
+        let max_rows = if stdout().is_terminal() {
+            MAX_ROWS
+        } else {
+            u64::MAX
+        };
+        DiffView {
+            terminal: Terminal::new(),
+            table: None,
+            rows: 0,
+            max_rows,
+            shadows: Vec::new(),
+        }
     }
 
     fn row(&mut self, change: &RowChange) -> Result {
         if change.shadow_of.is_some() {
-            match self.shadows.iter_mut().find(|(table, _)| *table == change.table) {
+            match self
+                .shadows
+                .iter_mut()
+                .find(|(table, _)| *table == change.table)
+            {
                 Some((_, rows)) => *rows += 1,
                 None => self.shadows.push((change.table.clone(), 1)),
             }
@@ -98,24 +129,47 @@ impl DiffView {
             return Ok(());
         }
         let [key, old, new] = [&change.key, &change.old, &change.new].map(|json| {
-            json.as_ref().and_then(|json| serde_json::from_str::<JsonObject>(json).ok()).unwrap_or_default()
+            json.as_ref()
+                .and_then(|json| serde_json::from_str::<JsonObject>(json).ok())
+                .unwrap_or_default()
         });
         if change.table == "sqlite_schema" {
-            return self.statements([&old, &new].map(|row| row.get("sql").and_then(Value::as_str).unwrap_or("")));
+            return self.statements(
+                [&old, &new].map(|row| row.get("sql").and_then(Value::as_str).unwrap_or("")),
+            );
         }
-        let (_, sign, style) = OPERATIONS.into_iter().find(|(op, ..)| *op == change.op).unwrap_or(OPERATIONS[1]);
-        let available = |name: &str| self.terminal.width.saturating_sub(INDENT + width_of(name) + 2);
-        let identity = key.iter().map(|(name, value)| format!("{name}={}", abbreviate(value, 0, available(name))));
-        let mut spans: Vec<Span> = vec![(style, format!("{sign} {}", identity.collect::<Vec<_>>().join("  ")))];
-        for (name, value) in
-            (if old.is_empty() { &new } else { &old }).iter().filter(|(name, _)| !key.contains_key(*name))
+        let (_, sign, style) = OPERATIONS
+            .into_iter()
+            .find(|(op, ..)| *op == change.op)
+            .unwrap_or(OPERATIONS[1]);
+        let available = |name: &str| {
+            self.terminal
+                .width
+                .saturating_sub(INDENT + width_of(name) + 2)
+        };
+        let identity = key
+            .iter()
+            .map(|(name, value)| format!("{name}={}", abbreviate(value, 0, available(name))));
+        let mut spans: Vec<Span> = vec![(
+            style,
+            format!("{sign} {}", identity.collect::<Vec<_>>().join("  ")),
+        )];
+        for (name, value) in (if old.is_empty() { &new } else { &old })
+            .iter()
+            .filter(|(name, _)| !key.contains_key(*name))
         {
             let width = available(name).min(MAX_VALUE_WIDTH);
             match old.get(name).zip(new.get(name)) {
                 Some((old, new)) => {
                     let start = common_bytes(old, new).saturating_sub(CONTEXT_BYTES);
-                    spans.push((Style::Red, format!("  {name}: {}", abbreviate(old, start, width))));
-                    spans.push((Style::Green, format!(" -> {}", abbreviate(new, start, width))));
+                    spans.push((
+                        Style::Red,
+                        format!("  {name}: {}", abbreviate(old, start, width)),
+                    ));
+                    spans.push((
+                        Style::Green,
+                        format!(" -> {}", abbreviate(new, start, width)),
+                    ));
                 }
                 None => spans.push((style, format!("  {name}={}", abbreviate(value, 0, width)))),
             }
@@ -127,7 +181,8 @@ impl DiffView {
         self.end_table()?;
         for (table, rows) in std::mem::take(&mut self.shadows) {
             self.heading("Changed rows in the storage of virtual tables")?;
-            self.terminal.line(INDENT, [(Style::Plain, format!("  {table}: {rows}"))])?;
+            self.terminal
+                .line(INDENT, [(Style::Plain, format!("  {table}: {rows}"))])?;
         }
         self.terminal.flush()
     }
@@ -135,9 +190,13 @@ impl DiffView {
     fn end_table(&mut self) -> Result {
         match std::mem::take(&mut self.rows).saturating_sub(self.max_rows) {
             0 => Ok(()),
-            rows => {
-                self.terminal.line(INDENT, [(Style::Bold, format!("... and {rows} more; `| less` shows all rows"))])
-            }
+            rows => self.terminal.line(
+                INDENT,
+                [(
+                    Style::Bold,
+                    format!("... and {rows} more; `| less` shows all rows"),
+                )],
+            ),
         }
     }
 
@@ -155,8 +214,17 @@ impl DiffView {
     /// Prints the old and the new definition of a schema object. Their common ends appear once.
     fn statements(&mut self, sides: [&str; 2]) -> Result {
         let [old, new] = sides.map(|sql| sql.lines().collect::<Vec<_>>());
-        let start = old.iter().zip(&new).take_while(|(old, new)| old == new).count();
-        let end = old[start..].iter().rev().zip(new[start..].iter().rev()).take_while(|(old, new)| old == new).count();
+        let start = old
+            .iter()
+            .zip(&new)
+            .take_while(|(old, new)| old == new)
+            .count();
+        let end = old[start..]
+            .iter()
+            .rev()
+            .zip(new[start..].iter().rev())
+            .take_while(|(old, new)| old == new)
+            .count();
         for (sign, style, lines) in [
             (' ', Style::Plain, &old[..start]),
             ('-', Style::Red, &old[start..old.len() - end]),
@@ -165,7 +233,11 @@ impl DiffView {
         ] {
             for line in lines {
                 let line = format!("{sign} {}", line.replace('\t', "  "));
-                self.terminal.line(INDENT, line.split_inclusive(',').map(|part| (style, part.to_owned())))?;
+                self.terminal.line(
+                    INDENT,
+                    line.split_inclusive(',')
+                        .map(|part| (style, part.to_owned())),
+                )?;
             }
         }
         Ok(())
@@ -180,11 +252,23 @@ fn common_bytes(old: &Value, new: &Value) -> usize {
 /// Formats a value of a row. If it is wider than `width`, the result is an excerpt from byte
 /// `start` of its JSON string, followed by its size.
 pub fn abbreviate(value: &Value, start: usize, width: usize) -> String {
-    let Some(string) = value.as_str().or(value["text"].as_str()).or(value["text_bytes"].as_str()) else {
-        return if value.is_null() { "NULL".to_owned() } else { value.to_string() };
+    let Some(string) = value
+        .as_str()
+        .or(value["text"].as_str())
+        .or(value["text_bytes"].as_str())
+    else {
+        return if value.is_null() {
+            "NULL".to_owned()
+        } else {
+            value.to_string()
+        };
     };
-    let digits = string.strip_prefix("x'").and_then(|rest| rest.strip_suffix('\''));
-    let digits = digits.filter(|digits| value["text"].is_null() && digits.bytes().all(|byte| byte.is_ascii_hexdigit()));
+    let digits = string
+        .strip_prefix("x'")
+        .and_then(|rest| rest.strip_suffix('\''));
+    let digits = digits.filter(|digits| {
+        value["text"].is_null() && digits.bytes().all(|byte| byte.is_ascii_hexdigit())
+    });
     let quoted = |part: &str| match digits {
         Some(_) => format!("x'{}'", &part[..part.len() & !1]),
         None => Value::from(part).to_string(),
@@ -195,14 +279,26 @@ pub fn abbreviate(value: &Value, start: usize, width: usize) -> String {
     }
     let (start, size) = match digits {
         Some(digits) => (start & !1, format!("{} bytes", digits.len() / 2)),
-        None => (content.floor_char_boundary(start), format!("{} characters", content.chars().count())),
+        None => (
+            content.floor_char_boundary(start),
+            format!("{} characters", content.chars().count()),
+        ),
     };
     let ellipsis = |is_cut| if is_cut { "..." } else { "" };
     let rest = &content[start..content.floor_char_boundary(start + 4 * width)];
     let excerpt = |cells| {
         let part = prefix(rest, cells);
-        format!("{}{}{} ({size})", ellipsis(start > 0), quoted(part), ellipsis(start + part.len() < content.len()))
+        format!(
+            "{}{}{} ({size})",
+            ellipsis(start > 0),
+            quoted(part),
+            ellipsis(start + part.len() < content.len())
+        )
     };
     let longest = width.saturating_sub(size.len() + 8 + ellipsis(start > 0).len());
-    (1..=longest).rev().map(excerpt).find(|text| width_of(text) <= width).unwrap_or_else(|| excerpt(0))
+    (1..=longest)
+        .rev()
+        .map(excerpt)
+        .find(|text| width_of(text) <= width)
+        .unwrap_or_else(|| excerpt(0))
 }

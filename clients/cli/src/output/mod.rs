@@ -24,11 +24,19 @@ pub struct Output {
 impl Output {
     /// Prints the outcome of an action.
     pub fn done(self, text: &str, json: &Value) -> Result {
-        Ok(if self.json { writeln!(stdout(), "{json}") } else { writeln!(stdout(), "{text}") }?)
+        Ok(if self.json {
+            writeln!(stdout(), "{json}")
+        } else {
+            writeln!(stdout(), "{text}")
+        }?)
     }
 
     /// Prints rows as a table, or as a JSON array of objects.
-    pub fn rows(self, columns: &[String], mut rows: impl Iterator<Item = Result<Vec<Value>>>) -> Result {
+    pub fn rows(
+        self,
+        columns: &[String],
+        mut rows: impl Iterator<Item = Result<Vec<Value>>>,
+    ) -> Result {
         let mut out = BufWriter::new(stdout().lock());
         if self.json {
             // A query that fails at once prints nothing.
@@ -41,7 +49,8 @@ impl Output {
             writeln!(out, "]")?;
             return Ok(out.flush()?);
         }
-        let cells = |row: Result<Vec<Value>>| row.map(|row| row.iter().map(text).collect::<Vec<_>>());
+        let cells =
+            |row: Result<Vec<Value>>| row.map(|row| row.iter().map(text).collect::<Vec<_>>());
         let (mut first, mut bytes) = (vec![columns.to_vec()], 0);
         while first.len() <= MEASURED_ROWS
             && bytes < MEASURED_BYTES
@@ -50,7 +59,13 @@ impl Output {
             bytes += row.iter().map(String::len).sum::<usize>();
             first.push(row);
         }
-        let width = |column: usize| first.iter().map(|row| row[column].chars().count()).max().unwrap_or(0);
+        let width = |column: usize| {
+            first
+                .iter()
+                .map(|row| row[column].chars().count())
+                .max()
+                .unwrap_or(0)
+        };
         let widths: Vec<usize> = (0..columns.len()).map(width).collect();
         for row in first.into_iter().map(Ok).chain(rows.map(cells)) {
             let padded = row?.into_iter().zip(&widths).map(|(cell, width)| {
@@ -67,15 +82,27 @@ impl Output {
 pub fn object(columns: &[String], row: Vec<Value>) -> JsonObject {
     let mut object = JsonObject::new();
     for (position, (name, value)) in (1..).zip(columns.iter().zip(row)) {
-        object.insert(if object.contains_key(name) { format!("{name}:{position}") } else { name.clone() }, value);
+        object.insert(
+            if object.contains_key(name) {
+                format!("{name}:{position}")
+            } else {
+                name.clone()
+            },
+            value,
+        );
     }
     object
 }
 
 /// Formats a value for a person. Control characters are escaped, and NULL is empty.
 pub fn text(value: &Value) -> String {
-    let escape =
-        |letter: char| if letter.is_control() { letter.escape_default().collect() } else { letter.to_string() };
+    let escape = |letter: char| {
+        if letter.is_control() {
+            letter.escape_default().collect()
+        } else {
+            letter.to_string()
+        }
+    };
     match value {
         Value::Null => String::new(),
         Value::String(text) if !text.contains(char::is_control) => text.clone(),

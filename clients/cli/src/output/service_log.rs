@@ -8,7 +8,10 @@ use crate::context::Context;
 
 pub fn log(context: &Context, level: &str, subject: &str, message: &str) {
     let line = match context.output.json {
-        true => format!("{}\n", json!({"level": level, "store": subject, "message": message})),
+        true => format!(
+            "{}\n",
+            json!({"level": level, "store": subject, "message": message})
+        ),
         false => format!("maniac: {level}: {subject}: {message}\n"),
     };
     // A service must outlive the reader of its log.
@@ -24,7 +27,11 @@ pub struct ProblemLog {
 
 impl ProblemLog {
     pub fn new(context: &Context, subject: String) -> ProblemLog {
-        ProblemLog { context: context.clone(), subject, current: Vec::new() }
+        ProblemLog {
+            context: context.clone(),
+            subject,
+            current: Vec::new(),
+        }
     }
 
     /// Logs that the service has started, which ends its problems.
@@ -43,7 +50,10 @@ impl ProblemLog {
 
     /// Replaces the current problems.
     pub fn set(&mut self, problems: Vec<String>) {
-        for problem in problems.iter().filter(|problem| !self.current.contains(problem)) {
+        for problem in problems
+            .iter()
+            .filter(|problem| !self.current.contains(problem))
+        {
             log(&self.context, "error", &self.subject, problem);
         }
         if problems.is_empty() && !self.current.is_empty() {

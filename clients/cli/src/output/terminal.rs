@@ -35,11 +35,15 @@ pub struct Terminal {
 impl Terminal {
     pub fn new() -> Terminal {
         let variable = |name| env::var(name).ok().filter(|value| !value.is_empty());
-        let is_capable = stdout().is_terminal() && variable("TERM").is_none_or(|name| name != "dumb");
-        let width = variable("COLUMNS").and_then(|text| text.parse().ok()).or_else(window_width);
+        let is_capable =
+            stdout().is_terminal() && variable("TERM").is_none_or(|name| name != "dumb");
+        let width = variable("COLUMNS")
+            .and_then(|text| text.parse().ok())
+            .or_else(window_width);
         Terminal {
             out: BufWriter::new(stdout()),
-            has_colour: variable("NO_COLOR").is_none() && (is_capable || variable("CLICOLOR_FORCE").is_some()),
+            has_colour: variable("NO_COLOR").is_none()
+                && (is_capable || variable("CLICOLOR_FORCE").is_some()),
             width: width.unwrap_or(DEFAULT_WIDTH).max(MIN_WIDTH),
         }
     }
@@ -47,7 +51,14 @@ impl Terminal {
     /// Writes a line, with control characters escaped. What does not fit continues after `indent`
     /// spaces, and a span is split only if it is longer than such a line.
     pub fn line(&mut self, indent: usize, spans: impl IntoIterator<Item = Span>) -> Result {
-        let (mut used, indent) = (0, if indent + MIN_WIDTH / 2 > self.width { 2 } else { indent });
+        let (mut used, indent) = (
+            0,
+            if indent + MIN_WIDTH / 2 > self.width {
+                2
+            } else {
+                indent
+            },
+        );
         for (style, text) in spans {
             let text = crate::output::text(&text.into());
             let mut rest = text.as_str();
@@ -69,8 +80,10 @@ impl Terminal {
 
     /// Writes a text that is wrapped between its words.
     pub fn paragraph(&mut self, indent: usize, style: Style, text: &str) -> Result {
-        let words =
-            text.split(' ').enumerate().map(|(n, word)| (style, format!("{}{word}", if n > 0 { " " } else { "" })));
+        let words = text
+            .split(' ')
+            .enumerate()
+            .map(|(n, word)| (style, format!("{}{word}", if n > 0 { " " } else { "" })));
         self.line(indent, words)
     }
 
@@ -81,7 +94,11 @@ impl Terminal {
 
 /// Returns the number of cells that a text occupies.
 pub fn width_of(text: &str) -> usize {
-    if text.is_ascii() { text.len() } else { text.chars().map(|letter| letter.width().unwrap_or(1)).sum() }
+    if text.is_ascii() {
+        text.len()
+    } else {
+        text.chars().map(|letter| letter.width().unwrap_or(1)).sum()
+    }
 }
 
 /// Returns the longest start of a text that fits in `width` cells.
@@ -99,7 +116,12 @@ pub fn prefix(text: &str, width: usize) -> &str {
 
 #[allow(unsafe_code, reason = "the standard library cannot measure a terminal")]
 fn window_width() -> Option<usize> {
-    let mut size = libc::winsize { ws_row: 0, ws_col: 0, ws_xpixel: 0, ws_ypixel: 0 };
+    let mut size = libc::winsize {
+        ws_row: 0,
+        ws_col: 0,
+        ws_xpixel: 0,
+        ws_ypixel: 0,
+    };
     // SAFETY: this request writes one `winsize`, or nothing if it fails.
     unsafe { libc::ioctl(libc::STDOUT_FILENO, libc::TIOCGWINSZ, &raw mut size) };
     (size.ws_col > 0).then_some(size.ws_col.into())

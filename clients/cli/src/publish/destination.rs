@@ -19,10 +19,16 @@ impl Destination {
         match url.split_once("://") {
             None if url == "-" => Ok(Destination::Stdout),
             // The argument is not repeated, because a mistyped URL may have a password.
-            None if url.split('/').next().is_some_and(|first| first.contains(':')) => Err(Failure::new(
-                FailureKind::Usage,
-                "the destination is not a URL: begin it with kafka:// or nats://, or with ./ if it is a file",
-            )),
+            None if url
+                .split('/')
+                .next()
+                .is_some_and(|first| first.contains(':')) =>
+            {
+                Err(Failure::new(
+                    FailureKind::Usage,
+                    "the destination is not a URL: begin it with kafka:// or nats://, or with ./ if it is a file",
+                ))
+            }
             None => Ok(Destination::File(url.into())),
             #[cfg(feature = "kafka")]
             Some(("kafka", servers)) => super::kafka::parse(servers).map(Destination::Broker),
@@ -30,12 +36,16 @@ impl Destination {
             Some(("nats" | "tls", _)) => super::nats::parse(url).map(Destination::Broker),
             Some((scheme, _)) if ["kafka", "nats", "tls"].contains(&scheme) => {
                 let feature = scheme.replace("tls", "nats");
-                let message = format!("{scheme}:// needs the Cargo feature `{feature}`: use a default build of Maniac");
+                let message = format!(
+                    "{scheme}:// needs the Cargo feature `{feature}`: use a default build of Maniac"
+                );
                 Err(Failure::new(FailureKind::Usage, message))
             }
             Some((scheme, _)) => Err(Failure::new(
                 FailureKind::Usage,
-                format!("cannot publish to {scheme}://: give kafka://, nats://, the path of a file, or -"),
+                format!(
+                    "cannot publish to {scheme}://: give kafka://, nats://, the path of a file, or -"
+                ),
             )),
         }
     }
@@ -67,11 +77,17 @@ mod tests {
     #[test]
     fn a_wrong_url_is_a_usage_error_that_hides_the_password() {
         for (url, reason) in [
-            ("redis://user:secret@localhost", "cannot publish to redis://"),
+            (
+                "redis://user:secret@localhost",
+                "cannot publish to redis://",
+            ),
             ("user:secret@localhost:4222", "is not a URL"),
         ] {
             let failure = Destination::parse(url).err().expect(url);
-            assert!(failure.message.contains(reason) && !failure.message.contains("secret"), "{failure}");
+            assert!(
+                failure.message.contains(reason) && !failure.message.contains("secret"),
+                "{failure}"
+            );
             assert_eq!(failure.kind.exit_code(), 2);
         }
     }

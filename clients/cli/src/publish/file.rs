@@ -37,7 +37,12 @@ struct Rotation {
 impl Lines {
     pub fn stdout() -> Result<Lines> {
         let file = io::stdout().as_fd().try_clone_to_owned()?.into();
-        Ok(Lines { file, path: "standard output".into(), buffer: String::new(), rotation: None })
+        Ok(Lines {
+            file,
+            path: "standard output".into(),
+            buffer: String::new(),
+            rotation: None,
+        })
     }
 
     /// Locks the file, and removes the incomplete line that a killed publisher may have left. The
@@ -49,8 +54,19 @@ impl Lines {
 
     /// Continues in a new file if this one has been renamed or deleted.
     fn reopen_if_rotated(&mut self) -> Result {
-        if let Some(Rotation { name, store, record }) = self.rotation.take_if(|_| !is_at(&self.file, &self.path)) {
-            *self = Lines::open_file(&self.path, &name, &store, record.filter(PositionFile::exists))?.0;
+        if let Some(Rotation {
+            name,
+            store,
+            record,
+        }) = self.rotation.take_if(|_| !is_at(&self.file, &self.path))
+        {
+            *self = Lines::open_file(
+                &self.path,
+                &name,
+                &store,
+                record.filter(PositionFile::exists),
+            )?
+            .0;
         }
         Ok(())
     }
@@ -65,35 +81,72 @@ impl Lines {
         let is_regular = path.metadata().map_or(true, |metadata| metadata.is_file());
         let is_new = !path.exists();
         // The events of an encrypted or private store are plain text.
-        let file = OpenOptions::new().read(is_regular).append(true).create(true).mode(0o600).open(path);
-        let mut lines =
-            Lines { file: file.map_err(at_path(path))?, path: path.to_owned(), buffer: String::new(), rotation: None };
+        let file = OpenOptions::new()
+            .read(is_regular)
+            .append(true)
+            .create(true)
+            .mode(0o600)
+            .open(path);
+        let mut lines = Lines {
+            file: file.map_err(at_path(path))?,
+            path: path.to_owned(),
+            buffer: String::new(),
+            rotation: None,
+        };
         if !is_regular {
             return Ok((lines, SinkState::Empty));
         }
-        let is_descriptor = ["/dev/stdout", "/dev/stderr", "/dev/fd", "/proc"].iter().any(|it| path.starts_with(it));
+        let is_descriptor = ["/dev/stdout", "/dev/stderr", "/dev/fd", "/proc"]
+            .iter()
+            .any(|it| path.starts_with(it));
         if record.is_none() && !is_descriptor {
             record = Some(PositionFile::open(path)?);
         }
         lock(&lines.file, path)?;
-        let foreign = || Failure::new(Kind::Input, format!("{} has other content than events", path.display()));
-        let mut state = lines.recover().map_err(at_path(path))?.ok_or_else(foreign)?;
-        if matches!(state, SinkState::At(_)) && !lines.ends_with_event_of(name).map_err(at_path(path))? {
-            let message =
-                format!("{} has the events of another name: give that --name, or another file", path.display());
+        let foreign = || {
+            Failure::new(
+                Kind::Input,
+                format!("{} has other content than events", path.display()),
+            )
+        };
+        let mut state = lines
+            .recover()
+            .map_err(at_path(path))?
+            .ok_or_else(foreign)?;
+        if matches!(state, SinkState::At(_))
+            && !lines.ends_with_event_of(name).map_err(at_path(path))?
+        {
+            let message = format!(
+                "{} has the events of another name: give that --name, or another file",
+                path.display()
+            );
             return Err(Failure::new(Kind::NotFound, message));
         }
         let access = access_for_copy(store, path).map_err(at_path(store))?;
-        if is_new { hand_over(path, access) } else { restrict(path, access) }.map_err(at_path(path))?;
+        if is_new {
+            hand_over(path, access)
+        } else {
+            restrict(path, access)
+        }
+        .map_err(at_path(path))?;
         if let Some(record) = &record {
             hand_over(&record.path, access).map_err(at_path(&record.path))?;
             match (&state, record.read(name)?) {
                 (SinkState::At(position), _) => record.write(name, position)?,
-                (_, Some(position)) => state = SinkState::Rotated { position, record: record.path.clone() },
+                (_, Some(position)) => {
+                    state = SinkState::Rotated {
+                        position,
+                        record: record.path.clone(),
+                    }
+                }
                 (_, None) => record.write(name, "")?,
             }
         }
-        lines.rotation = Some(Rotation { name: name.to_owned(), store: store.to_owned(), record });
+        lines.rotation = Some(Rotation {
+            name: name.to_owned(),
+            store: store.to_owned(),
+            record,
+        });
         Ok((lines, state))
     }
 
@@ -102,7 +155,10 @@ impl Lines {
         let (length, prefix) = (self.file.metadata()?.len(), format!("{LINE_START}{name}"));
         let start = self.end_of_last_line(length - 1)?;
         let head = self.read(start, length.min(start + prefix.len() as u64 + 1))?;
-        Ok(matches!(head.strip_prefix(prefix.as_bytes()), Some(b"." | b"\"")))
+        Ok(matches!(
+            head.strip_prefix(prefix.as_bytes()),
+            Some(b"." | b"\"")
+        ))
     }
 
     /// Returns `None`, and changes nothing, if the file does not end with events.
@@ -112,7 +168,9 @@ impl Lines {
         let torn = self.read(complete, length.min(complete + LINE_START.len() as u64))?;
         let tail = self.read(complete.saturating_sub(BLOCK), complete)?;
         let tail = String::from_utf8_lossy(&tail);
-        let position = tail.strip_suffix(LINE_END).and_then(|line| line.rsplit_once(BEFORE_POSITION));
+        let position = tail
+            .strip_suffix(LINE_END)
+            .and_then(|line| line.rsplit_once(BEFORE_POSITION));
         let state = match position {
             _ if !LINE_START.as_bytes().starts_with(&torn) => return Ok(None),
             Some((_, position)) => SinkState::At(position.to_owned()),
@@ -127,7 +185,11 @@ impl Lines {
     fn end_of_last_line(&self, mut end: u64) -> io::Result<u64> {
         while end > 0 {
             let start = end.saturating_sub(BLOCK);
-            if let Some(index) = self.read(start, end)?.iter().rposition(|byte| *byte == b'\n') {
+            if let Some(index) = self
+                .read(start, end)?
+                .iter()
+                .rposition(|byte| *byte == b'\n')
+            {
                 return Ok(start + index as u64 + 1);
             }
             end = start;
@@ -146,13 +208,30 @@ impl Sink for Lines {
         self.reopen_if_rotated()?;
         self.buffer.clear();
         // Topics and positions have no characters that JSON escapes.
-        for Event { topic, key, value, position } in &events {
+        for Event {
+            topic,
+            key,
+            value,
+            position,
+        } in &events
+        {
             let value = value.as_deref().unwrap_or("null");
-            self.buffer.extend([LINE_START, topic, r#"","key":"#, key, r#","value":"#, value]);
+            self.buffer
+                .extend([LINE_START, topic, r#"","key":"#, key, r#","value":"#, value]);
             self.buffer.extend([BEFORE_POSITION, position, LINE_END]);
         }
-        let written = self.file.write_all(self.buffer.as_bytes()).map_err(at_path(&self.path));
-        let Some(Rotation { name, record: Some(record), .. }) = &self.rotation else { return written };
+        let written = self
+            .file
+            .write_all(self.buffer.as_bytes())
+            .map_err(at_path(&self.path));
+        let Some(Rotation {
+            name,
+            record: Some(record),
+            ..
+        }) = &self.rotation
+        else {
+            return written;
+        };
         // After a power failure, an empty file would count as rotated, and its events be skipped.
         if self.file.metadata().map_err(at_path(&self.path))?.len() <= self.buffer.len() as u64 {
             self.file.sync_data().map_err(at_path(&self.path))?;

@@ -65,32 +65,60 @@ impl Broker for Servers {
     fn open(&self, name: &str) -> Result<Opened> {
         let (executor, servers) = (Executor::new()?, self.0.as_str());
         let open = async {
-            let builder = Kafka::builder(servers).client_id("maniac").security(AuthConfig::from_env()?);
+            let builder = Kafka::builder(servers)
+                .client_id("maniac")
+                .security(AuthConfig::from_env()?);
             let kafka = builder.connect().await?;
             let producer = kafka.producer().metrics_push(false).linger(Duration::ZERO);
-            let producer = producer.max_request_size(MAX_REQUEST_BYTES).buffer_memory(2 * MAX_REQUEST_BYTES);
-            let producer = producer.build_transactional(format!("maniac-{name}")).await?;
+            let producer = producer
+                .max_request_size(MAX_REQUEST_BYTES)
+                .buffer_memory(2 * MAX_REQUEST_BYTES);
+            let producer = producer
+                .build_transactional(format!("maniac-{name}"))
+                .await?;
             let (name, offsets) = (name.to_owned(), format!("{name}.offsets"));
-            let mut topics =
-                Topics { kafka, producer, name, offsets, existing: HashSet::new(), current: String::new() };
+            let mut topics = Topics {
+                kafka,
+                producer,
+                name,
+                offsets,
+                existing: HashSet::new(),
+                current: String::new(),
+            };
             topics.create(&topics.offsets.clone()).await?;
             let state = topics.state().await?;
             Ok((topics, state))
         };
-        let (topics, state) = executor.run(open)?.map_err(|error| failure(&self.to_string(), &error))?;
-        Ok((Box::new(KafkaSink { topics, servers: servers.to_owned(), executor }), state))
+        let (topics, state) = executor
+            .run(open)?
+            .map_err(|error| failure(&self.to_string(), &error))?;
+        Ok((
+            Box::new(KafkaSink {
+                topics,
+                servers: servers.to_owned(),
+                executor,
+            }),
+            state,
+        ))
     }
 }
 
 impl Sink for KafkaSink {
     fn send(&mut self, events: Vec<Event>) -> Result {
-        let Err(error) = self.executor.run(self.topics.send(events))? else { return Ok(()) };
+        let Err(error) = self.executor.run(self.topics.send(events))? else {
+            return Ok(());
+        };
         if !error.is_fatal() {
             // An open transaction would hold up consumers until its timeout, or until the next start.
-            let abort = async { tokio::time::timeout(Duration::from_secs(5), self.topics.producer.abort()).await };
+            let abort = async {
+                tokio::time::timeout(Duration::from_secs(5), self.topics.producer.abort()).await
+            };
             let _ = self.executor.run(abort);
         }
-        Err(failure(&format!("kafka://{}: topic {}", self.servers, self.topics.current), &error))
+        Err(failure(
+            &format!("kafka://{}: topic {}", self.servers, self.topics.current),
+            &error,
+        ))
     }
 }
 
@@ -98,12 +126,18 @@ fn failure(place: &str, error: &KrafkaError) -> Failure {
     let (kind, advice) = match error {
         KrafkaError::Fenced { .. } => (Kind::Busy, ". Another publisher has taken over"),
         // A partition's leader reports a fenced producer like this. A retry would fence the successor.
-        KrafkaError::TransactionAbortable { message, .. } if message.contains("InvalidProducerEpoch") => {
-            (Kind::Busy, ". Another publisher has taken over, or the transaction has timed out")
+        KrafkaError::TransactionAbortable { message, .. }
+            if message.contains("InvalidProducerEpoch") =>
+        {
+            (
+                Kind::Busy,
+                ". Another publisher has taken over, or the transaction has timed out",
+            )
         }
-        KrafkaError::Broker { code: ErrorCode::MessageTooLarge | ErrorCode::RecordListTooLarge, .. } => {
-            (Kind::Input, ". Raise the topic's max.message.bytes")
-        }
+        KrafkaError::Broker {
+            code: ErrorCode::MessageTooLarge | ErrorCode::RecordListTooLarge,
+            ..
+        } => (Kind::Input, ". Raise the topic's max.message.bytes"),
         KrafkaError::Auth { .. } | KrafkaError::Config { .. } => (Kind::Input, ""),
         _ => (Kind::Unavailable, ""),
     };
@@ -119,14 +153,27 @@ impl Topics {
         topic.clone_into(&mut self.current);
         // A user who may not create topics can still write to those that exist.
         let admin = self.kafka.admin();
-        let described = admin.describe_topics([topic], DescribeTopicsOptions::default()).await?;
+        let described = admin
+            .describe_topics([topic], DescribeTopicsOptions::default())
+            .await?;
         if !described.values().any(|description| description.is_ok()) {
             let mut new = NewTopic::new(topic, 1, -1)?;
             if topic == self.offsets {
-                new.configs.insert("cleanup.policy".into(), "compact".into());
+                new.configs
+                    .insert("cleanup.policy".into(), "compact".into());
             }
-            for result in admin.create_topics([new], CreateTopicsOptions::default()).await?.into_values() {
-                if !matches!(result, Err(KrafkaError::Broker { code: ErrorCode::TopicAlreadyExists, .. })) {
+            for result in admin
+                .create_topics([new], CreateTopicsOptions::default())
+                .await?
+                .into_values()
+            {
+                if !matches!(
+                    result,
+                    Err(KrafkaError::Broker {
+                        code: ErrorCode::TopicAlreadyExists,
+                        ..
+                    })
+                ) {
                     result?;
                 }
             }
@@ -137,8 +184,15 @@ impl Topics {
 
     /// Finds the last committed position, by reading ever longer suffixes of the offsets topic.
     async fn state(&self) -> krafka::Result<SinkState> {
-        let consumer = self.kafka.consumer_without_group().isolation_level(IsolationLevel::ReadCommitted);
-        let consumer = consumer.fetch_max_wait(POLL_INTERVAL).enable_auto_commit(false).build().await?;
+        let consumer = self
+            .kafka
+            .consumer_without_group()
+            .isolation_level(IsolationLevel::ReadCommitted);
+        let consumer = consumer
+            .fetch_max_wait(POLL_INTERVAL)
+            .enable_auto_commit(false)
+            .build()
+            .await?;
         consumer.assign(&self.offsets, vec![0]).await?;
         let (first, end) = consumer.fetch_watermarks(&self.offsets, 0).await?;
         let (mut start, mut length, mut position) = (end, 16, None);
@@ -147,38 +201,83 @@ impl Topics {
             position = self.last_position(&consumer, start, end).await?;
         }
         consumer.close().await?;
-        Ok(position.map_or(if first == 0 { SinkState::Empty } else { SinkState::Expired }, SinkState::At))
+        Ok(position.map_or(
+            if first == 0 {
+                SinkState::Empty
+            } else {
+                SinkState::Expired
+            },
+            SinkState::At,
+        ))
     }
 
-    async fn last_position(&self, consumer: &Consumer, start: i64, end: i64) -> krafka::Result<Option<String>> {
+    async fn last_position(
+        &self,
+        consumer: &Consumer,
+        start: i64,
+        end: i64,
+    ) -> krafka::Result<Option<String>> {
         consumer.seek(&self.offsets, 0, start).await?;
         let (mut position, deadline) = (None, Instant::now() + READ_TIMEOUT);
-        while consumer.position(&self.offsets, 0).await.is_none_or(|next| next < end) {
+        while consumer
+            .position(&self.offsets, 0)
+            .await
+            .is_none_or(|next| next < end)
+        {
             if Instant::now() > deadline {
-                return Err(KrafkaError::timeout(format!("reading the end of {}", self.offsets)));
+                return Err(KrafkaError::timeout(format!(
+                    "reading the end of {}",
+                    self.offsets
+                )));
             }
-            let values = consumer.poll(POLL_INTERVAL).await?.into_iter().filter_map(|record| record.value);
-            position = values.last().map(|value| String::from_utf8_lossy(&value).into_owned()).or(position);
+            let values = consumer
+                .poll(POLL_INTERVAL)
+                .await?
+                .into_iter()
+                .filter_map(|record| record.value);
+            position = values
+                .last()
+                .map(|value| String::from_utf8_lossy(&value).into_owned())
+                .or(position);
         }
         Ok(position)
     }
 
     async fn send(&mut self, events: Vec<Event>) -> krafka::Result<()> {
-        let Some(last) = events.last().map(|event| event.position.clone()) else { return Ok(()) };
+        let Some(last) = events.last().map(|event| event.position.clone()) else {
+            return Ok(());
+        };
         for event in &events {
             self.create(&event.topic).await?;
         }
         self.producer.begin()?;
-        let (tables, mut deliveries) = (format!("{}.main.", self.name), Vec::with_capacity(events.len()));
+        let (tables, mut deliveries) = (
+            format!("{}.main.", self.name),
+            Vec::with_capacity(events.len()),
+        );
         let mut refused = None;
-        for Event { topic, key, value, position } in events {
+        for Event {
+            topic,
+            key,
+            value,
+            position,
+        } in events
+        {
             let record = match value {
                 Some(value) => Record::new(&topic, value).key(key),
                 None => Record::tombstone(&topic, key),
             };
             // Schema changes and transaction boundaries keep their order in a partitioned topic too.
-            let record = if topic.starts_with(&tables) { record } else { record.partition(0) };
-            match self.producer.enqueue(record.header(POSITION_HEADER, position)).await {
+            let record = if topic.starts_with(&tables) {
+                record
+            } else {
+                record.partition(0)
+            };
+            match self
+                .producer
+                .enqueue(record.header(POSITION_HEADER, position))
+                .await
+            {
                 Ok(delivery) => deliveries.push((topic, delivery)),
                 Err(error) => {
                     refused = Some((topic, error));
@@ -196,7 +295,14 @@ impl Topics {
         }
         // The position follows the events, so that a broker that ignores aborts loses none of them.
         self.current.clone_from(&self.offsets);
-        let _ = self.producer.send(Record::new(&self.offsets, last).key(self.name.clone()).partition(0)).await?;
+        let _ = self
+            .producer
+            .send(
+                Record::new(&self.offsets, last)
+                    .key(self.name.clone())
+                    .partition(0),
+            )
+            .await?;
         self.producer.commit().await
     }
 }

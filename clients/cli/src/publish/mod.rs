@@ -2,7 +2,10 @@
 //!
 //! The sink stores the position together with the events, so the publisher has no state of its own.
 
-#![cfg_attr(not(any(feature = "kafka", feature = "nats")), allow(dead_code, reason = "only brokers use some items"))]
+#![cfg_attr(
+    not(any(feature = "kafka", feature = "nats")),
+    allow(dead_code, reason = "only brokers use some items")
+)]
 
 pub mod destination;
 mod file;
@@ -32,9 +35,16 @@ pub fn run(context: &Context, args: &Publish) -> Result {
     match Publisher::open(context, args, progress.clone(), None)?.run(&destination) {
         Err(_) if !args.once && signals::check().is_err() => Ok(()),
         Ok(()) if !matches!(destination, Destination::Stdout) => {
-            let Counters { events, version, .. } = *progress.counters();
-            let text = format!("Published {events} events, up to version {}.", version.unwrap_or(0));
-            context.output.done(&text, &json!({"events": events, "version": version}))
+            let Counters {
+                events, version, ..
+            } = *progress.counters();
+            let text = format!(
+                "Published {events} events, up to version {}.",
+                version.unwrap_or(0)
+            );
+            context
+                .output
+                .done(&text, &json!({"events": events, "version": version}))
         }
         outcome => outcome,
     }

@@ -35,8 +35,13 @@ struct NatsServer {
 
 pub fn parse(text: &str) -> Result<Box<dyn Broker>> {
     match Url::parse(text) {
-        Ok(url) if url.has_host() && url.path().len() <= 1 && url.query().is_none() => Ok(Box::new(NatsServer { url })),
-        _ => Err(Failure::new(FailureKind::Usage, "a NATS URL has the form nats://[USER:PASSWORD@]HOST[:PORT]")),
+        Ok(url) if url.has_host() && url.path().len() <= 1 && url.query().is_none() => {
+            Ok(Box::new(NatsServer { url }))
+        }
+        _ => Err(Failure::new(
+            FailureKind::Usage,
+            "a NATS URL has the form nats://[USER:PASSWORD@]HOST[:PORT]",
+        )),
     }
 }
 
@@ -45,14 +50,25 @@ impl NatsServer {
     async fn options(&self) -> Result<ConnectOptions> {
         let decoded = |text: &str| percent_decode_str(text).decode_utf8_lossy().into_owned();
         let variable = |name| std::env::var(name).ok();
-        let user = Some(decoded(self.url.username())).filter(|user| !user.is_empty()).or(variable("NATS_USER"));
-        let mut options = match (user, self.url.password().map(decoded).or(variable("NATS_PASSWORD"))) {
+        let user = Some(decoded(self.url.username()))
+            .filter(|user| !user.is_empty())
+            .or(variable("NATS_USER"));
+        let mut options = match (
+            user,
+            self.url
+                .password()
+                .map(decoded)
+                .or(variable("NATS_PASSWORD")),
+        ) {
             (Some(user), Some(password)) => ConnectOptions::with_user_and_password(user, password),
             (Some(token), None) => ConnectOptions::with_token(token),
             (None, _) => ConnectOptions::new(),
         };
         if let Some(path) = variable("NATS_CREDS").map(PathBuf::from) {
-            options = options.credentials_file(&path).await.map_err(at_path(&path))?;
+            options = options
+                .credentials_file(&path)
+                .await
+                .map_err(at_path(&path))?;
         }
         if let Some(path) = variable("NATS_CA") {
             options = options.add_root_certificates(path.into());
@@ -67,7 +83,13 @@ impl NatsServer {
 impl Display for NatsServer {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         let url = &self.url;
-        write!(formatter, "{}://{}:{}", url.scheme(), url.host_str().unwrap_or_default(), url.port().unwrap_or(4222))
+        write!(
+            formatter,
+            "{}://{}:{}",
+            url.scheme(),
+            url.host_str().unwrap_or_default(),
+            url.port().unwrap_or(4222)
+        )
     }
 }
 
@@ -108,7 +130,8 @@ impl Sink for NatsSink {
     fn send(&mut self, events: Vec<Event>) -> Result {
         let mut events = events.into_iter().peekable();
         while events.peek().is_some() {
-            self.executor.run(self.stream.publish(events.by_ref().take(WINDOW)))??;
+            self.executor
+                .run(self.stream.publish(events.by_ref().take(WINDOW)))??;
         }
         Ok(())
     }
@@ -116,13 +139,27 @@ impl Sink for NatsSink {
 
 impl EventStream {
     async fn open(server: &NatsServer, name: &str) -> Result<(EventStream, SinkState)> {
-        let client = server.options().await?.connect(server.to_string()).await.map_err(|error| {
-            let is_refused = matches!(
-                error.kind(),
-                ConnectErrorKind::Authentication | ConnectErrorKind::AuthorizationViolation | ConnectErrorKind::Tls
-            );
-            Failure::new(if is_refused { Kind::Input } else { Kind::Unavailable }, format!("{server}: {error}"))
-        })?;
+        let client = server
+            .options()
+            .await?
+            .connect(server.to_string())
+            .await
+            .map_err(|error| {
+                let is_refused = matches!(
+                    error.kind(),
+                    ConnectErrorKind::Authentication
+                        | ConnectErrorKind::AuthorizationViolation
+                        | ConnectErrorKind::Tls
+                );
+                Failure::new(
+                    if is_refused {
+                        Kind::Input
+                    } else {
+                        Kind::Unavailable
+                    },
+                    format!("{server}: {error}"),
+                )
+            })?;
         let mut stream = EventStream {
             context: jetstream::new(client),
             server: server.to_string(),
@@ -132,66 +169,139 @@ impl EventStream {
             has_written: false,
         };
         stream.name = stream.find_or_create(name).await?;
-        let Last { sequence, state, .. } = stream.last().await?;
+        let Last {
+            sequence, state, ..
+        } = stream.last().await?;
         Ok((EventStream { sequence, ..stream }, state))
     }
 
     fn failure(&self, kind: Kind, problem: impl Display) -> Failure {
-        Failure::new(kind, format!("{}: stream {}: {problem}", self.server, self.name))
+        Failure::new(
+            kind,
+            format!("{}: stream {}: {problem}", self.server, self.name),
+        )
     }
 
     /// Returns the name of the stream that stores the subjects of `prefix`.
     async fn find_or_create(&self, prefix: &str) -> Result<String> {
         let subjects = vec![prefix.to_owned(), format!("{prefix}.>")];
-        let name = match self.context.stream_by_subject(format!("{prefix}.transaction")).await {
+        let name = match self
+            .context
+            .stream_by_subject(format!("{prefix}.transaction"))
+            .await
+        {
             Ok(name) => name,
             Err(error) if error.kind() == GetStreamByNameErrorKind::NotFound => prefix.to_owned(),
-            Err(error) => return Err(self.failure(Kind::Unavailable, format!("{error}. The server needs JetStream"))),
+            Err(error) => {
+                return Err(self.failure(
+                    Kind::Unavailable,
+                    format!("{error}. The server needs JetStream"),
+                ));
+            }
         };
-        let config = Config { name: name.clone(), subjects: subjects.clone(), ..Config::default() };
+        let config = Config {
+            name: name.clone(),
+            subjects: subjects.clone(),
+            ..Config::default()
+        };
         let stream = self.context.get_or_create_stream(config).await;
-        let mut actual =
-            stream.map_err(|error| self.failure(Kind::Unavailable, error))?.cached_info().config.subjects.clone();
+        let mut actual = stream
+            .map_err(|error| self.failure(Kind::Unavailable, error))?
+            .cached_info()
+            .config
+            .subjects
+            .clone();
         actual.sort();
         if actual != subjects {
-            let problem =
-                format!("{name} has the subjects {actual:?}. Give it exactly {subjects:?}, or use another --name");
-            return Err(Failure::new(Kind::Input, format!("{}: stream {problem}", self.server)));
+            let problem = format!(
+                "{name} has the subjects {actual:?}. Give it exactly {subjects:?}, or use another --name"
+            );
+            return Err(Failure::new(
+                Kind::Input,
+                format!("{}: stream {problem}", self.server),
+            ));
         }
         Ok(name)
     }
 
     async fn last(&self) -> Result<Last> {
-        let stream =
-            self.context.get_stream(&self.name).await.map_err(|error| self.failure(Kind::Unavailable, error))?;
+        let stream = self
+            .context
+            .get_stream(&self.name)
+            .await
+            .map_err(|error| self.failure(Kind::Unavailable, error))?;
         let sequence = stream.cached_info().state.last_sequence;
         if sequence == 0 {
-            return Ok(Last { sequence, state: SinkState::Empty, id: None });
+            return Ok(Last {
+                sequence,
+                state: SinkState::Empty,
+                id: None,
+            });
         }
         let headers = match stream.get_raw_message(sequence).await {
             Ok(message) => message.headers,
             Err(error) if error.kind() == RawMessageErrorKind::NoMessageFound => {
-                return Ok(Last { sequence, state: SinkState::Expired, id: None });
+                return Ok(Last {
+                    sequence,
+                    state: SinkState::Expired,
+                    id: None,
+                });
             }
             Err(error) => return Err(self.failure(Kind::Unavailable, error)),
         };
-        let foreign = || self.failure(Kind::Input, format!("message {sequence} is not an event: delete it"));
-        let state = SinkState::At(headers.get(POSITION_HEADER).ok_or_else(foreign)?.to_string());
-        Ok(Last { sequence, state, id: headers.get(async_nats::header::NATS_MESSAGE_ID).map(ToString::to_string) })
+        let foreign = || {
+            self.failure(
+                Kind::Input,
+                format!("message {sequence} is not an event: delete it"),
+            )
+        };
+        let state = SinkState::At(
+            headers
+                .get(POSITION_HEADER)
+                .ok_or_else(foreign)?
+                .to_string(),
+        );
+        Ok(Last {
+            sequence,
+            state,
+            id: headers
+                .get(async_nats::header::NATS_MESSAGE_ID)
+                .map(ToString::to_string),
+        })
     }
 
     async fn publish(&mut self, events: impl Iterator<Item = Event>) -> Result {
         let (mut acknowledgements, mut refused) = (Vec::new(), None);
-        for (previous, Event { topic, key, value, position }) in (self.sequence..).zip(events) {
+        for (
+            previous,
+            Event {
+                topic,
+                key,
+                value,
+                position,
+            },
+        ) in (self.sequence..).zip(events)
+        {
             let id = |sequence: u64| format!("{}{sequence}", self.id_prefix);
             let message = PublishMessage::build().message_id(id(previous + 1));
             let message = match acknowledgements.is_empty() {
                 true => message.expected_last_sequence(previous),
                 false => message.expected_last_message_id(id(previous)),
             };
-            let message = if key.len() <= MAX_KEY_BYTES { message.header(KEY_HEADER, key) } else { message };
+            let message = if key.len() <= MAX_KEY_BYTES {
+                message.header(KEY_HEADER, key)
+            } else {
+                message
+            };
             let message = message.header(POSITION_HEADER, position);
-            match self.context.send_publish(topic.clone(), message.payload(value.unwrap_or_default().into())).await {
+            match self
+                .context
+                .send_publish(
+                    topic.clone(),
+                    message.payload(value.unwrap_or_default().into()),
+                )
+                .await
+            {
                 Ok(acknowledgement) => acknowledgements.push((topic, acknowledgement)),
                 Err(error) => {
                     refused = Some((topic, error));
@@ -212,22 +322,32 @@ impl EventStream {
     }
 
     async fn explain(&self, topic: &str, error: &PublishError) -> Failure {
-        let code =
-            error.source().and_then(|source| source.downcast_ref::<jetstream::Error>()).map(|it| it.error_code());
+        let code = error
+            .source()
+            .and_then(|source| source.downcast_ref::<jetstream::Error>())
+            .map(|it| it.error_code());
         match error.kind() {
-            _ if code == Some(jetstream::ErrorCode::STREAM_MESSAGE_EXCEEDS_MAXIMUM) => {
-                self.failure(Kind::Input, format!("an event of {topic} is too large. Raise the stream's max_msg_size"))
-            }
+            _ if code == Some(jetstream::ErrorCode::STREAM_MESSAGE_EXCEEDS_MAXIMUM) => self
+                .failure(
+                    Kind::Input,
+                    format!("an event of {topic} is too large. Raise the stream's max_msg_size"),
+                ),
             PublishErrorKind::TimedOut => {
-                let problem = format!("an event of {topic} was not acknowledged: check that the user may publish it");
+                let problem = format!(
+                    "an event of {topic} was not acknowledged: check that the user may publish it"
+                );
                 self.failure(Kind::Unavailable, problem)
             }
             PublishErrorKind::MaxPayloadExceeded => self.failure(
                 Kind::Input,
-                format!("an event of {topic} is too large: {error}. Raise the server's max_payload"),
+                format!(
+                    "an event of {topic} is too large: {error}. Raise the server's max_payload"
+                ),
             ),
             // A publisher that has not written yet may have raced with its killed predecessor.
-            PublishErrorKind::WrongLastSequence | PublishErrorKind::WrongLastMessageId if self.has_written => {
+            PublishErrorKind::WrongLastSequence | PublishErrorKind::WrongLastMessageId
+                if self.has_written =>
+            {
                 match self.last().await {
                     Ok(Last { id: Some(id), .. }) if !id.starts_with(&self.id_prefix) => {
                         self.failure(Kind::Busy, "another publisher has taken over")
@@ -235,7 +355,10 @@ impl EventStream {
                     _ => self.failure(Kind::Unavailable, error),
                 }
             }
-            _ => self.failure(Kind::Unavailable, format!("an event of {topic} was not stored: {error}")),
+            _ => self.failure(
+                Kind::Unavailable,
+                format!("an event of {topic} was not stored: {error}"),
+            ),
         }
     }
 }

@@ -20,9 +20,10 @@ pub struct PositionFile {
 /// Excludes other publishers of `sink` until the file is closed.
 pub fn lock(file: &File, sink: &Path) -> Result {
     match file.try_lock() {
-        Err(TryLockError::WouldBlock) => {
-            Err(Failure::new(Kind::Busy, format!("another publisher is writing to {}", sink.display())))
-        }
+        Err(TryLockError::WouldBlock) => Err(Failure::new(
+            Kind::Busy,
+            format!("another publisher is writing to {}", sink.display()),
+        )),
         locked => locked.map_err(io::Error::from).map_err(at_path(sink)),
     }
 }
@@ -35,10 +36,20 @@ pub fn is_at(file: &File, path: &Path) -> bool {
 impl PositionFile {
     /// Creates or opens the file beside `sink`, and locks it.
     pub fn open(sink: &Path) -> Result<PositionFile> {
-        let name = [".".as_ref(), sink.file_name().unwrap_or_default(), ".position".as_ref()];
+        let name = [
+            ".".as_ref(),
+            sink.file_name().unwrap_or_default(),
+            ".position".as_ref(),
+        ];
         let path = sink.with_file_name(OsString::from_iter(name));
         let mut options = OpenOptions::new();
-        options.read(true).write(true).create(true).truncate(false).mode(0o600).custom_flags(libc::O_NOFOLLOW);
+        options
+            .read(true)
+            .write(true)
+            .create(true)
+            .truncate(false)
+            .mode(0o600)
+            .custom_flags(libc::O_NOFOLLOW);
         let file = options.open(&path).map_err(at_path(&path))?;
         lock(&file, sink)?;
         Ok(PositionFile { file, path })
@@ -54,11 +65,17 @@ impl PositionFile {
         io::Seek::rewind(&mut file)
             .and_then(|()| BufReader::new(file).read_line(&mut line))
             .map_err(at_path(&self.path))?;
-        Ok(line.trim_end().split_once(' ').filter(|(own, _)| *own == name).map(|(_, position)| position.to_owned()))
+        Ok(line
+            .trim_end()
+            .split_once(' ')
+            .filter(|(own, _)| *own == name)
+            .map(|(_, position)| position.to_owned()))
     }
 
     /// An empty `position` stands for none.
     pub fn write(&self, name: &str, position: &str) -> Result {
-        self.file.write_all_at(format!("{name} {position}\n").as_bytes(), 0).map_err(at_path(&self.path))
+        self.file
+            .write_all_at(format!("{name} {position}\n").as_bytes(), 0)
+            .map_err(at_path(&self.path))
     }
 }

@@ -29,7 +29,11 @@ pub struct Progress {
 
 impl Progress {
     pub fn new(context: &Context, subject: Option<String>) -> Progress {
-        Progress { context: context.clone(), subject, counters: Arc::default() }
+        Progress {
+            context: context.clone(),
+            subject,
+            counters: Arc::default(),
+        }
     }
 
     pub fn counters(&self) -> MutexGuard<'_, Counters> {
@@ -39,7 +43,9 @@ impl Progress {
     pub fn log(&self, level: &str, message: &str) {
         match &self.subject {
             Some(subject) => log(&self.context, level, subject, message),
-            None if self.context.output.json => eprintln!("{}", json!({"level": level, "message": message})),
+            None if self.context.output.json => {
+                eprintln!("{}", json!({"level": level, "message": message}))
+            }
             None => eprintln!("maniac: {level}: {message}"),
         }
     }

@@ -45,19 +45,51 @@ pub struct Publisher<'a> {
 
 impl<'a> Publisher<'a> {
     /// Opens the store. `position` is that which an earlier attempt with this `progress` has reached.
-    pub fn open(context: &Context, args: &'a Publish, progress: Progress, position: Option<String>) -> Result<Self> {
-        let session = context.open(&args.store, &Selection { branch: args.branch.clone(), at: None })?;
+    pub fn open(
+        context: &Context,
+        args: &'a Publish,
+        progress: Progress,
+        position: Option<String>,
+    ) -> Result<Self> {
+        let session = context.open(
+            &args.store,
+            &Selection {
+                branch: args.branch.clone(),
+                at: None,
+            },
+        )?;
         if args.store.is_file() && args.branch.as_ref().is_none_or(|branch| branch == "main") {
             session.follow(&args.store)?;
         }
         let tables = (!args.tables.is_empty()).then(|| json!(args.tables).to_string());
         // The first event is on the topic NAME.transaction. Reading it also checks the name.
-        let topic =
-            session.value("SELECT topic FROM maniac_events WHERE name = ? AND snapshot = 'no_data'", [&args.name])?;
-        let name = topic.as_str().and_then(|topic| topic.split('.').next()).unwrap_or_default().to_owned();
-        let store = session.value("SELECT path FROM maniac_store", [])?.as_str().unwrap_or_default().into();
+        let topic = session.value(
+            "SELECT topic FROM maniac_events WHERE name = ? AND snapshot = 'no_data'",
+            [&args.name],
+        )?;
+        let name = topic
+            .as_str()
+            .and_then(|topic| topic.split('.').next())
+            .unwrap_or_default()
+            .to_owned();
+        let store = session
+            .value("SELECT path FROM maniac_store", [])?
+            .as_str()
+            .unwrap_or_default()
+            .into();
         let mode = args.snapshot.as_deref().unwrap_or("initial");
-        Ok(Publisher { args, session, store, name, tables, mode, position, version: 0, progress, is_fenced: false })
+        Ok(Publisher {
+            args,
+            session,
+            store,
+            name,
+            tables,
+            mode,
+            position,
+            version: 0,
+            progress,
+            is_fenced: false,
+        })
     }
 
     pub fn into_position(self) -> Option<String> {
@@ -69,8 +101,14 @@ impl<'a> Publisher<'a> {
         let mut retries = 0;
         loop {
             let sent = self.progress.counters().events;
-            let Err(failure) = self.attempt(destination) else { return Ok(()) };
-            retries = if self.progress.counters().events > sent { 1 } else { retries + 1 };
+            let Err(failure) = self.attempt(destination) else {
+                return Ok(());
+            };
+            retries = if self.progress.counters().events > sent {
+                1
+            } else {
+                retries + 1
+            };
             let is_retriable = match destination {
                 Destination::Broker(_) => failure.is(Kind::Unavailable),
                 Destination::File(_) => failure.is(Kind::Full) && !self.args.once,
@@ -91,7 +129,10 @@ impl<'a> Publisher<'a> {
             return self.send_pending(&mut *sink);
         }
         if !std::mem::replace(&mut self.progress.counters().is_connected, true) {
-            self.progress.log("info", &format!("publishing {} to {destination}", self.name));
+            self.progress.log(
+                "info",
+                &format!("publishing {} to {destination}", self.name),
+            );
         }
         loop {
             self.send_pending(&mut *sink)?;
@@ -134,32 +175,66 @@ impl<'a> Publisher<'a> {
 
     /// Sends the events up to the head.
     fn send_pending(&mut self, sink: &mut dyn Sink) -> Result {
-        const EVENTS: &str =
-            "SELECT version, op, topic, key, value, position FROM maniac_events(?, NULL, NULL, ?, ?, ?, ?, ?, ?, ?)";
-        let Publisher { args, session, name, tables, mode, position, version, progress, is_fenced, .. } = self;
+        const EVENTS: &str = "SELECT version, op, topic, key, value, position FROM maniac_events(?, NULL, NULL, ?, ?, ?, ?, ?, ?, ?)";
+        let Publisher {
+            args,
+            session,
+            name,
+            tables,
+            mode,
+            position,
+            version,
+            progress,
+            is_fenced,
+            ..
+        } = self;
         let explain = |error| session.explain(error);
         if *version == 0 {
             *version = session.head()?;
         }
-        let mut statement = session.connection().prepare_cached(EVENTS).map_err(explain)?;
+        let mut statement = session
+            .connection()
+            .prepare_cached(EVENTS)
+            .map_err(explain)?;
         // A position knows its format, unlike the version, time or tag that `--after` may give.
-        let has_format = position.as_ref().is_some_and(|text| text.starts_with("e2:"));
-        let format = args.format.as_deref().or((!has_format).then_some("connect"));
+        let has_format = position
+            .as_ref()
+            .is_some_and(|text| text.starts_with("e2:"));
+        let format = args
+            .format
+            .as_deref()
+            .or((!has_format).then_some("connect"));
         let mut rows = statement
-            .query((&*position, &*name, &*tables, *mode, format, &args.on_mismatch, &args.time_unit, &args.replace_by))
+            .query((
+                &*position,
+                &*name,
+                &*tables,
+                *mode,
+                format,
+                &args.on_mismatch,
+                &args.time_unit,
+                &args.replace_by,
+            ))
             .map_err(explain)?;
         let (mut batch, mut bytes, mut complete) = (Vec::new(), 0, 0);
         loop {
             let next = rows.next().and_then(|row| row.map(read).transpose());
             let (is_due, outcome) = match next {
                 Ok(Some((of, is_last, event))) => {
-                    (*version, bytes) = (of.max(*version), bytes + event.value.as_ref().map_or(0, String::len));
+                    (*version, bytes) = (
+                        of.max(*version),
+                        bytes + event.value.as_ref().map_or(0, String::len),
+                    );
                     batch.push(event);
                     complete = of - i64::from(!is_last);
                     if batch.len() == 1 {
                         progress.counters().version.get_or_insert(0.max(of - 1));
                     }
-                    let limit = if is_last { BATCH_EVENTS } else { MAX_BATCH_EVENTS };
+                    let limit = if is_last {
+                        BATCH_EVENTS
+                    } else {
+                        MAX_BATCH_EVENTS
+                    };
                     (batch.len() >= limit || bytes >= MAX_BATCH_BYTES, None)
                 }
                 // The events before an error are valid.
@@ -167,7 +242,8 @@ impl<'a> Publisher<'a> {
             };
             if is_due && let Some(last) = batch.last() {
                 let (last, count) = (last.position.clone(), batch.len());
-                sink.send(std::mem::take(&mut batch)).inspect_err(|failure| *is_fenced = failure.is(Kind::Busy))?;
+                sink.send(std::mem::take(&mut batch))
+                    .inspect_err(|failure| *is_fenced = failure.is(Kind::Busy))?;
                 (*position, bytes) = (Some(last), 0);
                 progress.counters().events += count;
                 progress.counters().version = Some(complete);
@@ -187,20 +263,36 @@ impl<'a> Publisher<'a> {
         loop {
             signals::check()?;
             // SQLite has resolved the links in the path, so the connection cannot notice this.
-            if self.args.store.canonicalize().is_ok_and(|path| path.is_dir() && path != self.store) {
-                let message = format!("{} now leads to another store: open it again", self.args.store.display());
+            if self
+                .args
+                .store
+                .canonicalize()
+                .is_ok_and(|path| path.is_dir() && path != self.store)
+            {
+                let message = format!(
+                    "{} now leads to another store: open it again",
+                    self.args.store.display()
+                );
                 return Err(Failure::new(Kind::NotFound, message));
             }
             let explain = |error| self.session.explain(error);
-            let statement = self.session.connection().prepare_cached("SELECT maniac_wait_commit(?, '1 second')");
-            let head: i64 =
-                statement.and_then(|mut it| it.query_row([self.version], |row| row.get(0))).map_err(explain)?;
+            let statement = self
+                .session
+                .connection()
+                .prepare_cached("SELECT maniac_wait_commit(?, '1 second')");
+            let head: i64 = statement
+                .and_then(|mut it| it.query_row([self.version], |row| row.get(0)))
+                .map_err(explain)?;
             if head > self.version {
                 self.version = head;
                 return Ok(());
             }
-            if let Value::String(error) = self.session.value("SELECT max(last_error) FROM maniac_capture", [])? {
-                self.progress.fail(&Failure::new(Kind::Unavailable, error), "waiting");
+            if let Value::String(error) = self
+                .session
+                .value("SELECT max(last_error) FROM maniac_capture", [])?
+            {
+                self.progress
+                    .fail(&Failure::new(Kind::Unavailable, error), "waiting");
             } else {
                 self.progress.recover();
             }
@@ -217,15 +309,29 @@ pub enum Resume {
 }
 
 /// `own` is the position that this publisher has reached.
-pub fn resume_point(args: &Publish, state: SinkState, own: Option<String>, has_published: bool) -> Resume {
+pub fn resume_point(
+    args: &Publish,
+    state: SinkState,
+    own: Option<String>,
+    has_published: bool,
+) -> Resume {
     // The consumers' rows are unknown without a position, so they cannot be deleted.
-    let truncates = args.replace_by.as_ref().map_or(args.format.as_deref() == Some("stored"), |by| by == "truncate");
+    let truncates = args
+        .replace_by
+        .as_ref()
+        .map_or(args.format.as_deref() == Some("stored"), |by| {
+            by == "truncate"
+        });
     match state {
-        SinkState::At(position) | SinkState::Rotated { position, .. } => Resume::After(Some(position)),
+        SinkState::At(position) | SinkState::Rotated { position, .. } => {
+            Resume::After(Some(position))
+        }
         SinkState::Empty if !has_published => Resume::After(args.after.clone()),
         SinkState::Expired if has_published => Resume::After(own),
         SinkState::Expired if args.after.is_some() => Resume::After(args.after.clone()),
-        _ if truncates && matches!(args.snapshot.as_deref(), Some("when_needed" | "always")) => Resume::Snapshot,
+        _ if truncates && matches!(args.snapshot.as_deref(), Some("when_needed" | "always")) => {
+            Resume::Snapshot
+        }
         _ => Resume::Lost,
     }
 }
@@ -236,6 +342,11 @@ fn read(row: &Row<'_>) -> rusqlite::Result<(i64, bool, Event)> {
     Ok((
         row.get(0)?,
         is_last,
-        Event { topic: row.get(2)?, key: row.get(3)?, value: row.get(4)?, position: row.get(5)? },
+        Event {
+            topic: row.get(2)?,
+            key: row.get(3)?,
+            value: row.get(4)?,
+            position: row.get(5)?,
+        },
     ))
 }

@@ -8,8 +8,20 @@ use crate::failure::Failure;
 
 #[test]
 fn urls_select_destinations_and_hide_credentials() {
-    let kafka = |expected| if cfg!(feature = "kafka") { expected } else { Err("feature `kafka`") };
-    let nats = |expected| if cfg!(feature = "nats") { expected } else { Err("feature `nats`") };
+    let kafka = |expected| {
+        if cfg!(feature = "kafka") {
+            expected
+        } else {
+            Err("feature `kafka`")
+        }
+    };
+    let nats = |expected| {
+        if cfg!(feature = "nats") {
+            expected
+        } else {
+            Err("feature `nats`")
+        }
+    };
     for (url, expected) in [
         ("-", Ok("standard output")),
         ("./a:b", Ok("./a:b")),
@@ -25,7 +37,10 @@ fn urls_select_destinations_and_hide_credentials() {
         match Destination::parse(url) {
             Ok(destination) => assert_eq!(Ok(destination.to_string().as_str()), expected),
             Err(Failure { message, .. }) => {
-                assert!(message.contains(expected.unwrap_err()) && !message.contains("secret"), "{message}")
+                assert!(
+                    message.contains(expected.unwrap_err()) && !message.contains("secret"),
+                    "{message}"
+                )
             }
         }
     }
@@ -41,18 +56,36 @@ fn a_publisher_never_skips_events_silently() {
         ("--after=7", Empty, false, after("7")),
         ("--after=7", Empty, true, Resume::Lost),
         ("--snapshot=always", Empty, true, Resume::Lost),
-        ("--snapshot=always --replace-by=truncate", Empty, true, Resume::Snapshot),
+        (
+            "--snapshot=always --replace-by=truncate",
+            Empty,
+            true,
+            Resume::Snapshot,
+        ),
         ("--after=7", Expired, true, after("own")),
         ("--after=7", Expired, false, after("7")),
-        ("--snapshot=when_needed --format=stored", Expired, false, Resume::Snapshot),
+        (
+            "--snapshot=when_needed --format=stored",
+            Expired,
+            false,
+            Resume::Snapshot,
+        ),
         ("--once", Expired, false, Resume::Lost),
     ] {
-        let Command::Publish(args) =
-            Args::parse_from(["maniac", "publish", "s", "-"].into_iter().chain(option.split(' '))).command
+        let Command::Publish(args) = Args::parse_from(
+            ["maniac", "publish", "s", "-"]
+                .into_iter()
+                .chain(option.split(' ')),
+        )
+        .command
         else {
             unreachable!()
         };
-        assert_eq!(resume_point(&args, state, Some("own".into()), has_published), expected, "{option}");
+        assert_eq!(
+            resume_point(&args, state, Some("own".into()), has_published),
+            expected,
+            "{option}"
+        );
     }
 }
 
@@ -75,6 +108,9 @@ fn a_file_loses_only_a_torn_event() {
             Ok(_) => "empty".into(),
             Err(failure) => failure.kind.name().into(),
         };
-        assert_eq!([outcome, std::fs::read_to_string(&path).unwrap()], [expected, kept]);
+        assert_eq!(
+            [outcome, std::fs::read_to_string(&path).unwrap()],
+            [expected, kept]
+        );
     }
 }

@@ -12,14 +12,18 @@ use std::time::{Duration, Instant};
 
 use maniac_base::Kind;
 use maniac_disk::os::end_with_parent;
-use rustix::process::{Pid, Signal, WaitOptions, kill_process, kill_process_group, test_kill_process_group, wait};
+use rustix::process::{
+    Pid, Signal, WaitOptions, kill_process, kill_process_group, test_kill_process_group, wait,
+};
 use signal_hook::consts::{SIGCHLD, SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2, SIGWINCH};
 
 use crate::executable::own_program;
 use crate::failure::{Failure, Result, at_path};
 use crate::signals;
 
-const SIGNALS: [i32; 8] = [SIGCHLD, SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2, SIGWINCH];
+const SIGNALS: [i32; 8] = [
+    SIGCHLD, SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2, SIGWINCH,
+];
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The time between SIGTERM and SIGKILL for the application, and for the processes that it leaves.
 const STOP_TIMEOUT: Duration = Duration::from_secs(30);
@@ -41,7 +45,12 @@ impl Watchdog {
     fn start(application: &Child) -> Option<Watchdog> {
         let script = format!("read _; kill -9 -{0} || kill -9 {0}", application.id());
         let mut shell = Command::new("/bin/sh");
-        shell.args(["-c", &script]).process_group(0).stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null());
+        shell
+            .args(["-c", &script])
+            .process_group(0)
+            .stdin(Stdio::piped())
+            .stdout(Stdio::null())
+            .stderr(Stdio::null());
         shell.spawn().ok().map(Watchdog)
     }
 }
@@ -55,15 +64,25 @@ impl Drop for Watchdog {
 
 /// Fails if the application could not be started.
 pub fn check_program(program: &Path) -> Result {
-    let is_executable = |path: &Path| path.metadata().is_ok_and(|file| file.is_file() && file.mode() & 0o111 != 0);
+    let is_executable = |path: &Path| {
+        path.metadata()
+            .is_ok_and(|file| file.is_file() && file.mode() & 0o111 != 0)
+    };
     let exists = match program.components().count() {
-        1 => {
-            env::var_os("PATH").is_none_or(|all| env::split_paths(&all).any(|path| is_executable(&path.join(program))))
-        }
+        1 => env::var_os("PATH").is_none_or(|all| {
+            env::split_paths(&all).any(|path| is_executable(&path.join(program)))
+        }),
         _ => is_executable(program),
     };
-    let message = format!("{} is not an executable program: check its path and its mode", program.display());
-    if exists { Ok(()) } else { Err(Failure::new(Kind::NotFound, message)) }
+    let message = format!(
+        "{} is not an executable program: check its path and its mode",
+        program.display()
+    );
+    if exists {
+        Ok(())
+    } else {
+        Err(Failure::new(Kind::NotFound, message))
+    }
 }
 
 impl Application {
@@ -71,7 +90,9 @@ impl Application {
     pub fn start(words: &[OsString], hidden: &[&str]) -> Result<Application> {
         let (sender, signals) = mpsc::channel();
         // After the application's end, signals are ignored so that the last upload completes.
-        signals::handle(&SIGNALS, move |number| sender.send(number).unwrap_or_default())?;
+        signals::handle(&SIGNALS, move |number| {
+            sender.send(number).unwrap_or_default()
+        })?;
         signals::check()?;
         let mut command = Command::new(&words[0]);
         for name in hidden {
@@ -81,9 +102,17 @@ impl Application {
         if !io::stdin().is_terminal() {
             command.process_group(0);
         }
-        let child = end_with_parent(command.args(&words[1..])).spawn().map_err(at_path(words[0].as_ref()))?;
-        let watchdog = (process::id() != 1).then(|| Watchdog::start(&child)).flatten();
-        Ok(Application { child, signals, _watchdog: watchdog })
+        let child = end_with_parent(command.args(&words[1..]))
+            .spawn()
+            .map_err(at_path(words[0].as_ref()))?;
+        let watchdog = (process::id() != 1)
+            .then(|| Watchdog::start(&child))
+            .flatten();
+        Ok(Application {
+            child,
+            signals,
+            _watchdog: watchdog,
+        })
     }
 
     /// Forwards signals for a moment. Returns true if the application has exited.
@@ -96,7 +125,11 @@ impl Application {
     }
 
     fn forward_signal(&self) {
-        let number = self.signals.recv_timeout(POLL_INTERVAL).ok().filter(|number| *number != SIGCHLD);
+        let number = self
+            .signals
+            .recv_timeout(POLL_INTERVAL)
+            .ok()
+            .filter(|number| *number != SIGCHLD);
         if let Some(signal) = number.and_then(Signal::from_named_raw) {
             // This fails only for a child that has become another user.
             let _ = kill_process(Pid::from_child(&self.child), signal);
@@ -130,7 +163,10 @@ pub fn run_as_init() -> Result<Option<u8>> {
     if process::id() != 1 {
         return Ok(None);
     }
-    let words: Vec<_> = [own_program()].into_iter().chain(env::args_os().skip(1)).collect();
+    let words: Vec<_> = [own_program()]
+        .into_iter()
+        .chain(env::args_os().skip(1))
+        .collect();
     let command = Application::start(&words, &[])?;
     loop {
         match wait(WaitOptions::NOHANG).map_err(io::Error::from)? {
@@ -145,5 +181,7 @@ pub fn run_as_init() -> Result<Option<u8>> {
 
 /// Returns the code that a shell would.
 fn exit_code(status: ExitStatus) -> u8 {
-    status.code().unwrap_or_else(|| 128 + status.signal().unwrap_or_default()) as u8
+    status
+        .code()
+        .unwrap_or_else(|| 128 + status.signal().unwrap_or_default()) as u8
 }

@@ -25,7 +25,12 @@ pub struct Assignment {
 
 impl Assignment {
     pub fn first(args: &Run) -> Result<Assignment> {
-        let text = match (args.file.extension().is_some_and(|extension| extension == "toml"), &args.remote) {
+        let text = match (
+            args.file
+                .extension()
+                .is_some_and(|extension| extension == "toml"),
+            &args.remote,
+        ) {
             (true, None) => Some(fs::read_to_string(&args.file).map_err(at_path(&args.file))?),
             (false, Some(_)) => None,
             _ => {
@@ -35,7 +40,11 @@ impl Assignment {
                 ));
             }
         };
-        Ok(Assignment { text, checks_stores: args.rebuild_store, ..Assignment::default() })
+        Ok(Assignment {
+            text,
+            checks_stores: args.rebuild_store,
+            ..Assignment::default()
+        })
     }
 
     pub fn config(&self, args: &Run) -> Result<Config> {
@@ -49,8 +58,13 @@ impl Assignment {
             retention: args.retention.clone(),
             ..DatabaseSettings::default()
         };
-        let mut config = Config { database: vec![service], ..Config::default() };
-        config.resolve("".as_ref()).map_err(|problem| Failure::new(Kind::Input, problem))?;
+        let mut config = Config {
+            database: vec![service],
+            ..Config::default()
+        };
+        config
+            .resolve("".as_ref())
+            .map_err(|problem| Failure::new(Kind::Input, problem))?;
         Ok(config)
     }
 }

@@ -18,14 +18,27 @@ pub struct Leases {
 
 impl Leases {
     pub fn new(context: &Context) -> Leases {
-        Leases { context: context.clone(), all: Mutex::default(), loss: OnceLock::new() }
+        Leases {
+            context: context.clone(),
+            all: Mutex::default(),
+            loss: OnceLock::new(),
+        }
     }
 
     /// Performs an action of `_maniac_remote_lease` for a worker.
-    pub fn perform(&self, url: String, options: Option<String>, store: PathBuf, action: &str) -> Result<Lease> {
+    pub fn perform(
+        &self,
+        url: String,
+        options: Option<String>,
+        store: PathBuf,
+        action: &str,
+    ) -> Result<Lease> {
         let mut all = self.all();
         signals::check()?;
-        let known = all.iter().find(|known| known.url == url && known.store == store).cloned();
+        let known = all
+            .iter()
+            .find(|known| known.url == url && known.store == store)
+            .cloned();
         let ownership = known.unwrap_or_else(|| {
             let new = Arc::new(Ownership::new(&self.context, url, options, store));
             all.push(new.clone());
@@ -55,7 +68,9 @@ impl Leases {
 
     /// Releases all leases. The last worker must have ended.
     pub fn release(&self) {
-        self.all().drain(..).for_each(|ownership| ownership.release());
+        self.all()
+            .drain(..)
+            .for_each(|ownership| ownership.release());
     }
 
     fn all(&self) -> MutexGuard<'_, Vec<Arc<Ownership>>> {

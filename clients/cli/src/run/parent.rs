@@ -32,7 +32,14 @@ pub fn run(context: &Context, args: &Run) -> Result<u8> {
     let (assignment, leases) = (Assignment::first(args)?, Arc::new(Leases::new(context)));
     let dashboard = DashboardProxy::default();
     // The worker and the ports are closed before a successor can have the leases.
-    let code = Parent { context, assignment, leases: leases.clone(), dashboard, worker: None }.run(args);
+    let code = Parent {
+        context,
+        assignment,
+        leases: leases.clone(),
+        dashboard,
+        worker: None,
+    }
+    .run(args);
     leases.release();
     code
 }
@@ -55,8 +62,12 @@ impl Parent<'_> {
             Err(failure) if failure.is(Kind::Exists) => {}
             listening => listening?,
         }
-        let started = self.drive(false)?.ok_or_else(|| Failure::new(Kind::Internal, "the worker has ended early"))?;
-        self.dashboard.listen(self.context, &config).and_then(|()| check_ports(&config))?;
+        let started = self
+            .drive(false)?
+            .ok_or_else(|| Failure::new(Kind::Internal, "the worker has ended early"))?;
+        self.dashboard
+            .listen(self.context, &config)
+            .and_then(|()| check_ports(&config))?;
         let mut application = Application::start(&args.command, hidden_variables(&config))?;
         (self.assignment.has_started, self.assignment.checks_stores) = (true, false);
         // If the worker has died, the next one learns of the start from its assignment.
@@ -75,12 +86,17 @@ impl Parent<'_> {
                 is_stopping = true;
             }
             match worker.event(STOP_INTERVAL) {
-                Some(Event::Prepared { is_offline, started }) => {
+                Some(Event::Prepared {
+                    is_offline,
+                    started,
+                }) => {
                     self.assignment.is_offline = is_offline;
                     return Ok(Some(started));
                 }
                 Some(Event::Finished(outcome)) => return outcome.map(|()| None),
-                Some(Event::Died { failure, .. }) if deaths + 1 == MAX_DEATHS => return Err(failure),
+                Some(Event::Died { failure, .. }) if deaths + 1 == MAX_DEATHS => {
+                    return Err(failure);
+                }
                 Some(Event::Died { failure, is_fault }) => {
                     self.discard_worker(&failure, is_fault);
                     (deaths, is_stopping) = (deaths + 1, false);
@@ -102,14 +118,24 @@ impl Parent<'_> {
                 }
                 start_at = Instant::now() + backoff.next_delay();
             }
-            let (Some((url, by)), Some(worker)) = (self.leases.request(session)?, &self.worker) else { continue };
+            let (Some((url, by)), Some(worker)) = (self.leases.request(session)?, &self.worker)
+            else {
+                continue;
+            };
             match worker.link.call(ToWorker::CheckHandover, HANDOVER_TIMEOUT) {
                 Ok(()) => {
-                    log(self.context, "info", &url, &format!("stopping the application for a handover to {by}"));
+                    log(
+                        self.context,
+                        "info",
+                        &url,
+                        &format!("stopping the application for a handover to {by}"),
+                    );
                     break;
                 }
                 Err(Failure { message, .. }) => {
-                    refusals.set(vec![format!("{by} must wait, because it would miss commits: {message}")]);
+                    refusals.set(vec![format!(
+                        "{by} must wait, because it would miss commits: {message}"
+                    )]);
                 }
             }
         }
@@ -121,7 +147,9 @@ impl Parent<'_> {
         match self.worker().map(|worker| worker.event(Duration::ZERO)) {
             Ok(None | Some(Event::Prepared { .. })) => {}
             Ok(Some(Event::Died { failure, is_fault })) => self.discard_worker(&failure, is_fault),
-            Ok(Some(Event::Finished(Err(failure)))) | Err(failure) => self.discard_worker(&failure, false),
+            Ok(Some(Event::Finished(Err(failure)))) | Err(failure) => {
+                self.discard_worker(&failure, false)
+            }
             Ok(Some(Event::Finished(Ok(())))) => self.worker = None,
         }
         self.worker.is_some()
@@ -138,13 +166,23 @@ impl Parent<'_> {
     }
 
     fn discard_worker(&mut self, failure: &Failure, is_fault: bool) {
-        log(self.context, "error", "process", &format!("{}; restarting the worker", failure.message));
+        log(
+            self.context,
+            "error",
+            "process",
+            &format!("{}; restarting the worker", failure.message),
+        );
         (self.worker, self.assignment.checks_stores) = (None, is_fault);
     }
 }
 
 /// An application needs the key only if it opens a store.
 fn hidden_variables(config: &Config) -> &'static [&'static str] {
-    let is_plain = !config.database.is_empty() && config.database.iter().all(|service| service.file.is_some());
-    if is_plain { &["MANIAC_KEY", "MANIAC_KEYFILE"] } else { &[] }
+    let is_plain =
+        !config.database.is_empty() && config.database.iter().all(|service| service.file.is_some());
+    if is_plain {
+        &["MANIAC_KEY", "MANIAC_KEYFILE"]
+    } else {
+        &[]
+    }
 }

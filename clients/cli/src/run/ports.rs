@@ -26,11 +26,19 @@ pub struct DashboardProxy {
 impl DashboardProxy {
     /// Opens the port, unless it is open or there is no dashboard.
     pub fn listen(&mut self, context: &Context, config: &Config) -> Result {
-        let Some(dashboard) = config.dashboard.as_ref().filter(|_| self.server.is_none()) else { return Ok(()) };
+        let Some(dashboard) = config.dashboard.as_ref().filter(|_| self.server.is_none()) else {
+            return Ok(());
+        };
         let worker = self.worker.clone();
         let respond = move |request: &Request| {
-            let link = worker.lock().unwrap_or_else(PoisonError::into_inner).clone();
-            let call = ToWorker::Http { target: request.target().into(), is_authenticated: request.is_authenticated };
+            let link = worker
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner)
+                .clone();
+            let call = ToWorker::Http {
+                target: request.target().into(),
+                is_authenticated: request.is_authenticated,
+            };
             match link.map(|link| link.call::<(u16, String, String)>(call, RESPONSE_TIMEOUT)) {
                 Some(Ok((status, media_type, body))) => Response::new(status, &media_type, body),
                 Some(Err(failure)) => Response::text(503, &failure.message),
@@ -49,15 +57,33 @@ impl DashboardProxy {
 /// Fails if another process listens where a node or a Quack server will.
 pub fn check_ports(config: &Config) -> Result {
     let of_node = |node: &JsonObject| {
-        let address = node.get("listen").or_else(|| node.get("members")?.get(node.get("name")?.as_str()?));
+        let address = node
+            .get("listen")
+            .or_else(|| node.get("members")?.get(node.get("name")?.as_str()?));
         address?.as_str().map(str::to_owned)
     };
-    let nodes = config.database.iter().filter_map(|service| of_node(service.cluster.as_ref()?));
-    let quacks = config.mirror.iter().filter_map(|mirror| Some(mirror.quack.as_ref()?.address().to_string()));
-    nodes.chain(quacks).try_for_each(|address| match TcpListener::bind(&address) {
-        Err(error) if matches!(error.kind(), ErrorKind::AddrInUse | ErrorKind::PermissionDenied) => {
-            Err(Failure::new(Kind::Exists, format!("cannot listen on {address}: {error}. Choose another port")))
-        }
-        _ => Ok(()),
-    })
+    let nodes = config
+        .database
+        .iter()
+        .filter_map(|service| of_node(service.cluster.as_ref()?));
+    let quacks = config
+        .mirror
+        .iter()
+        .filter_map(|mirror| Some(mirror.quack.as_ref()?.address().to_string()));
+    nodes
+        .chain(quacks)
+        .try_for_each(|address| match TcpListener::bind(&address) {
+            Err(error)
+                if matches!(
+                    error.kind(),
+                    ErrorKind::AddrInUse | ErrorKind::PermissionDenied
+                ) =>
+            {
+                Err(Failure::new(
+                    Kind::Exists,
+                    format!("cannot listen on {address}: {error}. Choose another port"),
+                ))
+            }
+            _ => Ok(()),
+        })
 }

@@ -48,9 +48,17 @@ impl Takeover {
             return Err(Failure::new(Kind::Input, message));
         }
         let context = context.with_key(service.keyfile.as_ref());
-        let file = service.file.clone().map(|file| file.canonicalize().unwrap_or(file));
+        let file = service
+            .file
+            .clone()
+            .map(|file| file.canonicalize().unwrap_or(file));
         let rebuilder = service.rebuilder(&context)?.map(RefCell::new);
-        Ok(service.ownership(&context)?.map(|ownership| Takeover { ownership, context, file, rebuilder }))
+        Ok(service.ownership(&context)?.map(|ownership| Takeover {
+            ownership,
+            context,
+            file,
+            rebuilder,
+        }))
     }
 
     /// Waits for the bucket, and fails if it cannot accept uploads. Returns false instead of
@@ -62,32 +70,44 @@ impl Takeover {
         let probe = |session: &Session| {
             let result = session.json("SELECT maniac_remote_probe(?, ?)", (url, options))?;
             // The probe makes no request to a folder.
-            match url.starts_with("file://").then(|| self.current_history(session)) {
+            match url
+                .starts_with("file://")
+                .then(|| self.current_history(session))
+            {
                 Some(Err(failure)) if may_pass(&failure) => Err(failure),
                 _ => Ok(result),
             }
         };
-        let has_database = self.has_store() && self.file.is_some() == self.existing_file().is_some();
+        let has_database =
+            self.has_store() && self.file.is_some() == self.existing_file().is_some();
         let risk = "If another instance has taken over, the application reads stale rows, and its commits become a \
              diverged history";
         let result = match self.within(OUTAGE_TIMEOUT, probe) {
             Err(failure) if may_pass(&failure) && has_database && may_start_offline => {
                 // Finding another process on the same store needs no request.
                 loop {
-                    match self.within(POLL_INTERVAL, |session| self.ownership.lease(session, "acquire")) {
+                    match self.within(POLL_INTERVAL, |session| {
+                        self.ownership.lease(session, "acquire")
+                    }) {
                         Ok(Lease::Shared) => signals::sleep(POLL_INTERVAL)?,
                         Ok(Lease::Taken { .. }) => return self.probe(session, false),
                         _ => break,
                     }
                 }
-                self.log("warning", &format!("{}; starting without the bucket. {risk}", failure.message));
+                self.log(
+                    "warning",
+                    &format!("{}; starting without the bucket. {risk}", failure.message),
+                );
                 return Ok(false);
             }
             Err(failure) if may_pass(&failure) => {
                 if has_database {
                     self.log(
                         "error",
-                        &format!("{}. To start without the bucket, pass --start-offline. {risk}", failure.message),
+                        &format!(
+                            "{}. To start without the bucket, pass --start-offline. {risk}",
+                            failure.message
+                        ),
                     );
                 }
                 self.retry(|| probe(session))?
@@ -95,17 +115,23 @@ impl Takeover {
             result => result?,
         };
         let warnings = result["warnings"].as_array().into_iter().flatten();
-        warnings.filter_map(Value::as_str).for_each(|warning| self.log("warning", warning));
+        warnings
+            .filter_map(Value::as_str)
+            .for_each(|warning| self.log("warning", warning));
         Ok(true)
     }
 
     /// Makes a request, which fails with `Unavailable` after the timeout.
-    fn within<T>(&self, timeout: Duration, request: impl FnOnce(&Session) -> Result<T>) -> Result<T> {
+    fn within<T>(
+        &self,
+        timeout: Duration,
+        request: impl FnOnce(&Session) -> Result<T>,
+    ) -> Result<T> {
         let request = || request(&Session::without_key()?);
         match Stop::current().with_timeout(timeout, request)? {
-            Err(failure) if failure.is(Kind::Interrupted) => {
-                signals::check().and(Err(Failure::new(Kind::Unavailable, "the bucket does not answer")))
-            }
+            Err(failure) if failure.is(Kind::Interrupted) => signals::check().and(Err(
+                Failure::new(Kind::Unavailable, "the bucket does not answer"),
+            )),
             outcome => outcome,
         }
     }
@@ -113,11 +139,20 @@ impl Takeover {
     /// A volume that is not mounted must not pass for an empty one.
     fn check_mounts(&self) -> Result {
         let folder = self.ownership.url.strip_prefix("file://");
-        let folder = folder.map(|path| PathBuf::from(&*percent_decode_str(path).decode_utf8_lossy()));
-        for path in self.file.iter().chain([&self.ownership.store]).chain(&folder) {
+        let folder =
+            folder.map(|path| PathBuf::from(&*percent_decode_str(path).decode_utf8_lossy()));
+        for path in self
+            .file
+            .iter()
+            .chain([&self.ownership.store])
+            .chain(&folder)
+        {
             let parent = Path::new(".").join(path).with_file_name("");
             if let Err(error) = parent.metadata() {
-                let message = format!("{}: {error}. Create or mount that directory", parent.display());
+                let message = format!(
+                    "{}: {error}. Create or mount that directory",
+                    parent.display()
+                );
                 return Err(Failure::new(Kind::Input, message));
             }
         }
@@ -141,15 +176,23 @@ impl Takeover {
     }
 
     /// Runs a step that uses the store. Returns `None` if the store has to be rebuilt first.
-    fn unless_defective<T>(&self, blames_bucket: bool, step: impl FnOnce() -> Result<T>) -> Result<Option<T>> {
-        let Some(mut rebuilder) = self.rebuilder.as_ref().map(RefCell::borrow_mut) else { return step().map(Some) };
+    fn unless_defective<T>(
+        &self,
+        blames_bucket: bool,
+        step: impl FnOnce() -> Result<T>,
+    ) -> Result<Option<T>> {
+        let Some(mut rebuilder) = self.rebuilder.as_ref().map(RefCell::borrow_mut) else {
+            return step().map(Some);
+        };
         if rebuilder.is_needed()? {
             return Ok(None);
         }
         match step() {
             Err(failure) if failure == self.unrelated() && self.existing_file().is_some() => {
-                rebuilder
-                    .require(&format!("{} has another store already, or the local one was lost", self.ownership.url));
+                rebuilder.require(&format!(
+                    "{} has another store already, or the local one was lost",
+                    self.ownership.url
+                ));
                 Ok(None)
             }
             Err(failure) if rebuilder.explains_failure(&failure, blames_bucket)? => Ok(None),
@@ -164,10 +207,16 @@ impl Takeover {
             let store = self.open()?;
             return match self.ownership.compare(&store)? {
                 Comparison::Unrelated => Err(self.unrelated()),
-                comparison => Ok(matches!(comparison, Comparison::Behind | Comparison::Diverged)),
+                comparison => Ok(matches!(
+                    comparison,
+                    Comparison::Behind | Comparison::Diverged
+                )),
             };
         }
-        let describe = |id: &Value| id.as_str().map_or("no key".to_owned(), |id| format!("the key {id}"));
+        let describe = |id: &Value| {
+            id.as_str()
+                .map_or("no key".to_owned(), |id| format!("the key {id}"))
+        };
         match current {
             Some(ref current) if current["key_id"] != given => {
                 let (needed, given) = (describe(&current["key_id"]), describe(&given));
@@ -182,9 +231,19 @@ impl Takeover {
     }
 
     fn stage(&self) -> Result<Staging> {
-        let Ownership { url, options, store, .. } = &self.ownership;
-        let options = options.as_deref().and_then(|options| serde_json::from_str(options).ok());
-        stage_store(&self.context, &Restore::newest(url.clone(), store.clone(), options))
+        let Ownership {
+            url,
+            options,
+            store,
+            ..
+        } = &self.ownership;
+        let options = options
+            .as_deref()
+            .and_then(|options| serde_json::from_str(options).ok());
+        stage_store(
+            &self.context,
+            &Restore::newest(url.clone(), store.clone(), options),
+        )
     }
 
     /// Fails if a successor would miss this instance's last commits.
@@ -195,19 +254,36 @@ impl Takeover {
             return Ok(());
         }
         let store = self.context.read_store(&self.ownership.store)?;
-        store.value(ERRORS, [])?.as_str().map_or(Ok(()), |error| Err(Failure::new(Kind::Busy, error)))
+        store
+            .value(ERRORS, [])?
+            .as_str()
+            .map_or(Ok(()), |error| Err(Failure::new(Kind::Busy, error)))
     }
 
     /// Logs a warning if the application has exited without creating its file.
     pub fn warn_if_unused(&self) {
-        if let Some(file) = self.file.as_ref().filter(|file| !file.exists() && !self.has_store()) {
-            self.log("warning", &format!("nothing was backed up: the application has not created {}", file.display()));
+        if let Some(file) = self
+            .file
+            .as_ref()
+            .filter(|file| !file.exists() && !self.has_store())
+        {
+            self.log(
+                "warning",
+                &format!(
+                    "nothing was backed up: the application has not created {}",
+                    file.display()
+                ),
+            );
         }
     }
 
     /// Waits for the lease. If it `asks`, an owner that is `maniac run` hands it over.
     pub fn acquire(&self, session: &Session, asks: bool) -> Result {
-        let (action, interval) = if asks { ("request", HANDOVER_INTERVAL) } else { ("acquire", POLL_INTERVAL) };
+        let (action, interval) = if asks {
+            ("request", HANDOVER_INTERVAL)
+        } else {
+            ("acquire", POLL_INTERVAL)
+        };
         let mut logged = String::new();
         loop {
             let holder = match self.retry(|| self.ownership.lease(session, action))? {
@@ -227,13 +303,18 @@ impl Takeover {
     pub fn restore(&self, session: &Session) -> Result {
         let restored = self.retry(|| {
             self.acquire(session, false)?;
-            if let (None, Some(rebuilder)) = (self.unless_defective(false, || self.claim(session))?, &self.rebuilder) {
+            if let (None, Some(rebuilder)) = (
+                self.unless_defective(false, || self.claim(session))?,
+                &self.rebuilder,
+            ) {
                 rebuilder.borrow_mut().rebuild(|| false)?;
                 self.claim(session)?;
             }
             Ok(())
         });
-        restored.and_then(|()| self.write_file()).map_err(|failure| self.with_advice(failure))?;
+        restored
+            .and_then(|()| self.write_file())
+            .map_err(|failure| self.with_advice(failure))?;
         // The next database may have another key, or none.
         session.value("SELECT maniac_key(NULL)", []).map(drop)
     }
@@ -247,8 +328,16 @@ impl Takeover {
         self.acquire(session, false)?;
         let store = self.open()?;
         match self.ownership.claim(&store) {
-            Err(_) if matches!(self.ownership.compare(&store)?, Comparison::Behind | Comparison::Diverged) => {
-                Err(Failure::new(Kind::Busy, "a writer without the lease has uploaded during the restore"))
+            Err(_)
+                if matches!(
+                    self.ownership.compare(&store)?,
+                    Comparison::Behind | Comparison::Diverged
+                ) =>
+            {
+                Err(Failure::new(
+                    Kind::Busy,
+                    "a writer without the lease has uploaded during the restore",
+                ))
             }
             claimed => claimed,
         }
@@ -261,12 +350,19 @@ impl Takeover {
         let store = &self.ownership.store;
         let is_first = !self.has_store() && self.current_history(session)?.is_none();
         if !self.has_store() && self.existing_file().is_some() {
-            return if is_first { Ok(()) } else { Err(self.unrelated()) };
+            return if is_first {
+                Ok(())
+            } else {
+                Err(self.unrelated())
+            };
         }
         // The local copy stays until its replacement is complete.
         let staging = match self.stage() {
             Err(failure) if failure.is(Kind::NotFound) && is_first => {
-                self.log("info", "the prefix is empty, so the application starts without a database");
+                self.log(
+                    "info",
+                    "the prefix is empty, so the application starts without a database",
+                );
                 return Ok(());
             }
             staging => staging?,
@@ -290,7 +386,10 @@ impl Takeover {
     fn is_superseded(&self) -> Result<bool> {
         let store = self.open()?;
         let before = store.head()?;
-        let recorded = self.existing_file().map(|file| store.follow(file)).transpose();
+        let recorded = self
+            .existing_file()
+            .map(|file| store.follow(file))
+            .transpose();
         let comparison = self.ownership.compare(&store)?;
         let continues = matches!(comparison, Comparison::Equal | Comparison::Ahead);
         let recorded = match recorded {
@@ -298,7 +397,9 @@ impl Takeover {
             Err(failure) if continues && failure.is(Kind::Full) => None,
             recorded => recorded?,
         };
-        if let Some(version) = recorded.filter(|version| continues && *version != before && before != 0) {
+        if let Some(version) =
+            recorded.filter(|version| continues && *version != before && before != 0)
+        {
             let message = format!(
                 "the file differs from version {before}, and continues as version {version}. That is expected after a \
                  crash or a restore. If the file is stale, restore with `--at {before}`"
@@ -311,9 +412,15 @@ impl Takeover {
             Comparison::Unrelated => Err(self.unrelated()),
             Comparison::Diverged => {
                 let diverged = self.ownership.upload_diverged(&store)?;
-                let refusal = self.ownership.refusal(Comparison::Diverged, &diverged).message;
+                let refusal = self
+                    .ownership
+                    .refusal(Comparison::Diverged, &diverged)
+                    .message;
                 if diverged.uploaded {
-                    return Err(Failure::new(Kind::Input, format!("{refusal}; the next start continues without them")));
+                    return Err(Failure::new(
+                        Kind::Input,
+                        format!("{refusal}; the next start continues without them"),
+                    ));
                 }
                 self.log("error", &refusal);
                 Ok(true)
@@ -324,7 +431,9 @@ impl Takeover {
     /// Exports the file from the store, unless it exists or the store has no transaction.
     fn write_file(&self) -> Result {
         let is_needed = self.existing_file().is_none() && self.has_store();
-        let Some(file) = self.file.as_ref().filter(|_| is_needed) else { return Ok(()) };
+        let Some(file) = self.file.as_ref().filter(|_| is_needed) else {
+            return Ok(());
+        };
         if self.open()?.head()? == 0 {
             return Ok(());
         }
@@ -336,11 +445,18 @@ impl Takeover {
     fn current_history(&self, session: &Session) -> Result<Option<Value>> {
         let Ownership { url, options, .. } = &self.ownership;
         let histories = session.json("SELECT _maniac_remote_histories(?, ?)", (url, options))?;
-        Ok(histories.get(0).filter(|history| history["kind"] == "current" && !history["version"].is_null()).cloned())
+        Ok(histories
+            .get(0)
+            .filter(|history| history["kind"] == "current" && !history["version"].is_null())
+            .cloned())
     }
 
     fn key_id(&self, session: &Session) -> Result<Value> {
-        let key = match (&self.context.keyfile, env::var_os("MANIAC_KEY"), env::var_os("MANIAC_KEYFILE")) {
+        let key = match (
+            &self.context.keyfile,
+            env::var_os("MANIAC_KEY"),
+            env::var_os("MANIAC_KEYFILE"),
+        ) {
             (Some(path), ..) => read_key(path)?,
             (_, Some(key), _) => key.into_encoded_bytes(),
             (.., Some(path)) => read_key(path.as_ref())?,
@@ -357,7 +473,10 @@ impl Takeover {
     /// A file without a byte is a placeholder, and not a database.
     fn existing_file(&self) -> Option<&Path> {
         let exists = |file: &&Path| {
-            file.metadata().map_or_else(|error| error.kind() != io::ErrorKind::NotFound, |found| found.len() > 0)
+            file.metadata().map_or_else(
+                |error| error.kind() != io::ErrorKind::NotFound,
+                |found| found.len() > 0,
+            )
         };
         self.file.as_deref().filter(exists)
     }
@@ -410,12 +529,16 @@ impl Takeover {
 
 /// Returns true if waiting may correct a failure.
 fn may_pass(failure: &Failure) -> bool {
-    [Kind::Unavailable, Kind::NotFound, Kind::Busy, Kind::Full].iter().any(|kind| failure.is(*kind))
+    [Kind::Unavailable, Kind::NotFound, Kind::Busy, Kind::Full]
+        .iter()
+        .any(|kind| failure.is(*kind))
 }
 
 fn remove_durably(path: &Path) -> Result {
     match fs::remove_file(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        removed => removed.and_then(|()| sync_parent(path)).map_err(at_path(path)),
+        removed => removed
+            .and_then(|()| sync_parent(path))
+            .map_err(at_path(path)),
     }
 }

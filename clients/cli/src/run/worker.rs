@@ -27,10 +27,24 @@ use crate::{serve, signals};
 pub fn run(context: &Context, args: &Run) -> Result {
     // A service manager may signal all processes, but this one must outlast the application.
     signals::handle(&[SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2], drop)?;
-    let worker = Arc::new(Worker { context: context.clone(), stop: Stop::default(), serving: OnceLock::new() });
-    let (stream, answering) = (io::stdin().as_fd().try_clone_to_owned()?.into(), worker.clone());
-    #[allow(clippy::disallowed_methods, reason = "nothing may upload after the lease's holder has ended")]
-    let link = Link::start(stream, move |call| answering.answer(call), || std::process::exit(INTERRUPTED.into()))?;
+    let worker = Arc::new(Worker {
+        context: context.clone(),
+        stop: Stop::default(),
+        serving: OnceLock::new(),
+    });
+    let (stream, answering) = (
+        io::stdin().as_fd().try_clone_to_owned()?.into(),
+        worker.clone(),
+    );
+    #[allow(
+        clippy::disallowed_methods,
+        reason = "nothing may upload after the lease's holder has ended"
+    )]
+    let link = Link::start(
+        stream,
+        move |call| answering.answer(call),
+        || std::process::exit(INTERRUPTED.into()),
+    )?;
     let parent = PARENT.get_or_init(|| link);
     parent.call(ToParent::Finished(worker.work(parent, args)), Duration::MAX)
 }
@@ -45,31 +59,53 @@ impl Worker {
     fn work(&self, parent: &Link, args: &Run) -> Result {
         let mut assignment: Assignment = parent.call(ToParent::Assignment, Duration::MAX)?;
         let mut config = assignment.config(args)?;
-        let mut options =
-            RebuildOptions { trusts_file: args.rebuild_store, checks_store: assignment.checks_stores, is_owner: false };
+        let mut options = RebuildOptions {
+            trusts_file: args.rebuild_store,
+            checks_store: assignment.checks_stores,
+            is_owner: false,
+        };
         if !assignment.has_started {
-            config.database.iter_mut().for_each(|service| service.rebuild = options);
+            config
+                .database
+                .iter_mut()
+                .for_each(|service| service.rebuild = options);
             assignment.is_offline = self.stop.enter(|| self.prepare(&config, args))?;
-            parent.call::<()>(ToParent::Prepared { is_offline: assignment.is_offline }, Duration::MAX)?;
+            parent.call::<()>(
+                ToParent::Prepared {
+                    is_offline: assignment.is_offline,
+                },
+                Duration::MAX,
+            )?;
             options.checks_store &= assignment.is_offline;
         }
         for service in &mut config.database {
-            service.rebuild = RebuildOptions { is_owner: !assignment.is_offline, ..options };
+            service.rebuild = RebuildOptions {
+                is_owner: !assignment.is_offline,
+                ..options
+            };
             if options.checks_store {
                 // This precedes the other services, which could die of the same page. After a
                 // failure, the database's service tries again and reports it.
-                let rebuild = || DatabaseService::new(&self.context, service.clone())?.rebuild_if_needed();
+                let rebuild =
+                    || DatabaseService::new(&self.context, service.clone())?.rebuild_if_needed();
                 service.rebuild.checks_store = self.stop.enter(rebuild).is_err();
             }
         }
         let has_dashboard = config.dashboard.take().is_some();
         let publish = |observers| {
-            let dashboard = has_dashboard.then(|| Dashboard::start(observers)).transpose()?;
+            let dashboard = has_dashboard
+                .then(|| Dashboard::start(observers))
+                .transpose()?;
             self.serving.get_or_init(|| (config.clone(), dashboard));
             Ok(())
         };
-        let served = self.stop.enter(|| serve::run_observed(&self.context, config.clone(), publish));
-        self.takeovers(&config).iter().flatten().for_each(Takeover::warn_if_unused);
+        let served = self
+            .stop
+            .enter(|| serve::run_observed(&self.context, config.clone(), publish));
+        self.takeovers(&config)
+            .iter()
+            .flatten()
+            .for_each(Takeover::warn_if_unused);
         served
     }
 
@@ -82,14 +118,23 @@ impl Worker {
                 online.push(takeover);
             }
         }
-        online.iter().try_for_each(|takeover| takeover.check(&session, args.handover))?;
-        online.iter().try_for_each(|takeover| takeover.acquire(&session, args.handover))?;
-        online.iter().try_for_each(|takeover| takeover.restore(&session))?;
+        online
+            .iter()
+            .try_for_each(|takeover| takeover.check(&session, args.handover))?;
+        online
+            .iter()
+            .try_for_each(|takeover| takeover.acquire(&session, args.handover))?;
+        online
+            .iter()
+            .try_for_each(|takeover| takeover.restore(&session))?;
         Ok(online.len() < all.len())
     }
 
     fn takeovers(&self, config: &Config) -> Result<Vec<Takeover>> {
-        let takeovers = config.database.iter().filter_map(|service| Takeover::new(&self.context, service).transpose());
+        let takeovers = config
+            .database
+            .iter()
+            .filter_map(|service| Takeover::new(&self.context, service).transpose());
         let mut takeovers = takeovers.collect::<Result<Vec<_>>>()?;
         // All instances take their leases in the same order, which prevents a deadlock.
         takeovers.sort_by(|one, other| one.ownership.url.cmp(&other.ownership.url));
@@ -100,12 +145,21 @@ impl Worker {
         match (call, self.serving.get()) {
             (ToWorker::Stop, _) => self.stop.request(),
             (ToWorker::CheckHandover, Some((config, _))) => {
-                self.takeovers(config)?.iter().try_for_each(Takeover::check_handover)?;
+                self.takeovers(config)?
+                    .iter()
+                    .try_for_each(Takeover::check_handover)?;
             }
-            (ToWorker::Http { target, is_authenticated }, Some((_, Some(dashboard)))) => {
+            (
+                ToWorker::Http {
+                    target,
+                    is_authenticated,
+                },
+                Some((_, Some(dashboard))),
+            ) => {
                 let request = Request::forwarded(&target, is_authenticated);
-                let response =
-                    dashboard.respond(&request.ok_or_else(|| Failure::new(Kind::Input, "the path is invalid"))?);
+                let response = dashboard.respond(
+                    &request.ok_or_else(|| Failure::new(Kind::Input, "the path is invalid"))?,
+                );
                 let (status, media_type, body) = response.parts();
                 return Ok(json!([status, media_type, String::from_utf8_lossy(body)]));
             }

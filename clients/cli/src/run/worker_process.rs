@@ -50,19 +50,31 @@ pub struct WorkerProcess {
 
 impl WorkerProcess {
     pub fn start(assignment: Assignment, leases: Arc<Leases>) -> Result<WorkerProcess> {
-        let ((ours, theirs), (sender, events), calls) = (UnixStream::pair()?, mpsc::channel(), Stop::default());
+        let ((ours, theirs), (sender, events), calls) =
+            (UnixStream::pair()?, mpsc::channel(), Stop::default());
         ours.set_write_timeout(Some(WRITE_TIMEOUT))?;
         let (stop, closed) = (calls.clone(), sender.clone());
         let report = move |event| drop(sender.send(Some(event)));
         let answer = move |call| match call {
             ToParent::Assignment => Ok(json!(assignment)),
-            ToParent::Lease { url, options, store, action } => {
-                Ok(json!(stop.enter(|| leases.perform(url, options, store, &action))?))
-            }
+            ToParent::Lease {
+                url,
+                options,
+                store,
+                action,
+            } => Ok(json!(
+                stop.enter(|| leases.perform(url, options, store, &action))?
+            )),
             ToParent::Prepared { is_offline } => {
                 let (started, start) = mpsc::channel();
-                report(Event::Prepared { is_offline, started });
-                start.recv().map(|()| Value::Null).map_err(|error| Failure::new(Kind::Interrupted, error))
+                report(Event::Prepared {
+                    is_offline,
+                    started,
+                });
+                start
+                    .recv()
+                    .map(|()| Value::Null)
+                    .map_err(|error| Failure::new(Kind::Interrupted, error))
             }
             ToParent::Finished(outcome) => {
                 report(Event::Finished(outcome));
@@ -72,17 +84,31 @@ impl WorkerProcess {
         let link = Link::start(ours, answer, move || drop(closed.send(None)))?;
         // Without the application's words, a search for its process does not find this one.
         let options = env::args_os().skip(1).take_while(|word| word != "--");
-        let child = own_command().args(options).args(["--worker", "--", "-"]).stdin(OwnedFd::from(theirs)).spawn()?;
-        Ok(WorkerProcess { link, child, events, calls })
+        let child = own_command()
+            .args(options)
+            .args(["--worker", "--", "-"])
+            .stdin(OwnedFd::from(theirs))
+            .spawn()?;
+        Ok(WorkerProcess {
+            link,
+            child,
+            events,
+            calls,
+        })
     }
 
     /// Waits for the next event, up to `timeout`.
     pub fn event(&mut self, timeout: Duration) -> Option<Event> {
         self.events.recv_timeout(timeout).ok()?.or_else(|| {
             let status = self.child.kill().and_then(|()| self.child.wait());
-            let is_fault = !status.as_ref().is_ok_and(|status| status.signal() == Some(SIGKILL));
+            let is_fault = !status
+                .as_ref()
+                .is_ok_and(|status| status.signal() == Some(SIGKILL));
             let cause = status.map_or_else(|error| error.to_string(), |status| status.to_string());
-            let failure = Failure::new(Kind::Unavailable, format!("the worker has ended with {cause}"));
+            let failure = Failure::new(
+                Kind::Unavailable,
+                format!("the worker has ended with {cause}"),
+            );
             Some(Event::Died { failure, is_fault })
         })
     }

@@ -30,11 +30,17 @@ pub fn run_once(service: &DatabaseSettings, context: &Context) -> Result<i64> {
         .with_rebuild(|started| upload_once(service, context, &mut started.rebuilder))
 }
 
-fn upload_once(service: &DatabaseSettings, context: &Context, rebuilder: &mut Option<Rebuilder>) -> Result<i64> {
+fn upload_once(
+    service: &DatabaseSettings,
+    context: &Context,
+    rebuilder: &mut Option<Rebuilder>,
+) -> Result<i64> {
     let directory = service.directory()?;
     let mut ownership = service.ownership(context)?;
     let (is_new, session) = (!directory.exists(), service.open(context)?);
-    let started = service.record(&session).and_then(|()| service.configure(&session));
+    let started = service
+        .record(&session)
+        .and_then(|()| service.configure(&session));
     let connect = |ownership: &mut Ownership| {
         check_history(&session, ownership, rebuilder)?;
         ownership.wait_for_lease(&session)?;
@@ -103,7 +109,9 @@ impl DatabaseService {
 
     /// Closes and rebuilds the store if it is corrupt or lost.
     pub fn rebuild_if_needed(&mut self) -> Result {
-        let Some(rebuilder) = &mut self.rebuilder else { return Ok(()) };
+        let Some(rebuilder) = &mut self.rebuilder else {
+            return Ok(());
+        };
         if !rebuilder.is_needed()? {
             return Ok(());
         }
@@ -119,21 +127,32 @@ impl DatabaseService {
     fn with_rebuild<T>(&mut self, step: impl Fn(&mut Self) -> Result<T>) -> Result<T> {
         self.rebuild_if_needed()?;
         match step(self) {
-            Err(failure) if self.is_store_at_fault(&failure)? => self.rebuild_if_needed().and_then(|()| step(self)),
+            Err(failure) if self.is_store_at_fault(&failure)? => {
+                self.rebuild_if_needed().and_then(|()| step(self))
+            }
             outcome => outcome,
         }
     }
 
     fn is_store_at_fault(&mut self, failure: &Failure) -> Result<bool> {
         let blames_bucket = self.stage != Stage::Opening;
-        self.rebuilder.as_mut().map_or(Ok(false), |rebuilder| rebuilder.explains_failure(failure, blames_bucket))
+        self.rebuilder.as_mut().map_or(Ok(false), |rebuilder| {
+            rebuilder.explains_failure(failure, blames_bucket)
+        })
     }
 
     /// Passes on whether the store writes to the prefix. An outage changes nothing.
     fn note_ownership(&mut self, is_connected: std::result::Result<bool, &Failure>) {
-        let is_refused =
-            |failure: &Failure| [Kind::Busy, Kind::Stale, Kind::Input].iter().any(|kind| failure.is(*kind));
-        if let Some(rebuilder) = self.rebuilder.as_mut().filter(|_| is_connected.err().is_none_or(is_refused)) {
+        let is_refused = |failure: &Failure| {
+            [Kind::Busy, Kind::Stale, Kind::Input]
+                .iter()
+                .any(|kind| failure.is(*kind))
+        };
+        if let Some(rebuilder) = self
+            .rebuilder
+            .as_mut()
+            .filter(|_| is_connected.err().is_none_or(is_refused))
+        {
             rebuilder.set_owner(is_connected == Ok(true));
         }
     }
@@ -141,7 +160,9 @@ impl DatabaseService {
     /// Returns true if waiting may correct a failure of the current stage.
     fn may_pass(&self, failure: &Failure) -> bool {
         match self.stage {
-            _ if self.rebuilder.as_ref().is_some_and(Rebuilder::is_pending) => !failure.is(Kind::Input),
+            _ if self.rebuilder.as_ref().is_some_and(Rebuilder::is_pending) => {
+                !failure.is(Kind::Input)
+            }
             Stage::AwaitingFile => true,
             Stage::Opening => failure.is(Kind::Full) && self.service.file.is_some(),
             Stage::Connecting => !failure.is(Kind::Input),
@@ -155,11 +176,15 @@ impl DatabaseService {
         let directory = self.service.directory()?;
         if self.ownership.is_none()
             && self.service.cluster.is_none()
-            && session.records("SELECT 1 FROM maniac_cluster", [])?.is_empty()
+            && session
+                .records("SELECT 1 FROM maniac_cluster", [])?
+                .is_empty()
         {
             self.ownership = self.service.ownership(&self.context)?;
         }
-        self.ownership.iter().try_for_each(|ownership| check_history(session, ownership, &mut self.rebuilder))?;
+        self.ownership
+            .iter()
+            .try_for_each(|ownership| check_history(session, ownership, &mut self.rebuilder))?;
         let connected = match &mut self.ownership {
             Some(ownership) if is_last => ownership.connect_finally(session),
             Some(ownership) => ownership.connect(session).and(Ok(true)),
@@ -197,13 +222,26 @@ impl DatabaseService {
         (self.stage, self.service.replaces) = (Stage::Running, false);
         self.store.set_failure(None);
         release_cache(session)?;
-        if let Value::String(warning) = session.value("SELECT max(warning) FROM maniac_capture", [])? {
-            log(&self.context, "warning", &directory.display().to_string(), &warning);
+        if let Value::String(warning) =
+            session.value("SELECT max(warning) FROM maniac_capture", [])?
+        {
+            log(
+                &self.context,
+                "warning",
+                &directory.display().to_string(),
+                &warning,
+            );
         }
-        let (error, version) = ("SELECT max(last_error) FROM maniac_capture", session.head()?);
+        let (error, version) = (
+            "SELECT max(last_error) FROM maniac_capture",
+            session.head()?,
+        );
         match (&self.service.file, session.value(error, [])?) {
             (Some(_), Value::String(error)) => self.log.set(vec![error]),
-            (Some(file), _) => self.log.started(&format!("following {} at version {version}", file.display())),
+            (Some(file), _) => self.log.started(&format!(
+                "following {} at version {version}",
+                file.display()
+            )),
             (None, _) => self.log.started(&format!("running at version {version}")),
         }
         Ok(())
@@ -213,7 +251,10 @@ impl DatabaseService {
         if let Some(failure) = self.service.missing_file() {
             self.stage = Stage::AwaitingFile;
             // The store may have the only copy of the lost file's last commits, and uploads them.
-            self.session = self.session.take().or_else(|| self.service.open_existing(&self.context).ok());
+            self.session = self
+                .session
+                .take()
+                .or_else(|| self.service.open_existing(&self.context).ok());
             return Err(failure);
         }
         let is_configured = self.stage == Stage::Connecting;
@@ -221,7 +262,10 @@ impl DatabaseService {
             // A restore may have replaced the store.
             self.session = None;
         }
-        let session = self.session.take().map_or_else(|| self.service.open(&self.context), Ok)?;
+        let session = self
+            .session
+            .take()
+            .map_or_else(|| self.service.open(&self.context), Ok)?;
         let started = self.start_on(&session, is_configured);
         self.session = Some(session);
         started
@@ -229,8 +273,13 @@ impl DatabaseService {
 
     /// Logs the store's problems, and fails if it is gone.
     fn try_check(&mut self) -> Result {
-        let Some(session) = &self.session else { return Ok(()) };
-        let (status, follows) = (describe(session, &self.service.directory()?)?, self.service.file.is_some());
+        let Some(session) = &self.session else {
+            return Ok(());
+        };
+        let (status, follows) = (
+            describe(session, &self.service.directory()?)?,
+            self.service.file.is_some(),
+        );
         if let Some(rebuilder) = &mut self.rebuilder
             && rebuilder.explains(store_errors(&status))?
         {
@@ -240,20 +289,29 @@ impl DatabaseService {
             // A standby takes over at once. A capture that has ended starts again, or names the reason.
             return self.service.follow(session);
         } else if follows && status.capture.is_null() && status.failure.is_none() {
-            let advice = self.rebuilder.as_ref().map_or("", |_| ". To continue from the file, pass --rebuild-store");
-            let message = format!("the store was deleted, or has stopped following its file{advice}");
+            let advice = self
+                .rebuilder
+                .as_ref()
+                .map_or("", |_| ". To continue from the file, pass --rebuild-store");
+            let message =
+                format!("the store was deleted, or has stopped following its file{advice}");
             return Err(Failure::new(Kind::NotFound, message));
         }
         if let Some(ownership) = &self.ownership {
             if status.remote.is_null() && status.failure.is_none() {
                 self.stage = Stage::Connecting;
-                return Err(Failure::new(Kind::NotFound, "the store has lost the settings of its bucket"));
+                return Err(Failure::new(
+                    Kind::NotFound,
+                    "the store has lost the settings of its bucket",
+                ));
             }
-            ownership.check(session, &status.remote).inspect_err(|failure| {
-                if !failure.is(Kind::Interrupted) {
-                    self.stage = Stage::Connecting;
-                }
-            })?;
+            ownership
+                .check(session, &status.remote)
+                .inspect_err(|failure| {
+                    if !failure.is(Kind::Interrupted) {
+                        self.stage = Stage::Connecting;
+                    }
+                })?;
         }
         self.log.set(problems(&status));
         release_cache(session)
@@ -262,19 +320,28 @@ impl DatabaseService {
     /// Records and uploads the last commits, on a connection that the stop does not interrupt.
     fn try_finish(&mut self) -> Result {
         let (service, missing) = (&self.service, self.service.missing_file());
-        let (has_file, has_store) = (service.file.is_some() && missing.is_none(), service.directory()?.exists());
+        let (has_file, has_store) = (
+            service.file.is_some() && missing.is_none(),
+            service.directory()?.exists(),
+        );
         if !has_file && !has_store && (self.session.is_none() || service.is_match) {
             return Ok(());
         }
         let is_first = has_file && matches!(self.stage, Stage::AwaitingFile | Stage::Opening);
-        let session = if is_first { service.open(&self.context)? } else { service.open_existing(&self.context)? };
+        let session = if is_first {
+            service.open(&self.context)?
+        } else {
+            service.open_existing(&self.context)?
+        };
         if service.cluster.is_some() && self.stage != Stage::Running {
             return self.stop_node(&session);
         }
         let recorded = match missing {
             Some(_) if service.is_match || session.head()? == 0 => Ok(()),
             Some(failure) => Err(failure),
-            None if is_first => service.record(&session).and_then(|()| service.configure(&session)),
+            None if is_first => service
+                .record(&session)
+                .and_then(|()| service.configure(&session)),
             None => service.record(&session),
         };
         let has_lost_bucket = self.ownership.is_some() && !has_bucket(&session)?;
@@ -295,10 +362,11 @@ impl DatabaseService {
 
     /// Transfers the leadership, and stops the node. Local commits then wait for its restart.
     fn stop_node(&self, session: &Session) -> Result {
-        self.service
-            .cluster
-            .iter()
-            .try_for_each(|_| session.value("SELECT maniac_cluster_stop('restart')", []).map(drop))
+        self.service.cluster.iter().try_for_each(|_| {
+            session
+                .value("SELECT maniac_cluster_stop('restart')", [])
+                .map(drop)
+        })
     }
 
     /// Closes the store, and fails unless its bucket then has all its versions.
@@ -309,8 +377,14 @@ impl DatabaseService {
         if is_node(&directory) && session.records(LEADS, []).unwrap_or_default().is_empty() {
             return self.stop_node(&session);
         }
-        let due = session.value("SELECT (SELECT latest_version FROM maniac_store, maniac_remote)", [])?.as_i64();
-        let uploaded = due.map(|due| session.value("SELECT maniac_wait_remote(?, '2 seconds')", [due]));
+        let due = session
+            .value(
+                "SELECT (SELECT latest_version FROM maniac_store, maniac_remote)",
+                [],
+            )?
+            .as_i64();
+        let uploaded =
+            due.map(|due| session.value("SELECT maniac_wait_remote(?, '2 seconds')", [due]));
         self.stop_node(&session)?;
         // Closing waits for as long as the upload makes progress.
         close(&self.context, &directory, (session, self.session.take()));
@@ -328,7 +402,9 @@ impl DatabaseService {
             "the versions after {} are only in {}: {}. Keep that directory, and run the command again",
             remote["version"],
             directory.display(),
-            remote["last_error"].as_str().unwrap_or("the bucket does not answer"),
+            remote["last_error"]
+                .as_str()
+                .unwrap_or("the bucket does not answer"),
         );
         Err(Failure::new(Kind::Unavailable, message))
     }
@@ -337,7 +413,11 @@ impl DatabaseService {
 impl Supervised for DatabaseService {
     fn name(&self) -> String {
         // The default store's path may change when the file appears, because links are resolved.
-        let beside = self.service.file.as_ref().map(|file| file.with_added_extension("maniac"));
+        let beside = self
+            .service
+            .file
+            .as_ref()
+            .map(|file| file.with_added_extension("maniac"));
         location(&self.service.store.clone().or(beside).unwrap_or_default())
     }
 
@@ -354,27 +434,41 @@ impl Supervised for DatabaseService {
     }
 
     fn check(&mut self) -> Result {
-        let Err(failure) = self.try_check() else { return Ok(()) };
+        let Err(failure) = self.try_check() else {
+            return Ok(());
+        };
         if failure.is(Kind::Stale) {
             self.note_ownership(Ok(false));
         }
-        Err(if self.is_store_at_fault(&failure)? { Failure::new(Kind::Corrupt, failure.message) } else { failure })
+        Err(if self.is_store_at_fault(&failure)? {
+            Failure::new(Kind::Corrupt, failure.message)
+        } else {
+            failure
+        })
     }
 
     fn report(&mut self, failure: Failure) -> Result {
         if self.service.is_alone && !self.may_pass(&failure) {
             // The empty store of a node stays, so that no application creates a standalone one.
             let directory = self.service.directory()?;
-            if let Some(session) = self.session.take().filter(|_| self.is_new && !is_node(&directory)) {
+            if let Some(session) = self
+                .session
+                .take()
+                .filter(|_| self.is_new && !is_node(&directory))
+            {
                 session.discard_if_empty(&directory);
             }
             return Err(failure);
         }
-        let has_store = self.service.directory().is_ok_and(|directory| directory.exists());
+        let has_store = self
+            .service
+            .directory()
+            .is_ok_and(|directory| directory.exists());
         match &self.service.file {
             // Without a store, the file has not been lost: the application has yet to create it.
             Some(file) if self.stage == Stage::AwaitingFile && !has_store => {
-                self.log.waiting(format!("waiting for {} to be created", file.display()));
+                self.log
+                    .waiting(format!("waiting for {} to be created", file.display()));
             }
             _ => self.log.set(vec![format!("{failure}; retrying")]),
         }
@@ -392,12 +486,23 @@ impl Supervised for DatabaseService {
 }
 
 fn has_bucket(session: &Session) -> Result<bool> {
-    Ok(!session.records("SELECT 1 FROM maniac_remote", [])?.is_empty())
+    Ok(!session
+        .records("SELECT 1 FROM maniac_remote", [])?
+        .is_empty())
 }
 
 /// Fails, and makes a rebuild due, if a new store has taken the place of the file's own.
-fn check_history(session: &Session, ownership: &Ownership, rebuilder: &mut Option<Rebuilder>) -> Result {
-    let Some(rebuilder) = rebuilder.as_mut().filter(|rebuilder| rebuilder.knows_file()) else { return Ok(()) };
+fn check_history(
+    session: &Session,
+    ownership: &Ownership,
+    rebuilder: &mut Option<Rebuilder>,
+) -> Result {
+    let Some(rebuilder) = rebuilder
+        .as_mut()
+        .filter(|rebuilder| rebuilder.knows_file())
+    else {
+        return Ok(());
+    };
     if has_bucket(session)? || ownership.compare(session) != Ok(Comparison::Unrelated) {
         return Ok(());
     }
@@ -407,10 +512,22 @@ fn check_history(session: &Session, ownership: &Ownership, rebuilder: &mut Optio
 
 /// Returns the current errors that a corrupt store can cause.
 fn store_errors(status: &StoreStatus) -> impl Iterator<Item = &str> {
-    let of_capture = Some(&status.capture["last_error"]).filter(|_| status.capture["state"] != "paused");
-    let others = [&status.store["checkpoint_error"], &status.remote["store_corruption"]];
-    let errors = of_capture.into_iter().chain(others).filter_map(Value::as_str);
-    errors.chain(status.failure.as_ref().map(|failure| failure.message.as_str()))
+    let of_capture =
+        Some(&status.capture["last_error"]).filter(|_| status.capture["state"] != "paused");
+    let others = [
+        &status.store["checkpoint_error"],
+        &status.remote["store_corruption"],
+    ];
+    let errors = of_capture
+        .into_iter()
+        .chain(others)
+        .filter_map(Value::as_str);
+    errors.chain(
+        status
+            .failure
+            .as_ref()
+            .map(|failure| failure.message.as_str()),
+    )
 }
 
 /// Closes a store, and logs messages while its last checkpoint or upload takes long.
@@ -420,7 +537,12 @@ fn close<Sessions>(context: &Context, directory: &Path, sessions: Sessions) {
     // Without the thread, only the messages are missing.
     let _ = threads::spawn("maniac-closing", move || {
         while closed.recv_timeout(CLOSING_INTERVAL) == Err(RecvTimeoutError::Timeout) {
-            log(&context, "info", &store, "finishing the last checkpoint or upload");
+            log(
+                &context,
+                "info",
+                &store,
+                "finishing the last checkpoint or upload",
+            );
         }
     });
     drop(sessions);

@@ -28,7 +28,12 @@ const MAX_CHECKS_WITHOUT_MEMORY: u32 = 5;
 /// The dashboard waits this long for a process.
 const OBSERVER_TIMEOUT: Duration = Duration::from_secs(2);
 /// A mirror that has stopped with another kind of error would stop again, or fence its successor.
-const RESTARTED_KINDS: [Kind; 4] = [Kind::Unavailable, Kind::Internal, Kind::Full, Kind::NotFound];
+const RESTARTED_KINDS: [Kind; 4] = [
+    Kind::Unavailable,
+    Kind::Internal,
+    Kind::Full,
+    Kind::NotFound,
+];
 
 /// The settings with which each mirror has last run, by its name and store.
 static PROVEN: Mutex<BTreeMap<(String, PathBuf), MirrorSettings>> = Mutex::new(BTreeMap::new());
@@ -42,20 +47,42 @@ pub struct MirrorService {
 
 impl MirrorService {
     pub fn new(context: &Context, mut settings: MirrorSettings) -> MirrorService {
-        settings.keyfile = settings.keyfile.or(context.keyfile.as_deref().map(resolved));
-        let observer = Arc::new(MirrorObserver { name: settings.name.clone(), state: Mutex::default() });
+        settings.keyfile = settings
+            .keyfile
+            .or(context.keyfile.as_deref().map(resolved));
+        let observer = Arc::new(MirrorObserver {
+            name: settings.name.clone(),
+            state: Mutex::default(),
+        });
         let log = ProblemLog::new(context, format!("mirror {}", settings.name));
-        MirrorService { context: context.clone(), settings, observer, log }
+        MirrorService {
+            context: context.clone(),
+            settings,
+            observer,
+            log,
+        }
     }
 
     /// Returns the database's file. The rows of an encrypted store reach a disk only on request.
     fn database(&self) -> Result<Option<PathBuf>> {
-        let MirrorSettings { store, database, name, keyfile, has_tenants, .. } = &self.settings;
+        let MirrorSettings {
+            store,
+            database,
+            name,
+            keyfile,
+            has_tenants,
+            ..
+        } = &self.settings;
         if *has_tenants || !self.settings.is_local() {
             return Ok(database.clone());
         }
         // The store's own service may be creating it.
-        let open = || self.context.database(store).with_keyfile(keyfile.clone()).read(None, None);
+        let open = || {
+            self.context
+                .database(store)
+                .with_keyfile(keyfile.clone())
+                .read(None, None)
+        };
         if open().is_err() {
             signals::sleep(CHECK_INTERVAL)?;
             open()?;
@@ -70,8 +97,19 @@ impl MirrorService {
 
     fn attach(&self, duckdb: &DuckDb) -> Result {
         let (settings, socket) = (&self.settings, &duckdb.socket);
-        let MirrorSettings { name, store, keyfile, .. } = settings.clone();
-        let label = Label { name, branch: settings.branch().into(), store, keyfile, is_ready: false };
+        let MirrorSettings {
+            name,
+            store,
+            keyfile,
+            ..
+        } = settings.clone();
+        let label = Label {
+            name,
+            branch: settings.branch().into(),
+            store,
+            keyfile,
+            is_ready: false,
+        };
         if let Some(limit) = &settings.memory_limit {
             socket.execute(&format!("SET memory_limit = {}", literal(limit)))?;
         }
@@ -79,10 +117,20 @@ impl MirrorService {
             // DuckDB would keep the files that maintenance deletes, up to its memory limit.
             socket.execute("SET enable_external_file_cache = false")?;
         }
-        settings.setup.iter().try_for_each(|sql| socket.execute(sql))?;
-        settings.lake.iter().try_for_each(|lake| self.attach_lake(duckdb, lake))?;
+        settings
+            .setup
+            .iter()
+            .try_for_each(|sql| socket.execute(sql))?;
+        settings
+            .lake
+            .iter()
+            .try_for_each(|lake| self.attach_lake(duckdb, lake))?;
         socket.ask(&Command::SetLabel(json!(label).to_string()))?;
-        settings.file.iter().chain([&settings.store]).try_for_each(|path| listen_for_queries(socket, path))?;
+        settings
+            .file
+            .iter()
+            .chain([&settings.store])
+            .try_for_each(|path| listen_for_queries(socket, path))?;
         let mut options = json!({
             "schema": settings.name,
             "branch": settings.branch,
@@ -90,14 +138,32 @@ impl MirrorService {
             "config": settings.config_text,
             "lake": settings.lake.as_ref().map(|_| "lake"),
         });
-        settings.options.iter().for_each(|(name, value)| options[name] = value.clone());
-        let function = if settings.has_tenants { "maniac_attach_all" } else { "maniac_attach" };
+        settings
+            .options
+            .iter()
+            .for_each(|(name, value)| options[name] = value.clone());
+        let function = if settings.has_tenants {
+            "maniac_attach_all"
+        } else {
+            "maniac_attach"
+        };
         socket.execute(&call(function, Some(utf8(&settings.store)?), &options))?;
         if let Some(catalog) = &settings.iceberg_catalog {
             socket.execute(&call("maniac_iceberg_serve", None, &json!(catalog)))?;
         }
-        settings.quack.iter().try_for_each(|quack| quack.start(duckdb))?;
-        socket.ask(&Command::SetLabel(json!(Label { is_ready: true, ..label }).to_string())).map(drop)
+        settings
+            .quack
+            .iter()
+            .try_for_each(|quack| quack.start(duckdb))?;
+        socket
+            .ask(&Command::SetLabel(
+                json!(Label {
+                    is_ready: true,
+                    ..label
+                })
+                .to_string(),
+            ))
+            .map(drop)
     }
 
     /// Attaches the lake with absolute paths, which readers in other directories can use.
@@ -105,10 +171,12 @@ impl MirrorService {
         let absolute = |path| self.settings.directory.join(path).display().to_string();
         let lake = lake.trim_start_matches("ducklake:");
         let catalog = match lake.split_once(':') {
-            Some(("sqlite", path)) => duckdb.load("sqlite_scanner").map(|()| format!("sqlite:{}", absolute(path)))?,
-            Some(("postgres" | "postgresql", server)) => {
-                duckdb.load("postgres_scanner").map(|()| with_timeouts(server))?
-            }
+            Some(("sqlite", path)) => duckdb
+                .load("sqlite_scanner")
+                .map(|()| format!("sqlite:{}", absolute(path)))?,
+            Some(("postgres" | "postgresql", server)) => duckdb
+                .load("postgres_scanner")
+                .map(|()| with_timeouts(server))?,
             Some(_) => lake.to_owned(),
             None => absolute(lake),
         };
@@ -117,13 +185,21 @@ impl MirrorService {
             duckdb.load("httpfs")?;
         }
         duckdb.load("ducklake")?;
-        let mut options = Vec::from_iter(data_path.map(|path| format!("DATA_PATH {}", literal(path))));
+        let mut options =
+            Vec::from_iter(data_path.map(|path| format!("DATA_PATH {}", literal(path))));
         if catalog.starts_with("sqlite:") {
             // Otherwise each reader of the catalog blocks the mirror's commits.
             options.push("META_JOURNAL_MODE 'WAL'".into());
         }
-        let options = if options.is_empty() { String::new() } else { format!("({})", options.join(", ")) };
-        duckdb.socket.execute(&format!("ATTACH {} AS lake {options}", literal(&format!("ducklake:{catalog}"))))
+        let options = if options.is_empty() {
+            String::new()
+        } else {
+            format!("({})", options.join(", "))
+        };
+        duckdb.socket.execute(&format!(
+            "ATTACH {} AS lake {options}",
+            literal(&format!("ducklake:{catalog}"))
+        ))
     }
 
     /// Returns to the previous settings if a reload has brought some that DuckDB rejects.
@@ -134,39 +210,74 @@ impl MirrorService {
             proven.insert(key, self.settings.clone());
             return Ok(());
         };
-        let previous = proven.get(&key).filter(|previous| format!("{previous:?}") != self.settings());
-        let Some(previous) = previous.filter(|_| failure.is(Kind::Input) || failure.is(Kind::NotFound)) else {
+        let previous = proven
+            .get(&key)
+            .filter(|previous| format!("{previous:?}") != self.settings());
+        let Some(previous) =
+            previous.filter(|_| failure.is(Kind::Input) || failure.is(Kind::NotFound))
+        else {
             return Err(failure);
         };
         self.settings = previous.clone();
-        Err(Failure::new(failure.kind, format!("{}; the previous settings stay in effect", failure.message)))
+        Err(Failure::new(
+            failure.kind,
+            format!("{}; the previous settings stay in effect", failure.message),
+        ))
     }
 
     /// Returns after a signal, or if the process must be restarted.
     fn watch(&mut self, socket: &Socket) -> Result {
         self.observer.state().failure = None;
         let quack = self.settings.quack.as_ref();
-        self.log.started(&quack.map_or("running".into(), |quack| format!("running, at {}", quack.uri())));
+        self.log.started(&quack.map_or("running".into(), |quack| {
+            format!("running, at {}", quack.uri())
+        }));
         let mut checks_without_memory = 0;
         loop {
             let status = socket.ask(&self.observer.status_request())?;
-            checks_without_memory = if status["lacks_memory"] == true { checks_without_memory + 1 } else { 0 };
+            checks_without_memory = if status["lacks_memory"] == true {
+                checks_without_memory + 1
+            } else {
+                0
+            };
             if checks_without_memory > MAX_CHECKS_WITHOUT_MEMORY {
-                return Err(Failure::new(Kind::Unavailable, "DuckDB is out of memory: raise `memory_limit`"));
+                return Err(Failure::new(
+                    Kind::Unavailable,
+                    "DuckDB is out of memory: raise `memory_limit`",
+                ));
             }
             let rows = rows(&status["mirrors"]);
             let problems = rows.iter().flat_map(mirror_problems);
-            self.log.set(problems.map(|problem| format!("{}: {}", problem.subject, problem.summary)).collect());
+            self.log.set(
+                problems
+                    .map(|problem| format!("{}: {}", problem.subject, problem.summary))
+                    .collect(),
+            );
             // One tenant's lost store must not restart the others.
-            let kinds =
-                RESTARTED_KINDS.into_iter().filter(|kind| !self.settings.has_tenants || *kind != Kind::NotFound);
-            for row in rows.iter().filter(|row| row["state"] == "Error" && row["retry_at"].is_null()) {
-                if let Some(kind) = kinds.clone().find(|kind| row["error_kind"] == kind.codes().name) {
-                    return Err(Failure::new(kind, "the mirror has stopped: check its store, disk and `memory_limit`"));
+            let kinds = RESTARTED_KINDS
+                .into_iter()
+                .filter(|kind| !self.settings.has_tenants || *kind != Kind::NotFound);
+            for row in rows
+                .iter()
+                .filter(|row| row["state"] == "Error" && row["retry_at"].is_null())
+            {
+                if let Some(kind) = kinds
+                    .clone()
+                    .find(|kind| row["error_kind"] == kind.codes().name)
+                {
+                    return Err(Failure::new(
+                        kind,
+                        "the mirror has stopped: check its store, disk and `memory_limit`",
+                    ));
                 }
             }
             if quack.map_or(Ok(false), |quack| quack.enforce_timeout(socket))? {
-                log(&self.context, "error", &self.name(), "disconnected Quack's clients: a result exceeded `timeout`");
+                log(
+                    &self.context,
+                    "error",
+                    &self.name(),
+                    "disconnected Quack's clients: a result exceeded `timeout`",
+                );
             }
             signals::sleep(CHECK_INTERVAL)?;
         }
@@ -176,17 +287,30 @@ impl MirrorService {
 /// Returns the catalog for a connection string or URI of libpq, with default timeouts. The user's
 /// parameters come last, and so override them.
 fn with_timeouts(server: &str) -> String {
-    const TIMEOUTS: [&str; 4] =
-        ["connect_timeout=10", "tcp_user_timeout=20000", "keepalives_idle=10", "keepalives_interval=5"];
+    const TIMEOUTS: [&str; 4] = [
+        "connect_timeout=10",
+        "tcp_user_timeout=20000",
+        "keepalives_idle=10",
+        "keepalives_interval=5",
+    ];
     // In a plain URI, DuckLake's prefix is also the scheme.
-    let server = if server.starts_with("//") { &format!("postgresql:{server}") } else { server };
-    if !["postgres://", "postgresql://"].iter().any(|scheme| server.starts_with(scheme)) {
+    let server = if server.starts_with("//") {
+        &format!("postgresql:{server}")
+    } else {
+        server
+    };
+    if !["postgres://", "postgresql://"]
+        .iter()
+        .any(|scheme| server.starts_with(scheme))
+    {
         return format!("postgres:{} {server}", TIMEOUTS.join(" "));
     }
-    match server
-        .rsplit_once('?')
-        .filter(|(_, parameters)| parameters.split('@').next().is_some_and(|first| first.contains('=')))
-    {
+    match server.rsplit_once('?').filter(|(_, parameters)| {
+        parameters
+            .split('@')
+            .next()
+            .is_some_and(|first| first.contains('='))
+    }) {
         Some((uri, parameters)) => format!("postgres:{uri}?{}&{parameters}", TIMEOUTS.join("&")),
         None => format!("postgres:{server}?{}", TIMEOUTS.join("&")),
     }
@@ -199,7 +323,13 @@ fn listen_for_queries(socket: &Socket, path: &Path) -> Result {
             return Ok(());
         }
     }
-    Err(Failure::new(Kind::Input, format!("{} has {MAX_MIRRORS} served mirrors: remove one", path.display())))
+    Err(Failure::new(
+        Kind::Input,
+        format!(
+            "{} has {MAX_MIRRORS} served mirrors: remove one",
+            path.display()
+        ),
+    ))
 }
 
 impl Supervised for MirrorService {
@@ -220,14 +350,18 @@ impl Supervised for MirrorService {
             command.current_dir(&self.settings.directory);
             if self.settings.quack.is_some() {
                 // httpfs would copy the backup's credentials into settings.
-                for (name, _) in std::env::vars_os().filter(|(name, _)| name.as_encoded_bytes().starts_with(b"AWS_")) {
+                for (name, _) in std::env::vars_os()
+                    .filter(|(name, _)| name.as_encoded_bytes().starts_with(b"AWS_"))
+                {
                     command.env_remove(name);
                 }
             }
         })?;
         self.observer.state().socket = Some(duckdb.socket.clone());
         let attached = self.attach(&duckdb);
-        let outcome = self.keep_working_settings(attached).and_then(|()| self.watch(&duckdb.socket));
+        let outcome = self
+            .keep_working_settings(attached)
+            .and_then(|()| self.watch(&duckdb.socket));
         self.observer.state().socket = None;
         signals::check().and_then(|()| outcome.map_err(|failure| duckdb.explain(failure)))
     }
@@ -267,7 +401,9 @@ impl MirrorObserver {
     /// Returns null if the process does not answer.
     fn ask(&self, request: &Command) -> Value {
         let socket = self.state().socket.clone();
-        socket.and_then(|socket| socket.request(request, OBSERVER_TIMEOUT).ok()).unwrap_or_default()
+        socket
+            .and_then(|socket| socket.request(request, OBSERVER_TIMEOUT).ok())
+            .unwrap_or_default()
     }
 }
 
@@ -278,18 +414,27 @@ impl Observer for MirrorObserver {
 
     fn mirrors(&self) -> Vec<Value> {
         let status = self.ask(&self.status_request());
-        let ProcessState { failure, restarts, .. } = self.state().clone();
+        let ProcessState {
+            failure, restarts, ..
+        } = self.state().clone();
         let mut rows = match status.is_null() || failure.is_some() {
             true => vec![json!({"mirror": self.name, "state": "Down", "last_error": failure})],
             false => rows(&status["mirrors"]),
         };
-        rows.iter_mut().for_each(|row| row["restarts"] = restarts.into());
+        rows.iter_mut()
+            .for_each(|row| row["restarts"] = restarts.into());
         rows
     }
 
     fn storage(&self) -> Vec<Value> {
         // The databases of different processes may have the same name.
-        let name = |row: &Value| format!("{}/{}", self.name, row["database"].as_str().unwrap_or_default());
+        let name = |row: &Value| {
+            format!(
+                "{}/{}",
+                self.name,
+                row["database"].as_str().unwrap_or_default()
+            )
+        };
         let rows = rows(&self.ask(&Command::Storage));
         rows.iter()
             .map(|row| json!({"database": name(row), "bytes": row["bytes"], "snapshots": row["snapshots"]}))
@@ -310,17 +455,32 @@ mod tests {
     #[test]
     fn the_users_timeouts_come_last() {
         for (server, start, end) in [
-            ("host=a connect_timeout=1", "postgres:connect_timeout=10 ", " host=a connect_timeout=1"),
+            (
+                "host=a connect_timeout=1",
+                "postgres:connect_timeout=10 ",
+                " host=a connect_timeout=1",
+            ),
             (
                 "postgresql://a/b?connect_timeout=1",
                 "postgres:postgresql://a/b?connect_timeout=10&",
                 "&connect_timeout=1",
             ),
-            ("//a/b", "postgres:postgresql://a/b?connect_timeout=10&", "interval=5"),
-            ("postgresql://u:p?w@a/b", "postgres:postgresql://u:p?w@a/b?connect_timeout=10&", "interval=5"),
+            (
+                "//a/b",
+                "postgres:postgresql://a/b?connect_timeout=10&",
+                "interval=5",
+            ),
+            (
+                "postgresql://u:p?w@a/b",
+                "postgres:postgresql://u:p?w@a/b?connect_timeout=10&",
+                "interval=5",
+            ),
         ] {
             let catalog = super::with_timeouts(server);
-            assert!(catalog.starts_with(start) && catalog.ends_with(end), "{catalog}");
+            assert!(
+                catalog.starts_with(start) && catalog.ends_with(end),
+                "{catalog}"
+            );
         }
     }
 }

@@ -37,7 +37,17 @@ use crate::stop::Stop;
 static RELOAD: AtomicBool = AtomicBool::new(false);
 
 pub fn follow(context: &Context, args: Follow) -> Result {
-    let Follow { file, store, replace, remote, options, retention, enable_wal, rebuild_store, once } = args;
+    let Follow {
+        file,
+        store,
+        replace,
+        remote,
+        options,
+        retention,
+        enable_wal,
+        rebuild_store,
+        once,
+    } = args;
     let service = DatabaseSettings {
         file: Some(file),
         store,
@@ -46,16 +56,21 @@ pub fn follow(context: &Context, args: Follow) -> Result {
         remote_options: options,
         replaces: replace,
         enables_wal: enable_wal,
-        rebuild: RebuildOptions { trusts_file: rebuild_store, checks_store: rebuild_store, is_owner: false },
+        rebuild: RebuildOptions {
+            trusts_file: rebuild_store,
+            checks_store: rebuild_store,
+            is_owner: false,
+        },
         ..DatabaseSettings::default()
     };
     if !once {
         return run(context, Config::of(service));
     }
     let version = run_once(&service, context)?;
-    context
-        .output
-        .done(&format!("{} has version {version}.", service.directory()?.display()), &json!({"version": version}))
+    context.output.done(
+        &format!("{} has version {version}.", service.directory()?.display()),
+        &json!({"version": version}),
+    )
 }
 
 pub fn serve(context: &Context, args: &Serve) -> Result {
@@ -64,7 +79,9 @@ pub fn serve(context: &Context, args: &Serve) -> Result {
     if args.check {
         config.check_settings(context)?;
         let result = json!({"databases": config.database.len()});
-        return context.output.done(&format!("{} is valid.", args.config.display()), &result);
+        return context
+            .output
+            .done(&format!("{} is valid.", args.config.display()), &result);
     }
     run(context, config)
 }
@@ -75,20 +92,35 @@ pub fn run(context: &Context, config: Config) -> Result {
 }
 
 /// Like `run`, but first passes the observers of the services to `observe`.
-pub fn run_observed(context: &Context, config: Config, observe: impl FnOnce(Observers) -> Result) -> Result {
+pub fn run_observed(
+    context: &Context,
+    config: Config,
+    observe: impl FnOnce(Observers) -> Result,
+) -> Result {
     // A signal must end the retries in order, even before any store is open.
     Stop::default().enter(|| Session::without_store(context))?;
     let limit = getrlimit(Resource::Nofile);
     // macOS has no hard limit, but refuses a soft one above its `OPEN_MAX` (setrlimit(2)).
     let current = limit.maximum.or(limit.current.max(Some(10_240)));
     if let Err(error) = setrlimit(Resource::Nofile, Rlimit { current, ..limit }) {
-        log(context, "error", "process", &format!("cannot raise the limit of open files: {error}"));
+        log(
+            context,
+            "error",
+            "process",
+            &format!("cannot raise the limit of open files: {error}"),
+        );
     }
     let (observers, matches) = (Observers::default(), list_matches(&config, &[]));
     let mut supervisor = Supervisor::new(context, observers.clone());
     supervisor.update(services(context, &config, &matches)?);
     observe(observers.clone())?;
-    let mut active = ActiveConfig { context, config, matches, observers, server: None };
+    let mut active = ActiveConfig {
+        context,
+        config,
+        matches,
+        observers,
+        server: None,
+    };
     active.server = active.listen(active.config.dashboard.as_ref())?;
     supervisor.run(|| active.changes())
 }
@@ -96,9 +128,15 @@ pub fn run_observed(context: &Context, config: Config, observe: impl FnOnce(Obse
 /// Returns a service for each section of the configuration, and for each file of a pattern.
 fn services(context: &Context, config: &Config, matches: &[Matches]) -> Result<Services> {
     let (mut services, mut stores, mut files) = (Services::new(), HashSet::new(), HashSet::new());
-    let named = config.database.iter().filter(|service| service.pattern.is_none()).cloned();
+    let named = config
+        .database
+        .iter()
+        .filter(|service| service.pattern.is_none())
+        .cloned();
     let patterns = config.database.iter().zip(matches);
-    let matched = patterns.clone().flat_map(|(service, found)| found.files.iter().map(|file| service.for_match(file)));
+    let matched = patterns
+        .clone()
+        .flat_map(|(service, found)| found.files.iter().map(|file| service.for_match(file)));
     for service in named.chain(matched) {
         let is_new_file = files.insert(service.file.as_deref().map(location));
         if (is_new_file || !service.is_match) && stores.insert(location(&service.directory()?)) {
@@ -168,17 +206,26 @@ impl ActiveConfig<'_> {
                     log("info", "reloaded");
                     return Some(services);
                 }
-                Err(failure) => log("error", &format!("{failure}; the previous configuration stays in effect")),
+                Err(failure) => log(
+                    "error",
+                    &format!("{failure}; the previous configuration stays in effect"),
+                ),
             }
         }
-        let matches = Some(list_matches(&self.config, &self.matches)).filter(|matches| *matches != self.matches)?;
-        let services = services(context, &self.config, &matches).inspect(|_| self.matches = matches);
-        services.inspect_err(|failure| log("error", &failure.to_string())).ok()
+        let matches = Some(list_matches(&self.config, &self.matches))
+            .filter(|matches| *matches != self.matches)?;
+        let services =
+            services(context, &self.config, &matches).inspect(|_| self.matches = matches);
+        services
+            .inspect_err(|failure| log("error", &failure.to_string()))
+            .ok()
     }
 
     fn reload(&mut self, path: &Path) -> Result<Services> {
         let config = Config::read(path)?;
-        config.check_settings(self.context).and_then(|()| config.check_keys())?;
+        config
+            .check_settings(self.context)
+            .and_then(|()| config.check_keys())?;
         let matches = list_matches(&config, &[]);
         let services = services(self.context, &config, &matches)?;
         if config.dashboard != self.config.dashboard {
@@ -197,9 +244,13 @@ impl ActiveConfig<'_> {
     }
 
     fn listen(&self, dashboard: Option<&DashboardConfig>) -> Result<Option<Server>> {
-        let Some(dashboard) = dashboard else { return Ok(None) };
+        let Some(dashboard) = dashboard else {
+            return Ok(None);
+        };
         let pages = Dashboard::start(self.observers.clone())?;
-        dashboard.listen(self.context, move |request| pages.respond(request)).map(Some)
+        dashboard
+            .listen(self.context, move |request| pages.respond(request))
+            .map(Some)
     }
 }
 
@@ -215,10 +266,22 @@ struct FailedListing {
 
 impl FailedListing {
     fn new(context: &Context, pattern: &Path, cause: Failure) -> FailedListing {
-        let (name, store) = (location(pattern), ServedStore::new(context.database(pattern), false));
-        let failure = Failure::new(cause.kind, format!("cannot list the files of the pattern: {}", cause.message));
+        let (name, store) = (
+            location(pattern),
+            ServedStore::new(context.database(pattern), false),
+        );
+        let failure = Failure::new(
+            cause.kind,
+            format!("cannot list the files of the pattern: {}", cause.message),
+        );
         store.set_failure(Some(failure.clone()));
-        FailedListing { log: ProblemLog::new(context, name.clone()), name, failure, store, stop: Stop::current() }
+        FailedListing {
+            log: ProblemLog::new(context, name.clone()),
+            name,
+            failure,
+            store,
+            stop: Stop::current(),
+        }
     }
 }
 

@@ -10,7 +10,9 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::supervisor::Supervised;
-use crate::args::{EVENT_FORMATS, MISMATCH_POLICIES, Publish, REPLACEMENTS, SNAPSHOT_MODES, TIME_UNITS};
+use crate::args::{
+    EVENT_FORMATS, MISMATCH_POLICIES, Publish, REPLACEMENTS, SNAPSHOT_MODES, TIME_UNITS,
+};
 use crate::context::{Context, Session, source_name};
 use crate::failure::{Failure, Result};
 use crate::monitoring::location;
@@ -45,28 +47,48 @@ impl PublishConfig {
             ("time_unit", &args.time_unit, &TIME_UNITS),
             ("replace_by", &args.replace_by, &REPLACEMENTS),
         ] {
-            if value.as_deref().is_some_and(|value| !choices.contains(&value)) {
-                return Err(format!("needs one of these as its `{setting}`: {}", choices.join(", ")));
+            if value
+                .as_deref()
+                .is_some_and(|value| !choices.contains(&value))
+            {
+                return Err(format!(
+                    "needs one of these as its `{setting}`: {}",
+                    choices.join(", ")
+                ));
             }
         }
-        if args.keyfile.as_ref().is_some_and(|path| path.as_os_str().is_empty()) {
+        if args
+            .keyfile
+            .as_ref()
+            .is_some_and(|path| path.as_os_str().is_empty())
+        {
             return Err("has an empty `keyfile`".into());
         }
-        let kind =
-            source_name(&args.store).map_err(|failure| format!("has an invalid `store`: {}", failure.message))?.kind;
-        for relative in args.keyfile.iter_mut().chain((!kind.is_remote()).then_some(&mut args.store)) {
+        let kind = source_name(&args.store)
+            .map_err(|failure| format!("has an invalid `store`: {}", failure.message))?
+            .kind;
+        for relative in args
+            .keyfile
+            .iter_mut()
+            .chain((!kind.is_remote()).then_some(&mut args.store))
+        {
             *relative = directory.join(&*relative);
         }
         let destination = match Destination::parse(&args.url) {
             Err(failure) => return Err(format!("has an invalid `url`: {}", failure.message)),
-            Ok(Destination::Stdout) => return Err("cannot resume on standard output: give a file or a broker".into()),
+            Ok(Destination::Stdout) => {
+                return Err("cannot resume on standard output: give a file or a broker".into());
+            }
             Ok(Destination::File(path)) => {
                 args.url = location(&directory.join(path));
                 args.url.clone()
             }
             Ok(broker) => broker.to_string(),
         };
-        self.label = format!("{} to {destination}", args.name.clone().unwrap_or_else(|| location(&args.store)));
+        self.label = format!(
+            "{} to {destination}",
+            args.name.clone().unwrap_or_else(|| location(&args.store))
+        );
         Ok(())
     }
 }
@@ -93,14 +115,23 @@ impl PublishService {
     }
 
     fn has_commit(&self) -> Result<bool> {
-        Ok(Session::new(self.context.locate(&self.config.args.store)?.read(None, None)?).head()? != 0)
+        Ok(Session::new(
+            self.context
+                .locate(&self.config.args.store)?
+                .read(None, None)?,
+        )
+        .head()?
+            != 0)
     }
 
     /// Returns the age of the first version after `version`, or 0 if there is none.
     fn lag_ms(&self, version: i64) -> Result<Value> {
         const LAG: &str = "SELECT ifnull((SELECT max(0, round((julianday() - julianday(time)) * 86400000)) \
                            FROM maniac_log WHERE version > ? LIMIT 1), 0)";
-        let branch = self.context.locate(&self.config.args.store)?.read(self.config.args.branch.as_deref(), None)?;
+        let branch = self
+            .context
+            .locate(&self.config.args.store)?
+            .read(self.config.args.branch.as_deref(), None)?;
         Session::uninterruptible(branch).value(LAG, [version])
     }
 }
@@ -112,8 +143,22 @@ impl Supervised for PublishService {
 
     fn settings(&self) -> String {
         // The path of a default store changes when its file appears, because links are resolved.
-        let store = self.config.args.store.canonicalize().unwrap_or_else(|_| location(&self.config.args.store).into());
-        format!("{:?}", (Publish { store, ..self.config.args.clone() }, self.config.is_followed_here))
+        let store = self
+            .config
+            .args
+            .store
+            .canonicalize()
+            .unwrap_or_else(|_| location(&self.config.args.store).into());
+        format!(
+            "{:?}",
+            (
+                Publish {
+                    store,
+                    ..self.config.args.clone()
+                },
+                self.config.is_followed_here
+            )
+        )
     }
 
     fn observer(&self) -> Arc<dyn Observer> {
@@ -130,14 +175,20 @@ impl Supervised for PublishService {
         if args.snapshot.as_deref() == Some("always") && self.progress.counters().events > 0 {
             args.snapshot = Some("when_needed".into());
         }
-        let mut publisher = Publisher::open(&self.context, &args, self.progress.clone(), self.position.clone())?;
+        let mut publisher = Publisher::open(
+            &self.context,
+            &args,
+            self.progress.clone(),
+            self.position.clone(),
+        )?;
         let outcome = publisher.run(&Destination::parse(&args.url)?);
         let is_fenced = publisher.is_fenced;
         self.position = publisher.into_position();
         match outcome {
             // Two publishers that retried would take the sink from each other forever.
             Err(failure) if is_fenced => {
-                self.progress.fail(&failure, "restart the service to publish from here again");
+                self.progress
+                    .fail(&failure, "restart the service to publish from here again");
                 signals::sleep(Duration::MAX)
             }
             outcome => outcome,
@@ -156,8 +207,15 @@ impl Observer for PublishService {
     }
 
     fn publishers(&self) -> Vec<Value> {
-        let Counters { version, events, errors, is_connected, problem } = self.progress.counters().clone();
-        let problem = problem.or((!is_connected).then(|| Failure::new(Kind::Busy, "the publisher is starting")));
+        let Counters {
+            version,
+            events,
+            errors,
+            is_connected,
+            problem,
+        } = self.progress.counters().clone();
+        let problem = problem
+            .or((!is_connected).then(|| Failure::new(Kind::Busy, "the publisher is starting")));
         vec![json!({
             "publisher": self.config.label,
             "version": version,

@@ -104,7 +104,8 @@ impl Supervisor {
         self.waiting.clear();
         for service in services {
             let is_current = |old: &&Launched| {
-                old.settings == service.settings() && (self.stop.is_requested() || !old.stop.is_requested())
+                old.settings == service.settings()
+                    && (self.stop.is_requested() || !old.stop.is_requested())
             };
             if let Some(old) = self.launched.get(&service.name()).filter(is_current) {
                 obsolete.remove(&service.name());
@@ -123,9 +124,12 @@ impl Supervisor {
     pub fn run(mut self, mut changes: impl FnMut() -> Option<Services>) -> Result {
         let (mut checked_at, mut is_stopping) = (Instant::now(), false);
         loop {
-            if !is_stopping && (self.stop.is_requested() || checked_at.elapsed() >= CHECK_INTERVAL) {
+            if !is_stopping && (self.stop.is_requested() || checked_at.elapsed() >= CHECK_INTERVAL)
+            {
                 is_stopping = self.stop.is_requested();
-                changes().into_iter().for_each(|services| self.update(services));
+                changes()
+                    .into_iter()
+                    .for_each(|services| self.update(services));
                 self.receive(Duration::ZERO);
                 self.check()?;
                 checked_at = Instant::now();
@@ -150,7 +154,11 @@ impl Supervisor {
                 continue;
             }
             let stop = self.stop.child();
-            let launched = Launched { settings: service.settings(), stop: stop.clone(), observer: service.observer() };
+            let launched = Launched {
+                settings: service.settings(),
+                stop: stop.clone(),
+                observer: service.observer(),
+            };
             self.launched.insert(service.name(), launched);
             self.start(service, stop, None)?;
             self.receive(START_DELAY);
@@ -158,19 +166,29 @@ impl Supervisor {
         Ok(())
     }
 
-    fn start(&self, mut service: Box<dyn Supervised>, stop: Stop, failure: Option<Failure>) -> Result {
+    fn start(
+        &self,
+        mut service: Box<dyn Supervised>,
+        stop: Stop,
+        failure: Option<Failure>,
+    ) -> Result {
         let all = self.stop.clone();
-        self.spawn(move || match stop.enter(|| without_panic(|| start_with_retries(&mut *service, failure))) {
-            Ok(()) => Event::Started(service, stop),
-            Err(failure) => {
-                all.request();
-                Event::Ended(service.name(), Err(failure))
+        self.spawn(move || {
+            match stop.enter(|| without_panic(|| start_with_retries(&mut *service, failure))) {
+                Ok(()) => Event::Started(service, stop),
+                Err(failure) => {
+                    all.request();
+                    Event::Ended(service.name(), Err(failure))
+                }
             }
         })
     }
 
     fn check(&mut self) -> Result {
-        let due: Vec<_> = self.running.drain(..self.running.len().min(MAX_CHECKS_PER_INTERVAL)).collect();
+        let due: Vec<_> = self
+            .running
+            .drain(..self.running.len().min(MAX_CHECKS_PER_INTERVAL))
+            .collect();
         for (mut service, stop) in due {
             match stop.enter(|| signals::check().and_then(|()| without_panic(|| service.check()))) {
                 Err(failure) if !stop.is_requested() => self.start(service, stop, Some(failure))?,
@@ -182,9 +200,17 @@ impl Supervisor {
 
     fn finish_stopped(&mut self) -> Result {
         let stopped;
-        (stopped, self.running) = self.running.drain(..).partition(|(_, stop)| stop.is_requested());
+        (stopped, self.running) = self
+            .running
+            .drain(..)
+            .partition(|(_, stop)| stop.is_requested());
         stopped.into_iter().try_for_each(|(service, _)| {
-            self.spawn(|| Event::Ended(service.name(), Stop::default().enter(|| without_panic(|| service.finish()))))
+            self.spawn(|| {
+                Event::Ended(
+                    service.name(),
+                    Stop::default().enter(|| without_panic(|| service.finish())),
+                )
+            })
         })
     }
 
@@ -215,7 +241,9 @@ impl Supervisor {
 }
 
 fn without_panic(work: impl FnOnce() -> Result) -> Result {
-    threads::catch(work).map_err(|panic| Failure::new(Kind::Internal, panic)).flatten()
+    threads::catch(work)
+        .map_err(|panic| Failure::new(Kind::Internal, panic))
+        .flatten()
 }
 
 /// Returns when the service has started or is stopped. `failure` is that of its last check.
@@ -228,7 +256,9 @@ fn start_with_retries(service: &mut dyn Supervised, failure: Option<Failure>) ->
                 break;
             }
         }
-        let Err(next) = without_panic(|| service.start()) else { break };
+        let Err(next) = without_panic(|| service.start()) else {
+            break;
+        };
         failure = Some(next);
     }
     Ok(())

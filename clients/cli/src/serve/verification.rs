@@ -46,8 +46,12 @@ impl Observer for Status {
 
     fn verifications(&self) -> Vec<Value> {
         let (success, failure) = self.lock().clone();
-        let seconds = success.and_then(|time| time.duration_since(SystemTime::UNIX_EPOCH).ok()).unwrap_or_default();
-        vec![json!({"last_success": seconds.as_secs(), "last_error": failure.map(|failure| failure.message)})]
+        let seconds = success
+            .and_then(|time| time.duration_since(SystemTime::UNIX_EPOCH).ok())
+            .unwrap_or_default();
+        vec![
+            json!({"last_success": seconds.as_secs(), "last_error": failure.map(|failure| failure.message)}),
+        ]
     }
 }
 
@@ -63,7 +67,9 @@ impl Schedule {
 
     /// Returns the files whose modification times keep the last success across restarts.
     fn markers(&self) -> impl Iterator<Item = PathBuf> {
-        let stores = databases(&self.config).into_iter().filter_map(|service| service.ok()?.directory().ok());
+        let stores = databases(&self.config)
+            .into_iter()
+            .filter_map(|service| service.ok()?.directory().ok());
         stores.map(|store| store.join("VERIFIED"))
     }
 }
@@ -74,7 +80,10 @@ impl Supervised for Schedule {
     }
 
     fn settings(&self) -> String {
-        format!("{:?}", (&self.settings, &self.config.database, &self.config.mirror))
+        format!(
+            "{:?}",
+            (&self.settings, &self.config.database, &self.config.mirror)
+        )
     }
 
     fn observer(&self) -> Arc<dyn Observer> {
@@ -82,10 +91,21 @@ impl Supervised for Schedule {
     }
 
     fn start(&mut self) -> Result {
-        let success = self.markers().filter_map(|marker| marker.metadata().ok()?.modified().ok()).min();
+        let success = self
+            .markers()
+            .filter_map(|marker| marker.metadata().ok()?.modified().ok())
+            .min();
         self.status.lock().0 = success;
-        let (interval, age) = (self.settings.interval, success.and_then(|time| time.elapsed().ok()));
-        let (mut delay, mut backoff) = (interval.saturating_sub(age.unwrap_or(interval)).max(START_DELAY), BACKOFF);
+        let (interval, age) = (
+            self.settings.interval,
+            success.and_then(|time| time.elapsed().ok()),
+        );
+        let (mut delay, mut backoff) = (
+            interval
+                .saturating_sub(age.unwrap_or(interval))
+                .max(START_DELAY),
+            BACKOFF,
+        );
         while signals::sleep(delay.min(interval)).is_ok() {
             let mut drill = Drill::new(self.settings.directory.as_deref());
             drill.configuration(&self.context, &self.config);
@@ -97,7 +117,8 @@ impl Supervised for Schedule {
                 continue;
             }
             // Without its marker, a store is only verified earlier after a restart.
-            self.markers().for_each(|marker| drop(fs::write(marker, "\n")));
+            self.markers()
+                .for_each(|marker| drop(fs::write(marker, "\n")));
             *self.status.lock() = (Some(SystemTime::now()), None);
             log(&self.context, "info", "verify", "passed");
             (delay, backoff) = (interval, BACKOFF);

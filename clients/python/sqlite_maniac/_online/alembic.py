@@ -39,12 +39,19 @@ def _in_steps(context: Any) -> Any:
         expected.update(heads)
         for revision in list_revisions(heads, *arguments):
             info = revision.info
-            name = "stamp" if info.is_stamp else info.up_revision_id + ("" if info.is_upgrade else ".backwards")
+            name = (
+                "stamp"
+                if info.is_stamp
+                else info.up_revision_id + ("" if info.is_upgrade else ".backwards")
+            )
             yield revision
 
     @contextlib.contextmanager
     def begin(_per_migration: bool = False) -> Iterator[None]:
-        with begin_transaction(_per_migration), _step(context, name, expected) if _per_migration else contextlib.nullcontext():
+        with (
+            begin_transaction(_per_migration),
+            _step(context, name, expected) if _per_migration else contextlib.nullcontext(),
+        ):
             yield
 
     return replacing(context, _migrations_fn=revisions, begin_transaction=begin)
@@ -64,10 +71,15 @@ def _step(context: Any, name: str, expected: set[str]) -> Iterator[None]:
     def report(level: int, text: str) -> None:
         log.log(level, "Revision %s: %s", name, text)
 
-    pooled, table = context.connection.connection, context.dialect.identifier_preparer.quote(context.version_table)
+    pooled, table = (
+        context.connection.connection,
+        context.dialect.identifier_preparer.quote(context.version_table),
+    )
     db, has_begun = pooled.dbapi_connection, pooled.dbapi_connection.in_transaction
     if has_begun and context._in_external_transaction:
-        log.warning("Revision %s: blocks writers: the caller of Alembic has a transaction open", name)
+        log.warning(
+            "Revision %s: blocks writers: the caller of Alembic has a transaction open", name
+        )
         yield
         advance()
         return

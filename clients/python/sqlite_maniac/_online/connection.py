@@ -11,7 +11,13 @@ from typing import Any
 
 from .step import Step
 
-_HARMLESS_ATTRIBUTES = ("autocommit", "getlimit", "in_transaction", "isolation_level", "row_factory")
+_HARMLESS_ATTRIBUTES = (
+    "autocommit",
+    "getlimit",
+    "in_transaction",
+    "isolation_level",
+    "row_factory",
+)
 
 
 class _Cursor(sqlite3.Cursor):
@@ -73,7 +79,9 @@ class StepConnection:
     """A step with the interface of `sqlite3.Connection`."""
 
     def __init__(self, step: Step) -> None:
-        vars(self).update(step=step, commit=step.commit, rollback=step.rollback, close=step.db.close)
+        vars(self).update(
+            step=step, commit=step.commit, rollback=step.rollback, close=step.db.close
+        )
 
     def cursor(self, factory: type = sqlite3.Cursor) -> Any:
         return _cursor_class(factory)(self.step)

@@ -21,15 +21,22 @@ from .step import Step
 @functools.cache
 def install() -> None:
     """Wraps the executor, because no hook of a backend includes the record of a migration."""
-    MigrationExecutor.apply_migration = _in_step(MigrationExecutor.apply_migration, is_backwards=False)
-    MigrationExecutor.unapply_migration = _in_step(MigrationExecutor.unapply_migration, is_backwards=True)
+    MigrationExecutor.apply_migration = _in_step(
+        MigrationExecutor.apply_migration, is_backwards=False
+    )
+    MigrationExecutor.unapply_migration = _in_step(
+        MigrationExecutor.unapply_migration, is_backwards=True
+    )
 
 
 def _in_step(method: Any, is_backwards: bool) -> Any:
     @functools.wraps(method)
     def run(executor: Any, state: Any, migration: Any, *arguments: Any, **options: Any) -> Any:
         connection = executor.connection
-        if not connection.settings_dict["OPTIONS"].get("online_migrations") or not connection.get_autocommit():
+        if (
+            not connection.settings_dict["OPTIONS"].get("online_migrations")
+            or not connection.get_autocommit()
+        ):
             return method(executor, state, migration, *arguments, **options)
         with _reporting(executor) as report, _step(executor, migration, is_backwards, report):
             return method(executor, state, migration, *arguments, **options)
@@ -71,28 +78,39 @@ def _step(executor: Any, migration: Any, is_backwards: bool, report: Any) -> Ite
     editor = type("SchemaEditor", (_SchemaEditor, connection.SchemaEditorClass), {"step": step})
     with contextlib.ExitStack() as stack:
         stack.enter_context(connection.wrap_database_errors)
-        stack.enter_context(engine.exclusively(lambda: _is_applied(executor, migration) == is_backwards))
+        stack.enter_context(
+            engine.exclusively(lambda: _is_applied(executor, migration) == is_backwards)
+        )
         stack.enter_context(connection.constraint_checks_disabled())
         stack.callback(step.close)
-        stack.enter_context(replacing(connection, connection=StepConnection(step), SchemaEditorClass=editor))
+        stack.enter_context(
+            replacing(connection, connection=StepConnection(step), SchemaEditorClass=editor)
+        )
         stack.enter_context(replacing(executor, recorder=_Recorder(connection, step)))
         if migration.atomic:
             stack.enter_context(transaction.atomic(connection.alias))
         yield
         if connection.needs_rollback:
-            raise transaction.TransactionManagementError(f"{migration} has asked for a rollback, and was not applied.")
+            raise transaction.TransactionManagementError(
+                f"{migration} has asked for a rollback, and was not applied."
+            )
         if not is_backwards:
             # Django may leave a squashed migration's own row until the end of the command.
             executor.recorder.record_applied(migration.app_label, migration.name)
         # Django checks nothing for a migration that it only records.
-        step.finish(lambda branch: _check_constraints(connection, branch) if editor.was_used else None)
+        step.finish(
+            lambda branch: _check_constraints(connection, branch) if editor.was_used else None
+        )
         # Callbacks of `on_commit` run next.
         connection.connection = db
 
 
 def _is_applied(executor: Any, migration: Any) -> bool:
     applied = executor.recorder.applied_migrations()
-    return all(tuple(key) in applied for key in migration.replaces or [(migration.app_label, migration.name)])
+    return all(
+        tuple(key) in applied
+        for key in migration.replaces or [(migration.app_label, migration.name)]
+    )
 
 
 def _check_constraints(connection: Any, branch: str | None) -> None:
@@ -137,4 +155,7 @@ class _Recorder(MigrationRecorder):
     def record_unapplied(self, app: str, name: str) -> None:
         # A query set would delete in a transaction of its own.
         with self._step.deferring(), self.connection.cursor() as cursor:
-            cursor.execute(f"DELETE FROM {self.Migration._meta.db_table} WHERE app = %s AND name = %s", [app, name])
+            cursor.execute(
+                f"DELETE FROM {self.Migration._meta.db_table} WHERE app = %s AND name = %s",
+                [app, name],
+            )

@@ -21,7 +21,11 @@ class NeedsDatabase(Exception):
 
 def words_of(sql: str) -> list[str]:
     """Returns the tokens of a statement in lower case, without quotes, comments and semicolons."""
-    return [word.strip("'\"`[]").lower() for word in _TOKEN.findall(sql) if not word.startswith(("--", "/*", ";"))]
+    return [
+        word.strip("'\"`[]").lower()
+        for word in _TOKEN.findall(sql)
+        if not word.startswith(("--", "/*", ";"))
+    ]
 
 
 def query(db: sqlite3.Connection, sql: str, *parameters: Any) -> list[Any]:
@@ -43,12 +47,20 @@ class Draft:
         self._copy.row_factory = db.row_factory
         self._unusable_functions = _CONNECTION_FUNCTIONS + self._declare_functions()
         # A virtual table comes first, because it creates its shadow tables.
-        for kind, name, sql in sorted(schema, key=lambda row: not row[2].startswith("CREATE VIRTUAL")):
-            if not query(self._copy, "SELECT 1 FROM sqlite_master WHERE type = ? AND name = ?", kind, name):
+        for kind, name, sql in sorted(
+            schema, key=lambda row: not row[2].startswith("CREATE VIRTUAL")
+        ):
+            if not query(
+                self._copy, "SELECT 1 FROM sqlite_master WHERE type = ? AND name = ?", kind, name
+            ):
                 self._create(name, sql)
         for row in rows:
-            query(self._copy, f"INSERT INTO {bookkeeping} VALUES ({', '.join('?' * len(row))})", *row)
-        self._settings = [f"PRAGMA {name} = {query(db, f'PRAGMA {name}')[0][0]}" for name in SETTINGS]
+            query(
+                self._copy, f"INSERT INTO {bookkeeping} VALUES ({', '.join('?' * len(row))})", *row
+            )
+        self._settings = [
+            f"PRAGMA {name} = {query(db, f'PRAGMA {name}')[0][0]}" for name in SETTINGS
+        ]
         self._copy.executescript(";".join(self._settings))
 
     def close(self) -> None:
@@ -56,7 +68,9 @@ class Draft:
 
     def script(self) -> str:
         # A statement may end in a comment.
-        return "".join(sql + ("\n;\n" if "--" in sql else ";\n") for sql in self._settings + self.statements)
+        return "".join(
+            sql + ("\n;\n" if "--" in sql else ";\n") for sql in self._settings + self.statements
+        )
 
     def check_origin(self) -> None:
         """Raises `OperationalError` if the statements were written for another state of `db`."""
@@ -69,7 +83,9 @@ class Draft:
     def read(self, sql: str, parameters: Any) -> sqlite3.Cursor:
         """Runs a query that reads nothing but the schema."""
         for _, opcode, _, root, *_ in self._program(sql, parameters):
-            if opcode in ("OpenWrite", "Clear", "VOpen", "VUpdate") or (opcode in ("OpenRead", "ReopenIdx") and root != 1):
+            if opcode in ("OpenWrite", "Clear", "VOpen", "VUpdate") or (
+                opcode in ("OpenRead", "ReopenIdx") and root != 1
+            ):
                 raise NeedsDatabase(NEEDS_ROWS)
         return self._copy.execute(sql, parameters)
 
@@ -85,14 +101,23 @@ class Draft:
         return cursor
 
     def _read_origin(self) -> tuple[list[Any], list[Any]]:
-        schema = query(self._db, "SELECT type, name, sql FROM sqlite_master WHERE name NOT GLOB 'sqlite_*'")
+        schema = query(
+            self._db, "SELECT type, name, sql FROM sqlite_master WHERE name NOT GLOB 'sqlite_*'"
+        )
         # An expression has no declared type, so the application's converters leave its values alone.
-        columns = ", ".join(f'+"{row[1]}"' for row in query(self._db, f"PRAGMA table_info({self._bookkeeping})"))
-        return schema, query(self._db, f"SELECT {columns} FROM {self._bookkeeping}") if columns else []
+        columns = ", ".join(
+            f'+"{row[1]}"' for row in query(self._db, f"PRAGMA table_info({self._bookkeeping})")
+        )
+        return schema, query(
+            self._db, f"SELECT {columns} FROM {self._bookkeeping}"
+        ) if columns else []
 
     def _declare_functions(self) -> tuple[str, ...]:
         """Declares the application's functions and collations, which its schema may mention."""
-        functions, collations = "SELECT name, narg, builtin FROM pragma_function_list", "SELECT name FROM pragma_collation_list"
+        functions, collations = (
+            "SELECT name, narg, builtin FROM pragma_function_list",
+            "SELECT name FROM pragma_collation_list",
+        )
         for (name,) in set(query(self._db, collations)) - set(query(self._copy, collations)):
             self._copy.create_collation(name, lambda *_: 0)
         own = set(query(self._db, functions)) - set(query(self._copy, functions))
@@ -108,7 +133,13 @@ class Draft:
                 raise
             # Without its module, the table is still listed, and any use of it fails.
             self._copy.execute("PRAGMA writable_schema = ON")
-            query(self._copy, "INSERT INTO sqlite_master VALUES ('table', ?, ?, 0, ?)", name, name, sql)
+            query(
+                self._copy,
+                "INSERT INTO sqlite_master VALUES ('table', ?, ?, 0, ?)",
+                name,
+                name,
+                sql,
+            )
             self._copy.execute("PRAGMA writable_schema = RESET")
 
     def _program(self, sql: str, parameters: Any) -> list[Any]:
@@ -119,8 +150,12 @@ class Draft:
         program = cursor.execute(f"EXPLAIN {sql}", parameters).fetchall()
         self._copy.text_factory = str
         for _, opcode, _, _, _, operand, *_ in program:
-            if opcode in ("Function", "PureFunc") and operand.lower().startswith(self._unusable_functions):
-                raise NeedsDatabase(f"it calls {operand.split('(')[0]}(), which needs the application's connection")
+            if opcode in ("Function", "PureFunc") and operand.lower().startswith(
+                self._unusable_functions
+            ):
+                raise NeedsDatabase(
+                    f"it calls {operand.split('(')[0]}(), which needs the application's connection"
+                )
         return program
 
     def _with_literals(self, sql: str, parameters: Any) -> str:

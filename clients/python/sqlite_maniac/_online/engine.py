@@ -13,7 +13,9 @@ from collections.abc import Callable, Iterator
 from .draft import Draft, NeedsDatabase, query
 
 _MISSING_DEFINITIONS = ("unknown function", "no such function", "no such collation")
-_LOCKED_STORES: contextvars.ContextVar[tuple[str, ...]] = contextvars.ContextVar("locked_stores", default=())
+_LOCKED_STORES: contextvars.ContextVar[tuple[str, ...]] = contextvars.ContextVar(
+    "locked_stores", default=()
+)
 
 
 class Engine:
@@ -41,7 +43,9 @@ class Engine:
                 fcntl.flock(directory, fcntl.LOCK_EX)
                 # Closing does not suffice if the step has forked.
                 stack.callback(fcntl.flock, directory, fcntl.LOCK_UN)
-                stack.callback(_LOCKED_STORES.reset, _LOCKED_STORES.set((*_LOCKED_STORES.get(), store)))
+                stack.callback(
+                    _LOCKED_STORES.reset, _LOCKED_STORES.set((*_LOCKED_STORES.get(), store))
+                )
             if not is_due():
                 raise sqlite3.OperationalError(
                     f"Another command has migrated the database since this one began, so this one did not run {self.name}. "
@@ -65,10 +69,14 @@ class Engine:
             reason = self._errors().get(self.name)
             self.drop()
             if reason and any(text in reason for text in _MISSING_DEFINITIONS):
-                raise NeedsDatabase(f"the replay needs the application's connection: {reason}") from error
+                raise NeedsDatabase(
+                    f"the replay needs the application's connection: {reason}"
+                ) from error
             if reason:
                 # The engine's advice about a held cutover does not apply to a dropped migration.
-                error.args = (f"{self.name} was not applied: {reason}. Fix the cause, or migrate without online_migrations.",)
+                error.args = (
+                    f"{self.name} was not applied: {reason}. Fix the cause, or migrate without online_migrations.",
+                )
             raise
         except BaseException:
             self.drop()
@@ -90,14 +98,18 @@ class Engine:
             # A script that has been accepted is listed.
             if self.name in self._errors() or not str(error).startswith("maniac: input: "):
                 raise
-            statement, separator, reason = str(error).removeprefix("maniac: input: ").rpartition(" cannot run online: ")
+            statement, separator, reason = (
+                str(error).removeprefix("maniac: input: ").rpartition(" cannot run online: ")
+            )
             # Further sentences advise the authors of scripts.
             raise NeedsDatabase(statement + separator + reason.split(". ")[0]) from error
 
     def _work_branch(self) -> str:
         """Returns the branch with the script's result, whose name may include the source's id."""
         pattern = re.compile(rf"maniac/(\d+/)?migration/{re.escape(self.name)}")
-        children = query(self._db, "SELECT name FROM maniac_branches WHERE parent = ?", self._branch)
+        children = query(
+            self._db, "SELECT name FROM maniac_branches WHERE parent = ?", self._branch
+        )
         return next(name for (name,) in children if pattern.fullmatch(name))
 
     def _errors(self) -> dict[str, str | None]:

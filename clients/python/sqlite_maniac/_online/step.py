@@ -21,15 +21,37 @@ from .engine import Engine
 _ROW_WRITES = ("insert", "update", "delete", "replace")
 _SCHEMA_WRITES = ("create", "alter", "drop", "analyze", "reindex")
 _SAVEPOINTS = ("savepoint", "release", "rollback")
-_SCHEMA_PRAGMAS = ("table_info", "table_xinfo", "table_list", "index_list", "index_info", "index_xinfo", "foreign_key_list")
+_SCHEMA_PRAGMAS = (
+    "table_info",
+    "table_xinfo",
+    "table_list",
+    "index_list",
+    "index_info",
+    "index_xinfo",
+    "foreign_key_list",
+)
 _HARMLESS_PRAGMAS = ("busy_timeout", "compile_options", "database_list", "read_uncommitted")
-_OUTSIDE_TRANSACTIONS = ("vacuum", "attach", "detach", "foreign_keys", "journal_mode", "synchronous", "wal_checkpoint")
+_OUTSIDE_TRANSACTIONS = (
+    "vacuum",
+    "attach",
+    "detach",
+    "foreign_keys",
+    "journal_mode",
+    "synchronous",
+    "wal_checkpoint",
+)
 
 
 class Step:
     """One migration on `db`, which has no open transaction. `report` takes a log level and a text."""
 
-    def __init__(self, db: sqlite3.Connection, engine: Engine, bookkeeping: str, report: Callable[[int, str], None]) -> None:
+    def __init__(
+        self,
+        db: sqlite3.Connection,
+        engine: Engine,
+        bookkeeping: str,
+        report: Callable[[int, str], None],
+    ) -> None:
         self.db = db
         #: If false, code that needs rows commits the draft first, and runs its own transactions.
         self.is_atomic = True
@@ -38,7 +60,9 @@ class Step:
         self._engine, self._bookkeeping, self._report = engine, bookkeeping, report
         self._draft: Draft | None = None
         self._failure: BaseException | None = None
-        self._is_deferring = self._is_blocking = self._has_written = self._is_split = self._has_warned = False
+        self._is_deferring = self._is_blocking = self._has_written = self._is_split = (
+            self._has_warned
+        ) = False
 
     @contextlib.contextmanager
     def deferring(self) -> Iterator[None]:
@@ -74,7 +98,9 @@ class Step:
         else:
             self.has_begun |= verb in _ROW_WRITES and self.db.isolation_level is not None
             parameters = list(parameters) if many and self._is_deferring else parameters
-            result = None if self.db.in_transaction else self._try_draft(verb, sql, parameters, many)
+            result = (
+                None if self.db.in_transaction else self._try_draft(verb, sql, parameters, many)
+            )
             self._has_written |= verb not in ("select", *_SCHEMA_PRAGMAS)
             if result:
                 return result
@@ -102,7 +128,9 @@ class Step:
         """Commits. `check` can reject the result, which is on the branch it gets, or else in `db`."""
         self._check_not_failed()
         with self._failing_for_good():
-            if not (self._draft and self._draft.statements and self._try_online(self._draft, check)):
+            if not (
+                self._draft and self._draft.statements and self._try_online(self._draft, check)
+            ):
                 check(None)
                 if self.db.in_transaction:
                     query(self.db, "COMMIT")
@@ -136,19 +164,33 @@ class Step:
         """Returns true for a pragma that reads one of `SETTINGS`, or repeats its value."""
         if words[0] not in SETTINGS:
             return False
-        unchanged = ("1", "on", "yes", "true") if query(self.db, f"PRAGMA {words[0]}")[0][0] else ("0", "off", "no", "false")
+        unchanged = (
+            ("1", "on", "yes", "true")
+            if query(self.db, f"PRAGMA {words[0]}")[0][0]
+            else ("0", "off", "no", "false")
+        )
         return len(words) < 3 or words[2] in unchanged
 
     def _try_draft(self, verb: str, sql: str, parameters: Any, many: bool) -> _Result | None:
-        is_deferred = (self._is_deferring and verb in _ROW_WRITES + _SCHEMA_WRITES) or (self.is_atomic and verb in _SAVEPOINTS)
+        is_deferred = (self._is_deferring and verb in _ROW_WRITES + _SCHEMA_WRITES) or (
+            self.is_atomic and verb in _SAVEPOINTS
+        )
         is_query = verb in ("select", "with", *_SCHEMA_PRAGMAS) and not many
         if is_query and self._has_warned and not self.is_atomic and not self._draft:
             return None
         try:
             if not is_deferred and not is_query:
-                raise NeedsDatabase(NEEDS_ROWS if verb in _ROW_WRITES else f"its code runs {verb.upper()} on the connection")
+                raise NeedsDatabase(
+                    NEEDS_ROWS
+                    if verb in _ROW_WRITES
+                    else f"its code runs {verb.upper()} on the connection"
+                )
             draft = self._draft = self._draft or Draft(self.db, self._bookkeeping)
-            return _Result(draft.read(sql, parameters) if is_query else draft.add(sql, parameters if many else [parameters]))
+            return _Result(
+                draft.read(sql, parameters)
+                if is_query
+                else draft.add(sql, parameters if many else [parameters])
+            )
         except NeedsDatabase as error:
             reason = str(error)
         except sqlite3.Error as error:
@@ -165,7 +207,10 @@ class Step:
         if self._is_split:
             # Rolling back one part would leave the migration half applied.
             self._engine.drop()
-        self._report(logging.INFO, "one part ran online" if self._is_split else f"ran online as {self._engine.name}")
+        self._report(
+            logging.INFO,
+            "one part ran online" if self._is_split else f"ran online as {self._engine.name}",
+        )
         self._has_warned = False
         return True
 
@@ -206,7 +251,9 @@ class Step:
         if self._is_blocking and not self.db.in_transaction:
             self._failure = sqlite3.OperationalError("its transaction has ended early")
         if self._failure:
-            raise sqlite3.OperationalError(f"{self._engine.name} cannot continue: {self._failure}") from self._failure
+            raise sqlite3.OperationalError(
+                f"{self._engine.name} cannot continue: {self._failure}"
+            ) from self._failure
 
 
 class _Result:
@@ -214,7 +261,11 @@ class _Result:
 
     def __init__(self, cursor: sqlite3.Cursor) -> None:
         self._rows = iter(cursor.fetchall())
-        self.description, self.rowcount, self.lastrowid = cursor.description, cursor.rowcount, cursor.lastrowid
+        self.description, self.rowcount, self.lastrowid = (
+            cursor.description,
+            cursor.rowcount,
+            cursor.lastrowid,
+        )
 
     def __next__(self) -> Any:
         return next(self._rows)

@@ -18,7 +18,9 @@ def transitions(name: str) -> str:
     """Returns the text that docs/format.md describes, for a name as Django's SQL functions take it."""
     name, sign, offset = split_tzname_delta(name)
     hours, minutes = map(int, (offset or "0:0").split(":"))
-    return _search(ZoneInfo(name or "UTC"), (hours * 3600 + minutes * 60) * (-1 if sign == "-" else 1))
+    return _search(
+        ZoneInfo(name or "UTC"), (hours * 3600 + minutes * 60) * (-1 if sign == "-" else 1)
+    )
 
 
 @functools.lru_cache(maxsize=1024)
@@ -37,4 +39,7 @@ def _search(zone: ZoneInfo, shift: int) -> str:
                 low, high = (middle, high) if offset(middle) == current else (low, middle)
             starts.append(high)
             current = offset(high)
-    return "".join(f"{start:+011}{int(offset(start).total_seconds()) + shift:+07}" for start in [*starts, _LAST])
+    return "".join(
+        f"{start:+011}{int(offset(start).total_seconds()) + shift:+07}"
+        for start in [*starts, _LAST]
+    )

@@ -28,8 +28,12 @@ def _uri(settings: dict[str, Any]) -> str:
         raise ImproperlyConfigured(_NEEDS_PATH)
     options = {name: value for name, value in settings["OPTIONS"].items() if name in _STORE_OPTIONS}
     # In a cluster, the next request of a session may reach another node. A bucket has its own default.
-    level = options.pop("maniac_read", None if "://" in os.fspath(settings["NAME"]) else "linearizable")
-    return sqlite_maniac.uri(settings["NAME"], **options) + (f"&maniac_read={urllib.parse.quote(level)}" if level else "")
+    level = options.pop(
+        "maniac_read", None if "://" in os.fspath(settings["NAME"]) else "linearizable"
+    )
+    return sqlite_maniac.uri(settings["NAME"], **options) + (
+        f"&maniac_read={urllib.parse.quote(level)}" if level else ""
+    )
 
 
 class DatabaseCreation(creation.DatabaseCreation):
@@ -37,7 +41,9 @@ class DatabaseCreation(creation.DatabaseCreation):
 
     def _get_test_db_name(self) -> str:
         settings = self.connection.settings_dict
-        directory, name = os.path.split(os.path.normpath(settings["NAME"] or f"{self.connection.alias}.maniac"))
+        directory, name = os.path.split(
+            os.path.normpath(settings["NAME"] or f"{self.connection.alias}.maniac")
+        )
         return os.fspath(settings["TEST"]["NAME"] or os.path.join(directory, f"test_{name}"))
 
     def _create_test_db(self, verbosity: int, autoclobber: bool, keepdb: bool = False) -> str:
@@ -61,7 +67,9 @@ class DatabaseCreation(creation.DatabaseCreation):
     def _destroy_test_db(self, test_database_name: str, verbosity: int) -> None:
         if os.path.exists(test_database_name):
             if not os.path.isdir(os.path.join(test_database_name, "log")):
-                raise ImproperlyConfigured(f"The test database {test_database_name} is not a store, so it is not deleted.")
+                raise ImproperlyConfigured(
+                    f"The test database {test_database_name} is not a store, so it is not deleted."
+                )
             shutil.rmtree(test_database_name)
 
     def setup_worker_connection(self, _worker_id: int) -> None:
@@ -79,9 +87,19 @@ class DatabaseClient(client.DatabaseClient):
 
     @classmethod
     def settings_to_cmd_args_env(cls, settings_dict: dict[str, Any], parameters: list[str]) -> Any:
-        load = '.load "{}"'.format(sqlite_maniac.loadable_path().replace("\\", "\\\\").replace('"', '\\"'))
+        load = '.load "{}"'.format(
+            sqlite_maniac.loadable_path().replace("\\", "\\\\").replace('"', '\\"')
+        )
         uri = _uri(settings_dict).replace("&quiet=1", "")
-        return [cls.executable_name, "-cmd", load, "-cmd", f".open {uri}", ":memory:", *parameters], None
+        return [
+            cls.executable_name,
+            "-cmd",
+            load,
+            "-cmd",
+            f".open {uri}",
+            ":memory:",
+            *parameters,
+        ], None
 
 
 class DatabaseWrapper(base.DatabaseWrapper):
@@ -95,13 +113,17 @@ class DatabaseWrapper(base.DatabaseWrapper):
             raise ImproperlyConfigured(_NEEDS_PATH)
         # A transaction that reads before it writes could otherwise fail despite the busy timeout.
         self.transaction_mode = getattr(self, "transaction_mode", None) or "IMMEDIATE"
-        parameters = {name: value for name, value in parameters.items() if name not in _STORE_OPTIONS}
+        parameters = {
+            name: value for name, value in parameters.items() if name not in _STORE_OPTIONS
+        }
         if parameters.pop("online_migrations", False):
             # Django's migration modules cannot be imported while it loads a backend.
             from sqlite_maniac._online.django import install
 
             install()
-        sqlite_maniac._choose_factory(self.settings_dict["NAME"], parameters.pop("analytics", False), parameters)
+        sqlite_maniac._choose_factory(
+            self.settings_dict["NAME"], parameters.pop("analytics", False), parameters
+        )
         return {**parameters, "database": _uri(self.settings_dict)}
 
     def get_new_connection(self, conn_params: dict[str, Any]) -> Any:

@@ -10,7 +10,9 @@ use maniac_model::schema::{Mapping, Mappings};
 use maniac_model::source::{Commit, Source};
 use maniac_sink::netting::net;
 use maniac_sink::state::StoredOptions;
-use maniac_sink::{Connection, Continuity, Drift, MaintenanceSettings, Sink, repeat_aborted, state, upgrade};
+use maniac_sink::{
+    Connection, Continuity, Drift, MaintenanceSettings, Sink, repeat_aborted, state, upgrade,
+};
 use maniac_views::{MaterializedView, Refreshes};
 
 use crate::apply::context::Context;
@@ -148,22 +150,55 @@ impl Applier {
     /// Returns a `Context` for work outside a transaction. Its changes to the state take effect at
     /// once.
     pub(crate) fn context(&mut self) -> Context<'_> {
-        let Applier { source, sink, options, state, rejects, source_views, .. } = self;
-        Context { source: &**source, sink: &mut **sink, options, state, rejects, source_views }
+        let Applier {
+            source,
+            sink,
+            options,
+            state,
+            rejects,
+            source_views,
+            ..
+        } = self;
+        Context {
+            source: &**source,
+            sink: &mut **sink,
+            options,
+            state,
+            rejects,
+            source_views,
+        }
     }
 
     /// Runs `work` in a transaction on a draft of the state, which becomes the state on commit.
     /// Also returns the discarded state: the previous one on success, and the draft on failure.
-    fn try_commit<T>(&mut self, mut work: impl FnMut(&mut Context) -> Result<T>) -> (Result<T>, MirrorState) {
+    fn try_commit<T>(
+        &mut self,
+        mut work: impl FnMut(&mut Context) -> Result<T>,
+    ) -> (Result<T>, MirrorState) {
         self.transactions += 1;
-        let Context { source, sink, options, state, rejects, source_views } = self.context();
+        let Context {
+            source,
+            sink,
+            options,
+            state,
+            rejects,
+            source_views,
+        } = self.context();
         let mut draft = None;
         let outcome = repeat_aborted(|| {
             let draft = draft.insert(state.clone());
             in_transaction(sink, |sink| {
-                let value = work(&mut Context { source, sink, options, state: draft, rejects, source_views })?;
-                sink.connection()
-                    .with_continuity(|continuity| continuity.files().histories.extend(draft.history_names()));
+                let value = work(&mut Context {
+                    source,
+                    sink,
+                    options,
+                    state: draft,
+                    rejects,
+                    source_views,
+                })?;
+                sink.connection().with_continuity(|continuity| {
+                    continuity.files().histories.extend(draft.history_names())
+                });
                 Ok(value)
             })
         });
@@ -186,7 +221,10 @@ impl Applier {
     }
 
     /// Runs `work`, which must not compute views, in one transaction.
-    pub(crate) fn transaction<T>(&mut self, work: impl FnMut(&mut Context) -> Result<T>) -> Result<T> {
+    pub(crate) fn transaction<T>(
+        &mut self,
+        work: impl FnMut(&mut Context) -> Result<T>,
+    ) -> Result<T> {
         let (outcome, discarded) = self.try_commit(work);
         // The commit may have succeeded, so the views that it made stale must remain stale.
         outcome.inspect_err(|_| self.state.views = discarded.views)
@@ -205,9 +243,14 @@ impl Applier {
             let (outcome, draft) = self.try_commit(|cx| work(cx, &failed));
             let Err(error) = outcome else { return outcome };
             let has_view_failed = self.blame_view(draft, &error);
-            let table = error.stopped_table().filter(|table| !is_required(table, self.mappings()));
-            let is_new =
-                table.is_some_and(|table| failed.insert(table.to_ascii_lowercase(), error.to_string()).is_none());
+            let table = error
+                .stopped_table()
+                .filter(|table| !is_required(table, self.mappings()));
+            let is_new = table.is_some_and(|table| {
+                failed
+                    .insert(table.to_ascii_lowercase(), error.to_string())
+                    .is_none()
+            });
             if !has_view_failed && !is_new {
                 return Err(error);
             }
@@ -270,7 +313,11 @@ impl Applier {
 
     /// Resolves an in-doubt transaction, if there is one.
     pub(crate) fn reconcile(&mut self) -> Result<()> {
-        if self.in_doubt == InDoubt::Nothing { Ok(()) } else { self.reread_state() }
+        if self.in_doubt == InDoubt::Nothing {
+            Ok(())
+        } else {
+            self.reread_state()
+        }
     }
 
     /// Reads the applied version from the sink, and the rest of the state if it may have changed.
@@ -278,7 +325,13 @@ impl Applier {
     pub(crate) fn reread_state(&mut self) -> Result<()> {
         self.connection().verify()?;
         self.sink.connection().locators.clear();
-        let connection @ Connection { session, target, owner, branch, .. } = self.sink.connection();
+        let connection @ Connection {
+            session,
+            target,
+            owner,
+            branch,
+            ..
+        } = self.sink.connection();
         let stored = state::read(session, target)?;
         if stored.owner != owner.token() {
             return Err(state::fenced(target));
@@ -316,10 +369,9 @@ impl Applier {
             Err(error) => error,
         };
         let has_mismatch = |commit: &Commit| {
-            commit
-                .tables
-                .iter()
-                .any(|changes| rejects::has_mismatch(&self.state.tables, changes, |column| !column.is_inferred()))
+            commit.tables.iter().any(|changes| {
+                rejects::has_mismatch(&self.state.tables, changes, |column| !column.is_inferred())
+            })
         };
         let (mut count, mut total) = (0, WriteStats::default());
         for part in recovery::split(commits, &error, has_mismatch) {
@@ -337,38 +389,67 @@ impl Applier {
                 break;
             }
         }
-        if count > 0 { Ok((count, total)) } else { Err(error) }
+        if count > 0 {
+            Ok((count, total))
+        } else {
+            Err(error)
+        }
     }
 
     fn apply_atomically(&mut self, commits: &[Commit]) -> Result<WriteStats> {
-        let Some(&Commit { version, .. }) = commits.last() else { return Ok(WriteStats::default()) };
-        if commits.iter().flat_map(Commit::changed_tables).any(|table| self.state.mapper.is_stopped(table)) {
+        let Some(&Commit { version, .. }) = commits.last() else {
+            return Ok(WriteStats::default());
+        };
+        if commits
+            .iter()
+            .flat_map(Commit::changed_tables)
+            .any(|table| self.state.mapper.is_stopped(table))
+        {
             self.restart.schedule();
         }
         // The first attempt consumes these net changes. A retry computes them again.
-        let mut rows = commits.iter().all(|commit| commit.schema.is_none()).then(|| net(commits));
+        let mut rows = commits
+            .iter()
+            .all(|commit| commit.schema.is_none())
+            .then(|| net(commits));
         let netted = rows.as_deref().unwrap_or_default();
         batch::prepare(&mut *self.sink, &mut self.state, commits, netted)?;
         let mut recovery = Recovery::new(commits);
         loop {
-            let (error, draft) = match self.try_commit(|cx| batch::write(cx, commits, rows.take(), &recovery)) {
-                (Ok(stats @ WriteStats { altered, repaired, .. }), _) => {
-                    if altered {
-                        self.committed_schema_change();
+            let (error, draft) =
+                match self.try_commit(|cx| batch::write(cx, commits, rows.take(), &recovery)) {
+                    (
+                        Ok(
+                            stats @ WriteStats {
+                                altered, repaired, ..
+                            },
+                        ),
+                        _,
+                    ) => {
+                        if altered {
+                            self.committed_schema_change();
+                        }
+                        return Ok(WriteStats {
+                            repaired: repaired + recovery.repaired_views(),
+                            ..stats
+                        });
                     }
-                    return Ok(WriteStats { repaired: repaired + recovery.repaired_views(), ..stats });
-                }
-                (Err(error), draft) => (error, draft),
-            };
+                    (Err(error), draft) => (error, draft),
+                };
             let has_view_failed = self.blame_view(draft, &error);
             if self.has_committed(version)? {
                 tracing::warn!(kind = ?error.kind(), "a batch committed although its commit reported an error");
                 self.sink.reload(&self.state.tables)?;
-                return Ok(WriteStats { altered: true, ..WriteStats::default() });
+                return Ok(WriteStats {
+                    altered: true,
+                    ..WriteStats::default()
+                });
             }
             let find_drifted = || batch::drifted_tables(&*self.sink, &self.state.tables, commits);
             match recovery.decide(&error, has_view_failed, find_drifted) {
-                Decision::Retry => tracing::warn!(kind = ?error.kind(), version = version.0, "retrying a batch"),
+                Decision::Retry => {
+                    tracing::warn!(kind = ?error.kind(), version = version.0, "retrying a batch")
+                }
                 Decision::Fail => return Err(error),
             }
         }
@@ -388,8 +469,11 @@ impl Applier {
     /// After a DuckDB error the transaction may have committed.
     pub fn configure(&mut self, config: Config, progress: Progress) -> Result<Vec<LoadedTable>> {
         self.reconcile()?;
-        let is_changed = |source: &str, before: &Mappings| config.tables.get(source) != before.get(source);
-        self.reconfigure(&is_changed, |cx, failed| remap::apply_config(cx, config.clone(), failed, progress))
+        let is_changed =
+            |source: &str, before: &Mappings| config.tables.get(source) != before.get(source);
+        self.reconfigure(&is_changed, |cx, failed| {
+            remap::apply_config(cx, config.clone(), failed, progress)
+        })
     }
 
     /// Checks that the name which a mapping wants in another schema is available.
@@ -397,7 +481,8 @@ impl Applier {
     /// # Errors
     /// Returns `Input` if a table or view other than this mirror's alias has that name.
     pub fn check_alias(&self, source: &str, mapping: &Mapping) -> Result<()> {
-        self.source_views.check_alias(self.connection(), source, mapping)
+        self.source_views
+            .check_alias(self.connection(), source, mapping)
     }
 
     /// Updates the source views and aliases, and returns their status. Returns `None` if the schema
@@ -408,13 +493,25 @@ impl Applier {
             Ok(false) => {}
             Err(error) => tracing::warn!(kind = ?error.kind(), "cannot read the rejects"),
         }
-        self.source_views.refresh(&mut *self.sink, &self.state, &self.rejects, &self.options.selection)
+        self.source_views.refresh(
+            &mut *self.sink,
+            &self.state,
+            &self.rejects,
+            &self.options.selection,
+        )
     }
 
     /// Returns the time until `refresh` has work to do.
     pub(crate) fn next_refresh(&self) -> Option<Duration> {
         let views = &self.state.views;
-        [views.next_rebuild(), self.refreshes.next_due(views), self.restart.remaining()].into_iter().flatten().min()
+        [
+            views.next_rebuild(),
+            self.refreshes.next_due(views),
+            self.restart.remaining(),
+        ]
+        .into_iter()
+        .flatten()
+        .min()
     }
 
     /// Restarts the stopped tables, and refreshes or rebuilds the views, whose timers have expired.
@@ -424,27 +521,44 @@ impl Applier {
         }
         while let Some(refresh) = self.refreshes.take_finished(&self.state.views) {
             let applied = refresh.outcome().and_then(|()| {
-                self.change_views(&format!("view {} refreshed", refresh.view()), refresh.view(), |cx| {
-                    refresh.apply(&mut cx.state.views, &mut *cx.sink)?;
-                    cx.finish_views(false)?;
-                    cx.state.views.write(&mut *cx.sink)
-                })
+                self.change_views(
+                    &format!("view {} refreshed", refresh.view()),
+                    refresh.view(),
+                    |cx| {
+                        refresh.apply(&mut cx.state.views, &mut *cx.sink)?;
+                        cx.finish_views(false)?;
+                        cx.state.views.write(&mut *cx.sink)
+                    },
+                )
             });
             applied.unwrap_or_else(|error| {
-                refresh.fail(&mut self.state.views, self.sink.connection(), &self.state.tables, &error)
+                refresh.fail(
+                    &mut self.state.views,
+                    self.sink.connection(),
+                    &self.state.tables,
+                    &error,
+                )
             });
             self.reconcile()?;
         }
         self.state.views.restart_due();
         self.recompute_stale_views(false)?;
         self.state.views.maintain_tables(&mut *self.sink);
-        self.refreshes.start_due(&mut self.state.views, self.sink.connection(), self.state.version);
+        self.refreshes.start_due(
+            &mut self.state.views,
+            self.sink.connection(),
+            self.state.version,
+        );
         Ok(())
     }
 
     /// Restarts the stopped tables without waiting for their timer, if their rows have changed.
     pub(crate) fn restart_tables_now(&mut self) -> Result<()> {
-        if self.restart.remaining().is_some() { self.restart_tables() } else { Ok(()) }
+        if self.restart.remaining().is_some() {
+            self.restart_tables()
+        } else {
+            Ok(())
+        }
     }
 
     fn restart_tables(&mut self) -> Result<()> {
@@ -462,18 +576,28 @@ impl Applier {
         if !self.state.views.has_pending_work() {
             return Ok(());
         }
-        self.change_views("views recomputed", "", |cx| cx.finish_views(replan).map(drop))
+        self.change_views("views recomputed", "", |cx| {
+            cx.finish_views(replan).map(drop)
+        })
     }
 
     /// Repairs the drift that the sink reports, and returns the number of recreated tables.
     pub(crate) fn repair_drift(&mut self) -> Result<u64> {
         self.reconcile()?;
-        let drift = self.sink.find_drift(&self.state.tables, self.state.version)?;
-        if drift.is_empty() { Ok(0) } else { self.repair(&drift) }
+        let drift = self
+            .sink
+            .find_drift(&self.state.tables, self.state.version)?;
+        if drift.is_empty() {
+            Ok(0)
+        } else {
+            self.repair(&drift)
+        }
     }
 
     pub(crate) fn repair(&mut self, drift: &Drift) -> Result<u64> {
-        let repaired = self.transaction(|cx| repair::while_running(cx, drift)).inspect_err(|_| self.mark_in_doubt())?;
+        let repaired = self
+            .transaction(|cx| repair::while_running(cx, drift))
+            .inspect_err(|_| self.mark_in_doubt())?;
         self.sink.reload(&self.state.tables)?;
         self.committed_schema_change();
         self.recompute_stale_views(true).map(|()| repaired)

@@ -39,8 +39,17 @@ struct RowPlan<'c> {
 impl<'c> RowPlan<'c> {
     /// Plans commits that do not change the schema.
     fn rows(commits: &'c [Commit], rows: Vec<(String, NetTable)>) -> RowPlan<'c> {
-        let unfollowed = commits.iter().flat_map(Commit::unfollowed).map(String::as_str).collect();
-        RowPlan { rows, unfollowed, copies: HashSet::new(), altered: false }
+        let unfollowed = commits
+            .iter()
+            .flat_map(Commit::unfollowed)
+            .map(String::as_str)
+            .collect();
+        RowPlan {
+            rows,
+            unfollowed,
+            copies: HashSet::new(),
+            altered: false,
+        }
     }
 }
 
@@ -54,10 +63,18 @@ pub fn prepare(
     state.views.maintain_tables(sink);
     let view_lookups = |table: &MirrorTable| {
         let others = rows.iter().filter(|(source, _)| *source != table.source);
-        let others = others.filter_map(|(source, net)| Some((&state.tables[state.tables.position(source)?], net)));
-        others.filter(|(other, _)| state.views.joins_by_key(&other.name, table)).map(|(_, net)| net.changes.len()).sum()
+        let others = others
+            .filter_map(|(source, net)| Some((&state.tables[state.tables.position(source)?], net)));
+        others
+            .filter(|(other, _)| state.views.joins_by_key(&other.name, table))
+            .map(|(_, net)| net.changes.len())
+            .sum()
     };
-    let batch = Batch { commits, tables: &state.tables, view_lookups: &view_lookups };
+    let batch = Batch {
+        commits,
+        tables: &state.tables,
+        view_lookups: &view_lookups,
+    };
     sink.prepare(&batch)
 }
 
@@ -68,20 +85,37 @@ pub fn write(
     rows: Option<Vec<(String, NetTable)>>,
     recovery: &Recovery,
 ) -> Result<WriteStats> {
-    let Some(last) = commits.last() else { return Ok(WriteStats::default()) };
+    let Some(last) = commits.last() else {
+        return Ok(WriteStats::default());
+    };
     let at = last.version;
     let (before, mapper) = (cx.state.tables.clone(), cx.state.mapper.clone());
     let mut stats = WriteStats::default();
-    let previous = [cx.state.version].into_iter().chain(commits.iter().map(|commit| commit.version));
-    for (commit, after) in commits.iter().zip(previous).filter(|(commit, _)| commit.spans_gap) {
+    let previous = [cx.state.version]
+        .into_iter()
+        .chain(commits.iter().map(|commit| commit.version));
+    for (commit, after) in commits
+        .iter()
+        .zip(previous)
+        .filter(|(commit, _)| commit.spans_gap)
+    {
         cx.state.mapper.add_gaps(after, commit.version);
     }
-    let batches_histories = cx.state.mapper.has_histories() && history_batch::is_regular(cx.state, commits);
-    let changes = commits.iter().flat_map(|commit| commit.schema.as_deref().unwrap_or_default());
+    let batches_histories =
+        cx.state.mapper.has_histories() && history_batch::is_regular(cx.state, commits);
+    let changes = commits
+        .iter()
+        .flat_map(|commit| commit.schema.as_deref().unwrap_or_default());
     for table in changes.filter_map(|change| change.after.as_ref()) {
-        cx.source_views.drop_conflicting_view(cx.sink.connection(), &table.name)?;
+        cx.source_views
+            .drop_conflicting_view(cx.sink.connection(), &table.name)?;
     }
-    let RowPlan { rows: mut netted, unfollowed, copies, altered } = match rows {
+    let RowPlan {
+        rows: mut netted,
+        unfollowed,
+        copies,
+        altered,
+    } = match rows {
         Some(rows) => RowPlan::rows(commits, rows),
         None => apply_schema_changes(cx, commits, recovery)?,
     };
@@ -90,10 +124,20 @@ pub fn write(
             cx.state.stop(source, source, reason);
         }
     }
-    let mut indexes: Vec<usize> = copies.iter().filter_map(|source| cx.state.tables.position(source)).collect();
+    let mut indexes: Vec<usize> = copies
+        .iter()
+        .filter_map(|source| cx.state.tables.position(source))
+        .collect();
     indexes.sort_unstable();
     for index in indexes {
-        narrow_columns(cx.sink.connection(), cx.state, cx.options.on_mismatch, index, commits, at)?;
+        narrow_columns(
+            cx.sink.connection(),
+            cx.state,
+            cx.options.on_mismatch,
+            index,
+            commits,
+            at,
+        )?;
         stats += loader::load(cx, index, at, &|_| {})?;
     }
     let mut copied = copies;
@@ -105,18 +149,34 @@ pub fn write(
     }
     for (name, mut changes) in netted {
         // The table is not mirrored, or has stopped.
-        let Some(index) = cx.state.tables.position(&name) else { continue };
+        let Some(index) = cx.state.tables.position(&name) else {
+            continue;
+        };
         let has_history_rows = batches_histories
-            && history_batch::record(cx.sink, cx.state, cx.rejects, cx.options.on_mismatch, index, commits)?;
+            && history_batch::record(
+                cx.sink,
+                cx.state,
+                cx.rejects,
+                cx.options.on_mismatch,
+                index,
+                commits,
+            )?;
         let is_unfollowed = unfollowed.contains(name.as_str());
         // Rows are written by column position, so a table that another client has altered must be
         // reloaded.
         let table = &cx.state.tables[index];
-        let has_drifted = recovery.has_drifted(&table.source) || !is_unfollowed && !cx.sink.is_intact(table);
+        let has_drifted =
+            recovery.has_drifted(&table.source) || !is_unfollowed && !cx.sink.is_intact(table);
         // A table is `unfollowed` if its changes have a NULL key or cost more to apply than a
         // reload.
-        let needs_reload = narrow_columns(cx.sink.connection(), cx.state, cx.options.on_mismatch, index, commits, at)?
-            || is_unfollowed
+        let needs_reload = narrow_columns(
+            cx.sink.connection(),
+            cx.state,
+            cx.options.on_mismatch,
+            index,
+            commits,
+            at,
+        )? || is_unfollowed
             || !has_drifted
                 && cx.sink.is_bloated(&cx.state.tables[index], &changes)?
                 && !records::copy_in_background(cx.sink, cx.state, index)?;
@@ -127,17 +187,32 @@ pub fn write(
         if outcome == Outcome::Applied {
             stats.rows += changes.changes.len() as u64;
             if cx.state.tables[index].history().is_some() && !has_history_rows {
-                let keys: Vec<&[Value]> = changes.changes.iter().map(|(key, _)| key.as_slice()).collect();
+                let keys: Vec<&[Value]> = changes
+                    .changes
+                    .iter()
+                    .map(|(key, _)| key.as_slice())
+                    .collect();
                 history::record(cx.sink, cx.state, index, at, Some(&keys))?;
             }
             continue;
         }
         let has_valid_rows = needs_reload || outcome != Outcome::Diverged;
-        cx.sink.drop_table(&cx.state.tables[index].name, has_valid_rows)?;
+        cx.sink
+            .drop_table(&cx.state.tables[index].name, has_valid_rows)?;
         if let Outcome::Mismatches(columns) = outcome {
             stats.widened += columns.len() as u64;
-            let Connection { session, target, .. } = cx.sink.connection();
-            widen(session, target, cx.source, at, cx.state.tables.table(index), &columns, cx.options.on_mismatch)?;
+            let Connection {
+                session, target, ..
+            } = cx.sink.connection();
+            widen(
+                session,
+                target,
+                cx.source,
+                at,
+                cx.state.tables.table(index),
+                &columns,
+                cx.options.on_mismatch,
+            )?;
         } else if !needs_reload {
             tracing::warn!(table = name, "the table has drifted from its source");
             stats.repaired += 1;
@@ -146,10 +221,25 @@ pub fn write(
         copied.insert(name);
     }
     history::close_dropped(cx.sink.connection(), cx.state, &before, &mapper, at)?;
-    let reshaped = cx.state.tables.unlike(&before).next().is_some() || before.unlike(&cx.state.tables).next().is_some();
-    let remade = cx.state.views.finish(&mut *cx.sink, &cx.state.tables, reshaped, at)?;
-    stats.altered = altered || reshaped || remade || !copied.is_empty() || !cx.state.mapper.is_unchanged_since(&mapper);
-    cx.sink.advance(VersionChange { from: cx.state.version, to: at, time_ms: last.time_ms }, stats.altered)?;
+    let reshaped = cx.state.tables.unlike(&before).next().is_some()
+        || before.unlike(&cx.state.tables).next().is_some();
+    let remade = cx
+        .state
+        .views
+        .finish(&mut *cx.sink, &cx.state.tables, reshaped, at)?;
+    stats.altered = altered
+        || reshaped
+        || remade
+        || !copied.is_empty()
+        || !cx.state.mapper.is_unchanged_since(&mapper);
+    cx.sink.advance(
+        VersionChange {
+            from: cx.state.version,
+            to: at,
+            time_ms: last.time_ms,
+        },
+        stats.altered,
+    )?;
     cx.write_tables(&before)?;
     if !cx.state.mapper.is_unchanged_since(&mapper) {
         cx.state.mapper.write(cx.sink)?;
@@ -161,7 +251,12 @@ pub fn write(
 
 /// Narrows the columns that no longer need a wider type. Returns true if the table needs a reload.
 fn narrow_columns(
-    Connection { session, target, source, .. }: &Connection,
+    Connection {
+        session,
+        target,
+        source,
+        ..
+    }: &Connection,
     state: &mut MirrorState,
     on_mismatch: OnMismatch,
     index: usize,
@@ -172,7 +267,10 @@ fn narrow_columns(
     // A wider numeric type is harmless unless it has stopped a view, and a history may need it.
     let of_any_type = state.views.has_stopped() && state.tables[index].history().is_none();
     for column in narrow::candidates(&state.tables[index], commits, of_any_type) {
-        if !matches!(on_mismatch.of(&state.tables[index].columns[column]), OnMismatch::Widen | OnMismatch::Round) {
+        if !matches!(
+            on_mismatch.of(&state.tables[index].columns[column]),
+            OnMismatch::Widen | OnMismatch::Round
+        ) {
             continue;
         }
         let Some(narrow) = narrow::narrowed(&**source, at, &state.tables[index], column)? else {
@@ -190,7 +288,10 @@ fn narrow_columns(
 fn find_numeric_times(cx: &mut Context, index: usize, changes: &NetTable) {
     for position in 0..cx.state.tables[index].columns.len() {
         let column = &cx.state.tables[index].columns[position];
-        let mut values = changes.changes.iter().filter_map(|(_, net)| net.value(position));
+        let mut values = changes
+            .changes
+            .iter()
+            .filter_map(|(_, net)| net.value(position));
         if column.column_type.is_temporal()
             && !column.has_numeric_times
             && values.any(|value| column.is_numeric_time(value))
@@ -211,31 +312,50 @@ fn write_rows(
 ) -> Result<Outcome> {
     find_numeric_times(cx, index, changes);
     let (table, on_mismatch) = (&cx.state.tables[index], cx.options.on_mismatch);
-    complete(cx.source, table, cx.sink.is_composite(&table.name), changes, at)?;
+    complete(
+        cx.source,
+        table,
+        cx.sink.is_composite(&table.name),
+        changes,
+        at,
+    )?;
     let connection @ Connection { session, .. } = cx.sink.connection();
-    let (rounded, rejected) = match cx.rejects.resolve_mismatches(connection, table, changes, on_mismatch, at)? {
-        Resolution::Widen(columns) => return Ok(Outcome::Mismatches(columns)),
-        Resolution::Fitting { rounded, rejected } => (rounded, rejected),
-    };
+    let (rounded, rejected) =
+        match cx
+            .rejects
+            .resolve_mismatches(connection, table, changes, on_mismatch, at)?
+        {
+            Resolution::Widen(columns) => return Ok(Outcome::Mismatches(columns)),
+            Resolution::Fitting { rounded, rejected } => (rounded, rejected),
+        };
     // In these cases, a value that is unchanged in the source may still change in the mirror.
     if !keeps_schema || cx.rejects.may_have(&table.name) {
         changes.unchanged.clear();
     }
     let for_views = keeps_schema && cx.state.views.needs_delta(table, changes);
-    let known =
-        for_views.then(|| changed_rows::register(session, cx.source, table, changes, cx.state.version)).flatten();
+    let known = for_views
+        .then(|| changed_rows::register(session, cx.source, table, changes, cx.state.version))
+        .flatten();
     if known.is_none() {
         cx.state.views.before_write(connection, table, changes)?;
     }
     let mapped = transform(connection, table, cx.rejects, changes, on_mismatch, at)?;
     stats.failed += mapped.as_ref().map_or(0, |(_, failed)| *failed);
-    let outcome = cx.sink.write(table, changes).map_err(|error| error.of_rows(&table.source))?;
+    let outcome = cx
+        .sink
+        .write(table, changes)
+        .map_err(|error| error.of_rows(&table.source))?;
     if outcome == Outcome::Applied {
         match &known {
             Some([(_, old), (_, new)]) => {
-                cx.state.views.rows_replaced(cx.sink.connection(), table, changes, [old, new])?
+                cx.state
+                    .views
+                    .rows_replaced(cx.sink.connection(), table, changes, [old, new])?
             }
-            None => cx.state.views.after_write(cx.sink.connection(), table, changes)?,
+            None => cx
+                .state
+                .views
+                .after_write(cx.sink.connection(), table, changes)?,
         }
         stats.rounded += rounded;
         stats.rejected += rejected;
@@ -244,44 +364,95 @@ fn write_rows(
 }
 
 /// Applies the batch's schema changes, except to tables that will be loaded, and nets its rows.
-fn apply_schema_changes<'c>(cx: &mut Context, commits: &'c [Commit], recovery: &Recovery) -> Result<RowPlan<'c>> {
+fn apply_schema_changes<'c>(
+    cx: &mut Context,
+    commits: &'c [Commit],
+    recovery: &Recovery,
+) -> Result<RowPlan<'c>> {
     let (mut nets, mut unfollowed) = (Nets::default(), HashSet::new());
     let (mut copies, mut altered) = (HashSet::new(), false);
     for commit in commits {
-        let mut changes = selected_changes(&cx.options.selection, commit.schema.as_deref().unwrap_or_default());
+        let mut changes = selected_changes(
+            &cx.options.selection,
+            commit.schema.as_deref().unwrap_or_default(),
+        );
         records::end_for_renamed_tables(cx.sink, cx.state, cx.rejects, &changes)?;
         let successors = remap::follow_migration(cx, &mut changes, commit.version)?;
-        let before = successors.iter().any(|(old, new)| old != new).then(|| cx.state.tables.clone());
-        let mapped = remap::map_changes(cx.sink, cx.state, cx.rejects, &mut changes, recovery.failed_mappings())?;
+        let before = successors
+            .iter()
+            .any(|(old, new)| old != new)
+            .then(|| cx.state.tables.clone());
+        let mapped = remap::map_changes(
+            cx.sink,
+            cx.state,
+            cx.rejects,
+            &mut changes,
+            recovery.failed_mappings(),
+        )?;
         reserve_existing_names(cx.sink.connection(), &mut cx.state.tables, &changes);
         // The rejects table contains table and column names, which a reload brings up to date.
         let rejects = &cx.rejects;
         let sink = &cx.sink;
         let to_copy = |table: &MirrorTable| {
-            recovery.is_alter_refused() || rejects.may_have(&table.name) || !sink.can_alter(&table.name)
+            recovery.is_alter_refused()
+                || rejects.may_have(&table.name)
+                || !sink.can_alter(&table.name)
         };
         let reserved = cx.sink.target().reserved_names();
-        let steps = plan(&mut cx.state.tables, &mut copies, &changes, &mapped, &to_copy, &reserved);
+        let steps = plan(
+            &mut cx.state.tables,
+            &mut copies,
+            &changes,
+            &mapped,
+            &to_copy,
+            &reserved,
+        );
         // A table with earlier row changes in this batch is now dropped or reloaded.
         for before in changes.iter().filter_map(|change| change.before.as_deref()) {
             nets.discard(before);
             unfollowed.remove(before);
         }
         altered |= !steps.is_empty();
-        steps.iter().try_for_each(|step| apply_step(cx.sink, cx.state, cx.rejects, step))?;
-        before.map_or(Ok(()), |before| remap::record_renames(cx.sink, cx.state, &before, successors))?;
+        steps
+            .iter()
+            .try_for_each(|step| apply_step(cx.sink, cx.state, cx.rejects, step))?;
+        before.map_or(Ok(()), |before| {
+            remap::record_renames(cx.sink, cx.state, &before, successors)
+        })?;
         let is_copied = |name: &str| copies.contains(&name.to_ascii_lowercase());
-        commit.tables.iter().filter(|changes| !is_copied(&changes.table)).for_each(|changes| nets.add(changes));
-        unfollowed.extend(commit.unfollowed().map(String::as_str).filter(|name| !is_copied(name)));
+        commit
+            .tables
+            .iter()
+            .filter(|changes| !is_copied(&changes.table))
+            .for_each(|changes| nets.add(changes));
+        unfollowed.extend(
+            commit
+                .unfollowed()
+                .map(String::as_str)
+                .filter(|name| !is_copied(name)),
+        );
     }
-    Ok(RowPlan { rows: nets.finish(), unfollowed, copies, altered })
+    Ok(RowPlan {
+        rows: nets.finish(),
+        unfollowed,
+        copies,
+        altered,
+    })
 }
 
 /// Prevents new or renamed tables from taking the name of an existing object, such as a history.
 fn reserve_existing_names(connection: &Connection, tables: &mut Tables, changes: &[TableChange]) {
-    let Connection { session, target, .. } = connection;
-    let has_new_name = |change: &&TableChange| change.before.as_ref() != change.after.as_ref().map(|after| &after.name);
-    for SourceTable { name, .. } in changes.iter().filter(has_new_name).filter_map(|change| change.after.as_ref()) {
+    let Connection {
+        session, target, ..
+    } = connection;
+    let has_new_name = |change: &&TableChange| {
+        change.before.as_ref() != change.after.as_ref().map(|after| &after.name)
+    };
+    for SourceTable { name, .. } in changes
+        .iter()
+        .filter(has_new_name)
+        .filter_map(|change| change.after.as_ref())
+    {
         if tables.names().is_free(name) && target.columns(session, name).is_some() {
             tables.names().keep(name);
         }
@@ -291,14 +462,27 @@ fn reserve_existing_names(connection: &Connection, tables: &mut Tables, changes:
 /// Treats a table whose new name is outside the selection as dropped.
 fn selected_changes(selection: &Selection, changes: &[TableChange]) -> Vec<TableChange> {
     let selected = |change: &TableChange| {
-        let after = change.after.clone().filter(|table| selection.has_table(&table.name, table.is_virtual));
-        TableChange { before: change.before.clone(), after }
+        let after = change
+            .after
+            .clone()
+            .filter(|table| selection.has_table(&table.name, table.is_virtual));
+        TableChange {
+            before: change.before.clone(),
+            after,
+        }
     };
     changes.iter().map(selected).collect()
 }
 
-fn apply_step(sink: &mut dyn Sink, state: &mut MirrorState, rejects: &Rejects, step: &Step) -> Result<()> {
-    step.changed().into_iter().for_each(|table| state.views.table_reloaded(table));
+fn apply_step(
+    sink: &mut dyn Sink,
+    state: &mut MirrorState,
+    rejects: &Rejects,
+    step: &Step,
+) -> Result<()> {
+    step.changed()
+        .into_iter()
+        .for_each(|table| state.views.table_reloaded(table));
     if let Step::Drop { table } = step {
         rejects.delete(sink.connection(), table)?;
     }
@@ -310,5 +494,8 @@ pub fn drifted_tables(sink: &dyn Sink, tables: &Tables, commits: &[Commit]) -> H
     let names = commits.iter().flat_map(Commit::changed_tables);
     let indexes: HashSet<usize> = names.filter_map(|name| tables.position(name)).collect();
     let changed = indexes.into_iter().map(|index| &tables[index]);
-    changed.filter(|table| !sink.is_intact(table)).map(|table| table.source.clone()).collect()
+    changed
+        .filter(|table| !sink.is_intact(table))
+        .map(|table| table.source.clone())
+        .collect()
 }

@@ -28,24 +28,39 @@ impl Context<'_> {
     /// Returns the source tables at a version that the mirror's selection includes.
     pub fn selected_tables(&self, at: Version) -> Result<Vec<SourceTable>> {
         let mut tables = self.source.tables(at)?;
-        tables.retain(|table| self.options.selection.has_table(&table.name, table.is_virtual));
+        tables.retain(|table| {
+            self.options
+                .selection
+                .has_table(&table.name, table.is_virtual)
+        });
         Ok(tables)
     }
 
     /// Writes the column metadata of the tables that differ from `stored`.
     pub fn write_tables(&self, stored: &Tables) -> Result<()> {
-        state::write_tables(self.sink.session(), self.sink.target(), stored, &self.state.tables)
+        state::write_tables(
+            self.sink.session(),
+            self.sink.target(),
+            stored,
+            &self.state.tables,
+        )
     }
 
     /// Labels the transaction with a message and the state's version.
     pub fn set_commit_message(&self, message: &str) -> Result<()> {
-        self.sink.set_commit_message(message, Some(self.state.version))
+        self.sink
+            .set_commit_message(message, Some(self.state.version))
     }
 
     /// Brings the materialized views up to date. `replan` says that their inputs may have other
     /// columns now. Returns true if a view was recreated.
     pub fn finish_views(&mut self, replan: bool) -> Result<bool> {
-        self.state.views.finish(&mut *self.sink, &self.state.tables, replan, self.state.version)
+        self.state.views.finish(
+            &mut *self.sink,
+            &self.state.tables,
+            replan,
+            self.state.version,
+        )
     }
 }
 

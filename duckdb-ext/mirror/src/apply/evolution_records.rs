@@ -15,13 +15,35 @@ use crate::load::rejects::Rejects;
 
 /// Returns a new record whose shadow names are not in use.
 pub fn new_evolution(state: &mut MirrorState, table: &str, keep: Duration) -> Evolution {
-    let mut number = state.mapper.evolutions().iter().map(|other| other.number).max().unwrap_or(0) + 1;
-    while [SHADOW, OLD].iter().any(|name| !state.tables.names().is_free(&format!("{name}{number}"))) {
+    let mut number = state
+        .mapper
+        .evolutions()
+        .iter()
+        .map(|other| other.number)
+        .max()
+        .unwrap_or(0)
+        + 1;
+    while [SHADOW, OLD]
+        .iter()
+        .any(|name| !state.tables.names().is_free(&format!("{name}{number}")))
+    {
         number += 1;
     }
-    let (table, keep_ms) = (table.to_string(), keep.as_millis().try_into().unwrap_or(i64::MAX));
+    let (table, keep_ms) = (
+        table.to_string(),
+        keep.as_millis().try_into().unwrap_or(i64::MAX),
+    );
     let (stage, mapping) = (Stage::Building, Mapping::default());
-    Evolution { number, table, is_view: false, is_copy: false, stage, mapping, keep_ms, exchanged: None }
+    Evolution {
+        number,
+        table,
+        is_view: false,
+        is_copy: false,
+        stage,
+        mapping,
+        keep_ms,
+        exchanged: None,
+    }
 }
 
 /// Schedules the replacement of an overlay by a full copy, which is made between batches. Returns
@@ -31,19 +53,34 @@ pub fn copy_in_background(sink: &dyn Sink, state: &mut MirrorState, index: usize
     let table = state.tables[index].source.clone();
     match state.mapper.evolution_of(&table) {
         _ if !is_overlay(sink, &state.tables, &table) => Ok(false),
-        Some(Evolution { stage: Stage::Building, .. }) => Ok(true),
-        Some(Evolution { stage: Stage::Failed(_) | Stage::Kept, .. }) => Ok(false),
+        Some(Evolution {
+            stage: Stage::Building,
+            ..
+        }) => Ok(true),
+        Some(Evolution {
+            stage: Stage::Failed(_) | Stage::Kept,
+            ..
+        }) => Ok(false),
         _ => {
             let mapping = state.mapper.mapping_of(&table);
-            let copy = Evolution { is_copy: true, mapping, ..new_evolution(state, &table, Duration::ZERO) };
-            state.mapper.write_evolution(sink.connection(), &copy).map(|()| true)
+            let copy = Evolution {
+                is_copy: true,
+                mapping,
+                ..new_evolution(state, &table, Duration::ZERO)
+            };
+            state
+                .mapper
+                .write_evolution(sink.connection(), &copy)
+                .map(|()| true)
         }
     }
 }
 
 /// Returns true if a source table is mirrored as an overlay, the only kind that cannot be altered.
 pub fn is_overlay(sink: &dyn Sink, tables: &Tables, table: &str) -> bool {
-    tables.position(table).is_some_and(|index| !sink.can_alter(&tables[index].name))
+    tables
+        .position(table)
+        .is_some_and(|index| !sink.can_alter(&tables[index].name))
 }
 
 /// Ends the evolutions of renamed tables. A record identifies its table by name, and another table
@@ -55,22 +92,36 @@ pub fn end_for_renamed_tables(
     changes: &[TableChange],
 ) -> Result<()> {
     for change in changes {
-        let (Some(before), Some(after)) = (&change.before, &change.after) else { continue };
-        let is_renamed = |one: &Evolution| !one.is_view && !before.eq_ignore_ascii_case(&after.name);
-        let Some(evolution) = state.mapper.evolution_of(before).filter(is_renamed) else { continue };
+        let (Some(before), Some(after)) = (&change.before, &change.after) else {
+            continue;
+        };
+        let is_renamed =
+            |one: &Evolution| !one.is_view && !before.eq_ignore_ascii_case(&after.name);
+        let Some(evolution) = state.mapper.evolution_of(before).filter(is_renamed) else {
+            continue;
+        };
         let stage = match evolution.stage {
-            Stage::Building => Stage::Failed(format!("the source has renamed {before} to {}", after.name)),
+            Stage::Building => {
+                Stage::Failed(format!("the source has renamed {before} to {}", after.name))
+            }
             Stage::Kept => Stage::Done,
             _ => continue,
         };
         drop_shadow(sink, state, rejects, before)?;
-        state.mapper.write_evolution(sink.connection(), &Evolution { stage, ..evolution })?;
+        state
+            .mapper
+            .write_evolution(sink.connection(), &Evolution { stage, ..evolution })?;
     }
     Ok(())
 }
 
 /// Drops the shadow, or the kept old version, of a table or view.
-pub fn drop_shadow(sink: &mut dyn Sink, state: &mut MirrorState, rejects: &Rejects, table: &str) -> Result<()> {
+pub fn drop_shadow(
+    sink: &mut dyn Sink,
+    state: &mut MirrorState,
+    rejects: &Rejects,
+    table: &str,
+) -> Result<()> {
     match state.mapper.evolution_of(table) {
         Some(one) if one.is_view => state.views.remove(sink, &one.shadow_name()).map(drop),
         Some(one) => loader::drop_table(sink, state, rejects, &one.shadow_name()),

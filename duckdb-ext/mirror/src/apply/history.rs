@@ -30,25 +30,41 @@ const VERSION_COLUMNS: [(&str, &str); 5] = [
     ("to_version", "BIGINT"),
     ("is_last", "BOOLEAN"),
 ];
-const SOFT_DELETE_COLUMNS: [(&str, &str); 2] = [("deleted_at", "TIMESTAMP"), ("deleted_version", "BIGINT")];
+const SOFT_DELETE_COLUMNS: [(&str, &str); 2] =
+    [("deleted_at", "TIMESTAMP"), ("deleted_version", "BIGINT")];
 /// Holds each key whose row has changed, and whether that row still exists.
 const CHANGED: &str = "temp.main._maniac_versions";
 
 /// Returns the columns for the time and the version at which a row stopped being current.
 pub fn end_of(history: &History) -> (&'static str, &'static str) {
-    if history.has_versions { ("valid_to", "to_version") } else { ("deleted_at", "deleted_version") }
+    if history.has_versions {
+        ("valid_to", "to_version")
+    } else {
+        ("deleted_at", "deleted_version")
+    }
 }
 
 /// Returns the condition that the rows `t` and `k` have the same key.
 pub fn has_same_key(table: &MirrorTable) -> Sql {
-    table.key_columns().map(|column| sql!("t.{0} IS NOT DISTINCT FROM k.{0}", ident(&column.name))).joined(" AND ")
+    table
+        .key_columns()
+        .map(|column| sql!("t.{0} IS NOT DISTINCT FROM k.{0}", ident(&column.name)))
+        .joined(" AND ")
 }
 
 /// Returns the condition under which the new row `k` replaces the soft-deleted row `t` with its key.
 /// SQLite reuses rowids, so a row with such a key must repeat all non-NULL values of the deleted row.
 pub fn repeats_values(table: &MirrorTable) -> Sql {
-    let columns = table.output_columns().into_iter().filter(|_| table.key_is_rowid);
-    let same = columns.map(|(name, _)| sql!(" AND (t.{0} IS NULL OR t.{0}::VARCHAR = k.{0}::VARCHAR)", ident(name)));
+    let columns = table
+        .output_columns()
+        .into_iter()
+        .filter(|_| table.key_is_rowid);
+    let same = columns.map(|(name, _)| {
+        sql!(
+            " AND (t.{0} IS NULL OR t.{0}::VARCHAR = k.{0}::VARCHAR)",
+            ident(name)
+        )
+    });
     sql!("(true{})", same.collect::<Sql>())
 }
 
@@ -62,9 +78,13 @@ pub fn record(
     changed: Option<&[&[Value]]>,
 ) -> Result<()> {
     let table = state.tables[index].clone();
-    let Some(kept @ History { name, has_versions }) = table.history() else { return Ok(()) };
+    let Some(kept @ History { name, has_versions }) = table.history() else {
+        return Ok(());
+    };
     let (ended, _) = end_of(kept);
-    let Connection { session, target, .. } = sink.connection();
+    let Connection {
+        session, target, ..
+    } = sink.connection();
     // Another client may have dropped the history.
     let exists = target.columns(session, name).is_some();
     if exists && at.0 < state.mapper.histories_at() {
@@ -78,12 +98,17 @@ pub fn record(
         rename_keys(sink, &table, name)?;
         create_or_alter(sink.connection(), &state.tables, &table, kept)?;
     }
-    let Connection { session, target, .. } = sink.connection();
+    let Connection {
+        session, target, ..
+    } = sink.connection();
     let (now, history) = (target.table(&table.name), target.table(name));
     let projected = delta::columns_of(&table);
     let keys = table.key_list();
     let compare = |now: &Sql, valid: &Sql| {
-        let (now, valid) = (sql!("SELECT {projected} FROM {now}"), sql!("SELECT {projected} FROM {valid}"));
+        let (now, valid) = (
+            sql!("SELECT {projected} FROM {now}"),
+            sql!("SELECT {projected} FROM {valid}"),
+        );
         session.run(&sql!(
             "CREATE OR REPLACE TEMP TABLE {CHANGED} AS SELECT {keys}, bool_or(_maniac_new) AS _maniac_new FROM \
                  (SELECT {keys}, false AS _maniac_new FROM ({valid} EXCEPT {now}) \
@@ -93,14 +118,20 @@ pub fn record(
     match changed {
         None => compare(&now, &sql!("{history} WHERE {ended} IS NULL"))?,
         Some(changed) => upsert::of_keys(session, target, &table, changed, |now| {
-            let history = MirrorTable { name: name.to_string(), ..MirrorTable::clone(&table) };
+            let history = MirrorTable {
+                name: name.to_string(),
+                ..MirrorTable::clone(&table)
+            };
             upsert::of_keys(session, target, &history, changed, |rows| {
                 compare(now, &sql!("{rows} AND {ended} IS NULL"))
             })
         })?,
     };
-    let (same, repeats, time) =
-        (has_same_key(&table), repeats_values(&table), time_of(sink.connection(), &state.mapper, at)?);
+    let (same, repeats, time) = (
+        has_same_key(&table),
+        repeats_values(&table),
+        time_of(sink.connection(), &state.mapper, at)?,
+    );
     let new = sql!("FROM {now} AS t JOIN {CHANGED} AS k ON {same} WHERE k._maniac_new");
     let statements = match has_versions {
         true => vec![
@@ -124,9 +155,15 @@ pub fn record(
             sql!("INSERT INTO {history} ({projected}) SELECT t.* {new}"),
         ],
     };
-    let write = || statements.iter().try_for_each(|statement| session.run(statement).map(drop));
+    let write = || {
+        statements
+            .iter()
+            .try_for_each(|statement| session.run(statement).map(drop))
+    };
     match changed {
-        Some(keys) => state.views.around_history(sink.connection(), &table, keys, write)?,
+        Some(keys) => state
+            .views
+            .around_history(sink.connection(), &table, keys, write)?,
         None => write().map(|()| state.views.history_reloaded(name))?,
     }
     // The value that kept a column VARCHAR may have been overwritten just now.
@@ -144,36 +181,77 @@ pub fn close_dropped(
     mapper: &Mapper,
     at: Version,
 ) -> Result<()> {
-    let has_stopped =
-        |name: &String| state.mapper.stopped().values().any(|stopped| stopped.table.as_ref() == Some(name));
-    let gone = before.unlike(&state.tables).filter(|table| state.tables.position(&table.source).is_none());
+    let has_stopped = |name: &String| {
+        state
+            .mapper
+            .stopped()
+            .values()
+            .any(|stopped| stopped.table.as_ref() == Some(name))
+    };
+    let gone = before
+        .unlike(&state.tables)
+        .filter(|table| state.tables.position(&table.source).is_none());
     let gone = gone
         .filter(|table| !has_stopped(&table.name))
         .filter_map(|table| mapper.mappings().get(&table.source)?.history().ok()?);
-    let stopped = mapper.stopped().iter().filter(|(_, stopped)| !stopped.table.as_ref().is_none_or(has_stopped));
-    let stopped = stopped.filter_map(|(source, _)| mapper.mappings().get(source)?.history().ok()?);
+    let stopped = mapper
+        .stopped()
+        .iter()
+        .filter(|(_, stopped)| !stopped.table.as_ref().is_none_or(has_stopped));
+    let stopped =
+        stopped.filter_map(|(source, _)| mapper.mappings().get(source)?.history().ok()?);
     // The history continues if its table was only renamed.
-    let mut ended = gone.chain(stopped).filter(|history| !state.history_names().contains(&history.name));
+    let mut ended = gone
+        .chain(stopped)
+        .filter(|history| !state.history_names().contains(&history.name));
     ended.try_for_each(|history| close_rows(connection, &state.mapper, &history, at))
 }
 
 /// Moves the changes after `common`, which a restored store no longer has, to the version `at`.
 /// Their rows keep their times, and are valid at no version.
-pub fn abandon_versions(sink: &mut dyn Sink, mapper: &mut Mapper, common: Version, at: Version) -> Result<()> {
+pub fn abandon_versions(
+    sink: &mut dyn Sink,
+    mapper: &mut Mapper,
+    common: Version,
+    at: Version,
+) -> Result<()> {
     mapper.set_history_start(0, now_ms());
-    let Connection { session, target, .. } = sink.connection();
-    for History { name, has_versions } in mapper.mappings().iter().filter_map(|(_, mapping)| mapping.history().ok()?) {
-        let versions: &[_] = if has_versions { &["from_version", "to_version"] } else { &["deleted_version"] };
-        for column in versions.iter().filter(|_| target.columns(session, &name).is_some()) {
-            session.run(&sql!("UPDATE {} SET {column} = {at} WHERE {column} > {common}", target.table(&name)))?;
+    let Connection {
+        session, target, ..
+    } = sink.connection();
+    for History { name, has_versions } in mapper
+        .mappings()
+        .iter()
+        .filter_map(|(_, mapping)| mapping.history().ok()?)
+    {
+        let versions: &[_] = if has_versions {
+            &["from_version", "to_version"]
+        } else {
+            &["deleted_version"]
+        };
+        for column in versions
+            .iter()
+            .filter(|_| target.columns(session, &name).is_some())
+        {
+            session.run(&sql!(
+                "UPDATE {} SET {column} = {at} WHERE {column} > {common}",
+                target.table(&name)
+            ))?;
         }
     }
     Ok(())
 }
 
-fn close_rows(connection: &Connection, mapper: &Mapper, history: &History, at: Version) -> Result<()> {
+fn close_rows(
+    connection: &Connection,
+    mapper: &Mapper,
+    history: &History,
+    at: Version,
+) -> Result<()> {
     let (name, (ended, version)) = (&history.name, end_of(history));
-    let Connection { session, target, .. } = connection;
+    let Connection {
+        session, target, ..
+    } = connection;
     if target.columns(session, name).is_none() {
         return Ok(());
     }
@@ -189,80 +267,174 @@ fn close_rows(connection: &Connection, mapper: &Mapper, history: &History, at: V
 /// Returns the commit time of a version. It is the current time for the version that a branch
 /// starts from, and for a head that is older than the retention.
 fn time_of(connection: &Connection, mapper: &Mapper, at: Version) -> Result<Sql> {
-    let time = match connection.source.pending(Version(at.0.saturating_sub(1)), 1) {
+    let time = match connection
+        .source
+        .pending(Version(at.0.saturating_sub(1)), 1)
+    {
         Err(Error::HistoryPruned(_)) => None,
         pending => pending?.1,
     };
-    Ok(sql!("make_timestamp({})", time.unwrap_or_else(now_ms).max(mapper.resynced_ms()).saturating_mul(1000)))
+    Ok(sql!(
+        "make_timestamp({})",
+        time.unwrap_or_else(now_ms)
+            .max(mapper.resynced_ms())
+            .saturating_mul(1000)
+    ))
 }
 
 /// Renames a history's key columns to the names that they now have in the table.
 fn rename_keys(sink: &mut dyn Sink, table: &MirrorTable, history: &str) -> Result<()> {
-    let Connection { session, target, .. } = sink.connection();
-    let Some(found) = target.columns(session, history) else { return Ok(()) };
-    let has = |name: &str| found.iter().any(|(column, _)| column.eq_ignore_ascii_case(name));
-    let keys = |table: &MirrorTable| table.key_columns().map(|column| column.name.clone()).collect::<Vec<_>>();
+    let Connection {
+        session, target, ..
+    } = sink.connection();
+    let Some(found) = target.columns(session, history) else {
+        return Ok(());
+    };
+    let has = |name: &str| {
+        found
+            .iter()
+            .any(|(column, _)| column.eq_ignore_ascii_case(name))
+    };
+    let keys = |table: &MirrorTable| {
+        table
+            .key_columns()
+            .map(|column| column.name.clone())
+            .collect::<Vec<_>>()
+    };
     if keys(table).iter().all(|key| has(key)) {
         return Ok(());
     }
     // The stored metadata still has the names from before this transaction.
     let stored = state::read_tables(session, target)?;
-    let former = stored.position(&table.source).map_or(Vec::new(), |index| keys(&stored[index]));
+    let former = stored
+        .position(&table.source)
+        .map_or(Vec::new(), |index| keys(&stored[index]));
     // If the old column still exists, the key was replaced rather than renamed.
-    let is_gone = |name: &str| table.output_columns().iter().all(|(column, _)| !column.eq_ignore_ascii_case(name));
-    let renamed = former.into_iter().zip(keys(table)).filter(|(from, to)| has(from) && is_gone(from) && !has(to));
+    let is_gone = |name: &str| {
+        table
+            .output_columns()
+            .iter()
+            .all(|(column, _)| !column.eq_ignore_ascii_case(name))
+    };
+    let renamed = former
+        .into_iter()
+        .zip(keys(table))
+        .filter(|(from, to)| has(from) && is_gone(from) && !has(to));
     for (from, to) in renamed {
-        sink.alter(&Step::RenameColumn { table: history.to_string(), from, to })?;
+        sink.alter(&Step::RenameColumn {
+            table: history.to_string(),
+            from,
+            to,
+        })?;
     }
     Ok(())
 }
 
 /// Creates a history table, or gives the existing one the columns and types of the mapped table.
-fn create_or_alter(connection: &Connection, tables: &Tables, table: &MirrorTable, history: &History) -> Result<()> {
+fn create_or_alter(
+    connection: &Connection,
+    tables: &Tables,
+    table: &MirrorTable,
+    history: &History,
+) -> Result<()> {
     let name = &history.name;
-    let own_columns: &[_] = if history.has_versions { &VERSION_COLUMNS } else { &SOFT_DELETE_COLUMNS };
-    let Connection { session, target, .. } = connection;
-    let mapping_error =
-        |message| Error::Mapping { table: table.source.clone(), key: history.key().to_string(), message };
+    let own_columns: &[_] = if history.has_versions {
+        &VERSION_COLUMNS
+    } else {
+        &SOFT_DELETE_COLUMNS
+    };
+    let Connection {
+        session, target, ..
+    } = connection;
+    let mapping_error = |message| Error::Mapping {
+        table: table.source.clone(),
+        key: history.key().to_string(),
+        message,
+    };
     let is_taken = |other: &MirrorTable| {
         other.name.eq_ignore_ascii_case(name)
-            || other.source != table.source && other.history().is_some_and(|its| its.name.eq_ignore_ascii_case(name))
+            || other.source != table.source
+                && other
+                    .history()
+                    .is_some_and(|its| its.name.eq_ignore_ascii_case(name))
     };
     let qualified = target.table(name);
     let projected = table.output_columns();
     if tables.iter().any(|other| is_taken(other)) {
-        return Err(mapping_error(format!("the mirror has a table {name} already: choose another name")));
+        return Err(mapping_error(format!(
+            "the mirror has a table {name} already: choose another name"
+        )));
     }
-    let own = |column: &str| own_columns.iter().any(|(own, _)| own.eq_ignore_ascii_case(column));
+    let own = |column: &str| {
+        own_columns
+            .iter()
+            .any(|(own, _)| own.eq_ignore_ascii_case(column))
+    };
     if let Some((column, _)) = projected.iter().find(|(column, _)| own(column)) {
-        return Err(mapping_error(format!("{name} has a column {column} of its own: rename the table's")));
+        return Err(mapping_error(format!(
+            "{name} has a column {column} of its own: rename the table's"
+        )));
     }
     if target.columns(session, name).is_none() {
-        let own = own_columns.iter().map(|(name, data_type)| sql!("{name} {data_type}"));
-        let columns = projected.iter().map(|(name, data_type)| sql!("{} {data_type}", ident(name))).chain(own);
-        return session.run(&sql!("CREATE TABLE {qualified} ({})", columns.joined(", "))).map(drop);
+        let own = own_columns
+            .iter()
+            .map(|(name, data_type)| sql!("{name} {data_type}"));
+        let columns = projected
+            .iter()
+            .map(|(name, data_type)| sql!("{} {data_type}", ident(name)))
+            .chain(own);
+        return session
+            .run(&sql!("CREATE TABLE {qualified} ({})", columns.joined(", ")))
+            .map(drop);
     }
-    let found = session.query(&sql!("SELECT column_name, column_type FROM (DESCRIBE {qualified})"))?;
+    let found = session.query(&sql!(
+        "SELECT column_name, column_type FROM (DESCRIBE {qualified})"
+    ))?;
     let type_of = |name: &str| {
-        let same = |row: &&Vec<Option<String>>| row[0].as_deref().is_some_and(|known| known.eq_ignore_ascii_case(name));
+        let same = |row: &&Vec<Option<String>>| {
+            row[0]
+                .as_deref()
+                .is_some_and(|known| known.eq_ignore_ascii_case(name))
+        };
         found.iter().find(same).and_then(|row| row[1].as_deref())
     };
-    if own_columns.iter().any(|(name, data_type)| type_of(name) != Some(data_type)) {
-        let wanted = if history.has_versions { "is not a history table" } else { "has no soft deletes" };
-        return Err(mapping_error(format!("there is a table {name} that {wanted}: choose another name, or drop it")));
+    if own_columns
+        .iter()
+        .any(|(name, data_type)| type_of(name) != Some(data_type))
+    {
+        let wanted = if history.has_versions {
+            "is not a history table"
+        } else {
+            "has no soft deletes"
+        };
+        return Err(mapping_error(format!(
+            "there is a table {name} that {wanted}: choose another name, or drop it"
+        )));
     }
     let mut casts = Vec::new();
     for (column, data_type) in &projected {
-        let Some(before) = type_of(column).filter(|before| data_type != before) else { continue };
+        let Some(before) = type_of(column).filter(|before| data_type != before) else {
+            continue;
+        };
         // Old row versions exist only in the history, so the cast must be lossless.
         let is_plain = |(index, plain): (usize, &MirrorColumn)| {
-            plain.name == *column && plain.column_type.to_string() == data_type.as_str() && !table.in_key(index)
+            plain.name == *column
+                && plain.column_type.to_string() == data_type.as_str()
+                && !table.in_key(index)
         };
         let may_stay = before == "VARCHAR" && table.columns.iter().enumerate().any(is_plain);
-        let (column, cast) = (ident(column), sql!("CAST({} AS {data_type})", ident(column)));
+        let (column, cast) = (
+            ident(column),
+            sql!("CAST({} AS {data_type})", ident(column)),
+        );
         let before = Sql::unchecked(before);
         let changed = sql!("TRY_CAST(TRY_{cast} AS {before}) IS DISTINCT FROM {column}");
-        if session.value(&sql!("SELECT 'one' FROM {qualified} WHERE {changed} LIMIT 1"))?.is_some() {
+        if session
+            .value(&sql!(
+                "SELECT 'one' FROM {qualified} WHERE {changed} LIMIT 1"
+            ))?
+            .is_some()
+        {
             if may_stay {
                 continue;
             }
@@ -272,15 +444,27 @@ fn create_or_alter(connection: &Connection, tables: &Tables, table: &MirrorTable
         }
         casts.push(sql!("{cast} AS {column}"));
     }
-    let mut added = projected.iter().filter(|(column, _)| type_of(column).is_none());
-    let run = |sql: Sql| session.run(&sql).map(drop).map_err(|error| mapping_error(format!("{name}: {error}")));
+    let mut added = projected
+        .iter()
+        .filter(|(column, _)| type_of(column).is_none());
+    let run = |sql: Sql| {
+        session
+            .run(&sql)
+            .map(drop)
+            .map_err(|error| mapping_error(format!("{name}: {error}")))
+    };
     if casts.is_empty() {
         return added.try_for_each(|(column, data_type)| {
-            run(sql!("ALTER TABLE {qualified} ADD COLUMN {} {data_type}", ident(column)))
+            run(sql!(
+                "ALTER TABLE {qualified} ADD COLUMN {} {data_type}",
+                ident(column)
+            ))
         });
     }
     // DuckLake supports few type changes in ALTER TABLE, so the table is rewritten.
-    let added: Sql = added.map(|(column, data_type)| sql!(", NULL::{data_type} AS {}", ident(column))).collect();
+    let added: Sql = added
+        .map(|(column, data_type)| sql!(", NULL::{data_type} AS {}", ident(column)))
+        .collect();
     run(sql!(
         "CREATE OR REPLACE TABLE {qualified} AS SELECT * REPLACE ({}){added} FROM {qualified}",
         casts.iter().joined(", ")
@@ -289,9 +473,17 @@ fn create_or_alter(connection: &Connection, tables: &Tables, table: &MirrorTable
 
 /// Copies a history from another mirror. `earlier` has its key columns and the version of an
 /// earlier copy; then only the keys that have changed since are copied.
-pub fn copy_from(sink: &mut dyn Sink, from: &Target, history: &History, earlier: Option<(Sql, u64)>) -> Result<()> {
-    let Connection { session, target, .. } = sink.connection();
-    sink.connection().with_continuity(|continuity| continuity.files().histories.insert(history.name.clone()));
+pub fn copy_from(
+    sink: &mut dyn Sink,
+    from: &Target,
+    history: &History,
+    earlier: Option<(Sql, u64)>,
+) -> Result<()> {
+    let Connection {
+        session, target, ..
+    } = sink.connection();
+    sink.connection()
+        .with_continuity(|continuity| continuity.files().histories.insert(history.name.clone()));
     let (original, copy) = (from.table(&history.name), target.table(&history.name));
     let shape = |of: &Target| of.columns(session, &history.name);
     let statements = match earlier.filter(|_| shape(from) == shape(target)) {
@@ -313,5 +505,7 @@ pub fn copy_from(sink: &mut dyn Sink, from: &Target, history: &History, earlier:
             ]
         }
     };
-    statements.iter().try_for_each(|statement| session.run(statement).map(drop))
+    statements
+        .iter()
+        .try_for_each(|statement| session.run(statement).map(drop))
 }

@@ -15,7 +15,9 @@ use std::sync::Arc;
 use maniac_base::Version;
 use maniac_duckdb_host::{Handle, Session};
 use maniac_model::error::{Error, Result};
-use maniac_model::schema::{ColumnType, History, MirrorColumn, MirrorTable, OnMismatch, OutputColumn};
+use maniac_model::schema::{
+    ColumnType, History, MirrorColumn, MirrorTable, OnMismatch, OutputColumn,
+};
 use maniac_model::source::{Commit, Row, Source, Value};
 use maniac_model::sql::{Joined, Sql, ident, sql};
 use maniac_sink::netting::{Key, Net, NetTable, Nets};
@@ -42,13 +44,17 @@ pub fn needs_own_batch(state: &MirrorState, commit: &Commit) -> bool {
     let is_irregular = |table: &Arc<MirrorTable>| {
         commit.unfollowed().any(|name| *name == table.source)
             || !narrow::candidates(table, std::slice::from_ref(commit), false).is_empty()
-            || commit
-                .tables
-                .iter()
-                .any(|changes| changes.table == table.source && has_mismatch(&state.tables, changes, |_| true))
+            || commit.tables.iter().any(|changes| {
+                changes.table == table.source && has_mismatch(&state.tables, changes, |_| true)
+            })
     };
     state.mapper.has_histories()
-        && (commit.schema.is_some() || state.tables.iter().filter(|table| table.history().is_some()).any(is_irregular))
+        && (commit.schema.is_some()
+            || state
+                .tables
+                .iter()
+                .filter(|table| table.history().is_some())
+                .any(is_irregular))
 }
 
 /// Returns true if `record` can write the histories for these commits. `state` must precede them.
@@ -67,23 +73,45 @@ pub fn record(
     commits: &[Commit],
 ) -> Result<bool> {
     let table = state.tables[index].clone();
-    let Connection { session, target, .. } = sink.connection();
+    let Connection {
+        session, target, ..
+    } = sink.connection();
     let exists = |history: &&History| target.columns(session, &history.name).is_some();
-    let Some(history) = table.history().filter(exists) else { return Ok(false) };
+    let Some(history) = table.history().filter(exists) else {
+        return Ok(false);
+    };
     let versions = RowVersions::read(&*sink.connection().source, &state.mapper, &table, commits)?;
     if versions.keys.is_empty() {
         return Ok(true);
     }
     let mut known = HashSet::new();
-    let keys = versions.keys.iter().map(|row| row[..table.key.len()].to_vec());
+    let keys = versions
+        .keys
+        .iter()
+        .map(|row| row[..table.key.len()].to_vec());
     let keys: Vec<Row> = keys.filter(|key| known.insert(Key::of(key))).collect();
     let keys: Vec<&[Value]> = keys.iter().map(Vec::as_slice).collect();
-    versions.write(sink.connection(), rejects, on_mismatch, &table, &commits[commits.len() - 1])?;
+    versions.write(
+        sink.connection(),
+        rejects,
+        on_mismatch,
+        &table,
+        &commits[commits.len() - 1],
+    )?;
     find_changes(sink.connection(), &table, history, &keys)?;
-    let connection @ Connection { session, target, .. } = sink.connection();
+    let connection @ Connection {
+        session, target, ..
+    } = sink.connection();
     let statements = statements(&table, history, &target.table(&history.name));
-    let write = || statements.iter().try_for_each(|statement| session.run(statement).map(drop));
-    state.views.around_history(connection, &table, &keys, write).map(|()| true)
+    let write = || {
+        statements
+            .iter()
+            .try_for_each(|statement| session.run(statement).map(drop))
+    };
+    state
+        .views
+        .around_history(connection, &table, &keys, write)
+        .map(|()| true)
 }
 
 /// The changes of one table, commit by commit.
@@ -96,14 +124,28 @@ struct RowVersions {
 }
 
 impl RowVersions {
-    fn read(source: &dyn Source, mapper: &Mapper, table: &MirrorTable, commits: &[Commit]) -> Result<RowVersions> {
+    fn read(
+        source: &dyn Source,
+        mapper: &Mapper,
+        table: &MirrorTable,
+        commits: &[Commit],
+    ) -> Result<RowVersions> {
         let net_of = |commit: &Commit| {
             let mut nets = Nets::default();
-            commit.tables.iter().filter(|changes| changes.table == table.source).for_each(|changes| nets.add(changes));
-            nets.finish().pop().map_or(Vec::new(), |(_, net)| net.changes)
+            commit
+                .tables
+                .iter()
+                .filter(|changes| changes.table == table.source)
+                .for_each(|changes| nets.add(changes));
+            nets.finish()
+                .pop()
+                .map_or(Vec::new(), |(_, net)| net.changes)
         };
-        let commits = &commits[commits.partition_point(|commit| commit.version.0 < mapper.histories_at())..];
-        let Some(first) = commits.first() else { return Ok(RowVersions::default()) };
+        let commits =
+            &commits[commits.partition_point(|commit| commit.version.0 < mapper.histories_at())..];
+        let Some(first) = commits.first() else {
+            return Ok(RowVersions::default());
+        };
         let changes: Vec<Vec<(Row, Net)>> = commits.iter().map(net_of).collect();
         let mut rows = initial_rows(source, table, changes.iter().flatten(), first.version)?;
         let mut versions = RowVersions::default();
@@ -111,8 +153,18 @@ impl RowVersions {
             let time_ms = commit.time_ms.max(mapper.resynced_ms());
             for (key, net) in changes {
                 let ordinal = versions.keys.len() as i64;
-                let numbers = [ordinal, commit.version.0 as i64, time_ms, (!net.was_there()).into()];
-                versions.keys.push(key.iter().cloned().chain(numbers.map(Value::Integer)).collect());
+                let numbers = [
+                    ordinal,
+                    commit.version.0 as i64,
+                    time_ms,
+                    (!net.was_there()).into(),
+                ];
+                versions.keys.push(
+                    key.iter()
+                        .cloned()
+                        .chain(numbers.map(Value::Integer))
+                        .collect(),
+                );
                 let row = match net {
                     Net::Delete => continue,
                     Net::Insert(row) | Net::Replace(row) => row,
@@ -124,13 +176,21 @@ impl RowVersions {
                             ))
                         };
                         let mut row = rows.remove(&Key::of(&key)).ok_or_else(missing)?;
-                        for (old, new) in row.iter_mut().zip(values).filter_map(|(old, new)| Some((old, new?))) {
+                        for (old, new) in row
+                            .iter_mut()
+                            .zip(values)
+                            .filter_map(|(old, new)| Some((old, new?)))
+                        {
                             *old = new;
                         }
                         row
                     }
                 };
-                let numbered = row.iter().cloned().chain([Value::Integer(ordinal)]).collect();
+                let numbered = row
+                    .iter()
+                    .cloned()
+                    .chain([Value::Integer(ordinal)])
+                    .collect();
                 rows.insert(Key::of(&key), row);
                 versions.rows.changes.push((key, Net::Insert(numbered)));
             }
@@ -152,18 +212,40 @@ impl RowVersions {
         make_fit(&numbered, &mut self.rows, on_mismatch);
         let rows = RowsJob::take(&numbered, &mut self.rows);
         if on_mismatch == OnMismatch::Error {
-            reject_failed_rows(connection, table, rejects, on_mismatch, last.version, &|| Ok(rows.register(session)))?;
+            reject_failed_rows(
+                connection,
+                table,
+                rejects,
+                on_mismatch,
+                last.version,
+                &|| Ok(rows.register(session)),
+            )?;
         }
         // Declared types keep a computed value's collation out of the comparisons.
-        let typed = table.output_columns().into_iter().map(|(name, data_type)| sql!("{} {data_type}", ident(name)));
+        let typed = table
+            .output_columns()
+            .into_iter()
+            .map(|(name, data_type)| sql!("{} {data_type}", ident(name)));
         session.run(&sql!(
             "CREATE OR REPLACE TEMP TABLE {VERSIONS} ({}, _maniac_version BIGINT, _maniac_time TIMESTAMP, \
              _maniac_is_new BOOLEAN, _maniac_exists BOOLEAN)",
             typed.joined(", ")
         ))?;
-        let ((_keys, keys), (_rows, rows)) = (register_keys(session, table, self.keys), rows.register(session));
-        let rows = numbered.projection.as_ref().map_or_else(|| rows.clone(), |projection| projection.table_of(&rows));
-        let value = |(name, _): (&str, Sql)| sql!("{}.{}", if is_key(table, name) { "k" } else { "r" }, ident(name));
+        let ((_keys, keys), (_rows, rows)) = (
+            register_keys(session, table, self.keys),
+            rows.register(session),
+        );
+        let rows = numbered
+            .projection
+            .as_ref()
+            .map_or_else(|| rows.clone(), |projection| projection.table_of(&rows));
+        let value = |(name, _): (&str, Sql)| {
+            sql!(
+                "{}.{}",
+                if is_key(table, name) { "k" } else { "r" },
+                ident(name)
+            )
+        };
         session.run(&sql!(
             "INSERT INTO {VERSIONS} SELECT {}, k._maniac_version, epoch_ms(k._maniac_time), k._maniac_is_new = 1, \
              r.{ORDINAL} IS NOT NULL FROM {keys} AS k LEFT JOIN {rows} AS r ON k.{ORDINAL} = r.{ORDINAL}",
@@ -182,10 +264,18 @@ fn initial_rows<'c>(
     at: Version,
 ) -> Result<HashMap<Key, Row>> {
     let mut known = HashSet::new();
-    let first = changes.filter(|(key, net)| known.insert(Key::of(key)) && matches!(net, Net::Patch(_)));
-    let mut patches = NetTable { changes: first.cloned().collect(), ..NetTable::default() };
+    let first =
+        changes.filter(|(key, net)| known.insert(Key::of(key)) && matches!(net, Net::Patch(_)));
+    let mut patches = NetTable {
+        changes: first.cloned().collect(),
+        ..NetTable::default()
+    };
     complete(source, table, false, &mut patches, at)?;
-    Ok(patches.changes.iter().filter_map(|(key, net)| Some((Key::of(key), net.row()?.clone()))).collect())
+    Ok(patches
+        .changes
+        .iter()
+        .filter_map(|(key, net)| Some((Key::of(key), net.row()?.clone())))
+        .collect())
 }
 
 fn is_key(table: &MirrorTable, column: &str) -> bool {
@@ -193,12 +283,18 @@ fn is_key(table: &MirrorTable, column: &str) -> bool {
 }
 
 fn integer_column(name: &str) -> MirrorColumn {
-    MirrorColumn { name: name.to_string(), column_type: ColumnType::BigInt, ..MirrorColumn::default() }
+    MirrorColumn {
+        name: name.to_string(),
+        column_type: ColumnType::BigInt,
+        ..MirrorColumn::default()
+    }
 }
 
 fn register_keys(session: &Session, table: &MirrorTable, rows: Vec<Row>) -> (Handle, Sql) {
     let mut table = table.key_table();
-    table.columns.extend([ORDINAL, "_maniac_version", "_maniac_time", "_maniac_is_new"].map(integer_column));
+    table
+        .columns
+        .extend([ORDINAL, "_maniac_version", "_maniac_time", "_maniac_is_new"].map(integer_column));
     Arc::new(RowsJob { table, rows }).register(session)
 }
 
@@ -208,37 +304,68 @@ fn with_ordinal(table: &MirrorTable) -> MirrorTable {
     table.columns.push(integer_column(ORDINAL));
     if let Some(projection) = table.projection.as_mut().map(Arc::make_mut) {
         projection.inputs.push(ORDINAL.to_string());
-        let (name, expression, data_type) = (ORDINAL.to_string(), Sql::new(ORDINAL), Sql::new("BIGINT"));
-        projection.outputs.push(OutputColumn { name, expression, is_computed: false, data_type });
+        let (name, expression, data_type) =
+            (ORDINAL.to_string(), Sql::new(ORDINAL), Sql::new("BIGINT"));
+        projection.outputs.push(OutputColumn {
+            name,
+            expression,
+            is_computed: false,
+            data_type,
+        });
     }
     table
 }
 
 /// Adds the history's current rows to `VERSIONS`, and creates `CHANGES` from it.
 fn find_changes(
-    Connection { session, target, .. }: &Connection,
+    Connection {
+        session, target, ..
+    }: &Connection,
     table: &MirrorTable,
     history: &History,
     keys: &[&[Value]],
 ) -> Result<()> {
-    let (projected, key, (ended, _)) = (delta::columns_of(table), table.key_list(), end_of(history));
-    upsert::of_keys(session, target, &MirrorTable { name: history.name.clone(), ..table.clone() }, keys, |rows| {
-        let current = sql!("FROM (SELECT t.* FROM {rows}) WHERE {ended} IS NULL");
-        session.run(&sql!("INSERT INTO {VERSIONS} SELECT {projected}, -1, NULL, true, true {current}"))
-    })?;
+    let (projected, key, (ended, _)) =
+        (delta::columns_of(table), table.key_list(), end_of(history));
+    upsert::of_keys(
+        session,
+        target,
+        &MirrorTable {
+            name: history.name.clone(),
+            ..table.clone()
+        },
+        keys,
+        |rows| {
+            let current = sql!("FROM (SELECT t.* FROM {rows}) WHERE {ended} IS NULL");
+            session.run(&sql!(
+                "INSERT INTO {VERSIONS} SELECT {projected}, -1, NULL, true, true {current}"
+            ))
+        },
+    )?;
     let window = sql!("WINDOW w AS (PARTITION BY {key} ORDER BY _maniac_version)");
     if table.keys_may_clash() {
-        let is_duplicate =
-            "lag(_maniac_exists) OVER w AND _maniac_is_new OR lag(_maniac_version) OVER w = _maniac_version";
-        let duplicate = sql!("SELECT row({key})::VARCHAR FROM {VERSIONS} {window} QUALIFY {is_duplicate} LIMIT 1");
+        let is_duplicate = "lag(_maniac_exists) OVER w AND _maniac_is_new OR lag(_maniac_version) OVER w = _maniac_version";
+        let duplicate = sql!(
+            "SELECT row({key})::VARCHAR FROM {VERSIONS} {window} QUALIFY {is_duplicate} LIMIT 1"
+        );
         if let Some(key) = session.value(&duplicate)? {
             // This error makes the applier split the batch into single commits.
             let reason = "two source rows have this key in the mirror".to_string();
-            return Err(Error::Transform { table: table.name.clone(), column: "the key".into(), key, reason });
+            return Err(Error::Transform {
+                table: table.name.clone(),
+                column: "the key".into(),
+                key,
+                reason,
+            });
         }
     }
-    let values = table.output_columns().into_iter().filter(|(name, _)| !is_key(table, name));
-    let differs: Sql = values.map(|(name, _)| sql!(" OR {0} IS DISTINCT FROM lag({0}) OVER w", ident(name))).collect();
+    let values = table
+        .output_columns()
+        .into_iter()
+        .filter(|(name, _)| !is_key(table, name));
+    let differs: Sql = values
+        .map(|(name, _)| sql!(" OR {0} IS DISTINCT FROM lag({0}) OVER w", ident(name)))
+        .collect();
     session.run(&sql!(
         "CREATE OR REPLACE TEMP TABLE {CHANGES} AS SELECT *, row_number() OVER w = 1 AS _maniac_is_first, \
          lead(_maniac_version) OVER w AS _maniac_next_version, lead(_maniac_time) OVER w AS _maniac_next_time, \
@@ -252,7 +379,11 @@ fn find_changes(
 
 /// Returns the statements that apply `CHANGES` to the history table `name`.
 fn statements(table: &MirrorTable, history: &History, name: &Sql) -> Vec<Sql> {
-    let (projected, same, repeats) = (delta::columns_of(table), has_same_key(table), repeats_values(table));
+    let (projected, same, repeats) = (
+        delta::columns_of(table),
+        has_same_key(table),
+        repeats_values(table),
+    );
     match history.has_versions {
         true => vec![
             sql!(

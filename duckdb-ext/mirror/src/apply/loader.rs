@@ -21,14 +21,33 @@ use crate::load::stats::WriteStats;
 pub type Progress<'a> = &'a dyn Fn(&str, Arc<CopyProgress>);
 
 /// Creates and fills a table that does not exist in the sink, and updates its history.
-pub fn load(cx: &mut Context, index: usize, at: Version, progress: &dyn Fn(Arc<CopyProgress>)) -> Result<WriteStats> {
+pub fn load(
+    cx: &mut Context,
+    index: usize,
+    at: Version,
+    progress: &dyn Fn(Arc<CopyProgress>),
+) -> Result<WriteStats> {
     let table = cx.state.tables.table(index);
-    cx.source_views.drop_conflicting_view(cx.sink.connection(), &table.name)?;
+    cx.source_views
+        .drop_conflicting_view(cx.sink.connection(), &table.name)?;
     cx.rejects.delete(cx.sink.connection(), &table.name)?;
     let on_mismatch = cx.options.on_mismatch;
-    let copied = copy_table(&mut *cx.sink, cx.source, cx.rejects, at, table, on_mismatch, progress)?;
+    let copied = copy_table(
+        &mut *cx.sink,
+        cx.source,
+        cx.rejects,
+        at,
+        table,
+        on_mismatch,
+        progress,
+    )?;
     cx.state.views.table_reloaded(&table.name);
-    tracing::info!(table = table.name, version = at.0, rows = copied.rows, "table loaded");
+    tracing::info!(
+        table = table.name,
+        version = at.0,
+        rows = copied.rows,
+        "table loaded"
+    );
     if copied.rejected > 0 {
         cx.rejects.mark(&table.name);
     }
@@ -36,22 +55,44 @@ pub fn load(cx: &mut Context, index: usize, at: Version, progress: &dyn Fn(Arc<C
     Ok(copied)
 }
 
-pub fn rename(sink: &mut dyn Sink, rejects: &mut Rejects, views: &SourceViews, from: &str, to: &str) -> Result<()> {
+pub fn rename(
+    sink: &mut dyn Sink,
+    rejects: &mut Rejects,
+    views: &SourceViews,
+    from: &str,
+    to: &str,
+) -> Result<()> {
     views.drop_conflicting_view(sink.connection(), to)?;
     rejects.rename(sink.connection(), from, to)?;
-    sink.alter(&Step::RenameTable { from: from.to_string(), to: to.to_string() })
+    sink.alter(&Step::RenameTable {
+        from: from.to_string(),
+        to: to.to_string(),
+    })
 }
 
 /// Drops a table by its name in the mirror, and releases the name.
-pub fn drop_table(sink: &mut dyn Sink, state: &mut MirrorState, rejects: &Rejects, name: &str) -> Result<()> {
+pub fn drop_table(
+    sink: &mut dyn Sink,
+    state: &mut MirrorState,
+    rejects: &Rejects,
+    name: &str,
+) -> Result<()> {
     state.tables.names().release(name);
     rejects.delete(sink.connection(), name)?;
     sink.drop_table(name, true)
 }
 
 /// Drops the mirror table of a source table, if that table has stopped.
-pub fn drop_stopped(sink: &mut dyn Sink, state: &mut MirrorState, rejects: &Rejects, source: &str) -> Result<()> {
-    state.mapper.take_stopped(source).map_or(Ok(()), |table| drop_table(sink, state, rejects, &table))
+pub fn drop_stopped(
+    sink: &mut dyn Sink,
+    state: &mut MirrorState,
+    rejects: &Rejects,
+    source: &str,
+) -> Result<()> {
+    state
+        .mapper
+        .take_stopped(source)
+        .map_or(Ok(()), |table| drop_table(sink, state, rejects, &table))
 }
 
 /// Drops the tables, stopped or not, that are not among `sources`.
@@ -61,15 +102,23 @@ pub fn drop_all_but(
     rejects: &Rejects,
     sources: &[SourceTable],
 ) -> Result<()> {
-    let kept: HashSet<String> = sources.iter().map(|source| source.name.to_ascii_lowercase()).collect();
+    let kept: HashSet<String> = sources
+        .iter()
+        .map(|source| source.name.to_ascii_lowercase())
+        .collect();
     let known = state
         .tables
         .iter()
         .map(|table| table.source.to_ascii_lowercase())
         .chain(state.mapper.stopped().keys().cloned());
-    for source in known.filter(|source| !kept.contains(source)).collect::<Vec<_>>() {
+    for source in known
+        .filter(|source| !kept.contains(source))
+        .collect::<Vec<_>>()
+    {
         drop_stopped(sink, state, rejects, &source)?;
-        state.tables.take(&source).map_or(Ok(()), |table| drop_table(sink, state, rejects, &table.name))?;
+        state.tables.take(&source).map_or(Ok(()), |table| {
+            drop_table(sink, state, rejects, &table.name)
+        })?;
     }
     Ok(())
 }

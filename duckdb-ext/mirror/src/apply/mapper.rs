@@ -59,22 +59,40 @@ pub struct StoppedTable {
 
 impl Mapper {
     pub fn new(config: Config) -> Mapper {
-        Mapper(Arc::new(StoredMapper { config, ..StoredMapper::default() }))
+        Mapper(Arc::new(StoredMapper {
+            config,
+            ..StoredMapper::default()
+        }))
     }
 
     /// Reads the stored state. Returns `None` if the mirror has never been configured.
     pub fn read(session: &Session, target: &Target) -> Result<Option<Mapper>> {
-        let Some((config, stopped)) = state::read_config(session, target)? else { return Ok(None) };
+        let Some((config, stopped)) = state::read_config(session, target)? else {
+            return Ok(None);
+        };
         let stored: StoredMapper = serde_json::from_str(&stopped).map_err(Error::source)?;
-        let evolutions = state::read_evolutions(session, target)?.map(|text| serde_json::from_str(&text));
-        let evolutions = evolutions.transpose().map_err(Error::source)?.unwrap_or_default();
-        Ok(Some(Mapper(Arc::new(StoredMapper { config: Document::stored(&config).read()?, evolutions, ..stored }))))
+        let evolutions =
+            state::read_evolutions(session, target)?.map(|text| serde_json::from_str(&text));
+        let evolutions = evolutions
+            .transpose()
+            .map_err(Error::source)?
+            .unwrap_or_default();
+        Ok(Some(Mapper(Arc::new(StoredMapper {
+            config: Document::stored(&config).read()?,
+            evolutions,
+            ..stored
+        }))))
     }
 
     /// Writes everything except the evolutions, in the current transaction.
     pub fn write(&self, sink: &mut dyn Sink) -> Result<()> {
         let stopped = serde_json::to_string(&*self.0).map_err(Error::source)?;
-        state::write_config(sink.session(), sink.target(), &self.0.config.to_text(), &stopped)?;
+        state::write_config(
+            sink.session(),
+            sink.target(),
+            &self.0.config.to_text(),
+            &stopped,
+        )?;
         Ok(())
     }
 
@@ -112,10 +130,15 @@ impl Mapper {
         source: &SourceTable,
         former: Option<&MirrorTable>,
     ) -> Result<Option<MirrorTable>> {
-        let Connection { session, target, .. } = connection;
+        let Connection {
+            session, target, ..
+        } = connection;
         let form = form(session, target, self.mappings(), source, former)?;
         match self.0.lineage.leak(self.mappings(), source) {
-            Some(reason) => Err(Error::HeldBack { table: source.name.clone(), reason }),
+            Some(reason) => Err(Error::HeldBack {
+                table: source.name.clone(),
+                reason,
+            }),
             None => Ok(form),
         }
     }
@@ -155,8 +178,17 @@ impl Mapper {
     }
 
     pub fn set_stopped(&mut self, source: &str, table: Option<String>, reason: &str) {
-        tracing::error!(table = source, "stopping a table; maniac_status has the reason");
-        self.edit().stopped.insert(source.to_ascii_lowercase(), StoppedTable { table, reason: reason.to_string() });
+        tracing::error!(
+            table = source,
+            "stopping a table; maniac_status has the reason"
+        );
+        self.edit().stopped.insert(
+            source.to_ascii_lowercase(),
+            StoppedTable {
+                table,
+                reason: reason.to_string(),
+            },
+        );
     }
 
     /// Removes a table from the stopped ones. Returns its name in the mirror, if it has one.
@@ -164,17 +196,27 @@ impl Mapper {
         if !self.is_stopped(source) {
             return None;
         }
-        self.edit().stopped.remove(&source.to_ascii_lowercase())?.table
+        self.edit()
+            .stopped
+            .remove(&source.to_ascii_lowercase())?
+            .table
     }
 
     pub fn reserve_stopped_names(&self, tables: &mut Tables) {
-        for table in self.0.stopped.values().filter_map(|stopped| stopped.table.as_ref()) {
+        for table in self
+            .0
+            .stopped
+            .values()
+            .filter_map(|stopped| stopped.table.as_ref())
+        {
             tables.names().keep(table);
         }
     }
 
     pub fn has_histories(&self) -> bool {
-        self.mappings().iter().any(|(_, mapping)| mapping.has_history())
+        self.mappings()
+            .iter()
+            .any(|(_, mapping)| mapping.has_history())
     }
 
     pub fn gaps(&self) -> &[HistoryGap] {
@@ -187,26 +229,47 @@ impl Mapper {
 
     /// Records that all histories skip the versions between two others, if there are any.
     pub fn add_gaps(&mut self, after: Version, until: Version) {
-        let histories = self.mappings().iter().filter_map(|(_, mapping)| mapping.history().ok()?);
-        for history in histories.filter(|_| until > after.next()).collect::<Vec<_>>() {
-            self.gaps_mut().push(HistoryGap { history: history.name, after: after.0, until: Some(until.0) });
+        let histories = self
+            .mappings()
+            .iter()
+            .filter_map(|(_, mapping)| mapping.history().ok()?);
+        for history in histories
+            .filter(|_| until > after.next())
+            .collect::<Vec<_>>()
+        {
+            self.gaps_mut().push(HistoryGap {
+                history: history.name,
+                after: after.0,
+                until: Some(until.0),
+            });
         }
     }
 
     /// Records that the history of a source table, if it has one, ends at a version.
     pub fn open_gap(&mut self, source: &str, after: Version) {
-        if let Some(history) = self.mappings().get(source).and_then(|mapping| mapping.history().ok()?) {
-            self.gaps_mut().push(HistoryGap { history: history.name, after: after.0, until: None });
+        if let Some(history) = self
+            .mappings()
+            .get(source)
+            .and_then(|mapping| mapping.history().ok()?)
+        {
+            self.gaps_mut().push(HistoryGap {
+                history: history.name,
+                after: after.0,
+                until: None,
+            });
         }
     }
 
     /// Records that a history continues at a version, or begins there if it `is_new`. Returns true
     /// if that has changed its gaps.
     pub fn close_gap(&mut self, history: &str, at: Version, is_new: bool) -> bool {
-        let is_affected = |gap: &HistoryGap| gap.history == history && (is_new || gap.until.is_none());
+        let is_affected =
+            |gap: &HistoryGap| gap.history == history && (is_new || gap.until.is_none());
         let has_any = self.gaps().iter().any(is_affected);
         if has_any {
-            self.gaps_mut().retain_mut(|gap| !is_affected(gap) || !is_new && *gap.until.insert(at.0) > gap.after + 1);
+            self.gaps_mut().retain_mut(|gap| {
+                !is_affected(gap) || !is_new && *gap.until.insert(at.0) > gap.after + 1
+            });
         }
         has_any
     }
@@ -233,20 +296,30 @@ impl Mapper {
     }
 
     pub fn evolution_of(&self, table: &str) -> Option<Evolution> {
-        self.0.evolutions.iter().find(|evolution| evolution.table.eq_ignore_ascii_case(table)).cloned()
+        self.0
+            .evolutions
+            .iter()
+            .find(|evolution| evolution.table.eq_ignore_ascii_case(table))
+            .cloned()
     }
 
     /// Replaces the evolution of a table or view, in memory and in the current transaction.
     pub fn write_evolution(
         &mut self,
-        Connection { session, target, .. }: &Connection,
+        Connection {
+            session, target, ..
+        }: &Connection,
         evolution: &Evolution,
     ) -> Result<()> {
         let evolutions = &mut self.edit().evolutions;
         evolutions.retain(|other| !other.table.eq_ignore_ascii_case(&evolution.table));
         evolutions.push(evolution.clone());
 
-        state::write_evolutions(session, target, &serde_json::to_string(evolutions).map_err(Error::source)?)
+        state::write_evolutions(
+            session,
+            target,
+            &serde_json::to_string(evolutions).map_err(Error::source)?,
+        )
     }
 }
 
@@ -289,17 +362,35 @@ pub enum Stage {
 impl Evolution {
     /// Returns the name of the new table before the swap, and of the old table after it.
     pub(crate) fn shadow_name(&self) -> String {
-        format!("{}{}", if self.exchanged.is_some() { OLD } else { SHADOW }, self.number)
+        format!(
+            "{}{}",
+            if self.exchanged.is_some() {
+                OLD
+            } else {
+                SHADOW
+            },
+            self.number
+        )
     }
 
     /// Returns the record after a swap. A second swap is a rollback.
     pub(crate) fn exchanged_at(&self, version: Version) -> Evolution {
-        let stage = if self.exchanged.is_some() { Stage::RolledBack } else { Stage::Kept };
-        Evolution { stage, exchanged: Some((version.0, now_ms())), ..self.clone() }
+        let stage = if self.exchanged.is_some() {
+            Stage::RolledBack
+        } else {
+            Stage::Kept
+        };
+        Evolution {
+            stage,
+            exchanged: Some((version.0, now_ms())),
+            ..self.clone()
+        }
     }
 
     /// Returns the time until which a rollback is possible, in ms since 1970.
     pub fn kept_until_ms(&self) -> Option<i64> {
-        self.exchanged.filter(|_| self.stage == Stage::Kept).map(|(_, time_ms)| time_ms.saturating_add(self.keep_ms))
+        self.exchanged
+            .filter(|_| self.stage == Stage::Kept)
+            .map(|(_, time_ms)| time_ms.saturating_add(self.keep_ms))
     }
 }

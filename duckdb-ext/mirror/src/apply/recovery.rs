@@ -32,7 +32,11 @@ pub struct Recovery {
 impl Recovery {
     pub fn new(commits: &[Commit]) -> Recovery {
         let changes_schema = commits.iter().any(|commit| commit.schema.is_some());
-        Recovery { changes_schema, must_split_first: changes_schema && commits.len() > 1, ..Recovery::default() }
+        Recovery {
+            changes_schema,
+            must_split_first: changes_schema && commits.len() > 1,
+            ..Recovery::default()
+        }
     }
 
     /// Decides whether to retry after `error`. `find_drifted` returns the batch's tables that
@@ -50,7 +54,10 @@ impl Recovery {
         let is_new_finding = match (error, error.stopped_table()) {
             (Error::DuplicateKey { table, .. }, _) => self.drifted.insert(table.clone()),
             _ if self.must_split_first => false,
-            (_, Some(table)) => self.failed_mappings.insert(table.to_ascii_lowercase(), error.to_string()).is_none(),
+            (_, Some(table)) => self
+                .failed_mappings
+                .insert(table.to_ascii_lowercase(), error.to_string())
+                .is_none(),
             // DuckDB refuses some statements that SQLite allows, such as dropping a column that
             // precedes an indexed one. The affected tables are reloaded instead.
             (Error::Database { .. }, _) if !self.is_alter_refused && self.drifted.is_empty() => {
@@ -60,7 +67,11 @@ impl Recovery {
             }
             _ => false,
         };
-        if is_new_finding { Decision::Retry } else { Decision::Fail }
+        if is_new_finding {
+            Decision::Retry
+        } else {
+            Decision::Fail
+        }
     }
 
     /// Returns true if DuckDB has refused a statement, so that the applier must reload the tables
@@ -86,11 +97,17 @@ impl Recovery {
 
 /// Splits a failed batch, so that the commits before the failing one can be applied. Returns no
 /// parts if splitting cannot help.
-pub fn split<'c>(commits: &'c [Commit], error: &Error, has_mismatch: impl Fn(&Commit) -> bool) -> Vec<&'c [Commit]> {
+pub fn split<'c>(
+    commits: &'c [Commit],
+    error: &Error,
+    has_mismatch: impl Fn(&Commit) -> bool,
+) -> Vec<&'c [Commit]> {
     let mut split: Vec<&[Commit]> = match error {
         Error::Fenced(_) | Error::Expired(_) => Vec::new(),
         _ if error.is_interrupt() => Vec::new(),
-        _ if commits.iter().any(|commit| commit.schema.is_some()) => split_at_schema_changes(commits).collect(),
+        _ if commits.iter().any(|commit| commit.schema.is_some()) => {
+            split_at_schema_changes(commits).collect()
+        }
         Error::TypeMismatch { .. } => commits.split(has_mismatch).take(1).collect(),
         Error::Transform { .. } => commits.chunks(1).collect(),
         _ => Vec::new(),
@@ -112,7 +129,11 @@ mod tests {
     }
 
     fn mapping_error(table: &str) -> Error {
-        Error::Mapping { table: table.into(), key: String::new(), message: String::new() }
+        Error::Mapping {
+            table: table.into(),
+            key: String::new(),
+            message: String::new(),
+        }
     }
 
     #[test]
@@ -126,7 +147,10 @@ mod tests {
     #[test]
     fn a_duplicate_key_reloads_its_table_once() {
         let mut recovery = Recovery::new(&commits("rs"));
-        let error = Error::DuplicateKey { table: "a".into(), message: String::new() };
+        let error = Error::DuplicateKey {
+            table: "a".into(),
+            message: String::new(),
+        };
         assert_eq!(twice(&mut recovery, &error, &[]), [Retry, Fail]);
         assert!(recovery.has_drifted("a") && !recovery.has_drifted("b"));
     }
@@ -134,8 +158,14 @@ mod tests {
     #[test]
     fn each_failing_mapping_stops_its_table() {
         let mut recovery = Recovery::new(&commits("s"));
-        assert_eq!(twice(&mut recovery, &mapping_error("A"), &[]), [Retry, Fail]);
-        assert_eq!(twice(&mut recovery, &mapping_error("b"), &[]), [Retry, Fail]);
+        assert_eq!(
+            twice(&mut recovery, &mapping_error("A"), &[]),
+            [Retry, Fail]
+        );
+        assert_eq!(
+            twice(&mut recovery, &mapping_error("b"), &[]),
+            [Retry, Fail]
+        );
         assert!(recovery.failed_mappings().keys().eq(["a", "b"]));
     }
 
@@ -143,7 +173,10 @@ mod tests {
     fn a_database_error_is_retried_only_if_a_reload_can_help() {
         let run = |batch, drifted: &[&str]| {
             let mut recovery = Recovery::new(&commits(batch));
-            (twice(&mut recovery, &database_error(), drifted), recovery.is_alter_refused())
+            (
+                twice(&mut recovery, &database_error(), drifted),
+                recovery.is_alter_refused(),
+            )
         };
         assert_eq!(run("rr", &[]), ([Fail, Fail], false));
         assert_eq!(run("rr", &["a"]), ([Retry, Fail], false));
@@ -154,23 +187,36 @@ mod tests {
     fn a_schema_change_is_isolated_before_a_table_is_blamed() {
         let batch = commits("rrsr");
         for error in [database_error(), mapping_error("a")] {
-            assert_eq!(twice(&mut Recovery::new(&batch), &error, &["a"]), [Fail, Fail]);
-            assert_eq!(split(&batch, &error, |_| false), [&batch[..2], &batch[2..3], &batch[3..]]);
+            assert_eq!(
+                twice(&mut Recovery::new(&batch), &error, &["a"]),
+                [Fail, Fail]
+            );
+            assert_eq!(
+                split(&batch, &error, |_| false),
+                [&batch[..2], &batch[2..3], &batch[3..]]
+            );
         }
     }
 
     #[test]
     fn commits_before_a_type_mismatch_are_applied() {
         let batch = commits("rrr");
-        let split_at = |version| split(&batch, &mismatch_error(), |commit| commit.version.0 == version);
+        let split_at = |version| {
+            split(&batch, &mismatch_error(), |commit| {
+                commit.version.0 == version
+            })
+        };
         assert_eq!(split_at(3), [&batch[..2]]);
         assert!(split_at(1).is_empty() && split_at(9).is_empty());
     }
 
     #[test]
     fn fenced_interrupted_and_single_commit_batches_are_not_split() {
-        for (batch, error) in [("rs", Error::Fenced(String::new())), ("rs", interrupt_error()), ("s", database_error())]
-        {
+        for (batch, error) in [
+            ("rs", Error::Fenced(String::new())),
+            ("rs", interrupt_error()),
+            ("s", database_error()),
+        ] {
             assert!(split(&commits(batch), &error, |_| false).is_empty());
         }
     }

@@ -48,13 +48,18 @@ pub fn apply_config(
         }
         if differs {
             // The history may be mapped again later.
-            let ended = former.get(&source.name).and_then(|mapping| mapping.history().ok()?);
+            let ended = former
+                .get(&source.name)
+                .and_then(|mapping| mapping.history().ok()?);
             let after = cx.state.version.0;
-            cx.state.mapper.gaps_mut().extend(ended.map(|history| HistoryGap {
-                history: history.name,
-                after,
-                until: None,
-            }));
+            cx.state
+                .mapper
+                .gaps_mut()
+                .extend(ended.map(|history| HistoryGap {
+                    history: history.name,
+                    after,
+                    until: None,
+                }));
             cx.state.mapper.accept(&source);
         } else if cx.state.tables.position(&key).is_some() {
             continue;
@@ -87,13 +92,29 @@ pub fn apply_config(
         };
         let name = table.name.clone();
         cx.state.tables.add(table);
-        let Some(index) = cx.state.tables.position(&source.name) else { continue };
-        let copied = loader::load(cx, index, cx.state.version, &|counter| progress(&name, counter))?;
-        attached.push(LoadedTable { table: name, copied });
+        let Some(index) = cx.state.tables.position(&source.name) else {
+            continue;
+        };
+        let copied = loader::load(cx, index, cx.state.version, &|counter| {
+            progress(&name, counter)
+        })?;
+        attached.push(LoadedTable {
+            table: name,
+            copied,
+        });
     }
-    record_renames(cx.sink, cx.state, &stored, stored.iter().map(|table| (&*table.source, &*table.source)))?;
+    record_renames(
+        cx.sink,
+        cx.state,
+        &stored,
+        stored.iter().map(|table| (&*table.source, &*table.source)),
+    )?;
 
-    state::rebase(cx.sink.connection(), cx.state.version, &cx.options.selection)?;
+    state::rebase(
+        cx.sink.connection(),
+        cx.state.version,
+        &cx.options.selection,
+    )?;
     cx.write_tables(&stored)?;
     cx.state.mapper.write(cx.sink)?;
     cx.finish_views(true)?;
@@ -105,9 +126,16 @@ pub fn apply_config(
 pub fn can_restart(cx: &Context) -> Result<bool> {
     let may_restart = |source: &SourceTable| {
         cx.state.tables.position(&source.name).is_none()
-            && cx.state.mapper.map(cx.sink.connection(), source, None).is_ok()
+            && cx
+                .state
+                .mapper
+                .map(cx.sink.connection(), source, None)
+                .is_ok()
     };
-    Ok(cx.selected_tables(cx.state.version)?.iter().any(may_restart))
+    Ok(cx
+        .selected_tables(cx.state.version)?
+        .iter()
+        .any(may_restart))
 }
 
 /// Returns the mirror tables for the mapped tables that a commit changes, by their new lower-case
@@ -126,9 +154,17 @@ pub fn map_changes(
     // A table that one commit drops and recreates has two changes. The drop must come first.
     changes.sort_by_key(|change| change.after.is_some());
     for change in std::mem::take(changes) {
-        let reason = change.after.as_ref().and_then(|after| failed.get(&after.name.to_ascii_lowercase()));
+        let reason = change
+            .after
+            .as_ref()
+            .and_then(|after| failed.get(&after.name.to_ascii_lowercase()));
         if let (Some(reason), Some(after)) = (reason, &change.after) {
-            match change.before.as_deref().or(state.mapper.mappings().get(&after.name).map(|_| after.name.as_str())) {
+            match change.before.as_deref().or(state
+                .mapper
+                .mappings()
+                .get(&after.name)
+                .map(|_| after.name.as_str()))
+            {
                 Some(before) => state.stop(before, &after.name, reason),
                 // A new table that might reveal a concealed column does not inherit the rows of an
                 // earlier table with the same name.
@@ -143,8 +179,15 @@ pub fn map_changes(
     }
     for change in changes {
         let Some(after) = &change.after else { continue };
-        let former = change.before.as_ref().and_then(|before| state.tables.position(before));
-        if let Some(form) = state.mapper.map(sink.connection(), after, former.map(|index| &*state.tables[index]))? {
+        let former = change
+            .before
+            .as_ref()
+            .and_then(|before| state.tables.position(before));
+        if let Some(form) = state.mapper.map(
+            sink.connection(),
+            after,
+            former.map(|index| &*state.tables[index]),
+        )? {
             forms.insert(after.name.to_ascii_lowercase(), form);
         }
         state.mapper.accept(after);
@@ -154,8 +197,14 @@ pub fn map_changes(
 
 /// Starts the lineage when a mirror gets its first mapping, and clears it after the last one.
 pub fn start_lineage(cx: &mut Context, at: Version) -> Result<()> {
-    match (cx.state.mapper.mappings().is_empty(), cx.state.mapper.lineage().is_empty()) {
-        (false, true) => cx.selected_tables(at)?.iter().for_each(|table| cx.state.mapper.accept(table)),
+    match (
+        cx.state.mapper.mappings().is_empty(),
+        cx.state.mapper.lineage().is_empty(),
+    ) {
+        (false, true) => cx
+            .selected_tables(at)?
+            .iter()
+            .for_each(|table| cx.state.mapper.accept(table)),
         (true, false) => cx.state.mapper.set_lineage(Lineage::default()),
         _ => {}
     }
@@ -164,20 +213,39 @@ pub fn start_lineage(cx: &mut Context, at: Version) -> Result<()> {
 
 /// Moves mappings for the schema changes of the commit `at`. A table that loses its mapping is
 /// added to the changes as dropped and created.
-pub fn follow_migration(cx: &mut Context, changes: &mut Vec<TableChange>, at: Version) -> Result<Successors> {
-    let kept = changes.iter().filter_map(|change| Some((change.before.clone()?, change.after.as_ref()?.name.clone())));
+pub fn follow_migration(
+    cx: &mut Context,
+    changes: &mut Vec<TableChange>,
+    at: Version,
+) -> Result<Successors> {
+    let kept = changes
+        .iter()
+        .filter_map(|change| Some((change.before.clone()?, change.after.as_ref()?.name.clone())));
     let mut successors: Successors = kept.collect();
     if changes.is_empty() || cx.state.mapper.mappings().is_empty() {
         return Ok(successors);
     }
     start_lineage(cx, cx.state.version)?;
     for (old, new) in cx.state.mapper.move_mappings(changes) {
-        if let Some(table) = cx.selected_tables(at)?.into_iter().find(|table| table.name.eq_ignore_ascii_case(&old)) {
-            match changes.iter_mut().find(|change| change.after.as_ref() == Some(&table)) {
+        if let Some(table) = cx
+            .selected_tables(at)?
+            .into_iter()
+            .find(|table| table.name.eq_ignore_ascii_case(&old))
+        {
+            match changes
+                .iter_mut()
+                .find(|change| change.after.as_ref() == Some(&table))
+            {
                 Some(change) => change.after = None,
-                None => changes.push(TableChange { before: Some(table.name.clone()), after: None }),
+                None => changes.push(TableChange {
+                    before: Some(table.name.clone()),
+                    after: None,
+                }),
             }
-            changes.push(TableChange { before: None, after: Some(table) });
+            changes.push(TableChange {
+                before: None,
+                after: Some(table),
+            });
         }
         successors.push((old, new));
     }
@@ -187,7 +255,12 @@ pub fn follow_migration(cx: &mut Context, changes: &mut Vec<TableChange>, at: Ve
 /// Moves mappings to the tables of a version that the mirror reaches without reading its commits.
 pub fn follow_missed_migrations(cx: &mut Context, at: Version) -> Result<Successors> {
     start_lineage(cx, at)?;
-    Ok(cx.state.mapper.move_mappings(&cx.state.mapper.lineage().changes_to(&cx.selected_tables(at)?)))
+    Ok(cx.state.mapper.move_mappings(
+        &cx.state
+            .mapper
+            .lineage()
+            .changes_to(&cx.selected_tables(at)?),
+    ))
 }
 
 /// Notifies the materialized views of the tables whose names in the mirror differ from `before`.
@@ -199,11 +272,21 @@ pub fn record_renames<S: AsRef<str>>(
 ) -> Result<()> {
     for (old, new) in successors {
         // A stopped table is not in `tables`, so its name comes from its mapping.
-        let target = state.mapper.mappings().get(new.as_ref()).and_then(|mapping| mapping.target.as_deref());
+        let target = state
+            .mapper
+            .mappings()
+            .get(new.as_ref())
+            .and_then(|mapping| mapping.target.as_deref());
         let name = |tables: &Tables, source: &str| {
-            tables.position(source).map_or(target.unwrap_or(source), |index| &tables[index].name).to_string()
+            tables
+                .position(source)
+                .map_or(target.unwrap_or(source), |index| &tables[index].name)
+                .to_string()
         };
-        let (from, to) = (name(before, old.as_ref()), name(&state.tables, new.as_ref()));
+        let (from, to) = (
+            name(before, old.as_ref()),
+            name(&state.tables, new.as_ref()),
+        );
         if from != to {
             state.views.table_renamed(sink, &from, &to)?;
         }

@@ -53,14 +53,18 @@ fn reload_tables(cx: &mut Context, drifted: &HashSet<String>, progress: Progress
         let name = cx.state.tables[*index].name.clone();
         tracing::warn!(table = name, "the table has drifted from its source");
         cx.sink.drop_table(&name, false)?;
-        loader::load(cx, *index, cx.state.version, &|counter| progress(&name, counter))?;
+        loader::load(cx, *index, cx.state.version, &|counter| {
+            progress(&name, counter)
+        })?;
     }
     Ok(indexes.len() as u64)
 }
 
 /// Recreates the internal tables. The caller must refill the columns table.
 pub fn recreate_internal_tables(cx: &Context) -> Result<()> {
-    let Connection { session, target, .. } = cx.sink.connection();
+    let Connection {
+        session, target, ..
+    } = cx.sink.connection();
     tracing::warn!("recreating the mirror's metadata tables");
     for table in [STATE_TABLE, COLUMNS_TABLE, REJECTS_TABLE] {
         session.run(&sql!("DROP TABLE IF EXISTS {}", target.table(table)))?;

@@ -58,12 +58,20 @@ impl SourceViews {
         ))?;
         let mut views = SourceViews::default();
         for row in rows.iter() {
-            let [Some(schema), Some(name), Some(comment)] = row.as_slice() else { continue };
+            let [Some(schema), Some(name), Some(comment)] = row.as_slice() else {
+                continue;
+            };
             if comment.strip_prefix(ALIAS_MARK) == Some(target.schema.as_str()) {
-                views.aliases.insert((schema.to_ascii_lowercase(), name.clone()));
-            } else if let Some(sql) = comment.strip_prefix(MARK).filter(|_| schema.eq_ignore_ascii_case(&target.schema))
+                views
+                    .aliases
+                    .insert((schema.to_ascii_lowercase(), name.clone()));
+            } else if let Some(sql) = comment
+                .strip_prefix(MARK)
+                .filter(|_| schema.eq_ignore_ascii_case(&target.schema))
             {
-                views.created.insert(name.to_ascii_lowercase(), (name.clone(), sql.to_owned()));
+                views
+                    .created
+                    .insert(name.to_ascii_lowercase(), (name.clone(), sql.to_owned()));
             }
         }
         Ok(views)
@@ -80,19 +88,31 @@ impl SourceViews {
 
     /// Reads the values of applied commits. Returns true if they change how views are translated.
     pub fn observe(&mut self, commits: &[Commit]) -> bool {
-        let has_changed = commits.iter().fold(false, |any, commit| self.profiles.apply(commit) | any);
+        let has_changed = commits
+            .iter()
+            .fold(false, |any, commit| self.profiles.apply(commit) | any);
         self.is_stale |= has_changed;
         has_changed
     }
 
     /// Gives up the placeholders that a user has replaced with a translation of their own.
-    fn release_replaced(&mut self, Connection { session, target, .. }: &Connection) {
+    fn release_replaced(
+        &mut self,
+        Connection {
+            session, target, ..
+        }: &Connection,
+    ) {
         let binds = |column: &'static str, name: &str| {
-            session.bind(&sql!("SELECT {column} FROM {}", target.table(name))).is_ok()
+            session
+                .bind(&sql!("SELECT {column} FROM {}", target.table(name)))
+                .is_ok()
         };
         for SourceView { name, .. } in self.statuses.iter().filter(|view| view.reason.is_some()) {
             let key = name.to_ascii_lowercase();
-            if self.created.contains_key(&key) && !binds(PLACEHOLDER_COLUMN, name) && binds("1", name) {
+            if self.created.contains_key(&key)
+                && !binds(PLACEHOLDER_COLUMN, name)
+                && binds("1", name)
+            {
                 self.created.remove(&key);
             }
         }
@@ -101,13 +121,23 @@ impl SourceViews {
     /// Drops the placeholder of a view that has no translation, so that its name can be reused.
     pub fn drop_placeholder(&mut self, sink: &mut dyn Sink, state: &MirrorState, name: &str) {
         self.release_replaced(sink.connection());
-        if self.statuses.iter().any(|view| view.name.eq_ignore_ascii_case(name) && view.reason.is_some()) {
+        if self
+            .statuses
+            .iter()
+            .any(|view| view.name.eq_ignore_ascii_case(name) && view.reason.is_some())
+        {
             self.drop_view(sink, state, &name.to_ascii_lowercase());
         }
     }
 
     /// Drops the view, if any, that has the name of a table which the transaction will create.
-    pub fn drop_conflicting_view(&self, Connection { session, target, .. }: &Connection, table: &str) -> Result<()> {
+    pub fn drop_conflicting_view(
+        &self,
+        Connection {
+            session, target, ..
+        }: &Connection,
+        table: &str,
+    ) -> Result<()> {
         match self.created.get(&table.to_ascii_lowercase()) {
             Some((name, _)) => session.run(&drop_statement(target, name)).map(drop),
             None => Ok(()),
@@ -115,7 +145,12 @@ impl SourceViews {
     }
 
     /// Drops all translated views in the current transaction.
-    pub fn clear(&mut self, connection @ Connection { session, target, .. }: &Connection) -> Result<()> {
+    pub fn clear(
+        &mut self,
+        connection @ Connection {
+            session, target, ..
+        }: &Connection,
+    ) -> Result<()> {
         self.release_replaced(connection);
         self.profiles = ViewProfiles::default();
         for (name, _) in std::mem::take(&mut self.created).into_values() {
@@ -124,11 +159,22 @@ impl SourceViews {
         Ok(())
     }
 
-    pub fn check_alias(&self, connection: &Connection, source: &str, mapping: &Mapping) -> Result<()> {
-        let Connection { session, target, .. } = connection;
+    pub fn check_alias(
+        &self,
+        connection: &Connection,
+        source: &str,
+        mapping: &Mapping,
+    ) -> Result<()> {
+        let Connection {
+            session, target, ..
+        } = connection;
         let name = mapping.target.as_deref().unwrap_or(source);
         match alias_of(target, mapping, name).filter(|alias| !self.aliases.contains(alias)) {
-            Some((schema, _)) if session.bind(&sql!("FROM {}", target.with_schema(&schema).table(name))).is_ok() => {
+            Some((schema, _))
+                if session
+                    .bind(&sql!("FROM {}", target.with_schema(&schema).table(name)))
+                    .is_ok() =>
+            {
                 Err(Error::input(format!(
                     "{schema}.{name} already exists: drop it, or choose another schema or target"
                 )))
@@ -150,53 +196,107 @@ impl SourceViews {
         }
         self.release_replaced(sink.connection());
         let schema = sink.connection().source.schema(state.version);
-        let schema =
-            schema.inspect_err(|error| tracing::warn!(kind = ?error.kind(), "cannot read the source's views")).ok()?;
+        let schema = schema
+            .inspect_err(
+                |error| tracing::warn!(kind = ?error.kind(), "cannot read the source's views"),
+            )
+            .ok()?;
         let rows = schema.rows.iter().filter(|row| row.kind == "view");
-        let views =
-            rows.filter_map(|row| Some(SourceView { name: row.name.clone(), sql: row.sql.clone()?, reason: None }));
+        let views = rows.filter_map(|row| {
+            Some(SourceView {
+                name: row.name.clone(),
+                sql: row.sql.clone()?,
+                reason: None,
+            })
+        });
         let (mut views, mut current) = (views.collect::<Vec<_>>(), BTreeSet::new());
         let find = |definition: &Table| {
             let name = &definition.name;
-            Err(Untranslatable(match state.tables.position(name).map(|index| &state.tables[index]) {
-                None => format!("it reads {name}, which the mirror does not have"),
-                Some(_) if definition.columns.is_empty() => format!("it reads the virtual table {name}"),
-                Some(table) if table.projection.is_none() => return Ok(table.clone()),
-                Some(_) => format!("it reads {name}, which the mirror shows as its mapping says"),
-            }))
+            Err(Untranslatable(
+                match state
+                    .tables
+                    .position(name)
+                    .map(|index| &state.tables[index])
+                {
+                    None => format!("it reads {name}, which the mirror does not have"),
+                    Some(_) if definition.columns.is_empty() => {
+                        format!("it reads the virtual table {name}")
+                    }
+                    Some(table) if table.projection.is_none() => return Ok(table.clone()),
+                    Some(_) => {
+                        format!("it reads {name}, which the mirror shows as its mapping says")
+                    }
+                },
+            ))
         };
         let (source, is_in_lake) = (&*sink.connection().source.clone(), sink.target().lake);
-        let inputs = ViewInputs { source, version: state.version, schema: &schema, find: &find, rejects, is_in_lake };
+        let inputs = ViewInputs {
+            source,
+            version: state.version,
+            schema: &schema,
+            find: &find,
+            rejects,
+            is_in_lake,
+        };
         for view in &mut views {
             if !selection.has(&view.name) {
                 view.reason = Some("the choice of tables leaves it out".into());
                 continue;
-            } else if state.tables.iter().any(|table| table.name.eq_ignore_ascii_case(&view.name)) {
+            } else if state
+                .tables
+                .iter()
+                .any(|table| table.name.eq_ignore_ascii_case(&view.name))
+            {
                 view.reason = Some("a mapped table has its name".into());
                 continue;
             }
-            let query = self.profiles.translate(&view.sql, &inputs).map_err(|reason| reason.0);
-            view.reason =
-                query.and_then(|query| self.create(sink, state, view, &query).map_err(|error| error.summary())).err();
+            let query = self
+                .profiles
+                .translate(&view.sql, &inputs)
+                .map_err(|reason| reason.0);
+            view.reason = query
+                .and_then(|query| {
+                    self.create(sink, state, view, &query)
+                        .map_err(|error| error.summary())
+                })
+                .err();
             let placeholder = view.reason.as_ref().map(|reason| {
-                let message = format!("the view {} of SQLite was not translated, because {reason}", view.name);
+                let message = format!(
+                    "the view {} of SQLite was not translated, because {reason}",
+                    view.name
+                );
                 placeholder(&view.sql, &schema, &message)
             });
             if placeholder.is_none_or(|query| self.create(sink, state, view, &query).is_ok()) {
                 current.insert(view.name.to_ascii_lowercase());
             }
         }
-        let stale: Vec<String> = self.created.keys().filter(|key| !current.contains(*key)).cloned().collect();
-        stale.iter().for_each(|key| self.drop_view(sink, state, key));
+        let stale: Vec<String> = self
+            .created
+            .keys()
+            .filter(|key| !current.contains(*key))
+            .cloned()
+            .collect();
+        stale
+            .iter()
+            .for_each(|key| self.drop_view(sink, state, key));
         self.statuses = [views, self.refresh_aliases(sink, state)].concat();
         Some(self.list())
     }
 
     /// Creates a view unless it exists with the same query.
-    fn create(&mut self, sink: &mut dyn Sink, state: &MirrorState, view: &SourceView, query: &Sql) -> Result<()> {
+    fn create(
+        &mut self,
+        sink: &mut dyn Sink,
+        state: &MirrorState,
+        view: &SourceView,
+        query: &Sql,
+    ) -> Result<()> {
         let SourceView { name, sql, .. } = view;
         let comment = format!("{sql}\n-- translation {:016x}", checksum(query.as_bytes()));
-        let Connection { session, target, .. } = sink.connection();
+        let Connection {
+            session, target, ..
+        } = sink.connection();
         let (key, qualified) = (name.to_ascii_lowercase(), target.table(name));
         let existing = self.created.get(&key);
         if existing.is_some_and(|(_, known)| *known == comment)
@@ -207,49 +307,87 @@ impl SourceViews {
         // A view that a user has created is not replaced.
         let mut statements = Vec::from_iter(existing.map(|_| drop_statement(target, name)));
         statements.push(sql!("CREATE VIEW {qualified} AS {query}"));
-        statements.push(sql!("COMMENT ON VIEW {qualified} IS {}", literal(&format!("{MARK}{comment}"))));
+        statements.push(sql!(
+            "COMMENT ON VIEW {qualified} IS {}",
+            literal(&format!("{MARK}{comment}"))
+        ));
         commit_ddl(sink, state.version, &format!("view {name}"), &statements)?;
         self.created.insert(key, (name.clone(), comment));
         Ok(())
     }
 
     fn drop_view(&mut self, sink: &mut dyn Sink, state: &MirrorState, key: &str) {
-        let Some((name, _)) = self.created.remove(key) else { return };
+        let Some((name, _)) = self.created.remove(key) else {
+            return;
+        };
         // If a table has taken the view's name, the view has already been dropped.
-        if !state.tables.iter().any(|table| table.name.to_ascii_lowercase() == *key) {
+        if !state
+            .tables
+            .iter()
+            .any(|table| table.name.to_ascii_lowercase() == *key)
+        {
             // If this fails, the next attach drops the view.
             let statement = drop_statement(sink.target(), &name);
-            drop(commit_ddl(sink, state.version, &format!("drop view {name}"), &[statement]));
+            drop(commit_ddl(
+                sink,
+                state.version,
+                &format!("drop view {name}"),
+                &[statement],
+            ));
         }
     }
 
     /// Creates missing aliases and drops obsolete ones. Returns those that cannot be created.
     fn refresh_aliases(&mut self, sink: &mut dyn Sink, state: &MirrorState) -> Vec<SourceView> {
-        let live = state.tables.iter().map(|table| (&table.source, &table.name));
-        let stopped =
-            state.mapper.stopped().iter().filter_map(|(source, stopped)| Some((source, stopped.table.as_ref()?)));
-        let wanted = live
-            .chain(stopped)
-            .filter_map(|(source, name)| alias_of(sink.target(), state.mapper.mappings().get(source)?, name));
+        let live = state
+            .tables
+            .iter()
+            .map(|table| (&table.source, &table.name));
+        let stopped = state
+            .mapper
+            .stopped()
+            .iter()
+            .filter_map(|(source, stopped)| Some((source, stopped.table.as_ref()?)));
+        let wanted = live.chain(stopped).filter_map(|(source, name)| {
+            alias_of(sink.target(), state.mapper.mappings().get(source)?, name)
+        });
         let (wanted, created) = (wanted.collect::<BTreeSet<_>>(), self.aliases.clone());
         let (target, mut refused) = (sink.target().clone(), Vec::new());
         for alias @ (schema, name) in created.difference(&wanted) {
             let statement = drop_statement(&target.with_schema(schema), name);
-            if commit_ddl(sink, state.version, &format!("drop view {schema}.{name}"), &[statement]).is_ok() {
+            if commit_ddl(
+                sink,
+                state.version,
+                &format!("drop view {schema}.{name}"),
+                &[statement],
+            )
+            .is_ok()
+            {
                 self.aliases.remove(alias);
             }
         }
         for alias @ (schema, name) in wanted.difference(&created) {
-            let (other, sql) = (target.with_schema(schema), sql!("SELECT * FROM {}", target.table_in_view(name)));
+            let (other, sql) = (
+                target.with_schema(schema),
+                sql!("SELECT * FROM {}", target.table_in_view(name)),
+            );
             let statements = [
                 sql!("CREATE SCHEMA IF NOT EXISTS {}", other.schema_name()),
                 sql!("CREATE VIEW {} AS {sql}", other.table(name)),
-                sql!("COMMENT ON VIEW {} IS {}", other.table(name), alias_mark(&target)),
+                sql!(
+                    "COMMENT ON VIEW {} IS {}",
+                    other.table(name),
+                    alias_mark(&target)
+                ),
             ];
             let name = format!("{schema}.{name}");
             match commit_ddl(sink, state.version, &format!("view {name}"), &statements) {
                 Ok(()) => _ = self.aliases.insert(alias.clone()),
-                Err(error) => refused.push(SourceView { name, sql: sql.into(), reason: Some(error.to_string()) }),
+                Err(error) => refused.push(SourceView {
+                    name,
+                    sql: sql.into(),
+                    reason: Some(error.to_string()),
+                }),
             }
         }
         refused
@@ -258,7 +396,10 @@ impl SourceViews {
 
 /// Returns the lower-case schema and the name of the alias that a mapping asks for.
 fn alias_of(target: &Target, mapping: &Mapping, name: &str) -> Option<(String, String)> {
-    let schema = mapping.schema.as_ref().filter(|schema| !schema.eq_ignore_ascii_case(&target.schema))?;
+    let schema = mapping
+        .schema
+        .as_ref()
+        .filter(|schema| !schema.eq_ignore_ascii_case(&target.schema))?;
     Some((schema.to_ascii_lowercase(), name.to_string()))
 }
 
@@ -272,13 +413,21 @@ fn drop_statement(target: &Target, name: &str) -> Sql {
 }
 
 /// Runs statements in their own transaction, and logs a failure.
-fn commit_ddl(sink: &mut dyn Sink, version: Version, change: &str, statements: &[Sql]) -> Result<()> {
+fn commit_ddl(
+    sink: &mut dyn Sink,
+    version: Version,
+    change: &str,
+    statements: &[Sql],
+) -> Result<()> {
     let outcome = repeat_aborted(|| {
         in_transaction(sink, |sink| {
             sink.check_owner()?;
-            statements.iter().try_for_each(|statement| sink.session().run(statement).map(drop))?;
+            statements
+                .iter()
+                .try_for_each(|statement| sink.session().run(statement).map(drop))?;
             sink.set_commit_message(change, Some(version))
         })
     });
-    outcome.inspect_err(|error| tracing::warn!(kind = ?error.kind(), change, "cannot change a view"))
+    outcome
+        .inspect_err(|error| tracing::warn!(kind = ?error.kind(), change, "cannot change a view"))
 }

@@ -45,15 +45,29 @@ impl MirrorState {
     }
 
     /// Applies the mappings to tables that were just read. A table whose mapping fails stops.
-    pub fn apply_mappings(&mut self, Connection { session, target, .. }: &Connection) -> Result<()> {
-        for source in self.tables.iter().map(|table| table.source.clone()).collect::<Vec<_>>() {
-            let (Some(mapping), Some(index)) = (self.mapper.mappings().get(&source), self.tables.position(&source))
-            else {
+    pub fn apply_mappings(
+        &mut self,
+        Connection {
+            session, target, ..
+        }: &Connection,
+    ) -> Result<()> {
+        for source in self
+            .tables
+            .iter()
+            .map(|table| table.source.clone())
+            .collect::<Vec<_>>()
+        {
+            let (Some(mapping), Some(index)) = (
+                self.mapper.mappings().get(&source),
+                self.tables.position(&source),
+            ) else {
                 continue;
             };
 
             match project(session, target, mapping, self.tables.table(index)) {
-                Err(error @ Error::Mapping { .. }) => self.stop(&source, &source, &error.to_string()),
+                Err(error @ Error::Mapping { .. }) => {
+                    self.stop(&source, &source, &error.to_string())
+                }
                 done => done?,
             }
         }
@@ -72,7 +86,11 @@ impl MirrorState {
         if known.is_none() {
             self.mapper.open_gap(after, self.version);
         }
-        let table = self.tables.take(before).map(|table| table.name.clone()).or(known);
+        let table = self
+            .tables
+            .take(before)
+            .map(|table| table.name.clone())
+            .or(known);
         self.mapper.set_stopped(after, table, reason);
     }
 
@@ -86,24 +104,45 @@ impl MirrorState {
 
     /// Returns the name in the mirror of a source table, which may have stopped.
     pub fn name_of(&self, table: &str) -> Option<String> {
-        let stopped = || self.mapper.stopped().get(&table.to_ascii_lowercase())?.table.clone();
-        self.tables.position(table).map(|index| self.tables[index].name.clone()).or_else(stopped)
+        let stopped = || {
+            self.mapper
+                .stopped()
+                .get(&table.to_ascii_lowercase())?
+                .table
+                .clone()
+        };
+        self.tables
+            .position(table)
+            .map(|index| self.tables[index].name.clone())
+            .or_else(stopped)
     }
 
     pub fn history_names(&self) -> Vec<String> {
-        self.tables.iter().filter_map(|table| table.history()).map(|history| history.name.clone()).collect()
+        self.tables
+            .iter()
+            .filter_map(|table| table.history())
+            .map(|history| history.name.clone())
+            .collect()
     }
 
     pub fn altered_columns(&self) -> Vec<AlteredColumn> {
         let columns = self.tables.iter().flat_map(|table| {
-            table.columns.iter().enumerate().map(move |(index, column)| (table, table.key.contains(&index), column))
+            table
+                .columns
+                .iter()
+                .enumerate()
+                .map(move |(index, column)| (table, table.key.contains(&index), column))
         });
         let altered = columns.map(|(table, in_key, column)| {
             // A column that the mapping excludes has no name in the mirror.
-            let is_shown =
-                table.projection.is_none() || table.output_columns().iter().any(|(name, _)| *name == column.name);
+            let is_shown = table.projection.is_none()
+                || table
+                    .output_columns()
+                    .iter()
+                    .any(|(name, _)| *name == column.name);
             let same = |one: &str, other: &str| one.eq_ignore_ascii_case(other);
-            let other_name = is_shown && !(same(&table.source, &table.name) && same(&column.source, &column.name));
+            let other_name = is_shown
+                && !(same(&table.source, &table.name) && same(&column.source, &column.name));
             AlteredColumn {
                 table: table.source.clone(),
                 column: column.source.clone(),
@@ -112,7 +151,9 @@ impl MirrorState {
                 name: other_name.then(|| format!("{}.{}", table.name, column.name)),
             }
         });
-        altered.filter(|altered| altered.steps.is_some() || altered.name.is_some()).collect()
+        altered
+            .filter(|altered| altered.steps.is_some() || altered.name.is_some())
+            .collect()
     }
 }
 
@@ -132,7 +173,10 @@ mod tests {
             is_virtual: false,
         };
         let table = MirrorTable::of_source(&source, &mut Names::default(), &Names::default());
-        let committed = MirrorState { tables: [table.clone()].into_iter().collect(), ..MirrorState::default() };
+        let committed = MirrorState {
+            tables: [table.clone()].into_iter().collect(),
+            ..MirrorState::default()
+        };
         let mut draft = committed.clone();
         assert_eq!(draft.mapper.take_stopped("sales"), None);
         assert!(draft.mapper.is_unchanged_since(&committed.mapper));
@@ -140,7 +184,10 @@ mod tests {
         draft.stop("sales", "sales", "a column is missing");
         draft.stop("SALES", "Orders", "a column is missing");
         assert!(draft.tables.is_empty() && draft.claim(table).is_err());
-        assert_eq!((draft.name_of("sales"), draft.name_of("orders")), (None, Some("Sales".into())));
+        assert_eq!(
+            (draft.name_of("sales"), draft.name_of("orders")),
+            (None, Some("Sales".into()))
+        );
         assert!(!draft.mapper.is_unchanged_since(&committed.mapper));
         assert!(committed.tables.len() == 1 && committed.mapper.stopped().is_empty());
     }

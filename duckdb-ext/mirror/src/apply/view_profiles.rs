@@ -44,21 +44,36 @@ impl ViewProfiles {
         let attempt = |scanned: &str| {
             let describe = |definition: &Table| {
                 let table = (inputs.find)(definition)?;
-                relation_of(&ident(&table.name), &table, definition, |index, is_ambiguous| {
-                    let column = &table.columns[index];
-                    if inputs.rejects.has(&table.name, &column.name) {
-                        return Ok(ColumnFacts::HasRejects);
-                    } else if !is_ambiguous || !scanned.contains(&column.source.to_ascii_lowercase()) {
-                        return Ok(ColumnFacts::Declared);
-                    }
-                    let found = profiles.borrow_mut().of(inputs.source, inputs.version, &table, index);
-                    let found = found.map_err(|error| Untranslatable(error.summary()))?;
-                    Ok(found.map_or(ColumnFacts::Declared, ColumnFacts::Stored))
-                })
+                relation_of(
+                    &ident(&table.name),
+                    &table,
+                    definition,
+                    |index, is_ambiguous| {
+                        let column = &table.columns[index];
+                        if inputs.rejects.has(&table.name, &column.name) {
+                            return Ok(ColumnFacts::HasRejects);
+                        } else if !is_ambiguous
+                            || !scanned.contains(&column.source.to_ascii_lowercase())
+                        {
+                            return Ok(ColumnFacts::Declared);
+                        }
+                        let found =
+                            profiles
+                                .borrow_mut()
+                                .of(inputs.source, inputs.version, &table, index);
+                        let found = found.map_err(|error| Untranslatable(error.summary()))?;
+                        Ok(found.map_or(ColumnFacts::Declared, ColumnFacts::Stored))
+                    },
+                )
             };
             translate(statement, inputs.schema, &describe, inputs.is_in_lake)
         };
-        let views = inputs.schema.rows.iter().filter(|row| row.kind == "view").filter_map(|row| row.sql.as_deref());
+        let views = inputs
+            .schema
+            .rows
+            .iter()
+            .filter(|row| row.kind == "view")
+            .filter_map(|row| row.sql.as_deref());
         attempt("").or_else(|_| attempt(&views.collect::<String>().to_ascii_lowercase()))
     }
 
@@ -73,8 +88,15 @@ impl ViewProfiles {
         if std::mem::replace(&mut self.version, at) != at {
             self.columns.clear();
         }
-        let (key, column_type) = ((table.source.clone(), index), table.columns[index].column_type);
-        if self.columns.get(&key).is_none_or(|profile| profile.column_type() != column_type) {
+        let (key, column_type) = (
+            (table.source.clone(), index),
+            table.columns[index].column_type,
+        );
+        if self
+            .columns
+            .get(&key)
+            .is_none_or(|profile| profile.column_type() != column_type)
+        {
             let mut profile = ColumnProfile::new(column_type);
             let mut reader = source.scan(at, &table.source)?.reader(&[index]);
             ColumnProfile::add_all(std::slice::from_mut(&mut profile), &mut *reader)?;
@@ -88,13 +110,19 @@ impl ViewProfiles {
         let count = self.columns.len();
         self.version = commit.version;
         self.columns.retain(|(table, index), profile| {
-            let mut altered = commit.schema.iter().flatten().filter_map(|change| change.before.as_ref());
+            let mut altered = commit
+                .schema
+                .iter()
+                .flatten()
+                .filter_map(|change| change.before.as_ref());
             if altered.any(|name| name == table) || commit.unfollowed().any(|name| name == table) {
                 return false;
             }
             let before = profile.representation();
             for row in commit.rows_of(table) {
-                row.new_value(*index).into_iter().for_each(|value| profile.add(value));
+                row.new_value(*index)
+                    .into_iter()
+                    .for_each(|value| profile.add(value));
                 if !profile.is_lossless() && row.removes(*index) {
                     self.rescan.schedule();
                 }

@@ -31,8 +31,12 @@ impl Subject {
     /// Returns `None` if the subject has been dropped, or is a view that cannot be compared.
     pub fn compare(&self, applier: &Applier) -> Result<Option<Comparison>> {
         match self {
-            Subject::Table(source) => find_table(applier, source).map(|table| compare_table(applier, table)),
-            Subject::View(name) => comparable_view(applier, name).map(|view| compare_view(applier, view)),
+            Subject::Table(source) => {
+                find_table(applier, source).map(|table| compare_table(applier, table))
+            }
+            Subject::View(name) => {
+                comparable_view(applier, name).map(|view| compare_view(applier, view))
+            }
         }
         .transpose()
     }
@@ -40,7 +44,9 @@ impl Subject {
     /// Reloads the table, or recomputes the view. Returns the word for what it has done.
     pub fn repair(&self, applier: &mut Applier) -> Result<&'static str> {
         match self {
-            Subject::Table(source) => applier.repair(&Drift::from([source.clone()])).map(|_| "reloaded"),
+            Subject::Table(source) => applier
+                .repair(&Drift::from([source.clone()]))
+                .map(|_| "reloaded"),
             Subject::View(name) => {
                 applier.context().state.views.request_rebuild(name);
                 applier.recompute_stale_views(false).map(|()| "recomputed")
@@ -57,34 +63,66 @@ pub fn find_table<'a>(applier: &'a Applier, source: &str) -> Option<&'a MirrorTa
 /// Returns `None` for a view that has stopped, that its refreshes recompute anyway, or that reads a
 /// stale one.
 pub fn comparable_view(applier: &Applier, name: &str) -> Option<MaterializedView> {
-    let view = applier.materialized_views().into_iter().find(|view| view.name == name)?;
-    (view.is_live && !matches!(view.class, Some(Class::Whole | Class::Query)) && view.version.is_none()).then_some(view)
+    let view = applier
+        .materialized_views()
+        .into_iter()
+        .find(|view| view.name == name)?;
+    (view.is_live
+        && !matches!(view.class, Some(Class::Whole | Class::Query))
+        && view.version.is_none())
+    .then_some(view)
 }
 
 fn compare_table(applier: &Applier, table: &MirrorTable) -> Result<Comparison> {
-    let Connection { session, target, .. } = applier.connection();
+    let Connection {
+        session, target, ..
+    } = applier.connection();
     let scan = applier.source().scan(applier.version(), &table.source)?;
     let job = Arc::new(CopyJob::of_rows(scan, table, applier.options().on_mismatch));
     let (_handle, from) = job.clone().register(session);
     let expected = session.query(&digest(table, &table.rows_of(&from)));
     let expected = job.take_failure().and(expected)?;
-    let is_equal =
-        applier.sink().is_intact(table) && session.query(&digest(table, &target.table(&table.name)))? == expected;
-    let rows = expected.first().and_then(|row| row.first()?.as_ref()?.parse().ok());
-    Ok(Comparison { name: table.name.clone(), rows, is_equal })
+    let is_equal = applier.sink().is_intact(table)
+        && session.query(&digest(table, &target.table(&table.name)))? == expected;
+    let rows = expected
+        .first()
+        .and_then(|row| row.first()?.as_ref()?.parse().ok());
+    Ok(Comparison {
+        name: table.name.clone(),
+        rows,
+        is_equal,
+    })
 }
 
 /// Returns a query for the number of rows, and a checksum that does not depend on their order.
 pub fn digest(table: &MirrorTable, rows: &Sql) -> Sql {
     let columns = table.output_columns();
-    let names = (0..columns.len()).map(|index| sql!("c{index}")).joined(", ");
-    let values = columns.iter().enumerate().map(|(index, (_, data_type))| sql!("c{index}::{data_type}")).joined(", ");
-    sql!("SELECT count(*)::VARCHAR, sum(hash(hash({values})))::VARCHAR FROM (FROM {rows}) AS compared({names})")
+    let names = (0..columns.len())
+        .map(|index| sql!("c{index}"))
+        .joined(", ");
+    let values = columns
+        .iter()
+        .enumerate()
+        .map(|(index, (_, data_type))| sql!("c{index}::{data_type}"))
+        .joined(", ");
+    sql!(
+        "SELECT count(*)::VARCHAR, sum(hash(hash({values})))::VARCHAR FROM (FROM {rows}) AS compared({names})"
+    )
 }
 
 fn compare_view(applier: &Applier, view: MaterializedView) -> Result<Comparison> {
-    let Connection { session, target, .. } = applier.connection();
-    let counts = target.describe(session, &view.name).ok().map(|_| view.compare(session, target)).transpose()?;
+    let Connection {
+        session, target, ..
+    } = applier.connection();
+    let counts = target
+        .describe(session, &view.name)
+        .ok()
+        .map(|_| view.compare(session, target))
+        .transpose()?;
     let rows = counts.map(|[stored, missing, extra]| stored + missing - extra);
-    Ok(Comparison { name: view.name, rows, is_equal: matches!(counts, Some([_, 0, 0])) })
+    Ok(Comparison {
+        name: view.name,
+        rows,
+        is_equal: matches!(counts, Some([_, 0, 0])),
+    })
 }

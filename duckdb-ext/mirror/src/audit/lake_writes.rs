@@ -8,7 +8,11 @@ use maniac_sink::{AUTHOR, Connection};
 
 /// Returns the tables of the mirror's schema that a snapshot of another author has created, or
 /// whose rows it has changed. A reloaded table has a new id, so it is not returned again.
-pub fn by_clients(Connection { session, target, .. }: &Connection) -> Result<HashSet<String>> {
+pub fn by_clients(
+    Connection {
+        session, target, ..
+    }: &Connection,
+) -> Result<HashSet<String>> {
     let (catalog, schema) = (target.metadata(), literal(&target.schema));
     let names = session.query(&sql!(
         "WITH others AS MATERIALIZED (SELECT snapshot_id, changes_made FROM {catalog}.ducklake_snapshot_changes \

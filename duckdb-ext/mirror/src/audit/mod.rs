@@ -51,19 +51,38 @@ impl Audit {
         if std::env::var_os("MANIAC_COMPARE_AT_ATTACH").is_some_and(|value| value == "off") {
             return Ok(Audit::default());
         }
-        let connection @ Connection { session, target, branch, .. } = applier.connection();
+        let connection @ Connection {
+            session,
+            target,
+            branch,
+            ..
+        } = applier.connection();
         let is_in_bucket = branch.kind() == maniac_base::SourceKind::Bucket;
-        let written = target.lake.then(|| lake_writes::by_clients(connection)).transpose()?;
+        let written = target
+            .lake
+            .then(|| lake_writes::by_clients(connection))
+            .transpose()?;
         let is_suspect = |name: &String| match &written {
             Some(written) => written.contains(name),
             // A client cannot write to a view, such as an overlay or the union of two tiers.
             None => target.columns(session, name).is_some() && !applier.sink().is_composite(name),
         };
-        let sizes: HashMap<&str, u64> = sizes.iter().map(|size| (&*size.table, size.copied.rows)).collect();
+        let sizes: HashMap<&str, u64> = sizes
+            .iter()
+            .map(|size| (&*size.table, size.copied.rows))
+            .collect();
         let mut costs = Vec::new();
-        for table in applier.state().tables.iter().filter(|table| is_suspect(&table.name)) {
+        for table in applier
+            .state()
+            .tables
+            .iter()
+            .filter(|table| is_suspect(&table.name))
+        {
             let rows = match table.projection {
-                Some(_) => applier.source().estimate_rows(applier.version(), &table.source).ok(),
+                Some(_) => applier
+                    .source()
+                    .estimate_rows(applier.version(), &table.source)
+                    .ok(),
                 None => sizes.get(&*table.name).copied(),
             };
             let values = rows.unwrap_or(ATTACH_VALUES) * table.columns.len() as u64;
@@ -71,8 +90,15 @@ impl Audit {
         }
         costs.sort_by_key(|(cost, _)| *cost);
         // The query of a view in a hot tier would read the whole lake.
-        let views = applier.materialized_views().into_iter().filter(|_| target.lake || !target.has_lake);
-        costs.extend(views.filter(|view| is_suspect(&view.name)).map(|view| (u64::MAX, Subject::View(view.name))));
+        let views = applier
+            .materialized_views()
+            .into_iter()
+            .filter(|_| target.lake || !target.has_lake);
+        costs.extend(
+            views
+                .filter(|view| is_suspect(&view.name))
+                .map(|view| (u64::MAX, Subject::View(view.name))),
+        );
         let (mut audit, mut total) = (Audit::default(), 0_u64);
         for (cost, subject) in costs {
             total = total.saturating_add(cost);
@@ -89,14 +115,21 @@ impl Audit {
 
     /// Returns the time until [`Audit::step`] is due, or `None` if the audit has ended.
     pub fn next_due(&self) -> Option<Duration> {
-        let left = self.wait.map_or(Duration::ZERO, |(_, next)| next.saturating_duration_since(Instant::now()));
+        let left = self.wait.map_or(Duration::ZERO, |(_, next)| {
+            next.saturating_duration_since(Instant::now())
+        });
         self.pending.last().map(|_| left)
     }
 
     /// Starts or ends one probe, between two batches. Returns true after a repair.
     pub fn step(&mut self, applier: &mut Applier) -> Result<bool> {
-        let Some(subject) = self.pending.last() else { return Ok(false) };
-        let mut is_suspect = self.probe.take_if(|probe| probe.is_finished()).map(Probe::has_failed);
+        let Some(subject) = self.pending.last() else {
+            return Ok(false);
+        };
+        let mut is_suspect = self
+            .probe
+            .take_if(|probe| probe.is_finished())
+            .map(Probe::has_failed);
         if is_suspect.is_none()
             && let Some(slot) = Slot::take(&applier.connection().session)
         {
@@ -108,7 +141,10 @@ impl Audit {
         }
         let Some(is_suspect) = is_suspect else {
             let since = self.wait.map_or_else(Instant::now, |(since, _)| since);
-            self.wait = Some((since, Instant::now() + (since.elapsed() / 4).clamp(MIN_POLL, MAX_POLL)));
+            self.wait = Some((
+                since,
+                Instant::now() + (since.elapsed() / 4).clamp(MIN_POLL, MAX_POLL),
+            ));
             return Ok(false);
         };
         let is_repaired = is_suspect && check(applier, subject, &mut self.repairs)?;
@@ -141,7 +177,11 @@ fn check(applier: &mut Applier, subject: &Subject, repairs: &mut Repairs) -> Res
         Ok(_) => Ok(false),
         Err(error) if error.is_interrupt() => Err(error),
         Err(error) => {
-            tracing::error!(?subject, reason = error.without_values(), "cannot compare the mirror with its source");
+            tracing::error!(
+                ?subject,
+                reason = error.without_values(),
+                "cannot compare the mirror with its source"
+            );
             Ok(false)
         }
     }

@@ -46,18 +46,32 @@ pub struct Probe {
 
 impl Probe {
     /// Starts to compare at the applier's version. Returns `None` if there is nothing to compare.
-    pub fn start((slot, session): (Slot, Lease), applier: &Applier, subject: &Subject) -> Result<Option<Probe>> {
+    pub fn start(
+        (slot, session): (Slot, Lease),
+        applier: &Applier,
+        subject: &Subject,
+    ) -> Result<Option<Probe>> {
         let target = &applier.connection().target;
-        let fail_if_any = |rows: Sql| sql!("SELECT CASE WHEN count(*) > 0 THEN error('rows differ') END FROM {rows}");
+        let fail_if_any = |rows: Sql| {
+            sql!("SELECT CASE WHEN count(*) > 0 THEN error('rows differ') END FROM {rows}")
+        };
         let (statements, rows) = match subject {
             Subject::Table(source) => {
-                let Some(table) = find_table(applier, source) else { return Ok(None) };
-                let scan = Arc::new(SerialScan(applier.source().scan(applier.version(), source)?));
+                let Some(table) = find_table(applier, source) else {
+                    return Ok(None);
+                };
+                let scan = Arc::new(SerialScan(
+                    applier.source().scan(applier.version(), source)?,
+                ));
                 let (rows, from) =
-                    Arc::new(CopyJob::of_rows(scan, table, applier.options().on_mismatch)).register(&session);
+                    Arc::new(CopyJob::of_rows(scan, table, applier.options().on_mismatch))
+                        .register(&session);
                 let expected = digest(table, &table.rows_of(&from));
                 let statements = vec![
-                    sql!("CREATE OR REPLACE TEMP TABLE {DIGEST} AS {}", digest(table, &target.table(&table.name))),
+                    sql!(
+                        "CREATE OR REPLACE TEMP TABLE {DIGEST} AS {}",
+                        digest(table, &target.table(&table.name))
+                    ),
                     // The slower scan of the source must not hold back the database's checkpoints.
                     sql!("COMMIT"),
                     sql!("BEGIN"),
@@ -66,17 +80,32 @@ impl Probe {
                 (statements, Some(rows))
             }
             Subject::View(name) => {
-                let Some(view) = comparable_view(applier, name) else { return Ok(None) };
-                let counts = sql!("({}) AS counts(stored, missing, extra)", view.comparison(target));
-                (vec![fail_if_any(sql!("{counts} WHERE missing <> '0' OR extra <> '0'"))], None)
+                let Some(view) = comparable_view(applier, name) else {
+                    return Ok(None);
+                };
+                let counts = sql!(
+                    "({}) AS counts(stored, missing, extra)",
+                    view.comparison(target)
+                );
+                (
+                    vec![fail_if_any(sql!(
+                        "{counts} WHERE missing <> '0' OR extra <> '0'"
+                    ))],
+                    None,
+                )
             }
         };
         session.run("BEGIN")?;
         // The first read of a database fixes the snapshot.
         let first_read = session.value(&sql!("SELECT owner FROM {}", target.table(STATE_TABLE)));
         first_read.inspect_err(|_| drop(session.run("ROLLBACK")))?;
-        let statement = BackgroundStatement::start(session, statements, sql!("DROP TABLE IF EXISTS {DIGEST}"))?;
-        Ok(Some(Probe { statement, _rows: rows, _slot: slot }))
+        let statement =
+            BackgroundStatement::start(session, statements, sql!("DROP TABLE IF EXISTS {DIGEST}"))?;
+        Ok(Some(Probe {
+            statement,
+            _rows: rows,
+            _slot: slot,
+        }))
     }
 
     pub fn is_finished(&self) -> bool {
@@ -86,7 +115,11 @@ impl Probe {
     /// Returns true if the rows differ or could not be compared.
     pub fn has_failed(self) -> bool {
         let error = self.statement.take_error();
-        error.inspect(|error| tracing::warn!(kind = ?error.kind(), "a background comparison has failed")).is_some()
+        error
+            .inspect(
+                |error| tracing::warn!(kind = ?error.kind(), "a background comparison has failed"),
+            )
+            .is_some()
     }
 }
 

@@ -12,7 +12,8 @@ use maniac_model::schema::{OnMismatch, Tables};
 use maniac_model::sql::sql;
 use maniac_sink::state::{State, StoredOptions};
 use maniac_sink::{
-    Connection, Continuity, Discontinuity, MaintenanceChange, MaintenanceSettings, Target, new_owner, state,
+    Connection, Continuity, Discontinuity, MaintenanceChange, MaintenanceSettings, Target,
+    new_owner, state,
 };
 use parking_lot::Mutex;
 
@@ -51,19 +52,29 @@ pub fn attach(
     progress: Progress,
 ) -> Result<(Pipeline, Vec<LoadedTable>)> {
     let (source, target) = (mirror.source.clone(), mirror.target.clone());
-    let _span = tracing::error_span!("mirror", mirror = mirror.name, database = target.catalog).entered();
+    let _span =
+        tracing::error_span!("mirror", mirror = mirror.name, database = target.catalog).entered();
     let lake = mirror.lake_lock.as_deref().map(Mutex::lock);
-    let mut continuity = target.lake.then(|| Continuity::open(&session, &target, &source.identity())).transpose()?;
+    let mut continuity = target
+        .lake
+        .then(|| Continuity::open(&session, &target, &source.identity()))
+        .transpose()?;
     let found = Inspection::run(&session, &target, continuity.as_mut(), &options, false)?;
     drop(lake);
-    options.link.iter().filter(|_| !found.missing.is_empty()).for_each(|link| link.record_loss(true));
+    options
+        .link
+        .iter()
+        .filter(|_| !found.missing.is_empty())
+        .for_each(|link| link.record_loss(true));
     let (schema_exists, state) = (found.schema_exists, &found.state);
     let predecessor = (!found.has_mirror() && options.over.is_none())
         .then(|| Predecessor::find(&session, &target, &source.identity()));
     let predecessor = predecessor.transpose()?.flatten();
     // A hot tier gets its selection from the lake tier, which has checked it.
     if options.link.as_ref().is_none_or(|link| link.lake == target) {
-        let former = state.as_ref().or(predecessor.as_ref().map(|predecessor| &predecessor.state));
+        let former = state
+            .as_ref()
+            .or(predecessor.as_ref().map(|predecessor| &predecessor.state));
         named_tables::check_options(&*source, &options, former.map(|state| &state.selection))?;
     }
     if let Some(Predecessor { state, .. }) = &predecessor {
@@ -72,7 +83,10 @@ pub fn attach(
         }
         options.on_mismatch = options.on_mismatch.or(Some(state.on_mismatch));
     }
-    let on_mismatch = options.on_mismatch.or(state.as_ref().map(|state| state.on_mismatch)).unwrap_or_default();
+    let on_mismatch = options
+        .on_mismatch
+        .or(state.as_ref().map(|state| state.on_mismatch))
+        .unwrap_or_default();
     if let (Some(link), Some(state)) = (&options.link, state)
         && link.lake == target
         && state.on_mismatch != on_mismatch
@@ -80,7 +94,11 @@ pub fn attach(
     {
         check_flushed(&session, &link.hot, state)?;
     }
-    let lake_tier = options.link.clone().filter(|link| link.lake == target).map(LakeTier::new);
+    let lake_tier = options
+        .link
+        .clone()
+        .filter(|link| link.lake == target)
+        .map(LakeTier::new);
     let connection = Connection {
         session,
         target,
@@ -91,15 +109,32 @@ pub fn attach(
         continuity: continuity.map(Mutex::new),
     };
     let lake = mirror.lake_lock.as_deref().map(Mutex::lock);
-    let sink = maniac_sink::open(connection, options.batching.wants_low_lag(), options.link.clone())?;
+    let sink = maniac_sink::open(
+        connection,
+        options.batching.wants_low_lag(),
+        options.link.clone(),
+    )?;
     drop(lake);
     let maintenance = options.maintenance.of(MaintenanceSettings::default());
-    let mut applier =
-        Applier::new(sink, StoredOptions { selection: options.selection.clone(), on_mismatch, maintenance });
-    let bootstrap = Bootstrap { lake_lock: mirror.lake_lock.as_deref(), is_lake_tier: lake_tier.is_some(), progress };
+    let mut applier = Applier::new(
+        sink,
+        StoredOptions {
+            selection: options.selection.clone(),
+            on_mismatch,
+            maintenance,
+        },
+    );
+    let bootstrap = Bootstrap {
+        lake_lock: mirror.lake_lock.as_deref(),
+        is_lake_tier: lake_tier.is_some(),
+        progress,
+    };
     let wants_iceberg = options.iceberg;
     // A new policy would make the values that the former one has replaced look like a client's.
-    let needs_audit = !options.resync && state.as_ref().is_some_and(|state| state.on_mismatch == on_mismatch);
+    let needs_audit = !options.resync
+        && state
+            .as_ref()
+            .is_some_and(|state| state.on_mismatch == on_mismatch);
     let loaded = match found.has_mirror() {
         true => bootstrap.reopen(&mut applier, &found, options)?,
         false => bootstrap.create(&mut applier, schema_exists, predecessor.as_ref(), options)?,
@@ -108,12 +143,35 @@ pub fn attach(
     cx.sink.reload(&cx.state.tables)?;
     let _lake = bootstrap.lake_lock.map(Mutex::lock);
     reload::refresh_all_views(&mut applier)?;
-    let audit = if needs_audit { Audit::begin(&mut applier, &loaded)? } else { Audit::default() };
+    let audit = if needs_audit {
+        Audit::begin(&mut applier, &loaded)?
+    } else {
+        Audit::default()
+    };
     mirror.update(|report| report.repaired += audit.repairs.len() as u64);
-    let loaded = if audit.repairs.is_empty() { loaded } else { resume::row_counts(&applier)? };
+    let loaded = if audit.repairs.is_empty() {
+        loaded
+    } else {
+        resume::row_counts(&applier)?
+    };
     let hot = lake_tier.as_ref().map(LakeTier::hot_target);
-    let iceberg = IcebergExport::open(applier.connection(), wants_iceberg, hot, mirror.listing.clone())?;
-    Ok((Pipeline { applier, migration: Default::default(), audit, lake_tier, iceberg, lake_error: None }, loaded))
+    let iceberg = IcebergExport::open(
+        applier.connection(),
+        wants_iceberg,
+        hot,
+        mirror.listing.clone(),
+    )?;
+    Ok((
+        Pipeline {
+            applier,
+            migration: Default::default(),
+            audit,
+            lake_tier,
+            iceberg,
+            lake_error: None,
+        },
+        loaded,
+    ))
 }
 
 /// Fails if the lake tier would apply versions under another `on_mismatch` than the hot tier did.
@@ -132,10 +190,19 @@ fn check_flushed(session: &Lease, hot: &Target, lake: &State) -> Result<()> {
 
 /// Resumes a running mirror from what its lake has now. Of its `former` state, only the definitions
 /// of mappings and views are kept. The caller holds the lake's lock.
-pub fn reattach(pipeline: &mut Pipeline, mirror: &Mirror, former: &MirrorState, reason: Discontinuity) -> Result<()> {
+pub fn reattach(
+    pipeline: &mut Pipeline,
+    mirror: &Mirror,
+    former: &MirrorState,
+    reason: Discontinuity,
+) -> Result<()> {
     let (link, publishes) = (mirror.lake_tier_link(), pipeline.iceberg.is_some());
     let applier = &mut pipeline.applier;
-    let StoredOptions { selection, on_mismatch, maintenance } = applier.options();
+    let StoredOptions {
+        selection,
+        on_mismatch,
+        maintenance,
+    } = applier.options();
     let mut options = MirrorOptions {
         selection: selection.clone(),
         on_mismatch: Some(*on_mismatch),
@@ -151,26 +218,49 @@ pub fn reattach(pipeline: &mut Pipeline, mirror: &Mirror, former: &MirrorState, 
         link: link.cloned(),
         resync: false,
     };
-    let connection @ Connection { session, target, owner, .. } = applier.connection();
+    let connection @ Connection {
+        session,
+        target,
+        owner,
+        ..
+    } = applier.connection();
     let inspect = |continuity: &mut Continuity| {
         continuity.restart(session)?;
         let found = Inspection::run(session, target, Some(continuity), &options, true);
-        link.inspect(|link| link.record_loss(found.as_ref().is_ok_and(|found| !found.missing.is_empty())));
+        link.inspect(|link| {
+            link.record_loss(found.as_ref().is_ok_and(|found| !found.missing.is_empty()))
+        });
         let found = found?;
         // The catalog may have gone back to a time before this applier attached.
-        let is_owner = found.has_lost_state || found.state.as_ref().is_some_and(|state| state.owner == owner.token());
-        if is_owner || !continuity.has_successor(session)? { Ok(found) } else { Err(state::fenced(target)) }
+        let is_owner = found.has_lost_state
+            || found
+                .state
+                .as_ref()
+                .is_some_and(|state| state.owner == owner.token());
+        if is_owner || !continuity.has_successor(session)? {
+            Ok(found)
+        } else {
+            Err(state::fenced(target))
+        }
     };
-    let Some(found) = connection.with_continuity(inspect).transpose()? else { return Ok(()) };
+    let Some(found) = connection.with_continuity(inspect).transpose()? else {
+        return Ok(());
+    };
     options.resync = reason == Discontinuity::Spliced;
     applier.reset()?;
-    let bootstrap = Bootstrap { lake_lock: None, is_lake_tier: link.is_some(), progress: &|_, _| () };
+    let bootstrap = Bootstrap {
+        lake_lock: None,
+        is_lake_tier: link.is_some(),
+        progress: &|_, _| (),
+    };
     match found.has_mirror() {
         true => bootstrap.reopen(applier, &found, options)?,
         false => bootstrap.create(applier, found.schema_exists, None, options)?,
     };
     if !applier.state().views.has_same_definitions(&former.views) {
-        applier.change_views("views restored", "", |cx| cx.state.views.replace(&mut *cx.sink, &former.views))?;
+        applier.change_views("views restored", "", |cx| {
+            cx.state.views.replace(&mut *cx.sink, &former.views)
+        })?;
         let cx = applier.context();
         cx.state.read_views(cx.sink.connection())?;
     }
@@ -178,8 +268,14 @@ pub fn reattach(pipeline: &mut Pipeline, mirror: &Mirror, former: &MirrorState, 
     cx.sink.reload(&cx.state.tables)?;
     reload::refresh_all_views(applier)?;
     let hot = link.map(|link| &link.hot);
-    pipeline.iceberg = IcebergExport::open(applier.connection(), Some(publishes), hot, mirror.listing.clone())?;
-    (pipeline.lake_tier, pipeline.migration) = (link.cloned().map(LakeTier::new), Default::default());
+    pipeline.iceberg = IcebergExport::open(
+        applier.connection(),
+        Some(publishes),
+        hot,
+        mirror.listing.clone(),
+    )?;
+    (pipeline.lake_tier, pipeline.migration) =
+        (link.cloned().map(LakeTier::new), Default::default());
     mirror.update(|report| report.repaired += found.missing.len() as u64);
     Ok(())
 }
@@ -201,20 +297,46 @@ struct InitialLoad<'a> {
 }
 
 impl Bootstrap<'_> {
-    fn reopen(&self, applier: &mut Applier, found: &Inspection, options: MirrorOptions) -> Result<Vec<LoadedTable>> {
+    fn reopen(
+        &self,
+        applier: &mut Applier,
+        found: &Inspection,
+        options: MirrorOptions,
+    ) -> Result<Vec<LoadedTable>> {
         let _lake = self.lake_lock.map(Mutex::lock);
         let cx = applier.context();
-        let Connection { session, target, .. } = cx.sink.connection();
+        let Connection {
+            session, target, ..
+        } = cx.sink.connection();
         if options.iceberg == Some(true) && target.lake {
             prepare_lake(cx.sink.connection())?;
         }
-        let given = || options.config.clone().filter(|_| found.needs_rebuild()).map(Mapper::new);
-        cx.state.mapper = Mapper::read(session, target)?.or_else(given).unwrap_or_default();
-        if let Some(state) = found.state.as_ref().filter(|_| options.config.is_none() && options.link.is_none()) {
+        let given = || {
+            options
+                .config
+                .clone()
+                .filter(|_| found.needs_rebuild())
+                .map(Mapper::new)
+        };
+        cx.state.mapper = Mapper::read(session, target)?
+            .or_else(given)
+            .unwrap_or_default();
+        if let Some(state) = found
+            .state
+            .as_ref()
+            .filter(|_| options.config.is_none() && options.link.is_none())
+        {
             inherit::check_not_superseded(cx.sink.connection(), &cx.state.mapper, state.version)?;
         }
-        *cx.source_views = session.with_lakes_paused(|session| SourceViews::find(session, target))?;
-        let loaded = resume::resume(applier, found, options.maintenance, options.resync, self.progress)?;
+        *cx.source_views =
+            session.with_lakes_paused(|session| SourceViews::find(session, target))?;
+        let loaded = resume::resume(
+            applier,
+            found,
+            options.maintenance,
+            options.resync,
+            self.progress,
+        )?;
         if !self.is_lake_tier {
             inherit::adopt_backup(applier, self.progress)?;
         }
@@ -234,10 +356,17 @@ impl Bootstrap<'_> {
         predecessor: Option<&Predecessor>,
         options: MirrorOptions,
     ) -> Result<Vec<LoadedTable>> {
-        let has_own_mappings = options.config.as_ref().is_some_and(|config| !config.tables.is_empty());
+        let has_own_mappings = options
+            .config
+            .as_ref()
+            .is_some_and(|config| !config.tables.is_empty());
         let has_config = options.config.is_some();
         applier.context().state.mapper = Mapper::new(options.config.unwrap_or_default());
-        let over = match options.over.map(|fork_tables| fork_tables(&applier.options().selection)).transpose()? {
+        let over = match options
+            .over
+            .map(|fork_tables| fork_tables(&applier.options().selection))
+            .transpose()?
+        {
             Some(forked) => Overlay::begin(applier, forked, options.on_mismatch)?,
             None => None,
         };
@@ -247,11 +376,21 @@ impl Bootstrap<'_> {
             cx.sink.create_schema()?
         };
         // An overlay's difference and a lake's inventory are each valid for one version only.
-        let flushed = options.link.and_then(|link| link.inventory()).map(|inventory| inventory.version);
+        let flushed = options
+            .link
+            .and_then(|link| link.inventory())
+            .map(|inventory| inventory.version);
         let mut at = over.as_ref().map(Overlay::at).or(flushed);
         if let Some(Predecessor { definition, .. }) = predecessor {
             let start = at.map_or_else(|| cx.source.head(), Ok)?;
-            at = Some(inherit::definition(cx.sink, cx.state, definition, !has_config, self.is_lake_tier, start)?);
+            at = Some(inherit::definition(
+                cx.sink,
+                cx.state,
+                definition,
+                !has_config,
+                self.is_lake_tier,
+                start,
+            )?);
         }
         let schema_exists = schema_exists || has_created_schema;
         let mut prepared = Ok(());
@@ -259,7 +398,13 @@ impl Bootstrap<'_> {
             let _lake = self.lake_lock.map(Mutex::lock);
             prepared = prepare_lake(applier.connection());
         }
-        let load = InitialLoad { at, over: over.as_ref(), predecessor, schema_exists, has_own_mappings };
+        let load = InitialLoad {
+            at,
+            over: over.as_ref(),
+            predecessor,
+            schema_exists,
+            has_own_mappings,
+        };
         let loaded = prepared.and_then(|()| self.load(applier, &load));
         if loaded.is_err() && has_created_schema {
             let _lake = self.lake_lock.map(Mutex::lock);
@@ -272,7 +417,8 @@ impl Bootstrap<'_> {
     fn load(&self, applier: &mut Applier, load: &InitialLoad) -> Result<Vec<LoadedTable>> {
         let mut guard = None;
         let outcome = applier.transaction(|cx| {
-            load.run(cx, self.progress).inspect(|_| guard = guard.take().or_else(|| self.lake_lock.map(Mutex::lock)))
+            load.run(cx, self.progress)
+                .inspect(|_| guard = guard.take().or_else(|| self.lake_lock.map(Mutex::lock)))
         });
         let loaded = match outcome {
             // Only the commit has failed. A SQLite catalog rejects a transaction that began before
@@ -296,7 +442,9 @@ impl InitialLoad<'_> {
         if tables.is_empty() && cx.state.mapper.stopped().is_empty() {
             reload::reject_empty_selection(cx.source, at)?;
         }
-        let Connection { session, target, .. } = cx.sink.connection();
+        let Connection {
+            session, target, ..
+        } = cx.sink.connection();
         if self.schema_exists {
             session.with_lakes_paused(|session| check_names_free(session, target, &tables))?;
         } else {
@@ -308,13 +456,19 @@ impl InitialLoad<'_> {
         if *cx.state.mapper.config() != Config::default() {
             cx.state.mapper.write(cx.sink)?;
         }
-        self.predecessor.map_or(Ok(()), |predecessor| inherit::histories(cx.sink, &cx.state.mapper, predecessor))?;
+        self.predecessor.map_or(Ok(()), |predecessor| {
+            inherit::histories(cx.sink, &cx.state.mapper, predecessor)
+        })?;
         reload::load_tables(cx, tables, at, self.over, progress)
     }
 }
 
 /// Drops the schema after a failed load, unless another client has created something in it.
-fn drop_empty_schema(Connection { session, target, .. }: &Connection) {
+fn drop_empty_schema(
+    Connection {
+        session, target, ..
+    }: &Connection,
+) {
     let statement = sql!("DROP SCHEMA {}", target.schema_name());
     if let Err(error) = session.with_lakes_paused(|session| session.run(&statement)) {
         tracing::warn!(kind = ?error.kind(), "cannot drop the schema of a failed initial load");
@@ -323,8 +477,15 @@ fn drop_empty_schema(Connection { session, target, .. }: &Connection) {
 
 /// Fails if an existing schema has a table or view with the name of a mirror table.
 fn check_names_free(session: &Session, target: &Target, tables: &Tables) -> Result<()> {
-    let taken: HashSet<String> = target.relation_names(session)?.iter().map(|name| name.to_ascii_lowercase()).collect();
-    match tables.iter().find(|table| taken.contains(&table.name.to_ascii_lowercase())) {
+    let taken: HashSet<String> = target
+        .relation_names(session)?
+        .iter()
+        .map(|name| name.to_ascii_lowercase())
+        .collect();
+    match tables
+        .iter()
+        .find(|table| taken.contains(&table.name.to_ascii_lowercase()))
+    {
         None => Ok(()),
         Some(table) => Err(Error::input(format!(
             "{} has a table {} that is not a mirror's: choose another schema with schema := '...'",

@@ -29,8 +29,11 @@ pub fn definition(
     start: Version,
 ) -> Result<Version> {
     if takes_mappings {
-        state.mapper.config_mut().tables =
-            if is_lake_tier { definition.mappings.without_histories() } else { definition.mappings.clone() };
+        state.mapper.config_mut().tables = if is_lake_tier {
+            definition.mappings.without_histories()
+        } else {
+            definition.mappings.clone()
+        };
         state.mapper.set_lineage(definition.lineage.clone());
     }
     if is_lake_tier {
@@ -44,13 +47,19 @@ pub fn definition(
             source.fetch_history()?;
         }
     }
-    let Some(tables) = source.tables(version).ok().filter(|_| source.head().is_ok_and(|head| version <= head)) else {
+    let Some(tables) = source
+        .tables(version)
+        .ok()
+        .filter(|_| source.head().is_ok_and(|head| version <= head))
+    else {
         state.mapper.add_gaps(version, start);
         return Ok(start);
     };
     let has_same_schema = tables == source.tables(start)?;
     if state.mapper.has_histories() {
-        state.mapper.set_history_start(definition.version, definition.resynced_ms);
+        state
+            .mapper
+            .set_history_start(definition.version, definition.resynced_ms);
     }
     let is_needed = if version < start {
         state.mapper.has_histories() && (takes_mappings || has_same_schema)
@@ -63,11 +72,23 @@ pub fn definition(
 }
 
 /// Fails if the mirror has moved to another database, and has excluded a column there.
-pub fn check_not_superseded(connection: &Connection, mapper: &Mapper, version: Version) -> Result<()> {
-    let Connection { session, target, branch, .. } = connection;
+pub fn check_not_superseded(
+    connection: &Connection,
+    mapper: &Mapper,
+    version: Version,
+) -> Result<()> {
+    let Connection {
+        session,
+        target,
+        branch,
+        ..
+    } = connection;
     let other = Predecessor::find(session, target, branch)?;
-    let Some(Predecessor { target: other, definition, .. }) =
-        other.filter(|other| other.definition.version >= version.0)
+    let Some(Predecessor {
+        target: other,
+        definition,
+        ..
+    }) = other.filter(|other| other.definition.version >= version.0)
     else {
         return Ok(());
     };
@@ -93,7 +114,9 @@ fn inherit_views(sink: &dyn Sink, state: &mut MirrorState, views: &ViewDefinitio
 pub fn histories(
     sink: &mut dyn Sink,
     mapper: &Mapper,
-    Predecessor { target, definition, .. }: &Predecessor,
+    Predecessor {
+        target, definition, ..
+    }: &Predecessor,
 ) -> Result<()> {
     for (table, history) in definition.histories(sink.session(), target) {
         // Under another mapping, the history might hold columns that are excluded now.
@@ -111,9 +134,20 @@ pub fn histories(
 /// In a lake that is no longer attached as a tier, continues the hot tier's histories and views.
 pub fn adopt_backup(applier: &mut Applier, progress: Progress) -> Result<()> {
     let Context { sink, state, .. } = applier.context();
-    let Some(backup) = Definition::backup(sink.session(), sink.target())? else { return Ok(()) };
-    state.mapper.set_history_start(backup.version, state.mapper.resynced_ms());
-    resume::configure_ahead(applier, Config { tables: backup.mappings, ..applier.config().clone() }, progress)?;
+    let Some(backup) = Definition::backup(sink.session(), sink.target())? else {
+        return Ok(());
+    };
+    state
+        .mapper
+        .set_history_start(backup.version, state.mapper.resynced_ms());
+    resume::configure_ahead(
+        applier,
+        Config {
+            tables: backup.mappings,
+            ..applier.config().clone()
+        },
+        progress,
+    )?;
     let cx = &mut applier.context();
     let own = std::mem::take(&mut cx.state.views);
     inherit_views(cx.sink, cx.state, &backup.views)?;
@@ -122,6 +156,10 @@ pub fn adopt_backup(applier: &mut Applier, progress: Progress) -> Result<()> {
         own.clone().clear(&mut *cx.sink)?;
         cx.sink.drop_table(BACKUP_TABLE, true)?;
         cx.state.views.create_catalog(&mut *cx.sink)?;
-        if own.tables().is_empty() { Ok(()) } else { cx.state.views.write(&mut *cx.sink) }
+        if own.tables().is_empty() {
+            Ok(())
+        } else {
+            cx.state.views.write(&mut *cx.sink)
+        }
     })
 }

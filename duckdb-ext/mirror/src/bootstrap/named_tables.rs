@@ -15,29 +15,57 @@ use crate::load::rejects::Rejects;
 use crate::options::MirrorOptions;
 
 /// Checks the selection and the mappings of an attach. `stored` is an existing mirror's selection.
-pub fn check_options(source: &dyn Source, options: &MirrorOptions, stored: Option<&Selection>) -> Result<()> {
-    let mappings = options.config.as_ref().map(|config| config.tables.clone()).unwrap_or_default();
-    check_names(source, &options.selection, stored.unwrap_or(&Selection::default()), &mappings)?;
+pub fn check_options(
+    source: &dyn Source,
+    options: &MirrorOptions,
+    stored: Option<&Selection>,
+) -> Result<()> {
+    let mappings = options
+        .config
+        .as_ref()
+        .map(|config| config.tables.clone())
+        .unwrap_or_default();
+    check_names(
+        source,
+        &options.selection,
+        stored.unwrap_or(&Selection::default()),
+        &mappings,
+    )?;
     let inherits = options.selection.is_all();
     if mappings.is_empty() || inherits && stored.is_none() && options.over.is_some() {
         return Ok(());
     }
     let selection = stored.filter(|_| inherits).unwrap_or(&options.selection);
     // A mirror keeps the mapping of a table that it no longer selects, for the table's return.
-    let mapped = mappings.iter().map(|(name, _)| name).filter(|name| stored.is_none() || selection.has(name));
+    let mapped = mappings
+        .iter()
+        .map(|(name, _)| name)
+        .filter(|name| stored.is_none() || selection.has(name));
     check_selected(source, selection, &Vec::from_iter(mapped))
 }
 
 /// Checks the names in a selection that are not patterns. A name may be missing if the source is
 /// still empty, or if the `stored` selection has it, so that a dropped table prevents no restart.
-fn check_names(source: &dyn Source, selection: &Selection, stored: &Selection, mappings: &Mappings) -> Result<()> {
+fn check_names(
+    source: &dyn Source,
+    selection: &Selection,
+    stored: &Selection,
+    mappings: &Mappings,
+) -> Result<()> {
     if selection.is_all() {
         return Ok(());
     }
     let head = source.head()?;
     let (schema, tables) = (source.schema(head)?, source.tables(head)?);
-    let selected: Vec<_> = tables.iter().filter(|table| selection.has_table(&table.name, table.is_virtual)).collect();
-    let views = Views { schema: &schema, tables: &selected, mappings };
+    let selected: Vec<_> = tables
+        .iter()
+        .filter(|table| selection.has_table(&table.name, table.is_virtual))
+        .collect();
+    let views = Views {
+        schema: &schema,
+        tables: &selected,
+        mappings,
+    };
     let is_new = |name: &String| !stored.tables.contains(name) && !stored.exclude.contains(name);
     let is_name = |name: &&String| !name.is_empty() && !name.contains(['*', '?']);
     let location = source.identity().location;
@@ -54,15 +82,32 @@ fn check_names(source: &dyn Source, selection: &Selection, stored: &Selection, m
             }),
             None => source.refusal(head, name)?,
         };
-        refusal.map_or(Ok(()), |reason| Err(Error::input(format!("tables of {location}: {reason}"))))?;
+        refusal.map_or(Ok(()), |reason| {
+            Err(Error::input(format!("tables of {location}: {reason}")))
+        })?;
     }
-    let mut names = selection.tables.iter().chain(&selection.exclude).filter(is_name).filter(|name| is_new(name));
-    let missing = names.find(|name| schema.table(name).is_none() && views.statement(name).is_none());
-    let Some(name) = missing.filter(|_| !schema.tables.is_empty()) else { return Ok(()) };
+    let mut names = selection
+        .tables
+        .iter()
+        .chain(&selection.exclude)
+        .filter(is_name)
+        .filter(|name| is_new(name));
+    let missing =
+        names.find(|name| schema.table(name).is_none() && views.statement(name).is_none());
+    let Some(name) = missing.filter(|_| !schema.tables.is_empty()) else {
+        return Ok(());
+    };
     // The schema omits a table whose definition is damaged. It can still be excluded.
     let wanted = name.clone();
-    if let Err(error) = source.check_readable(head, Arc::new(move |table, _| table.eq_ignore_ascii_case(&wanted))) {
-        return if selection.has(name) { Err(error) } else { Ok(()) };
+    if let Err(error) = source.check_readable(
+        head,
+        Arc::new(move |table, _| table.eq_ignore_ascii_case(&wanted)),
+    ) {
+        return if selection.has(name) {
+            Err(error)
+        } else {
+            Ok(())
+        };
     }
     if selected.is_empty() {
         reject_empty_selection(source, head)?;
@@ -80,17 +125,26 @@ fn check_names(source: &dyn Source, selection: &Selection, stored: &Selection, m
 /// # Errors
 /// Fails if it leaves one of them out, or if the source cannot be read.
 pub fn check_selected(source: &dyn Source, selection: &Selection, mapped: &[&str]) -> Result<()> {
-    let is_mapped = |table: &SourceTable| mapped.iter().any(|name| name.eq_ignore_ascii_case(&table.name));
+    let is_mapped = |table: &SourceTable| {
+        mapped
+            .iter()
+            .any(|name| name.eq_ignore_ascii_case(&table.name))
+    };
     let mut tables = source.tables(source.head()?)?.into_iter().filter(is_mapped);
-    let Some(SourceTable { name, .. }) = tables.find(|table| !selection.has_table(&table.name, table.is_virtual))
+    let Some(SourceTable { name, .. }) =
+        tables.find(|table| !selection.has_table(&table.name, table.is_virtual))
     else {
         return Ok(());
     };
     let advice = match selection.has(&name) {
-        true => format!("a virtual table must be named, so attach again with tables := ['*', '{name}']"),
+        true => {
+            format!("a virtual table must be named, so attach again with tables := ['*', '{name}']")
+        }
         false => "attach again with other tables or exclude_tables".to_string(),
     };
-    Err(Error::input(format!("table {name}: the mirror does not include it: {advice}, or do not map it")))
+    Err(Error::input(format!(
+        "table {name}: the mirror does not include it: {advice}, or do not map it"
+    )))
 }
 
 /// Translates views before the mirror has any table.
@@ -102,19 +156,41 @@ struct Views<'a> {
 
 impl Views<'_> {
     fn statement(&self, name: &str) -> Option<&str> {
-        self.schema.rows.iter().find(|row| row.kind == "view" && row.name.eq_ignore_ascii_case(name))?.sql.as_deref()
+        self.schema
+            .rows
+            .iter()
+            .find(|row| row.kind == "view" && row.name.eq_ignore_ascii_case(name))?
+            .sql
+            .as_deref()
     }
 
     fn check(&self, statement: &str, source: &dyn Source, version: Version) -> Outcome<()> {
-        let find = |Table { name, .. }: &Table| match self.tables.iter().find(|table| table.name == *name) {
-            Some(table) if !table.is_virtual && self.mappings.get(name).is_none() => {
-                Ok(Arc::new(MirrorTable::of_source(table, &mut Names::default(), &Names::default())))
-            }
-            Some(_) => Err(Untranslatable(format!("it reads {name}, which is virtual or mapped"))),
-            None => Err(Untranslatable(format!("it reads {name}, which the mirror does not have"))),
+        let find = |Table { name, .. }: &Table| match self
+            .tables
+            .iter()
+            .find(|table| table.name == *name)
+        {
+            Some(table) if !table.is_virtual && self.mappings.get(name).is_none() => Ok(Arc::new(
+                MirrorTable::of_source(table, &mut Names::default(), &Names::default()),
+            )),
+            Some(_) => Err(Untranslatable(format!(
+                "it reads {name}, which is virtual or mapped"
+            ))),
+            None => Err(Untranslatable(format!(
+                "it reads {name}, which the mirror does not have"
+            ))),
         };
         let rejects = &Rejects::default();
-        let inputs = ViewInputs { source, version, schema: self.schema, find: &find, rejects, is_in_lake: false };
-        ViewProfiles::default().translate(statement, &inputs).map(drop)
+        let inputs = ViewInputs {
+            source,
+            version,
+            schema: self.schema,
+            find: &find,
+            rejects,
+            is_in_lake: false,
+        };
+        ViewProfiles::default()
+            .translate(statement, &inputs)
+            .map(drop)
     }
 }

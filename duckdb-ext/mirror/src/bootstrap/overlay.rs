@@ -5,7 +5,9 @@ use std::sync::Arc;
 
 use maniac_base::Version;
 use maniac_model::error::{Error, Result};
-use maniac_model::schema::{Lineage, Mapping, Mappings, MirrorTable, OnMismatch, Selection, Tables, fit};
+use maniac_model::schema::{
+    Lineage, Mapping, Mappings, MirrorTable, OnMismatch, Selection, Tables, fit,
+};
 use maniac_model::source::{Commit, Identity, Row};
 use maniac_sink::netting::{Net, Nets};
 use maniac_sink::upsert::Outcome;
@@ -45,14 +47,23 @@ pub struct ForkedMirror {
 /// Fails if the sink cannot fork, or if the transaction fails. The forks may exist nevertheless.
 pub fn fork(applier: &mut Applier, reader: &str, selection: &Selection) -> Result<ForkedMirror> {
     applier.reconcile()?;
-    let selection = if selection.is_all() { applier.options().selection.clone() } else { selection.clone() };
+    let selection = if selection.is_all() {
+        applier.options().selection.clone()
+    } else {
+        selection.clone()
+    };
     let can_fork = |table: &MirrorTable| {
         let is_whole = applier.sink().is_intact(table) && !applier.rejects().may_have(&table.name);
         let needs_own_table = table.history().is_some() || table.has_indexes();
         selection.has(&table.source) && delta::is_possible(table) && !needs_own_table && is_whole
     };
-    let tables: Vec<MirrorTable> =
-        applier.state().tables.iter().filter(|table| can_fork(table)).map(|table| (**table).clone()).collect();
+    let tables: Vec<MirrorTable> = applier
+        .state()
+        .tables
+        .iter()
+        .filter(|table| can_fork(table))
+        .map(|table| (**table).clone())
+        .collect();
     let pin = Arc::new(());
     let forked = applier.transaction(|cx| {
         state::write_version(cx.sink.connection(), cx.state.version)?;
@@ -61,7 +72,8 @@ pub fn fork(applier: &mut Applier, reader: &str, selection: &Selection) -> Resul
             Ok((table, fork))
         });
         let forked = forked.collect::<Result<Vec<_>>>()?;
-        cx.set_commit_message(&format!("forked for {reader}")).map(|()| forked)
+        cx.set_commit_message(&format!("forked for {reader}"))
+            .map(|()| forked)
     });
     if forked.is_err() {
         applier.mark_in_doubt();
@@ -75,7 +87,10 @@ pub fn fork(applier: &mut Applier, reader: &str, selection: &Selection) -> Resul
         on_mismatch: applier.options().on_mismatch,
         mappings: applier.mappings().clone(),
         lineage: applier.state().mapper.lineage().clone(),
-        views: applier.state().views.as_queries(&applier.connection().target),
+        views: applier
+            .state()
+            .views
+            .as_queries(&applier.connection().target),
         tables,
         _pin: pin,
     })
@@ -90,7 +105,11 @@ pub struct Overlay {
 impl Overlay {
     /// Adopts the base mirror's options, mappings and views, and compares the branches. Returns
     /// `None` if the tables should be loaded in full.
-    pub fn begin(applier: &mut Applier, forked: ForkedMirror, asked: Option<OnMismatch>) -> Result<Option<Overlay>> {
+    pub fn begin(
+        applier: &mut Applier,
+        forked: ForkedMirror,
+        asked: Option<OnMismatch>,
+    ) -> Result<Option<Overlay>> {
         if let Some(asked) = asked.filter(|asked| *asked != forked.on_mismatch) {
             return Err(Error::input(format!(
                 "the mirror that base_mirror := names has on_mismatch := '{}', not '{asked}': leave one of the two out",
@@ -105,16 +124,27 @@ impl Overlay {
         if cx.state.mapper.mappings().is_empty() {
             for (table, mapping) in forked.mappings.iter() {
                 // The base mirror owns the alias in the other schema.
-                cx.state.mapper.config_mut().tables.set(table, Mapping { schema: None, ..mapping.clone() });
+                cx.state.mapper.config_mut().tables.set(
+                    table,
+                    Mapping {
+                        schema: None,
+                        ..mapping.clone()
+                    },
+                );
             }
             cx.state.mapper.set_lineage(forked.lineage.clone());
             cx.state.mapper.move_mappings(&renamed);
         }
         cx.state.views = forked.views.clone();
-        for (from, to) in renamed.into_iter().filter_map(|change| change.before.zip(change.after)) {
+        for (from, to) in renamed
+            .into_iter()
+            .filter_map(|change| change.before.zip(change.after))
+        {
             cx.state.views.add_rename(&from, &to.name);
         }
-        let differing = cx.source.differing((&forked.of, forked.version), head, MAX_DIFFERING_BYTES)?;
+        let differing =
+            cx.source
+                .differing((&forked.of, forked.version), head, MAX_DIFFERING_BYTES)?;
         Ok(differing.map(|differing| Overlay { forked, differing }))
     }
 
@@ -133,31 +163,66 @@ impl Overlay {
     ) -> Result<Option<WriteStats>> {
         let table = &tables[index];
         let Overlay { forked, differing } = self;
-        let base = forked.tables.iter().find(|(base, _)| base.source == table.source && is_compatible(base, table));
-        let Some((base, fork)) = base.filter(|_| !differing.unfollowed().any(|name| *name == table.source)) else {
+        let base = forked
+            .tables
+            .iter()
+            .find(|(base, _)| base.source == table.source && is_compatible(base, table));
+        let Some((base, fork)) =
+            base.filter(|_| !differing.unfollowed().any(|name| *name == table.source))
+        else {
             return Ok(None);
         };
         let mut nets = Nets::default();
-        differing.tables.iter().filter(|changes| changes.table == table.source).for_each(|changes| nets.add(changes));
-        let mut changes = nets.finish().pop().map(|(_, changes)| changes).unwrap_or_default();
-        complete(&*sink.connection().source, table, true, &mut changes, differing.version)?;
+        differing
+            .tables
+            .iter()
+            .filter(|changes| changes.table == table.source)
+            .for_each(|changes| nets.add(changes));
+        let mut changes = nets
+            .finish()
+            .pop()
+            .map(|(_, changes)| changes)
+            .unwrap_or_default();
+        complete(
+            &*sink.connection().source,
+            table,
+            true,
+            &mut changes,
+            differing.version,
+        )?;
         let fits = |(key, net): &(Row, Net)| {
-            let mut values =
-                key.iter().zip(base.key_columns()).chain(net.row().into_iter().flatten().zip(&base.columns));
+            let mut values = key
+                .iter()
+                .zip(base.key_columns())
+                .chain(net.row().into_iter().flatten().zip(&base.columns));
             values.all(|(value, column)| fit(value, column.column_type).is_some())
         };
         if !changes.changes.iter().all(fits) {
             return Ok(None);
         }
-        let (mut count, mut gone) = (fork.rows + changes.inserted() as u64, changes.deleted() as u64);
+        let (mut count, mut gone) = (
+            fork.rows + changes.inserted() as u64,
+            changes.deleted() as u64,
+        );
         let table = tables.table(index);
         (table.columns, table.projection) = (base.columns.clone(), base.projection.clone());
         sink.create_overlay(fork, table)?;
-        let handle = transform(sink.connection(), table, rejects, &mut changes, forked.on_mismatch, self.at())?;
+        let handle = transform(
+            sink.connection(),
+            table,
+            rejects,
+            &mut changes,
+            forked.on_mismatch,
+            self.at(),
+        )?;
         if sink.write(table, &changes)? != Outcome::Applied {
             return sink.drop_table(&table.name, false).map(|()| None);
         }
-        if table.projection.as_ref().is_some_and(|projection| projection.condition.is_some()) {
+        if table
+            .projection
+            .as_ref()
+            .is_some_and(|projection| projection.condition.is_some())
+        {
             (count, gone) = (sink.session().count(&sink.target().table(&table.name))?, 0);
         }
         Ok(Some(WriteStats {
@@ -171,12 +236,19 @@ impl Overlay {
 /// Returns true if two tables have the same key, projection and columns, apart from widening.
 fn is_compatible(base: &MirrorTable, table: &MirrorTable) -> bool {
     let columns = |table: &MirrorTable| -> Vec<_> {
-        table.columns.iter().map(|column| (column.source.clone(), column.declared.clone())).collect()
+        table
+            .columns
+            .iter()
+            .map(|column| (column.source.clone(), column.declared.clone()))
+            .collect()
     };
     // The overlay takes the base's types, which may be wider than the declared ones.
     let unbound = |table: &MirrorTable| {
         let mut projection = table.projection.as_deref()?.clone();
-        projection.outputs.iter_mut().for_each(|column| column.data_type = "".into());
+        projection
+            .outputs
+            .iter_mut()
+            .for_each(|column| column.data_type = "".into());
         Some(projection)
     };
     table.key_is_rowid == base.key_is_rowid

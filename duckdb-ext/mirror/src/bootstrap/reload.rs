@@ -19,8 +19,12 @@ use crate::load::stats::{LoadedTable, WriteStats};
 /// Fails with the error for a selection that matches nothing, unless the source has no ordinary
 /// tables.
 pub fn reject_empty_selection(source: &dyn Source, at: Version) -> Result<()> {
-    let names: Vec<String> =
-        source.tables(at)?.into_iter().filter(|table| !table.is_virtual).map(|table| table.name).collect();
+    let names: Vec<String> = source
+        .tables(at)?
+        .into_iter()
+        .filter(|table| !table.is_virtual)
+        .map(|table| table.name)
+        .collect();
     match names.is_empty() {
         true => Ok(()),
         false => Err(Error::input(format!(
@@ -33,7 +37,12 @@ pub fn reject_empty_selection(source: &dyn Source, at: Version) -> Result<()> {
 
 /// Returns the selected tables as the mirror creates them. A table whose mapping fails stops, and a
 /// name that is in use gets a numeric suffix. With `is_strict`, both are errors.
-pub fn plan_tables(cx: &mut Context, at: Version, failed: &FailedMappings, is_strict: bool) -> Result<Tables> {
+pub fn plan_tables(
+    cx: &mut Context,
+    at: Version,
+    failed: &FailedMappings,
+    is_strict: bool,
+) -> Result<Tables> {
     cx.source.check_readable(at, table_filter(cx.options))?;
     let reserved = cx.sink.target().reserved_names();
     let (mut forms, mut others) = (Vec::new(), Vec::new());
@@ -51,7 +60,8 @@ pub fn plan_tables(cx: &mut Context, at: Version, failed: &FailedMappings, is_st
             Ok(Some(form)) => forms.push(form),
             Ok(None) => others.push(source),
             Err(error) if !is_strict && error.stopped_table().is_some() => {
-                cx.state.stop(&source.name, &source.name, &error.to_string());
+                cx.state
+                    .stop(&source.name, &source.name, &error.to_string());
             }
             Err(error) => return Err(error),
         }
@@ -61,7 +71,9 @@ pub fn plan_tables(cx: &mut Context, at: Version, failed: &FailedMappings, is_st
     cx.state.mapper.reserve_stopped_names(&mut tables);
     // Mapped tables claim their names first.
     for form in forms {
-        let is_taken = others.iter().any(|other| other.name.eq_ignore_ascii_case(&form.name));
+        let is_taken = others
+            .iter()
+            .any(|other| other.name.eq_ignore_ascii_case(&form.name));
         let name = tables.names().claim(&form.name);
         if is_strict && (is_taken || name != form.name) {
             return Err(name_taken(form));
@@ -92,24 +104,35 @@ pub fn load_tables(
             Some(over) => over.create_table(cx.sink, &mut cx.state.tables, cx.rejects, index)?,
             None => {
                 let rows = match cx.sink.tier_mut() {
-                    Some(tier) => tier.load_from_lake(cx.state.tables.table(index), cx.source, at)?,
+                    Some(tier) => {
+                        tier.load_from_lake(cx.state.tables.table(index), cx.source, at)?
+                    }
                     None => None,
                 };
                 rows.inspect(|_| cx.state.views.table_reloaded(&name))
-                    .map(|rows| WriteStats { rows, ..WriteStats::default() })
+                    .map(|rows| WriteStats {
+                        rows,
+                        ..WriteStats::default()
+                    })
             }
         };
         let copied = match shared {
             Some(copied) => copied,
             None => loader::load(cx, index, at, &|rows| progress(&name, rows))?,
         };
-        attached.push(LoadedTable { table: name, copied });
+        attached.push(LoadedTable {
+            table: name,
+            copied,
+        });
     }
     attached.sort_by(|a, b| a.table.cmp(&b.table));
-    let Connection { session, target, .. } = cx.sink.connection();
+    let Connection {
+        session, target, ..
+    } = cx.sink.connection();
     session.run(&sql!("DELETE FROM {}", target.table(COLUMNS_TABLE)))?;
     state::write_tables(session, target, &Tables::default(), &cx.state.tables)?;
-    cx.sink.set_commit_message(&format!("copied at version {at}"), Some(at))?;
+    cx.sink
+        .set_commit_message(&format!("copied at version {at}"), Some(at))?;
     cx.state.version = at;
     Ok(attached)
 }
@@ -122,13 +145,21 @@ pub fn replace_tables(
     failed: &FailedMappings,
     progress: Progress,
 ) -> Result<Vec<LoadedTable>> {
-    let (at, before, mapper) = (cx.source.head()?, cx.state.tables.clone(), cx.state.mapper.clone());
+    let (at, before, mapper) = (
+        cx.source.head()?,
+        cx.state.tables.clone(),
+        cx.state.mapper.clone(),
+    );
     tracing::info!(version = at.0, "reloading all tables");
     cx.source_views.clear(cx.sink.connection())?;
     cx.state.views.clear(&mut *cx.sink)?;
     state::rebase(cx.sink.connection(), at, &cx.options.selection)?;
-    common.map_or(Ok(()), |common| history::abandon_versions(cx.sink, &mut cx.state.mapper, common, at))?;
-    cx.state.mapper.add_gaps(common.unwrap_or(cx.state.version), at);
+    common.map_or(Ok(()), |common| {
+        history::abandon_versions(cx.sink, &mut cx.state.mapper, common, at)
+    })?;
+    cx.state
+        .mapper
+        .add_gaps(common.unwrap_or(cx.state.version), at);
     let successors = remap::follow_missed_migrations(cx, at)?;
     let selected = cx.selected_tables(at)?;
     loader::drop_all_but(cx.sink, cx.state, cx.rejects, &selected)?;
@@ -145,9 +176,14 @@ pub fn replace_tables(
 }
 
 /// Runs `replace_tables` in its own transaction.
-pub fn start_over(applier: &mut Applier, common: Option<Version>, progress: Progress) -> Result<Vec<LoadedTable>> {
-    let copied = applier
-        .transaction_isolating_failures(&|_, _| false, |cx, failed| replace_tables(cx, common, failed, progress))?;
+pub fn start_over(
+    applier: &mut Applier,
+    common: Option<Version>,
+    progress: Progress,
+) -> Result<Vec<LoadedTable>> {
+    let copied = applier.transaction_isolating_failures(&|_, _| false, |cx, failed| {
+        replace_tables(cx, common, failed, progress)
+    })?;
     applier.committed_schema_change();
     Ok(copied)
 }

@@ -33,7 +33,9 @@ pub fn resume(
     resync: bool,
     progress: Progress,
 ) -> Result<Vec<LoadedTable>> {
-    let Some(state) = &found.state else { return salvage::rebuild(applier, found, progress) };
+    let Some(state) = &found.state else {
+        return salvage::rebuild(applier, found, progress);
+    };
     let (applied, presence) = check_source(applier, state, resync)?;
     applier.context().state.version = applied;
     let options = applier.options_mut();
@@ -52,9 +54,17 @@ pub fn resume(
     }
     take_ownership(applier, state)?;
     let trusted = drop_untrusted_indexes(applier)?;
-    let inlined = if found.missing.is_empty() { upgrade::replace_inlined_tables(applier)? } else { Default::default() };
+    let inlined = if found.missing.is_empty() {
+        upgrade::replace_inlined_tables(applier)?
+    } else {
+        Default::default()
+    };
     if resync {
-        let common = if let Presence::Absent { common } = presence { Some(common) } else { None };
+        let common = if let Presence::Absent { common } = presence {
+            Some(common)
+        } else {
+            None
+        };
         return reload::start_over(applier, common, progress);
     }
     // In a lake, another process may have advanced the mirror until it was fenced.
@@ -74,26 +84,40 @@ pub fn resume(
     let cx = applier.context();
     let mut drift = cx.sink.find_drift(&cx.state.tables, cx.state.version)?;
     let needs_reload = |name: &String| found.missing.contains_key(name) || inlined.contains(name);
-    drift.extend(cx.state.tables.iter().filter(|table| needs_reload(&table.name)).map(|table| table.source.clone()));
+    drift.extend(
+        cx.state
+            .tables
+            .iter()
+            .filter(|table| needs_reload(&table.name))
+            .map(|table| table.source.clone()),
+    );
     let version = applier.version();
     match applier.context().selected_tables(version) {
         // The mirror was detached for longer than the store's retention.
         Err(Error::HistoryPruned(_)) => return reload::start_over(applier, None, progress),
         // A tag or a checkpoint has kept the version, but it may be that of a restored store.
-        Ok(_) if presence == Presence::Unknown => return reload::start_over(applier, None, progress),
+        Ok(_) if presence == Presence::Unknown => {
+            return reload::start_over(applier, None, progress);
+        }
         sources => validate_tables(applier, &sources?, drift, progress)?,
     }
     let tables = applier.state().tables.clone();
-    for table in tables.iter().filter(|table| !indexes::are_present(table, &trusted)) {
+    for table in tables
+        .iter()
+        .filter(|table| !indexes::are_present(table, &trusted))
+    {
         applier.transaction(|cx| cx.sink.reindex(table))?;
     }
     if has_new_selection {
-        applier.source().check_readable(version, table_filter(applier.options()))?;
+        applier
+            .source()
+            .check_readable(version, table_filter(applier.options()))?;
     }
     // An older release has ignored the virtual tables that its selection names.
     let selected = applier.context().selected_tables(version)?;
-    let lacks_table =
-        selected.iter().any(|table| table.is_virtual && applier.state().tables.position(&table.name).is_none());
+    let lacks_table = selected
+        .iter()
+        .any(|table| table.is_virtual && applier.state().tables.position(&table.name).is_none());
     if has_new_selection || lacks_table || !applier.state().mapper.stopped().is_empty() {
         applier.configure(applier.config().clone(), progress)?;
     }
@@ -103,7 +127,13 @@ pub fn resume(
 /// Returns the applied version, and whether the source has that commit. Fails if it does not,
 /// unless `resync` is set.
 fn check_source(applier: &Applier, state: &State, resync: bool) -> Result<(Version, Presence)> {
-    let Connection { session, target, branch, source, .. } = applier.connection();
+    let Connection {
+        session,
+        target,
+        branch,
+        source,
+        ..
+    } = applier.connection();
     let applied = applied_version(session, target, branch, state)?.unwrap_or(state.version);
     let mut presence = Presence::Absent { common: Version(0) };
     if (&state.store, state.branch_id) == (&branch.store, branch.branch_id) {
@@ -113,7 +143,9 @@ fn check_source(applier: &Applier, state: &State, resync: bool) -> Result<(Versi
         let time_ms = applied_time(session, target, branch, state)?;
         presence = match source.find_commit(applied, time_ms)? {
             // The entry had already been pruned when the tables were loaded.
-            Presence::Unknown if time_ms.is_none() && source.time_of(applied).is_none() => Presence::Present,
+            Presence::Unknown if time_ms.is_none() && source.time_of(applied).is_none() => {
+                Presence::Present
+            }
             presence => presence,
         };
     }
@@ -154,7 +186,12 @@ fn take_ownership(applier: &mut Applier, state: &State) -> Result<()> {
 
 fn claim(applier: &mut Applier, state: &State) -> Result<()> {
     applier.transaction(|cx| {
-        let Connection { session, target, owner, .. } = cx.sink.connection();
+        let Connection {
+            session,
+            target,
+            owner,
+            ..
+        } = cx.sink.connection();
         state::claim(session, target, owner, state, cx.options)?;
         if state.open_since.is_some() {
             session.with_writers_paused(|session| fence_tables(session, target))?;
@@ -164,7 +201,12 @@ fn claim(applier: &mut Applier, state: &State) -> Result<()> {
 }
 
 /// Compares the stored tables with the source and the sink, and reloads those that differ.
-fn validate_tables(applier: &mut Applier, sources: &[SourceTable], drift: Drift, progress: Progress) -> Result<()> {
+fn validate_tables(
+    applier: &mut Applier,
+    sources: &[SourceTable],
+    drift: Drift,
+    progress: Progress,
+) -> Result<()> {
     let cx = applier.context();
     let stored = cx.state.tables.clone();
     let target = cx.sink.target();
@@ -173,8 +215,11 @@ fn validate_tables(applier: &mut Applier, sources: &[SourceTable], drift: Drift,
     cx.state.apply_mappings(cx.sink.connection())?;
     // Plan the views again, because they may read columns that mappings compute.
     cx.state.read_views(cx.sink.connection())?;
-    let Connection { session, target, .. } = cx.sink.connection();
-    let mut drifted = session.with_lakes_paused(|session| upsert::drifted_tables(session, target, &cx.state.tables))?;
+    let Connection {
+        session, target, ..
+    } = cx.sink.connection();
+    let mut drifted = session
+        .with_lakes_paused(|session| upsert::drifted_tables(session, target, &cx.state.tables))?;
     drifted.extend(renewed);
     drifted.extend(drift);
     if !drifted.is_empty() || cx.state.tables.len() < known {
@@ -189,7 +234,11 @@ fn validate_tables(applier: &mut Applier, sources: &[SourceTable], drift: Drift,
 /// Returns the indexes that remain. Views create theirs again in the next batch.
 fn drop_untrusted_indexes(applier: &Applier) -> Result<Vec<String>> {
     let views = applier.state().views.tables();
-    let may_have_any = !views.is_empty() || applier.mappings().iter().any(|(_, mapping)| !mapping.indexes.is_empty());
+    let may_have_any = !views.is_empty()
+        || applier
+            .mappings()
+            .iter()
+            .any(|(_, mapping)| !mapping.indexes.is_empty());
     match may_have_any && applier.sink().target().has_indexes() {
         true => indexes::drop_untrusted(applier.connection(), &views),
         false => Ok(Vec::new()),
@@ -197,7 +246,11 @@ fn drop_untrusted_indexes(applier: &Applier) -> Result<Vec<String>> {
 }
 
 pub fn row_counts(applier: &Applier) -> Result<Vec<LoadedTable>> {
-    count_rows(applier.sink().session(), applier.sink().target(), &applier.state().tables)
+    count_rows(
+        applier.sink().session(),
+        applier.sink().target(),
+        &applier.state().tables,
+    )
 }
 
 /// Applies a configuration that is written for the source's newest schema, which the mirror may
@@ -206,50 +259,85 @@ pub fn row_counts(applier: &Applier) -> Result<Vec<LoadedTable>> {
 /// - a table whose mapping fits only the newer schema stops;
 /// - a table that will be dropped or renamed keeps its mapping;
 /// - a table that will be altered continues to exclude the columns that it excludes now.
-pub fn configure_ahead(applier: &mut Applier, mut config: Config, progress: Progress) -> Result<Vec<LoadedTable>> {
+pub fn configure_ahead(
+    applier: &mut Applier,
+    mut config: Config,
+    progress: Progress,
+) -> Result<Vec<LoadedTable>> {
     let cx = applier.context();
-    let (present, newest) = (cx.selected_tables(cx.state.version)?, cx.selected_tables(cx.source.head()?)?);
+    let (present, newest) = (
+        cx.selected_tables(cx.state.version)?,
+        cx.selected_tables(cx.source.head()?)?,
+    );
     for source in newest.iter().filter(|source| !present.contains(source)) {
-        let Connection { session, target, .. } = cx.sink.connection();
+        let Connection {
+            session, target, ..
+        } = cx.sink.connection();
         form(session, target, &config.tables, source, None)?;
     }
-    let has = |tables: &[SourceTable], name: &str| tables.iter().any(|table| table.name.eq_ignore_ascii_case(name));
-    for (name, mapping) in
-        cx.state.mapper.mappings().iter().filter(|(name, _)| has(&present, name) && !has(&newest, name))
+    let has = |tables: &[SourceTable], name: &str| {
+        tables
+            .iter()
+            .any(|table| table.name.eq_ignore_ascii_case(name))
+    };
+    for (name, mapping) in cx
+        .state
+        .mapper
+        .mappings()
+        .iter()
+        .filter(|(name, _)| has(&present, name) && !has(&newest, name))
     {
         config.tables.set(name, mapping.clone());
     }
-    let (unchanged, changing): (Vec<_>, Vec<_>) = present.into_iter().partition(|source| newest.contains(source));
+    let (unchanged, changing): (Vec<_>, Vec<_>) = present
+        .into_iter()
+        .partition(|source| newest.contains(source));
     for source in &changing {
-        let Some(former) = cx.state.mapper.mappings().get(&source.name) else { continue };
+        let Some(former) = cx.state.mapper.mappings().get(&source.name) else {
+            continue;
+        };
         let mut mapping = config.tables.get(&source.name).cloned().unwrap_or_default();
         let (was, is) = (former.chosen(), mapping.chosen());
         let names = source.columns.iter().map(|column| &column.name);
-        mapping.exclude.extend(names.filter(|name| is.has(name) && !was.has(name)).cloned());
+        mapping
+            .exclude
+            .extend(names.filter(|name| is.has(name) && !was.has(name)).cloned());
         config.tables.set(&source.name, mapping);
     }
-    let is_required =
-        |source: &str, before: &Mappings| has(&unchanged, source) && config.tables.get(source) != before.get(source);
-    applier.reconfigure(&is_required, |cx, failed| remap::apply_config(cx, config.clone(), failed, progress))
+    let is_required = |source: &str, before: &Mappings| {
+        has(&unchanged, source) && config.tables.get(source) != before.get(source)
+    };
+    applier.reconfigure(&is_required, |cx, failed| {
+        remap::apply_config(cx, config.clone(), failed, progress)
+    })
 }
 
 /// Describes why the source lacks the mirror's `version`.
 fn divergence(
-    Connection { branch: identity, source, .. }: &Connection,
+    Connection {
+        branch: identity,
+        source,
+        ..
+    }: &Connection,
     state: &State,
     version: Version,
 ) -> Result<String> {
     if state.store == identity.store && state.branch_id == identity.branch_id {
         let (head, location) = (source.head()?, &identity.location);
         return Ok(match version > head {
-            true => format!("shows version {version} and {location} is at {head}: the store is older than its mirror"),
+            true => format!(
+                "shows version {version} and {location} is at {head}: the store is older than its mirror"
+            ),
             false => format!(
                 "shows a version {version} that {location} does not have: the store went back to a backup, and has \
                  another history"
             ),
         });
     }
-    let (was, now) = ((&state.branch, &state.location), (&identity.branch, &identity.location));
+    let (was, now) = (
+        (&state.branch, &state.location),
+        (&identity.branch, &identity.location),
+    );
     let which = match (was == now, state.store == identity.store) {
         (true, true) => {
             format!(
@@ -257,15 +345,22 @@ fn divergence(
                 now.0, now.1
             )
         }
-        (true, false) => format!("a store that was at {} before, not the one that is there now", now.1),
-        (false, _) => format!("branch {} of {}, not branch {} of {}", was.0, was.1, now.0, now.1),
+        (true, false) => format!(
+            "a store that was at {} before, not the one that is there now",
+            now.1
+        ),
+        (false, _) => format!(
+            "branch {} of {}, not branch {} of {}",
+            was.0, was.1, now.0, now.1
+        ),
     };
     Ok(format!("mirrors {which}"))
 }
 
 /// Fails if a running local process owns the mirror.
 fn check_other_owner(target: &Target, state: &State, owner: &Owner) -> Result<()> {
-    let Some(other) = Owner::parse(&state.owner).filter(|other| other != owner && is_alive(other)) else {
+    let Some(other) = Owner::parse(&state.owner).filter(|other| other != owner && is_alive(other))
+    else {
         return Ok(());
     };
     Err(Error::input(format!(

@@ -23,7 +23,12 @@ use crate::options::MirrorOptions;
 use crate::predecessor::Definition;
 
 /// The table that holds the rows of a view has one of these before the view's name.
-const VIEW_PREFIXES: [&str; 4] = ["_maniac_view_", "_maniac_sums_", "_maniac_float_view_", "_maniac_float_sums_"];
+const VIEW_PREFIXES: [&str; 4] = [
+    "_maniac_view_",
+    "_maniac_sums_",
+    "_maniac_float_view_",
+    "_maniac_float_sums_",
+];
 
 /// The condition in which a target is found.
 #[derive(Default)]
@@ -61,35 +66,57 @@ impl Inspection {
                 Some(_) if !options.resync => Err(lost(target, table, "resync := true")),
                 Some(ids) => {
                     files.abandon(session, &ids)?;
-                    session.run(&sql!("CREATE OR REPLACE TABLE {0} AS FROM {0}", target.table(table))).map(drop)
+                    session
+                        .run(&sql!(
+                            "CREATE OR REPLACE TABLE {0} AS FROM {0}",
+                            target.table(table)
+                        ))
+                        .map(drop)
                 }
             };
             if options.resync && found.missing.contains_key(VIEWS_TABLE) {
                 // A view without its definition would never change again.
                 for table in files.table_ids(session)?.keys() {
-                    let Some(view) = VIEW_PREFIXES.iter().find_map(|prefix| table.strip_prefix(prefix)) else {
+                    let Some(view) = VIEW_PREFIXES
+                        .iter()
+                        .find_map(|prefix| table.strip_prefix(prefix))
+                    else {
                         continue;
                     };
                     session.run(&sql!("DROP VIEW IF EXISTS {}", target.table(view)))?;
                     session.run(&sql!("DROP TABLE {}", target.table(table)))?;
                 }
             }
-            DEFINITION_TABLES.iter().try_for_each(|table| give_up(&mut found.missing, table))?;
+            DEFINITION_TABLES
+                .iter()
+                .try_for_each(|table| give_up(&mut found.missing, table))?;
             if !found.missing.is_empty() {
                 // If the stored mappings are lost, only the given ones name the histories.
                 let stored = Definition::read(session, target, Default::default())?.mappings;
-                let mappings = stored.iter().chain(options.config.iter().flat_map(|config| config.tables.iter()));
+                let mappings = stored.iter().chain(
+                    options
+                        .config
+                        .iter()
+                        .flat_map(|config| config.tables.iter()),
+                );
                 for history in mappings.filter_map(|(_, mapping)| mapping.history().ok()?) {
                     give_up(&mut found.missing, &history.name)?;
                 }
             }
             // Without its missing file, the state table can be read.
-            found.missing.get(STATE_TABLE).map_or(Ok(()), |ids| files.abandon(session, ids))?;
+            found
+                .missing
+                .get(STATE_TABLE)
+                .map_or(Ok(()), |ids| files.abandon(session, ids))?;
         }
         match session.with_lakes_paused(|session| state::find(session, target)) {
             Ok(read) => (found.schema_exists, found.state) = read,
-            Err(error) if !target.lake || state::has_row(session, target).unwrap_or(true) => return Err(error),
-            Err(_) if options.resync || is_running => (found.schema_exists, found.has_lost_state) = (true, true),
+            Err(error) if !target.lake || state::has_row(session, target).unwrap_or(true) => {
+                return Err(error);
+            }
+            Err(_) if options.resync || is_running => {
+                (found.schema_exists, found.has_lost_state) = (true, true)
+            }
             Err(_) if found.missing.contains_key(STATE_TABLE) => {
                 return Err(lost(target, STATE_TABLE, "resync := true"));
             }
@@ -98,7 +125,10 @@ impl Inspection {
         if options.resync && target.lake {
             let mut absent = Vec::new();
             for table in [STATE_TABLE, COLUMNS_TABLE, REJECTS_TABLE] {
-                absent.extend((!state::has_table(session, target, table)?).then(|| (table.to_string(), Vec::new())));
+                absent.extend(
+                    (!state::has_table(session, target, table)?)
+                        .then(|| (table.to_string(), Vec::new())),
+                );
             }
             // A schema with none of these tables is not a mirror's.
             if absent.len() < 3 {
@@ -115,7 +145,10 @@ impl Inspection {
 
     /// Returns true if the repair needs a reload of all tables.
     pub fn needs_rebuild(&self) -> bool {
-        self.has_lost_state || [COLUMNS_TABLE, REJECTS_TABLE].iter().any(|table| self.missing.contains_key(*table))
+        self.has_lost_state
+            || [COLUMNS_TABLE, REJECTS_TABLE]
+                .iter()
+                .any(|table| self.missing.contains_key(*table))
     }
 }
 
@@ -129,16 +162,25 @@ fn lost(target: &Target, table: &str, options: &str) -> Error {
 }
 
 /// Recreates the metadata tables and reloads all tables, in one transaction.
-pub fn rebuild(applier: &mut Applier, found: &Inspection, progress: Progress) -> Result<Vec<LoadedTable>> {
+pub fn rebuild(
+    applier: &mut Applier,
+    found: &Inspection,
+    progress: Progress,
+) -> Result<Vec<LoadedTable>> {
     let cx = applier.context();
     let connection @ Connection { session, .. } = cx.sink.connection();
     let knows_tables = !found.missing.contains_key(COLUMNS_TABLE);
     if knows_tables {
         cx.state.read_tables(connection)?;
     }
-    cx.state.views.set_functions(Arc::new(session.with_lakes_paused(Functions::read)?));
+    cx.state
+        .views
+        .set_functions(Arc::new(session.with_lakes_paused(Functions::read)?));
     cx.state.read_views(connection)?;
-    cx.state.version = found.state.as_ref().map_or_else(|| cx.source.head(), |state| Ok(state.version))?;
+    cx.state.version = found
+        .state
+        .as_ref()
+        .map_or_else(|| cx.source.head(), |state| Ok(state.version))?;
     let loaded = applier.transaction_isolating_failures(&|_, _| false, |cx, failed| {
         repair::recreate_internal_tables(cx)?;
         if !knows_tables {
@@ -153,13 +195,18 @@ pub fn rebuild(applier: &mut Applier, found: &Inspection, progress: Progress) ->
 /// Drops the auxiliary tables that lack files, such as those of views. They are computed again.
 pub fn drop_derived_tables(applier: &mut Applier, missing: &MissingFiles) -> Result<()> {
     let views = applier.state().views.tables();
-    let is_derived = |table: &&String| views.contains(table) || table.starts_with("_maniac_") && *table != STATE_TABLE;
+    let is_derived = |table: &&String| {
+        views.contains(table) || table.starts_with("_maniac_") && *table != STATE_TABLE
+    };
     let tables: Vec<&String> = missing.keys().filter(is_derived).collect();
     if tables.is_empty() {
         return Ok(());
     }
     applier.change_views("tables with missing files dropped", "", |cx| {
         cx.state.views.clear(&mut *cx.sink)?;
-        tables.iter().filter(|table| !views.contains(table)).try_for_each(|table| cx.sink.drop_table(table, false))
+        tables
+            .iter()
+            .filter(|table| !views.contains(table))
+            .try_for_each(|table| cx.sink.drop_table(table, false))
     })
 }

@@ -33,8 +33,20 @@ impl MirrorSummary {
         let summary = (|| {
             let state = state::read(session, target)?;
             let tables = count_rows(session, target, &state::read_tables(session, target)?)?;
-            let State { selection, on_mismatch, maintenance, version, .. } = state;
-            Ok(MirrorSummary { selection, on_mismatch, maintenance, version, tables })
+            let State {
+                selection,
+                on_mismatch,
+                maintenance,
+                version,
+                ..
+            } = state;
+            Ok(MirrorSummary {
+                selection,
+                on_mismatch,
+                maintenance,
+                version,
+                tables,
+            })
         })();
         // The transaction is read-only, so a failed rollback loses nothing.
         drop(session.run("ROLLBACK"));
@@ -46,7 +58,13 @@ pub fn count_rows(session: &Session, target: &Target, tables: &Tables) -> Result
     let mut counted = Vec::new();
     for table in tables.iter() {
         let rows = session.count(&target.table(&table.name))?;
-        counted.push(LoadedTable { table: table.name.clone(), copied: WriteStats { rows, ..WriteStats::default() } });
+        counted.push(LoadedTable {
+            table: table.name.clone(),
+            copied: WriteStats {
+                rows,
+                ..WriteStats::default()
+            },
+        });
     }
     counted.sort_by(|a, b| a.table.cmp(&b.table));
     Ok(counted)

@@ -16,19 +16,35 @@ pub fn replace_inlined_tables(applier: &mut Applier) -> Result<BTreeSet<String>>
     if inlined.is_empty() {
         return Ok(inlined);
     }
-    let histories = applier.mappings().iter().filter_map(|(_, mapping)| Some(mapping.history().ok()??.name));
-    let own =
-        [histories.collect(), applier.state().views.tables(), backup::table_names(applier.connection())?].concat();
-    let is_own = |name: &String| name.starts_with("_maniac_") || own.iter().any(|own| own.eq_ignore_ascii_case(name));
+    let histories = applier
+        .mappings()
+        .iter()
+        .filter_map(|(_, mapping)| Some(mapping.history().ok()??.name));
+    let own = [
+        histories.collect(),
+        applier.state().views.tables(),
+        backup::table_names(applier.connection())?,
+    ]
+    .concat();
+    let is_own = |name: &String| {
+        name.starts_with("_maniac_") || own.iter().any(|own| own.eq_ignore_ascii_case(name))
+    };
     let copied: Vec<String> = inlined.extract_if(.., is_own).collect();
     applier.transaction(|cx| {
         cx.sink.check_owner()?;
-        let connection @ Connection { session, target, .. } = cx.sink.connection();
-        connection.with_continuity(|continuity| continuity.files().histories.extend(copied.clone()));
+        let connection @ Connection {
+            session, target, ..
+        } = cx.sink.connection();
+        connection
+            .with_continuity(|continuity| continuity.files().histories.extend(copied.clone()));
         for table in &copied {
-            session.run(&sql!("CREATE OR REPLACE TABLE {0} AS FROM {0}", target.table(table)))?;
+            session.run(&sql!(
+                "CREATE OR REPLACE TABLE {0} AS FROM {0}",
+                target.table(table)
+            ))?;
         }
-        cx.sink.set_commit_message("inlined rows written to files", None)
+        cx.sink
+            .set_commit_message("inlined rows written to files", None)
     })?;
     applier.committed_schema_change();
     Ok(inlined)

@@ -25,9 +25,14 @@ pub struct AllBranchesQuery {
 impl BoundQuery for AllBranchesQuery {
     fn execute(&self, wanted: Fetch) -> Result<QueryResult> {
         let session = self.sessions.lease()?;
-        let known = self.mirrors.iter().map(|mirror| Ok((&**mirror, mirror.target.relation_names(&session)?)));
+        let known = self
+            .mirrors
+            .iter()
+            .map(|mirror| Ok((&**mirror, mirror.target.relation_names(&session)?)));
         let known: Vec<(&Mirror, Vec<String>)> = known.collect::<Result<_>>()?;
-        let has = |tables: &[String], name: &str| tables.iter().any(|table| table.eq_ignore_ascii_case(name));
+        let has = |tables: &[String], name: &str| {
+            tables.iter().any(|table| table.eq_ignore_ascii_case(name))
+        };
         let is_table = known.iter().any(|(_, tables)| has(tables, &self.asked));
         if !is_table && !self.asked.contains(char::is_whitespace) {
             return Err(Error::not_found(format!(
@@ -35,21 +40,36 @@ impl BoundQuery for AllBranchesQuery {
                 self.asked
             )));
         }
-        let sql = if is_table { sql!("FROM {}", ident(&self.asked)) } else { Sql::unchecked(&self.asked) };
+        let sql = if is_table {
+            sql!("FROM {}", ident(&self.asked))
+        } else {
+            Sql::unchecked(&self.asked)
+        };
         let mut references = references(&session, &sql)?;
         // Other references are to ordinary tables, and stay as they are.
         references.retain(|reference| {
-            reference.schema.is_empty() && known.iter().any(|(_, tables)| has(tables, &reference.table))
+            reference.schema.is_empty()
+                && known
+                    .iter()
+                    .any(|(_, tables)| has(tables, &reference.table))
         });
         if references.is_empty() {
-            return Err(Error::input("the query reads no table that a mirror has: name one without a schema"));
+            return Err(Error::input(
+                "the query reads no table that a mirror has: name one without a schema",
+            ));
         }
         let mut branches: BTreeMap<String, Sql> = BTreeMap::new();
         for (mirror, tables) in &known {
             // A branch may have several mirrors.
             let branch = mirror.source.identity().branch;
-            if !branches.contains_key(&branch) && references.iter().all(|reference| has(tables, &reference.table)) {
-                let sources = references.iter().map(|named| (named.clone(), mirror.target.table(&named.table)));
+            if !branches.contains_key(&branch)
+                && references
+                    .iter()
+                    .all(|reference| has(tables, &reference.table))
+            {
+                let sources = references
+                    .iter()
+                    .map(|named| (named.clone(), mirror.target.table(&named.table)));
                 let query = replace(sql.trim_end().trim_end_matches(';'), sources.collect())?;
                 // The query may end with a comment.
                 branches.insert(branch, sql!("({query}\n)"));
@@ -57,9 +77,15 @@ impl BoundQuery for AllBranchesQuery {
         }
         let (mut names, mut types) = (Names::default(), BTreeMap::new());
         for (branch, query) in &branches {
-            for row in session.query(&sql!("SELECT column_name, column_type FROM (DESCRIBE FROM {query})"))? {
-                let Ok([Some(column), Some(own)]) = <[_; 2]>::try_from(row) else { continue };
-                let (first, known) = types.entry(column.to_ascii_lowercase()).or_insert((branch, own.clone()));
+            for row in session.query(&sql!(
+                "SELECT column_name, column_type FROM (DESCRIBE FROM {query})"
+            ))? {
+                let Ok([Some(column), Some(own)]) = <[_; 2]>::try_from(row) else {
+                    continue;
+                };
+                let (first, known) = types
+                    .entry(column.to_ascii_lowercase())
+                    .or_insert((branch, own.clone()));
                 if (own == "VARCHAR") != (known == "VARCHAR") {
                     return Err(Error::input(format!(
                         "the column {column} is {known} on the branch {first}, and {own} on {branch}: cast it in the query"

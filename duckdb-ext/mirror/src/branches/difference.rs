@@ -33,7 +33,9 @@ pub struct BranchDifference {
 
 impl BoundQuery for BranchDifference {
     fn execute(&self, wanted: Fetch) -> Result<QueryResult> {
-        let BranchDifference { sessions, from, to, .. } = self;
+        let BranchDifference {
+            sessions, from, to, ..
+        } = self;
         let session = sessions.lease()?;
         if wanted == Fetch::Columns {
             // Do not take the lake's lock: the worker may hold it while it binds a view that calls
@@ -43,9 +45,16 @@ impl BoundQuery for BranchDifference {
         }
         // Keep mirrors from changing the lakes' tables during the comparison.
         let _lake = from.lake_lock.as_deref().map(Mutex::lock);
-        let is_another =
-            |lake_lock: &&Arc<Mutex<()>>| from.lake_lock.as_ref().is_none_or(|first| !Arc::ptr_eq(first, lake_lock));
-        let _other = to.lake_lock.as_ref().filter(is_another).map(|lake_lock| lake_lock.lock());
+        let is_another = |lake_lock: &&Arc<Mutex<()>>| {
+            from.lake_lock
+                .as_ref()
+                .is_none_or(|first| !Arc::ptr_eq(first, lake_lock))
+        };
+        let _other = to
+            .lake_lock
+            .as_ref()
+            .filter(is_another)
+            .map(|lake_lock| lake_lock.lock());
         session.run("BEGIN")?;
         let answer = self.compare(&session);
         // The transaction has created only temporary tables.
@@ -57,10 +66,16 @@ impl BoundQuery for BranchDifference {
 impl BranchDifference {
     /// Compares the tables. The caller's transaction provides a consistent snapshot of both.
     fn compare(&self, session: &Session) -> Result<QueryResult> {
-        let BranchDifference { from, to, table, .. } = self;
+        let BranchDifference {
+            from, to, table, ..
+        } = self;
         let ((before, old), (after, new)) = self.sides(session)?;
-        let differing = to.source.differing((&from.source.identity(), before), after, u64::MAX)?;
-        let Some(differing) = differing.filter(|commit| !commit.unfollowed().any(|name| *name == new.source)) else {
+        let differing = to
+            .source
+            .differing((&from.source.identity(), before), after, u64::MAX)?;
+        let Some(differing) =
+            differing.filter(|commit| !commit.unfollowed().any(|name| *name == new.source))
+        else {
             return Err(Error::input(format!(
                 "which rows of {table} differ cannot be determined: the store does not keep version {before} any more, keys hold \
                  NULL, or the table has another key. Compare them all: FROM {} EXCEPT ALL FROM {}",
@@ -68,12 +83,24 @@ impl BranchDifference {
                 to.target.table(&new.name)
             )));
         };
-        let changes = net(&[differing]).into_iter().find(|(name, _)| *name == new.source).unwrap_or_default().1;
-        let keys: Vec<&[Value]> = changes.changes.iter().map(|(key, _)| key.as_slice()).collect();
+        let changes = net(&[differing])
+            .into_iter()
+            .find(|(name, _)| *name == new.source)
+            .unwrap_or_default()
+            .1;
+        let keys: Vec<&[Value]> = changes
+            .changes
+            .iter()
+            .map(|(key, _)| key.as_slice())
+            .collect();
         // The key types may differ, and both sides may use the same temporary table for their keys,
         // so the first side is materialized.
         rows_of(session, from, &old, &keys, |old_rows| {
-            session.run(&sql!("CREATE TEMP TABLE {BEFORE} AS SELECT t.* FROM {old_rows}")).map(drop)
+            session
+                .run(&sql!(
+                    "CREATE TEMP TABLE {BEFORE} AS SELECT t.* FROM {old_rows}"
+                ))
+                .map(drop)
         })?;
         rows_of(session, to, &new, &keys, |new_rows| {
             session.query_result(&statement((&old, &sql!("{BEFORE} AS t")), (&new, new_rows)))
@@ -82,19 +109,37 @@ impl BranchDifference {
 
     /// Returns the applied version and the table of each mirror.
     fn sides(&self, session: &Session) -> Result<((Version, MirrorTable), (Version, MirrorTable))> {
-        let BranchDifference { from, to, table, .. } = self;
-        let ((before, old), (after, new)) = (version_and_tables(session, from)?, version_and_tables(session, to)?);
-        let old = self.table_of(from, &old, |old| old.name.eq_ignore_ascii_case(table) || old.source == *table)?;
+        let BranchDifference {
+            from, to, table, ..
+        } = self;
+        let ((before, old), (after, new)) = (
+            version_and_tables(session, from)?,
+            version_and_tables(session, to)?,
+        );
+        let old = self.table_of(from, &old, |old| {
+            old.name.eq_ignore_ascii_case(table) || old.source == *table
+        })?;
         let new = self.table_of(to, &new, |new| new.source == old.source)?;
         Ok(((before, old), (after, new)))
     }
 
     fn no_rows(&self, old: &MirrorTable, new: &MirrorTable) -> Sql {
-        statement((old, &no_row(&self.from, old)), (new, &no_row(&self.to, new)))
+        statement(
+            (old, &no_row(&self.from, old)),
+            (new, &no_row(&self.to, new)),
+        )
     }
 
-    fn table_of(&self, mirror: &Mirror, tables: &Tables, is_it: impl Fn(&MirrorTable) -> bool) -> Result<MirrorTable> {
-        let found = tables.iter().find(|table| is_it(table)).map(|table| (**table).clone());
+    fn table_of(
+        &self,
+        mirror: &Mirror,
+        tables: &Tables,
+        is_it: impl Fn(&MirrorTable) -> bool,
+    ) -> Result<MirrorTable> {
+        let found = tables
+            .iter()
+            .find(|table| is_it(table))
+            .map(|table| (**table).clone());
         found.ok_or_else(|| {
             let mut names: Vec<&str> = tables.iter().map(|table| table.name.as_str()).collect();
             names.sort_unstable();
@@ -116,8 +161,13 @@ fn rows_of<T>(
     keys: &[&[Value]],
     read: impl FnOnce(&Sql) -> Result<T>,
 ) -> Result<T> {
-    let fits = |(value, index): (&Value, &usize)| fit(value, table.columns[*index].column_type).is_some();
-    let keys: Vec<&[Value]> = keys.iter().copied().filter(|key| key.iter().zip(&table.key).all(fits)).collect();
+    let fits =
+        |(value, index): (&Value, &usize)| fit(value, table.columns[*index].column_type).is_some();
+    let keys: Vec<&[Value]> = keys
+        .iter()
+        .copied()
+        .filter(|key| key.iter().zip(&table.key).all(fits))
+        .collect();
     match keys.is_empty() {
         true => read(&no_row(mirror, table)),
         false => upsert::of_keys(session, &mirror.target, table, &keys, |rows| read(rows)),
@@ -134,36 +184,74 @@ fn version_and_tables(session: &Session, mirror: &Mirror) -> Result<(Version, Ta
 }
 
 fn statement((old, old_rows): (&MirrorTable, &Sql), (new, new_rows): (&MirrorTable, &Sql)) -> Sql {
-    let key_of = |table: &MirrorTable| -> Vec<Sql> { table.key_columns().map(|column| ident(&column.name)).collect() };
+    let key_of = |table: &MirrorTable| -> Vec<Sql> {
+        table
+            .key_columns()
+            .map(|column| ident(&column.name))
+            .collect()
+    };
     let (old_key, new_key) = (key_of(old), key_of(new));
-    let is_text =
-        |table: &MirrorTable, at: usize| table.columns[table.key[at]].column_type.physical() == ColumnType::Varchar;
-    let same = old_key.iter().zip(&new_key).enumerate().map(|(at, (one, other))| {
-        // DuckDB would otherwise cast the text to the other type, which may fail.
-        let cast = if is_text(old, at) == is_text(new, at) { "" } else { "::VARCHAR" };
-        sql!("o.{one}{cast} IS NOT DISTINCT FROM n.{other}{cast}")
-    });
+    let is_text = |table: &MirrorTable, at: usize| {
+        table.columns[table.key[at]].column_type.physical() == ColumnType::Varchar
+    };
+    let same = old_key
+        .iter()
+        .zip(&new_key)
+        .enumerate()
+        .map(|(at, (one, other))| {
+            // DuckDB would otherwise cast the text to the other type, which may fail.
+            let cast = if is_text(old, at) == is_text(new, at) {
+                ""
+            } else {
+                "::VARCHAR"
+            };
+            sql!("o.{one}{cast} IS NOT DISTINCT FROM n.{other}{cast}")
+        });
     let same = same.joined(" AND ");
     let mut names = Names::default();
-    old.output_columns().into_iter().chain(new.output_columns()).for_each(|(name, _)| names.keep(name));
+    old.output_columns()
+        .into_iter()
+        .chain(new.output_columns())
+        .for_each(|(name, _)| names.keep(name));
     let change_type = ident(&names.claim("change_type"));
-    let part = |rows: &'static str, other: &'static str, alone: &'static str, both: &'static str| {
+    let part = |rows: &'static str,
+                other: &'static str,
+                alone: &'static str,
+                both: &'static str| {
         sql!(
             "SELECT CASE WHEN EXISTS (FROM {other} WHERE {same}) THEN '{both}' ELSE '{alone}' END AS {change_type}, * FROM {rows}"
         )
     };
     // A key column that was renamed appears as two columns of the result.
     let is_old = sql!("{change_type} IN ('delete', 'update_preimage')");
-    let order = old_key.iter().zip(&new_key).zip(new.key_columns()).map(|((one, other), column)| match one == other {
-        true => one.clone(),
-        false => sql!("if({is_old}, TRY_CAST({one} AS {0}), TRY_CAST({other} AS {0}))", column.column_type),
-    });
+    let order =
+        old_key
+            .iter()
+            .zip(&new_key)
+            .zip(new.key_columns())
+            .map(|((one, other), column)| match one == other {
+                true => one.clone(),
+                false => sql!(
+                    "if({is_old}, TRY_CAST({one} AS {0}), TRY_CAST({other} AS {0}))",
+                    column.column_type
+                ),
+            });
     sql!(
         "WITH _maniac_old AS MATERIALIZED (SELECT t.* FROM {old_rows}), \
          _maniac_new AS MATERIALIZED (SELECT t.* FROM {new_rows}) FROM ({} UNION ALL BY NAME {}) \
          ORDER BY {}, {change_type} DESC",
-        part("_maniac_old AS o", "_maniac_new AS n", "delete", "update_preimage"),
-        part("_maniac_new AS n", "_maniac_old AS o", "insert", "update_postimage"),
+        part(
+            "_maniac_old AS o",
+            "_maniac_new AS n",
+            "delete",
+            "update_preimage"
+        ),
+        part(
+            "_maniac_new AS n",
+            "_maniac_old AS o",
+            "insert",
+            "update_postimage"
+        ),
         order.joined(", "),
     )
 }

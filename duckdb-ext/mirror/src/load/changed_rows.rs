@@ -24,8 +24,12 @@ pub fn register(
     before: Version,
 ) -> Option<[(Handle, Sql); 2]> {
     // A computed value would keep its collation, which the table's column does not have.
-    let mut shown = table.projection.iter().flat_map(|projection| &projection.outputs);
-    let may_collate = shown.any(|column| column.is_computed && column.expression.to_lowercase().contains("collate"));
+    let mut shown = table
+        .projection
+        .iter()
+        .flat_map(|projection| &projection.outputs);
+    let may_collate = shown
+        .any(|column| column.is_computed && column.expression.to_lowercase().contains("collate"));
     if changes.changes.is_empty() || may_collate {
         return None;
     }
@@ -39,12 +43,25 @@ pub fn register(
     let old: Vec<Row> = old.ok()?.into_iter().collect::<Option<_>>()?;
     // The mirror has rounded or rejected any value that does not fit its column's type, so it holds
     // another value than the source.
-    let fits =
-        |row: &Row| row.iter().zip(&table.columns).all(|(value, column)| fit(value, column.column_type).is_some());
+    let fits = |row: &Row| {
+        row.iter()
+            .zip(&table.columns)
+            .all(|(value, column)| fit(value, column.column_type).is_some())
+    };
     old.iter().all(fits).then(|| {
         [old, new].map(|rows| {
-            let (handle, from) = Arc::new(RowsJob { table: table.clone(), rows }).register(session);
-            (handle, table.projection.as_ref().map_or_else(|| from.clone(), |projection| projection.table_of(&from)))
+            let (handle, from) = Arc::new(RowsJob {
+                table: table.clone(),
+                rows,
+            })
+            .register(session);
+            (
+                handle,
+                table
+                    .projection
+                    .as_ref()
+                    .map_or_else(|| from.clone(), |projection| projection.table_of(&from)),
+            )
         })
     })
 }

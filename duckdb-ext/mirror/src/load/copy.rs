@@ -75,11 +75,24 @@ pub enum CopyOutput {
 
 impl CopyJob {
     /// Creates a job that returns the table's rows.
-    pub(crate) fn of_rows(scan: Arc<dyn TableScan>, table: &MirrorTable, on_mismatch: OnMismatch) -> CopyJob {
+    pub(crate) fn of_rows(
+        scan: Arc<dyn TableScan>,
+        table: &MirrorTable,
+        on_mismatch: OnMismatch,
+    ) -> CopyJob {
         let findings = table.columns.iter().map(|_| Findings::default()).collect();
         let (counter, rounded, failure) = Default::default();
         let (table, output) = (table.clone(), CopyOutput::Rows);
-        CopyJob { scan, table, output, on_mismatch, counter, rounded, findings, failure }
+        CopyJob {
+            scan,
+            table,
+            output,
+            on_mismatch,
+            counter,
+            rounded,
+            findings,
+            failure,
+        }
     }
 
     /// Returns a FROM item for one statement, which is valid until the handle is dropped.
@@ -90,7 +103,9 @@ impl CopyJob {
     }
 
     fn columns_with(&self, flag: fn(&Findings) -> &AtomicBool) -> Vec<usize> {
-        (0..self.findings.len()).filter(|index| flag(&self.findings[*index]).load(Ordering::Relaxed)).collect()
+        (0..self.findings.len())
+            .filter(|index| flag(&self.findings[*index]).load(Ordering::Relaxed))
+            .collect()
     }
 
     /// Returns the indexes of the columns that need a wider type.
@@ -104,8 +119,15 @@ impl CopyJob {
     }
 
     /// Records whether the column reads one of these values as a time although it is a number.
-    pub fn find_numeric_times<'v>(&self, index: usize, mut values: impl Iterator<Item = BorrowedValue<'v>>) {
-        let (column, flag) = (&self.table.columns[index], &self.findings[index].has_numeric_times);
+    pub fn find_numeric_times<'v>(
+        &self,
+        index: usize,
+        mut values: impl Iterator<Item = BorrowedValue<'v>>,
+    ) {
+        let (column, flag) = (
+            &self.table.columns[index],
+            &self.findings[index].has_numeric_times,
+        );
         if column.column_type.is_temporal()
             && !flag.load(Ordering::Relaxed)
             && values.any(|value| column.is_numeric_time(&value))
@@ -129,13 +151,25 @@ impl CopyJob {
         value: &BorrowedValue<'_>,
         key: impl FnOnce() -> K,
     ) -> Result<Value> {
-        if let Some(rounded) = self.on_mismatch.rounded(&self.table.columns[column], self.table.in_key(column), value) {
+        if let Some(rounded) = self.on_mismatch.rounded(
+            &self.table.columns[column],
+            self.table.in_key(column),
+            value,
+        ) {
             self.rounded.fetch_add(1, Ordering::Relaxed);
             return Ok(rounded);
         }
         if self.on_mismatch.of(&self.table.columns[column]) != OnMismatch::Error {
-            let Findings { has_rejects, needs_wider_type, .. } = &self.findings[column];
-            let flag = if self.rejects(column, value) { has_rejects } else { needs_wider_type };
+            let Findings {
+                has_rejects,
+                needs_wider_type,
+                ..
+            } = &self.findings[column];
+            let flag = if self.rejects(column, value) {
+                has_rejects
+            } else {
+                needs_wider_type
+            };
             flag.store(true, Ordering::Relaxed);
             return Ok(Value::Null);
         }
@@ -178,11 +212,11 @@ pub fn widen(
     let mut reader = source.scan(at, &table.source)?.reader(columns);
     let profile = |index: &usize| {
         let column = &table.columns[*index];
-        ValueProfile::of(column.column_type, on_mismatch.rounds(column, table.in_key(*index))).under(
-            on_mismatch,
-            table,
-            *index,
+        ValueProfile::of(
+            column.column_type,
+            on_mismatch.rounds(column, table.in_key(*index)),
         )
+        .under(on_mismatch, table, *index)
     };
     let mut profiles: Vec<ValueProfile> = columns.iter().map(profile).collect();
     ValueProfile::count_all(&mut profiles, &mut *reader)?;
@@ -194,8 +228,12 @@ pub fn widen(
             _ => profile.next_type(column, target.has_hugeint()),
         };
         // One transaction may have converted all values back, as from milliseconds to texts.
-        let may_narrow = wider == ColumnType::Varchar && !column.narrower.is_empty() && !table.is_read(*index);
-        match (may_narrow && table.history().is_none()).then(|| narrowed(source, at, table, *index)).transpose()? {
+        let may_narrow =
+            wider == ColumnType::Varchar && !column.narrower.is_empty() && !table.is_read(*index);
+        match (may_narrow && table.history().is_none())
+            .then(|| narrowed(source, at, table, *index))
+            .transpose()?
+        {
             Some(Some(declared)) => table.columns[*index] = declared,
             _ => table.columns[*index].widen(wider),
         }
@@ -220,26 +258,39 @@ pub fn copy_table(
         writer.create_table(table, &scan)?;
         let job = Arc::new(CopyJob::of_rows(scan, table, on_mismatch));
         progress(job.counter.clone());
-        let Connection { session, target, .. } = writer.connection();
+        let Connection {
+            session, target, ..
+        } = writer.connection();
         let (_handle, from) = job.clone().register(session);
         let rows = table.rows_of(&from);
-        let order =
-            table.projection.as_ref().filter(|_| !target.has_layouts()).and_then(|projection| projection.order());
+        let order = table
+            .projection
+            .as_ref()
+            .filter(|_| !target.has_layouts())
+            .and_then(|projection| projection.order());
         // DuckDB reads the pages in parallel only if it need not preserve their order.
         prefer_order(session, order.is_some())?;
         let order = order.unwrap_or_default();
-        let fill = sql!("INSERT INTO {} FROM {rows}{order}", target.table(&table.name));
+        let fill = sql!(
+            "INSERT INTO {} FROM {rows}{order}",
+            target.table(&table.name)
+        );
         let filled = writer.fill(table, &fill);
         job.take_failure()?;
         copied.rows = filled?;
-        let (rejected, widened) = (job.columns_with(|findings| &findings.has_rejects), job.columns_to_widen());
+        let (rejected, widened) = (
+            job.columns_with(|findings| &findings.has_rejects),
+            job.columns_to_widen(),
+        );
         if widened.is_empty() {
             for (column, findings) in table.columns.iter_mut().zip(&job.findings) {
                 column.has_numeric_times = findings.has_numeric_times.load(Ordering::Relaxed);
             }
             copied.rounded = job.rounded.load(Ordering::Relaxed);
             writer.filled(table, copied.rows)?;
-            let Connection { session, target, .. } = writer.connection();
+            let Connection {
+                session, target, ..
+            } = writer.connection();
             let rescan = |output| {
                 let job = CopyJob::of_rows(source.scan(at, &table.source)?, table, on_mismatch);
                 Ok(Arc::new(CopyJob { output, ..job }).register(session))
@@ -249,11 +300,14 @@ pub fn copy_table(
                 copied.rejected = session.run(&rejects::fill(target, table, at, &from))?;
             }
             let rows = || rescan(CopyOutput::Rows);
-            copied.failed = reject_failed_rows(writer.connection(), table, rejects, on_mismatch, at, &rows)?;
+            copied.failed =
+                reject_failed_rows(writer.connection(), table, rejects, on_mismatch, at, &rows)?;
             return Ok(copied);
         }
         copied.widened += widened.len() as u64;
-        let Connection { session, target, .. } = writer.connection();
+        let Connection {
+            session, target, ..
+        } = writer.connection();
         widen(session, target, source, at, table, &widened, on_mismatch)?;
         // Start again with the wider types.
         session.run(&sql!("DROP TABLE {}", target.table(&table.name)))?;
@@ -262,7 +316,10 @@ pub fn copy_table(
 
 /// Sets `preserve_insertion_order`, unless the configuration is locked. That affects only speed.
 pub fn prefer_order(session: &Session, is_ordered: bool) -> Result<()> {
-    match session.value("SELECT current_setting('lock_configuration')::VARCHAR")?.as_deref() {
+    match session
+        .value("SELECT current_setting('lock_configuration')::VARCHAR")?
+        .as_deref()
+    {
         Some("true") => Ok(()),
         _ => session.set("preserve_insertion_order", is_ordered),
     }

@@ -10,7 +10,8 @@ use maniac_duckdb_host::sessions::Lease;
 use maniac_duckdb_host::{Session, parse_queries};
 use maniac_model::error::{DatabaseCause, Error, Result};
 use maniac_model::schema::{
-    ColumnType, Mapping, MappingError, Mappings, MirrorTable, Names, Projection, keep_widened, map_table, null_on_error,
+    ColumnType, Mapping, MappingError, Mappings, MirrorTable, Names, Projection, keep_widened,
+    map_table, null_on_error,
 };
 use maniac_model::source::SourceTable;
 use maniac_model::sql::{Joined, Sql, ident, literals, sql};
@@ -53,11 +54,25 @@ struct Uses {
 /// Returns `Mapping` for an invalid or nondeterministic expression, or DuckDB's error.
 pub fn check_deterministic(session: &Lease, source: &SourceTable, mapping: &Mapping) -> Result<()> {
     for (key, expression) in mapping.expressions() {
-        let mapping_error = |message| table_error(&source.name, MappingError::new(key.clone(), message));
+        let mapping_error =
+            |message| table_error(&source.name, MappingError::new(key.clone(), message));
         let mut uses = read(session, expression)?.map_err(mapping_error)?;
-        let is_column = |name: &String| source.columns.iter().any(|column| column.name.eq_ignore_ascii_case(name));
-        uses.functions.extend(std::mem::take(&mut uses.names).into_iter().filter(|name| !is_column(name)));
-        let nondeterministic = match uses.functions.iter().find(|name| SESSION_DEPENDENT.contains(&name.as_str())) {
+        let is_column = |name: &String| {
+            source
+                .columns
+                .iter()
+                .any(|column| column.name.eq_ignore_ascii_case(name))
+        };
+        uses.functions.extend(
+            std::mem::take(&mut uses.names)
+                .into_iter()
+                .filter(|name| !is_column(name)),
+        );
+        let nondeterministic = match uses
+            .functions
+            .iter()
+            .find(|name| SESSION_DEPENDENT.contains(&name.as_str()))
+        {
             Some(name) => Some(name.clone()),
             None => nondeterministic(session, &uses)?,
         };
@@ -84,13 +99,16 @@ fn nondeterministic(session: &Lease, uses: &Uses) -> Result<Option<String>> {
         "SELECT type_name FROM duckdb_types() WHERE lower(type_name) IN ({}) AND NOT internal",
         literals(&uses.types)
     );
-    let queries =
-        [(&uses.functions, functions), (&uses.types, types)].into_iter().filter(|(names, _)| !names.is_empty());
+    let queries = [(&uses.functions, functions), (&uses.types, types)]
+        .into_iter()
+        .filter(|(names, _)| !names.is_empty());
     let queries: Vec<Sql> = queries.map(|(_, query)| query).collect();
     if queries.is_empty() {
         return Ok(None);
     }
-    session.with_lakes_paused(|session| session.value(&sql!("{} LIMIT 1", queries.iter().joined(" UNION ALL "))))
+    session.with_lakes_paused(|session| {
+        session.value(&sql!("{} LIMIT 1", queries.iter().joined(" UNION ALL ")))
+    })
 }
 
 /// Returns the mirror table for a mapped source table, without reserving its name. Columns that
@@ -102,7 +120,9 @@ pub fn form(
     source: &SourceTable,
     former: Option<&MirrorTable>,
 ) -> Result<Option<MirrorTable>> {
-    let Some(mapping) = mappings.get(&source.name) else { return Ok(None) };
+    let Some(mapping) = mappings.get(&source.name) else {
+        return Ok(None);
+    };
     let mut form = MirrorTable::of_source(source, &mut Names::default(), &Names::default());
     if let Some(former) = former {
         keep_widened(former, &mut form);
@@ -113,17 +133,28 @@ pub fn form(
             column.column_type = ColumnType::of_declared(&column.declared);
         }
     }
-    form.name = mapping.target.clone().unwrap_or_else(|| source.name.clone());
+    form.name = mapping
+        .target
+        .clone()
+        .unwrap_or_else(|| source.name.clone());
     project(session, target, mapping, &mut form)?;
     Ok(Some(form))
 }
 
 /// Sets a table's projection from its mapping.
-pub fn project(session: &Session, target: &Target, mapping: &Mapping, table: &mut MirrorTable) -> Result<()> {
+pub fn project(
+    session: &Session,
+    target: &Target,
+    mapping: &Mapping,
+    table: &mut MirrorTable,
+) -> Result<()> {
     let mut names = BTreeSet::new();
     for (key, expression) in mapping.expressions() {
         let uses = read(session, expression)?;
-        names.extend(uses.map_err(|message| table_error(&table.source, MappingError::new(key, message)))?.names);
+        names.extend(
+            uses.map_err(|message| table_error(&table.source, MappingError::new(key, message)))?
+                .names,
+        );
     }
     if let Some(reserved) = target.downstream_reserved_names() {
         // The lake tier adopts the mapping later, when an error can no longer reach the caller.
@@ -137,12 +168,18 @@ pub fn project(session: &Session, target: &Target, mapping: &Mapping, table: &mu
 
 /// Infers the types of a mapped table's columns, and checks that the target supports them.
 pub fn bind(session: &Session, target: &Target, table: &mut MirrorTable) -> Result<()> {
-    let Some(projection) = &table.projection else { return Ok(()) };
+    let Some(projection) = &table.projection else {
+        return Ok(());
+    };
     let columns = projection.inputs.iter().zip(&table.columns);
-    let columns = columns.map(|(name, column)| sql!("NULL::{} AS {}", column.column_type, ident(name)));
+    let columns =
+        columns.map(|(name, column)| sql!("NULL::{} AS {}", column.column_type, ident(name)));
     let row = sql!("(SELECT {})", columns.joined(", "));
-    let describe =
-        |from: &Sql| session.query(&sql!("SELECT column_type::VARCHAR FROM (DESCRIBE SELECT * FROM {from})"));
+    let describe = |from: &Sql| {
+        session.query(&sql!(
+            "SELECT column_type::VARCHAR FROM (DESCRIBE SELECT * FROM {from})"
+        ))
+    };
     let types = match describe(&projection.rows_of(&row)) {
         Ok(types) => types.into_iter().flatten().flatten(),
         Err(error) => {
@@ -159,45 +196,88 @@ pub fn bind(session: &Session, target: &Target, table: &mut MirrorTable) -> Resu
         .iter_mut()
         .zip(types)
         .for_each(|(column, data_type)| column.data_type = Sql::unchecked(data_type));
-    let refused =
-        projection.outputs.iter().find_map(|column| Some((column, target.unsupported_type(&column.data_type)?)));
+    let refused = projection
+        .outputs
+        .iter()
+        .find_map(|column| Some((column, target.unsupported_type(&column.data_type)?)));
     if let Some((column, why)) = refused {
-        return Err(table_error(&table.source, MappingError::new(format!("computed.{}", column.name), why)));
+        return Err(table_error(
+            &table.source,
+            MappingError::new(format!("computed.{}", column.name), why),
+        ));
     }
     if !target.has_partitions() && !projection.layout.partitions.is_empty() {
-        let message = "only tables in a lake have partitions: use sort_by, which also lets queries skip rows";
-        return Err(table_error(&table.source, MappingError::new("partition_by", message)));
+        let message =
+            "only tables in a lake have partitions: use sort_by, which also lets queries skip rows";
+        return Err(table_error(
+            &table.source,
+            MappingError::new("partition_by", message),
+        ));
     }
     if target.has_lake && !projection.layout.indexes.is_empty() {
-        let message = "a lake has no indexes, so neither has a tiered mirror: use sort_by or partition_by";
-        return Err(table_error(&table.source, MappingError::new("indexes", message)));
+        let message =
+            "a lake has no indexes, so neither has a tiered mirror: use sort_by or partition_by";
+        return Err(table_error(
+            &table.source,
+            MappingError::new("indexes", message),
+        ));
     }
     let projection = Arc::new(projection);
     table.projection = Some(projection.clone());
-    projection.layout.check_types(&table.output_columns()).map_err(|problem| table_error(&table.source, problem))
+    projection
+        .layout
+        .check_types(&table.output_columns())
+        .map_err(|problem| table_error(&table.source, problem))
 }
 
 fn expressions(projection: &Projection) -> impl Iterator<Item = (String, Sql)> {
-    let computed = projection.outputs.iter().filter(|column| column.is_computed);
-    let computed = computed.map(|column| (format!("computed.{}", column.name), column.expression.clone()));
-    computed.chain(projection.condition().map(|condition| ("filter".to_string(), condition)))
+    let computed = projection
+        .outputs
+        .iter()
+        .filter(|column| column.is_computed);
+    let computed = computed.map(|column| {
+        (
+            format!("computed.{}", column.name),
+            column.expression.clone(),
+        )
+    });
+    computed.chain(
+        projection
+            .condition()
+            .map(|condition| ("filter".to_string(), condition)),
+    )
 }
 
 fn table_error(table: &str, MappingError { key, message }: MappingError) -> Error {
-    Error::Mapping { table: table.to_string(), key, message }
+    Error::Mapping {
+        table: table.to_string(),
+        key,
+        message,
+    }
 }
 
 /// Returns the error for a mapping whose table name is in use.
 pub fn name_taken(form: MirrorTable) -> Error {
-    let message = format!("the mirror has a table {} already: choose another name", form.name);
+    let message = format!(
+        "the mirror has a table {} already: choose another name",
+        form.name
+    );
     table_error(&form.source, MappingError::new("target", message))
 }
 
 /// Returns DuckDB's message about an expression, without the error class and the statement.
 fn reason(error: &Error, table: &MirrorTable) -> String {
     if let Some(DatabaseCause::MissingColumn(column)) = error.database_cause() {
-        let known: Vec<&str> = table.columns.iter().map(|column| column.source.as_str()).collect();
-        return format!("{} has no column {column}, only {}", table.source, known.join(", "));
+        let known: Vec<&str> = table
+            .columns
+            .iter()
+            .map(|column| column.source.as_str())
+            .collect();
+        return format!(
+            "{} has no column {column}, only {}",
+            table.source,
+            known.join(", ")
+        );
     }
     maniac_duckdb_host::without_class(error)
 }
@@ -214,8 +294,12 @@ fn read(session: &Session, expression: &str) -> Result<std::result::Result<Uses,
     let mut other = Json::from(parse("1")?.unwrap_or_default());
     expressions(&mut other);
     // An unbalanced parenthesis could add clauses, so the rest of the tree must be unchanged.
-    let Some(Json::Array(read)) = read.filter(|_| whole == other) else { return Ok(Err(NOT_ONE.to_string())) };
-    let [expression] = read.as_slice() else { return Ok(Err(NOT_ONE.to_string())) };
+    let Some(Json::Array(read)) = read.filter(|_| whole == other) else {
+        return Ok(Err(NOT_ONE.to_string()));
+    };
+    let [expression] = read.as_slice() else {
+        return Ok(Err(NOT_ONE.to_string()));
+    };
     let mut uses = Uses::default();
     Ok(uses.walk(expression).map(|()| uses))
 }
@@ -225,28 +309,47 @@ const NOT_ONE: &str = "that is not one expression";
 impl Uses {
     fn walk(&mut self, tree: &Json) -> std::result::Result<(), String> {
         let Json::Object(fields) = tree else {
-            return tree.as_array().into_iter().flatten().try_for_each(|item| self.walk(item));
+            return tree
+                .as_array()
+                .into_iter()
+                .flatten()
+                .try_for_each(|item| self.walk(item));
         };
         let text = |name: &str| fields.get(name).and_then(Json::as_str).unwrap_or_default();
         if text("type").ends_with("TYPE_INFO") {
             let name = [text("name"), text("user_type_name")].concat();
-            self.types.extend((!name.is_empty()).then(|| name.to_lowercase()));
+            self.types
+                .extend((!name.is_empty()).then(|| name.to_lowercase()));
         }
         match text("class") {
             "SUBQUERY" | "WINDOW" => {
-                return Err("a mapping reads one row at a time, so it cannot use subqueries or windows".to_string());
+                return Err(
+                    "a mapping reads one row at a time, so it cannot use subqueries or windows"
+                        .to_string(),
+                );
             }
-            "STAR" | "POSITIONAL_REFERENCE" => return Err("name the columns one by one".to_string()),
-            "PARAMETER" => return Err("it has a parameter: write the value in its place".to_string()),
+            "STAR" | "POSITIONAL_REFERENCE" => {
+                return Err("name the columns one by one".to_string());
+            }
+            "PARAMETER" => {
+                return Err("it has a parameter: write the value in its place".to_string());
+            }
             "COLUMN_REF" => {
-                let names = fields.get("column_names").and_then(Json::as_array).into_iter().flatten();
-                self.names.extend(names.filter_map(Json::as_str).map(str::to_ascii_lowercase));
+                let names = fields
+                    .get("column_names")
+                    .and_then(Json::as_array)
+                    .into_iter()
+                    .flatten();
+                self.names
+                    .extend(names.filter_map(Json::as_str).map(str::to_ascii_lowercase));
             }
             "TYPE" => drop(self.types.insert(text("type_name").to_lowercase())),
             "FUNCTION" => {
                 self.functions.insert(text("function_name").to_lowercase());
                 // The parser takes the column in `x.abs()` for a schema.
-                let before_dot = [text("catalog"), text("schema")].into_iter().filter(|name| !name.is_empty());
+                let before_dot = [text("catalog"), text("schema")]
+                    .into_iter()
+                    .filter(|name| !name.is_empty());
                 self.names.extend(before_dot.map(str::to_ascii_lowercase));
             }
             _ => {}

@@ -10,7 +10,9 @@ use maniac_model::source::{Commit, RowChange, Source, Value};
 /// With `of_any_type`, other widened columns count too.
 pub fn candidates(table: &MirrorTable, commits: &[Commit], of_any_type: bool) -> Vec<usize> {
     let is_candidate = |(index, column): &(usize, &MirrorColumn)| {
-        let Some(&declared) = column.narrower.first() else { return false };
+        let Some(&declared) = column.narrower.first() else {
+            return false;
+        };
         let is_text = column.column_type == ColumnType::Varchar;
         let is_wide = match declared {
             // A history may still have keys that are texts.
@@ -20,7 +22,9 @@ pub fn candidates(table: &MirrorTable, commits: &[Commit], of_any_type: bool) ->
         let has_bytes = |value: &Value| matches!(value, Value::Text(_) | Value::Blob(_));
         let may_narrow = |row: &RowChange| {
             let old = row.old_value(*index);
-            let new = row.new_value(*index).or(old.filter(|_| !row.removes(*index)));
+            let new = row
+                .new_value(*index)
+                .or(old.filter(|_| !row.removes(*index)));
             let removes_bytes = old.is_some_and(has_bytes) && !new.is_some_and(has_bytes);
             match declared {
                 ColumnType::Untyped => removes_bytes,
@@ -32,29 +36,54 @@ pub fn candidates(table: &MirrorTable, commits: &[Commit], of_any_type: bool) ->
         };
         let may_remove = |commit: &Commit| {
             let mut rows = commit.rows_of(&table.source);
-            commit.schema.is_some() || commit.unfollowed().any(|name| *name == table.source) || rows.any(may_narrow)
+            commit.schema.is_some()
+                || commit.unfollowed().any(|name| *name == table.source)
+                || rows.any(may_narrow)
         };
-        (is_wide || declared == ColumnType::Blob) && !table.is_read(*index) && commits.iter().any(may_remove)
+        (is_wide || declared == ColumnType::Blob)
+            && !table.is_read(*index)
+            && commits.iter().any(may_remove)
     };
-    table.columns.iter().enumerate().filter(is_candidate).map(|(index, _)| index).collect()
+    table
+        .columns
+        .iter()
+        .enumerate()
+        .filter(is_candidate)
+        .map(|(index, _)| index)
+        .collect()
 }
 
 /// Returns the column with its declared type, unless its values at a version still need its type.
 /// The scan ends at the first value that does.
-pub fn narrowed(source: &dyn Source, at: Version, table: &MirrorTable, index: usize) -> Result<Option<MirrorColumn>> {
+pub fn narrowed(
+    source: &dyn Source,
+    at: Version,
+    table: &MirrorTable,
+    index: usize,
+) -> Result<Option<MirrorColumn>> {
     let column_type = ColumnType::of_declared(&table.columns[index].declared);
-    let column = MirrorColumn { column_type, narrower: Vec::new(), ..table.columns[index].clone() };
+    let column = MirrorColumn {
+        column_type,
+        narrower: Vec::new(),
+        ..table.columns[index].clone()
+    };
     let mut reader = source.scan(at, &table.source)?.reader(&[index]);
     // An untyped column of texts is a VARCHAR either way, so only numbers are worth a reload.
-    let (mut profile, mut fits) =
-        (ValueProfile::of(column_type, None).under(OnMismatch::Widen, table, index), !column.is_inferred());
+    let (mut profile, mut fits) = (
+        ValueProfile::of(column_type, None).under(OnMismatch::Widen, table, index),
+        !column.is_inferred(),
+    );
     let is_text = table.columns[index].column_type == ColumnType::Varchar;
     reader.read_while(&mut |rows| {
         for value in (0..rows.len()).map(|row| rows.value(row, 0)) {
-            fits &= fit(&value, column_type).is_some() || OnMismatch::Widen.rejects(table, index, &value);
+            fits &= fit(&value, column_type).is_some()
+                || OnMismatch::Widen.rejects(table, index, &value);
             profile.count(&value);
         }
         fits || is_text && !profile.is_decided()
     })?;
-    Ok((fits || is_text && profile.next_type(&column, false) != ColumnType::Varchar).then_some(column))
+    Ok(
+        (fits || is_text && profile.next_type(&column, false) != ColumnType::Varchar)
+            .then_some(column),
+    )
 }

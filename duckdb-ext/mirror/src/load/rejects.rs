@@ -10,7 +10,8 @@ use maniac_base::Version;
 use maniac_duckdb_host::{Session, TableWriter};
 use maniac_model::error::{Error, Result};
 use maniac_model::schema::{
-    Cell, ColumnType, MirrorColumn, MirrorTable, OnMismatch, REJECTS_TABLE, Tables, class, fit, reason, show,
+    Cell, ColumnType, MirrorColumn, MirrorTable, OnMismatch, REJECTS_TABLE, Tables, class, fit,
+    reason, show,
 };
 use maniac_model::source::{BorrowedValue, TableChanges, Value};
 use maniac_model::sql::{Sql, ident, literal, sql};
@@ -51,21 +52,33 @@ impl Rejects {
 
     /// Reads which tables have rejects.
     pub fn open(session: &Session, target: &Target) -> Result<Rejects> {
-        let names = session.query(&sql!("SELECT DISTINCT table_name FROM {}", target.table(REJECTS_TABLE)));
+        let names = session.query(&sql!(
+            "SELECT DISTINCT table_name FROM {}",
+            target.table(REJECTS_TABLE)
+        ));
         let names = names.map_err(|error| state::unreadable(session, target, &error))?;
         let tables: HashSet<String> = names.into_iter().flatten().flatten().collect();
-        Ok(Rejects { is_stale: (!tables.is_empty()).into(), tables, columns: HashMap::new() })
+        Ok(Rejects {
+            is_stale: (!tables.is_empty()).into(),
+            tables,
+            columns: HashMap::new(),
+        })
     }
 
     /// Reads which columns have rejected values, between transactions. Returns true if they differ.
-    pub fn refresh(&mut self, Connection { session, target, .. }: &Connection) -> Result<bool> {
+    pub fn refresh(
+        &mut self,
+        Connection {
+            session, target, ..
+        }: &Connection,
+    ) -> Result<bool> {
         if !self.is_stale.get() {
             return Ok(false);
         }
         let (mut columns, rejects) = (HashMap::<_, HashSet<_>>::new(), target.table(REJECTS_TABLE));
-        for row in session
-            .query(&sql!("SELECT DISTINCT table_name, column_name FROM {rejects} WHERE value_type IS NOT NULL"))?
-        {
+        for row in session.query(&sql!(
+            "SELECT DISTINCT table_name, column_name FROM {rejects} WHERE value_type IS NOT NULL"
+        ))? {
             if let Ok([Some(table), column]) = <[_; 2]>::try_from(row) {
                 columns.entry(table).or_default().extend(column);
             }
@@ -76,7 +89,9 @@ impl Rejects {
 
     /// Returns true if a column had rejected values at the last refresh.
     pub fn has(&self, table: &str, column: &str) -> bool {
-        self.columns.get(table).is_some_and(|columns| columns.contains(column))
+        self.columns
+            .get(table)
+            .is_some_and(|columns| columns.contains(column))
     }
 
     pub fn may_have(&self, table: &str) -> bool {
@@ -90,20 +105,38 @@ impl Rejects {
     }
 
     /// Deletes the rejects of a table that is dropped or reloaded.
-    pub fn delete(&self, Connection { session, target, .. }: &Connection, table: &str) -> Result<()> {
+    pub fn delete(
+        &self,
+        Connection {
+            session, target, ..
+        }: &Connection,
+        table: &str,
+    ) -> Result<()> {
         if self.may_have(table) {
             self.is_stale.set(true);
             let name = literal(table);
-            session.run(&sql!("DELETE FROM {} WHERE table_name = {name}", target.table(REJECTS_TABLE)))?;
+            session.run(&sql!(
+                "DELETE FROM {} WHERE table_name = {name}",
+                target.table(REJECTS_TABLE)
+            ))?;
         }
         Ok(())
     }
 
     /// Moves the rejects of a renamed table to its new name.
-    pub fn rename(&mut self, Connection { session, target, .. }: &Connection, from: &str, to: &str) -> Result<()> {
+    pub fn rename(
+        &mut self,
+        Connection {
+            session, target, ..
+        }: &Connection,
+        from: &str,
+        to: &str,
+    ) -> Result<()> {
         if self.may_have(from) {
             let (rejects, old, new) = (target.table(REJECTS_TABLE), literal(from), literal(to));
-            session.run(&sql!("UPDATE {rejects} SET table_name = {new} WHERE table_name = {old}"))?;
+            session.run(&sql!(
+                "UPDATE {rejects} SET table_name = {new} WHERE table_name = {old}"
+            ))?;
             self.mark(to);
         }
         Ok(())
@@ -113,7 +146,9 @@ impl Rejects {
     /// earlier rejects of the changed rows.
     pub fn resolve_mismatches(
         &mut self,
-        Connection { session, target, .. }: &Connection,
+        Connection {
+            session, target, ..
+        }: &Connection,
         table: &MirrorTable,
         changes: &mut NetTable,
         on_mismatch: OnMismatch,
@@ -124,28 +159,55 @@ impl Rejects {
         let is_error = |column: usize| on_mismatch.of(&table.columns[column]) == OnMismatch::Error;
         if let Some((change, column)) = mismatches.iter().find(|(_, column)| is_error(*column)) {
             let (key, net) = &changes.changes[*change];
-            return Err(mismatch_error(table, *column, value_of(net, *column), key.iter().cloned()));
+            return Err(mismatch_error(
+                table,
+                *column,
+                value_of(net, *column),
+                key.iter().cloned(),
+            ));
         }
         let needs_wider_type = |(change, column): &&(usize, usize)| {
-            !on_mismatch.rejects(table, *column, value_of(&changes.changes[*change].1, *column))
+            !on_mismatch.rejects(
+                table,
+                *column,
+                value_of(&changes.changes[*change].1, *column),
+            )
         };
-        let mut widened: Vec<usize> = mismatches.iter().filter(needs_wider_type).map(|(_, column)| *column).collect();
+        let mut widened: Vec<usize> = mismatches
+            .iter()
+            .filter(needs_wider_type)
+            .map(|(_, column)| *column)
+            .collect();
         widened.sort_unstable();
         widened.dedup();
         if !widened.is_empty() {
             return Ok(Resolution::Widen(widened));
         }
-        let replaces_values = || changes.changes.iter().any(|(_, net)| !matches!(net, Net::Insert(_)));
-        if self.may_have(&table.name) && replaces_values() && remove(session, target, table, changes)? > 0 {
+        let replaces_values = || {
+            changes
+                .changes
+                .iter()
+                .any(|(_, net)| !matches!(net, Net::Insert(_)))
+        };
+        if self.may_have(&table.name)
+            && replaces_values()
+            && remove(session, target, table, changes)? > 0
+        {
             self.is_stale.set(true);
         }
         if !mismatches.is_empty() {
             add(session, target, table, changes, &mismatches, at)?;
         }
-        if mismatches.iter().any(|(_, column)| !self.has(&table.name, &table.columns[*column].name)) {
+        if mismatches
+            .iter()
+            .any(|(_, column)| !self.has(&table.name, &table.columns[*column].name))
+        {
             self.mark(&table.name);
         }
-        Ok(Resolution::Fitting { rounded, rejected: mismatches.len() as u64 })
+        Ok(Resolution::Fitting {
+            rounded,
+            rejected: mismatches.len() as u64,
+        })
     }
 }
 
@@ -161,7 +223,11 @@ pub fn make_fit(table: &MirrorTable, rows: &mut NetTable, on_mismatch: OnMismatc
 
 /// Returns the statement that inserts the mismatches in `from` into the rejects table.
 pub fn fill(target: &Target, table: &MirrorTable, at: Version, from: &Sql) -> Sql {
-    sql!("INSERT INTO {} SELECT {at}, {}, * FROM {from}", target.table(REJECTS_TABLE), literal(&table.name))
+    sql!(
+        "INSERT INTO {} SELECT {at}, {}, * FROM {from}",
+        target.table(REJECTS_TABLE),
+        literal(&table.name)
+    )
 }
 
 /// Returns the error for a mismatched value under the policy `error`.
@@ -183,27 +249,47 @@ pub fn mismatch_error<'v>(
 
 /// Returns true if the changes contain a value that does not fit its column in the mirror.
 /// `counts` selects the columns.
-pub fn has_mismatch(tables: &Tables, changes: &TableChanges, counts: fn(&MirrorColumn) -> bool) -> bool {
-    let Some(table) = tables.position(&changes.table).map(|index| &tables[index]) else { return false };
-    let is_counted = |index: usize, value: &Value| is_mismatch(table, index, value) && counts(&table.columns[index]);
+pub fn has_mismatch(
+    tables: &Tables,
+    changes: &TableChanges,
+    counts: fn(&MirrorColumn) -> bool,
+) -> bool {
+    let Some(table) = tables.position(&changes.table).map(|index| &tables[index]) else {
+        return false;
+    };
+    let is_counted = |index: usize, value: &Value| {
+        is_mismatch(table, index, value) && counts(&table.columns[index])
+    };
     changes.rows.iter().any(|change| {
-        (0..table.columns.len()).any(|index| change.new_value(index).is_some_and(|value| is_counted(index, value)))
+        (0..table.columns.len()).any(|index| {
+            change
+                .new_value(index)
+                .is_some_and(|value| is_counted(index, value))
+        })
     })
 }
 
 fn is_mismatch(table: &MirrorTable, index: usize, value: &BorrowedValue<'_>) -> bool {
-    table.columns.get(index).is_some_and(|column| fit(value, column.column_type).is_none())
+    table
+        .columns
+        .get(index)
+        .is_some_and(|column| fit(value, column.column_type).is_none())
 }
 
 /// Rounds the values that do not fit, where the policy wants it, and returns how many there were.
 fn round(table: &MirrorTable, changes: &mut NetTable, on_mismatch: OnMismatch) -> u64 {
-    let rounds = |index: &usize| on_mismatch.rounds(&table.columns[*index], table.in_key(*index)).is_some();
+    let rounds = |index: &usize| {
+        on_mismatch
+            .rounds(&table.columns[*index], table.in_key(*index))
+            .is_some()
+    };
     let indexes: Vec<usize> = (0..table.columns.len()).filter(rounds).collect();
     let mut count = 0;
     for (_, net) in &mut changes.changes {
         for index in &indexes {
             let column = &table.columns[*index];
-            let value = value_in(net, *index).filter(|value| fit(value, column.column_type).is_none());
+            let value =
+                value_in(net, *index).filter(|value| fit(value, column.column_type).is_none());
             let Some(value) = value else { continue };
             if let Some(rounded) = on_mismatch.rounded(column, false, value) {
                 *value = rounded;
@@ -218,8 +304,15 @@ fn round(table: &MirrorTable, changes: &mut NetTable, on_mismatch: OnMismatch) -
 fn mismatches(table: &MirrorTable, changes: &NetTable) -> Vec<(usize, usize)> {
     let mut found = Vec::new();
     for (change, (_, net)) in changes.changes.iter().enumerate() {
-        let differs = |index: &usize| net.value(*index).is_some_and(|value| is_mismatch(table, *index, value));
-        found.extend((0..table.columns.len()).filter(differs).map(|index| (change, index)));
+        let differs = |index: &usize| {
+            net.value(*index)
+                .is_some_and(|value| is_mismatch(table, *index, value))
+        };
+        found.extend(
+            (0..table.columns.len())
+                .filter(differs)
+                .map(|index| (change, index)),
+        );
     }
     found
 }
@@ -237,8 +330,16 @@ fn value_in(net: &mut Net, column: usize) -> Option<&mut Value> {
 }
 
 /// Deletes the rejects of deleted rows, replaced rows and updated values. Returns their number.
-fn remove(session: &Session, target: &Target, table: &MirrorTable, changes: &NetTable) -> Result<u64> {
-    session.run(&sql!("CREATE OR REPLACE TEMP TABLE {} (key VARCHAR, column_name VARCHAR)", ident(RESOLVED_TABLE)))?;
+fn remove(
+    session: &Session,
+    target: &Target,
+    table: &MirrorTable,
+    changes: &NetTable,
+) -> Result<u64> {
+    session.run(&sql!(
+        "CREATE OR REPLACE TEMP TABLE {} (key VARCHAR, column_name VARCHAR)",
+        ident(RESOLVED_TABLE)
+    ))?;
     let mut writer = TableWriter::open(session, "temp", "main", RESOLVED_TABLE)?;
     for (key, net) in &changes.changes {
         let key = table.key_text(key.iter().cloned());
@@ -247,7 +348,12 @@ fn remove(session: &Session, target: &Target, table: &MirrorTable, changes: &Net
             Net::Insert(_) => {}
             Net::Replace(_) | Net::Delete => writer.push([key(), Cell::Null])?,
             Net::Patch(values) => {
-                for (column, _) in table.columns.iter().zip(values).filter(|(_, value)| value.is_some()) {
+                for (column, _) in table
+                    .columns
+                    .iter()
+                    .zip(values)
+                    .filter(|(_, value)| value.is_some())
+                {
                     writer.push([key(), Cell::Bytes(column.name.as_bytes())])?;
                 }
             }
@@ -276,9 +382,14 @@ fn add(
     for (change, column) in mismatches {
         let (key, net) = &mut changes.changes[*change];
         let shape = &table.columns[*column];
-        let Some(slot) = value_in(net, *column) else { continue };
+        let Some(slot) = value_in(net, *column) else {
+            continue;
+        };
         let value = std::mem::take(slot);
-        let (key, reason) = (table.key_text(key.iter().cloned()), reason(&value, shape.column_type));
+        let (key, reason) = (
+            table.key_text(key.iter().cloned()),
+            reason(&value, shape.column_type),
+        );
         let text = fit(&value, ColumnType::Varchar);
         writer.push([
             Cell::Integer(at.0 as i64),

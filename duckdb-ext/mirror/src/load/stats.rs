@@ -22,7 +22,18 @@ pub struct WriteStats {
 }
 
 impl AddAssign for WriteStats {
-    fn add_assign(&mut self, WriteStats { rows, widened, rounded, rejected, failed, repaired, altered }: WriteStats) {
+    fn add_assign(
+        &mut self,
+        WriteStats {
+            rows,
+            widened,
+            rounded,
+            rejected,
+            failed,
+            repaired,
+            altered,
+        }: WriteStats,
+    ) {
         self.rows += rows;
         self.widened += widened;
         self.rounded += rounded;
@@ -48,8 +59,15 @@ mod tests {
 
     #[test]
     fn the_parts_of_a_split_batch_add_up_in_every_counter() {
-        let stats =
-            |n, altered| WriteStats { rows: n, widened: n, rounded: n, rejected: n, failed: n, repaired: n, altered };
+        let stats = |n, altered| WriteStats {
+            rows: n,
+            widened: n,
+            rounded: n,
+            rejected: n,
+            failed: n,
+            repaired: n,
+            altered,
+        };
         let mut total = stats(1, true);
         total += stats(2, false);
         assert_eq!(total, stats(3, true));

@@ -27,7 +27,9 @@ pub fn transform(
         return Ok(None);
     }
     let job = RowsJob::take(table, changes);
-    let failed = reject_failed_rows(connection, table, rejects, on_mismatch, at, &|| Ok(job.register(session)))?;
+    let failed = reject_failed_rows(connection, table, rejects, on_mismatch, at, &|| {
+        Ok(job.register(session))
+    })?;
     let (handle, from) = job.register(session);
     changes.mapped = Some(table.rows_of(&from));
     Ok(Some((handle, failed)))
@@ -36,26 +38,48 @@ pub fn transform(
 /// Writes a reject for each failed evaluation and returns their number. Under the policy `error`,
 /// fails instead.
 pub fn reject_failed_rows(
-    Connection { session, target, .. }: &Connection,
+    Connection {
+        session, target, ..
+    }: &Connection,
     table: &MirrorTable,
     rejects: &mut Rejects,
     on_mismatch: OnMismatch,
     at: Version,
     rows: Rows<'_>,
 ) -> Result<u64> {
-    let failures = |from: &Sql| table.projection.as_ref().and_then(|projection| projection.failures(from));
+    let failures = |from: &Sql| {
+        table
+            .projection
+            .as_ref()
+            .and_then(|projection| projection.failures(from))
+    };
     if failures(&Sql::default()).is_none() {
         return Ok(0);
     }
     let (_handle, from) = rows()?;
-    let first = failures(&from)
-        .map(|failures| session.query(&sql!("SELECT key::VARCHAR, column_name, reason FROM ({failures}) LIMIT 1")));
-    let first = first.transpose()?.unwrap_or_default().pop().map(<[Option<String>; 3]>::try_from);
-    let Some(Ok([key, column, reason])) = first else { return Ok(0) };
+    let first = failures(&from).map(|failures| {
+        session.query(&sql!(
+            "SELECT key::VARCHAR, column_name, reason FROM ({failures}) LIMIT 1"
+        ))
+    });
+    let first = first
+        .transpose()?
+        .unwrap_or_default()
+        .pop()
+        .map(<[Option<String>; 3]>::try_from);
+    let Some(Ok([key, column, reason])) = first else {
+        return Ok(0);
+    };
     if on_mismatch == OnMismatch::Error {
         let [key, reason]: [String; 2] = [key, reason].map(Option::unwrap_or_default);
-        let column = column.map_or_else(|| "filter".to_string(), |column| format!("column {column}"));
-        return Err(Error::Transform { table: table.name.clone(), column, key, reason });
+        let column =
+            column.map_or_else(|| "filter".to_string(), |column| format!("column {column}"));
+        return Err(Error::Transform {
+            table: table.name.clone(),
+            column,
+            key,
+            reason,
+        });
     }
     let (_handle, from) = rows()?;
     rejects.mark(&table.name);

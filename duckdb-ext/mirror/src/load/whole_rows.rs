@@ -22,8 +22,12 @@ pub fn complete(
     changes: &mut NetTable,
     at: Version,
 ) -> Result<()> {
-    let partial = changes.changes.iter_mut().filter(|(_, net)| matches!(net, Net::Patch(_)));
-    let (keys, nets): (Vec<&[Value]>, Vec<&mut Net>) = partial.map(|(key, net)| (key.as_slice(), net)).unzip();
+    let partial = changes
+        .changes
+        .iter_mut()
+        .filter(|(_, net)| matches!(net, Net::Patch(_)));
+    let (keys, nets): (Vec<&[Value]>, Vec<&mut Net>) =
+        partial.map(|(key, net)| (key.as_slice(), net)).unzip();
     // The row at the batch's last version includes all of the batch's changes.
     for (net, row) in nets.into_iter().zip(look_up(source, table, &keys, at)?) {
         if let Some(row) = row {
@@ -38,7 +42,12 @@ pub fn complete(
 
 /// Returns the source's row for each key. A row is `None` if it does not exist, or if only a scan can
 /// find it or would be faster.
-pub fn look_up(source: &dyn Source, table: &MirrorTable, keys: &[&[Value]], at: Version) -> Result<Vec<Option<Row>>> {
+pub fn look_up(
+    source: &dyn Source,
+    table: &MirrorTable,
+    keys: &[&[Value]],
+    at: Version,
+) -> Result<Vec<Option<Row>>> {
     if keys.is_empty() {
         return Ok(Vec::new());
     }
@@ -47,7 +56,9 @@ pub fn look_up(source: &dyn Source, table: &MirrorTable, keys: &[&[Value]], at: 
         let rowids: Option<Vec<i64>> = keys.iter().map(|key| key.first()?.as_integer()).collect();
         return rowids.map_or(Ok(rows), |rowids| source.rows(at, &table.source, &rowids));
     }
-    if keys.len() > MAX_SEEKS && keys.len() * ROWS_PER_SEEK > source.estimate_rows(at, &table.source)? as usize {
+    if keys.len() > MAX_SEEKS
+        && keys.len() * ROWS_PER_SEEK > source.estimate_rows(at, &table.source)? as usize
+    {
         return Ok(rows);
     }
     let all: Vec<usize> = (0..table.columns.len()).collect();
@@ -55,10 +66,16 @@ pub fn look_up(source: &dyn Source, table: &MirrorTable, keys: &[&[Value]], at: 
         let names = table.key_columns().map(|column| column.source.clone());
         let key: Vec<(String, Value)> = names.zip(key.iter().cloned()).collect();
         // A seek fails on an application-defined collation.
-        let Ok(found) = source.seek(at, &table.source, &key) else { break };
+        let Ok(found) = source.seek(at, &table.source, &key) else {
+            break;
+        };
         found.reader(&all).read(1, &mut |_, rows| {
             if !rows.is_empty() {
-                *row = Some(all.iter().map(|column| rows.value(0, *column).into_owned()).collect());
+                *row = Some(
+                    all.iter()
+                        .map(|column| rows.value(0, *column).into_owned())
+                        .collect(),
+                );
             }
             Ok(())
         })?;
@@ -67,9 +84,20 @@ pub fn look_up(source: &dyn Source, table: &MirrorTable, keys: &[&[Value]], at: 
 }
 
 /// Completes the remaining rows by a full scan.
-fn complete_by_scan(source: &dyn Source, table: &MirrorTable, changes: &mut NetTable, at: Version) -> Result<()> {
-    let partial = changes.changes.iter().enumerate().filter(|(_, (_, net))| matches!(net, Net::Patch(_)));
-    let mut wanted: HashMap<Key, usize> = partial.map(|(index, (key, _))| (Key::of(key), index)).collect();
+fn complete_by_scan(
+    source: &dyn Source,
+    table: &MirrorTable,
+    changes: &mut NetTable,
+    at: Version,
+) -> Result<()> {
+    let partial = changes
+        .changes
+        .iter()
+        .enumerate()
+        .filter(|(_, (_, net))| matches!(net, Net::Patch(_)));
+    let mut wanted: HashMap<Key, usize> = partial
+        .map(|(index, (key, _))| (Key::of(key), index))
+        .collect();
     if wanted.is_empty() {
         return Ok(());
     }
@@ -79,9 +107,16 @@ fn complete_by_scan(source: &dyn Source, table: &MirrorTable, changes: &mut NetT
     reader.read_while(&mut |rows| {
         for row in 0..rows.len() {
             key.clear();
-            key.extend(table.key.iter().map(|index| rows.value(row, *index).into_owned()));
+            key.extend(
+                table
+                    .key
+                    .iter()
+                    .map(|index| rows.value(row, *index).into_owned()),
+            );
             if let Some(index) = wanted.remove(&Key::of(&key)) {
-                let values = all.iter().map(|column| rows.value(row, *column).into_owned());
+                let values = all
+                    .iter()
+                    .map(|column| rows.value(row, *column).into_owned());
                 changes.changes[index].1 = Net::Replace(values.collect());
             }
         }

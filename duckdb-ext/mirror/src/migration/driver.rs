@@ -52,15 +52,32 @@ impl Migration {
     /// # Errors
     /// Fails if the table is unknown or evolving, with `Mapping` or `HeldBack` if the mapping is
     /// unusable, or with the error of the transaction.
-    pub fn evolve(&mut self, applier: &mut Applier, table: &str, mapping: Mapping, keep: Duration) -> Result<()> {
-        let new = Evolution { mapping, ..begin_evolution(applier, table, keep)? };
+    pub fn evolve(
+        &mut self,
+        applier: &mut Applier,
+        table: &str,
+        mapping: Mapping,
+        keep: Duration,
+    ) -> Result<()> {
+        let new = Evolution {
+            mapping,
+            ..begin_evolution(applier, table, keep)?
+        };
         applier.check_alias(table, &new.mapping)?;
         let form = evolved_table(&applier.context(), &new)?;
-        let is_own = applier.state().name_of(table).is_some_and(|own| own.eq_ignore_ascii_case(&form.name));
-        if form.projection.is_some() && !is_own && !applier.context().state.tables.names().is_free(&form.name) {
+        let is_own = applier
+            .state()
+            .name_of(table)
+            .is_some_and(|own| own.eq_ignore_ascii_case(&form.name));
+        if form.projection.is_some()
+            && !is_own
+            && !applier.context().state.tables.names().is_free(&form.name)
+        {
             return Err(name_taken(form));
         }
-        self.commit(applier, &new, &|cx| records::drop_shadow(cx.sink, cx.state, cx.rejects, table))
+        self.commit(applier, &new, &|cx| {
+            records::drop_shadow(cx.sink, cx.state, cx.rejects, table)
+        })
     }
 
     /// Starts an online change of a view's query. Batches maintain the shadow view, which has the
@@ -76,22 +93,52 @@ impl Migration {
         functions: Arc<Functions>,
         keep: Duration,
     ) -> Result<()> {
-        let (name, new) = (asked.name, Evolution { is_view: true, ..begin_evolution(applier, asked.name, keep)? });
-        let view = applier.materialized_views().into_iter().find(|view| view.name.eq_ignore_ascii_case(name));
-        let view =
-            view.ok_or_else(|| Error::not_found(format!("the mirror has no view {name}: make it with maniac_view")))?;
+        let (name, new) = (
+            asked.name,
+            Evolution {
+                is_view: true,
+                ..begin_evolution(applier, asked.name, keep)?
+            },
+        );
+        let view = applier
+            .materialized_views()
+            .into_iter()
+            .find(|view| view.name.eq_ignore_ascii_case(name));
+        let view = view.ok_or_else(|| {
+            Error::not_found(format!(
+                "the mirror has no view {name}: make it with maniac_view"
+            ))
+        })?;
         if view.is_deferred {
             return Err(Error::input(format!(
                 "view {name} is deferred: maniac_view replaces its query in the background"
             )));
         }
-        let partition_by = if asked.partition_by.is_empty() { &view.partition_by } else { asked.partition_by };
-        let asked = &ViewRequest { partition_by, ..*asked };
+        let partition_by = if asked.partition_by.is_empty() {
+            &view.partition_by
+        } else {
+            asked.partition_by
+        };
+        let asked = &ViewRequest {
+            partition_by,
+            ..*asked
+        };
         applier.context().state.views.set_functions(functions);
-        let plan = applier.state().views.plan(applier.connection(), &applier.state().tables, asked)?;
+        let plan =
+            applier
+                .state()
+                .views
+                .plan(applier.connection(), &applier.state().tables, asked)?;
         self.commit(applier, &new, &|cx| {
             records::drop_shadow(cx.sink, cx.state, cx.rejects, name)?;
-            cx.state.views.add(&mut *cx.sink, &ViewRequest { name: &new.shadow_name(), ..*asked }, plan.clone())?;
+            cx.state.views.add(
+                &mut *cx.sink,
+                &ViewRequest {
+                    name: &new.shadow_name(),
+                    ..*asked
+                },
+                plan.clone(),
+            )?;
             cx.state.views.write(&mut *cx.sink)
         })
     }
@@ -103,14 +150,32 @@ impl Migration {
     pub fn roll_back(&mut self, applier: &mut Applier, table: &str) -> Result<()> {
         applier.reconcile()?;
         match applier.state().mapper.evolution_of(table) {
-            Some(begun @ Evolution { stage: Stage::Building, exchanged: None, .. }) => {
-                self.end(applier, begun, Stage::RolledBack)
-            }
-            Some(Evolution { stage: Stage::Building, .. }) => Ok(()),
-            Some(kept @ Evolution { stage: Stage::Kept, .. }) => {
-                self.commit(applier, &Evolution { stage: Stage::Building, ..kept }, &|_| Ok(()))
-            }
-            _ => Err(Error::input(format!("no old form of {table} is kept: give it that form with maniac_evolve"))),
+            Some(
+                begun @ Evolution {
+                    stage: Stage::Building,
+                    exchanged: None,
+                    ..
+                },
+            ) => self.end(applier, begun, Stage::RolledBack),
+            Some(Evolution {
+                stage: Stage::Building,
+                ..
+            }) => Ok(()),
+            Some(
+                kept @ Evolution {
+                    stage: Stage::Kept, ..
+                },
+            ) => self.commit(
+                applier,
+                &Evolution {
+                    stage: Stage::Building,
+                    ..kept
+                },
+                &|_| Ok(()),
+            ),
+            _ => Err(Error::input(format!(
+                "no old form of {table} is kept: give it that form with maniac_evolve"
+            ))),
         }
     }
 
@@ -120,7 +185,11 @@ impl Migration {
     /// Returns `Input` if an evolution that the user has started is being built for it.
     pub fn check_not_evolving(applier: &Applier, table: &str) -> Result<()> {
         match applier.state().mapper.evolution_of(table) {
-            Some(Evolution { stage: Stage::Building, is_copy: false, .. }) => Err(Error::input(format!(
+            Some(Evolution {
+                stage: Stage::Building,
+                is_copy: false,
+                ..
+            }) => Err(Error::input(format!(
                 "{table} is evolving: wait until maniac_evolve_status says that it has, or call maniac_evolve_rollback"
             ))),
             _ => Ok(()),
@@ -130,11 +199,18 @@ impl Migration {
     /// Returns the status of the latest evolution of each table and view.
     pub fn statuses(&self, applier: &Applier) -> Vec<EvolutionStatus> {
         let statuses = applier.state().mapper.evolutions().iter().map(|evolution| {
-            let shadow = self.shadow.as_ref().filter(|shadow| shadow.table.name == evolution.shadow_name());
+            let shadow = self
+                .shadow
+                .as_ref()
+                .filter(|shadow| shadow.table.name == evolution.shadow_name());
             let mut progress = shadow.map(|shadow| (shadow.version, shadow.rows_read));
             let state = match evolution.stage {
                 Stage::Building if evolution.is_view => {
-                    match applier.state().views.readiness(&applier.connection().target, &evolution.shadow_name()) {
+                    match applier
+                        .state()
+                        .views
+                        .readiness(&applier.connection().target, &evolution.shadow_name())
+                    {
                         Readiness::Filling(rows) => {
                             progress = Some((applier.version(), rows));
                             "Filling"
@@ -147,7 +223,11 @@ impl Migration {
                 Stage::RolledBack => "RolledBack",
                 Stage::Failed(_) => "Failed",
             };
-            EvolutionStatus { evolution: evolution.clone(), state, progress }
+            EvolutionStatus {
+                evolution: evolution.clone(),
+                state,
+                progress,
+            }
         });
         statuses.collect()
     }
@@ -159,15 +239,23 @@ impl Migration {
 
     /// Releases the shadow, and its snapshot of the source, if a batch has ended its evolution.
     pub(crate) fn discard_obsolete_shadow(&mut self, applier: &Applier) {
-        let mut building = applier.state().mapper.evolutions().iter().filter(|one| one.stage == Stage::Building);
-        self.shadow.take_if(|shadow| building.all(|one| one.shadow_name() != shadow.table.name));
+        let mut building = applier
+            .state()
+            .mapper
+            .evolutions()
+            .iter()
+            .filter(|one| one.stage == Stage::Building);
+        self.shadow
+            .take_if(|shadow| building.all(|one| one.shadow_name() != shadow.table.name));
     }
 
     /// Runs one step, and returns true if it has swapped a table or view. The failure of a shadow
     /// is recorded in its evolution and does not stop the mirror.
     pub(crate) fn step(&mut self, applier: &mut Applier) -> Result<bool> {
         applier.reconcile()?;
-        let Some(evolution) = due_evolution(applier).cloned() else { return Ok(false) };
+        let Some(evolution) = due_evolution(applier).cloned() else {
+            return Ok(false);
+        };
         // A background copy is obsolete if the table has since been reloaded or remapped.
         let is_wanted = || {
             records::is_overlay(applier.sink(), &applier.state().tables, &evolution.table)
@@ -176,8 +264,11 @@ impl Migration {
         if evolution.stage == Stage::Kept || evolution.is_copy && !is_wanted() {
             return self.end(applier, evolution, Stage::Done).map(|()| false);
         }
-        let built =
-            if evolution.is_view { self.build_view(applier, &evolution) } else { self.build(applier, &evolution) };
+        let built = if evolution.is_view {
+            self.build_view(applier, &evolution)
+        } else {
+            self.build(applier, &evolution)
+        };
         let error = match built {
             Ok(has_exchanged) => return Ok(has_exchanged),
             Err(error) => error,
@@ -185,20 +276,32 @@ impl Migration {
         applier.mark_in_doubt();
         applier.reconcile()?;
         // The connection may have failed after the swap was committed.
-        if applier.state().mapper.evolution_of(&evolution.table).as_ref() != Some(&evolution) {
+        if applier
+            .state()
+            .mapper
+            .evolution_of(&evolution.table)
+            .as_ref()
+            != Some(&evolution)
+        {
             return Ok(true);
         }
         self.failures += 1;
         tracing::warn!(kind = ?error.kind(), table = evolution.table, failures = self.failures, "evolution step failed");
         if error.is_value_error() || self.failures >= MAX_FAILURES {
-            let reason = error.to_string().replace(&evolution.shadow_name(), &evolution.table);
+            let reason = error
+                .to_string()
+                .replace(&evolution.shadow_name(), &evolution.table);
             self.end(applier, evolution, Stage::Failed(reason))?;
         }
         Ok(false)
     }
 
     fn build(&mut self, applier: &mut Applier, evolution: &Evolution) -> Result<bool> {
-        let mut shadow = match self.shadow.take().filter(|shadow| shadow.table.name == evolution.shadow_name()) {
+        let mut shadow = match self
+            .shadow
+            .take()
+            .filter(|shadow| shadow.table.name == evolution.shadow_name())
+        {
             Some(shadow) => shadow,
             None => begin_shadow(&applier.context(), evolution, self.failures == 0)?,
         };
@@ -206,10 +309,13 @@ impl Migration {
             cx.sink.check_owner()?;
             cx.sink.mark_unrepeatable();
             let stepped = shadow.step(cx.sink, cx.rejects, cx.state.version)?;
-            cx.set_commit_message(&format!("{} evolves", evolution.table)).map(|()| stepped)
+            cx.set_commit_message(&format!("{} evolves", evolution.table))
+                .map(|()| stepped)
         })?;
         match stepped {
-            StepOutcome::Ready => return self.swap(applier, evolution, &shadow.table).map(|()| true),
+            StepOutcome::Ready => {
+                return self.swap(applier, evolution, &shadow.table).map(|()| true);
+            }
             StepOutcome::Outdated => shadow = begin_shadow(&applier.context(), evolution, false)?,
             StepOutcome::Created => applier.committed_schema_change(),
             StepOutcome::Advanced => {}
@@ -221,15 +327,25 @@ impl Migration {
     /// Runs one step for a view, and returns true if that was the swap.
     fn build_view(&mut self, applier: &mut Applier, evolution: &Evolution) -> Result<bool> {
         let (shadow, check) = (evolution.shadow_name(), self.view_check.take());
-        let Connection { session, target, .. } = applier.connection();
+        let Connection {
+            session, target, ..
+        } = applier.connection();
         let check = match applier.state().views.readiness(target, &shadow) {
             Readiness::Stopped(reason) => return Err(Error::input(reason)),
-            Readiness::Filled(query) => check.map_or_else(|| session.query_in_background(query), Ok)?,
+            Readiness::Filled(query) => {
+                check.map_or_else(|| session.query_in_background(query), Ok)?
+            }
             Readiness::Filling(_) => {
-                return applier.change_views(&format!("{} evolves", evolution.table), &shadow, |cx| {
-                    cx.state.views.backfill_slice(&mut *cx.sink, &cx.state.tables, &shadow)?;
-                    cx.finish_views(false).map(|_| false)
-                });
+                return applier.change_views(
+                    &format!("{} evolves", evolution.table),
+                    &shadow,
+                    |cx| {
+                        cx.state
+                            .views
+                            .backfill_slice(&mut *cx.sink, &cx.state.tables, &shadow)?;
+                        cx.finish_views(false).map(|_| false)
+                    },
+                );
             }
         };
         let answer = match check.recv_timeout(CHECK_TIMEOUT) {
@@ -240,48 +356,87 @@ impl Migration {
             answer => answer.map_err(Error::source)??,
         };
         if answer.as_deref() != Some("true") {
-            return Err(Error::source(format!("the rows of {shadow} are not those of its query")));
+            return Err(Error::source(format!(
+                "the rows of {shadow} are not those of its query"
+            )));
         }
         let next = evolution.exchanged_at(applier.version());
         let kept_as = evolution.exchanged.is_none().then(|| next.shadow_name());
         self.commit(applier, &next, &|cx| {
-            cx.state.views.swap(&mut *cx.sink, &evolution.table, &shadow, kept_as.as_deref())?;
+            cx.state
+                .views
+                .swap(&mut *cx.sink, &evolution.table, &shadow, kept_as.as_deref())?;
             cx.finish_views(true).map(drop)
         })?;
         Ok(true)
     }
 
     /// Replaces a table with its shadow.
-    fn swap(&mut self, applier: &mut Applier, evolution: &Evolution, shadow: &MirrorTable) -> Result<()> {
-        let (source, at, rolls_back) = (&shadow.source, applier.version(), evolution.exchanged.is_some());
+    fn swap(
+        &mut self,
+        applier: &mut Applier,
+        evolution: &Evolution,
+        shadow: &MirrorTable,
+    ) -> Result<()> {
+        let (source, at, rolls_back) = (
+            &shadow.source,
+            applier.version(),
+            evolution.exchanged.is_some(),
+        );
         let mapping = applier.state().mapper.mapping_of(source);
-        let next = Evolution { mapping, ..evolution.exchanged_at(at) };
+        let next = Evolution {
+            mapping,
+            ..evolution.exchanged_at(at)
+        };
         self.commit(applier, &next, &|cx| {
             let stored = cx.state.tables.clone();
             loader::drop_stopped(cx.sink, cx.state, cx.rejects, source)?;
             match cx.state.tables.take(source) {
-                Some(old) if !rolls_back && cx.sink.can_alter(&old.name) && cx.sink.is_intact(&old) => {
+                Some(old)
+                    if !rolls_back && cx.sink.can_alter(&old.name) && cx.sink.is_intact(&old) =>
+                {
                     cx.state.tables.names().release(&old.name);
                     indexes::remove(cx.sink.connection(), &old)?;
-                    loader::rename(cx.sink, cx.rejects, cx.source_views, &old.name, &next.shadow_name())?;
+                    loader::rename(
+                        cx.sink,
+                        cx.rejects,
+                        cx.source_views,
+                        &old.name,
+                        &next.shadow_name(),
+                    )?;
                 }
                 Some(old) => loader::drop_table(cx.sink, cx.state, cx.rejects, &old.name)?,
                 None => {}
             }
             let name = evolution.mapping.target.as_ref().unwrap_or(source).clone();
             let table = match shadow.projection {
-                Some(_) => cx.state.claim(MirrorTable { name, ..shadow.clone() })?,
-                None => MirrorTable { name: cx.state.tables.names().claim(&name), ..shadow.clone() },
+                Some(_) => cx.state.claim(MirrorTable {
+                    name,
+                    ..shadow.clone()
+                })?,
+                None => MirrorTable {
+                    name: cx.state.tables.names().claim(&name),
+                    ..shadow.clone()
+                },
             };
-            loader::rename(cx.sink, cx.rejects, cx.source_views, &shadow.name, &table.name)?;
+            loader::rename(
+                cx.sink,
+                cx.rejects,
+                cx.source_views,
+                &shadow.name,
+                &table.name,
+            )?;
             cx.sink.reindex(&table)?;
             cx.state.views.table_reloaded(&table.name);
             cx.state.tables.add(table);
+            cx.state.tables.position(source).map_or(Ok(()), |index| {
+                history::record(cx.sink, cx.state, index, at, None)
+            })?;
             cx.state
+                .mapper
+                .config_mut()
                 .tables
-                .position(source)
-                .map_or(Ok(()), |index| history::record(cx.sink, cx.state, index, at, None))?;
-            cx.state.mapper.config_mut().tables.set(source, evolution.mapping.clone());
+                .set(source, evolution.mapping.clone());
             remap::start_lineage(cx, at)?;
             cx.selected_tables(at)?
                 .iter()
@@ -298,7 +453,9 @@ impl Migration {
         let name = evolution.shadow_name();
         self.shadow.take_if(|shadow| shadow.table.name == name);
         let ended = Evolution { stage, ..evolution };
-        self.commit(applier, &ended, &|cx| records::drop_shadow(cx.sink, cx.state, cx.rejects, &ended.table))
+        self.commit(applier, &ended, &|cx| {
+            records::drop_shadow(cx.sink, cx.state, cx.rejects, &ended.table)
+        })
     }
 
     /// Runs `work` and stores an evolution's record in the same transaction.
@@ -310,7 +467,9 @@ impl Migration {
     ) -> Result<()> {
         applier.reconfigure(&|_, _| true, |cx, _| {
             work(cx)?;
-            cx.state.mapper.write_evolution(cx.sink.connection(), evolution)?;
+            cx.state
+                .mapper
+                .write_evolution(cx.sink.connection(), evolution)?;
             state::write_version(cx.sink.connection(), cx.state.version)?;
             cx.state.mapper.write(cx.sink)?;
             cx.set_commit_message(&format!("{} evolves", evolution.table))
@@ -333,39 +492,69 @@ fn begin_evolution(applier: &mut Applier, table: &str, keep: Duration) -> Result
 
 /// Returns the first evolution that is being built, or whose old table has expired.
 fn due_evolution(applier: &Applier) -> Option<&Evolution> {
-    let is_due =
-        |one: &&Evolution| one.stage == Stage::Building || one.kept_until_ms().is_some_and(|until| until <= now_ms());
+    let is_due = |one: &&Evolution| {
+        one.stage == Stage::Building || one.kept_until_ms().is_some_and(|until| until <= now_ms())
+    };
     applier.state().mapper.evolutions().iter().find(is_due)
 }
 
 /// Creates a shadow. With `reuses_old`, a kept old table resumes at the version of the swap.
 fn begin_shadow(cx: &Context, evolution: &Evolution, reuses_old: bool) -> Result<Shadow> {
-    let table = MirrorTable { name: evolution.shadow_name(), ..evolved_table(cx, evolution)? };
-    let kept = evolution.exchanged.filter(|_| reuses_old && cx.sink.is_intact(&table));
+    let table = MirrorTable {
+        name: evolution.shadow_name(),
+        ..evolved_table(cx, evolution)?
+    };
+    let kept = evolution
+        .exchanged
+        .filter(|_| reuses_old && cx.sink.is_intact(&table));
     let version = kept.map_or(cx.state.version, |(version, _)| Version(version));
-    Ok(Shadow::new(table, version, kept.is_some(), cx.sink.connection().source.clone(), cx.options.on_mismatch))
+    Ok(Shadow::new(
+        table,
+        version,
+        kept.is_some(),
+        cx.sink.connection().source.clone(),
+        cx.options.on_mismatch,
+    ))
 }
 
 /// Returns the mirror table that an evolution's mapping produces, with its name after the swap.
 fn evolved_table(cx: &Context, evolution: &Evolution) -> Result<MirrorTable> {
     let Evolution { table, mapping, .. } = evolution;
-    let source =
-        cx.selected_tables(cx.state.version)?.into_iter().find(|source| source.name.eq_ignore_ascii_case(table));
-    let source = source
-        .ok_or_else(|| Error::not_found(format!("the mirror has no table {table} at version {}", cx.state.version)))?;
+    let source = cx
+        .selected_tables(cx.state.version)?
+        .into_iter()
+        .find(|source| source.name.eq_ignore_ascii_case(table));
+    let source = source.ok_or_else(|| {
+        Error::not_found(format!(
+            "the mirror has no table {table} at version {}",
+            cx.state.version
+        ))
+    })?;
     let mut mappings = Mappings::default();
     mappings.set(table, mapping.clone());
     if let Some(reason) = cx.state.mapper.lineage().leak(&mappings, &source) {
-        return Err(Error::HeldBack { table: source.name, reason });
+        return Err(Error::HeldBack {
+            table: source.name,
+            reason,
+        });
     }
-    let Connection { session, target, .. } = cx.sink.connection();
-    let former = cx.state.tables.position(&source.name).map(|index| &*cx.state.tables[index]);
-    Ok(form(session, target, &mappings, &source, former)?.unwrap_or_else(|| {
-        let mut plain = MirrorTable::of_source(&source, &mut Names::default(), &target.reserved_names());
-        // The unused columns of a mapped table have no meaningful types to keep.
-        if let Some(former) = former.filter(|former| former.projection.is_none()) {
-            keep_widened(former, &mut plain);
-        }
-        plain
-    }))
+    let Connection {
+        session, target, ..
+    } = cx.sink.connection();
+    let former = cx
+        .state
+        .tables
+        .position(&source.name)
+        .map(|index| &*cx.state.tables[index]);
+    Ok(
+        form(session, target, &mappings, &source, former)?.unwrap_or_else(|| {
+            let mut plain =
+                MirrorTable::of_source(&source, &mut Names::default(), &target.reserved_names());
+            // The unused columns of a mapped table have no meaningful types to keep.
+            if let Some(former) = former.filter(|former| former.projection.is_none()) {
+                keep_widened(former, &mut plain);
+            }
+            plain
+        }),
+    )
 }

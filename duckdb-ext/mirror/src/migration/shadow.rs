@@ -76,8 +76,19 @@ impl Shadow {
         source: Arc<dyn Source>,
         on_mismatch: OnMismatch,
     ) -> Shadow {
-        let phase = if exists { Phase::Following { is_checked: false } } else { Phase::Empty };
-        Shadow { table, version, rows_read: 0, phase, source, on_mismatch }
+        let phase = if exists {
+            Phase::Following { is_checked: false }
+        } else {
+            Phase::Empty
+        };
+        Shadow {
+            table,
+            version,
+            rows_read: 0,
+            phase,
+            source,
+            on_mismatch,
+        }
     }
 
     pub fn phase_name(&self) -> &'static str {
@@ -90,28 +101,39 @@ impl Shadow {
 
     /// Runs one step in the current transaction. `applied` is the mirror's version. After a
     /// failure, the shadow must be discarded.
-    pub fn step(&mut self, sink: &mut dyn Sink, rejects: &mut Rejects, applied: Version) -> Result<StepOutcome> {
+    pub fn step(
+        &mut self,
+        sink: &mut dyn Sink,
+        rejects: &mut Rejects,
+        applied: Version,
+    ) -> Result<StepOutcome> {
         // A step that sets no phase restarts the shadow.
         match std::mem::replace(&mut self.phase, Phase::Empty) {
             Phase::Empty => {
                 rejects.delete(sink.connection(), &self.table.name)?;
                 sink.drop_table(&self.table.name, true)?;
-                sink.create_table(&self.table, &self.source.scan(self.version, &self.table.source)?)?;
+                sink.create_table(
+                    &self.table,
+                    &self.source.scan(self.version, &self.table.source)?,
+                )?;
                 self.phase = Phase::Filling(self.reader()?);
                 Ok(StepOutcome::Created)
             }
             Phase::Filling(reader) => self.fill(sink, rejects, reader),
             Phase::Following { is_checked } => self.follow(sink, rejects, applied, is_checked),
-            Phase::Checking(reader, checksum) => {
-                self.check(sink.connection(), reader, checksum).map(|()| StepOutcome::Advanced)
-            }
+            Phase::Checking(reader, checksum) => self
+                .check(sink.connection(), reader, checksum)
+                .map(|()| StepOutcome::Advanced),
         }
     }
 
     fn reader(&mut self) -> Result<Box<dyn Reader>> {
         self.rows_read = 0;
         let all: Vec<usize> = (0..self.table.columns.len()).collect();
-        Ok(self.source.scan(self.version, &self.table.source)?.reader(&all))
+        Ok(self
+            .source
+            .scan(self.version, &self.table.source)?
+            .reader(&all))
     }
 
     /// Reads the rows for one step. An empty result marks the end of the table.
@@ -119,13 +141,25 @@ impl Shadow {
         let (began, mut changes) = (Instant::now(), Vec::new());
         reader.read_while(&mut |rows| {
             for n in 0..rows.len() {
-                let row: Row = (0..self.table.columns.len()).map(|column| rows.value(n, column).into_owned()).collect();
-                changes.push((self.table.key.iter().map(|index| row[*index].clone()).collect(), Net::Insert(row)));
+                let row: Row = (0..self.table.columns.len())
+                    .map(|column| rows.value(n, column).into_owned())
+                    .collect();
+                changes.push((
+                    self.table
+                        .key
+                        .iter()
+                        .map(|index| row[*index].clone())
+                        .collect(),
+                    Net::Insert(row),
+                ));
             }
             changes.len() < MAX_ROWS && began.elapsed() < STEP_DURATION
         })?;
         self.rows_read += changes.len() as u64;
-        Ok(NetTable { changes, ..NetTable::default() })
+        Ok(NetTable {
+            changes,
+            ..NetTable::default()
+        })
     }
 
     /// Applies the mismatch policy. Returns false if it has widened a column, in which case the
@@ -136,14 +170,37 @@ impl Shadow {
         rejects: &mut Rejects,
         changes: &mut NetTable,
     ) -> Result<bool> {
-        let Connection { session, target, .. } = sink.connection();
-        let resolution =
-            rejects.resolve_mismatches(sink.connection(), &self.table, changes, self.on_mismatch, self.version)?;
-        let Resolution::Widen(columns) = resolution else { return Ok(true) };
-        widen(session, target, &*self.source, self.version, &mut self.table, &columns, self.on_mismatch).map(|()| false)
+        let Connection {
+            session, target, ..
+        } = sink.connection();
+        let resolution = rejects.resolve_mismatches(
+            sink.connection(),
+            &self.table,
+            changes,
+            self.on_mismatch,
+            self.version,
+        )?;
+        let Resolution::Widen(columns) = resolution else {
+            return Ok(true);
+        };
+        widen(
+            session,
+            target,
+            &*self.source,
+            self.version,
+            &mut self.table,
+            &columns,
+            self.on_mismatch,
+        )
+        .map(|()| false)
     }
 
-    fn fill(&mut self, sink: &mut dyn Sink, rejects: &mut Rejects, mut reader: Box<dyn Reader>) -> Result<StepOutcome> {
+    fn fill(
+        &mut self,
+        sink: &mut dyn Sink,
+        rejects: &mut Rejects,
+        mut reader: Box<dyn Reader>,
+    ) -> Result<StepOutcome> {
         let mut rows = self.read(&mut *reader)?;
         if rows.changes.is_empty() {
             // DuckDB cannot rename a table with indexes, so the swap sorts and indexes it.
@@ -153,13 +210,24 @@ impl Shadow {
             }
             self.phase = Phase::Following { is_checked: false };
         } else if self.resolve_mismatches(sink, rejects, &mut rows)? {
-            let Connection { session, target, .. } = sink.connection();
+            let Connection {
+                session, target, ..
+            } = sink.connection();
             let (table, job) = (&self.table, RowsJob::take(&self.table, &mut rows));
-            reject_failed_rows(sink.connection(), table, rejects, self.on_mismatch, self.version, &|| {
-                Ok(job.register(session))
-            })?;
+            reject_failed_rows(
+                sink.connection(),
+                table,
+                rejects,
+                self.on_mismatch,
+                self.version,
+                &|| Ok(job.register(session)),
+            )?;
             let (_handle, from) = job.register(session);
-            let fill = sql!("INSERT INTO {} FROM {}", target.table(&table.name), table.rows_of(&from));
+            let fill = sql!(
+                "INSERT INTO {} FROM {}",
+                target.table(&table.name),
+                table.rows_of(&from)
+            );
             sink.fill(table, &fill)?;
             self.phase = Phase::Filling(reader);
         }
@@ -168,12 +236,24 @@ impl Shadow {
 
     /// Sorts the rows as the mapping asks, unless the sink sorts them itself.
     fn sort(&self, connection: &Connection) -> Result<()> {
-        let Connection { session, target, .. } = connection;
-        let order = self.table.projection.as_ref().and_then(|projection| projection.order());
-        let Some(order) = order.filter(|_| !target.has_layouts()) else { return Ok(()) };
+        let Connection {
+            session, target, ..
+        } = connection;
+        let order = self
+            .table
+            .projection
+            .as_ref()
+            .and_then(|projection| projection.order());
+        let Some(order) = order.filter(|_| !target.has_layouts()) else {
+            return Ok(());
+        };
         let name = target.table(&self.table.name);
         prefer_order(session, true)?;
-        session.run(&sql!("CREATE OR REPLACE TABLE {name} AS FROM {name}{order}")).map(drop)
+        session
+            .run(&sql!(
+                "CREATE OR REPLACE TABLE {name} AS FROM {name}{order}"
+            ))
+            .map(drop)
     }
 
     fn follow(
@@ -185,33 +265,65 @@ impl Shadow {
     ) -> Result<StepOutcome> {
         let (commits, has_all) = self.commits(applied)?;
         let is_ours = |name: &String| name.eq_ignore_ascii_case(&self.table.source);
-        let mut altered = commits.iter().flat_map(|commit| commit.schema.as_deref().unwrap_or_default());
-        if altered.any(|change| change.before.iter().chain(change.after.as_ref().map(|after| &after.name)).any(is_ours))
-        {
+        let mut altered = commits
+            .iter()
+            .flat_map(|commit| commit.schema.as_deref().unwrap_or_default());
+        if altered.any(|change| {
+            change
+                .before
+                .iter()
+                .chain(change.after.as_ref().map(|after| &after.name))
+                .any(is_ours)
+        }) {
             return Ok(StepOutcome::Outdated);
         }
         let is_unclear = |commit: &Commit| commit.unreadable.is_some() || commit.version > applied;
-        if commits.iter().any(|commit| is_unclear(commit) || commit.unfollowed().any(is_ours)) {
+        if commits
+            .iter()
+            .any(|commit| is_unclear(commit) || commit.unfollowed().any(is_ours))
+        {
             return Ok(StepOutcome::Outdated);
         }
         let changes = net(&commits).into_iter().find(|(table, _)| is_ours(table));
-        self.version = commits.last().filter(|_| !has_all).map_or(applied, |last| last.version);
+        self.version = commits
+            .last()
+            .filter(|_| !has_all)
+            .map_or(applied, |last| last.version);
         if let Some((_, mut changes)) = changes {
-            complete(&*self.source, &self.table, sink.is_composite(&self.table.name), &mut changes, self.version)?;
+            complete(
+                &*self.source,
+                &self.table,
+                sink.is_composite(&self.table.name),
+                &mut changes,
+                self.version,
+            )?;
             if !self.resolve_mismatches(sink, rejects, &mut changes)? {
                 return Ok(StepOutcome::Advanced);
             }
-            let _handle =
-                transform(sink.connection(), &self.table, rejects, &mut changes, self.on_mismatch, self.version)?;
+            let _handle = transform(
+                sink.connection(),
+                &self.table,
+                rejects,
+                &mut changes,
+                self.on_mismatch,
+                self.version,
+            )?;
             if sink.write(&self.table, &changes)? != Outcome::Applied {
-                return Err(Error::source(format!("the rows of {} do not match the source", self.table.name)));
+                return Err(Error::source(format!(
+                    "the rows of {} do not match the source",
+                    self.table.name
+                )));
             }
         }
         self.phase = match has_all && !is_checked {
             true => Phase::Checking(self.reader()?, Checksum::default()),
             false => Phase::Following { is_checked },
         };
-        Ok(if has_all && is_checked { StepOutcome::Ready } else { StepOutcome::Advanced })
+        Ok(if has_all && is_checked {
+            StepOutcome::Ready
+        } else {
+            StepOutcome::Advanced
+        })
     }
 
     /// Returns the commits for one step, and whether they reach the mirror's version.
@@ -220,9 +332,9 @@ impl Shadow {
         let wanted = Arc::new(move |table: &str, _: bool| table.eq_ignore_ascii_case(&name));
         let (began, mut commits) = (Instant::now(), Vec::new());
         let mut stream = self.source.commits(self.version, wanted.clone())?;
-        while let Some(commit) =
-            stream.next(&mut |_, table, extent| wanted(table, false) && extent.bytes <= MAX_FOLLOWED_BYTES)?
-            && commit.first <= applied
+        while let Some(commit) = stream.next(&mut |_, table, extent| {
+            wanted(table, false) && extent.bytes <= MAX_FOLLOWED_BYTES
+        })? && commit.first <= applied
         {
             let is_last = commit.version >= applied;
             commits.push(commit);
@@ -233,14 +345,22 @@ impl Shadow {
         Ok((commits, true))
     }
 
-    fn check(&mut self, connection: &Connection, mut reader: Box<dyn Reader>, expected: Checksum) -> Result<()> {
-        let Connection { session, target, .. } = connection;
+    fn check(
+        &mut self,
+        connection: &Connection,
+        mut reader: Box<dyn Reader>,
+        expected: Checksum,
+    ) -> Result<()> {
+        let Connection {
+            session, target, ..
+        } = connection;
         let mut rows = self.read(&mut *reader)?;
         if !rows.changes.is_empty() {
             make_fit(&self.table, &mut rows, self.on_mismatch);
             let (_handle, from) = RowsJob::take(&self.table, &mut rows).register(session);
             let more = self.checksum(session, &self.table.rows_of(&from))?;
-            self.phase = Phase::Checking(reader, Checksum(expected.0 + more.0, expected.1 + more.1));
+            self.phase =
+                Phase::Checking(reader, Checksum(expected.0 + more.0, expected.1 + more.1));
             return Ok(());
         }
         let found = self.checksum(session, &target.table(&self.table.name))?;
@@ -258,7 +378,13 @@ impl Shadow {
     fn checksum(&self, session: &Session, rows: &Sql) -> Result<Checksum> {
         let sums = session.query(&digest(&self.table, rows))?.concat();
         // The sum over no rows is NULL.
-        let number = |index: usize| sums[index].as_deref().unwrap_or("0").parse().map_err(Error::source);
+        let number = |index: usize| {
+            sums[index]
+                .as_deref()
+                .unwrap_or("0")
+                .parse()
+                .map_err(Error::source)
+        };
         Ok(Checksum(number(0)?, number(1)?))
     }
 }

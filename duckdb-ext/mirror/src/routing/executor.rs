@@ -36,8 +36,8 @@ pub struct PreparedQuery {
 impl Executor {
     /// Scans the source's tables, so that the first queries need not wait for that.
     pub fn new(mirror: &Arc<Mirror>, sessions: &Arc<Sessions>) -> Result<Executor, Error> {
-        let (version, tables) =
-            mirror.with_applier(|applier| Ok((applier.version(), applier.state().tables.clone())))?;
+        let (version, tables) = mirror
+            .with_applier(|applier| Ok((applier.version(), applier.state().tables.clone())))?;
         let (mut profiles, schema) = (Profiles::default(), mirror.source.schema(version)?);
         profiles.advance(&*mirror.source, version);
         for table in tables.iter().filter(|table| table.projection.is_none()) {
@@ -46,7 +46,11 @@ impl Executor {
                 .map(|definition| profiles.of(&*mirror.source, table, definition))
                 .transpose()?;
         }
-        Ok(Executor { mirror: mirror.clone(), sessions: Arc::downgrade(sessions), profiles: Mutex::new(profiles) })
+        Ok(Executor {
+            mirror: mirror.clone(),
+            sessions: Arc::downgrade(sessions),
+            profiles: Mutex::new(profiles),
+        })
     }
 
     /// Brings the profiles up to the mirror's version, unless a query is using them.
@@ -61,7 +65,9 @@ impl Executor {
     /// profile continues after `deadline`.
     pub fn prepare(&self, request: &Request, deadline: Instant) -> Result<PreparedQuery, Refusal> {
         let (mirror, version, start) = (&*self.mirror, Version(request.version), Instant::now());
-        let (source, unavailable) = (&*mirror.source, |reason: &str| Refusal::Unavailable(reason.into()));
+        let (source, unavailable) = (&*mirror.source, |reason: &str| {
+            Refusal::Unavailable(reason.into())
+        });
         let failed = |error: Error| unavailable(&error.summary());
         // This fails if the store has been replaced.
         source.head().map_err(failed)?;
@@ -73,28 +79,57 @@ impl Executor {
             ))
         })?;
         let waited = start.elapsed();
-        let sessions = self.sessions.upgrade().ok_or_else(|| unavailable("the mirror is down"))?;
-        let profiles = RefCell::new(self.profiles.try_lock_until(deadline).ok_or_else(|| unavailable(PROFILING))?);
+        let sessions = self
+            .sessions
+            .upgrade()
+            .ok_or_else(|| unavailable("the mirror is down"))?;
+        let profiles = RefCell::new(
+            self.profiles
+                .try_lock_until(deadline)
+                .ok_or_else(|| unavailable(PROFILING))?,
+        );
         let snapshot = MirrorSnapshot::begin(mirror, &sessions, deadline).map_err(failed)?;
         let schema = source.schema(snapshot.version).map_err(failed)?;
         if snapshot.version > version
             && (request.is_pinned || schema.rows != source.schema(version).map_err(failed)?.rows)
         {
-            return Err(unavailable("the mirror is ahead of the connection's snapshot"));
+            return Err(unavailable(
+                "the mirror is ahead of the connection's snapshot",
+            ));
         }
         profiles.borrow_mut().advance(source, snapshot.version);
         let query = RoutedQuery::new(&request.query, &schema, &|definition| {
             let name = &definition.name;
-            let table = snapshot.tables.position(name).map(|index| &snapshot.tables[index]);
+            let table = snapshot
+                .tables
+                .position(name)
+                .map(|index| &snapshot.tables[index]);
             let Some(table) = table.filter(|table| table.projection.is_none()) else {
-                return Err(Untranslatable(format!("it reads {name}, which the mirror leaves out or maps")));
+                return Err(Untranslatable(format!(
+                    "it reads {name}, which the mirror leaves out or maps"
+                )));
             };
             let mut profiles = profiles.borrow_mut();
-            let columns = profiles.of(source, table, definition).map_err(|error| Untranslatable(error.summary()))?;
-            relation_of(&mirror.target.table(&table.name), table, definition, |index, _| Ok((&columns[index]).into()))
+            let columns = profiles
+                .of(source, table, definition)
+                .map_err(|error| Untranslatable(error.summary()))?;
+            relation_of(
+                &mirror.target.table(&table.name),
+                table,
+                definition,
+                |index, _| Ok((&columns[index]).into()),
+            )
         });
         let query = query.map_err(|reason| Refusal::Unsupported(reason.0))?;
-        Ok(PreparedQuery { empty: Answer { columns: query.columns(), cells: Vec::new(), waited }, query, snapshot })
+        Ok(PreparedQuery {
+            empty: Answer {
+                columns: query.columns(),
+                cells: Vec::new(),
+                waited,
+            },
+            query,
+            snapshot,
+        })
     }
 }
 
@@ -106,10 +141,25 @@ impl PreparedQuery {
 
     /// Runs the query. SQLite decides whether a failure is also an error there.
     pub fn run(mut self, activity: Arc<Activity>) -> Result<Answer, Refusal> {
-        let values = self.snapshot.query(&self.query.sql, activity).map_err(|error| {
-            Refusal::Unsupported(without_statement(&error).lines().next().unwrap_or_default().into())
-        })?;
-        let cells = self.query.convert(values).map_err(|reason| Refusal::Unsupported(reason.0))?;
-        Ok(Answer { cells, ..self.empty })
+        let values = self
+            .snapshot
+            .query(&self.query.sql, activity)
+            .map_err(|error| {
+                Refusal::Unsupported(
+                    without_statement(&error)
+                        .lines()
+                        .next()
+                        .unwrap_or_default()
+                        .into(),
+                )
+            })?;
+        let cells = self
+            .query
+            .convert(values)
+            .map_err(|reason| Refusal::Unsupported(reason.0))?;
+        Ok(Answer {
+            cells,
+            ..self.empty
+        })
     }
 }

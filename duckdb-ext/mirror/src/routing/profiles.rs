@@ -26,12 +26,27 @@ struct TableProfile {
 }
 
 impl TableProfile {
-    fn scan(source: &dyn Source, at: Version, table: &MirrorTable, definition: &Table) -> Result<TableProfile> {
-        let (start, mut columns) = (Instant::now(), Vec::from_iter(table.types().into_iter().map(ColumnProfile::new)));
-        let mut reader = source.scan(at, &table.source)?.reader(&Vec::from_iter(0..columns.len()));
+    fn scan(
+        source: &dyn Source,
+        at: Version,
+        table: &MirrorTable,
+        definition: &Table,
+    ) -> Result<TableProfile> {
+        let (start, mut columns) = (
+            Instant::now(),
+            Vec::from_iter(table.types().into_iter().map(ColumnProfile::new)),
+        );
+        let mut reader = source
+            .scan(at, &table.source)?
+            .reader(&Vec::from_iter(0..columns.len()));
         ColumnProfile::add_all(&mut columns, &mut *reader)?;
         let earliest_rescan = start + start.elapsed() * RESCAN_DELAY_FACTOR;
-        Ok(TableProfile { definition: definition.clone(), columns, may_be_repaired: false, earliest_rescan })
+        Ok(TableProfile {
+            definition: definition.clone(),
+            columns,
+            may_be_repaired: false,
+            earliest_rescan,
+        })
     }
 
     fn apply(&mut self, change: &RowChange) {
@@ -39,12 +54,18 @@ impl TableProfile {
             self.may_be_repaired |= change.removes(index)
                 && !column.is_lossless()
                 && !matches!(column.column_type(), ColumnType::Vector(_));
-            change.new_value(index).into_iter().for_each(|value| column.add(value));
+            change
+                .new_value(index)
+                .into_iter()
+                .for_each(|value| column.add(value));
         }
     }
 
     fn is_current(&self, table: &MirrorTable) -> bool {
-        self.columns.iter().map(ColumnProfile::column_type).eq(table.types())
+        self.columns
+            .iter()
+            .map(ColumnProfile::column_type)
+            .eq(table.types())
             && !(self.may_be_repaired && Instant::now() >= self.earliest_rescan)
     }
 }
@@ -68,13 +89,16 @@ impl Profiles {
             return;
         }
         let mut tables = std::mem::take(&mut self.tables);
-        let (Ok(schema), Ok(Some(commit))) =
-            (source.schema(to), source.differing((&source.identity(), from), to, MAX_DIFFERENCE_BYTES))
-        else {
+        let (Ok(schema), Ok(Some(commit))) = (
+            source.schema(to),
+            source.differing((&source.identity(), from), to, MAX_DIFFERENCE_BYTES),
+        ) else {
             return;
         };
         tables.retain(|name, profile| {
-            schema.table(name).is_some_and(|table| **table == profile.definition)
+            schema
+                .table(name)
+                .is_some_and(|table| **table == profile.definition)
                 && !commit.unfollowed().any(|other| other == name)
         });
         for changes in &commit.tables {
@@ -86,9 +110,21 @@ impl Profiles {
     }
 
     /// Returns a profile for each column of the table, and scans the table if necessary.
-    pub fn of(&mut self, source: &dyn Source, table: &MirrorTable, definition: &Table) -> Result<&[ColumnProfile]> {
-        if !self.tables.get(&definition.name).is_some_and(|profile| profile.is_current(table)) {
-            self.tables.insert(definition.name.clone(), TableProfile::scan(source, self.version, table, definition)?);
+    pub fn of(
+        &mut self,
+        source: &dyn Source,
+        table: &MirrorTable,
+        definition: &Table,
+    ) -> Result<&[ColumnProfile]> {
+        if !self
+            .tables
+            .get(&definition.name)
+            .is_some_and(|profile| profile.is_current(table))
+        {
+            self.tables.insert(
+                definition.name.clone(),
+                TableProfile::scan(source, self.version, table, definition)?,
+            );
         }
         Ok(&self.tables[&definition.name].columns)
     }

@@ -14,7 +14,9 @@ use maniac_duckdb_host::sessions::Sessions;
 use maniac_model::error::{Error, Result};
 use maniac_model::source::Identity;
 use maniac_route::StatementText;
-use maniac_route::protocol::{Address, HEARTBEAT_INTERVAL, Refusal, Reply, Request, Tier, receive, send};
+use maniac_route::protocol::{
+    Address, HEARTBEAT_INTERVAL, Refusal, Reply, Request, Tier, receive, send,
+};
 use parking_lot::{Mutex, RwLock};
 
 use super::executor::{Executor, PROFILING};
@@ -58,7 +60,11 @@ impl RouteServer {
                 source.location
             ))
         };
-        Ok(Address::new(&source.store, source.directory.ok_or_else(remote)?, source.branch_id))
+        Ok(Address::new(
+            &source.store,
+            source.directory.ok_or_else(remote)?,
+            source.branch_id,
+        ))
     }
 
     /// Starts to serve a running mirror. It returns after one scan of the source's tables.
@@ -82,11 +88,21 @@ impl RouteServer {
         });
         let listener = Arc::new(match LocalListener::bind(&name, TICK) {
             Err(error) if error.kind() == io::ErrorKind::AddrInUse => OnceLock::new(),
-            bound => bound.map_err(|error| Error::source(format!("cannot listen for routed queries: {error}")))?.into(),
+            bound => bound
+                .map_err(|error| {
+                    Error::source(format!("cannot listen for routed queries: {error}"))
+                })?
+                .into(),
         });
-        let mut server = RouteServer { shared: shared.clone(), listener: listener.clone(), thread: None };
-        server.thread =
-            Some(spawn(threads::restarting(move || shared.listen(&name, &listener))).map_err(Error::source)?);
+        let mut server = RouteServer {
+            shared: shared.clone(),
+            listener: listener.clone(),
+            thread: None,
+        };
+        server.thread = Some(
+            spawn(threads::restarting(move || shared.listen(&name, &listener)))
+                .map_err(Error::source)?,
+        );
         Ok(server)
     }
 }
@@ -131,7 +147,8 @@ impl Shared {
         stream.set_write_timeout(Some(IO_TIMEOUT))?;
         let request: Request = receive(stream)?;
         let _running = self.running.read();
-        let outcome = match self.queries.fetch_add(1, Ordering::AcqRel) < MAX_CONCURRENT_QUERIES && !self.is_stopping()
+        let outcome = match self.queries.fetch_add(1, Ordering::AcqRel) < MAX_CONCURRENT_QUERIES
+            && !self.is_stopping()
         {
             true => self.supervise(stream, &request),
             false => send(stream, &unavailable("the mirror is busy")),
@@ -144,34 +161,53 @@ impl Shared {
     /// query when the router has left.
     fn supervise(&self, stream: &LocalStream, request: &Request) -> io::Result<()> {
         let deadline = Instant::now() + request.max_wait.min(IO_TIMEOUT) + HEARTBEAT_INTERVAL;
-        let (start, shape) = (Instant::now(), StatementText::new(&request.query.sql).shape());
+        let (start, shape) = (
+            Instant::now(),
+            StatementText::new(&request.query.sql).shape(),
+        );
         let limit = request.time_limit.unwrap_or(Duration::MAX);
         if self.slow_queries.lock().would_exceed(shape, limit, start) {
-            return send(stream, &unavailable("it has recently taken too long in the mirror"));
+            return send(
+                stream,
+                &unavailable("it has recently taken too long in the mirror"),
+            );
         }
-        let (activity, prepared_at, (sender, receiver)) =
-            (&Arc::<Activity>::default(), &OnceLock::new(), mpsc::channel());
+        let (activity, prepared_at, (sender, receiver)) = (
+            &Arc::<Activity>::default(),
+            &OnceLock::new(),
+            mpsc::channel(),
+        );
         let work = move || {
             threads::report_panics();
             let prepared = self.executor.prepare(request, deadline);
             prepared_at.get_or_init(Instant::now);
             drop(sender.send(prepared.and_then(|query| {
-                if request.is_dry_run { Ok(query.describe()) } else { query.run(activity.clone()) }
+                if request.is_dry_run {
+                    Ok(query.describe())
+                } else {
+                    query.run(activity.clone())
+                }
             })));
         };
         thread::scope(|scope| {
             let worker = builder().spawn_scoped(scope, work)?;
             let outcome = loop {
-                let reply = match receiver.recv_timeout(HEARTBEAT_INTERVAL.min(limit.saturating_sub(start.elapsed()))) {
+                let reply = match receiver
+                    .recv_timeout(HEARTBEAT_INTERVAL.min(limit.saturating_sub(start.elapsed())))
+                {
                     Ok(outcome) => Reply::Done(outcome),
                     Err(RecvTimeoutError::Disconnected) => {
                         Reply::Done(Err(Refusal::Unsupported("the mirror has panicked".into())))
                     }
                     Err(_) if self.is_stopping() => unavailable("the mirror is down"),
-                    Err(_) if Instant::now() > deadline && prepared_at.get().is_none() => unavailable(PROFILING),
+                    Err(_) if Instant::now() > deadline && prepared_at.get().is_none() => {
+                        unavailable(PROFILING)
+                    }
                     Err(_) if start.elapsed() >= limit => {
                         let wasted = prepared_at.get().map(Instant::elapsed).unwrap_or_default();
-                        self.slow_queries.lock().record(shape, wasted, Instant::now());
+                        self.slow_queries
+                            .lock()
+                            .record(shape, wasted, Instant::now());
                         unavailable("it took too long in the mirror")
                     }
                     Err(_) => Reply::Heartbeat,
@@ -181,7 +217,10 @@ impl Shared {
                     (sent, _) => break sent,
                 }
             };
-            while matches!(receiver.recv_timeout(HEARTBEAT_INTERVAL / 10), Err(RecvTimeoutError::Timeout)) {
+            while matches!(
+                receiver.recv_timeout(HEARTBEAT_INTERVAL / 10),
+                Err(RecvTimeoutError::Timeout)
+            ) {
                 activity.interrupt_if(|_, _| true);
             }
             drop(worker.join());
@@ -195,7 +234,9 @@ fn unavailable(reason: &str) -> Reply {
 }
 
 fn builder() -> thread::Builder {
-    thread::Builder::new().name("maniac routing".into()).stack_size(STACK_BYTES)
+    thread::Builder::new()
+        .name("maniac routing".into())
+        .stack_size(STACK_BYTES)
 }
 
 fn spawn(work: impl FnOnce() + Send + 'static) -> io::Result<JoinHandle<()>> {

@@ -19,7 +19,10 @@ impl SlowQueries {
 
     /// Returns true if the query would probably exceed `limit`.
     pub fn would_exceed(&mut self, shape: u64, limit: Duration, now: Instant) -> bool {
-        self.0.retain(|_, (wasted, cancelled)| now < *cancelled + *wasted * RETRY_FACTOR);
-        self.0.get(&shape).is_some_and(|(wasted, _)| limit <= *wasted * LIMIT_FACTOR)
+        self.0
+            .retain(|_, (wasted, cancelled)| now < *cancelled + *wasted * RETRY_FACTOR);
+        self.0
+            .get(&shape)
+            .is_some_and(|(wasted, _)| limit <= *wasted * LIMIT_FACTOR)
     }
 }

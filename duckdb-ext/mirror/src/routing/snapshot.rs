@@ -24,17 +24,32 @@ pub struct MirrorSnapshot {
 
 impl MirrorSnapshot {
     /// Has the mirror's worker begin the transaction between two batches, before `deadline`.
-    pub fn begin(mirror: &Mirror, sessions: &Arc<Sessions>, deadline: Instant) -> Result<MirrorSnapshot> {
+    pub fn begin(
+        mirror: &Mirror,
+        sessions: &Arc<Sessions>,
+        deadline: Instant,
+    ) -> Result<MirrorSnapshot> {
         // The first lookup in a database's catalog fixes the transaction's snapshot.
         let first_read = sql!("SELECT 1 FROM {}", mirror.target.table(STATE_TABLE));
         // The command holds the connection weakly, so that a timeout returns it to the pool.
-        let ((sender, receiver), lease) = (mpsc::channel(), Arc::new(parking_lot::Mutex::new(sessions.lease()?)));
+        let ((sender, receiver), lease) = (
+            mpsc::channel(),
+            Arc::new(parking_lot::Mutex::new(sessions.lease()?)),
+        );
         let weak = Arc::downgrade(&lease);
         mirror.submit(Box::new(move |pipeline: &mut Pipeline| {
-            let (Some(lease), state) = (weak.upgrade(), pipeline.applier.state()) else { return };
-            let snapshot =
-                MirrorSnapshot { session: lease.lock().take(), version: state.version, tables: state.tables.clone() };
-            let begun = snapshot.session.run("BEGIN").and_then(|_| snapshot.session.bind(&first_read));
+            let (Some(lease), state) = (weak.upgrade(), pipeline.applier.state()) else {
+                return;
+            };
+            let snapshot = MirrorSnapshot {
+                session: lease.lock().take(),
+                version: state.version,
+                tables: state.tables.clone(),
+            };
+            let begun = snapshot
+                .session
+                .run("BEGIN")
+                .and_then(|_| snapshot.session.bind(&first_read));
             drop(sender.send(begun.map(|()| snapshot)));
         }))?;
         let reply = receiver.recv_timeout(deadline.saturating_duration_since(Instant::now()));
@@ -43,7 +58,9 @@ impl MirrorSnapshot {
 
     /// Runs a query that `activity` can interrupt, and returns its values row by row.
     pub fn query(&mut self, sql: &Sql, activity: Arc<Activity>) -> Result<Vec<Value>> {
-        let _busy = busy().ok_or_else(|| Error::with_kind(Kind::Unavailable, "the mirror's process is exiting"))?;
+        let _busy = busy().ok_or_else(|| {
+            Error::with_kind(Kind::Unavailable, "the mirror's process is exiting")
+        })?;
         self.session.set_activity(activity);
         let _running = self.session.announce("routed query");
         query_values(&self.session, sql, MAX_MESSAGE_BYTES)

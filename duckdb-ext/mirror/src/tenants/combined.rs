@@ -68,10 +68,20 @@ impl CombinedViews {
     /// Fails if DuckDB rejects a statement.
     pub fn open(sessions: &Arc<Sessions>, target: Target) -> Result<CombinedViews> {
         let names = sessions.lease()?.with_lakes_paused(|session| {
-            session.run(&sql!("CREATE SCHEMA IF NOT EXISTS {}", target.schema_name()))?;
-            session.query(&sql!("SELECT view_name FROM {} WHERE comment = '{MARK}'", target.listing("views")))
+            session.run(&sql!(
+                "CREATE SCHEMA IF NOT EXISTS {}",
+                target.schema_name()
+            ))?;
+            session.query(&sql!(
+                "SELECT view_name FROM {} WHERE comment = '{MARK}'",
+                target.listing("views")
+            ))
         })?;
-        let views = names.into_iter().flatten().flatten().map(|name| (name.to_ascii_lowercase(), String::new()));
+        let views = names
+            .into_iter()
+            .flatten()
+            .flatten()
+            .map(|name| (name.to_ascii_lowercase(), String::new()));
         let sessions = Arc::downgrade(sessions);
         Ok(CombinedViews {
             sessions,
@@ -102,10 +112,14 @@ impl CombinedViews {
             return Ok(());
         }
         self.is_stale = true;
-        let Some(sessions) = self.sessions.upgrade() else { return Ok(()) };
+        let Some(sessions) = self.sessions.upgrade() else {
+            return Ok(());
+        };
         let session = sessions.lease()?;
-        let lake =
-            members.first().filter(|member| member.target.lake).map(|first| sessions.lake(&first.target.catalog));
+        let lake = members
+            .first()
+            .filter(|member| member.target.lake)
+            .map(|first| sessions.lake(&first.target.catalog));
         // A lake must not be read while one of its mirrors changes a schema
         // (docs/design/lakes.md#schema-pins).
         let with_duckdb = |work: &mut dyn FnMut() -> Result<()>| {
@@ -120,7 +134,11 @@ impl CombinedViews {
                 let tables = session.in_transaction(|| read_tables(&session, &member.target))?;
                 self.members.insert(
                     member.tenant.clone(),
-                    MemberTables { revision: member.revision, applied: member.applied, tables },
+                    MemberTables {
+                        revision: member.revision,
+                        applied: member.applied,
+                        tables,
+                    },
                 );
                 Ok(())
             }));
@@ -134,7 +152,12 @@ impl CombinedViews {
             return self.refresh(members);
         }
         self.watched = watched;
-        let obsolete: Vec<String> = self.views.keys().filter(|key| !queries.contains_key(*key)).cloned().collect();
+        let obsolete: Vec<String> = self
+            .views
+            .keys()
+            .filter(|key| !queries.contains_key(*key))
+            .cloned()
+            .collect();
         for key in obsolete {
             outcomes.push(with_duckdb(&mut || {
                 session.run(&sql!("DROP VIEW IF EXISTS {}", self.target.table(&key)))?;
@@ -143,8 +166,14 @@ impl CombinedViews {
             }));
         }
         for (key, (name, query)) in &queries {
-            if self.views.get(key).is_none_or(|known| known != query.as_str()) {
-                outcomes.push(with_duckdb(&mut || self.replace(&session, key, name, query)));
+            if self
+                .views
+                .get(key)
+                .is_none_or(|known| known != query.as_str())
+            {
+                outcomes.push(with_duckdb(&mut || {
+                    self.replace(&session, key, name, query)
+                }));
             }
         }
         self.is_stale = outcomes.iter().any(Result::is_err);
@@ -154,7 +183,11 @@ impl CombinedViews {
     fn replace(&mut self, session: &Lease, key: &str, name: &str, query: &Sql) -> Result<()> {
         let view = self.target.table(name);
         // A user's view is not replaced.
-        let replace = if self.views.contains_key(key) { "OR REPLACE" } else { "" };
+        let replace = if self.views.contains_key(key) {
+            "OR REPLACE"
+        } else {
+            ""
+        };
         let created = session.in_transaction(|| {
             SchemaPin::install(session, &self.target);
             session.run(&sql!("CREATE {replace} VIEW {view} AS {query}"))?;
@@ -162,7 +195,13 @@ impl CombinedViews {
         });
         let failed = |error: Error| {
             let schema = self.target.display_name();
-            Error::with_kind(error.kind(), format!("cannot create the view {schema}.{name}: {}", error.summary()))
+            Error::with_kind(
+                error.kind(),
+                format!(
+                    "cannot create the view {schema}.{name}: {}",
+                    error.summary()
+                ),
+            )
         };
         created.map_err(failed)?;
         self.views.insert(key.to_owned(), query.as_str().to_owned());
@@ -170,22 +209,42 @@ impl CombinedViews {
     }
 
     /// Returns the name and the query of each view, by its lower-case name.
-    fn queries(&self, members: &[Member], watched: &mut BTreeSet<String>) -> BTreeMap<String, (String, Sql)> {
+    fn queries(
+        &self,
+        members: &[Member],
+        watched: &mut BTreeSet<String>,
+    ) -> BTreeMap<String, (String, Sql)> {
         let mut inputs: BTreeMap<String, Vec<(&Member, &Table)>> = BTreeMap::new();
         for member in members {
-            for table in self.members.get(&member.tenant).into_iter().flat_map(|known| &known.tables) {
-                inputs.entry(table.name.to_ascii_lowercase()).or_default().push((member, table));
+            for table in self
+                .members
+                .get(&member.tenant)
+                .into_iter()
+                .flat_map(|known| &known.tables)
+            {
+                inputs
+                    .entry(table.name.to_ascii_lowercase())
+                    .or_default()
+                    .push((member, table));
             }
         }
         inputs
             .into_iter()
-            .map(|(key, inputs)| (key, (inputs[0].1.name.clone(), self.union(&inputs, watched))))
+            .map(|(key, inputs)| {
+                (
+                    key,
+                    (inputs[0].1.name.clone(), self.union(&inputs, watched)),
+                )
+            })
             .collect()
     }
 
     /// Each input selects `*`, so that the view stays valid when a tenant adds or drops a column.
     fn union(&self, inputs: &[(&Member, &Table)], watched: &mut BTreeSet<String>) -> Sql {
-        let (mut types, mut names) = (BTreeMap::<String, BTreeMap<&str, usize>>::new(), Names::default());
+        let (mut types, mut names) = (
+            BTreeMap::<String, BTreeMap<&str, usize>>::new(),
+            Names::default(),
+        );
         for (_, table) in inputs {
             for (name, data_type) in &table.columns {
                 let known = types.entry(name.to_ascii_lowercase()).or_default();
@@ -195,7 +254,10 @@ impl CombinedViews {
                 names.keep(name);
             }
         }
-        let types: BTreeMap<_, _> = types.into_iter().map(|(name, counts)| (name, combined_type(counts))).collect();
+        let types: BTreeMap<_, _> = types
+            .into_iter()
+            .map(|(name, counts)| (name, combined_type(counts)))
+            .collect();
         let renamed = ident(&names.claim(TENANT_COLUMN));
         let select = |(member, table): &(&Member, &Table)| {
             let mut rows = match member.target.catalog == self.target.catalog {
@@ -203,7 +265,9 @@ impl CombinedViews {
                 false => member.target.table(&table.name),
             };
             let casts = table.columns.iter().filter_map(|(name, data_type)| {
-                let common = types[&name.to_ascii_lowercase()].as_deref().filter(|common| common != data_type)?;
+                let common = types[&name.to_ascii_lowercase()]
+                    .as_deref()
+                    .filter(|common| common != data_type)?;
                 let value = if table.blank.contains(name) {
                     watched.insert(member.tenant.clone());
                     cast_blank(name, common)
@@ -214,21 +278,39 @@ impl CombinedViews {
             });
             let casts: Vec<Sql> = casts.collect();
             if !casts.is_empty() {
-                rows = sql!("(SELECT * REPLACE ({}) FROM {rows})", casts.iter().joined(", "));
+                rows = sql!(
+                    "(SELECT * REPLACE ({}) FROM {rows})",
+                    casts.iter().joined(", ")
+                );
             }
-            if table.columns.iter().any(|(name, _)| name.eq_ignore_ascii_case(TENANT_COLUMN)) {
+            if table
+                .columns
+                .iter()
+                .any(|(name, _)| name.eq_ignore_ascii_case(TENANT_COLUMN))
+            {
                 rows = sql!("(SELECT * RENAME ({TENANT_COLUMN} AS {renamed}) FROM {rows})");
             }
-            sql!("SELECT {} AS {TENANT_COLUMN}, * FROM {rows}", literal(&member.tenant))
+            sql!(
+                "SELECT {} AS {TENANT_COLUMN}, * FROM {rows}",
+                literal(&member.tenant)
+            )
         };
         let mut selects: Vec<Sql> = inputs.iter().map(select).collect();
         while selects.len() > MAX_UNION_INPUTS {
-            let nested = |selects: &[Sql]| sql!("FROM ({})", selects.iter().joined(" UNION ALL BY NAME "));
+            let nested =
+                |selects: &[Sql]| sql!("FROM ({})", selects.iter().joined(" UNION ALL BY NAME "));
             selects = selects.chunks(MAX_UNION_INPUTS).map(nested).collect();
         }
-        let typed = types.iter().filter(|(_, common)| common.as_ref().is_some_and(|common| common != "VARCHAR"));
-        let typed = typed.map(|(name, _)| name.as_str()).filter(|name| *name != TENANT_COLUMN);
-        refusing_text(selects.iter().joined(" UNION ALL BY NAME "), &Vec::from_iter(typed))
+        let typed = types
+            .iter()
+            .filter(|(_, common)| common.as_ref().is_some_and(|common| common != "VARCHAR"));
+        let typed = typed
+            .map(|(name, _)| name.as_str())
+            .filter(|name| *name != TENANT_COLUMN);
+        refusing_text(
+            selects.iter().joined(" UNION ALL BY NAME "),
+            &Vec::from_iter(typed),
+        )
     }
 }
 
@@ -238,9 +320,15 @@ fn refusing_text(union: Sql, columns: &[&str]) -> Sql {
     if columns.is_empty() {
         return union;
     }
-    let quoted = Vec::from_iter(columns.iter().map(|name| format!(r"\Q{}\E", name.replace(r"\E", r"\E\\E\Q"))));
-    let (pattern, message) =
-        (format!("(?i)^(?:{})$", quoted.join("|")), "a tenant's column is changing its type: run the query again");
+    let quoted = Vec::from_iter(
+        columns
+            .iter()
+            .map(|name| format!(r"\Q{}\E", name.replace(r"\E", r"\E\\E\Q"))),
+    );
+    let (pattern, message) = (
+        format!("(?i)^(?:{})$", quoted.join("|")),
+        "a tenant's column is changing its type: run the query again",
+    );
     sql!(
         "FROM ({union}) WHERE if(typeof(COLUMNS({})) = 'VARCHAR', error({}), true)",
         literal(&pattern),
@@ -251,13 +339,19 @@ fn refusing_text(union: Sql, columns: &[&str]) -> Sql {
 /// Returns the type of the most tenants, widened for those whose types are compatible with it.
 /// VARCHAR comes last, because one stray value can give a column that type.
 fn combined_type(counts: BTreeMap<&str, usize>) -> Option<String> {
-    let (first, _) = counts.iter().max_by_key(|(name, count)| (**name != "VARCHAR", **count))?;
-    Some(counts.keys().fold(first.to_string(), |all, other| common_type(&all, other).unwrap_or(all)))
+    let (first, _) = counts
+        .iter()
+        .max_by_key(|(name, count)| (**name != "VARCHAR", **count))?;
+    Some(counts.keys().fold(first.to_string(), |all, other| {
+        common_type(&all, other).unwrap_or(all)
+    }))
 }
 
 /// Converts a blank column. A value of another type fails until the view has been replaced.
 fn cast_blank(name: &str, common: &str) -> Sql {
-    let message = literal(&format!("a tenant's column {name} is changing its type: run the query again"));
+    let message = literal(&format!(
+        "a tenant's column {name} is changing its type: run the query again"
+    ));
     let (column, expected, common) = (ident(name), literal(common), Sql::unchecked(common));
     sql!(
         "CASE WHEN {column} IS NULL OR typeof({column}) = {expected} THEN {column}::{common} ELSE error({message}) END"
@@ -275,7 +369,8 @@ fn cast(tenant: &str, name: &str, own: &str, common: &str) -> Sql {
     if common_type(own, common).is_none() {
         return sql!("CAST(CASE WHEN {column} IS NOT NULL THEN error({message}) END AS {to})");
     }
-    let is_rounded = sql!("TRY_CAST({column}::{to} AS {from}) IS DISTINCT FROM TRY_CAST({column} AS {from})");
+    let is_rounded =
+        sql!("TRY_CAST({column}::{to} AS {from}) IS DISTINCT FROM TRY_CAST({column} AS {from})");
     sql!("CASE WHEN {is_rounded} THEN error({message}) ELSE {column}::{to} END")
 }
 
@@ -288,18 +383,41 @@ fn read_tables(session: &Session, target: &Target) -> Result<Vec<Table>> {
     let tables = state::read_tables(session, target)?;
     let mut names: BTreeSet<String> = tables.iter().map(|table| table.name.clone()).collect();
     let mapper = Mapper::read(session, target)?.unwrap_or_default();
-    names.extend(mapper.stopped().values().filter_map(|stopped| stopped.table.clone()));
+    names.extend(
+        mapper
+            .stopped()
+            .values()
+            .filter_map(|stopped| stopped.table.clone()),
+    );
     let describe = |name: String| {
         let (columns, mut blank) = (target.describe(session, &name)?, Vec::new());
-        for column in tables.iter().filter(|table| table.name == name).flat_map(|table| &table.columns) {
-            if column.column_type == ColumnType::Untyped && columns.contains(&(column.name.clone(), "VARCHAR".into())) {
-                let any =
-                    sql!("SELECT 'one' FROM {} WHERE {} IS NOT NULL LIMIT 1", target.table(&name), ident(&column.name));
+        for column in tables
+            .iter()
+            .filter(|table| table.name == name)
+            .flat_map(|table| &table.columns)
+        {
+            if column.column_type == ColumnType::Untyped
+                && columns.contains(&(column.name.clone(), "VARCHAR".into()))
+            {
+                let any = sql!(
+                    "SELECT 'one' FROM {} WHERE {} IS NOT NULL LIMIT 1",
+                    target.table(&name),
+                    ident(&column.name)
+                );
                 blank.extend(session.value(&any)?.is_none().then(|| column.name.clone()));
             }
         }
-        Ok(Table { name, columns, blank })
+        Ok(Table {
+            name,
+            columns,
+            blank,
+        })
     };
-    let is_readable = |name: &String| exists(name) || session.bind(&sql!("FROM {}", target.table(name))).is_ok();
-    names.into_iter().filter(is_readable).map(describe).collect()
+    let is_readable =
+        |name: &String| exists(name) || session.bind(&sql!("FROM {}", target.table(name))).is_ok();
+    names
+        .into_iter()
+        .filter(is_readable)
+        .map(describe)
+        .collect()
 }

@@ -29,7 +29,10 @@ pub fn common_type(one: &str, other: &str) -> Option<String> {
         (one, other) => {
             let (one, other) = (digits(one)?, digits(other)?);
             let scale = one.1.max(other.1);
-            T::Decimal { width: (one.0.max(other.0) + scale).min(38), scale }
+            T::Decimal {
+                width: (one.0.max(other.0) + scale).min(38),
+                scale,
+            }
         }
     };
     Some(common.to_string())
@@ -48,7 +51,11 @@ mod tests {
             ("DOUBLE", "VARCHAR", None),
             ("BIGINT", "TIMESTAMP", None),
         ] {
-            assert_eq!(super::common_type(one, other).as_deref(), expected, "{one} {other}");
+            assert_eq!(
+                super::common_type(one, other).as_deref(),
+                expected,
+                "{one} {other}"
+            );
         }
     }
 }

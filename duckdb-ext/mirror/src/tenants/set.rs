@@ -37,7 +37,13 @@ pub trait TenantHost: Send + Sync {
     ///
     /// # Errors
     /// Fails as `maniac_attach` does.
-    fn attach(&self, tenant: &TenantAddress, name: &str, resync: bool, cache: &CatalogCache) -> Result<Arc<Mirror>>;
+    fn attach(
+        &self,
+        tenant: &TenantAddress,
+        name: &str,
+        resync: bool,
+        cache: &CatalogCache,
+    ) -> Result<Arc<Mirror>>;
 
     /// Stops a mirror and releases its name.
     fn detach(&self, mirror: &Arc<Mirror>);
@@ -121,7 +127,16 @@ impl TenantSet {
         views: Option<CombinedViews>,
     ) -> TenantSet {
         let (scanning, inner, stopped, threads) = Default::default();
-        TenantSet { target, arguments, host, scanning, views: views.map(Mutex::new), inner, stopped, threads }
+        TenantSet {
+            target,
+            arguments,
+            host,
+            scanning,
+            views: views.map(Mutex::new),
+            inner,
+            stopped,
+            threads,
+        }
     }
 
     /// Returns the name by which SQL functions address the set.
@@ -137,7 +152,10 @@ impl TenantSet {
     /// Returns the current failure to list the tenants or to update the combined views.
     pub fn error(&self) -> Option<(Kind, String)> {
         let inner = self.inner.lock();
-        inner.listing_error.clone().or_else(|| inner.views_error.clone())
+        inner
+            .listing_error
+            .clone()
+            .or_else(|| inner.views_error.clone())
     }
 
     /// Starts the threads that look for tenants and update the views, until [`TenantSet::stop`].
@@ -145,16 +163,27 @@ impl TenantSet {
     /// # Errors
     /// Fails if a thread cannot be started.
     pub fn start(self: &Arc<Self>) -> Result<()> {
-        self.repeat("maniac-scan", SCAN_INTERVAL, |set| set.scan(Scan::Background))?;
-        self.views.as_ref().map_or(Ok(()), |_| self.repeat("maniac-combine", VIEWS_INTERVAL, TenantSet::refresh_views))
+        self.repeat("maniac-scan", SCAN_INTERVAL, |set| {
+            set.scan(Scan::Background)
+        })?;
+        self.views.as_ref().map_or(Ok(()), |_| {
+            self.repeat("maniac-combine", VIEWS_INTERVAL, TenantSet::refresh_views)
+        })
     }
 
-    fn repeat(self: &Arc<Self>, name: &str, interval: Duration, work: fn(&TenantSet) -> Result<()>) -> Result<()> {
+    fn repeat(
+        self: &Arc<Self>,
+        name: &str,
+        interval: Duration,
+        work: fn(&TenantSet) -> Result<()>,
+    ) -> Result<()> {
         let set = self.clone();
         let run = move || {
             let mut pause = interval;
             while set.sleep(pause) {
-                let (Some(_busy), start) = (busy(), Instant::now()) else { return };
+                let (Some(_busy), start) = (busy(), Instant::now()) else {
+                    return;
+                };
                 pause = match work(&set) {
                     Ok(()) => (start.elapsed() * PAUSE_FACTOR).clamp(interval, MAX_PAUSE),
                     // `error` reports the failure.
@@ -162,16 +191,18 @@ impl TenantSet {
                 };
             }
         };
-        self.threads
-            .lock()
-            .push(threads::spawn(name, threads::restarting(run)).map_err(|error| Error::input(error.to_string()))?);
+        self.threads.lock().push(
+            threads::spawn(name, threads::restarting(run))
+                .map_err(|error| Error::input(error.to_string()))?,
+        );
         Ok(())
     }
 
     /// Returns false if the set has been stopped.
     fn sleep(&self, pause: Duration) -> bool {
         let mut inner = self.inner.lock();
-        self.stopped.wait_while_for(&mut inner, |inner| !inner.is_stopped, pause);
+        self.stopped
+            .wait_while_for(&mut inner, |inner| !inner.is_stopped, pause);
         !inner.is_stopped
     }
 
@@ -181,7 +212,10 @@ impl TenantSet {
         self.stopped.notify_all();
         self.host.close();
         // A thread that panicked has ended too.
-        self.threads.lock().drain(..).for_each(|thread| drop(thread.join()));
+        self.threads
+            .lock()
+            .drain(..)
+            .for_each(|thread| drop(thread.join()));
         let _scanning = self.scanning.lock();
         self.tenants().iter().for_each(|tenant| self.detach(tenant));
     }
@@ -192,27 +226,48 @@ impl TenantSet {
     /// Fails if the tenants cannot be listed; the known ones then remain. Fails with `Busy` if
     /// another scan lasts beyond the deadline. A tenant's own failure is only recorded.
     pub fn scan(&self, scan: Scan) -> Result<()> {
-        let busy = || Error::with_kind(Kind::Busy, format!("tenants of {} are still being attached", self.name()));
+        let busy = || {
+            Error::with_kind(
+                Kind::Busy,
+                format!("tenants of {} are still being attached", self.name()),
+            )
+        };
         let _scanning = match scan {
             Scan::Until(deadline) => self.scanning.try_lock_until(deadline).ok_or_else(busy)?,
             Scan::Background | Scan::Complete => self.scanning.lock(),
         };
         let listed = self.host.list(matches!(scan, Scan::Until(_)));
         self.inner.lock().listing_error = describe(&listed);
-        let mut listed: BTreeMap<String, TenantAddress> =
-            listed?.into_iter().map(|address| (address.name.clone(), address)).collect();
+        let mut listed: BTreeMap<String, TenantAddress> = listed?
+            .into_iter()
+            .map(|address| (address.name.clone(), address))
+            .collect();
         let mut inner = self.inner.lock();
-        let is_gone = |name: &String, tenant: &mut Tenant| listed.remove(name).is_none_or(|now| now != tenant.address);
+        let is_gone = |name: &String, tenant: &mut Tenant| {
+            listed.remove(name).is_none_or(|now| now != tenant.address)
+        };
         let gone: Vec<(String, Tenant)> = inner.tenants.extract_if(.., is_gone).collect();
         inner.changes += (gone.len() + listed.len()) as u64;
         for (name, address) in listed {
             let (mirror_name, retry) = (format!("{}__{name}", self.name()), Backoff::default());
             let mirror = TenantMirror::Pending;
-            inner.tenants.insert(name, Tenant { address, mirror_name, mirror, attempt: 0, retry, is_released: false });
+            inner.tenants.insert(
+                name,
+                Tenant {
+                    address,
+                    mirror_name,
+                    mirror,
+                    attempt: 0,
+                    retry,
+                    is_released: false,
+                },
+            );
         }
         let is_due = |tenant: &&Tenant| match (&tenant.mirror, scan) {
             (TenantMirror::Attached(_), _) => false,
-            (TenantMirror::Failed(..), Scan::Background) => tenant.retry.remaining() == Some(Duration::ZERO),
+            (TenantMirror::Failed(..), Scan::Background) => {
+                tenant.retry.remaining() == Some(Duration::ZERO)
+            }
             _ => true,
         };
         let mut due: Vec<Tenant> = inner.tenants.values().filter(is_due).cloned().collect();
@@ -227,7 +282,9 @@ impl TenantSet {
             Scan::Complete => true,
             Scan::Until(deadline) => Instant::now() < deadline,
         };
-        due.iter().take_while(is_in_time).for_each(|tenant| drop(self.attach(tenant, false, &cache)));
+        due.iter()
+            .take_while(is_in_time)
+            .for_each(|tenant| drop(self.attach(tenant, false, &cache)));
         Ok(())
     }
 
@@ -237,9 +294,10 @@ impl TenantSet {
     /// Fails as [`TenantSet::refresh_views`] does.
     pub fn release(&self, mirror: &Arc<Mirror>) -> Result<()> {
         let mut inner = self.inner.lock();
-        let has_it =
-            |tenant: &&mut Tenant| matches!(&tenant.mirror, TenantMirror::Attached(own) if Arc::ptr_eq(own, mirror));
-        let Some(tenant) = inner.tenants.values_mut().find(has_it) else { return Ok(()) };
+        let has_it = |tenant: &&mut Tenant| matches!(&tenant.mirror, TenantMirror::Attached(own) if Arc::ptr_eq(own, mirror));
+        let Some(tenant) = inner.tenants.values_mut().find(has_it) else {
+            return Ok(());
+        };
         tenant.is_released = true;
         inner.changes += 1;
         drop(inner);
@@ -264,7 +322,11 @@ impl TenantSet {
     /// # Errors
     /// Fails as [`TenantHost::attach`] does.
     pub fn resync(&self, mirror_name: &str) -> Option<Result<Arc<Mirror>>> {
-        let find = || self.tenants().into_iter().find(|tenant| tenant.mirror_name.eq_ignore_ascii_case(mirror_name));
+        let find = || {
+            self.tenants()
+                .into_iter()
+                .find(|tenant| tenant.mirror_name.eq_ignore_ascii_case(mirror_name))
+        };
         find()?;
         let _scanning = self.scanning.lock();
         Some(self.attach(&find()?, true, &CatalogCache::default()))
@@ -273,19 +335,24 @@ impl TenantSet {
     /// The caller holds `scanning`.
     fn attach(&self, tenant: &Tenant, resync: bool, cache: &CatalogCache) -> Result<Arc<Mirror>> {
         let name = &tenant.address.name;
-        let attached =
-            self.check_name(name).and_then(|()| self.host.attach(&tenant.address, &tenant.mirror_name, resync, cache));
+        let attached = self.check_name(name).and_then(|()| {
+            self.host
+                .attach(&tenant.address, &tenant.mirror_name, resync, cache)
+        });
         let inner = &mut *self.inner.lock();
         inner.changes += 1;
-        let Some(tenant) = inner.tenants.get_mut(name) else { return attached };
+        let Some(tenant) = inner.tenants.get_mut(name) else {
+            return attached;
+        };
         match &attached {
             Ok(mirror) => {
-                (tenant.mirror, tenant.attempt) = (TenantMirror::Attached(mirror.clone()), inner.changes);
+                (tenant.mirror, tenant.attempt) =
+                    (TenantMirror::Attached(mirror.clone()), inner.changes);
                 (tenant.retry, tenant.is_released) = (Backoff::default(), false);
             }
             // A resync can fail before it has stopped the mirror.
-            Err(_) if matches!(&tenant.mirror, TenantMirror::Attached(old) if old.report().state != State::Detached) => {
-            }
+            Err(_) if matches!(&tenant.mirror, TenantMirror::Attached(old) if old.report().state != State::Detached) =>
+                {}
             Err(error) => {
                 if !matches!(tenant.mirror, TenantMirror::Failed(..)) {
                     tracing::error!(
@@ -294,8 +361,10 @@ impl TenantSet {
                         "cannot attach a tenant"
                     );
                 }
-                (tenant.mirror, tenant.attempt) =
-                    (TenantMirror::Failed(error.kind(), error.to_string()), inner.changes);
+                (tenant.mirror, tenant.attempt) = (
+                    TenantMirror::Failed(error.kind(), error.to_string()),
+                    inner.changes,
+                );
                 tenant.retry.take_due();
                 tenant.retry.schedule();
             }
@@ -307,12 +376,20 @@ impl TenantSet {
     fn check_name(&self, name: &str) -> Result<()> {
         let inner = self.inner.lock();
         let is_rival = |(other, tenant): &(&String, &Tenant)| {
-            other.eq_ignore_ascii_case(name) && *other != name && matches!(tenant.mirror, TenantMirror::Attached(_))
+            other.eq_ignore_ascii_case(name)
+                && *other != name
+                && matches!(tenant.mirror, TenantMirror::Attached(_))
         };
-        inner.tenants.iter().find(is_rival).map_or(Ok(()), |(other, _)| {
-            let message = format!("the tenants {name} and {other} would share a schema: rename one of them");
-            Err(Error::with_kind(Kind::Exists, message))
-        })
+        inner
+            .tenants
+            .iter()
+            .find(is_rival)
+            .map_or(Ok(()), |(other, _)| {
+                let message = format!(
+                    "the tenants {name} and {other} would share a schema: rename one of them"
+                );
+                Err(Error::with_kind(Kind::Exists, message))
+            })
     }
 
     fn detach(&self, tenant: &Tenant) {
@@ -326,14 +403,20 @@ impl TenantSet {
     /// # Errors
     /// Fails if a view cannot be created. The others are still updated.
     pub fn refresh_views(&self) -> Result<()> {
-        let Some(mut views) = self.views.as_ref().map(Mutex::lock) else { return Ok(()) };
-        let changes = Some((self.inner.lock().changes, TABLE_CHANGES.load(Ordering::SeqCst)));
+        let Some(mut views) = self.views.as_ref().map(Mutex::lock) else {
+            return Ok(());
+        };
+        let changes = Some((
+            self.inner.lock().changes,
+            TABLE_CHANGES.load(Ordering::SeqCst),
+        ));
         if self.inner.lock().combined == changes && !views.depends_on_rows() {
             return Ok(());
         }
         let outcome = views.refresh(&self.members());
         let mut inner = self.inner.lock();
-        (inner.views_error, inner.combined) = (describe(&outcome), changes.filter(|_| outcome.is_ok()));
+        (inner.views_error, inner.combined) =
+            (describe(&outcome), changes.filter(|_| outcome.is_ok()));
         outcome
     }
 
@@ -343,16 +426,26 @@ impl TenantSet {
         let inner = self.inner.lock();
         let member = |(name, tenant): (&String, &Tenant)| {
             let (table_changes, applied) = match &tenant.mirror {
-                TenantMirror::Attached(mirror) if !tenant.is_released => (mirror.table_changes(), mirror.applied()),
+                TenantMirror::Attached(mirror) if !tenant.is_released => {
+                    (mirror.table_changes(), mirror.applied())
+                }
                 _ => return None,
             };
             let target = self.target.with_schema(&tenant.mirror_name);
-            Some(Member { tenant: name.clone(), target, revision: (tenant.attempt, table_changes), applied })
+            Some(Member {
+                tenant: name.clone(),
+                target,
+                revision: (tenant.attempt, table_changes),
+                applied,
+            })
         };
         inner.tenants.iter().filter_map(member).collect()
     }
 }
 
 fn describe<T>(outcome: &Result<T>) -> Option<(Kind, String)> {
-    outcome.as_ref().err().map(|error| (error.kind(), error.to_string()))
+    outcome
+        .as_ref()
+        .err()
+        .map(|error| (error.kind(), error.to_string()))
 }

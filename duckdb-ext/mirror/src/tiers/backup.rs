@@ -32,8 +32,9 @@ fn adopt_partitioned_views(applier: &mut Applier, hot: &Target) -> Result<()> {
     }
     let functions = Arc::new(Functions::read(applier.sink().session())?);
     applier.context().state.views.set_functions(functions);
-    applier
-        .change_views("partitioned views defined", "", |cx| definitions.adopt_in(&mut cx.state.views, &mut *cx.sink))?;
+    applier.change_views("partitioned views defined", "", |cx| {
+        definitions.adopt_in(&mut cx.state.views, &mut *cx.sink)
+    })?;
     let state = applier.context().state;
     state.views.reserve_names(&mut state.tables);
     applier.recompute_stale_views(true)
@@ -41,22 +42,31 @@ fn adopt_partitioned_views(applier: &mut Applier, hot: &Target) -> Result<()> {
 
 /// Returns true if it has changed the lake.
 fn write_backup(sink: &mut dyn Sink, state: &MirrorState, hot: &Target) -> Result<bool> {
-    let Connection { session, target, .. } = sink.connection();
+    let Connection {
+        session, target, ..
+    } = sink.connection();
     let current = Definition::read(session, hot, state::read(session, hot)?.version)?;
     let saved = Definition::read(session, target, state.version)?;
     let histories = current.histories(session, hot);
-    let (since, is_same) = (saved.version, Definition { version: current.version, ..saved } == current);
-    if is_same && (histories.is_empty() || since == current.version && Definition::backup(session, target)?.is_some()) {
+    let (since, is_same) = (
+        saved.version,
+        Definition {
+            version: current.version,
+            ..saved
+        } == current,
+    );
+    if is_same
+        && (histories.is_empty()
+            || since == current.version && Definition::backup(session, target)?.is_some())
+    {
         return Ok(false);
     }
     let tables = state::read_tables(session, hot)?;
     sink.check_owner()?;
     for (table, history) in histories {
-        if state
-            .tables
-            .iter()
-            .all(|own| !own.name.eq_ignore_ascii_case(&history.name) && own.history() != Some(&history))
-        {
+        if state.tables.iter().all(|own| {
+            !own.name.eq_ignore_ascii_case(&history.name) && own.history() != Some(&history)
+        }) {
             let keys = tables
                 .position(table)
                 .filter(|_| is_same && since <= current.version)
@@ -65,12 +75,19 @@ fn write_backup(sink: &mut dyn Sink, state: &MirrorState, hot: &Target) -> Resul
         }
     }
     state::write_document(sink.connection(), BACKUP_TABLE, &current)?;
-    sink.set_commit_message("hot tier backed up", Some(state.version)).map(|()| true)
+    sink.set_commit_message("hot tier backed up", Some(state.version))
+        .map(|()| true)
 }
 
 /// Returns the tables that make up the backup.
-pub fn table_names(Connection { session, target, .. }: &Connection) -> Result<Vec<String>> {
-    let Some(backup) = Definition::backup(session, target)? else { return Ok(Vec::new()) };
+pub fn table_names(
+    Connection {
+        session, target, ..
+    }: &Connection,
+) -> Result<Vec<String>> {
+    let Some(backup) = Definition::backup(session, target)? else {
+        return Ok(Vec::new());
+    };
     Ok(backup
         .histories(session, target)
         .into_iter()

@@ -33,31 +33,66 @@ pub struct LakeTier {
 
 impl LakeTier {
     pub fn new(link: Arc<TierLink>) -> LakeTier {
-        LakeTier { link, next_file: i64::MAX, planner: TierPlanner::default() }
+        LakeTier {
+            link,
+            next_file: i64::MAX,
+            planner: TierPlanner::default(),
+        }
     }
 
     pub fn hot_target(&self) -> &Target {
         &self.link.hot
     }
 
-    pub fn publish_inventory(&mut self, applier: &mut Applier, trigger: InventoryTrigger) -> Result<()> {
+    pub fn publish_inventory(
+        &mut self,
+        applier: &mut Applier,
+        trigger: InventoryTrigger,
+    ) -> Result<()> {
         applier.reconcile()?;
         let connection = applier.connection();
-        let (Connection { session, target, .. }, link) = (connection, &self.link);
+        let (
+            Connection {
+                session, target, ..
+            },
+            link,
+        ) = (connection, &self.link);
         let snapshot = snapshot_at_version(connection, applier.version())?;
-        let CatalogFiles { mut files, written, next_id } =
-            CatalogFiles::read(session, target, &applier.state().tables, &link.rules.age_column, self.next_file)?;
+        let CatalogFiles {
+            mut files,
+            written,
+            next_id,
+        } = CatalogFiles::read(
+            session,
+            target,
+            &applier.state().tables,
+            &link.rules.age_column,
+            self.next_file,
+        )?;
         self.next_file = next_id;
         let last = link.inventory();
         let tables = applier.state().tables.iter().map(|table| {
             let last = last.as_ref().and_then(|last| last.table(&table.source));
-            let (old, mut sums) = last.map(|last| (last.old.clone(), last.written)).unwrap_or_default();
-            let sum =
-                if trigger == InventoryTrigger::Maintenance { &mut sums.by_compactions } else { &mut sums.by_flushes };
+            let (old, mut sums) = last
+                .map(|last| (last.old.clone(), last.written))
+                .unwrap_or_default();
+            let sum = if trigger == InventoryTrigger::Maintenance {
+                &mut sums.by_compactions
+            } else {
+                &mut sums.by_flushes
+            };
             *sum += written.get(&table.name).unwrap_or(&0);
-            let (files, has_rejects) =
-                (files.remove(&table.name).unwrap_or_default(), applier.rejects().may_have(&table.name));
-            let lake = LakeTable { table: (**table).clone(), has_rejects, files, old, written: sums };
+            let (files, has_rejects) = (
+                files.remove(&table.name).unwrap_or_default(),
+                applier.rejects().may_have(&table.name),
+            );
+            let lake = LakeTable {
+                table: (**table).clone(),
+                has_rejects,
+                files,
+                old,
+                written: sums,
+            };
             (table.source.to_ascii_lowercase(), lake)
         });
         let mut tables: HashMap<String, LakeTable> = tables.collect();
@@ -66,24 +101,48 @@ impl LakeTier {
         }
         let decided = match trigger {
             InventoryTrigger::Flush => Ok(()),
-            _ => self.planner.decide(connection, applier.source(), link, &mut tables),
+            _ => self
+                .planner
+                .decide(connection, applier.source(), link, &mut tables),
         };
-        link.publish(LakeInventory { snapshot, version: applier.version(), tables });
+        link.publish(LakeInventory {
+            snapshot,
+            version: applier.version(),
+            tables,
+        });
         decided
     }
 
     /// Adopts the hot tier's mappings. If the lake has changed, updates the backup and inventory.
     pub fn sync(&mut self, applier: &mut Applier) -> Result<()> {
         let link = &self.link;
-        let mut has_changed = link.inventory().is_none_or(|inventory| inventory.version != applier.version());
+        let mut has_changed = link
+            .inventory()
+            .is_none_or(|inventory| inventory.version != applier.version());
         let mut mapped = Ok(());
-        let with_schema = |tables| (tables, applier.source().tables(applier.version()).unwrap_or_default());
+        let with_schema = |tables| {
+            (
+                tables,
+                applier
+                    .source()
+                    .tables(applier.version())
+                    .unwrap_or_default(),
+            )
+        };
         let attempt = link.pending_mappings(applier.version()).map(with_schema);
-        if let Some(attempt) = attempt.filter(|attempt| link.rejected_mappings().as_ref() != Some(attempt)) {
+        if let Some(attempt) =
+            attempt.filter(|attempt| link.rejected_mappings().as_ref() != Some(attempt))
+        {
             let tables = &attempt.0;
             if tables != applier.mappings() {
                 mapped = applier
-                    .configure(Config { tables: tables.clone(), ..applier.config().clone() }, &|_, _| ())
+                    .configure(
+                        Config {
+                            tables: tables.clone(),
+                            ..applier.config().clone()
+                        },
+                        &|_, _| (),
+                    )
                     .map(drop);
                 has_changed = true;
             }
@@ -95,7 +154,9 @@ impl LakeTier {
             }
         }
         if has_changed {
-            mapped.and(backup::update(applier, &link.hot)).and(self.publish_inventory(applier, InventoryTrigger::Flush))
+            mapped
+                .and(backup::update(applier, &link.hot))
+                .and(self.publish_inventory(applier, InventoryTrigger::Flush))
         } else {
             mapped
         }

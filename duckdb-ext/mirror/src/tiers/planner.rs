@@ -6,7 +6,9 @@ use std::collections::HashMap;
 use maniac_model::error::{Error, Result};
 use maniac_model::source::{Source, now_ms};
 use maniac_model::sql::{Sql, literal, sql};
-use maniac_sink::tiered::{DataFile, LakeTable, TierLink, TieringKey, WarmUpRule, time_column, time_in};
+use maniac_sink::tiered::{
+    DataFile, LakeTable, TierLink, TieringKey, WarmUpRule, time_column, time_in,
+};
 use maniac_sink::{Connection, Ranges};
 
 use crate::tiers::clock::condition_at;
@@ -39,11 +41,24 @@ impl TierPlanner {
         }
         if let Some(tracker) = &link.tracker {
             let mut tracker = tracker.lock();
-            let slices =
-                |lake: &LakeTable| TieringKey::of(&link.rules, &lake.table).map(|tiering_key| lake.slices(tiering_key));
-            tracker.set_tables(tables.iter().filter_map(|(name, lake)| Some((name.clone(), slices(lake)?))));
+            let slices = |lake: &LakeTable| {
+                TieringKey::of(&link.rules, &lake.table).map(|tiering_key| lake.slices(tiering_key))
+            };
+            tracker.set_tables(
+                tables
+                    .iter()
+                    .filter_map(|(name, lake)| Some((name.clone(), slices(lake)?))),
+            );
             let has_some = |old: &Ranges, keys| old.without(&Ranges::from_iter([keys])) != *old;
-            tracker.evaluate(|name, keys| tables[name].old.as_ref().is_some_and(|old| has_some(old, keys)), now_ms());
+            tracker.evaluate(
+                |name, keys| {
+                    tables[name]
+                        .old
+                        .as_ref()
+                        .is_some_and(|old| has_some(old, keys))
+                },
+                now_ms(),
+            );
             for (name, lake) in tables {
                 lake.old = lake.old.as_ref().map(|old| old.without(&tracker.hot(name)));
             }
@@ -62,18 +77,27 @@ impl TierPlanner {
         let young_ms = now - rules.hot.as_millis() as i64;
         let time = rules.age_column.get(name).map(|column| {
             time_column(&lake.table, column).ok_or_else(|| {
-                Error::input(format!("age_column: {name} has no DATE or TIMESTAMP that is called {column}"))
+                Error::input(format!(
+                    "age_column: {name} has no DATE or TIMESTAMP that is called {column}"
+                ))
             })
         });
-        let (time, Some(tiering_key)) = (time.transpose()?, TieringKey::of(rules, &lake.table)) else {
+        let (time, Some(tiering_key)) = (time.transpose()?, TieringKey::of(rules, &lake.table))
+        else {
             return Ok(Ranges::default());
         };
         // Rows above the lake's maximum key stay hot until they are flushed.
         let max = lake.span().map(|(_, max)| max);
         let old = match (tiering_key, time) {
-            (TieringKey::Rowid, None) => Ranges::up_to(max.min(source.last_rowid(young_ms, &lake.table.source)?)),
+            (TieringKey::Rowid, None) => {
+                Ranges::up_to(max.min(source.last_rowid(young_ms, &lake.table.source)?))
+            }
             (TieringKey::Rowid, Some(time)) => {
-                let is_young = sql!("{} > make_timestamp({})", time_in(&lake.table, time), young_ms * 1000);
+                let is_young = sql!(
+                    "{} > make_timestamp({})",
+                    time_in(&lake.table, time),
+                    young_ms * 1000
+                );
                 Ranges::up_to(max).without(&ranges_where(connection, lake, tiering_key, &is_young)?)
             }
             (TieringKey::Time(_), _) => {
@@ -85,13 +109,23 @@ impl TierPlanner {
             }
             (TieringKey::Whole, _) => Ranges::up_to(max.map(|_| i64::MAX)),
         };
-        let rule = rules.warm_up.0.iter().find(|(table, _)| table.eq_ignore_ascii_case(name));
-        let Some((_, rule)) = rule else { return Ok(old) };
-        let warm_up_ranges =
-            self.warm_up_ranges(connection, lake, tiering_key, rule, now).map_err(|error| match error {
+        let rule = rules
+            .warm_up
+            .0
+            .iter()
+            .find(|(table, _)| table.eq_ignore_ascii_case(name));
+        let Some((_, rule)) = rule else {
+            return Ok(old);
+        };
+        let warm_up_ranges = self
+            .warm_up_ranges(connection, lake, tiering_key, rule, now)
+            .map_err(|error| match error {
                 Error::Database { .. } => {
                     let reason = error.summary();
-                    Error::input(format!("keep_hot: {} fails on {name}: {reason}", literal(rule.condition.trim())))
+                    Error::input(format!(
+                        "keep_hot: {} fails on {name}: {reason}",
+                        literal(rule.condition.trim())
+                    ))
                 }
                 error => error,
             })?;
@@ -116,7 +150,11 @@ impl TierPlanner {
                 &sql!("false AND ({}\n)", Sql::unchecked(&rule.condition)),
             );
         };
-        if let Some((keys, _)) = self.warm_ranges.get(name).filter(|(_, looked)| now - looked < WARM_UP_CACHE_MS) {
+        if let Some((keys, _)) = self
+            .warm_ranges
+            .get(name)
+            .filter(|(_, looked)| now - looked < WARM_UP_CACHE_MS)
+        {
             return Ok(keys.clone());
         }
         let condition = match time == now {
@@ -132,7 +170,9 @@ impl TierPlanner {
 /// Returns key ranges that cover all rows matching a condition. Ranges in adjacent slices are
 /// merged.
 fn ranges_where(
-    Connection { session, target, .. }: &Connection,
+    Connection {
+        session, target, ..
+    }: &Connection,
     lake: &LakeTable,
     tiering_key: TieringKey,
     condition: &Sql,
@@ -144,8 +184,13 @@ fn ranges_where(
         target.table(&table.name)
     ))?;
     let number = |text: &Option<String>| text.as_ref()?.parse::<i64>().ok();
-    let found: Vec<(i64, i64)> = rows.iter().filter_map(|row| number(&row[0]).zip(number(&row[1]))).collect();
-    let between =
-        found.windows(2).map(|pair| (pair[0].1, pair[1].0)).filter(|(last, next)| (last >> bits) + 1 == next >> bits);
+    let found: Vec<(i64, i64)> = rows
+        .iter()
+        .filter_map(|row| number(&row[0]).zip(number(&row[1])))
+        .collect();
+    let between = found
+        .windows(2)
+        .map(|pair| (pair[0].1, pair[1].0))
+        .filter(|(last, next)| (last >> bits) + 1 == next >> bits);
     Ok(between.chain(found.iter().copied()).collect())
 }

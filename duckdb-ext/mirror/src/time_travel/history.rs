@@ -9,7 +9,13 @@ use maniac_model::sql::{Joined, Sql, ident, sql};
 use maniac_sink::Target;
 
 /// Returns a FROM clause for the history at `at`. `applied` is the mirror's current version.
-pub fn rows_at(target: &Target, table: &MirrorTable, history: &History, at: Version, applied: Version) -> Result<Sql> {
+pub fn rows_at(
+    target: &Target,
+    table: &MirrorTable,
+    history: &History,
+    at: Version,
+    applied: Version,
+) -> Result<Sql> {
     let name = &history.name;
     if !history.has_versions {
         return Err(Error::input(format!(
@@ -22,7 +28,10 @@ pub fn rows_at(target: &Target, table: &MirrorTable, history: &History, at: Vers
             "{name} is at version {applied} and has not reached {at}: call maniac_wait first"
         )));
     }
-    let keys: Vec<Sql> = table.key_columns().map(|column| ident(&column.name)).collect();
+    let keys: Vec<Sql> = table
+        .key_columns()
+        .map(|column| ident(&column.name))
+        .collect();
     Ok(sql!(
         "(SELECT * REPLACE (CASE WHEN to_version <= {at} THEN valid_to END AS valid_to, \
          CASE WHEN to_version <= {at} THEN to_version END AS to_version, \
@@ -36,9 +45,15 @@ pub fn rows_at(target: &Target, table: &MirrorTable, history: &History, at: Vers
 /// Fails if `name` is a history whose table or mapping is gone, because its key is then unknown.
 pub fn refuse_ended(session: &Session, target: &Target, name: &str) -> Result<()> {
     let found = target.columns(session, name).unwrap_or_default();
-    let has = |names: [&str; 2]| names.iter().all(|name| found.iter().any(|(column, _)| column == name));
+    let has = |names: [&str; 2]| {
+        names
+            .iter()
+            .all(|name| found.iter().any(|(column, _)| column == name))
+    };
     if has(["to_version", "is_last"]) || has(["deleted_at", "deleted_version"]) {
-        return Err(Error::input(format!("{name} is no longer kept by a mapping: query it as it is, by its versions")));
+        return Err(Error::input(format!(
+            "{name} is no longer kept by a mapping: query it as it is, by its versions"
+        )));
     }
     Ok(())
 }

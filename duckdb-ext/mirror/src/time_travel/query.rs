@@ -36,7 +36,9 @@ impl BoundQuery for PastQuery {
         loop {
             let (mut read, mut handles, mut sources) = (Vec::new(), Vec::new(), Vec::new());
             for reference in &references {
-                let Some(name) = self.name_of(reference) else { continue };
+                let Some(name) = self.name_of(reference) else {
+                    continue;
+                };
                 let Some(table) = tables.table(name) else {
                     if let Some(rows) = tables.history(&session, name)? {
                         sources.push((reference.clone(), rows));
@@ -49,7 +51,11 @@ impl BoundQuery for PastQuery {
                     }
                     let (names, at, mirror) = (tables.names(), self.at, &mirror.name);
                     let others = "; write the schema of a table that is not the mirror's";
-                    let others = if reference.schema.is_empty() { others } else { "" };
+                    let others = if reference.schema.is_empty() {
+                        others
+                    } else {
+                        ""
+                    };
                     return Err(Error::not_found(format!(
                         "mirror {mirror} has no table {name} at version {at} (tables: {names}){others}"
                     )));
@@ -57,7 +63,8 @@ impl BoundQuery for PastQuery {
                 let handle = session.register(table.clone());
                 let call = sql!("_maniac_copy({})", handle.number);
                 let projection = table.table.projection.as_ref();
-                let rows = projection.map_or_else(|| call.clone(), |projection| projection.table_of(&call));
+                let rows = projection
+                    .map_or_else(|| call.clone(), |projection| projection.table_of(&call));
                 sources.push((reference.clone(), rows));
                 handles.push((handle, call, name));
                 read.push(table);
@@ -71,7 +78,9 @@ impl BoundQuery for PastQuery {
             }
             if !widened {
                 if let Ok(answer) = &mut answer {
-                    handles.iter().for_each(|(_, call, name)| answer.rename(call, name));
+                    handles
+                        .iter()
+                        .for_each(|(_, call, name)| answer.rename(call, name));
                     if read.len() == references.len() {
                         answer.mark_final();
                     }
@@ -92,13 +101,20 @@ impl PastQuery {
             let mut queries = Vec::new();
             for reference in &references {
                 let is_it = |view: &&MaterializedView| {
-                    self.name_of(reference).is_some_and(|name| view.name.eq_ignore_ascii_case(name))
+                    self.name_of(reference)
+                        .is_some_and(|name| view.name.eq_ignore_ascii_case(name))
                 };
                 match views.iter().find(is_it) {
-                    Some(MaterializedView { name, reason, query, .. }) if query.is_empty() => {
+                    Some(MaterializedView {
+                        name,
+                        reason,
+                        query,
+                        ..
+                    }) if query.is_empty() => {
                         return Err(Error::input(format!("view {name} has stopped: {reason}")));
                     }
-                    view => queries.extend(view.map(|view| (reference.clone(), sql!("({})", view.query)))),
+                    view => queries
+                        .extend(view.map(|view| (reference.clone(), sql!("({})", view.query)))),
                 }
             }
             if queries.is_empty() {
@@ -112,15 +128,23 @@ impl PastQuery {
     fn name_of<'r>(&self, reference: &'r Reference) -> Option<&'r str> {
         let target = &self.mirror.target;
         let is = |named: &str, ours: &str| named.is_empty() || named.eq_ignore_ascii_case(ours);
-        let is_ours = is(&reference.catalog, &target.catalog) && is(&reference.schema, &target.schema);
+        let is_ours =
+            is(&reference.catalog, &target.catalog) && is(&reference.schema, &target.schema);
         // `lake.orders` is short for `lake.main.orders`.
-        let is_short =
-            reference.catalog.is_empty() && target.schema == "main" && is(&reference.schema, &target.catalog);
+        let is_short = reference.catalog.is_empty()
+            && target.schema == "main"
+            && is(&reference.schema, &target.catalog);
         let is_alias = |(source, mapping): (&str, &Mapping)| {
             let name = mapping.target.as_deref().unwrap_or(source);
-            let exists = mapping.schema.as_ref().is_some_and(|schema| schema.eq_ignore_ascii_case(&reference.schema));
-            exists && is(&reference.catalog, &target.catalog) && name.eq_ignore_ascii_case(&reference.table)
+            let exists = mapping
+                .schema
+                .as_ref()
+                .is_some_and(|schema| schema.eq_ignore_ascii_case(&reference.schema));
+            exists
+                && is(&reference.catalog, &target.catalog)
+                && name.eq_ignore_ascii_case(&reference.table)
         };
-        (is_ours || is_short || self.mirror.report().mappings.iter().any(is_alias)).then_some(&reference.table)
+        (is_ours || is_short || self.mirror.report().mappings.iter().any(is_alias))
+            .then_some(&reference.table)
     }
 }

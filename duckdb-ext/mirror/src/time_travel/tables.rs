@@ -6,7 +6,9 @@ use std::sync::Arc;
 use maniac_base::Version;
 use maniac_duckdb_host::Session;
 use maniac_model::error::{Error, Result};
-use maniac_model::schema::{History, Mapping, MirrorTable, Names, OnMismatch, Tables, keep_widened};
+use maniac_model::schema::{
+    History, Mapping, MirrorTable, Names, OnMismatch, Tables, keep_widened,
+};
 use maniac_model::source::Source;
 use maniac_model::sql::Sql;
 use maniac_sink::{Target, state};
@@ -59,7 +61,10 @@ impl PastTables {
     /// the tables that their mappings do not fit.
     pub fn of(session: &Session, mirror: &Mirror, at: Version) -> Result<PastTables> {
         let (source, target, report) = (&mirror.source, &mirror.target, mirror.report());
-        let (state, now) = (state::read(session, target)?, state::read_tables(session, target)?);
+        let (state, now) = (
+            state::read(session, target)?,
+            state::read_tables(session, target)?,
+        );
         let reserved = target.reserved_names();
         let mut tables = Tables::default();
         let mut chosen: Vec<_> = source
@@ -68,46 +73,92 @@ impl PastTables {
             .filter(|table| state.selection.has_table(&table.name, table.is_virtual))
             .collect();
         // Assign names as the mirror does: existing tables first, then mapped tables.
-        chosen.sort_by_key(|table| (now.position(&table.name).is_none(), report.mappings.get(&table.name).is_none()));
+        chosen.sort_by_key(|table| {
+            (
+                now.position(&table.name).is_none(),
+                report.mappings.get(&table.name).is_none(),
+            )
+        });
         // A table that was renamed since has the mapping, and the name, that it has now.
         let mut mappings = report.mappings.clone();
-        for table in chosen.iter().filter(|table| report.mappings.get(&table.name).is_none()) {
-            let current = report
-                .lineage
-                .current_name(&table.name)
-                .filter(|name| chosen.iter().all(|other| !other.name.eq_ignore_ascii_case(name)));
-            if let Some((name, mapping)) = current.and_then(|name| Some((name, report.mappings.get(name)?.clone()))) {
-                mappings.set(&table.name, Mapping { target: mapping.target.clone().or(Some(name.into())), ..mapping });
+        for table in chosen
+            .iter()
+            .filter(|table| report.mappings.get(&table.name).is_none())
+        {
+            let current = report.lineage.current_name(&table.name).filter(|name| {
+                chosen
+                    .iter()
+                    .all(|other| !other.name.eq_ignore_ascii_case(name))
+            });
+            if let Some((name, mapping)) =
+                current.and_then(|name| Some((name, report.mappings.get(name)?.clone())))
+            {
+                mappings.set(
+                    &table.name,
+                    Mapping {
+                        target: mapping.target.clone().or(Some(name.into())),
+                        ..mapping
+                    },
+                );
             }
         }
         // An indexed column need not have existed then.
-        for (table, mapping) in mappings.clone().iter().filter(|(_, mapping)| !mapping.indexes.is_empty()) {
+        for (table, mapping) in mappings
+            .clone()
+            .iter()
+            .filter(|(_, mapping)| !mapping.indexes.is_empty())
+        {
             let target = mapping.target.clone().or(Some(table.into()));
-            mappings.set(table, Mapping { target, indexes: Vec::new(), ..mapping.clone() });
+            mappings.set(
+                table,
+                Mapping {
+                    target,
+                    indexes: Vec::new(),
+                    ..mapping.clone()
+                },
+            );
         }
-        for table in chosen.iter().filter(|table| report.lineage.leak(&mappings, table).is_none()) {
+        for table in chosen
+            .iter()
+            .filter(|table| report.lineage.leak(&mappings, table).is_none())
+        {
             let former = now.position(&table.name).map(|index| &*now[index]);
             let past = match form(session, target, &mappings, table, former) {
                 Ok(Some(form)) => form,
                 Ok(None) => {
                     let mut past = MirrorTable::of_source(table, &mut Names::default(), &reserved);
-                    former.into_iter().for_each(|former| keep_widened(former, &mut past));
+                    former
+                        .into_iter()
+                        .for_each(|former| keep_widened(former, &mut past));
                     past
                 }
                 Err(Error::Mapping { .. }) => continue,
                 Err(error) => return Err(error),
             };
-            let name = tables.names().claim(former.map_or(&past.name, |former| &former.name));
+            let name = tables
+                .names()
+                .claim(former.map_or(&past.name, |former| &former.name));
             tables.add(MirrorTable { name, ..past });
         }
         let present = now.iter().map(|table| &table.name);
         let present = present.chain(report.views.iter().map(|view| &view.name));
         let present = present.chain(report.materialized_views.iter().map(|view| &view.name));
         // The mappings also name the stopped tables.
-        let mapped = report.mappings.iter().map(|(source, mapping)| mapping.target.as_deref().unwrap_or(source));
-        let present = present.map(String::as_str).chain(mapped).map(str::to_ascii_lowercase).collect();
-        let with_history =
-            |table: &Arc<MirrorTable>| Some((report.mappings.get(&table.source)?.history().ok()??, table.clone()));
+        let mapped = report
+            .mappings
+            .iter()
+            .map(|(source, mapping)| mapping.target.as_deref().unwrap_or(source));
+        let present = present
+            .map(String::as_str)
+            .chain(mapped)
+            .map(str::to_ascii_lowercase)
+            .collect();
+        let with_history = |table: &Arc<MirrorTable>| {
+            Some((
+                report.mappings.get(&table.source)?.history().ok()??,
+                table.clone(),
+            ))
+        };
         let histories = now.iter().filter_map(with_history).collect();
         let (source, target) = (source.clone(), target.clone());
         Ok(PastTables {
@@ -129,36 +180,60 @@ impl PastTables {
 
     /// Finds a table by its name in the mirror, or else by a source name that no history has.
     pub fn table(&self, name: &str) -> Option<Arc<PastTable>> {
-        let named =
-            |of: fn(&MirrorTable) -> &str| self.tables.iter().find(|table| of(table).eq_ignore_ascii_case(name));
-        let table = named(|table| &table.name)
-            .or_else(|| named(|table| &table.source).filter(|_| self.history_named(name).is_none()))?;
+        let named = |of: fn(&MirrorTable) -> &str| {
+            self.tables
+                .iter()
+                .find(|table| of(table).eq_ignore_ascii_case(name))
+        };
+        let table = named(|table| &table.name).or_else(|| {
+            named(|table| &table.source).filter(|_| self.history_named(name).is_none())
+        })?;
         let (table, source) = ((**table).clone(), self.source.clone());
-        Some(Arc::new(PastTable { table, source, at: self.at, on_mismatch: self.on_mismatch, reads: Mutex::default() }))
+        Some(Arc::new(PastTable {
+            table,
+            source,
+            at: self.at,
+            on_mismatch: self.on_mismatch,
+            reads: Mutex::default(),
+        }))
     }
 
     fn history_named(&self, name: &str) -> Option<&(History, Arc<MirrorTable>)> {
-        self.histories.iter().find(|(history, _)| history.name.eq_ignore_ascii_case(name))
+        self.histories
+            .iter()
+            .find(|(history, _)| history.name.eq_ignore_ascii_case(name))
     }
 
     /// Returns a FROM clause for the history with this name, if there is one.
     pub fn history(&self, session: &Session, name: &str) -> Result<Option<Sql>> {
         match self.history_named(name) {
-            Some((history, table)) => history::rows_at(&self.target, table, history, self.at, self.applied).map(Some),
+            Some((history, table)) => {
+                history::rows_at(&self.target, table, history, self.at, self.applied).map(Some)
+            }
             None => history::refuse_ended(session, &self.target, name).map(|()| None),
         }
     }
 
     pub fn names(&self) -> String {
-        let mut names: Vec<&str> = self.tables.iter().map(|table| table.name.as_str()).collect();
+        let mut names: Vec<&str> = self
+            .tables
+            .iter()
+            .map(|table| table.name.as_str())
+            .collect();
         names.sort_unstable();
-        if names.is_empty() { "none".to_string() } else { names.join(", ") }
+        if names.is_empty() {
+            "none".to_string()
+        } else {
+            names.join(", ")
+        }
     }
 
     /// Widens the columns in which the scans of `read` found mismatches. Returns true if the query
     /// must run again.
     pub fn widen(&mut self, session: &Session, read: &PastTable) -> Result<bool> {
-        let Some(index) = self.tables.position(&read.table.source) else { return Ok(false) };
+        let Some(index) = self.tables.position(&read.table.source) else {
+            return Ok(false);
+        };
         let mut columns = Vec::new();
         for job in read.reads.lock().iter() {
             job.take_failure()?;
@@ -172,7 +247,15 @@ impl PastTables {
             return Ok(self.tables[index].columns != read.table.columns);
         }
         let table = self.tables.table(index);
-        widen(session, &self.target, &*self.source, self.at, table, &columns, self.on_mismatch)?;
+        widen(
+            session,
+            &self.target,
+            &*self.source,
+            self.at,
+            table,
+            &columns,
+            self.on_mismatch,
+        )?;
         Ok(true)
     }
 }

@@ -32,41 +32,69 @@ pub struct BatchReader {
 impl BatchReader {
     /// Returns the next batch, and whether more commits follow it. Unreadable commits are skipped
     /// if a readable one follows, because that one includes their changes.
-    pub fn read(&mut self, applier: &Applier, batch_size: usize, behind: bool) -> Result<(Vec<Commit>, bool)> {
-        let limit = if behind { batch_size.max(CATCH_UP_COMMITS) } else { batch_size };
+    pub fn read(
+        &mut self,
+        applier: &Applier,
+        batch_size: usize,
+        behind: bool,
+    ) -> Result<(Vec<Commit>, bool)> {
+        let limit = if behind {
+            batch_size.max(CATCH_UP_COMMITS)
+        } else {
+            batch_size
+        };
         let mut batch: Vec<Commit> = Vec::new();
         let mut coalesce = Coalesce::new(applier.sink().capabilities().renames_altered);
         let mut memory = 0;
         let mut unreadable = None;
         let mut left_out = HashSet::new();
-        self.copy_costs.begin(behind, applier.sink().capabilities().costs);
+        self.copy_costs
+            .begin(behind, applier.sink().capabilities().costs);
         let (source, applied) = (applier.source(), applier.version());
-        if behind && !applier.state().mapper.has_histories() && !source.is_cached(applied) && source.head()? > applied {
-            return Err(Error::HistoryPruned("a reload costs less than downloading the commits".into()));
+        if behind
+            && !applier.state().mapper.has_histories()
+            && !source.is_cached(applied)
+            && source.head()? > applied
+        {
+            return Err(Error::HistoryPruned(
+                "a reload costs less than downloading the commits".into(),
+            ));
         }
         if behind && let Some(squashed) = self.squash_backlog(applier)? {
             return Ok((vec![squashed], false));
         }
-        let mut commits = applier.source().commits(applier.version(), table_filter(applier.options()))?;
-        while let Some(commit) =
-            commits.next(&mut |at, table, extent| self.strategy(applier, at, table, extent) == Strategy::Follow)?
-        {
+        let mut commits = applier
+            .source()
+            .commits(applier.version(), table_filter(applier.options()))?;
+        while let Some(commit) = commits.next(&mut |at, table, extent| {
+            self.strategy(applier, at, table, extent) == Strategy::Follow
+        })? {
             if let Some(reason) = commit.unreadable {
-                unreadable.get_or_insert(Error::Unreadable { version: commit.version, reason });
+                unreadable.get_or_insert(Error::Unreadable {
+                    version: commit.version,
+                    reason,
+                });
                 continue;
             }
             unreadable = None;
             let more = commit.memory();
-            let full = !batch.is_empty() && (batch.len() >= limit || memory + more > MAX_BATCH_BYTES);
+            let full =
+                !batch.is_empty() && (batch.len() >= limit || memory + more > MAX_BATCH_BYTES);
             let is_alone = needs_own_batch(applier.state(), &commit);
             if full || is_alone && !batch.is_empty() || !coalesce.takes(&commit) {
                 return Ok((batch, true));
             }
             memory += more;
-            if commit.left_out.iter().any(|table| !left_out.contains(table)) {
+            if commit
+                .left_out
+                .iter()
+                .any(|table| !left_out.contains(table))
+            {
                 left_out.extend(commit.left_out.iter().cloned());
                 for table in &commit.left_out {
-                    batch.iter_mut().for_each(|earlier| earlier.leave_out(table));
+                    batch
+                        .iter_mut()
+                        .for_each(|earlier| earlier.leave_out(table));
                 }
                 memory = batch.iter().map(Commit::memory).sum::<usize>() + more;
             }
@@ -78,7 +106,11 @@ impl BatchReader {
             }
         }
         if let Some(error) = unreadable {
-            return if batch.is_empty() { Err(error) } else { Ok((batch, true)) };
+            return if batch.is_empty() {
+                Err(error)
+            } else {
+                Ok((batch, true))
+            };
         }
         Ok((batch, false))
     }
@@ -90,7 +122,8 @@ impl BatchReader {
         if let Some(commit) = squashed {
             self.copy_costs.each = commit.version;
         }
-        let is_coarse = squashed.is_some() || commits.iter().any(|commit| !commit.left_out.is_empty());
+        let is_coarse =
+            squashed.is_some() || commits.iter().any(|commit| !commit.left_out.is_empty());
         let rereads = is_coarse && error.is_value_error();
         self.copy_costs.follow_next |= rereads;
         rereads
@@ -114,51 +147,94 @@ impl BatchReader {
             Some(commit) => self.count(commit),
             None => {
                 self.copy_costs.each = head;
-                self.copy_costs.tables.values_mut().for_each(|table| (table.size, table.copied) = (None, false));
+                self.copy_costs
+                    .tables
+                    .values_mut()
+                    .for_each(|table| (table.size, table.copied) = (None, false));
             }
         }
         Ok(squashed)
     }
 
     fn try_squash(&mut self, applier: &Applier) -> Result<Option<Commit>> {
-        match applier.source().backlog(applier.version(), table_filter(applier.options()))? {
-            Some(backlog) if is_worth_joining(backlog.bytes(), backlog.page_bytes()) => {
-                backlog.squash(&mut |at, table, extent| match self.strategy(applier, at, table, extent) {
-                    Strategy::Follow if !is_large(extent) => ControlFlow::Continue(true),
-                    Strategy::Copy => ControlFlow::Continue(false),
-                    Strategy::Follow | Strategy::TooLarge => ControlFlow::Break(()),
-                })
-            }
+        match applier
+            .source()
+            .backlog(applier.version(), table_filter(applier.options()))?
+        {
+            Some(backlog) if is_worth_joining(backlog.bytes(), backlog.page_bytes()) => backlog
+                .squash(
+                    &mut |at, table, extent| match self.strategy(applier, at, table, extent) {
+                        Strategy::Follow if !is_large(extent) => ControlFlow::Continue(true),
+                        Strategy::Copy => ControlFlow::Continue(false),
+                        Strategy::Follow | Strategy::TooLarge => ControlFlow::Break(()),
+                    },
+                ),
             _ => Ok(None),
         }
     }
 
     /// Chooses the strategy for a table's changes in one commit and in the batch before it.
-    fn strategy(&mut self, applier: &Applier, at: Version, table: &str, extent: Extent) -> Strategy {
+    fn strategy(
+        &mut self,
+        applier: &Applier,
+        at: Version,
+        table: &str,
+        extent: Extent,
+    ) -> Strategy {
         let costs = applier.sink().capabilities().costs;
-        let known = applier.state().tables.position(table).map(|index| &applier.state().tables[index]);
+        let known = applier
+            .state()
+            .tables
+            .position(table)
+            .map(|index| &applier.state().tables[index]);
         // Under the policy `error`, a reload would fail on the values that an earlier mismatch
         // policy has moved to the rejects table.
         let must_follow = known.is_some_and(|known| {
-            applier.options().on_mismatch == OnMismatch::Error && applier.rejects().may_have(&known.name)
+            applier.options().on_mismatch == OnMismatch::Error
+                && applier.rejects().may_have(&known.name)
         });
         if self.copy_costs.follow_all || must_follow {
             return Strategy::Follow;
         }
-        let estimate = self.copy_costs.tables.entry(table.to_ascii_lowercase()).or_default();
-        estimate.copied |=
-            known.is_none() && extent.bytes > MAX_IGNORED_BYTES && !applier.options().selection.has(table);
+        let estimate = self
+            .copy_costs
+            .tables
+            .entry(table.to_ascii_lowercase())
+            .or_default();
+        estimate.copied |= known.is_none()
+            && extent.bytes > MAX_IGNORED_BYTES
+            && !applier.options().selection.has(table);
         let rows = estimate.rows + extent.rows;
         if estimate.copied || rows < MIN_ROWS_FOR_COPY {
-            return if estimate.copied { Strategy::Copy } else { Strategy::Follow };
+            return if estimate.copied {
+                Strategy::Copy
+            } else {
+                Strategy::Follow
+            };
         }
-        if estimate.size.is_none_or(|size| rows > size.at + size.at * RESIZE_PERCENT / 100) {
+        if estimate
+            .size
+            .is_none_or(|size| rows > size.at + size.at * RESIZE_PERCENT / 100)
+        {
             // An unreadable table fails later, where the error can be reported.
-            let size = |at| applier.source().estimate_rows(at, table).unwrap_or(u64::MAX);
-            let before = estimate.size.map_or_else(|| size(applier.version()), |size| size.before);
-            estimate.size = Some(Size { before, after: size(at), at: rows });
+            let size = |at| {
+                applier
+                    .source()
+                    .estimate_rows(at, table)
+                    .unwrap_or(u64::MAX)
+            };
+            let before = estimate
+                .size
+                .map_or_else(|| size(applier.version()), |size| size.before);
+            estimate.size = Some(Size {
+                before,
+                after: size(at),
+                at: rows,
+            });
         }
-        let copy = estimate.size.is_some_and(|size| costs.prefer_copy(estimate.spent, rows, size));
+        let copy = estimate
+            .size
+            .is_some_and(|size| costs.prefer_copy(estimate.spent, rows, size));
         // An unknown table needs no changes: it is not mirrored, or this batch will load it.
         estimate.copied = known.is_none() || copy || is_large(extent);
         match (estimate.copied, known.is_none() || copy) {
@@ -170,7 +246,11 @@ impl BatchReader {
 
     fn count(&mut self, commit: &Commit) {
         for changes in &commit.tables {
-            let estimate = self.copy_costs.tables.entry(changes.table.to_ascii_lowercase()).or_default();
+            let estimate = self
+                .copy_costs
+                .tables
+                .entry(changes.table.to_ascii_lowercase())
+                .or_default();
             estimate.rows += changes.rows.len() as u64;
         }
     }

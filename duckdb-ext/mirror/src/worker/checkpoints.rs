@@ -29,8 +29,16 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(2);
 const PAUSE: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(16));
 
 /// Checkpoints after a batch if necessary. Waits while another mirror of the database does so.
-pub fn run_if_overdue(sessions: &Weak<Sessions>, mirror: &Mirror, session: &Session, wal: &Wal) -> Result<()> {
-    let Some(shared) = sessions.upgrade().map(|sessions| sessions.checkpoints(&mirror.target.catalog)) else {
+pub fn run_if_overdue(
+    sessions: &Weak<Sessions>,
+    mirror: &Mirror,
+    session: &Session,
+    wal: &Wal,
+) -> Result<()> {
+    let Some(shared) = sessions
+        .upgrade()
+        .map(|sessions| sessions.checkpoints(&mirror.target.catalog))
+    else {
         return Ok(());
     };
     let mut attempts = loop {
@@ -40,18 +48,25 @@ pub fn run_if_overdue(sessions: &Weak<Sessions>, mirror: &Mirror, session: &Sess
             None => {}
         }
     };
-    if attempts.looked.is_some_and(|looked| looked.elapsed() < CHECK_INTERVAL) {
+    if attempts
+        .looked
+        .is_some_and(|looked| looked.elapsed() < CHECK_INTERVAL)
+    {
         return Ok(());
     }
     attempts.looked = Some(Instant::now());
-    let ControlFlow::Continue(threshold) = mirror.with_duckdb(sessions, || Wal::threshold(session))? else {
+    let ControlFlow::Continue(threshold) =
+        mirror.with_duckdb(sessions, || Wal::threshold(session))?
+    else {
         return Ok(());
     };
     let size = wal.size();
     if size < attempts.size {
         (attempts.size, attempts.failures) = (0, 0);
     }
-    let overdue = threshold.saturating_mul(OVERDUE_FACTOR).max(2 * attempts.size);
+    let overdue = threshold
+        .saturating_mul(OVERDUE_FACTOR)
+        .max(2 * attempts.size);
     // A caller that waits for a version may hold the very transaction that blocks the checkpoint,
     // so prefer a later time.
     if size <= overdue || mirror.is_urgent() && size / 2 <= overdue {
@@ -59,9 +74,14 @@ pub fn run_if_overdue(sessions: &Weak<Sessions>, mirror: &Mirror, session: &Sess
     }
     let deadline = Instant::now() + PAUSE.delay_after(attempts.failures);
     (attempts.size, attempts.failures) = (size, attempts.failures + 1);
-    tracing::info!(wal_bytes = size, attempt = attempts.failures, "pausing for an overdue DuckDB checkpoint");
+    tracing::info!(
+        wal_bytes = size,
+        attempt = attempts.failures,
+        "pausing for an overdue DuckDB checkpoint"
+    );
     while Instant::now() < deadline && !mirror.has_request() {
-        if mirror.with_duckdb(sessions, || wal.checkpoint(session))? != ControlFlow::Continue(false) {
+        if mirror.with_duckdb(sessions, || wal.checkpoint(session))? != ControlFlow::Continue(false)
+        {
             (attempts.size, attempts.failures) = (0, 0);
             break;
         }
@@ -74,8 +94,12 @@ pub fn run_if_overdue(sessions: &Weak<Sessions>, mirror: &Mirror, session: &Sess
 /// (docs/design/mappings.md#secondary-indexes).
 pub fn persist_indexes(applier: &Applier, wal: Option<&Wal>) {
     let state = applier.state();
-    let has_indexes = state.views.has_indexes() || state.tables.iter().any(|table| table.has_indexes());
-    if let Some(Err(error)) = wal.filter(|_| has_indexes).map(|wal| indexes::persist(applier.connection(), wal)) {
+    let has_indexes =
+        state.views.has_indexes() || state.tables.iter().any(|table| table.has_indexes());
+    if let Some(Err(error)) = wal
+        .filter(|_| has_indexes)
+        .map(|wal| indexes::persist(applier.connection(), wal))
+    {
         tracing::warn!(kind = ?error.kind(), "DuckDB checkpoint failed");
     }
 }

@@ -36,7 +36,10 @@ impl LakeWatch {
     }
 
     pub fn is_due(&self) -> bool {
-        self.publish_at.is_some() || self.checked.is_none_or(|checked| checked.elapsed() >= PERIOD)
+        self.publish_at.is_some()
+            || self
+                .checked
+                .is_none_or(|checked| checked.elapsed() >= PERIOD)
     }
 
     /// Checks the lake. Returns the reason for a repair, if one is needed.
@@ -47,15 +50,23 @@ impl LakeWatch {
         let mut verified = connection.verify().or_else(|_| connection.verify());
         if verified.is_ok() && *self.files_due.get_or_insert(now + FIRST_FILE_CHECK) <= now {
             self.files_due = Some(now + FILE_PERIOD);
-            verified =
-                connection.with_continuity(|continuity| continuity.check_files(&connection.session)).unwrap_or(Ok(()));
+            verified = connection
+                .with_continuity(|continuity| continuity.check_files(&connection.session))
+                .unwrap_or(Ok(()));
         }
-        if let Some(reason) = connection.with_continuity(|continuity| continuity.discontinuity()).flatten() {
+        if let Some(reason) = connection
+            .with_continuity(|continuity| continuity.discontinuity())
+            .flatten()
+        {
             return Ok(Some(reason));
         }
         verified?;
         self.checked = Some(now);
-        if self.publish_at.take_if(|version| *version <= pipeline.applier.version()).is_some() {
+        if self
+            .publish_at
+            .take_if(|version| *version <= pipeline.applier.version())
+            .is_some()
+        {
             // The status shows a failure, and the next maintenance retries.
             drop(pipeline.publish_to_iceberg());
         }
@@ -64,7 +75,12 @@ impl LakeWatch {
 
     /// Resumes from the lake's state. Like an attach, it pauses other mirrors at times, so the
     /// caller must hold the lake's lock but not the sessions' work guard.
-    pub fn repair(&mut self, pipeline: &mut Pipeline, mirror: &Mirror, reason: Discontinuity) -> Result<()> {
+    pub fn repair(
+        &mut self,
+        pipeline: &mut Pipeline,
+        mirror: &Mirror,
+        reason: Discontinuity,
+    ) -> Result<()> {
         tracing::warn!(?reason, "resuming from the state of the lake");
         mirror.update(|report| {
             report.complete = Version(0);
@@ -72,9 +88,14 @@ impl LakeWatch {
                 report.record_error(&reason.error(&mirror.target));
             }
         });
-        let former = self.former.get_or_insert_with(|| pipeline.applier.state().clone());
+        let former = self
+            .former
+            .get_or_insert_with(|| pipeline.applier.state().clone());
         if let Err(error) = reattach(pipeline, mirror, former, reason) {
-            pipeline.applier.connection().with_continuity(|continuity| continuity.interrupt(reason));
+            pipeline
+                .applier
+                .connection()
+                .with_continuity(|continuity| continuity.interrupt(reason));
             pipeline.applier.mark_in_doubt();
             return Err(error);
         }

@@ -15,14 +15,17 @@ use crate::worker::thread::Worker;
 /// # Errors
 /// Fails if DuckDB cannot be queried for the database's file, or if the thread cannot be spawned.
 pub fn start(sessions: &Arc<Sessions>, mirror: &Arc<Mirror>, pipeline: Pipeline) -> Result<()> {
-    mirror.activity.get_or_init(|| pipeline.applier.connection().session.activity().clone());
+    mirror
+        .activity
+        .get_or_init(|| pipeline.applier.connection().session.activity().clone());
     let mut worker = Worker::new(sessions, mirror, pipeline)?;
     let run = move || {
         worker.run(None);
         worker.finish(None);
     };
     mirror.set_thread(
-        threads::spawn(&format!("maniac {}", mirror.name), run).map_err(|error| Error::input(error.to_string()))?,
+        threads::spawn(&format!("maniac {}", mirror.name), run)
+            .map_err(|error| Error::input(error.to_string()))?,
     );
     Ok(())
 }

@@ -79,7 +79,11 @@ impl WorkerPool {
     /// # Errors
     /// Fails if there are too few free connections, or if a thread cannot be started.
     pub fn start(sessions: &Arc<Sessions>, threads: usize) -> Result<WorkerPool> {
-        let pool = WorkerPool { sessions: Arc::downgrade(sessions), queue: Arc::default(), threads: Mutex::default() };
+        let pool = WorkerPool {
+            sessions: Arc::downgrade(sessions),
+            queue: Arc::default(),
+            threads: Mutex::default(),
+        };
         for _ in 0..threads {
             let (queue, session) = (pool.queue.clone(), sessions.lease()?);
             pool.spawn("maniac-tenants", move || queue.serve(session))?;
@@ -90,7 +94,9 @@ impl WorkerPool {
     }
 
     fn spawn(&self, name: &str, run: impl FnOnce() + Send + 'static) -> Result<()> {
-        self.threads.lock().push(threads::spawn(name, run).map_err(|error| Error::input(error.to_string()))?);
+        self.threads
+            .lock()
+            .push(threads::spawn(name, run).map_err(|error| Error::input(error.to_string()))?);
         Ok(())
     }
 
@@ -99,8 +105,17 @@ impl WorkerPool {
     /// # Errors
     /// Fails if DuckDB cannot be queried for the database's file, or if the pool has been closed.
     pub fn add(&self, mirror: &Arc<Mirror>, pipeline: Pipeline) -> Result<()> {
-        let closed = || Error::input(format!("the tenants of mirror {} have been detached", mirror.name));
-        let mut worker = Box::new(Worker::new(&self.sessions.upgrade().ok_or_else(closed)?, mirror, pipeline)?);
+        let closed = || {
+            Error::input(format!(
+                "the tenants of mirror {} have been detached",
+                mirror.name
+            ))
+        };
+        let mut worker = Box::new(Worker::new(
+            &self.sessions.upgrade().ok_or_else(closed)?,
+            mirror,
+            pipeline,
+        )?);
         drop(worker.take_session());
         let mut state = self.queue.state.lock();
         if state.is_closed {
@@ -117,7 +132,9 @@ impl WorkerPool {
             },
         );
         drop(state);
-        mirror.set_waker(Box::new(move || queue.upgrade().map_or((), |queue| queue.wake(&[id]))));
+        mirror.set_waker(Box::new(move || {
+            queue.upgrade().map_or((), |queue| queue.wake(&[id]))
+        }));
         self.queue.wake(&[id]);
         Ok(())
     }
@@ -126,13 +143,22 @@ impl WorkerPool {
     pub fn close(&self) {
         let mut state = self.queue.state.lock();
         state.is_closed = true;
-        let mirrors: Vec<Arc<Mirror>> = state.members.values().map(|member| member.mirror.clone()).collect();
+        let mirrors: Vec<Arc<Mirror>> = state
+            .members
+            .values()
+            .map(|member| member.mirror.clone())
+            .collect();
         drop(state);
         self.queue.changed.notify_all();
         mirrors.iter().for_each(|mirror| mirror.request_stop());
-        mirrors.iter().for_each(|mirror| mirror.interrupting(None, || mirror.stop()));
+        mirrors
+            .iter()
+            .for_each(|mirror| mirror.interrupting(None, || mirror.stop()));
         // A worker's panic has been caught and reported.
-        self.threads.lock().drain(..).for_each(|thread| drop(thread.join()));
+        self.threads
+            .lock()
+            .drain(..)
+            .for_each(|thread| drop(thread.join()));
     }
 }
 
@@ -148,7 +174,9 @@ impl QueueState {
     }
 
     fn wake(&mut self, id: u64) {
-        let Some(Member { phase, .. }) = self.members.get_mut(&id) else { return };
+        let Some(Member { phase, .. }) = self.members.get_mut(&id) else {
+            return;
+        };
         match std::mem::replace(phase, Phase::Ready) {
             Phase::Parked(worker, _) => self.ready.push_back((id, worker)),
             Phase::Ready => {}
@@ -168,7 +196,10 @@ impl Queue {
     fn publish(&self, state: MutexGuard<'_, QueueState>) {
         let is_contended = state.ready.len() > state.idle_threads;
         let was_contended = self.is_contended.swap(is_contended, Ordering::SeqCst);
-        let running = state.members.values().filter(|member| matches!(member.phase, Phase::Running { .. }));
+        let running = state
+            .members
+            .values()
+            .filter(|member| matches!(member.phase, Phase::Running { .. }));
         let preempted: Vec<Arc<Mirror>> = match is_contended && !was_contended {
             true => running.map(|member| member.mirror.clone()).collect(),
             false => Vec::new(),
@@ -177,19 +208,26 @@ impl Queue {
             self.changed.notify_all();
         }
         drop(state);
-        preempted.iter().for_each(|mirror| mirror.source.interrupt());
+        preempted
+            .iter()
+            .for_each(|mirror| mirror.source.interrupt());
     }
 
     /// Waits for a ready worker. Returns `None` when the pool has ended.
     fn next(&self, mut state: MutexGuard<'_, QueueState>) -> Option<(u64, Box<Worker>)> {
         state.idle_threads += 1;
-        self.changed.wait_while(&mut state, |state| state.ready.is_empty() && !state.has_ended());
+        self.changed.wait_while(&mut state, |state| {
+            state.ready.is_empty() && !state.has_ended()
+        });
         state.idle_threads -= 1;
         let Some((id, worker)) = state.ready.pop_front() else {
             self.changed.notify_all();
             return None;
         };
-        state.members.entry(id).and_modify(|member| member.phase = Phase::Running { is_woken: false });
+        state
+            .members
+            .entry(id)
+            .and_modify(|member| member.phase = Phase::Running { is_woken: false });
         self.publish(state);
         Some((id, worker))
     }
@@ -208,7 +246,9 @@ impl Queue {
             };
             session = worker.take_session();
             state = self.state.lock();
-            let Some(member) = state.members.get_mut(&id) else { continue };
+            let Some(member) = state.members.get_mut(&id) else {
+                continue;
+            };
             let is_woken = matches!(member.phase, Phase::Running { is_woken: true });
             (member.phase, member.parked_at) = (Phase::Parked(worker, wakeup), Instant::now());
             if is_woken || wakeup.at.is_some_and(|at| at <= Instant::now()) {
@@ -226,17 +266,23 @@ impl Queue {
                 return;
             }
             let is_full_round = now >= next_full_round;
-            let polled = state.members.iter().filter(|(_, member)| is_full_round || now < member.parked_at + RECENT);
+            let polled = state
+                .members
+                .iter()
+                .filter(|(_, member)| is_full_round || now < member.parked_at + RECENT);
             let parked = polled.filter_map(|(id, member)| match &member.phase {
                 Phase::Parked(_, wakeup) => Some((*id, member.mirror.clone(), *wakeup)),
                 Phase::Ready | Phase::Running { .. } => None,
             });
             let parked: Vec<_> = parked.collect();
             drop(state);
-            let due = parked.into_iter().filter(|(_, mirror, wakeup)| wakeup.is_due(mirror, now));
+            let due = parked
+                .into_iter()
+                .filter(|(_, mirror, wakeup)| wakeup.is_due(mirror, now));
             self.wake(&due.map(|(id, ..)| id).collect::<Vec<_>>());
             if is_full_round {
-                next_full_round = now + (thread_cpu_time().saturating_sub(start) * PAUSE_PER_CPU_TIME).min(MAX_PAUSE);
+                next_full_round = now
+                    + (thread_cpu_time().saturating_sub(start) * PAUSE_PER_CPU_TIME).min(MAX_PAUSE);
             }
             thread::sleep(WATCH_INTERVAL);
         }

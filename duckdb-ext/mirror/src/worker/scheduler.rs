@@ -84,11 +84,18 @@ pub struct Scheduler {
 
 impl Scheduler {
     pub fn new(maintenance_interval: Duration, now: Instant) -> Scheduler {
-        Scheduler { seen: Version(0), last_batch: None, maintenance_interval, last_maintenance: now }
+        Scheduler {
+            seen: Version(0),
+            last_batch: None,
+            maintenance_interval,
+            last_maintenance: now,
+        }
     }
 
     pub fn next(&self, health: Health, work: PendingWork, now: Instant) -> Action {
-        if !self.maintenance_interval.is_zero() && now - self.last_maintenance >= self.maintenance_interval {
+        if !self.maintenance_interval.is_zero()
+            && now - self.last_maintenance >= self.maintenance_interval
+        {
             return Action::Maintain;
         }
         let may_sleep = !health.is_urgent && health.state == State::Streaming;
@@ -98,14 +105,24 @@ impl Scheduler {
         let flushes = work.flush_in.is_some() && !health.is_stuck;
         let timeout = match flushes || health.failures > 0 || work.has_migration_step {
             true => Duration::ZERO,
-            false => work.refresh_in.map_or(MAX_POLL_INTERVAL, |left| left.min(MAX_POLL_INTERVAL)),
+            false => work
+                .refresh_in
+                .map_or(MAX_POLL_INTERVAL, |left| left.min(MAX_POLL_INTERVAL)),
         };
-        Action::Poll { after: self.seen, timeout }
+        Action::Poll {
+            after: self.seen,
+            timeout,
+        }
     }
 
     /// Returns the time until which commits should accumulate, or `None` to apply them at once.
     /// `interval` is the batch interval of the user or of a lake.
-    pub fn batch_deadline(&self, state: State, interval: Option<Duration>, now: Instant) -> Option<Instant> {
+    pub fn batch_deadline(
+        &self,
+        state: State,
+        interval: Option<Duration>,
+        now: Instant,
+    ) -> Option<Instant> {
         let (start, cpu_time) = self.last_batch.filter(|_| state != State::CatchingUp)?;
         Some(start + batch_interval(interval, cpu_time)).filter(|deadline| *deadline > now)
     }
@@ -126,21 +143,35 @@ impl Scheduler {
     }
 
     pub fn is_idle(&self, now: Instant) -> bool {
-        self.last_batch.is_none_or(|(start, _)| now - start >= IDLE_AFTER)
+        self.last_batch
+            .is_none_or(|(start, _)| now - start >= IDLE_AFTER)
     }
 
     /// Returns how much longer a worker in a pool may wait for a commit on its thread.
     pub fn linger(&self, now: Instant) -> Duration {
-        self.last_batch.map_or(Duration::ZERO, |(start, _)| (start + LINGER).saturating_duration_since(now))
+        self.last_batch.map_or(Duration::ZERO, |(start, _)| {
+            (start + LINGER).saturating_duration_since(now)
+        })
     }
 
     /// Returns the time at which a worker has work even without a commit. `has_idle_work` says that
     /// it has not been idle since its last batch.
-    pub fn next_timer(&self, work: PendingWork, has_idle_work: bool, now: Instant) -> Option<Instant> {
-        let maintenance =
-            (!self.maintenance_interval.is_zero()).then(|| self.last_maintenance + self.maintenance_interval);
-        let idle = self.last_batch.filter(|_| has_idle_work).map(|(start, _)| start + IDLE_AFTER);
-        [maintenance, idle, work.refresh_in.map(|left| now + left)].into_iter().flatten().min()
+    pub fn next_timer(
+        &self,
+        work: PendingWork,
+        has_idle_work: bool,
+        now: Instant,
+    ) -> Option<Instant> {
+        let maintenance = (!self.maintenance_interval.is_zero())
+            .then(|| self.last_maintenance + self.maintenance_interval);
+        let idle = self
+            .last_batch
+            .filter(|_| has_idle_work)
+            .map(|(start, _)| start + IDLE_AFTER);
+        [maintenance, idle, work.refresh_in.map(|left| now + left)]
+            .into_iter()
+            .flatten()
+            .min()
     }
 
     pub fn poll_at_once(&mut self) {
@@ -163,7 +194,8 @@ impl Scheduler {
 }
 
 fn batch_interval(fixed: Option<Duration>, cpu_time: Duration) -> Duration {
-    fixed.unwrap_or((cpu_time * INTERVAL_PER_CPU_TIME).clamp(MIN_BATCH_INTERVAL, MAX_BATCH_INTERVAL))
+    fixed
+        .unwrap_or((cpu_time * INTERVAL_PER_CPU_TIME).clamp(MIN_BATCH_INTERVAL, MAX_BATCH_INTERVAL))
 }
 
 #[cfg(test)]
@@ -171,15 +203,27 @@ mod tests {
     use super::*;
     use crate::fixtures::interrupt_error;
 
-    const STREAMING: Health = Health { state: State::Streaming, failures: 0, is_stuck: false, is_urgent: false };
-    const NO_WORK: PendingWork = PendingWork { flush_in: None, refresh_in: None, has_migration_step: false };
+    const STREAMING: Health = Health {
+        state: State::Streaming,
+        failures: 0,
+        is_stuck: false,
+        is_urgent: false,
+    };
+    const NO_WORK: PendingWork = PendingWork {
+        flush_in: None,
+        refresh_in: None,
+        has_migration_step: false,
+    };
 
     fn ms(count: u64) -> Duration {
         Duration::from_millis(count)
     }
 
     fn poll(after: u64, timeout_ms: u64) -> Action {
-        Action::Poll { after: Version(after), timeout: ms(timeout_ms) }
+        Action::Poll {
+            after: Version(after),
+            timeout: ms(timeout_ms),
+        }
     }
 
     fn at_version_7(maintenance_ms: u64) -> (Scheduler, Instant) {
@@ -194,28 +238,95 @@ mod tests {
         let (scheduler, now) = at_version_7(0);
         let next = |work| scheduler.next(STREAMING, work, now);
         assert_eq!(next(NO_WORK), poll(7, 5_000));
-        assert_eq!(next(PendingWork { refresh_in: Some(ms(30)), ..NO_WORK }), poll(7, 30));
-        assert_eq!(next(PendingWork { refresh_in: Some(ms(60_000)), ..NO_WORK }), poll(7, 5_000));
-        assert_eq!(next(PendingWork { has_migration_step: true, ..NO_WORK }), poll(7, 0));
-        assert_eq!(scheduler.next(Health { failures: 1, ..STREAMING }, NO_WORK, now), poll(7, 0));
+        assert_eq!(
+            next(PendingWork {
+                refresh_in: Some(ms(30)),
+                ..NO_WORK
+            }),
+            poll(7, 30)
+        );
+        assert_eq!(
+            next(PendingWork {
+                refresh_in: Some(ms(60_000)),
+                ..NO_WORK
+            }),
+            poll(7, 5_000)
+        );
+        assert_eq!(
+            next(PendingWork {
+                has_migration_step: true,
+                ..NO_WORK
+            }),
+            poll(7, 0)
+        );
+        assert_eq!(
+            scheduler.next(
+                Health {
+                    failures: 1,
+                    ..STREAMING
+                },
+                NO_WORK,
+                now
+            ),
+            poll(7, 0)
+        );
     }
 
     #[test]
     fn a_lake_tier_sleeps_until_a_flush_is_needed() {
         let (scheduler, now) = at_version_7(0);
-        let next = |health, left| scheduler.next(health, PendingWork { flush_in: Some(ms(left)), ..NO_WORK }, now);
+        let next = |health, left| {
+            scheduler.next(
+                health,
+                PendingWork {
+                    flush_in: Some(ms(left)),
+                    ..NO_WORK
+                },
+                now,
+            )
+        };
         assert_eq!(next(STREAMING, 300), Action::Sleep(ms(300)));
         assert_eq!(next(STREAMING, 60_000), Action::Sleep(ms(1_000)));
         assert_eq!(next(STREAMING, 0), poll(7, 0));
-        assert_eq!(next(Health { is_urgent: true, ..STREAMING }, 300), poll(7, 0));
-        assert_eq!(next(Health { state: State::CatchingUp, ..STREAMING }, 300), poll(7, 0));
-        assert_eq!(next(Health { state: State::Error, is_stuck: true, ..STREAMING }, 0), poll(7, 5_000));
+        assert_eq!(
+            next(
+                Health {
+                    is_urgent: true,
+                    ..STREAMING
+                },
+                300
+            ),
+            poll(7, 0)
+        );
+        assert_eq!(
+            next(
+                Health {
+                    state: State::CatchingUp,
+                    ..STREAMING
+                },
+                300
+            ),
+            poll(7, 0)
+        );
+        assert_eq!(
+            next(
+                Health {
+                    state: State::Error,
+                    is_stuck: true,
+                    ..STREAMING
+                },
+                0
+            ),
+            poll(7, 5_000)
+        );
     }
 
     #[test]
     fn the_maintenance_interval_starts_when_the_last_run_ends() {
         let (mut scheduler, start) = at_version_7(100);
-        let is_due = |scheduler: &Scheduler, at| scheduler.next(STREAMING, NO_WORK, start + ms(at)) == Action::Maintain;
+        let is_due = |scheduler: &Scheduler, at| {
+            scheduler.next(STREAMING, NO_WORK, start + ms(at)) == Action::Maintain
+        };
         assert_eq!([99, 100].map(|at| is_due(&scheduler, at)), [false, true]);
         scheduler.record_maintenance(start + ms(150));
         assert_eq!([249, 250].map(|at| is_due(&scheduler, at)), [false, true]);
@@ -226,16 +337,26 @@ mod tests {
         let (mut scheduler, now) = at_version_7(0);
         assert_eq!(scheduler.batch_deadline(State::Streaming, None, now), None);
         scheduler.record_batch(now, ms(10));
-        assert_eq!(scheduler.batch_deadline(State::Streaming, None, now), Some(now + ms(30)));
-        assert_eq!(scheduler.batch_deadline(State::Streaming, None, now + ms(30)), None);
+        assert_eq!(
+            scheduler.batch_deadline(State::Streaming, None, now),
+            Some(now + ms(30))
+        );
+        assert_eq!(
+            scheduler.batch_deadline(State::Streaming, None, now + ms(30)),
+            None
+        );
         assert_eq!(scheduler.batch_deadline(State::CatchingUp, None, now), None);
-        assert_eq!([3_999, 4_000].map(|at| scheduler.is_idle(now + ms(at))), [false, true]);
+        assert_eq!(
+            [3_999, 4_000].map(|at| scheduler.is_idle(now + ms(at))),
+            [false, true]
+        );
     }
 
     #[test]
     fn costly_batches_are_further_apart_unless_the_user_has_chosen() {
-        let intervals =
-            |chosen: Option<u64>| [1, 16, 900].map(|cpu_time| batch_interval(chosen.map(ms), ms(cpu_time)).as_millis());
+        let intervals = |chosen: Option<u64>| {
+            [1, 16, 900].map(|cpu_time| batch_interval(chosen.map(ms), ms(cpu_time)).as_millis())
+        };
         assert_eq!(intervals(None), [20, 48, 100]);
         assert_eq!(intervals(Some(0)), [0; 3]);
         assert_eq!(intervals(Some(5_000)), [5_000; 3]);
@@ -244,18 +365,34 @@ mod tests {
     #[test]
     fn only_transient_errors_are_retried_with_backoff() {
         let (mut scheduler, _) = at_version_7(0);
-        let reactions = [1, 2, 99].map(|failures| scheduler.on_error(&Error::source("busy"), failures, false));
+        let reactions =
+            [1, 2, 99].map(|failures| scheduler.on_error(&Error::source("busy"), failures, false));
         assert_eq!(reactions, [40, 80, 5_000].map(ms).map(Reaction::RetryAfter));
-        assert_eq!(scheduler.on_error(&Error::Gone(String::new()), 1, true), Reaction::GiveUp);
-        let unreadable = Error::Unreadable { version: Version(6), reason: String::new() };
-        assert_eq!(scheduler.on_error(&unreadable, 1, false), Reaction::AwaitCommit(Version(7)));
+        assert_eq!(
+            scheduler.on_error(&Error::Gone(String::new()), 1, true),
+            Reaction::GiveUp
+        );
+        let unreadable = Error::Unreadable {
+            version: Version(6),
+            reason: String::new(),
+        };
+        assert_eq!(
+            scheduler.on_error(&unreadable, 1, false),
+            Reaction::AwaitCommit(Version(7))
+        );
     }
 
     #[test]
     fn a_batch_that_a_request_interrupts_is_retried_at_once() {
         let (mut scheduler, now) = at_version_7(0);
-        assert_eq!(scheduler.on_error(&interrupt_error(), 1, false), Reaction::RetryAfter(ms(40)));
-        assert_eq!(scheduler.on_error(&interrupt_error(), 1, true), Reaction::RetryNow);
+        assert_eq!(
+            scheduler.on_error(&interrupt_error(), 1, false),
+            Reaction::RetryAfter(ms(40))
+        );
+        assert_eq!(
+            scheduler.on_error(&interrupt_error(), 1, true),
+            Reaction::RetryNow
+        );
         assert_eq!(scheduler.next(STREAMING, NO_WORK, now), poll(0, 5_000));
     }
 }

@@ -24,7 +24,9 @@ use crate::tiers::lake_tier::InventoryTrigger;
 use crate::worker::batch_reader::BatchReader;
 use crate::worker::checkpoints;
 use crate::worker::lake_watch::LakeWatch;
-use crate::worker::scheduler::{Action, LAKE_POLL_INTERVAL, MAX_POLL_INTERVAL, PendingWork, Reaction, Scheduler};
+use crate::worker::scheduler::{
+    Action, LAKE_POLL_INTERVAL, MAX_POLL_INTERVAL, PendingWork, Reaction, Scheduler,
+};
 use crate::worker::turn::{Turn, Wakeup};
 
 /// While commits accumulate, the worker counts them at most this often, so that a writer does not
@@ -32,7 +34,11 @@ use crate::worker::turn::{Turn, Wakeup};
 const COUNT_INTERVAL: Duration = Duration::from_millis(10);
 
 fn span(mirror: &Mirror) -> tracing::Span {
-    tracing::error_span!("mirror", mirror = mirror.name, database = mirror.target.catalog)
+    tracing::error_span!(
+        "mirror",
+        mirror = mirror.name,
+        database = mirror.target.catalog
+    )
 }
 
 /// Publishes the materialized views, and wakes the callers that wait for the mirror.
@@ -80,12 +86,18 @@ pub struct Worker {
 
 impl Worker {
     /// Publishes the status of a mirror that has just been attached.
-    pub fn new(sessions: &Arc<Sessions>, mirror: &Arc<Mirror>, pipeline: Pipeline) -> Result<Worker> {
+    pub fn new(
+        sessions: &Arc<Sessions>,
+        mirror: &Arc<Mirror>,
+        pipeline: Pipeline,
+    ) -> Result<Worker> {
         let applier = &pipeline.applier;
         let connection = applier.connection();
         let wal = Wal::find(connection)?;
-        let reopen_guard =
-            connection.target.file(&connection.session)?.and_then(|path| ReopenGuard::new(path.as_ref()));
+        let reopen_guard = connection
+            .target
+            .file(&connection.session)?
+            .and_then(|path| ReopenGuard::new(path.as_ref()));
         let at = applier.version();
         let state = mirror.initial_state(at);
         let tables = report_tables(applier);
@@ -99,7 +111,9 @@ impl Worker {
             report.state = state;
             report.copying = None;
         });
-        let interval = applier.maintenance_settings().map_or(Duration::ZERO, |settings| settings.every);
+        let interval = applier
+            .maintenance_settings()
+            .map_or(Duration::ZERO, |settings| settings.every);
         span(mirror).in_scope(|| tracing::info!(version = at.0, "mirror started"));
         Ok(Worker {
             sessions: Arc::downgrade(sessions),
@@ -163,11 +177,16 @@ impl Worker {
     }
 
     fn with_duckdb<T>(&mut self, work: impl FnOnce(&mut Pipeline) -> Result<T>) -> ActionResult<T> {
-        self.mirror.with_duckdb(&self.sessions, || work(&mut self.pipeline))?.continue_value().ok_or(Abort::Shutdown)
+        self.mirror
+            .with_duckdb(&self.sessions, || work(&mut self.pipeline))?
+            .continue_value()
+            .ok_or(Abort::Shutdown)
     }
 
     fn run_command(&mut self) -> ActionResult {
-        let Some(command) = self.mirror.next_command() else { return Ok(()) };
+        let Some(command) = self.mirror.next_command() else {
+            return Ok(());
+        };
         self.lake_watch.expire();
         self.pipeline.lake_error = match self.check_lake() {
             Err(Abort::Failed(error)) => Some(error),
@@ -211,7 +230,13 @@ impl Worker {
         let before = self.pipeline.applier.version();
         let work = PendingWork {
             flush_in: mirror.lake_tier_link().map(|link| link.until_flush()),
-            refresh_in: self.pipeline.applier.next_refresh().into_iter().chain(self.pipeline.audit.next_due()).min(),
+            refresh_in: self
+                .pipeline
+                .applier
+                .next_refresh()
+                .into_iter()
+                .chain(self.pipeline.audit.next_due())
+                .min(),
             has_migration_step: Migration::is_due(&self.pipeline.applier),
         };
         let outcome = match self.scheduler.next(mirror.health(), work, Instant::now()) {
@@ -223,7 +248,9 @@ impl Worker {
             Action::Poll { after, timeout } if self.turn.is_none() => self.poll(after, timeout),
             Action::Poll { after, timeout } => self.poll_in_turn(after, timeout, work),
         };
-        self.pipeline.migration.discard_obsolete_shadow(&self.pipeline.applier);
+        self.pipeline
+            .migration
+            .discard_obsolete_shadow(&self.pipeline.applier);
         match outcome {
             Err(Abort::Failed(Error::HistoryPruned(_))) => self.reload()?,
             Ok(()) if Migration::is_due(&self.pipeline.applier) => self.migrate()?,
@@ -231,7 +258,12 @@ impl Worker {
         }
         let applier = &self.pipeline.applier;
         if let Some(wal) = self.wal.as_ref().filter(|_| applier.version() != before)
-            && let Err(error) = checkpoints::run_if_overdue(&self.sessions, mirror, &applier.connection().session, wal)
+            && let Err(error) = checkpoints::run_if_overdue(
+                &self.sessions,
+                mirror,
+                &applier.connection().session,
+                wal,
+            )
         {
             tracing::warn!(kind = ?error.kind(), "DuckDB checkpoint failed");
             mirror.update(|report| report.record_error(&error));
@@ -241,13 +273,24 @@ impl Worker {
 
     /// Checks the lake if that is due. Returns true if the mirror has resumed from another state.
     fn check_lake(&mut self) -> ActionResult<bool> {
-        let Worker { mirror, sessions, pipeline, lake_watch, .. } = self;
-        let has_failed = pipeline.applier.connection().with_continuity(|continuity| continuity.has_failed());
+        let Worker {
+            mirror,
+            sessions,
+            pipeline,
+            lake_watch,
+            ..
+        } = self;
+        let has_failed = pipeline
+            .applier
+            .connection()
+            .with_continuity(|continuity| continuity.has_failed());
         if !has_failed.is_some_and(|has_failed| has_failed || lake_watch.is_due()) {
             return Ok(false);
         }
         let reason = mirror.with_duckdb(sessions, || lake_watch.check(pipeline))?;
-        let Some(reason) = reason.continue_value().ok_or(Abort::Shutdown)? else { return Ok(false) };
+        let Some(reason) = reason.continue_value().ok_or(Abort::Shutdown)? else {
+            return Ok(false);
+        };
         {
             let _lake = mirror.lake_lock.as_deref().map(Mutex::lock);
             let _open = sessions.upgrade().zip(busy()).ok_or(Abort::Shutdown)?;
@@ -258,7 +301,8 @@ impl Worker {
         self.scheduler.poll_at_once();
         self.report_reload();
         if !self.is_paused {
-            self.mirror.update(|report| report.record_success(State::CatchingUp));
+            self.mirror
+                .update(|report| report.record_success(State::CatchingUp));
         }
         Ok(true)
     }
@@ -266,16 +310,27 @@ impl Worker {
     fn handle_error(&mut self, error: &Error) -> ActionResult {
         self.pipeline.audit.suspend();
         if matches!(error, Error::Database { .. }) {
-            self.pipeline.applier.connection().with_continuity(Continuity::mark_in_doubt);
+            self.pipeline
+                .applier
+                .connection()
+                .with_continuity(Continuity::mark_in_doubt);
         }
         // A catalog that has gone back can cause any error, even one that looks like a takeover.
         self.lake_watch.expire();
-        let has_lost = self.pipeline.applier.connection().with_continuity(|continuity| continuity.discontinuity());
-        if (error.is_final() || has_lost.flatten().is_some()) && matches!(self.check_lake(), Ok(true)) {
+        let has_lost = self
+            .pipeline
+            .applier
+            .connection()
+            .with_continuity(|continuity| continuity.discontinuity());
+        if (error.is_final() || has_lost.flatten().is_some())
+            && matches!(self.check_lake(), Ok(true))
+        {
             return Ok(());
         }
         let (mirror, failures) = (&self.mirror.clone(), self.mirror.health().failures + 1);
-        let reaction = self.scheduler.on_error(error, failures, mirror.has_request());
+        let reaction = self
+            .scheduler
+            .on_error(error, failures, mirror.has_request());
         tracing::warn!(kind = ?error.kind(), failures, ?reaction, "the mirror could not advance");
         let has_stopped = match reaction {
             Reaction::AwaitCommit(_) => !mirror.health().is_stuck,
@@ -285,7 +340,11 @@ impl Worker {
         };
         if has_stopped {
             let is_retried = !matches!(reaction, Reaction::GiveUp);
-            tracing::error!(reason = error.without_values(), is_retried, "the mirror has stopped");
+            tracing::error!(
+                reason = error.without_values(),
+                is_retried,
+                "the mirror has stopped"
+            );
         }
         match reaction {
             Reaction::AwaitCommit(seen) => {
@@ -303,7 +362,10 @@ impl Worker {
             Reaction::RetryNow => {}
             Reaction::GiveUp => mirror.give_up(|report| report.record_failure(error, None)),
             Reaction::RetryAfter(delay) => {
-                let retry = Retry { failures, at_ms: now_ms() + delay.as_millis() as i64 };
+                let retry = Retry {
+                    failures,
+                    at_ms: now_ms() + delay.as_millis() as i64,
+                };
                 mirror.update(|report| report.record_failure(error, Some(retry)));
                 if self.turn.is_some() {
                     return Err(Abort::Parked(Wakeup::at(Instant::now() + delay)));
@@ -315,11 +377,28 @@ impl Worker {
     }
 
     /// Polls if there is something to do, and otherwise ends the turn.
-    fn poll_in_turn(&mut self, after: Version, timeout: Duration, work: PendingWork) -> ActionResult {
+    fn poll_in_turn(
+        &mut self,
+        after: Version,
+        timeout: Duration,
+        work: PendingWork,
+    ) -> ActionResult {
         let now = Instant::now();
-        let at = if timeout.is_zero() { Some(now) } else { self.scheduler.next_timer(work, self.has_idle_work, now) };
-        let (wakeup, linger) = (Wakeup { at, after: Some(after) }, self.scheduler.linger(now));
-        match self.turn.as_mut().map_or(Ok(None), |turn| turn.next_poll(&self.mirror, wakeup, linger))? {
+        let at = if timeout.is_zero() {
+            Some(now)
+        } else {
+            self.scheduler.next_timer(work, self.has_idle_work, now)
+        };
+        let (wakeup, linger) = (
+            Wakeup {
+                at,
+                after: Some(after),
+            },
+            self.scheduler.linger(now),
+        );
+        match self.turn.as_mut().map_or(Ok(None), |turn| {
+            turn.next_poll(&self.mirror, wakeup, linger)
+        })? {
             Some(wakeup) => Err(Abort::Parked(wakeup)),
             None => self.poll(after, Duration::ZERO),
         }
@@ -328,14 +407,21 @@ impl Worker {
     /// Waits for commits and applies at most one batch.
     fn poll(&mut self, after: Version, timeout: Duration) -> ActionResult {
         let (mirror, applier) = (&self.mirror.clone(), &self.pipeline.applier);
-        let head = mirror.source.wait(after, timeout, &|| mirror.has_request() || tiers::has_move(applier))?;
+        let head = mirror.source.wait(after, timeout, &|| {
+            mirror.has_request() || tiers::has_move(applier)
+        })?;
         if mirror.has_request() {
             return Ok(());
         }
         let state = mirror.health().state;
         // A failed batch has waited for its retry delay instead.
-        let interval = mirror.batch_interval().filter(|_| mirror.health().failures == 0);
-        if let Some(deadline) = self.scheduler.batch_deadline(state, interval, Instant::now()) {
+        let interval = mirror
+            .batch_interval()
+            .filter(|_| mirror.health().failures == 0);
+        if let Some(deadline) = self
+            .scheduler
+            .batch_deadline(state, interval, Instant::now())
+        {
             // Migrations and moves between tiers use the time until the next batch.
             if (Migration::is_due(applier) || tiers::has_move(applier)) && !mirror.is_urgent() {
                 return Ok(());
@@ -348,7 +434,11 @@ impl Worker {
             }
         }
         self.prepare_tables()?;
-        let batch = self.reader.read(&self.pipeline.applier, mirror.settings().batch_size, state == State::CatchingUp);
+        let batch = self.reader.read(
+            &self.pipeline.applier,
+            mirror.settings().batch_size,
+            state == State::CatchingUp,
+        );
         if mirror.source.timeline() != self.timeline {
             return self.reload();
         }
@@ -356,7 +446,11 @@ impl Worker {
             self.scheduler.record_seen(head);
         }
         let (commits, has_more) = batch?;
-        if commits.is_empty() { self.idle(head) } else { self.apply(&commits, has_more, head) }
+        if commits.is_empty() {
+            self.idle(head)
+        } else {
+            self.apply(&commits, has_more, head)
+        }
     }
 
     /// Waits for more commits until the deadline passes, the batch is full, or a caller is waiting.
@@ -368,12 +462,16 @@ impl Worker {
         let must_yield = || self.turn.as_ref().is_some_and(Turn::is_contended);
         loop {
             let timeout = deadline.saturating_duration_since(Instant::now());
-            seen = mirror.source.wait(seen, timeout, &|| has_waiter() || must_yield())?;
+            seen = mirror
+                .source
+                .wait(seen, timeout, &|| has_waiter() || must_yield())?;
             if seen < full && !has_waiter() && must_yield() {
                 return Err(Abort::Parked(Wakeup::at(deadline)));
             }
             if seen < full {
-                mirror.sleep_unless_urgent(deadline.min(Instant::now() + COUNT_INTERVAL.max(timeout / 20)));
+                mirror.sleep_unless_urgent(
+                    deadline.min(Instant::now() + COUNT_INTERVAL.max(timeout / 20)),
+                );
             }
             if seen >= full || Instant::now() >= deadline || has_waiter() {
                 return Ok(seen >= full || has_waiter());
@@ -391,7 +489,8 @@ impl Worker {
         }
         let mut repaired = self.with_duckdb(|pipeline| pipeline.applier.repair_drift())?;
         if self.pipeline.audit.next_due() == Some(Duration::ZERO) {
-            repaired += u64::from(self.with_duckdb(|Pipeline { audit, applier, .. }| audit.step(applier))?);
+            repaired +=
+                u64::from(self.with_duckdb(|Pipeline { audit, applier, .. }| audit.step(applier))?);
         }
         if repaired > 0 {
             let tables = report_tables(&self.pipeline.applier);
@@ -414,7 +513,8 @@ impl Worker {
         });
         if self.scheduler.is_idle(Instant::now()) {
             self.has_idle_work = false;
-            let has_work = || mirror.has_request() || !mirror.source.head().is_ok_and(|newest| newest <= head);
+            let has_work =
+                || mirror.has_request() || !mirror.source.head().is_ok_and(|newest| newest <= head);
             let wal = self.wal.clone();
             self.with_duckdb(|pipeline| {
                 pipeline.applier.build_indexes(&has_work);
@@ -428,7 +528,8 @@ impl Worker {
     fn apply(&mut self, commits: &[Commit], has_more: bool, head: Version) -> ActionResult {
         let (mirror, start, cpu_before) = (&self.mirror.clone(), Instant::now(), thread_cpu_time());
         let outcome = self.with_duckdb(|pipeline| pipeline.applier.apply(commits));
-        self.scheduler.record_batch(start, thread_cpu_time().saturating_sub(cpu_before));
+        self.scheduler
+            .record_batch(start, thread_cpu_time().saturating_sub(cpu_before));
         if let Err(Abort::Failed(error)) = &outcome
             && self.reader.should_reread(commits, error)
         {
@@ -439,23 +540,38 @@ impl Worker {
         self.has_idle_work = true;
         let (has_more, commits) = (has_more || count < commits.len(), &commits[..count]);
         let last = commits.last().map_or(Version(0), |commit| commit.version);
-        tracing::trace!(version = last.0, commits = count, rows = stats.rows, "batch applied");
+        tracing::trace!(
+            version = last.0,
+            commits = count,
+            rows = stats.rows,
+            "batch applied"
+        );
         if !has_more {
             self.scheduler.record_seen(head.max(last));
         }
         if stats.altered || commits.iter().any(|commit| commit.schema.is_some()) {
             self.pipeline.applier.context().source_views.invalidate();
         }
-        let has_new_formats = self.pipeline.applier.context().source_views.observe(commits);
+        let has_new_formats = self
+            .pipeline
+            .applier
+            .context()
+            .source_views
+            .observe(commits);
         // Source views wait for the end of a backlog, unless their columns have changed.
-        let source_views = match !has_more || has_new_formats || stats.widened + stats.rejected > 0 {
+        let source_views = match !has_more || has_new_formats || stats.widened + stats.rejected > 0
+        {
             true => self.with_duckdb(|pipeline| Ok(pipeline.applier.refresh_source_views()))?,
             false => None,
         };
-        if let Some((_, lake)) = mirror.tiers().filter(|(link, _)| link.record_batch(last, stats.rows)) {
+        if let Some((_, lake)) = mirror
+            .tiers()
+            .filter(|(link, _)| link.record_batch(last, stats.rows))
+        {
             lake.expedite(last);
         }
-        let tables = (stats.altered || source_views.is_some()).then(|| report_tables(&self.pipeline.applier));
+        let tables = (stats.altered || source_views.is_some())
+            .then(|| report_tables(&self.pipeline.applier));
         let views = self.pipeline.applier.materialized_views();
         mirror.update(|report| {
             report.materialized_views = views;
@@ -467,8 +583,15 @@ impl Worker {
             }
             report.applied = last;
             report.complete = if has_more { last } else { head.max(last) };
-            report.record_batch(commits.iter().map(|commit| commit.transactions).sum(), stats);
-            report.record_success(if has_more { State::CatchingUp } else { State::Streaming });
+            report.record_batch(
+                commits.iter().map(|commit| commit.transactions).sum(),
+                stats,
+            );
+            report.record_success(if has_more {
+                State::CatchingUp
+            } else {
+                State::Streaming
+            });
         });
         Ok(())
     }
@@ -478,7 +601,9 @@ impl Worker {
         let (mirror, applier) = (&self.mirror.clone(), &self.pipeline.applier);
         match &mirror.tier_role {
             None => return Ok(()),
-            Some(TierRole::Hot(link, lake)) if link.set_mappings(applier.mappings(), applier.version()) => {
+            Some(TierRole::Hot(link, lake))
+                if link.set_mappings(applier.mappings(), applier.version()) =>
+            {
                 lake.expedite(applier.version());
             }
             Some(_) => {}
@@ -500,10 +625,18 @@ impl Worker {
     }
 
     fn migrate(&mut self) -> ActionResult {
-        let swapped = self.with_duckdb(|Pipeline { applier, migration, .. }| {
-            Ok(migration.step(applier)?.then(|| applier.refresh_source_views()))
-        })?;
-        let Some(source_views) = swapped else { return Ok(()) };
+        let swapped = self.with_duckdb(
+            |Pipeline {
+                 applier, migration, ..
+             }| {
+                Ok(migration
+                    .step(applier)?
+                    .then(|| applier.refresh_source_views()))
+            },
+        )?;
+        let Some(source_views) = swapped else {
+            return Ok(());
+        };
         let tables = report_tables(&self.pipeline.applier);
         self.mirror.update(|report| {
             tables(report);
@@ -529,7 +662,8 @@ impl Worker {
         self.with_duckdb(|pipeline| reload::catch_up(&mut pipeline.applier))?;
         self.report_reload();
         self.timeline = timeline;
-        self.mirror.update(|report| (report.timeline, report.complete) = (timeline, report.applied));
+        self.mirror
+            .update(|report| (report.timeline, report.complete) = (timeline, report.applied));
         self.scheduler.poll_at_once();
         Ok(())
     }
@@ -548,7 +682,15 @@ impl Worker {
 
     /// Runs scheduled maintenance. After a transient failure, batches continue until the next run.
     fn maintain(&mut self) -> ActionResult {
-        let Some(request) = self.pipeline.applier.sink().maintenance().map(|sink| sink.due()) else { return Ok(()) };
+        let Some(request) = self
+            .pipeline
+            .applier
+            .sink()
+            .maintenance()
+            .map(|sink| sink.due())
+        else {
+            return Ok(());
+        };
         let outcome = self.with_duckdb(|pipeline| {
             let maintained = pipeline.maintain(&request);
             Ok(maintained.and(pipeline.publish_inventory(InventoryTrigger::Maintenance)))
@@ -574,14 +716,29 @@ impl Worker {
     /// Detaches, and moves the connection to `returned` if it belongs to a pool. If the process is
     /// exiting, DuckDB must not be called, and a connection of the worker's own leaks.
     pub fn finish(self, returned: Option<&mut Lease>) {
-        let Worker { sessions, mirror, mut pipeline, mut has_panicked, reopen_guard, wal, .. } = self;
+        let Worker {
+            sessions,
+            mirror,
+            mut pipeline,
+            mut has_panicked,
+            reopen_guard,
+            wal,
+            ..
+        } = self;
         let _span = span(&mirror).entered();
         let lake = mirror.lake_lock.as_deref().map(Mutex::lock);
         let sessions = sessions.upgrade();
-        let (may_call, work) = (busy(), sessions.as_ref().and_then(|sessions| sessions.work()));
+        let (may_call, work) = (
+            busy(),
+            sessions.as_ref().and_then(|sessions| sessions.work()),
+        );
         if work.is_some() && !has_panicked {
             let _watch = mirror.watch_for_stalls();
-            let detach = || pipeline.detach().map(|()| checkpoints::persist_indexes(&pipeline.applier, wal.as_ref()));
+            let detach = || {
+                pipeline
+                    .detach()
+                    .map(|()| checkpoints::persist_indexes(&pipeline.applier, wal.as_ref()))
+            };
             match threads::catch(detach) {
                 Ok(Ok(())) => {}
                 Ok(Err(error)) => mirror.update(|report| report.set_last_error(&error)),
@@ -603,7 +760,9 @@ impl Worker {
         mirror.update(|report| {
             report.state = State::Detached;
             if has_panicked {
-                report.record_error(&Error::source("the mirror's thread panicked; this is a defect"));
+                report.record_error(&Error::source(
+                    "the mirror's thread panicked; this is a defect",
+                ));
             }
         });
     }

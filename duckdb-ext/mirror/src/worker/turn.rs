@@ -20,11 +20,17 @@ pub struct Wakeup {
 
 impl Wakeup {
     pub fn at(time: Instant) -> Wakeup {
-        Wakeup { at: Some(time), after: None }
+        Wakeup {
+            at: Some(time),
+            after: None,
+        }
     }
 
     pub fn is_due(&self, mirror: &Mirror, now: Instant) -> bool {
-        self.at.is_some_and(|at| at <= now) || self.after.is_some_and(|after| mirror.has_commits_after(after))
+        self.at.is_some_and(|at| at <= now)
+            || self
+                .after
+                .is_some_and(|after| mirror.has_commits_after(after))
     }
 }
 
@@ -37,7 +43,10 @@ pub struct Turn {
 
 impl Turn {
     pub fn new(is_contended: Arc<AtomicBool>) -> Turn {
-        Turn { is_contended, has_polled: false }
+        Turn {
+            is_contended,
+            has_polled: false,
+        }
     }
 
     pub fn is_contended(&self) -> bool {
@@ -47,11 +56,20 @@ impl Turn {
     /// Returns `None` if the worker should poll its source now, and otherwise ends the turn. Waits
     /// up to `linger` for `wakeup` while no other worker needs the thread. Every turn may poll
     /// once.
-    pub fn next_poll(&mut self, mirror: &Mirror, wakeup: Wakeup, linger: Duration) -> Result<Option<Wakeup>> {
+    pub fn next_poll(
+        &mut self,
+        mirror: &Mirror,
+        wakeup: Wakeup,
+        linger: Duration,
+    ) -> Result<Option<Wakeup>> {
         let is_due = || mirror.has_request() || wakeup.is_due(mirror, Instant::now());
         if !linger.is_zero() {
-            let timeout = wakeup.at.map_or(linger, |at| linger.min(at.saturating_duration_since(Instant::now())));
-            mirror.source.wait(Version(u64::MAX), timeout, &|| is_due() || self.is_contended())?;
+            let timeout = wakeup.at.map_or(linger, |at| {
+                linger.min(at.saturating_duration_since(Instant::now()))
+            });
+            mirror.source.wait(Version(u64::MAX), timeout, &|| {
+                is_due() || self.is_contended()
+            })?;
         }
         if !is_due() {
             return Ok(Some(wakeup));

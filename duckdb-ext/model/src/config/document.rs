@@ -24,15 +24,25 @@ impl Document {
     /// Fails if the file cannot be read.
     pub fn open(given: &str) -> Result<Document> {
         if !Document::is_path(given) {
-            return Ok(Document { name: "config".to_string(), text: given.to_string() });
+            return Ok(Document {
+                name: "config".to_string(),
+                text: given.to_string(),
+            });
         }
-        let text = std::fs::read_to_string(given).map_err(|error| Error::not_found(format!("{given}: {error}")))?;
-        Ok(Document { name: given.to_string(), text })
+        let text = std::fs::read_to_string(given)
+            .map_err(|error| Error::not_found(format!("{given}: {error}")))?;
+        Ok(Document {
+            name: given.to_string(),
+            text,
+        })
     }
 
     /// Wraps a configuration that a mirror has stored.
     pub fn stored(text: &str) -> Document {
-        Document { name: "the mirror's configuration".to_string(), text: text.to_string() }
+        Document {
+            name: "the mirror's configuration".to_string(),
+            text: text.to_string(),
+        }
     }
 
     /// Parses the configuration.
@@ -60,13 +70,26 @@ impl Document {
     }
 
     fn error(&self, at: Option<usize>, key: Option<String>, message: &str) -> Error {
-        let line = at.map(|at| format!(", line {}", self.text[..at.min(self.text.len())].matches('\n').count() + 1));
+        let line = at.map(|at| {
+            format!(
+                ", line {}",
+                self.text[..at.min(self.text.len())].matches('\n').count() + 1
+            )
+        });
         let key = key.map(|key| format!(", {key}"));
-        Error::input(format!("{}{}{}: {message}", self.name, line.unwrap_or_default(), key.unwrap_or_default()))
+        Error::input(format!(
+            "{}{}{}: {message}",
+            self.name,
+            line.unwrap_or_default(),
+            key.unwrap_or_default()
+        ))
     }
 
     /// Returns the first matching key and its byte offset.
-    fn find(&self, is_wanted: &dyn Fn(&str, std::ops::Range<usize>) -> bool) -> Option<(String, usize)> {
+    fn find(
+        &self,
+        is_wanted: &dyn Fn(&str, std::ops::Range<usize>) -> bool,
+    ) -> Option<(String, usize)> {
         let table = DeTable::parse(&self.text).ok()?;
         find_in(table.get_ref(), "", is_wanted)
     }
@@ -84,7 +107,8 @@ fn find_in(
 ) -> Option<(String, usize)> {
     table.iter().find_map(|(key, value)| {
         let name = format!("{parent}{}", key.get_ref());
-        if is_wanted(&name, key.span()) || is_wanted("", value.span()) && !matches!(value.get_ref(), DeValue::Table(_))
+        if is_wanted(&name, key.span())
+            || is_wanted("", value.span()) && !matches!(value.get_ref(), DeValue::Table(_))
         {
             return Some((name, key.span().start));
         }

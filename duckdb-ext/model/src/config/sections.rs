@@ -106,7 +106,10 @@ impl FromStr for Mode {
     type Err = ();
 
     fn from_str(text: &str) -> Result<Mode, ()> {
-        [Mode::MicroBatch, Mode::Streaming].into_iter().find(|mode| mode.name() == text).ok_or(())
+        [Mode::MicroBatch, Mode::Streaming]
+            .into_iter()
+            .find(|mode| mode.name() == text)
+            .ok_or(())
     }
 }
 
@@ -213,13 +216,21 @@ impl Config {
         for (name, value) in texts {
             found.extend(resolved("mirror", name, value)?.map(|value| (name, Field::Text(value))));
         }
-        for (name, texts) in [("tables", &mirror.tables), ("exclude_tables", &mirror.exclude_tables)] {
+        for (name, texts) in [
+            ("tables", &mirror.tables),
+            ("exclude_tables", &mirror.exclude_tables),
+        ] {
             let texts = resolved_all(name, texts)?;
             found.extend((!texts.is_empty()).then_some((name, Field::Texts(texts))));
         }
         let on_mismatch = resolved("mirror", "on_mismatch", &mirror.on_mismatch)?;
         found.extend(on_mismatch.map(|policy| ("on_mismatch", Field::text(policy.to_string()))));
-        let Maintenance { maintenance_interval, snapshot_retention, thin_after, .. } = &self.maintenance;
+        let Maintenance {
+            maintenance_interval,
+            snapshot_retention,
+            thin_after,
+            ..
+        } = &self.maintenance;
         for (name, value) in [
             ("maintenance_interval", maintenance_interval),
             ("snapshot_retention", snapshot_retention),
@@ -256,13 +267,22 @@ impl Tiers {
             ("dirty_percent", &self.dirty_percent),
             ("temperature_rows", &self.temperature_rows),
         ] {
-            found.extend(resolved("tiers", name, value)?.map(|number| (name, Field::Integer(number.into()))));
+            found.extend(
+                resolved("tiers", name, value)?.map(|number| (name, Field::Integer(number.into()))),
+            );
         }
         let texts = |pairs: &Pairs| {
-            pairs.0.iter().map(|(key, text)| (key.clone(), Value::Text(text.clone().into_bytes().into()))).collect()
+            pairs
+                .0
+                .iter()
+                .map(|(key, text)| (key.clone(), Value::Text(text.clone().into_bytes().into())))
+                .collect()
         };
-        let weights =
-            self.temperature_weights.0.iter().map(|(key, weight)| (key.clone(), Value::Integer((*weight).into())));
+        let weights = self
+            .temperature_weights
+            .0
+            .iter()
+            .map(|(key, weight)| (key.clone(), Value::Integer((*weight).into())));
         let structs: [(_, Vec<_>); 3] = [
             ("age_column", texts(&self.age_column)),
             ("keep_hot", texts(&self.keep_hot)),
@@ -285,13 +305,23 @@ impl Ingestion {
     /// Fails like [`Config::parameters`].
     pub fn parameters(&self) -> KeyResult<Parameters> {
         let mut found = Vec::new();
-        found.extend(resolved("ingestion", "mode", &self.mode)?.map(|mode| ("mode", Field::text(mode.name()))));
+        found.extend(
+            resolved("ingestion", "mode", &self.mode)?
+                .map(|mode| ("mode", Field::text(mode.name()))),
+        );
         let batch_size = resolved("ingestion", "batch_size", &self.batch_size)?;
         if batch_size == Some(0) {
-            return Err(("ingestion.batch_size".to_string(), "0 is too small: give 1 or more".to_string()));
+            return Err((
+                "ingestion.batch_size".to_string(),
+                "0 is too small: give 1 or more".to_string(),
+            ));
         }
         found.extend(batch_size.map(|size| ("batch_size", Field::Integer(size.into()))));
-        found.extend(duration_parameter("ingestion", "batch_interval", &self.batch_interval)?);
+        found.extend(duration_parameter(
+            "ingestion",
+            "batch_interval",
+            &self.batch_interval,
+        )?);
         Ok(found)
     }
 }
@@ -302,8 +332,11 @@ fn duration_parameter(
     name: &'static str,
     value: &Option<ConfigValue<String>>,
 ) -> KeyResult<Option<(&'static str, Field)>> {
-    let Some(text) = resolved(section, name, value)? else { return Ok(None) };
-    duration::parse_option(name, &text, Duration::ZERO).map_err(|message| (format!("{section}.{name}"), message))?;
+    let Some(text) = resolved(section, name, value)? else {
+        return Ok(None);
+    };
+    duration::parse_option(name, &text, Duration::ZERO)
+        .map_err(|message| (format!("{section}.{name}"), message))?;
     Ok(Some((name, Field::Text(text))))
 }
 
@@ -312,7 +345,10 @@ fn duration_parameter(
 /// # Errors
 /// Fails like [`ConfigValue::resolve`].
 pub fn resolved_all(name: &str, texts: &[ConfigValue<String>]) -> KeyResult<Vec<String>> {
-    let texts = texts.iter().map(ConfigValue::resolve).collect::<Result<_, _>>();
+    let texts = texts
+        .iter()
+        .map(ConfigValue::resolve)
+        .collect::<Result<_, _>>();
     texts.map_err(|message| (format!("mirror.{name}"), message))
 }
 
@@ -320,7 +356,11 @@ pub fn resolved_all(name: &str, texts: &[ConfigValue<String>]) -> KeyResult<Vec<
 ///
 /// # Errors
 /// Fails like [`ConfigValue::resolve`].
-pub fn resolved<T: Clone + FromStr>(section: &str, name: &str, value: &Option<ConfigValue<T>>) -> KeyResult<Option<T>> {
+pub fn resolved<T: Clone + FromStr>(
+    section: &str,
+    name: &str,
+    value: &Option<ConfigValue<T>>,
+) -> KeyResult<Option<T>> {
     let value = value.as_ref().map(ConfigValue::resolve).transpose();
     value.map_err(|message| (format!("{section}.{name}"), message))
 }

@@ -22,7 +22,9 @@ impl<'de, T: Deserialize<'de>> Deserialize<'de> for ConfigValue<T> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<ConfigValue<T>, D::Error> {
         match toml::Value::deserialize(deserializer)? {
             toml::Value::String(text) if text.contains("${") => Ok(ConfigValue::Variables(text)),
-            value => T::deserialize(value).map(ConfigValue::Plain).map_err(|error| D::Error::custom(error.message())),
+            value => T::deserialize(value)
+                .map(ConfigValue::Plain)
+                .map_err(|error| D::Error::custom(error.message())),
         }
     }
 }
@@ -38,7 +40,9 @@ impl<T: Clone + FromStr> ConfigValue<T> {
             ConfigValue::Variables(text) => text,
         };
         let value = expand(text, &|name| env::var(name).ok())?;
-        value.parse().map_err(|_| format!("{text} expands to the invalid value '{value}'"))
+        value
+            .parse()
+            .map_err(|_| format!("{text} expands to the invalid value '{value}'"))
     }
 }
 
@@ -50,7 +54,9 @@ fn expand(text: &str, variable: &dyn Fn(&str) -> Option<String>) -> Result<Strin
         let Some((name, remainder)) = after.split_once('}') else {
             return Err(format!("{text} has a ${{ without a }}"));
         };
-        let (name, default) = name.split_once(":-").map_or((name, None), |(name, default)| (name, Some(default)));
+        let (name, default) = name
+            .split_once(":-")
+            .map_or((name, None), |(name, default)| (name, Some(default)));
         let value = variable(name).or(default.map(str::to_string));
         let value = value.ok_or_else(|| {
             format!(

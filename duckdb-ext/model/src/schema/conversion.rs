@@ -46,7 +46,8 @@ fn value<'t>(text: &'t str, column: &str) -> Option<&'t str> {
 fn operand<'t>(text: &'t str, column: &str) -> Option<&'t str> {
     let (name, rest) = word(text);
     let Some(inner) = sign(rest, "(") else {
-        return keyword(text, column).or_else(|| sign(text, &format!("\"{}\"", column.replace('"', "\"\""))));
+        return keyword(text, column)
+            .or_else(|| sign(text, &format!("\"{}\"", column.replace('"', "\"\""))));
     };
     let rest = value(inner, column)?;
     let rest = match name {
@@ -66,7 +67,8 @@ fn data_type(text: &str) -> Option<&str> {
         rest = keyword(rest, suffix).unwrap_or(rest);
     }
     while let Some(inner) = sign(rest, "(").or_else(|| sign(rest, "[")) {
-        let end = string(inner).unwrap_or_else(|| inner.trim_start_matches(|c| matches!(c, '0'..='9' | ',' | ' ')));
+        let end = string(inner)
+            .unwrap_or_else(|| inner.trim_start_matches(|c| matches!(c, '0'..='9' | ',' | ' ')));
         rest = sign(end, ")").or_else(|| sign(end, "]"))?;
     }
     Some(rest)
@@ -98,5 +100,8 @@ fn keyword<'t>(text: &'t str, keyword: &str) -> Option<&'t str> {
 /// Splits the text after its first unquoted name, which may be empty.
 fn word(text: &str) -> (&str, &str) {
     let text = text.trim_start();
-    text.split_at(text.find(|c: char| !c.is_alphanumeric() && c != '_').unwrap_or(text.len()))
+    text.split_at(
+        text.find(|c: char| !c.is_alphanumeric() && c != '_')
+            .unwrap_or(text.len()),
+    )
 }

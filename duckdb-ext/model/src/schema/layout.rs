@@ -29,14 +29,24 @@ const UNINDEXABLE: [&str; 6] = ["STRUCT", "TUPLE", "MAP", "UNION", "VARIANT", "I
 
 impl Layout {
     pub fn of(mapping: &Mapping, names: &[&str]) -> Result<Layout, MappingError> {
-        let partitions = mapping.partition_by.iter().map(|text| partition(text.trim(), names));
-        let order = mapping.sort_by.iter().map(|text| ordered(text.trim(), names));
+        let partitions = mapping
+            .partition_by
+            .iter()
+            .map(|text| partition(text.trim(), names));
+        let order = mapping
+            .sort_by
+            .iter()
+            .map(|text| ordered(text.trim(), names));
         let indexes = mapping.indexes.iter().map(|text| indexed(text, names));
         let of_key = |key: &'static str| move |message| MappingError::new(key, message);
         Ok(Layout {
-            partitions: partitions.collect::<Result<_, _>>().map_err(of_key("partition_by"))?,
+            partitions: partitions
+                .collect::<Result<_, _>>()
+                .map_err(of_key("partition_by"))?,
             order: order.collect::<Result<_, _>>().map_err(of_key("sort_by"))?,
-            indexes: indexes.collect::<Result<_, _>>().map_err(of_key("indexes"))?,
+            indexes: indexes
+                .collect::<Result<_, _>>()
+                .map_err(of_key("indexes"))?,
         })
     }
 
@@ -45,15 +55,25 @@ impl Layout {
     pub fn check_types(&self, shown: &[(&str, Sql)]) -> Result<(), MappingError> {
         for Term { before, column, .. } in &self.partitions {
             let (name, data_type) = &shown[*column];
-            let is_time = ["DATE", "TIMESTAMP"].iter().any(|time| data_type.starts_with(time));
+            let is_time = ["DATE", "TIMESTAMP"]
+                .iter()
+                .any(|time| data_type.starts_with(time));
             if !is_time && PARTS.iter().any(|part| before.starts_with(part)) {
-                let message = format!("{before}{name}) needs a DATE or a TIMESTAMP, and {name} is {data_type}");
+                let message = format!(
+                    "{before}{name}) needs a DATE or a TIMESTAMP, and {name} is {data_type}"
+                );
                 return Err(MappingError::new("partition_by", message));
             }
         }
         for (name, data_type) in self.indexes.iter().map(|column| &shown[*column]) {
-            if data_type.ends_with(']') || UNINDEXABLE.iter().any(|prefix| data_type.starts_with(prefix)) {
-                let message = format!("{name} is {data_type}, which DuckDB cannot index: cast it, or omit its index");
+            if data_type.ends_with(']')
+                || UNINDEXABLE
+                    .iter()
+                    .any(|prefix| data_type.starts_with(prefix))
+            {
+                let message = format!(
+                    "{name} is {data_type}, which DuckDB cannot index: cast it, or omit its index"
+                );
                 return Err(MappingError::new("indexes", message));
             }
         }
@@ -73,26 +93,45 @@ impl Term {
 /// Fails if a term is neither a column nor a transform that suits its column.
 pub fn partition_keys(terms: &[String], columns: &[(&str, Sql)]) -> Result<Sql, MappingError> {
     let names: Vec<&str> = columns.iter().map(|(name, _)| *name).collect();
-    let layout = Layout::of(&Mapping { partition_by: terms.to_vec(), ..Mapping::default() }, &names)?;
-    layout.check_types(columns).map(|()| listed(&layout.partitions, |index| ident(names[index])))
+    let layout = Layout::of(
+        &Mapping {
+            partition_by: terms.to_vec(),
+            ..Mapping::default()
+        },
+        &names,
+    )?;
+    layout
+        .check_types(columns)
+        .map(|()| listed(&layout.partitions, |index| ident(names[index])))
 }
 
 /// Formats the terms as a list. `name` maps a column index to its name.
 pub fn listed(terms: &[Term], name: impl Fn(usize) -> Sql) -> Sql {
-    terms.iter().map(|term| term.sql(&name(term.column))).joined(", ")
+    terms
+        .iter()
+        .map(|term| term.sql(&name(term.column)))
+        .joined(", ")
 }
 
 fn partition(text: &str, names: &[&str]) -> Result<Term, String> {
     if let Some(column) = position(text, names) {
-        return Ok(Term { before: Sql::default(), column, after: "" });
+        return Ok(Term {
+            before: Sql::default(),
+            column,
+            after: "",
+        });
     }
-    let Some((function, column)) = text.split_once('(').and_then(|(name, rest)| Some((name, rest.strip_suffix(')')?)))
+    let Some((function, column)) = text
+        .split_once('(')
+        .and_then(|(name, rest)| Some((name, rest.strip_suffix(')')?)))
     else {
         return Err(unknown(text, names));
     };
     let function = function.trim().to_ascii_lowercase();
     let (before, column) = match column.split_once(',') {
-        None if let Some(part) = PARTS.into_iter().find(|part| *part == function) => (sql!("{part}("), column),
+        None if let Some(part) = PARTS.into_iter().find(|part| *part == function) => {
+            (sql!("{part}("), column)
+        }
         Some((count, column))
             if function == "bucket"
                 && let Ok(count @ 1..) = count.trim().parse::<u16>() =>
@@ -107,7 +146,11 @@ fn partition(text: &str, names: &[&str]) -> Result<Term, String> {
         }
     };
     let column = column.trim();
-    Ok(Term { before, column: position(column, names).ok_or_else(|| unknown(column, names))?, after: ")" })
+    Ok(Term {
+        before,
+        column: position(column, names).ok_or_else(|| unknown(column, names))?,
+        after: ")",
+    })
 }
 
 fn ordered(text: &str, names: &[&str]) -> Result<Term, String> {
@@ -117,18 +160,26 @@ fn ordered(text: &str, names: &[&str]) -> Result<Term, String> {
         _ => (text, " ASC"),
     };
     let column = position(column, names).ok_or_else(|| unknown(column, names))?;
-    Ok(Term { before: Sql::default(), column, after })
+    Ok(Term {
+        before: Sql::default(),
+        column,
+        after,
+    })
 }
 
 fn indexed(text: &str, names: &[&str]) -> Result<usize, String> {
     position(text, names).ok_or_else(|| match text.contains([',', '(']) {
-        true => format!("{text} is not one column: index the most selective column, or a computed one"),
+        true => {
+            format!("{text} is not one column: index the most selective column, or a computed one")
+        }
         false => unknown(text, names),
     })
 }
 
 fn position(name: &str, names: &[&str]) -> Option<usize> {
-    names.iter().position(|known| known.eq_ignore_ascii_case(name))
+    names
+        .iter()
+        .position(|known| known.eq_ignore_ascii_case(name))
 }
 
 fn unknown(name: &str, names: &[&str]) -> String {
@@ -142,19 +193,39 @@ mod tests {
     #[test]
     fn terms_are_read_or_refused() {
         let shown = [("id", "BIGINT"), ("a day", "DATE"), ("label", "VARCHAR")];
-        let (names, shown) = (shown.map(|(name, _)| name), shown.map(|(name, of)| (name, Sql::new(of))));
+        let (names, shown) = (
+            shown.map(|(name, _)| name),
+            shown.map(|(name, of)| (name, Sql::new(of))),
+        );
         let named = |position: usize| ident(names[position]);
         let layout = |partition: &str, sort: &str| {
             let lists = [partition, sort].map(|text| text.split(';').map(str::to_string).collect());
             let [partition_by, sort_by] = lists;
-            Layout::of(&Mapping { partition_by, sort_by, ..Mapping::default() }, &names)
+            Layout::of(
+                &Mapping {
+                    partition_by,
+                    sort_by,
+                    ..Mapping::default()
+                },
+                &names,
+            )
         };
         let read = layout("Year( a day );bucket(16, ID);label", "a day desc;label").unwrap();
-        assert_eq!(listed(&read.partitions, named), r#"year("a day"), bucket(16, "id"), "label""#);
+        assert_eq!(
+            listed(&read.partitions, named),
+            r#"year("a day"), bucket(16, "id"), "label""#
+        );
         assert_eq!(listed(&read.order, named), r#""a day" DESC, "label" ASC"#);
         assert_eq!(read.check_types(&shown), Ok(()));
-        let message = layout("year(label)", "id").unwrap().check_types(&shown).unwrap_err().message;
-        assert_eq!(message, "year(label) needs a DATE or a TIMESTAMP, and label is VARCHAR");
+        let message = layout("year(label)", "id")
+            .unwrap()
+            .check_types(&shown)
+            .unwrap_err()
+            .message;
+        assert_eq!(
+            message,
+            "year(label) needs a DATE or a TIMESTAMP, and label is VARCHAR"
+        );
         for (partition, sort, key) in [
             ("week(a day)", "id", "partition_by"),
             ("bucket(0, id)", "id", "partition_by"),
@@ -163,7 +234,11 @@ mod tests {
             ("day", "id", "partition_by"),
             ("id", "day", "sort_by"),
         ] {
-            assert_eq!(layout(partition, sort).unwrap_err().key, key, "{partition}; {sort}");
+            assert_eq!(
+                layout(partition, sort).unwrap_err().key,
+                key,
+                "{partition}; {sort}"
+            );
         }
     }
 }

@@ -36,7 +36,11 @@ pub fn map_table(
     reserved: &Names,
 ) -> Result<(), MappingError> {
     let mut names = Names::default();
-    let inputs: Vec<String> = table.columns.iter().map(|column| names.claim(&column.source)).collect();
+    let inputs: Vec<String> = table
+        .columns
+        .iter()
+        .map(|column| names.claim(&column.source))
+        .collect();
     check_names(mapping, &table.source, &inputs)?;
     check_key(mapping, table)?;
     let columns = name_columns(columns(mapping, table, &inputs)?, reserved)?;
@@ -60,8 +64,10 @@ pub fn map_table(
         is_computed: column.index.is_none(),
         data_type: Sql::default(),
     });
-    let (outputs, condition): (Vec<OutputColumn>, _) =
-        (outputs.collect(), mapping.condition.as_ref().map(Sql::unchecked));
+    let (outputs, condition): (Vec<OutputColumn>, _) = (
+        outputs.collect(),
+        mapping.condition.as_ref().map(Sql::unchecked),
+    );
     let names: Vec<&str> = outputs.iter().map(|column| column.name.as_str()).collect();
     let layout = Layout::of(mapping, &names)?;
     table.projection = Some(Arc::new(Projection {
@@ -79,16 +85,23 @@ pub fn map_table(
 impl MirrorTable {
     /// Returns true if both definitions of a mapped table produce the same rows.
     pub fn has_same_output(&self, other: &MirrorTable) -> bool {
-        let (Some(one), Some(two)) = (&self.projection, &other.projection) else { return false };
-        let needed = |table: &MirrorTable, projection: &Projection| -> BTreeSet<(String, String, Option<usize>)> {
+        let (Some(one), Some(two)) = (&self.projection, &other.projection) else {
+            return false;
+        };
+        let needed = |table: &MirrorTable,
+                      projection: &Projection|
+         -> BTreeSet<(String, String, Option<usize>)> {
             let columns = table.columns.iter().enumerate().zip(&projection.inputs);
             let columns = columns.map(|((index, column), input)| {
                 let key = table.key.iter().position(|key| *key == index);
                 (input.to_ascii_lowercase(), column.column_type.label(), key)
             });
-            columns.filter(|(input, ..)| projection.needed.contains(input)).collect()
+            columns
+                .filter(|(input, ..)| projection.needed.contains(input))
+                .collect()
         };
-        let names = self.name.eq_ignore_ascii_case(&other.name) && self.key_is_rowid == other.key_is_rowid;
+        let names =
+            self.name.eq_ignore_ascii_case(&other.name) && self.key_is_rowid == other.key_is_rowid;
         names
             && (&one.outputs, &one.condition) == (&two.outputs, &two.condition)
             && needed(self, one) == needed(other, two)
@@ -98,12 +111,17 @@ impl MirrorTable {
 /// Rejects soft deletes without a stable key, and filters on tables whose distinct keys may be
 /// equal in the mirror.
 fn check_key(mapping: &Mapping, table: &MirrorTable) -> Result<(), MappingError> {
-    if mapping.soft_deletes.is_some() && table.key_is_rowid && table.key_columns().all(|key| key.source == ROWID_COLUMN)
+    if mapping.soft_deletes.is_some()
+        && table.key_is_rowid
+        && table.key_columns().all(|key| key.source == ROWID_COLUMN)
     {
         let message = "the table has no primary key, so VACUUM may renumber its rows: declare one, or use history";
         return Err(MappingError::new("soft_delete_table", message));
     }
-    match table.key_columns().find(|column| column.declared.trim().is_empty()) {
+    match table
+        .key_columns()
+        .find(|column| column.declared.trim().is_empty())
+    {
         Some(MirrorColumn { source, .. }) if mapping.condition.is_some() && !table.key_is_rowid => {
             let message = format!(
                 "the key's column {source} has no type, so that 1 and '1' are two rows in SQLite and one here: leave filter out"
@@ -118,44 +136,83 @@ fn check_key(mapping: &Mapping, table: &MirrorTable) -> Result<(), MappingError>
 /// exclusion.
 fn check_names(mapping: &Mapping, table: &str, inputs: &[String]) -> Result<(), MappingError> {
     let is_known = |name: &str| inputs.iter().any(|input| input.eq_ignore_ascii_case(name));
-    let lists = [("columns", &mapping.columns), ("exclude_columns", &mapping.exclude)];
-    let listed = lists.into_iter().flat_map(|(key, names)| names.iter().map(move |name| (key.to_string(), name)));
+    let lists = [
+        ("columns", &mapping.columns),
+        ("exclude_columns", &mapping.exclude),
+    ];
+    let listed = lists
+        .into_iter()
+        .flat_map(|(key, names)| names.iter().map(move |name| (key.to_string(), name)));
     let listed = listed.filter(|(_, name)| !name.contains(['*', '?']));
-    let mut named = listed.chain(mapping.rename.0.iter().map(|(from, _)| (format!("rename.{from}"), from)));
+    let mut named = listed.chain(
+        mapping
+            .rename
+            .0
+            .iter()
+            .map(|(from, _)| (format!("rename.{from}"), from)),
+    );
     match named.find(|(_, name)| !is_known(name)) {
         None => Ok(()),
         Some((key, name)) => {
             let known = inputs.join(", ");
-            Err(MappingError::new(key, format!("{table} has no column {name}, only {known}")))
+            Err(MappingError::new(
+                key,
+                format!("{table} has no column {name}, only {known}"),
+            ))
         }
     }
 }
 
 /// The columns that a mapping chooses and computes.
-fn columns(mapping: &Mapping, table: &MirrorTable, inputs: &[String]) -> Result<Vec<Column>, MappingError> {
+fn columns(
+    mapping: &Mapping,
+    table: &MirrorTable,
+    inputs: &[String],
+) -> Result<Vec<Column>, MappingError> {
     let chosen = mapping.chosen();
     let mut columns = Vec::new();
     for (index, input) in inputs.iter().enumerate() {
         let renamed = mapping.rename.get(input);
         let named_by = renamed.map(|_| format!("rename.{input}"));
-        if table.in_key(index) && mapping.exclude.iter().any(|name| name.eq_ignore_ascii_case(input)) {
-            let message = format!("{input} is part of the key, which a mirror always shows: exclude the table instead");
+        if table.in_key(index)
+            && mapping
+                .exclude
+                .iter()
+                .any(|name| name.eq_ignore_ascii_case(input))
+        {
+            let message = format!(
+                "{input} is part of the key, which a mirror always shows: exclude the table instead"
+            );
             return Err(MappingError::new("exclude_columns", message));
         }
         if table.in_key(index) || chosen.has(input) {
             let name = renamed.unwrap_or(input).to_string();
-            columns.push(Column { name, named_by, index: Some(index), expression: ident(input) });
+            columns.push(Column {
+                name,
+                named_by,
+                index: Some(index),
+                expression: ident(input),
+            });
         } else if let Some(key) = named_by {
             return Err(MappingError::new(
                 key,
-                format!("columns and exclude_columns leave {input} out: choose it, or don't rename it"),
+                format!(
+                    "columns and exclude_columns leave {input} out: choose it, or don't rename it"
+                ),
             ));
         }
     }
     for (name, expression) in &mapping.computed.0 {
         let named_by = Some(format!("computed.{name}"));
-        let column = Column { name: name.clone(), named_by, index: None, expression: Sql::unchecked(expression) };
-        let same = columns.iter().position(|other| other.name.eq_ignore_ascii_case(name) && other.named_by.is_none());
+        let column = Column {
+            name: name.clone(),
+            named_by,
+            index: None,
+            expression: Sql::unchecked(expression),
+        };
+        let same = columns
+            .iter()
+            .position(|other| other.name.eq_ignore_ascii_case(name) && other.named_by.is_none());
         match same {
             Some(at) if columns[at].index.is_some_and(|index| table.in_key(index)) => {
                 let message = format!(
@@ -176,17 +233,29 @@ fn columns(mapping: &Mapping, table: &MirrorTable, inputs: &[String]) -> Result<
 fn name_columns(mut columns: Vec<Column>, reserved: &Names) -> Result<Vec<Column>, MappingError> {
     let mut names = reserved.clone();
     for column in columns.iter().filter(|column| column.named_by.is_some()) {
-        let others = columns.iter().filter(|other| other.name.eq_ignore_ascii_case(&column.name)).count();
+        let others = columns
+            .iter()
+            .filter(|other| other.name.eq_ignore_ascii_case(&column.name))
+            .count();
         if others > 1 || names.claim(&column.name) != column.name {
             let key = column.named_by.clone().unwrap_or_default();
             let message = match others {
-                ..=1 => format!("a column can't be called '{}' here: choose another name", column.name),
-                _ => format!("there is another column {}: rename or exclude it", column.name),
+                ..=1 => format!(
+                    "a column can't be called '{}' here: choose another name",
+                    column.name
+                ),
+                _ => format!(
+                    "there is another column {}: rename or exclude it",
+                    column.name
+                ),
             };
             return Err(MappingError::new(key, message));
         }
     }
-    for column in columns.iter_mut().filter(|column| column.named_by.is_none()) {
+    for column in columns
+        .iter_mut()
+        .filter(|column| column.named_by.is_none())
+    {
         column.name = names.claim(&column.name);
     }
     Ok(columns)

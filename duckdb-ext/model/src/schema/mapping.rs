@@ -55,7 +55,10 @@ pub struct Mapping {
 impl Mapping {
     /// Returns the selection of source columns. Key columns are included regardless.
     pub fn chosen(&self) -> Selection {
-        Selection { tables: self.columns.clone(), exclude: self.exclude.clone() }
+        Selection {
+            tables: self.columns.clone(),
+            exclude: self.exclude.clone(),
+        }
     }
 
     /// Returns true if the mapping has a history table or a soft-delete table.
@@ -73,16 +76,29 @@ impl Mapping {
                 let message = "a history has the deleted rows too, where is_last is true: leave one of the two out";
                 Err(MappingError::new("soft_delete_table", message))
             }
-            (Some(name), None) => Ok(Some(History { name, has_versions: true })),
-            (None, name) => Ok(name.map(|name| History { name, has_versions: false })),
+            (Some(name), None) => Ok(Some(History {
+                name,
+                has_versions: true,
+            })),
+            (None, name) => Ok(name.map(|name| History {
+                name,
+                has_versions: false,
+            })),
         }
     }
 
     /// Returns each expression with the name of its option.
     pub fn expressions(&self) -> impl Iterator<Item = (String, &str)> {
-        let computed =
-            self.computed.0.iter().map(|(name, expression)| (format!("computed.{name}"), expression.as_str()));
-        computed.chain(self.condition.as_deref().map(|condition| ("filter".to_string(), condition)))
+        let computed = self
+            .computed
+            .0
+            .iter()
+            .map(|(name, expression)| (format!("computed.{name}"), expression.as_str()));
+        computed.chain(
+            self.condition
+                .as_deref()
+                .map(|condition| ("filter".to_string(), condition)),
+        )
     }
 }
 
@@ -98,7 +114,11 @@ pub struct History {
 impl History {
     /// Returns the name of the mapping option that declares the table.
     pub fn key(&self) -> &'static str {
-        if self.has_versions { "history_table" } else { "soft_delete_table" }
+        if self.has_versions {
+            "history_table"
+        } else {
+            "soft_delete_table"
+        }
     }
 }
 
@@ -114,7 +134,10 @@ pub struct MappingError {
 impl MappingError {
     /// Creates an error for the option `key`.
     pub fn new(key: impl Into<String>, message: impl Into<String>) -> MappingError {
-        MappingError { key: key.into(), message: message.into() }
+        MappingError {
+            key: key.into(),
+            message: message.into(),
+        }
     }
 }
 
@@ -132,12 +155,16 @@ impl Mappings {
 
     /// Returns the source table names with their mappings.
     pub fn iter(&self) -> impl Iterator<Item = (&str, &Mapping)> {
-        self.0.iter().map(|(table, mapping)| (table.as_str(), mapping))
+        self.0
+            .iter()
+            .map(|(table, mapping)| (table.as_str(), mapping))
     }
 
     /// Returns a table's mapping, ignoring ASCII case.
     pub fn get(&self, table: &str) -> Option<&Mapping> {
-        self.iter().find(|(name, _)| name.eq_ignore_ascii_case(table)).map(|(_, mapping)| mapping)
+        self.iter()
+            .find(|(name, _)| name.eq_ignore_ascii_case(table))
+            .map(|(_, mapping)| mapping)
     }
 
     /// Sets a table's mapping. An empty mapping removes it.
@@ -152,13 +179,24 @@ impl Mappings {
     pub fn without_histories(&self) -> Mappings {
         let mut without = Mappings::default();
         for (table, mapping) in self.iter() {
-            without.set(table, Mapping { history: None, soft_deletes: None, ..mapping.clone() });
+            without.set(
+                table,
+                Mapping {
+                    history: None,
+                    soft_deletes: None,
+                    ..mapping.clone()
+                },
+            );
         }
         without
     }
 
     fn take(&mut self, table: &str) -> Option<Mapping> {
-        let name = self.0.keys().find(|name| name.eq_ignore_ascii_case(table))?.clone();
+        let name = self
+            .0
+            .keys()
+            .find(|name| name.eq_ignore_ascii_case(table))?
+            .clone();
         self.0.remove(&name)
     }
 
@@ -172,7 +210,10 @@ impl Mappings {
         let renamed: Vec<(&str, &String)> = renamed.collect();
         let mut mappings = self.clone();
         // All mappings are removed first, because tables may swap names.
-        let taken: Vec<Option<Mapping>> = renamed.iter().map(|(before, _)| mappings.take(before)).collect();
+        let taken: Vec<Option<Mapping>> = renamed
+            .iter()
+            .map(|(before, _)| mappings.take(before))
+            .collect();
         for ((_, after), mapping) in renamed.iter().zip(taken) {
             if let Some(mapping) = mapping.filter(|_| mappings.get(after).is_none()) {
                 mappings.set(after, mapping);
@@ -202,7 +243,10 @@ impl<T> Pairs<T> {
 impl Pairs {
     /// Returns the value for a name, ignoring ASCII case.
     pub fn get(&self, name: &str) -> Option<&str> {
-        self.0.iter().find(|(known, _)| known.eq_ignore_ascii_case(name)).map(|(_, text)| text.as_str())
+        self.0
+            .iter()
+            .find(|(known, _)| known.eq_ignore_ascii_case(name))
+            .map(|(_, text)| text.as_str())
     }
 }
 
@@ -241,7 +285,10 @@ mod tests {
 
     #[test]
     fn mappings_follow_their_tables() {
-        let mapping = |target: &str| Mapping { target: Some(target.to_string()), ..Mapping::default() };
+        let mapping = |target: &str| Mapping {
+            target: Some(target.to_string()),
+            ..Mapping::default()
+        };
         let mut mappings = Mappings::default();
         mappings.set("a", mapping("x"));
         mappings.set("b", mapping("y"));
@@ -252,10 +299,21 @@ mod tests {
             key_is_rowid: true,
             is_virtual: false,
         };
-        let change = |before: &str, after: &str| TableChange { before: Some(before.into()), after: Some(table(after)) };
-        let swapped = mappings.renamed(&[change("a", "b"), change("b", "a")]).unwrap();
-        assert_eq!((swapped.get("A"), swapped.get("b")), (Some(&mapping("y")), Some(&mapping("x"))));
-        assert_eq!(mappings.renamed(&[change("a", "a"), change("c", "d")]), None);
+        let change = |before: &str, after: &str| TableChange {
+            before: Some(before.into()),
+            after: Some(table(after)),
+        };
+        let swapped = mappings
+            .renamed(&[change("a", "b"), change("b", "a")])
+            .unwrap();
+        assert_eq!(
+            (swapped.get("A"), swapped.get("b")),
+            (Some(&mapping("y")), Some(&mapping("x")))
+        );
+        assert_eq!(
+            mappings.renamed(&[change("a", "a"), change("c", "d")]),
+            None
+        );
         mappings.set("A", Mapping::default());
         assert_eq!(mappings.iter().count(), 1);
     }

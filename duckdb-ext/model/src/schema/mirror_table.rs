@@ -59,7 +59,8 @@ impl MirrorColumn {
 
     /// Changes the type, and records the previous one.
     pub fn widen(&mut self, column_type: ColumnType) {
-        self.narrower.push(std::mem::replace(&mut self.column_type, column_type));
+        self.narrower
+            .push(std::mem::replace(&mut self.column_type, column_type));
     }
 
     /// Returns true if the values decide the type, because the declaration names none.
@@ -69,13 +70,20 @@ impl MirrorColumn {
 
     /// Formats the earlier and current types, as in `BIGINT -> DOUBLE`.
     pub fn steps(&self) -> String {
-        let steps = self.narrower.iter().chain([&self.column_type]).map(|step| step.label());
+        let steps = self
+            .narrower
+            .iter()
+            .chain([&self.column_type])
+            .map(|step| step.label());
         steps.collect::<Vec<_>>().join(ARROW)
     }
 
     /// Parses the output of `steps` into the earlier types and the current one.
     pub fn parse_steps(text: &str) -> Option<(Vec<ColumnType>, ColumnType)> {
-        let mut types = text.split(ARROW).map(|step| step.parse().ok()).collect::<Option<Vec<_>>>()?;
+        let mut types = text
+            .split(ARROW)
+            .map(|step| step.parse().ok())
+            .collect::<Option<Vec<_>>>()?;
         let present = types.pop()?;
         Some((types, present))
     }
@@ -119,23 +127,42 @@ impl MirrorTable {
             .collect();
         let (key, key_is_rowid) = (table.key.clone(), table.key_is_rowid);
         let (source, name) = (table.name.clone(), names.claim(&table.name));
-        MirrorTable { source, name, columns, key, key_is_rowid, projection: None }
+        MirrorTable {
+            source,
+            name,
+            columns,
+            key,
+            key_is_rowid,
+            projection: None,
+        }
     }
 
     /// Returns the names and types of the output columns.
     pub fn output_columns(&self) -> Vec<(&str, Sql)> {
         match &self.projection {
-            None => self.columns.iter().map(|column| (column.name.as_str(), sql!("{}", column.column_type))).collect(),
-            Some(projection) => {
-                projection.outputs.iter().map(|column| (column.name.as_str(), column.data_type.clone())).collect()
-            }
+            None => self
+                .columns
+                .iter()
+                .map(|column| (column.name.as_str(), sql!("{}", column.column_type)))
+                .collect(),
+            Some(projection) => projection
+                .outputs
+                .iter()
+                .map(|column| (column.name.as_str(), column.data_type.clone()))
+                .collect(),
         }
     }
 
     /// Returns the index of the first key column among the output columns.
     pub fn output_key_index(&self) -> usize {
-        let key = self.key.first().map(|index| self.columns[*index].name.as_str());
-        self.output_columns().iter().position(|(name, _)| Some(*name) == key).unwrap_or(0)
+        let key = self
+            .key
+            .first()
+            .map(|index| self.columns[*index].name.as_str());
+        self.output_columns()
+            .iter()
+            .position(|(name, _)| Some(*name) == key)
+            .unwrap_or(0)
     }
 
     /// Returns the key columns in key order.
@@ -145,7 +172,11 @@ impl MirrorTable {
 
     /// Returns an unmapped table that consists of the key columns.
     pub fn key_table(&self) -> MirrorTable {
-        let (source, name, columns) = (self.source.clone(), self.name.clone(), self.key_columns().cloned().collect());
+        let (source, name, columns) = (
+            self.source.clone(),
+            self.name.clone(),
+            self.key_columns().cloned().collect(),
+        );
         MirrorTable {
             source,
             name,
@@ -158,13 +189,17 @@ impl MirrorTable {
 
     /// Returns the key columns as a comma-separated list.
     pub fn key_list(&self) -> Sql {
-        self.key_columns().map(|column| ident(&column.name)).joined(", ")
+        self.key_columns()
+            .map(|column| ident(&column.name))
+            .joined(", ")
     }
 
     /// Returns true if distinct source keys may be equal in the mirror, such as 1 and '1' in a
     /// VARCHAR.
     pub fn keys_may_clash(&self) -> bool {
-        !self.key_columns().all(|column| column.column_type.is_injective())
+        !self
+            .key_columns()
+            .all(|column| column.column_type.is_injective())
     }
 
     /// Returns the history table or soft-delete table, if there is one.
@@ -175,7 +210,11 @@ impl MirrorTable {
     /// Returns the names of the output columns for which the mapping declares an index.
     pub fn indexed_columns(&self) -> impl Iterator<Item = &str> {
         self.projection.iter().flat_map(|projection| {
-            projection.layout.indexes.iter().map(|column| projection.outputs[*column].name.as_str())
+            projection
+                .layout
+                .indexes
+                .iter()
+                .map(|column| projection.outputs[*column].name.as_str())
         })
     }
 
@@ -189,17 +228,27 @@ impl MirrorTable {
     pub fn scanned(&self) -> Vec<(String, ColumnType)> {
         let columns = self.columns.iter();
         match &self.projection {
-            None => columns.map(|column| (column.name.clone(), column.column_type)).collect(),
+            None => columns
+                .map(|column| (column.name.clone(), column.column_type))
+                .collect(),
             Some(projection) => {
-                let columns = projection.inputs.iter().cloned().zip(columns.map(|column| column.column_type));
-                columns.chain([(KEY_COLUMN.to_string(), ColumnType::Json)]).collect()
+                let columns = projection
+                    .inputs
+                    .iter()
+                    .cloned()
+                    .zip(columns.map(|column| column.column_type));
+                columns
+                    .chain([(KEY_COLUMN.to_string(), ColumnType::Json)])
+                    .collect()
             }
         }
     }
 
     /// Returns a FROM item with the table's rows, given a source scan.
     pub fn rows_of(&self, from: &Sql) -> Sql {
-        self.projection.as_ref().map_or_else(|| from.clone(), |projection| projection.rows_of(from))
+        self.projection
+            .as_ref()
+            .map_or_else(|| from.clone(), |projection| projection.rows_of(from))
     }
 
     /// Returns true if the column with this index is part of the key.
@@ -210,7 +259,9 @@ impl MirrorTable {
     /// Returns true if an expression of the mapping reads the column with this index.
     pub fn is_read(&self, index: usize) -> bool {
         let name = &self.columns[index].source;
-        self.projection.as_ref().is_some_and(|projection| projection.read.contains(&name.to_ascii_lowercase()))
+        self.projection
+            .as_ref()
+            .is_some_and(|projection| projection.read.contains(&name.to_ascii_lowercase()))
     }
 
     /// Formats the values of the key columns as a JSON object.
@@ -220,7 +271,9 @@ impl MirrorTable {
             let name = &self.columns[*index].name;
             match (&value, super::fit(&value, ColumnType::Varchar)) {
                 // Invalid UTF-8 is written in the mirror's escaped notation.
-                (BorrowedValue::Text(_), Some(Fitted::Made(shown))) => object.add(name, &BorrowedValue::text(&shown)),
+                (BorrowedValue::Text(_), Some(Fitted::Made(shown))) => {
+                    object.add(name, &BorrowedValue::text(&shown))
+                }
                 _ => object.add(name, &value),
             }
         }
@@ -229,7 +282,10 @@ impl MirrorTable {
 
     /// Returns the types of the source columns in the mirror.
     pub fn types(&self) -> Vec<ColumnType> {
-        self.columns.iter().map(|column| column.column_type).collect()
+        self.columns
+            .iter()
+            .map(|column| column.column_type)
+            .collect()
     }
 
     /// The names in use in the table.

@@ -30,7 +30,11 @@ pub enum OnMismatch {
 impl OnMismatch {
     /// Returns the policy for one column. No value violates a type that was only inferred.
     pub fn of(self, column: &MirrorColumn) -> OnMismatch {
-        if column.is_inferred() { OnMismatch::Widen } else { self }
+        if column.is_inferred() {
+            OnMismatch::Widen
+        } else {
+            self
+        }
     }
 
     /// Returns true if a mismatching value in the column with this index goes to the rejects table.
@@ -41,7 +45,12 @@ impl OnMismatch {
             OnMismatch::Error => false,
             // `sqlite3` imports an empty cell as an empty text, which must not make numbers texts.
             OnMismatch::Widen | OnMismatch::Round => {
-                is_empty_text(value) && column.narrower.first().unwrap_or(&column.column_type).is_number()
+                is_empty_text(value)
+                    && column
+                        .narrower
+                        .first()
+                        .unwrap_or(&column.column_type)
+                        .is_number()
             }
         };
         is_rejected && !table.in_key(index)
@@ -51,7 +60,9 @@ impl OnMismatch {
     pub fn rounds(self, column: &MirrorColumn, in_key: bool) -> Option<u32> {
         let declared = ColumnType::of_declared(&column.declared);
         match (declared, column.column_type) {
-            (ColumnType::Decimal { .. }, ColumnType::Decimal { scale, .. }) if self == OnMismatch::Round && !in_key => {
+            (ColumnType::Decimal { .. }, ColumnType::Decimal { scale, .. })
+                if self == OnMismatch::Round && !in_key =>
+            {
                 Some(scale.into())
             }
             _ => None,
@@ -59,10 +70,17 @@ impl OnMismatch {
     }
 
     /// Returns the rounded value, if the policy rounds this column and the result fits.
-    pub fn rounded(self, column: &MirrorColumn, in_key: bool, value: &Value<'_>) -> Option<crate::source::Value> {
+    pub fn rounded(
+        self,
+        column: &MirrorColumn,
+        in_key: bool,
+        value: &Value<'_>,
+    ) -> Option<crate::source::Value> {
         let scale = self.rounds(column, in_key)?;
         let rounded = Value::Real(Decimal::of(value)?.rounded(scale).to_real());
-        fit(&rounded, column.column_type).is_some().then_some(rounded)
+        fit(&rounded, column.column_type)
+            .is_some()
+            .then_some(rounded)
     }
 }
 
@@ -82,10 +100,15 @@ impl FromStr for OnMismatch {
     type Err = ();
 
     fn from_str(text: &str) -> Result<Self, ()> {
-        [OnMismatch::Widen, OnMismatch::Error, OnMismatch::Round, OnMismatch::Null]
-            .into_iter()
-            .find(|policy| policy.to_string() == text)
-            .ok_or(())
+        [
+            OnMismatch::Widen,
+            OnMismatch::Error,
+            OnMismatch::Round,
+            OnMismatch::Null,
+        ]
+        .into_iter()
+        .find(|policy| policy.to_string() == text)
+        .ok_or(())
     }
 }
 

@@ -17,7 +17,9 @@ mod tables;
 mod time_format;
 mod widen;
 
-pub use convert::{Cell, Fitted, Store, cast_text, fit, fit_into, is_exact, is_plain, is_utf8, show};
+pub use convert::{
+    Cell, Fitted, Store, cast_text, fit, fit_into, is_exact, is_plain, is_utf8, show,
+};
 pub use layout::partition_keys;
 pub use lineage::Lineage;
 pub use literal::typed_literal;
@@ -26,8 +28,9 @@ use maniac_types::{convert, decimal};
 pub use mapped_table::map_table;
 pub use mapping::{History, Mapping, MappingError, Mappings, Pairs};
 pub use mirror_table::{
-    BACKUP_TABLE, COLUMNS_TABLE, CONFIG_TABLE, EVOLUTIONS_TABLE, FORKS_TABLE, MirrorColumn, MirrorTable,
-    OVERLAYS_TABLE, REJECTS_TABLE, RENAMES_TABLE, STATE_TABLE, TIERS_TABLE, VIEWS_TABLE,
+    BACKUP_TABLE, COLUMNS_TABLE, CONFIG_TABLE, EVOLUTIONS_TABLE, FORKS_TABLE, MirrorColumn,
+    MirrorTable, OVERLAYS_TABLE, REJECTS_TABLE, RENAMES_TABLE, STATE_TABLE, TIERS_TABLE,
+    VIEWS_TABLE,
 };
 pub use mismatch::{OnMismatch, class, reason};
 pub use names::Names;

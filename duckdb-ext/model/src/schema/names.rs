@@ -14,22 +14,39 @@ pub struct Names {
 /// Column names that a lake's inlined tables cannot have. DuckLake 1.0 reserves the first three,
 /// SQLite the fourth, and PostgreSQL the rest. A mirror inlines nothing, but existing lakes have
 /// the suffixed names, and other clients may copy a table into one that is inlined.
-const NOT_INLINED: [&str; 10] =
-    ["row_id", "begin_snapshot", "end_snapshot", "rowid", "ctid", "xmin", "xmax", "cmin", "cmax", "tableoid"];
+const NOT_INLINED: [&str; 10] = [
+    "row_id",
+    "begin_snapshot",
+    "end_snapshot",
+    "rowid",
+    "ctid",
+    "xmin",
+    "xmax",
+    "cmin",
+    "cmax",
+    "tableoid",
+];
 /// The prefix of DuckLake's internal columns.
 const LAKE_PREFIX: &str = "_ducklake_";
 
 impl Names {
     /// Creates an empty set for the columns of one table.
     pub fn of_columns(in_lake: bool) -> Names {
-        Names { in_lake, ..Names::default() }
+        Names {
+            in_lake,
+            ..Names::default()
+        }
     }
 
     /// Claims and returns the name, with a numeric suffix if it is taken or reserved.
     pub fn claim(&mut self, name: &str) -> String {
         // DuckDB has no empty identifiers.
         let base = if name.is_empty() { "_" } else { name };
-        let base = if self.in_lake && has_lake_prefix(base) { base.trim_start_matches('_') } else { base };
+        let base = if self.in_lake && has_lake_prefix(base) {
+            base.trim_start_matches('_')
+        } else {
+            base
+        };
         let mut candidate = base.to_string();
         let mut number = 2;
         while self.is_reserved(&candidate) || !self.taken.insert(candidate.to_ascii_lowercase()) {
@@ -46,7 +63,9 @@ impl Names {
 
     /// Whether `claim` would give the name itself.
     pub fn is_free(&self, name: &str) -> bool {
-        !name.is_empty() && !self.is_reserved(name) && !self.taken.contains(&name.to_ascii_lowercase())
+        !name.is_empty()
+            && !self.is_reserved(name)
+            && !self.taken.contains(&name.to_ascii_lowercase())
     }
 
     /// Makes a name available again.
@@ -55,12 +74,16 @@ impl Names {
     }
 
     fn is_reserved(&self, name: &str) -> bool {
-        self.in_lake && NOT_INLINED.iter().any(|reserved| reserved.eq_ignore_ascii_case(name))
+        self.in_lake
+            && NOT_INLINED
+                .iter()
+                .any(|reserved| reserved.eq_ignore_ascii_case(name))
     }
 }
 
 fn has_lake_prefix(name: &str) -> bool {
-    name.get(..LAKE_PREFIX.len()).is_some_and(|start| start.eq_ignore_ascii_case(LAKE_PREFIX))
+    name.get(..LAKE_PREFIX.len())
+        .is_some_and(|start| start.eq_ignore_ascii_case(LAKE_PREFIX))
 }
 
 #[cfg(test)]
@@ -83,7 +106,10 @@ mod tests {
         let mut names = Names::of_columns(true);
         assert_eq!(names.claim("Row_ID"), "Row_ID_2");
         assert_eq!(names.claim("row_id_2"), "row_id_2_2");
-        assert_eq!(names.claim("_DuckLake_internal_row_id"), "DuckLake_internal_row_id");
+        assert_eq!(
+            names.claim("_DuckLake_internal_row_id"),
+            "DuckLake_internal_row_id"
+        );
         assert_eq!(names.claim("_rowid_"), "_rowid_");
         assert_eq!(Names::of_columns(false).claim("row_id"), "row_id");
     }

@@ -16,11 +16,27 @@ use crate::source::{SourceTable, TableChange, Value};
 #[derive(Clone, Debug, PartialEq)]
 #[allow(missing_docs, reason = "the variants are named after their statements")]
 pub enum Step {
-    Drop { table: String },
-    RenameTable { from: String, to: String },
-    RenameColumn { table: String, from: String, to: String },
-    DropColumn { table: String, column: String },
-    AddColumn { table: String, column: MirrorColumn, default: Value },
+    Drop {
+        table: String,
+    },
+    RenameTable {
+        from: String,
+        to: String,
+    },
+    RenameColumn {
+        table: String,
+        from: String,
+        to: String,
+    },
+    DropColumn {
+        table: String,
+        column: String,
+    },
+    AddColumn {
+        table: String,
+        column: MirrorColumn,
+        default: Value,
+    },
 }
 
 impl Step {
@@ -74,11 +90,20 @@ pub fn plan(
         .iter()
         .map(|change| {
             let table = tables.take(change.before.as_deref()?)?;
-            Some(Before { in_target: !copies.remove(&table.source.to_ascii_lowercase()), table })
+            Some(Before {
+                in_target: !copies.remove(&table.source.to_ascii_lowercase()),
+                table,
+            })
         })
         .collect();
-    for (before, _) in before.iter().zip(changes).filter(|(_, change)| change.after.is_none()) {
-        before.iter().for_each(|before| before.drop(tables, &mut steps));
+    for (before, _) in before
+        .iter()
+        .zip(changes)
+        .filter(|(_, change)| change.after.is_none())
+    {
+        before
+            .iter()
+            .for_each(|before| before.drop(tables, &mut steps));
     }
     let mut copied = Vec::new();
     for (before, change) in before.iter().zip(changes) {
@@ -89,10 +114,16 @@ pub fn plan(
         };
         let followed = match (mapped.get(&after.name.to_ascii_lowercase()), &before.table) {
             _ if !before.in_target => None,
-            (None, table) if table.projection.is_none() => follow(table, after, tables.names(), reserved),
-            (Some(form), table) if form.has_same_output(table) => {
-                Some((Vec::new(), MirrorTable { name: table.name.clone(), ..form.clone() }))
+            (None, table) if table.projection.is_none() => {
+                follow(table, after, tables.names(), reserved)
             }
+            (Some(form), table) if form.has_same_output(table) => Some((
+                Vec::new(),
+                MirrorTable {
+                    name: table.name.clone(),
+                    ..form.clone()
+                },
+            )),
             _ => None,
         };
         match followed.filter(|(steps, _)| steps.is_empty() || !refused(&before.table)) {
@@ -115,7 +146,10 @@ pub fn plan(
     for (before, after) in copied {
         let key = after.name.to_ascii_lowercase();
         let table = match mapped.get(&key) {
-            Some(form) => MirrorTable { name: tables.names().claim(&form.name), ..form.clone() },
+            Some(form) => MirrorTable {
+                name: tables.names().claim(&form.name),
+                ..form.clone()
+            },
             None => {
                 let mut table = MirrorTable::of_source(after, tables.names(), reserved);
                 // A mapped table's unused columns are VARCHAR, which must not be inherited as a
@@ -143,7 +177,9 @@ impl Before {
     fn drop(&self, tables: &mut Tables, steps: &mut Vec<Step>) {
         tables.names().release(&self.table.name);
         if self.in_target {
-            steps.push(Step::Drop { table: self.table.name.clone() });
+            steps.push(Step::Drop {
+                table: self.table.name.clone(),
+            });
         }
     }
 }
@@ -168,14 +204,25 @@ fn follow(
                 return None;
             }
             after.name.clone_from(&table.name);
-            steps.push(Step::RenameTable { from: before.name.clone(), to: after.name.clone() });
+            steps.push(Step::RenameTable {
+                from: before.name.clone(),
+                to: after.name.clone(),
+            });
         }
     }
     let name = after.name.clone();
     let is = |column: &MirrorColumn, index: usize| {
-        table.columns.get(index).is_some_and(|new| new.name == column.source && new.declared == column.declared)
+        table
+            .columns
+            .get(index)
+            .is_some_and(|new| new.name == column.source && new.declared == column.declared)
     };
-    let same_prefix = after.columns.iter().enumerate().take_while(|(index, column)| is(column, *index)).count();
+    let same_prefix = after
+        .columns
+        .iter()
+        .enumerate()
+        .take_while(|(index, column)| is(column, *index))
+        .count();
     if table.columns.len() == after.columns.len() {
         for (index, new) in table.columns.iter().enumerate().skip(same_prefix) {
             if new.declared != after.columns[index].declared {
@@ -185,11 +232,9 @@ fn follow(
                 continue;
             }
             // The name belonged to another column, so the columns were reordered.
-            if before
-                .columns
-                .iter()
-                .any(|column| same(&column.source, &new.name) && column.source != after.columns[index].source)
-            {
+            if before.columns.iter().any(|column| {
+                same(&column.source, &new.name) && column.source != after.columns[index].source
+            }) {
                 return None;
             }
             let mut column_names = after.column_names(reserved);
@@ -198,7 +243,11 @@ fn follow(
             if !same(&column.name, &new.name) {
                 let to = column_names.claim(&new.name);
                 let from = std::mem::replace(&mut column.name, to.clone());
-                steps.push(Step::RenameColumn { table: name.clone(), from, to });
+                steps.push(Step::RenameColumn {
+                    table: name.clone(),
+                    from,
+                    to,
+                });
             }
         }
     } else if same_prefix == after.columns.len() {
@@ -213,7 +262,11 @@ fn follow(
             let default = new.default.clone()?;
             super::typed_literal(&default, column.column_type)?;
             column.has_numeric_times = column.is_numeric_time(&default);
-            steps.push(Step::AddColumn { table: name.clone(), column: column.clone(), default });
+            steps.push(Step::AddColumn {
+                table: name.clone(),
+                column: column.clone(),
+                default,
+            });
             after.columns.push(column);
         }
     } else {
@@ -225,7 +278,10 @@ fn follow(
                 index += 1;
                 left.push(column.clone());
             } else {
-                steps.push(Step::DropColumn { table: name.clone(), column: column.name.clone() });
+                steps.push(Step::DropColumn {
+                    table: name.clone(),
+                    column: column.name.clone(),
+                });
             }
         }
         if index != table.columns.len() {
@@ -234,7 +290,9 @@ fn follow(
         after.columns = left;
     }
     let key_names = |table: &MirrorTable, key: &[usize]| -> Vec<Option<String>> {
-        key.iter().map(|index| table.columns.get(*index).map(|column| column.name.clone())).collect()
+        key.iter()
+            .map(|index| table.columns.get(*index).map(|column| column.name.clone()))
+            .collect()
     };
     let renamed_key = table.columns.len() == before.columns.len() && before.key == table.key;
     if !renamed_key && key_names(before, &before.key) != key_names(&after, &table.key) {
@@ -249,10 +307,20 @@ fn follow(
 pub fn renew(tables: &mut Tables, sources: &[SourceTable], reserved: &Names) -> HashSet<String> {
     let mut renewed = HashSet::new();
     for source in sources {
-        let Some(index) = tables.position(&source.name) else { continue };
+        let Some(index) = tables.position(&source.name) else {
+            continue;
+        };
         let table = &tables[index];
-        let stored = table.columns.iter().map(|column| (&column.source, &column.declared));
-        if source.columns.iter().map(|column| (&column.name, &column.declared)).eq(stored) {
+        let stored = table
+            .columns
+            .iter()
+            .map(|column| (&column.source, &column.declared));
+        if source
+            .columns
+            .iter()
+            .map(|column| (&column.name, &column.declared))
+            .eq(stored)
+        {
             continue;
         }
         let mut fresh = MirrorTable::of_source(source, &mut Names::default(), reserved);
@@ -268,7 +336,10 @@ pub fn renew(tables: &mut Tables, sources: &[SourceTable], reserved: &Names) -> 
 /// them.
 pub fn keep_widened(before: &MirrorTable, copy: &mut MirrorTable) {
     for column in &mut copy.columns {
-        let former = before.columns.iter().find(|old| old.source == column.source && old.declared == column.declared);
+        let former = before
+            .columns
+            .iter()
+            .find(|old| old.source == column.source && old.declared == column.declared);
         if let Some(former) = former {
             column.column_type = former.column_type;
             column.has_numeric_times = former.has_numeric_times;

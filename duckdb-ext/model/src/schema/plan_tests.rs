@@ -13,7 +13,13 @@ fn table(name: &str, columns: &[(&str, &str)]) -> SourceTable {
             default: Some(Value::Null),
         })
         .collect();
-    SourceTable { name: name.to_string(), columns, key: vec![0], key_is_rowid: true, is_virtual: false }
+    SourceTable {
+        name: name.to_string(),
+        columns,
+        key: vec![0],
+        key_is_rowid: true,
+        is_virtual: false,
+    }
 }
 
 fn mirrors(tables: &[SourceTable]) -> Tables {
@@ -26,19 +32,36 @@ fn mirrors(tables: &[SourceTable]) -> Tables {
 }
 
 /// What became of each table: by name, unless it was renamed or is another one of the same name.
-fn changes(old: &[SourceTable], new: &[SourceTable], renamed: &[(&str, &str)], created: &[&str]) -> Vec<TableChange> {
+fn changes(
+    old: &[SourceTable],
+    new: &[SourceTable],
+    renamed: &[(&str, &str)],
+    created: &[&str],
+) -> Vec<TableChange> {
     let former = |name: &str| {
-        let renamed = renamed.iter().find(|(_, to)| *to == name).map(|(from, _)| *from);
+        let renamed = renamed
+            .iter()
+            .find(|(_, to)| *to == name)
+            .map(|(from, _)| *from);
         let before = renamed.unwrap_or(name);
-        old.iter().map(|table| table.name.as_str()).find(|old| *old == before && !created.contains(&name))
+        old.iter()
+            .map(|table| table.name.as_str())
+            .find(|old| *old == before && !created.contains(&name))
     };
-    let came = new
-        .iter()
-        .map(|table| TableChange { before: former(&table.name).map(str::to_string), after: Some(table.clone()) });
+    let came = new.iter().map(|table| TableChange {
+        before: former(&table.name).map(str::to_string),
+        after: Some(table.clone()),
+    });
     let mut changes: Vec<TableChange> = came.collect();
     for table in old {
-        if !changes.iter().any(|change| change.before.as_ref() == Some(&table.name)) {
-            changes.push(TableChange { before: Some(table.name.clone()), after: None });
+        if !changes
+            .iter()
+            .any(|change| change.before.as_ref() == Some(&table.name))
+        {
+            changes.push(TableChange {
+                before: Some(table.name.clone()),
+                after: None,
+            });
         }
     }
     changes
@@ -47,17 +70,39 @@ fn changes(old: &[SourceTable], new: &[SourceTable], renamed: &[(&str, &str)], c
 const NOT_REFUSED: &dyn Fn(&MirrorTable) -> bool = &|_| false;
 
 /// The steps, and the copies that follow them.
-fn kinds_of(tables: &mut Tables, changes: &[TableChange], refused: &dyn Fn(&MirrorTable) -> bool) -> Vec<String> {
+fn kinds_of(
+    tables: &mut Tables,
+    changes: &[TableChange],
+    refused: &dyn Fn(&MirrorTable) -> bool,
+) -> Vec<String> {
     let mut copies = HashSet::new();
-    let mut all = kinds(&plan(tables, &mut copies, changes, &HashMap::new(), refused, &Names::default()));
-    let copied = tables.iter().filter(|table| copies.contains(&table.source.to_ascii_lowercase()));
+    let mut all = kinds(&plan(
+        tables,
+        &mut copies,
+        changes,
+        &HashMap::new(),
+        refused,
+        &Names::default(),
+    ));
+    let copied = tables
+        .iter()
+        .filter(|table| copies.contains(&table.source.to_ascii_lowercase()));
     all.extend(copied.map(|table| format!("copy {}", table.name)));
     all
 }
 
-fn steps(old: &[SourceTable], new: &[SourceTable], renamed: &[(&str, &str)], created: &[&str]) -> Vec<String> {
+fn steps(
+    old: &[SourceTable],
+    new: &[SourceTable],
+    renamed: &[(&str, &str)],
+    created: &[&str],
+) -> Vec<String> {
     let mut tables = mirrors(old);
-    let steps = kinds_of(&mut tables, &changes(old, new, renamed, created), NOT_REFUSED);
+    let steps = kinds_of(
+        &mut tables,
+        &changes(old, new, renamed, created),
+        NOT_REFUSED,
+    );
     describes(&tables, new);
     steps
 }
@@ -69,8 +114,16 @@ fn describes(tables: &Tables, new: &[SourceTable]) {
         let mirror = &tables[tables.position(&source.name).unwrap()];
         assert_eq!(mirror.source, source.name);
         assert_eq!(mirror.key, source.key);
-        let got: Vec<_> = mirror.columns.iter().map(|c| (&c.source, &c.declared)).collect();
-        let expected: Vec<_> = source.columns.iter().map(|c| (&c.name, &c.declared)).collect();
+        let got: Vec<_> = mirror
+            .columns
+            .iter()
+            .map(|c| (&c.source, &c.declared))
+            .collect();
+        let expected: Vec<_> = source
+            .columns
+            .iter()
+            .map(|c| (&c.name, &c.declared))
+            .collect();
         assert_eq!(got, expected);
     }
 }
@@ -81,7 +134,9 @@ fn kinds(steps: &[Step]) -> Vec<String> {
         Step::RenameTable { from, to } => format!("rename {from} to {to}"),
         Step::RenameColumn { table, from, to } => format!("{table}: rename {from} to {to}"),
         Step::DropColumn { table, column } => format!("{table}: drop {column}"),
-        Step::AddColumn { table, column, .. } => format!("{table}: add {} {}", column.name, column.column_type),
+        Step::AddColumn { table, column, .. } => {
+            format!("{table}: add {} {}", column.name, column.column_type)
+        }
     };
     steps.iter().map(kind).collect()
 }
@@ -102,10 +157,24 @@ fn tables_are_created_and_dropped() {
 #[test]
 fn columns_are_added_renamed_and_dropped() {
     let before = table("t", &[("id", "INTEGER"), ("a", "TEXT"), ("b", "REAL")]);
-    let added = table("t", &[("id", "INTEGER"), ("a", "TEXT"), ("b", "REAL"), ("c", "DATE")]);
-    assert_eq!(steps(std::slice::from_ref(&before), &[added], &[], &[]), ["t: add c DATE"]);
+    let added = table(
+        "t",
+        &[
+            ("id", "INTEGER"),
+            ("a", "TEXT"),
+            ("b", "REAL"),
+            ("c", "DATE"),
+        ],
+    );
+    assert_eq!(
+        steps(std::slice::from_ref(&before), &[added], &[], &[]),
+        ["t: add c DATE"]
+    );
     let renamed = table("t", &[("id", "INTEGER"), ("x", "TEXT"), ("b", "REAL")]);
-    assert_eq!(steps(std::slice::from_ref(&before), &[renamed], &[], &[]), ["t: rename a to x"]);
+    assert_eq!(
+        steps(std::slice::from_ref(&before), &[renamed], &[], &[]),
+        ["t: rename a to x"]
+    );
     let dropped = table("t", &[("id", "INTEGER"), ("b", "REAL")]);
     assert_eq!(steps(&[before], &[dropped], &[], &[]), ["t: drop a"]);
 }
@@ -115,13 +184,35 @@ fn complex_changes_reload_the_table() {
     let before = table("t", &[("id", "INTEGER"), ("a", "TEXT"), ("b", "TEXT")]);
     let expected = ["drop t", "copy t"];
     let swapped = table("t", &[("id", "INTEGER"), ("b", "TEXT"), ("a", "TEXT")]);
-    assert_eq!(steps(std::slice::from_ref(&before), &[swapped], &[], &[]), expected);
+    assert_eq!(
+        steps(std::slice::from_ref(&before), &[swapped], &[], &[]),
+        expected
+    );
     let dropped_and_renamed = table("t", &[("id", "INTEGER"), ("c", "TEXT")]);
-    assert_eq!(steps(std::slice::from_ref(&before), &[dropped_and_renamed], &[], &[]), expected);
+    assert_eq!(
+        steps(
+            std::slice::from_ref(&before),
+            &[dropped_and_renamed],
+            &[],
+            &[]
+        ),
+        expected
+    );
     let retyped = table("t", &[("id", "INTEGER"), ("a", "INTEGER"), ("b", "TEXT")]);
-    assert_eq!(steps(std::slice::from_ref(&before), &[retyped], &[], &[]), expected);
+    assert_eq!(
+        steps(std::slice::from_ref(&before), &[retyped], &[], &[]),
+        expected
+    );
     // The same columns, and yet another table: dropped and created again.
-    assert_eq!(steps(std::slice::from_ref(&before), std::slice::from_ref(&before), &[], &["t"]), expected);
+    assert_eq!(
+        steps(
+            std::slice::from_ref(&before),
+            std::slice::from_ref(&before),
+            &[],
+            &["t"]
+        ),
+        expected
+    );
 }
 
 #[test]
@@ -138,7 +229,11 @@ fn rejected_changes_reload_the_table() {
     let before = table("t", &[("id", "INTEGER"), ("a", "TEXT")]);
     let after = table("t", &[("id", "INTEGER")]);
     let changes = changes(std::slice::from_ref(&before), &[after], &[], &[]);
-    assert_eq!(kinds_of(&mut mirrors(&[before]), &changes, &|table| table.name == "t"), ["drop t", "copy t"]);
+    assert_eq!(
+        kinds_of(&mut mirrors(&[before]), &changes, &|table| table.name
+            == "t"),
+        ["drop t", "copy t"]
+    );
 }
 
 #[test]
@@ -146,8 +241,14 @@ fn tables_are_renamed_and_swapped() {
     let a = table("a", &[("id", "INTEGER")]);
     let b = table("b", &[("id", "INTEGER"), ("x", "TEXT")]);
     let c = table("c", &[("id", "INTEGER")]);
-    assert_eq!(steps(std::slice::from_ref(&a), &[c], &[("a", "c")], &[]), ["rename a to c"]);
-    let swapped = [table("b", &[("id", "INTEGER")]), table("a", &[("id", "INTEGER"), ("x", "TEXT")])];
+    assert_eq!(
+        steps(std::slice::from_ref(&a), &[c], &[("a", "c")], &[]),
+        ["rename a to c"]
+    );
+    let swapped = [
+        table("b", &[("id", "INTEGER")]),
+        table("a", &[("id", "INTEGER"), ("x", "TEXT")]),
+    ];
     let renames = [("a", "b"), ("b", "a")];
     let kinds = steps(&[a, b], &swapped, &renames, &[]);
     assert!(kinds.contains(&"drop a".to_string()), "{kinds:?}");
@@ -157,23 +258,55 @@ fn tables_are_renamed_and_swapped() {
 #[test]
 fn commits_are_planned_one_after_the_other() {
     let id = [("id", "INTEGER")];
-    let (old, mut tables) = ([table("a", &id), table("b", &id)], mirrors(&[table("a", &id), table("b", &id)]));
-    let (with_x, with_y) = (table("a", &[id[0], ("x", "TEXT")]), table("a", &[id[0], ("y", "TEXT")]));
+    let (old, mut tables) = (
+        [table("a", &id), table("b", &id)],
+        mirrors(&[table("a", &id), table("b", &id)]),
+    );
+    let (with_x, with_y) = (
+        table("a", &[id[0], ("x", "TEXT")]),
+        table("a", &[id[0], ("y", "TEXT")]),
+    );
     let mut copies = HashSet::new();
     let mut follow = |tables: &mut Tables, before: Option<&str>, after: Option<&SourceTable>| {
-        let change = TableChange { before: before.map(str::to_string), after: after.cloned() };
-        kinds(&plan(tables, &mut copies, &[change], &HashMap::new(), NOT_REFUSED, &Names::default()))
+        let change = TableChange {
+            before: before.map(str::to_string),
+            after: after.cloned(),
+        };
+        kinds(&plan(
+            tables,
+            &mut copies,
+            &[change],
+            &HashMap::new(),
+            NOT_REFUSED,
+            &Names::default(),
+        ))
     };
-    assert_eq!(follow(&mut tables, Some("a"), Some(&with_x)), ["a: add x VARCHAR"]);
-    assert_eq!(follow(&mut tables, Some("a"), Some(&with_y)), ["a: rename x to y"]);
+    assert_eq!(
+        follow(&mut tables, Some("a"), Some(&with_x)),
+        ["a: add x VARCHAR"]
+    );
+    assert_eq!(
+        follow(&mut tables, Some("a"), Some(&with_y)),
+        ["a: rename x to y"]
+    );
     assert_eq!(follow(&mut tables, Some("b"), None), ["drop b"]);
     // What is to be copied costs no statement, and what frees a name lets another have it.
     assert!(follow(&mut tables, None, Some(&old[1])).is_empty());
     assert!(follow(&mut tables, Some("b"), Some(&table("c", &id))).is_empty());
-    assert_eq!(follow(&mut tables, Some("a"), Some(&table("b", &[id[0], ("y", "TEXT")]))), ["rename a to b"]);
+    assert_eq!(
+        follow(
+            &mut tables,
+            Some("a"),
+            Some(&table("b", &[id[0], ("y", "TEXT")]))
+        ),
+        ["rename a to b"]
+    );
     assert!(follow(&mut tables, Some("c"), None).is_empty());
     assert!(follow(&mut tables, None, Some(&old[0])).is_empty());
-    describes(&tables, &[table("b", &[id[0], ("y", "TEXT")]), old[0].clone()]);
+    describes(
+        &tables,
+        &[table("b", &[id[0], ("y", "TEXT")]), old[0].clone()],
+    );
     assert_eq!(copies, HashSet::from(["a".to_string()]));
 }
 
@@ -191,8 +324,15 @@ fn a_widened_column_stays_wide_through_a_copy() {
     let mut tables = mirrors(std::slice::from_ref(&source));
     tables.table(0).columns[1].column_type = ColumnType::Varchar;
     let after = table("t", &[("id", "INTEGER"), ("n", "INTEGER"), ("s", "BLOB")]);
-    kinds_of(&mut tables, &changes(&[source], &[after], &[], &[]), NOT_REFUSED);
-    assert_eq!(tables[0].types(), [ColumnType::BigInt, ColumnType::Varchar, ColumnType::Blob]);
+    kinds_of(
+        &mut tables,
+        &changes(&[source], &[after], &[], &[]),
+        NOT_REFUSED,
+    );
+    assert_eq!(
+        tables[0].types(),
+        [ColumnType::BigInt, ColumnType::Varchar, ColumnType::Blob]
+    );
 }
 
 #[test]
@@ -203,19 +343,37 @@ fn own_tables_keep_their_names() {
 
 #[test]
 fn steps_are_read_back() {
-    let mut column = MirrorColumn { column_type: ColumnType::BigInt, ..MirrorColumn::default() };
-    assert_eq!(MirrorColumn::parse_steps(&column.steps()), Some((vec![], ColumnType::BigInt)));
-    column.widen(ColumnType::Decimal { width: 20, scale: 1 });
+    let mut column = MirrorColumn {
+        column_type: ColumnType::BigInt,
+        ..MirrorColumn::default()
+    };
+    assert_eq!(
+        MirrorColumn::parse_steps(&column.steps()),
+        Some((vec![], ColumnType::BigInt))
+    );
+    column.widen(ColumnType::Decimal {
+        width: 20,
+        scale: 1,
+    });
     column.widen(ColumnType::Varchar);
     assert_eq!(column.steps(), "BIGINT -> DECIMAL(20,1) -> VARCHAR");
-    assert_eq!(MirrorColumn::parse_steps(&column.steps()), Some((column.narrower, ColumnType::Varchar)));
+    assert_eq!(
+        MirrorColumn::parse_steps(&column.steps()),
+        Some((column.narrower, ColumnType::Varchar))
+    );
     assert_eq!(MirrorColumn::parse_steps("BIGINT -> TINYINT"), None);
 }
 
 #[test]
 fn names_that_differ_in_the_case_of_other_letters_are_kept() {
-    let tables = [table("É", &[("id", "INTEGER"), ("Ä", ""), ("ä", "")]), table("é", &[("id", "INTEGER")])];
+    let tables = [
+        table("É", &[("id", "INTEGER"), ("Ä", ""), ("ä", "")]),
+        table("é", &[("id", "INTEGER")]),
+    ];
     let mirrors = mirrors(&tables);
-    assert_eq!((mirrors[0].name.as_str(), mirrors[1].name.as_str()), ("É", "é"));
+    assert_eq!(
+        (mirrors[0].name.as_str(), mirrors[1].name.as_str()),
+        ("É", "é")
+    );
     assert_eq!(mirrors[0].columns[2].name, "ä");
 }

@@ -52,7 +52,12 @@ impl Projection {
     /// Returns a FROM item that projects the source rows `from` to the columns `c0`, `c1` and so
     /// on.
     pub fn rows_of(&self, from: &Sql) -> Sql {
-        self.named(from, (0..self.outputs.len()).map(|index| sql!("c{index}")).collect())
+        self.named(
+            from,
+            (0..self.outputs.len())
+                .map(|index| sql!("c{index}"))
+                .collect(),
+        )
     }
 
     /// Returns the ORDER BY clause of a native table, which refers to columns by position.
@@ -63,16 +68,29 @@ impl Projection {
 
     /// Returns the ALTER TABLE clauses that set the partitioning and sort order in a lake.
     pub fn lake_layout(&self) -> Vec<Sql> {
-        let Layout { partitions, order, .. } = &self.layout;
-        let terms = [("PARTITIONED", partitions), ("SORTED", order)].into_iter().filter(|(_, terms)| !terms.is_empty());
+        let Layout {
+            partitions, order, ..
+        } = &self.layout;
+        let terms = [("PARTITIONED", partitions), ("SORTED", order)]
+            .into_iter()
+            .filter(|(_, terms)| !terms.is_empty());
         terms
-            .map(|(what, terms)| sql!("SET {what} BY ({})", listed(terms, |index| ident(&self.outputs[index].name))))
+            .map(|(what, terms)| {
+                sql!(
+                    "SET {what} BY ({})",
+                    listed(terms, |index| ident(&self.outputs[index].name))
+                )
+            })
             .collect()
     }
 
     /// Like `rows_of`, with the real names of the output columns.
     pub fn table_of(&self, from: &Sql) -> Sql {
-        let names = self.outputs.iter().map(|column| ident(&column.name)).collect();
+        let names = self
+            .outputs
+            .iter()
+            .map(|column| ident(&column.name))
+            .collect();
         sql!("(FROM {})", self.named(from, names))
     }
 
@@ -85,28 +103,46 @@ impl Projection {
             .find(|column| !column.is_computed)
             .map_or(Sql::new("true"), |column| column.expression.clone());
         let values = self.outputs.iter().map(|column| match column.is_computed {
-            true => sql!("CASE WHEN ({known} IS NULL) IS NOT NULL THEN {} END", null_on_error(&column.expression)),
+            true => sql!(
+                "CASE WHEN ({known} IS NULL) IS NOT NULL THEN {} END",
+                null_on_error(&column.expression)
+            ),
             false => column.expression.clone(),
         });
         let values = values.joined(", ");
-        let condition = self.condition().map(|condition| sql!(" WHERE {}", null_on_error(&condition)));
-        sql!("(SELECT {values} FROM {from}{}) AS shown({})", condition.unwrap_or_default(), names.iter().joined(", "))
+        let condition = self
+            .condition()
+            .map(|condition| sql!(" WHERE {}", null_on_error(&condition)));
+        sql!(
+            "(SELECT {values} FROM {from}{}) AS shown({})",
+            condition.unwrap_or_default(),
+            names.iter().joined(", ")
+        )
     }
 
     /// Returns the filter cast to BOOLEAN. The cast may fail for some rows.
     pub fn condition(&self) -> Option<Sql> {
-        self.condition.as_ref().map(|condition| sql!("({condition}\n)::BOOLEAN"))
+        self.condition
+            .as_ref()
+            .map(|condition| sql!("({condition}\n)::BOOLEAN"))
     }
 
     /// Returns a query for the key, column and reason of each failing expression, or `None` if
     /// there are no expressions.
     pub fn failures(&self, from: &Sql) -> Option<Sql> {
-        let is_included = self.condition().as_ref().map_or("true".into(), null_on_error);
+        let is_included = self
+            .condition()
+            .as_ref()
+            .map_or("true".into(), null_on_error);
         let computed = self.outputs.iter().filter(|column| column.is_computed);
         let mut failures: Vec<(Sql, Sql, Sql)> = computed
             .map(|column| {
                 let reason = format!("{} fails on this row", column.expression.trim());
-                (sql!("{} AND {is_included}", failed(&column.expression)), literal(&column.name), literal(&reason))
+                (
+                    sql!("{} AND {is_included}", failed(&column.expression)),
+                    literal(&column.name),
+                    literal(&reason),
+                )
             })
             .collect();
         if let (Some(written), Some(condition)) = (&self.condition, self.condition()) {
@@ -116,7 +152,10 @@ impl Projection {
         if failures.is_empty() {
             return None;
         }
-        let any = failures.iter().map(|(failed, ..)| sql!("({failed})")).joined(" OR ");
+        let any = failures
+            .iter()
+            .map(|(failed, ..)| sql!("({failed})"))
+            .joined(" OR ");
         let failure = failures.iter().map(|(failed, column, reason)| {
             sql!("CASE WHEN {failed} THEN {{'column': {column}::VARCHAR, 'reason': {reason}}} END")
         });

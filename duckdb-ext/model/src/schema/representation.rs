@@ -38,32 +38,51 @@ impl Representation {
     /// Returns true if the value has this form, and can be recovered from a column of this type.
     fn recovers(self, value: &Value<'_>, column: ColumnType) -> bool {
         use {ColumnType as T, Representation as R};
-        let Some(fitted) = fit(value, column) else { return false };
-        let integer = if let Fitted::Cell(Cell::Integer(integer)) = fitted { integer } else { 0 };
+        let Some(fitted) = fit(value, column) else {
+            return false;
+        };
+        let integer = if let Fitted::Cell(Cell::Integer(integer)) = fitted {
+            integer
+        } else {
+            0
+        };
         let is_small = |number: f64| number.abs() < EXACT_IN_DOUBLE as f64;
         // DuckDB converts a small DECIMAL to a DOUBLE by one division.
         let converts_to = |number: f64| {
-            let unscaled = if let Fitted::Cell(Cell::Wide(wide)) = fitted { wide as f64 } else { integer as f64 };
+            let unscaled = if let Fitted::Cell(Cell::Wide(wide)) = fitted {
+                wide as f64
+            } else {
+                integer as f64
+            };
             match column {
-                T::Decimal { scale: scale @ ..=MAX_EXACT_SCALE, .. } => {
-                    is_small(unscaled) && unscaled / 10u128.pow(scale.into()) as f64 == number
-                }
+                T::Decimal {
+                    scale: scale @ ..=MAX_EXACT_SCALE,
+                    ..
+                } => is_small(unscaled) && unscaled / 10u128.pow(scale.into()) as f64 == number,
                 _ => matches!(column, T::Double | T::Varchar) && number.is_finite(),
             }
         };
         match (self, value, column) {
             (R::Blob, Value::Blob(bytes), T::Wkb) => fitted.cell() == Cell::Bytes(bytes),
-            (_, Value::Null, _) | (R::Integer, Value::Integer(_), _) | (R::Blob, Value::Blob(_), _) => true,
+            (_, Value::Null, _)
+            | (R::Integer, Value::Integer(_), _)
+            | (R::Blob, Value::Blob(_), _) => true,
             (R::Real, Value::Real(number), _) => converts_to(*number),
             (R::Numeric, Value::Real(number), _) => number.fract() != 0.0 && converts_to(*number),
-            (R::Numeric, Value::Integer(number), _) => is_small(*number as f64) && converts_to(*number as f64),
+            (R::Numeric, Value::Integer(number), _) => {
+                is_small(*number as f64) && converts_to(*number as f64)
+            }
             (R::Text, Value::Text(text), T::Uuid) => !text.iter().any(u8::is_ascii_uppercase),
             (R::Text, Value::Text(text), T::Time) => text.len() == "00:00:00".len(),
             (R::Text, Value::Text(text), _) => is_utf8(text) && !text.contains(&0),
-            (R::Time(format), Value::Text(text), T::Date) => format.matches(text, integer * MICROS_PER_DAY),
+            (R::Time(format), Value::Text(text), T::Date) => {
+                format.matches(text, integer * MICROS_PER_DAY)
+            }
             (R::Time(format), Value::Text(text), _) => format.matches(text, integer),
             (R::Instant, Value::Text(text), _) => TimeFormat::matches_any_fraction(text, integer),
-            (R::UnixSeconds, Value::Integer(seconds), _) => seconds.checked_mul(1_000_000) == Some(integer),
+            (R::UnixSeconds, Value::Integer(seconds), _) => {
+                seconds.checked_mul(1_000_000) == Some(integer)
+            }
             _ => false,
         }
     }
@@ -88,9 +107,15 @@ impl ColumnProfile {
             T::Blob | T::Wkb => vec![R::Blob],
             T::Vector(_) | T::CoreDataTime => Vec::new(),
             T::Date => vec![R::Time(TimeFormat::DATE)],
-            T::Timestamp => TimeFormat::all().map(R::Time).chain([R::Instant, R::UnixSeconds]).collect(),
+            T::Timestamp => TimeFormat::all()
+                .map(R::Time)
+                .chain([R::Instant, R::UnixSeconds])
+                .collect(),
         };
-        ColumnProfile { column_type, candidates }
+        ColumnProfile {
+            column_type,
+            candidates,
+        }
     }
 
     /// Returns the type for which the profile was made.
@@ -100,7 +125,8 @@ impl ColumnProfile {
 
     /// Adds a value of the source.
     pub fn add(&mut self, value: &Value<'_>) {
-        self.candidates.retain(|candidate| candidate.recovers(value, self.column_type));
+        self.candidates
+            .retain(|candidate| candidate.recovers(value, self.column_type));
     }
 
     /// Adds a reader's values, with one profile for each of its columns, until none is recoverable.
@@ -113,7 +139,9 @@ impl ColumnProfile {
                 let values = rows.column(index);
                 (0..rows.len()).for_each(|row| profile.add(&values.value(row)));
             }
-            profiles.iter().any(|profile| profile.representation().is_some())
+            profiles
+                .iter()
+                .any(|profile| profile.representation().is_some())
         })
     }
 

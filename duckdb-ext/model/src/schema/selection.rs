@@ -20,7 +20,12 @@ impl Selection {
     /// Returns true if a table is selected. No pattern selects a virtual table, because a search
     /// table often copies text that the mirror conceals elsewhere.
     pub fn has_table(&self, table: &str, is_virtual: bool) -> bool {
-        self.has(table) && (!is_virtual || self.tables.iter().any(|name| name.eq_ignore_ascii_case(table)))
+        self.has(table)
+            && (!is_virtual
+                || self
+                    .tables
+                    .iter()
+                    .any(|name| name.eq_ignore_ascii_case(table)))
     }
 
     /// Returns true if there are no patterns.
@@ -84,15 +89,29 @@ mod tests {
             ("*a*b*", "xaybz"),
             ("größ?", "größe"),
         ];
-        let no = [("item", "items"), ("?", ""), ("a*b", "abc"), ("*a*b*", "ba"), ("", "a")];
+        let no = [
+            ("item", "items"),
+            ("?", ""),
+            ("a*b", "abc"),
+            ("*a*b*", "ba"),
+            ("", "a"),
+        ];
         assert!(yes.iter().all(|(pattern, name)| matches(pattern, name)));
         assert!(!no.iter().any(|(pattern, name)| matches(pattern, name)));
     }
 
     #[test]
     fn exclusion_wins_and_nothing_means_all() {
-        let list = |names: &[&str]| names.iter().map(|name| name.to_string()).collect::<Vec<_>>();
-        let selection = Selection { tables: list(&["log_*", "items"]), exclude: list(&["*_old"]) };
+        let list = |names: &[&str]| {
+            names
+                .iter()
+                .map(|name| name.to_string())
+                .collect::<Vec<_>>()
+        };
+        let selection = Selection {
+            tables: list(&["log_*", "items"]),
+            exclude: list(&["*_old"]),
+        };
         assert!(selection.has("log_new") && selection.has("Items"));
         assert!(!selection.has("log_old") && !selection.has("other"));
         assert!(Selection::default().has("anything"));

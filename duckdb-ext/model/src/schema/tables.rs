@@ -22,7 +22,11 @@ struct Inner {
 
 impl Default for Tables {
     fn default() -> Tables {
-        Tables(Arc::new(Inner { list: Vec::new(), indexes: HashMap::new(), names: metadata_names() }))
+        Tables(Arc::new(Inner {
+            list: Vec::new(),
+            indexes: HashMap::new(),
+            names: metadata_names(),
+        }))
     }
 }
 
@@ -57,7 +61,10 @@ impl Tables {
     pub fn add(&mut self, table: MirrorTable) {
         let inner = Arc::make_mut(&mut self.0);
         let key = table.source.to_ascii_lowercase();
-        table.history().into_iter().for_each(|history| inner.names.keep(&history.name));
+        table
+            .history()
+            .into_iter()
+            .for_each(|history| inner.names.keep(&history.name));
         match inner.indexes.get(&key) {
             Some(position) => inner.list[*position] = Arc::new(table),
             None => {
@@ -74,7 +81,9 @@ impl Tables {
         inner.indexes.remove(&source.to_ascii_lowercase());
         let table = inner.list.swap_remove(position);
         if let Some(moved) = inner.list.get(position) {
-            inner.indexes.insert(moved.source.to_ascii_lowercase(), position);
+            inner
+                .indexes
+                .insert(moved.source.to_ascii_lowercase(), position);
         }
         Some(table)
     }
@@ -92,7 +101,9 @@ impl Tables {
     /// Returns the tables that are missing or different in `others`.
     pub fn unlike<'a>(&'a self, others: &'a Tables) -> impl Iterator<Item = &'a Arc<MirrorTable>> {
         let same = |table: &Arc<MirrorTable>| {
-            let other = others.position(&table.source).map(|position| &others[position]);
+            let other = others
+                .position(&table.source)
+                .map(|position| &others[position]);
             other.is_some_and(|other| Arc::ptr_eq(table, other) || table == other)
         };
         let all_same = Arc::ptr_eq(&self.0, &others.0);

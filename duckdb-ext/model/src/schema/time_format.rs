@@ -27,22 +27,40 @@ pub struct TimeFormat {
 
 impl TimeFormat {
     /// `YYYY-MM-DD`.
-    pub const DATE: TimeFormat = TimeFormat { separator: "", precision: Precision::Days, zone: "" };
+    pub const DATE: TimeFormat = TimeFormat {
+        separator: "",
+        precision: Precision::Days,
+        zone: "",
+    };
     /// `YYYY-MM-DD HH:MM:SS`.
-    pub const SECONDS: TimeFormat = TimeFormat { separator: " ", precision: Precision::Seconds, zone: "" };
+    pub const SECONDS: TimeFormat = TimeFormat {
+        separator: " ",
+        precision: Precision::Seconds,
+        zone: "",
+    };
     /// `YYYY-MM-DD HH:MM:SS.SSSSSS`.
-    pub const MICROSECONDS: TimeFormat = TimeFormat { precision: Precision::Microseconds, ..TimeFormat::SECONDS };
+    pub const MICROSECONDS: TimeFormat = TimeFormat {
+        precision: Precision::Microseconds,
+        ..TimeFormat::SECONDS
+    };
 
     /// Returns all formats.
     pub(crate) fn all() -> impl Iterator<Item = TimeFormat> {
         use Precision::{Microseconds, Milliseconds, OptionalMicroseconds, Seconds};
-        let formats = [Seconds, Milliseconds, Microseconds, OptionalMicroseconds].into_iter().flat_map(|precision| {
-            [" ", "T"]
-                .into_iter()
-                .flat_map(move |separator| ["", "Z", "+00:00"].map(|zone| TimeFormat { separator, precision, zone }))
-        });
+        let formats = [Seconds, Milliseconds, Microseconds, OptionalMicroseconds]
+            .into_iter()
+            .flat_map(|precision| {
+                [" ", "T"].into_iter().flat_map(move |separator| {
+                    ["", "Z", "+00:00"].map(|zone| TimeFormat {
+                        separator,
+                        precision,
+                        zone,
+                    })
+                })
+            });
         // `Z` sorts after the decimal point, which would put a whole second after its fractions.
-        let ordered = formats.filter(|format| (format.precision, format.zone) != (OptionalMicroseconds, "Z"));
+        let ordered =
+            formats.filter(|format| (format.precision, format.zone) != (OptionalMicroseconds, "Z"));
         [TimeFormat::DATE].into_iter().chain(ordered)
     }
 
@@ -58,18 +76,23 @@ impl TimeFormat {
 
     /// Like `matches`, for [`TimeFormat::SECONDS`] with a fraction of up to six digits.
     pub(crate) fn matches_any_fraction(text: &[u8], micros: i64) -> bool {
-        text.split_at_checked(Self::SECONDS.length(micros)).is_some_and(|(seconds, fraction)| {
-            let is_fraction = match fraction {
-                [b'.', digits @ ..] => (1..=6).contains(&digits.len()) && digits.iter().all(u8::is_ascii_digit),
-                other => other.is_empty(),
-            };
-            is_fraction && Self::SECONDS.matches(seconds, micros)
-        })
+        text.split_at_checked(Self::SECONDS.length(micros))
+            .is_some_and(|(seconds, fraction)| {
+                let is_fraction = match fraction {
+                    [b'.', digits @ ..] => {
+                        (1..=6).contains(&digits.len()) && digits.iter().all(u8::is_ascii_digit)
+                    }
+                    other => other.is_empty(),
+                };
+                is_fraction && Self::SECONDS.matches(seconds, micros)
+            })
     }
 
     /// Returns true if `text`, which a mirror has read as `micros` since 1970, has this format.
     pub(crate) fn matches(self, text: &[u8], micros: i64) -> bool {
-        let Some(text) = text.strip_suffix(self.zone.as_bytes()).filter(|text| text.len() == self.length(micros))
+        let Some(text) = text
+            .strip_suffix(self.zone.as_bytes())
+            .filter(|text| text.len() == self.length(micros))
         else {
             return false;
         };
@@ -84,7 +107,11 @@ impl TimeFormat {
     /// Returns an expression that formats a DATE or a TIMESTAMP.
     pub fn format(self, time: &Sql) -> Sql {
         let with = |fraction: &'static str| {
-            sql!("strftime({time}, '%Y-%m-%d{}%H:%M:%S{fraction}{}')", self.separator, self.zone)
+            sql!(
+                "strftime({time}, '%Y-%m-%d{}%H:%M:%S{fraction}{}')",
+                self.separator,
+                self.zone
+            )
         };
         match self.precision {
             Precision::Days => sql!("strftime({time}, '%Y-%m-%d')"),
@@ -100,18 +127,34 @@ impl TimeFormat {
         let (mut low, mut high) = (YEARS.start, YEARS.end);
         while low < high {
             let middle = low + (high - low) / 2;
-            if test(&self.text(middle)) { high = middle } else { low = middle + 1 }
+            if test(&self.text(middle)) {
+                high = middle
+            } else {
+                low = middle + 1
+            }
         }
-        let type_name = if self == TimeFormat::DATE { "DATE" } else { "TIMESTAMP" };
-        sql!("{type_name} {}", literal(timestamp_text(low).as_deref().unwrap_or("10000-01-01")))
+        let type_name = if self == TimeFormat::DATE {
+            "DATE"
+        } else {
+            "TIMESTAMP"
+        };
+        sql!(
+            "{type_name} {}",
+            literal(timestamp_text(low).as_deref().unwrap_or("10000-01-01"))
+        )
     }
 
     fn text(self, micros: i64) -> String {
-        let (day, of_day) =
-            (date_text(micros.div_euclid(MICROS_PER_DAY)).unwrap_or_default(), micros.rem_euclid(MICROS_PER_DAY));
+        let (day, of_day) = (
+            date_text(micros.div_euclid(MICROS_PER_DAY)).unwrap_or_default(),
+            micros.rem_euclid(MICROS_PER_DAY),
+        );
         let (seconds, fraction) = (of_day / 1_000_000, of_day % 1_000_000);
         let (hour, minute, second) = (seconds / 3600, seconds / 60 % 60, seconds % 60);
-        let full = format!("{day}{}{hour:02}:{minute:02}:{second:02}.{fraction:06}", self.separator);
+        let full = format!(
+            "{day}{}{hour:02}:{minute:02}:{second:02}.{fraction:06}",
+            self.separator
+        );
         format!("{}{}", &full[..self.length(micros)], self.zone)
     }
 

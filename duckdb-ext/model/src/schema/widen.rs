@@ -61,16 +61,25 @@ impl ValueProfile {
         use ColumnType as T;
         let family = match column {
             T::Boolean | T::BigInt | T::Double | T::HugeInt | T::Decimal { .. } => Family::Numbers,
-            T::Time | T::Timestamp | T::CoreDataTime | T::Untyped | T::Blob | T::Uuid => Family::Numbers,
+            T::Time | T::Timestamp | T::CoreDataTime | T::Untyped | T::Blob | T::Uuid => {
+                Family::Numbers
+            }
             T::Date => Family::Dates,
             _ => Family::None,
         };
-        ValueProfile { family, rounded, ..ValueProfile::default() }
+        ValueProfile {
+            family,
+            rounded,
+            ..ValueProfile::default()
+        }
     }
 
     /// Makes the statistics ignore the empty texts that a policy rejects in this column.
     pub fn under(self, policy: OnMismatch, table: &MirrorTable, index: usize) -> ValueProfile {
-        ValueProfile { skips_empty_texts: policy.rejects(table, index, &Value::text("")), ..self }
+        ValueProfile {
+            skips_empty_texts: policy.rejects(table, index, &Value::text("")),
+            ..self
+        }
     }
 
     /// Returns true if further values cannot change the result.
@@ -88,7 +97,11 @@ impl ValueProfile {
     /// Fails if a page cannot be read.
     pub fn count_all(profiles: &mut [ValueProfile], reader: &mut dyn Reader) -> Result<()> {
         reader.read_while(&mut |rows| {
-            for (column, profile) in profiles.iter_mut().enumerate().filter(|(_, profile)| !profile.is_decided()) {
+            for (column, profile) in profiles
+                .iter_mut()
+                .enumerate()
+                .filter(|(_, profile)| !profile.is_decided())
+            {
                 (0..rows.len()).for_each(|row| profile.count(&rows.value(row, column)));
             }
             !profiles.iter().all(ValueProfile::is_decided)
@@ -97,8 +110,15 @@ impl ValueProfile {
 
     /// Returns the type of a column that has these values and no declared type.
     pub fn inferred_type(&self) -> ColumnType {
-        let column = MirrorColumn { column_type: ColumnType::Untyped, ..MirrorColumn::default() };
-        if self.numbers { self.next_type(&column, true) } else { ColumnType::Varchar }
+        let column = MirrorColumn {
+            column_type: ColumnType::Untyped,
+            ..MirrorColumn::default()
+        };
+        if self.numbers {
+            self.next_type(&column, true)
+        } else {
+            ColumnType::Varchar
+        }
     }
 
     /// Adds a value.
@@ -109,7 +129,8 @@ impl ValueProfile {
             Value::Integer(_) | Value::Real(_) => self.count_number(value),
             _ => self.strangers = true,
         }
-        self.untimely |= self.family == Family::Dates && fit(value, ColumnType::Timestamp).is_none();
+        self.untimely |=
+            self.family == Family::Dates && fit(value, ColumnType::Timestamp).is_none();
     }
 
     fn count_number(&mut self, value: &Value<'_>) {
@@ -132,7 +153,10 @@ impl ValueProfile {
     /// stores HUGEINT exactly.
     pub fn next_type(&self, column: &MirrorColumn, has_hugeint: bool) -> ColumnType {
         use ColumnType as T;
-        let (declared, current) = (ColumnType::of_declared(&column.declared), column.column_type);
+        let (declared, current) = (
+            ColumnType::of_declared(&column.declared),
+            column.column_type,
+        );
         if current == T::Date && !self.untimely {
             return T::Timestamp;
         }
@@ -148,19 +172,28 @@ impl ValueProfile {
             _ if self.family != Family::None => {
                 let steps = [T::Boolean, T::BigInt, T::Double, T::HugeInt];
                 let own = steps.iter().position(|step| *step == current).unwrap_or(0);
-                let known = steps[own + 1..].iter().copied().filter(|step| has_hugeint || *step != T::HugeInt);
+                let known = steps[own + 1..]
+                    .iter()
+                    .copied()
+                    .filter(|step| has_hugeint || *step != T::HugeInt);
                 known.chain(self.decimal(BIGINT_DIGITS, 0)).collect()
             }
             _ => Vec::new(),
         };
-        steps.into_iter().find(|step| self.fits(*step)).unwrap_or(T::Varchar)
+        steps
+            .into_iter()
+            .find(|step| self.fits(*step))
+            .unwrap_or(T::Varchar)
     }
 
     /// Returns a DECIMAL that holds all numbers, with at least `scale` fractional digits and, if
     /// the width allows, `whole` integer digits.
     fn decimal(&self, whole: u32, scale: u32) -> Option<ColumnType> {
         let scale = self.scale.max(scale);
-        let whole = self.whole.max(whole).min(u32::from(MAX_WIDTH).checked_sub(scale)?);
+        let whole = self
+            .whole
+            .max(whole)
+            .min(u32::from(MAX_WIDTH).checked_sub(scale)?);
         let (width, scale) = (u8::try_from(whole + scale).ok()?, u8::try_from(scale).ok()?);
         (whole >= self.whole).then_some(ColumnType::Decimal { width, scale })
     }
@@ -171,7 +204,9 @@ impl ValueProfile {
             && match step {
                 T::BigInt => !self.fractions,
                 T::Double => self.max <= EXACT_IN_DOUBLE,
-                T::HugeInt => !self.infinite && self.scale == 0 && self.whole <= u32::from(MAX_WIDTH),
+                T::HugeInt => {
+                    !self.infinite && self.scale == 0 && self.whole <= u32::from(MAX_WIDTH)
+                }
                 T::Decimal { .. } => !self.infinite,
                 _ => true,
             }
@@ -184,7 +219,11 @@ mod tests {
 
     fn next(declared: &str, current: &str, values: &[Value<'_>]) -> String {
         let column_type = current.parse().unwrap();
-        let column = MirrorColumn { declared: declared.into(), column_type, ..MirrorColumn::default() };
+        let column = MirrorColumn {
+            declared: declared.into(),
+            column_type,
+            ..MirrorColumn::default()
+        };
         let mut profile = ValueProfile::of(column_type, None);
         values.iter().for_each(|value| profile.count(value));
         profile.next_type(&column, true).to_string()
@@ -195,39 +234,114 @@ mod tests {
         let (integer, real) = (|n: i64| Value::Integer(n), |n: f64| Value::Real(n));
         let (large, fraction) = (integer(9_007_199_254_740_993), real(1.5));
         for (declared, current, values, expected) in [
-            ("BOOLEAN", "BOOLEAN", vec![integer(2), Value::Null], "BIGINT"),
+            (
+                "BOOLEAN",
+                "BOOLEAN",
+                vec![integer(2), Value::Null],
+                "BIGINT",
+            ),
             ("BOOLEAN", "BOOLEAN", vec![integer(1), real(0.5)], "DOUBLE"),
-            ("INT", "BIGINT", vec![integer(1), fraction.clone()], "DOUBLE"),
-            ("INT", "BIGINT", vec![integer(1), real(1e300), real(f64::INFINITY)], "DOUBLE"),
+            (
+                "INT",
+                "BIGINT",
+                vec![integer(1), fraction.clone()],
+                "DOUBLE",
+            ),
+            (
+                "INT",
+                "BIGINT",
+                vec![integer(1), real(1e300), real(f64::INFINITY)],
+                "DOUBLE",
+            ),
             ("INT", "BIGINT", vec![large.clone(), real(1e19)], "HUGEINT"),
-            ("INT", "BIGINT", vec![large.clone(), fraction.clone()], "DECIMAL(20,1)"),
-            ("INT", "BIGINT", vec![large.clone(), real(1e-20)], "DECIMAL(38,20)"),
+            (
+                "INT",
+                "BIGINT",
+                vec![large.clone(), fraction.clone()],
+                "DECIMAL(20,1)",
+            ),
+            (
+                "INT",
+                "BIGINT",
+                vec![large.clone(), real(1e-20)],
+                "DECIMAL(38,20)",
+            ),
             ("INT", "BIGINT", vec![large.clone(), real(1e-23)], "VARCHAR"),
             ("INT", "BIGINT", vec![large.clone(), real(1e300)], "VARCHAR"),
-            ("INT", "BIGINT", vec![large.clone(), real(f64::NEG_INFINITY)], "VARCHAR"),
-            ("INT", "DOUBLE", vec![large.clone(), fraction.clone()], "DECIMAL(20,1)"),
-            ("INT", "HUGEINT", vec![large.clone(), fraction.clone()], "DECIMAL(20,1)"),
-            ("INT", "DECIMAL(20,1)", vec![large.clone(), real(0.125)], "DECIMAL(22,3)"),
+            (
+                "INT",
+                "BIGINT",
+                vec![large.clone(), real(f64::NEG_INFINITY)],
+                "VARCHAR",
+            ),
+            (
+                "INT",
+                "DOUBLE",
+                vec![large.clone(), fraction.clone()],
+                "DECIMAL(20,1)",
+            ),
+            (
+                "INT",
+                "HUGEINT",
+                vec![large.clone(), fraction.clone()],
+                "DECIMAL(20,1)",
+            ),
+            (
+                "INT",
+                "DECIMAL(20,1)",
+                vec![large.clone(), real(0.125)],
+                "DECIMAL(22,3)",
+            ),
             ("INT", "DECIMAL(20,1)", vec![real(1e30)], "DECIMAL(32,1)"),
             ("INT", "DECIMAL(20,1)", vec![real(1e300)], "VARCHAR"),
             ("NUMERIC", "DOUBLE", vec![large.clone()], "HUGEINT"),
-            ("DECIMAL(6,2)", "DECIMAL(6,2)", vec![real(1.234)], "DECIMAL(7,3)"),
-            ("DECIMAL(6,2)", "DECIMAL(6,2)", vec![integer(123_456)], "DECIMAL(8,2)"),
-            ("DECIMAL(6,2)", "DECIMAL(6,2)", vec![real(1.0 / 3.0)], "DECIMAL(19,15)"),
+            (
+                "DECIMAL(6,2)",
+                "DECIMAL(6,2)",
+                vec![real(1.234)],
+                "DECIMAL(7,3)",
+            ),
+            (
+                "DECIMAL(6,2)",
+                "DECIMAL(6,2)",
+                vec![integer(123_456)],
+                "DECIMAL(8,2)",
+            ),
+            (
+                "DECIMAL(6,2)",
+                "DECIMAL(6,2)",
+                vec![real(1.0 / 3.0)],
+                "DECIMAL(19,15)",
+            ),
             ("DECIMAL(6,2)", "DECIMAL(6,2)", vec![real(1e-40)], "DOUBLE"),
-            ("DECIMAL(6,2)", "DECIMAL(6,2)", vec![real(1e-40), large.clone()], "VARCHAR"),
+            (
+                "DECIMAL(6,2)",
+                "DECIMAL(6,2)",
+                vec![real(1e-40), large.clone()],
+                "VARCHAR",
+            ),
             ("DECIMAL(6,2)", "DOUBLE", vec![large.clone()], "VARCHAR"),
         ] {
-            assert_eq!(next(declared, current, &values), expected, "{declared} {current} {values:?}");
+            assert_eq!(
+                next(declared, current, &values),
+                expected,
+                "{declared} {current} {values:?}"
+            );
         }
     }
 
     #[test]
     fn rounded_numbers_keep_the_scale() {
         let column_type = ColumnType::Decimal { width: 5, scale: 2 };
-        let column = MirrorColumn { declared: "DECIMAL(5,2)".into(), column_type, ..MirrorColumn::default() };
+        let column = MirrorColumn {
+            declared: "DECIMAL(5,2)".into(),
+            column_type,
+            ..MirrorColumn::default()
+        };
         let mut profile = ValueProfile::of(column_type, Some(2));
-        [1.2345, 999.995].into_iter().for_each(|number| profile.count(&Value::Real(number)));
+        [1.2345, 999.995]
+            .into_iter()
+            .for_each(|number| profile.count(&Value::Real(number)));
         assert_eq!(profile.next_type(&column, true).to_string(), "DECIMAL(6,2)");
     }
 
@@ -235,20 +349,55 @@ mod tests {
     fn non_numbers_widen_to_text() {
         let (text, blob) = (Value::text("many"), Value::Blob(vec![1].into()));
         for stranger in [text.clone(), blob] {
-            for current in ["BOOLEAN", "BIGINT", "DOUBLE", "HUGEINT", "DECIMAL(20,1)", "TIME", "UUID", "BLOB"] {
-                assert_eq!(next("INT", current, &[Value::Integer(1), stranger.clone()]), "VARCHAR", "{current}");
+            for current in [
+                "BOOLEAN",
+                "BIGINT",
+                "DOUBLE",
+                "HUGEINT",
+                "DECIMAL(20,1)",
+                "TIME",
+                "UUID",
+                "BLOB",
+            ] {
+                assert_eq!(
+                    next("INT", current, &[Value::Integer(1), stranger.clone()]),
+                    "VARCHAR",
+                    "{current}"
+                );
             }
         }
         let noon = Value::text("2024-02-29 12:00");
         let (unix_ms, year) = (Value::Integer(1_704_067_200_000), Value::Integer(1984));
-        assert_eq!(next("DATE", "DATE", &[noon.clone(), Value::Integer(1_704_067_200)]), "TIMESTAMP");
+        assert_eq!(
+            next(
+                "DATE",
+                "DATE",
+                &[noon.clone(), Value::Integer(1_704_067_200)]
+            ),
+            "TIMESTAMP"
+        );
         assert_eq!(next("DATE", "DATE", &[Value::Null, year.clone()]), "BIGINT");
-        assert_eq!(next("DATE", "DATE", &[noon.clone(), year.clone()]), "VARCHAR");
-        assert_eq!(next("DATETIME", "TIMESTAMP", &[unix_ms.clone(), year]), "BIGINT");
-        assert_eq!(next("DATETIME", "TIMESTAMP", &[unix_ms, noon.clone()]), "VARCHAR");
+        assert_eq!(
+            next("DATE", "DATE", &[noon.clone(), year.clone()]),
+            "VARCHAR"
+        );
+        assert_eq!(
+            next("DATETIME", "TIMESTAMP", &[unix_ms.clone(), year]),
+            "BIGINT"
+        );
+        assert_eq!(
+            next("DATETIME", "TIMESTAMP", &[unix_ms, noon.clone()]),
+            "VARCHAR"
+        );
         assert_eq!(next("TIME", "TIME", &[Value::Real(0.5)]), "DOUBLE");
-        assert_eq!(next("DATE", "DATE", &[Value::text("2024-02-29"), noon.clone()]), "TIMESTAMP");
+        assert_eq!(
+            next("DATE", "DATE", &[Value::text("2024-02-29"), noon.clone()]),
+            "TIMESTAMP"
+        );
         assert_eq!(next("DATE", "DATE", &[noon, text]), "VARCHAR");
-        assert_eq!(next("DATE", "TIMESTAMP", &[Value::text("some day")]), "VARCHAR");
+        assert_eq!(
+            next("DATE", "TIMESTAMP", &[Value::text("some day")]),
+            "VARCHAR"
+        );
     }
 }

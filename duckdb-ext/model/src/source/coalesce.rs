@@ -25,7 +25,10 @@ pub struct Coalesce {
 impl Coalesce {
     /// Starts an empty batch. `renames_altered` is the sink's capability of that name.
     pub fn new(renames_altered: bool) -> Coalesce {
-        Coalesce { renames_altered, ..Coalesce::default() }
+        Coalesce {
+            renames_altered,
+            ..Coalesce::default()
+        }
     }
 
     /// Adds the commit and returns true, or returns false if it must start a new batch.
@@ -33,7 +36,8 @@ impl Coalesce {
         let changes = commit.schema.as_deref().unwrap_or_default();
         let fits = |change: &TableChange| match (&change.before, &change.after) {
             (Some(before), Some(after)) => {
-                let renames_altered = !before.eq_ignore_ascii_case(&after.name) && self.altered.contains(before);
+                let renames_altered =
+                    !before.eq_ignore_ascii_case(&after.name) && self.altered.contains(before);
                 (self.renames_altered || !renames_altered) && !self.written.contains(before)
             }
             _ => true,
@@ -55,12 +59,20 @@ impl Coalesce {
             .collect();
         for (change, created) in changes.iter().zip(created) {
             if let Some(after) = &change.after {
-                let names = if created { &mut self.created } else { &mut self.altered };
+                let names = if created {
+                    &mut self.created
+                } else {
+                    &mut self.altered
+                };
                 names.insert(after.name.clone());
             }
         }
         let written = commit.changed_tables();
-        self.written.extend(written.filter(|name| !self.created.contains(*name)).cloned());
+        self.written.extend(
+            written
+                .filter(|name| !self.created.contains(*name))
+                .cloned(),
+        );
         true
     }
 }
@@ -91,8 +103,16 @@ mod tests {
             before: some(before),
             after: some(after).as_deref().map(table),
         };
-        let schema: Vec<TableChange> = what.split(' ').filter_map(|word| word.split_once('>')).map(change).collect();
-        let rows = |name: &str| TableChanges { table: name.to_string(), key: Vec::new(), rows: Vec::new() };
+        let schema: Vec<TableChange> = what
+            .split(' ')
+            .filter_map(|word| word.split_once('>'))
+            .map(change)
+            .collect();
+        let rows = |name: &str| TableChanges {
+            table: name.to_string(),
+            key: Vec::new(),
+            rows: Vec::new(),
+        };
         Commit {
             version: Version(1),
             first: Version(1),
@@ -101,7 +121,11 @@ mod tests {
             spans_gap: false,
             schema: (!schema.is_empty()).then_some(schema),
             unreadable: None,
-            tables: what.split(' ').filter(|word| !word.contains('>')).map(rows).collect(),
+            tables: what
+                .split(' ')
+                .filter(|word| !word.contains('>'))
+                .map(rows)
+                .collect(),
             unkeyed: Vec::new(),
             left_out: Vec::new(),
         }
@@ -110,36 +134,64 @@ mod tests {
     /// Returns the length of the first batch.
     fn taken(commits: &[&str]) -> usize {
         let mut joining = Coalesce::new(false);
-        commits.iter().take_while(|what| joining.takes(&commit(what))).count()
+        commits
+            .iter()
+            .take_while(|what| joining.takes(&commit(what)))
+            .count()
     }
 
     #[test]
     fn rows_in_an_older_shape_end_a_batch() {
         assert_eq!(taken(&["a", "b>b", "b", "a>a"]), 3);
         assert_eq!(taken(&["a", "a>c"]), 1);
-        assert_eq!(taken(&["a a>a", "a>a"]), 1, "the commit's own rows are in the shape after it");
+        assert_eq!(
+            taken(&["a a>a", "a>a"]),
+            1,
+            "the commit's own rows are in the shape after it"
+        );
     }
 
     #[test]
     fn a_table_that_was_altered_is_not_renamed() {
         assert_eq!(taken(&["a>a", "a>a", "b>c", "c>c", "a>b"]), 4);
         assert_eq!(taken(&["a>a", "a>", "b>a", "a>c"]), 3);
-        assert_eq!(taken(&[">a", "a>a", "a>b", "b>a"]), 4, "it is made when its last name is known");
+        assert_eq!(
+            taken(&[">a", "a>a", "a>b", "b>a"]),
+            4,
+            "it is made when its last name is known"
+        );
         let mut joining = Coalesce::new(true);
-        assert!(["a>a", "a>b"].iter().all(|what| joining.takes(&commit(what))), "unless the target can do that");
+        assert!(
+            ["a>a", "a>b"]
+                .iter()
+                .all(|what| joining.takes(&commit(what))),
+            "unless the target can do that"
+        );
     }
 
     #[test]
     fn what_a_batch_makes_or_drops_may_change() {
-        assert_eq!(taken(&[">a", "a", "a>a", "a", "a>b", "b", "b>", ">b", "b"]), 9);
+        assert_eq!(
+            taken(&[">a", "a", "a>a", "a", "a>b", "b", "b>", ">b", "b"]),
+            9
+        );
         assert_eq!(taken(&["a", "a>", ">a", "a", "a>c"]), 5);
         assert_eq!(taken(&[">a", "b", "a>b b>a", "b"]), 2, "b had rows");
-        assert_eq!(taken(&[">a", "a", "a>b b>a", "b", "b>b", "a", "a>a"]), 6, "a is what was b");
+        assert_eq!(
+            taken(&[">a", "a", "a>b b>a", "b", "b>b", "a", "a>a"]),
+            6,
+            "a is what was b"
+        );
     }
 
     #[test]
     fn parts_are_runs_or_changes_of_the_schema() {
         let commits: Vec<Commit> = ["a", "b", ">c", ">d", "c", "a"].map(commit).into();
-        assert_eq!(split_at_schema_changes(&commits).map(<[_]>::len).collect::<Vec<_>>(), [2, 1, 1, 2]);
+        assert_eq!(
+            split_at_schema_changes(&commits)
+                .map(<[_]>::len)
+                .collect::<Vec<_>>(),
+            [2, 1, 1, 2]
+        );
     }
 }

@@ -110,7 +110,10 @@ impl RowChange {
             bytes => size_of::<Value>() + ALLOCATION + bytes,
         };
         let values = |values: &[Option<Value>]| {
-            values.iter().map(|known| known.as_ref().map_or(size_of::<Value>(), value)).sum::<usize>()
+            values
+                .iter()
+                .map(|known| known.as_ref().map_or(size_of::<Value>(), value))
+                .sum::<usize>()
         };
         size_of::<RowChange>()
             + match self {
@@ -169,7 +172,13 @@ pub struct Commit {
 impl Commit {
     /// Returns a commit without changes.
     pub fn empty(version: Version, time_ms: i64) -> Commit {
-        Commit { version, first: version, transactions: 1, time_ms, ..Commit::default() }
+        Commit {
+            version,
+            first: version,
+            transactions: 1,
+            time_ms,
+            ..Commit::default()
+        }
     }
 
     /// Returns the changed tables that must be reloaded, because `tables` lacks their changes.
@@ -179,12 +188,18 @@ impl Commit {
 
     /// Returns the names of all tables whose rows have changed, decoded or not.
     pub fn changed_tables(&self) -> impl Iterator<Item = &String> {
-        self.tables.iter().map(|changes| &changes.table).chain(self.unfollowed())
+        self.tables
+            .iter()
+            .map(|changes| &changes.table)
+            .chain(self.unfollowed())
     }
 
     /// Returns the decoded changes of one table.
     pub fn rows_of<'c>(&'c self, table: &'c str) -> impl Iterator<Item = &'c RowChange> {
-        self.tables.iter().filter(move |changes| changes.table == table).flat_map(|changes| &changes.rows)
+        self.tables
+            .iter()
+            .filter(move |changes| changes.table == table)
+            .flat_map(|changes| &changes.rows)
     }
 
     /// Discards a table's row changes, if it has any, and adds the table to `left_out`.
@@ -198,7 +213,11 @@ impl Commit {
 
     /// Estimates the memory of the row changes in bytes.
     pub fn memory(&self) -> usize {
-        self.tables.iter().flat_map(|changes| &changes.rows).map(RowChange::memory).sum()
+        self.tables
+            .iter()
+            .flat_map(|changes| &changes.rows)
+            .map(RowChange::memory)
+            .sum()
     }
 }
 
@@ -226,7 +245,9 @@ impl Identity {
     /// Returns true if both are branches of one store. A copied directory keeps the store's id but
     /// diverges, so it counts as another store. Cluster nodes and bucket replicas do not.
     pub fn is_same_store(&self, other: &Identity) -> bool {
-        let is_copy = self.directory.is_some() && other.directory.is_some() && self.directory != other.directory;
+        let is_copy = self.directory.is_some()
+            && other.directory.is_some()
+            && self.directory != other.directory;
         self.store == other.store && !is_copy
     }
 }
@@ -304,7 +325,11 @@ pub trait Reader: Send {
     ///
     /// # Errors
     /// Fails if a page cannot be read, or if `each` fails.
-    fn read(&mut self, limit: usize, each: &mut dyn FnMut(usize, &RowsView<'_>) -> Result<()>) -> Result<usize>;
+    fn read(
+        &mut self,
+        limit: usize,
+        each: &mut dyn FnMut(usize, &RowsView<'_>) -> Result<()>,
+    ) -> Result<usize>;
 
     /// Passes blocks to `each` until it returns false, or until the end. A few more blocks may
     /// follow the one for which it has returned false, so no row is skipped.
@@ -364,7 +389,12 @@ pub trait Source: std::any::Any + Send + Sync {
 
     /// Returns the changes from a version of another branch to `to` as one commit. Returns `None`
     /// if more than `max_bytes` of pages differ, or if `from` has been pruned.
-    fn differing(&self, from: (&Identity, Version), to: Version, max_bytes: u64) -> Result<Option<Commit>>;
+    fn differing(
+        &self,
+        from: (&Identity, Version),
+        to: Version,
+        max_bytes: u64,
+    ) -> Result<Option<Commit>>;
 
     /// Returns the tables renamed between `from` and `to`, or none if `from` has been pruned.
     fn renamed(&self, from: (&Identity, Version), to: Version) -> Result<Vec<TableChange>>;
@@ -433,6 +463,8 @@ pub trait Source: std::any::Any + Send + Sync {
 
 /// Returns the current time in ms since 1970-01-01 UTC.
 pub fn now_ms() -> i64 {
-    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    let now = SystemTime::now()
+        .duration_since(UNIX_EPOCH)
+        .unwrap_or_default();
     now.as_millis() as i64
 }

@@ -11,7 +11,9 @@ use maniac_model::source::now_ms;
 use maniac_model::sql::{literal, sql};
 
 pub fn move_file(
-    Connection { session, target, .. }: &Connection,
+    Connection {
+        session, target, ..
+    }: &Connection,
     table: &str,
     file: &DataFile,
     directory: &str,
@@ -25,13 +27,16 @@ pub fn move_file(
         literal(name)
     ))?;
     // If the lake no longer lists the file, another client has compacted it meanwhile.
-    let Some(old) = old.as_deref().map(literal) else { return Ok(()) };
+    let Some(old) = old.as_deref().map(literal) else {
+        return Ok(());
+    };
     // The timestamp keeps the new path distinct from earlier ones, which will be deleted. The
     // directory alone does not ensure that, because it may be the same one spelled differently.
     let own_name = name.find("ducklake-").map_or(name, |start| &name[start..]);
     let new = format!("{directory}/{}-{own_name}", now_ms());
     if !directory.contains("://") {
-        std::fs::create_dir_all(directory).map_err(|error| Error::input(format!("{directory}: {error}")))?;
+        std::fs::create_dir_all(directory)
+            .map_err(|error| Error::input(format!("{directory}: {error}")))?;
     }
     let copy = literal(&new);
     let mut content = sql!("SELECT content FROM read_blob({old})");

@@ -46,7 +46,10 @@ pub enum Compaction {
 
 /// Returns true if a mapping specifies the table's partitions or sort order.
 pub fn has_layout(table: &MirrorTable) -> bool {
-    table.projection.as_ref().is_some_and(|projection| !projection.lake_layout().is_empty())
+    table
+        .projection
+        .as_ref()
+        .is_some_and(|projection| !projection.lake_layout().is_empty())
 }
 
 /// Returns true if the table is compacted by rowid ranges.
@@ -60,22 +63,37 @@ fn order(rules: &TierRules, table: &MirrorTable) -> Vec<usize> {
     if has_layout(table) {
         return Vec::new();
     }
-    let time = if let Some(TieringKey::Time(index)) = TieringKey::of(rules, table) { Some(index) } else { None };
+    let time = if let Some(TieringKey::Time(index)) = TieringKey::of(rules, table) {
+        Some(index)
+    } else {
+        None
+    };
     let visible = table.output_columns();
-    let key = table.key_columns().filter_map(|column| visible.iter().position(|(name, _)| *name == column.name));
+    let key = table
+        .key_columns()
+        .filter_map(|column| visible.iter().position(|(name, _)| *name == column.name));
     time.into_iter().chain(key).collect()
 }
 
 /// Returns the ORDER BY clause for `order`, with a leading space.
 pub fn order_by(rules: &TierRules, table: &MirrorTable) -> Sql {
     let numbers: Vec<usize> = order(rules, table).iter().map(|index| index + 1).collect();
-    if numbers.is_empty() { Sql::default() } else { sql!(" ORDER BY {}", numbers.iter().joined(", ")) }
+    if numbers.is_empty() {
+        Sql::default()
+    } else {
+        sql!(" ORDER BY {}", numbers.iter().joined(", "))
+    }
 }
 
 /// Plans a rewrite of each base file in which the share of deleted rows exceeds `ratio`.
 pub fn dirty(files: &[DataFile], ratio: f64) -> Vec<Compaction> {
-    let dirty = bases_and_deltas(files).0.into_iter().filter(|file| is_dirty(file, ratio));
-    dirty.filter_map(|file| Some(Compaction::Keys(file.keys?, 1))).collect()
+    let dirty = bases_and_deltas(files)
+        .0
+        .into_iter()
+        .filter(|file| is_dirty(file, ratio));
+    dirty
+        .filter_map(|file| Some(Compaction::Keys(file.keys?, 1)))
+        .collect()
 }
 
 /// Plans the rewrites for a table without a rowid key, largest file first. A file's deltas are the
@@ -83,15 +101,27 @@ pub fn dirty(files: &[DataFile], ratio: f64) -> Vec<Compaction> {
 pub fn dirty_around(files: &[DataFile], ratio: f64) -> Vec<Compaction> {
     let mut dirty: Vec<&DataFile> = files.iter().filter(|file| is_dirty(file, ratio)).collect();
     dirty.sort_by_key(|file| Reverse(file.rows));
-    let deltas =
-        |base: &DataFile| files.iter().filter(|file| file.rows * 2 < base.rows).map(|file| file.path.clone()).collect();
-    dirty.into_iter().map(|base| Compaction::Around(base.path.clone(), deltas(base))).collect()
+    let deltas = |base: &DataFile| {
+        files
+            .iter()
+            .filter(|file| file.rows * 2 < base.rows)
+            .map(|file| file.path.clone())
+            .collect()
+    };
+    dirty
+        .into_iter()
+        .map(|base| Compaction::Around(base.path.clone(), deltas(base)))
+        .collect()
 }
 
 /// Plans the rewrites for a table with its own partitions or sort order: one for each file with too
 /// many deleted rows.
 pub fn dirty_files(files: &[DataFile], ratio: f64) -> Vec<Compaction> {
-    files.iter().filter(|file| is_dirty(file, ratio)).map(|file| Compaction::of(&[file])).collect()
+    files
+        .iter()
+        .filter(|file| is_dirty(file, ratio))
+        .map(|file| Compaction::of(&[file]))
+        .collect()
 }
 
 fn is_dirty(file: &DataFile, ratio: f64) -> bool {
@@ -108,7 +138,9 @@ pub fn small(files: &[DataFile]) -> Vec<Compaction> {
         .filter_map(|run| Some(Compaction::Keys(keys_of(run)?, run.len())));
     let (cold, warm): (Vec<&DataFile>, _) = deltas.into_iter().partition(|file| file.is_cold());
     let of_deltas = [cold, warm].into_iter().filter_map(|mut deltas| {
-        let mut chosen: Vec<&DataFile> = deltas.extract_if(.., |file| file.deleted > file.live()).collect();
+        let mut chosen: Vec<&DataFile> = deltas
+            .extract_if(.., |file| file.deleted > file.live())
+            .collect();
         deltas.sort_by_key(|file| Reverse(file.bytes));
         chosen.extend(runs(&deltas).into_iter().next().unwrap_or_default());
         (!chosen.is_empty()).then(|| Compaction::of(&chosen))
@@ -119,7 +151,10 @@ pub fn small(files: &[DataFile]) -> Vec<Compaction> {
 
 /// Plans merges of small files within each partition and tier, ignoring their keys.
 pub fn small_files(files: &[DataFile]) -> Vec<Compaction> {
-    small_runs(files.iter()).iter().map(|run| Compaction::of(run)).collect()
+    small_runs(files.iter())
+        .iter()
+        .map(|run| Compaction::of(run))
+        .collect()
 }
 
 /// Returns the groups of small files that are worth merging, within each partition and tier.
@@ -127,26 +162,34 @@ pub fn small_runs<'f>(files: impl Iterator<Item = &'f DataFile>) -> Vec<Vec<&'f 
     let group = |file: &DataFile| (file.is_cold(), file.partition.clone());
     let mut files: Vec<&DataFile> = files.collect();
     files.sort_by_cached_key(|file| (group(file), Reverse(file.bytes)));
-    files.chunk_by(|one, other| group(one) == group(other)).flat_map(runs).map(<[_]>::to_vec).collect()
+    files
+        .chunk_by(|one, other| group(one) == group(other))
+        .flat_map(runs)
+        .map(<[_]>::to_vec)
+        .collect()
 }
 
 /// Returns the minimum and maximum key, if every file has key statistics.
 fn keys_of(files: &[&DataFile]) -> Option<(i64, i64)> {
     let keys: Vec<(i64, i64)> = files.iter().map(|file| file.keys).collect::<Option<_>>()?;
-    keys.into_iter().reduce(|one, other| (one.0.min(other.0), one.1.max(other.1)))
+    keys.into_iter()
+        .reduce(|one, other| (one.0.min(other.0), one.1.max(other.1)))
 }
 
 /// Returns the base files in key order, and the deltas. A base file has more rows than all other
 /// files have in its key range, assuming uniformly distributed keys.
 fn bases_and_deltas(files: &[DataFile]) -> (Vec<&DataFile>, Vec<&DataFile>) {
     let within = |other: &DataFile, (first, last): (i64, i64)| {
-        let Some((min, max)) = other.keys else { return 0.0 };
+        let Some((min, max)) = other.keys else {
+            return 0.0;
+        };
         let shared = i128::from(last.min(max)) - i128::from(first.max(min)) + 1;
         other.live() as f64 * shared.max(0) as f64 / (max.abs_diff(min) as f64 + 1.0)
     };
     let is_base = |file: &&DataFile| {
         let others = files.iter().filter(|other| other.id != file.id);
-        file.keys.is_some_and(|keys| file.rows as f64 > others.map(|other| within(other, keys)).sum())
+        file.keys
+            .is_some_and(|keys| file.rows as f64 > others.map(|other| within(other, keys)).sum())
     };
     let (mut bases, deltas): (Vec<&DataFile>, _) = files.iter().partition(is_base);
     bases.sort_by_key(|file| file.keys);
@@ -164,7 +207,8 @@ fn runs<'s, 'f>(files: &'s [&'f DataFile]) -> Vec<&'s [&'f DataFile]> {
         });
         let run = &files[start..start + fitting.count()];
         let bytes: u64 = run.iter().map(|file| file.bytes).sum();
-        let is_worthwhile = run.len() >= MANY_FILES && run.iter().all(|file| file.bytes * 2 <= bytes);
+        let is_worthwhile =
+            run.len() >= MANY_FILES && run.iter().all(|file| file.bytes * 2 <= bytes);
         runs.extend(is_worthwhile.then_some(run));
         start += if is_worthwhile { run.len() } else { 1 };
     }
@@ -173,7 +217,10 @@ fn runs<'s, 'f>(files: &'s [&'f DataFile]) -> Vec<&'s [&'f DataFile]> {
 
 impl Compaction {
     fn of(files: &[&DataFile]) -> Compaction {
-        Compaction::Files(files.iter().map(|file| file.path.clone()).collect(), keys_of(files))
+        Compaction::Files(
+            files.iter().map(|file| file.path.clone()).collect(),
+            keys_of(files),
+        )
     }
 
     pub fn files(&self) -> u64 {
@@ -188,18 +235,27 @@ impl Compaction {
     fn condition(&self, connection: &Connection, rules: &TierRules, table: &MirrorTable) -> Sql {
         let name = connection.target.table(&table.name);
         let is_in = |paths: &[String]| is_in(connection, &table.name, paths);
-        let between = |(first, last): (i64, i64)| sql!("{} BETWEEN {first} AND {last}", table.key_list());
+        let between =
+            |(first, last): (i64, i64)| sql!("{} BETWEEN {first} AND {last}", table.key_list());
         match self {
             Compaction::Keys(keys, _) => between(*keys),
             Compaction::Files(paths, keys) => {
-                sql!("{} AND {}", keys.map_or_else(|| Sql::new("true"), between), is_in(paths))
+                sql!(
+                    "{} AND {}",
+                    keys.map_or_else(|| Sql::new("true"), between),
+                    is_in(paths)
+                )
             }
             Compaction::Around(base, deltas) => {
                 let base = std::slice::from_ref(base);
                 let (in_base, in_any) = (is_in(base), is_in(&[base, deltas].concat()));
-                let Some(&first) = order(rules, table).first().filter(|_| !deltas.is_empty()) else { return in_base };
+                let Some(&first) = order(rules, table).first().filter(|_| !deltas.is_empty())
+                else {
+                    return in_base;
+                };
                 let column = ident(table.output_columns()[first].0);
-                let [min, max] = ["min", "max"].map(|end| sql!("(SELECT {end}({column}) FROM {name} WHERE {in_base})"));
+                let [min, max] = ["min", "max"]
+                    .map(|end| sql!("(SELECT {end}({column}) FROM {name} WHERE {in_base})"));
                 sql!("{in_any} AND ({in_base} OR {column} BETWEEN {min} AND {max})")
             }
         }
@@ -213,30 +269,64 @@ impl Compaction {
         table: &MirrorTable,
         version: Version,
     ) -> Result<()> {
-        let (condition, order) = (self.condition(&lake.connection, rules, table), order_by(rules, table));
-        let retries = if matches!(self, Compaction::Files(..)) { Retries::Always } else { Retries::WhenContended };
+        let (condition, order) = (
+            self.condition(&lake.connection, rules, table),
+            order_by(rules, table),
+        );
+        let retries = if matches!(self, Compaction::Files(..)) {
+            Retries::Always
+        } else {
+            Retries::WhenContended
+        };
         reinsert(lake, &table.name, (&condition, &order), retries, version)
     }
 }
 
 /// Rewrites whole files by deleting and inserting their rows. That writes no list of deleted rows,
 /// so DuckLake can safely retry the commit.
-pub fn reinsert_files(lake: &mut LakeConnection, table: &str, paths: &[String], version: Version) -> Result<()> {
+pub fn reinsert_files(
+    lake: &mut LakeConnection,
+    table: &str,
+    paths: &[String],
+    version: Version,
+) -> Result<()> {
     let condition = is_in(&lake.connection, table, paths);
-    reinsert(lake, table, (&condition, &Sql::default()), Retries::Always, version)
+    reinsert(
+        lake,
+        table,
+        (&condition, &Sql::default()),
+        Retries::Always,
+        version,
+    )
 }
 
 /// Returns the predicate that selects a table's rows in these files.
-fn is_in(Connection { session, target, .. }: &Connection, table: &str, paths: &[String]) -> Sql {
-    let names = paths.iter().map(|path| path.rsplit('/').next().unwrap_or_default());
+fn is_in(
+    Connection {
+        session, target, ..
+    }: &Connection,
+    table: &str,
+    paths: &[String],
+) -> Sql {
+    let names = paths
+        .iter()
+        .map(|path| path.rsplit('/').next().unwrap_or_default());
     let is_in = sql!("parse_filename(filename) IN ({})", literals(names));
     let columns = target.columns(session, table).unwrap_or_default();
-    if !columns.iter().any(|(name, _)| name.eq_ignore_ascii_case("filename")) {
+    if !columns
+        .iter()
+        .any(|(name, _)| name.eq_ignore_ascii_case("filename"))
+    {
         return is_in;
     }
     // The aliases uncover DuckLake's virtual column of that name.
-    let aliases = (0..columns.len()).map(|index| sql!("c{index}")).joined(", ");
-    sql!("rowid IN (SELECT rowid FROM {} AS renamed({aliases}) WHERE {is_in})", target.table(table))
+    let aliases = (0..columns.len())
+        .map(|index| sql!("c{index}"))
+        .joined(", ");
+    sql!(
+        "rowid IN (SELECT rowid FROM {} AS renamed({aliases}) WHERE {is_in})",
+        target.table(table)
+    )
 }
 
 /// Deletes the rows that match `condition` and inserts them again, in a new transaction. `order` is
@@ -288,7 +378,12 @@ mod tests {
     #[test]
     fn only_dirty_base_files_are_compacted() {
         // The third is a delta, of which many rows have changed again.
-        let files = files([(1, 1000, 1000, 50), (1001, 2000, 1000, 51), (3, 1990, 141, 40), (2001, 2010, 10, 0)]);
+        let files = files([
+            (1, 1000, 1000, 50),
+            (1001, 2000, 1000, 51),
+            (3, 1990, 141, 40),
+            (2001, 2010, 10, 0),
+        ]);
         assert_eq!(dirty(&files, 0.05), [Compaction::Keys((1001, 2000), 1)]);
         assert_eq!(small(&files), []);
     }
@@ -296,8 +391,14 @@ mod tests {
     #[test]
     fn new_files_are_joined_without_the_old_one() {
         let new = |count: i64| (0..count).map(|n| (1001 + n * 10, 1010 + n * 10, 10, 0));
-        assert_eq!(small(&files([(1, 1000, 1000, 0)].into_iter().chain(new(7)))), []);
-        assert_eq!(small(&files([(1, 1000, 1000, 0)].into_iter().chain(new(8)))), [Compaction::Keys((1001, 1080), 8)]);
+        assert_eq!(
+            small(&files([(1, 1000, 1000, 0)].into_iter().chain(new(7)))),
+            []
+        );
+        assert_eq!(
+            small(&files([(1, 1000, 1000, 0)].into_iter().chain(new(8)))),
+            [Compaction::Keys((1001, 1080), 8)]
+        );
     }
 
     #[test]
@@ -305,17 +406,32 @@ mod tests {
         let mut files = files((0..17).map(|n| (n * 10, n * 10 + 9, 10, 0)));
         files[0].path = "s3://cold/1-ducklake-0".into();
         assert_eq!(small(&files), [Compaction::Keys((10, 169), 16)]);
-        files.iter_mut().for_each(|file| file.partition = (file.id % 2).to_string());
-        assert_eq!(small_files(&files).iter().map(Compaction::files).collect::<Vec<_>>(), [8, 8]);
+        files
+            .iter_mut()
+            .for_each(|file| file.partition = (file.id % 2).to_string());
+        assert_eq!(
+            small_files(&files)
+                .iter()
+                .map(Compaction::files)
+                .collect::<Vec<_>>(),
+            [8, 8]
+        );
     }
 
     #[test]
     fn deltas_are_joined_with_each_other() {
-        let deltas = |count| [(1, 10_000, 10_000, 0)].into_iter().chain((0..count).map(|n| (n + 1, 9_990 + n, 10, 0)));
+        let deltas = |count| {
+            [(1, 10_000, 10_000, 0)]
+                .into_iter()
+                .chain((0..count).map(|n| (n + 1, 9_990 + n, 10, 0)))
+        };
         assert_eq!(small(&files(deltas(7))), []);
         assert_eq!(
             small(&files(deltas(8))),
-            [Compaction::Files((1..=8).map(|id| id.to_string()).collect(), Some((1, 9_997)))]
+            [Compaction::Files(
+                (1..=8).map(|id| id.to_string()).collect(),
+                Some((1, 9_997))
+            )]
         );
         assert_eq!(
             small(&files([(1, 1000, 1000, 0), (5, 995, 30, 16)])),
@@ -326,7 +442,13 @@ mod tests {
     #[test]
     fn no_file_grows_beyond_its_size() {
         let rows = FILE_BYTES / 10 / 9;
-        let jobs = small(&files((0..20).map(|n| (n * rows as i64, (n + 1) * rows as i64 - 1, rows, 0))));
-        assert_eq!(jobs.iter().map(Compaction::files).collect::<Vec<_>>(), [9, 9]);
+        let jobs =
+            small(&files((0..20).map(|n| {
+                (n * rows as i64, (n + 1) * rows as i64 - 1, rows, 0)
+            })));
+        assert_eq!(
+            jobs.iter().map(Compaction::files).collect::<Vec<_>>(),
+            [9, 9]
+        );
     }
 }

@@ -82,11 +82,24 @@ impl LakeConnection {
 
     /// Commits or rolls back. After an error with the cause `SnapshotTaken`, nothing has changed.
     pub fn end(&mut self, commit: bool) -> Result<()> {
-        let prepared = if commit { self.prepare_commit() } else { Ok(()) };
-        let ended = self.connection.end(commit && prepared.is_ok()).and(prepared);
+        let prepared = if commit {
+            self.prepare_commit()
+        } else {
+            Ok(())
+        };
+        let ended = self
+            .connection
+            .end(commit && prepared.is_ok())
+            .and(prepared);
         // The session returns to a pool. A reset fails only if the setting could not be changed.
-        drop(self.connection.session.run("RESET SESSION ducklake_max_retry_count"));
-        let has_lost = ended.as_ref().is_err_and(|error| error.database_cause() == Some(&DatabaseCause::SnapshotTaken));
+        drop(
+            self.connection
+                .session
+                .run("RESET SESSION ducklake_max_retry_count"),
+        );
+        let has_lost = ended
+            .as_ref()
+            .is_err_and(|error| error.database_cause() == Some(&DatabaseCause::SnapshotTaken));
         self.conflicts.0 = if has_lost { self.conflicts.0 + 1 } else { 0 };
         self.may_have_stats |= commit;
         ended?;
@@ -97,13 +110,21 @@ impl LakeConnection {
     }
 
     fn prepare_commit(&self) -> Result<()> {
-        let Connection { session, target, .. } = &self.connection;
-        if self.retries == Retries::Never || self.retries == Retries::WhenContended && !self.is_contended() {
+        let Connection {
+            session, target, ..
+        } = &self.connection;
+        if self.retries == Retries::Never
+            || self.retries == Retries::WhenContended && !self.is_contended()
+        {
             return session.set("ducklake_max_retry_count", 0);
         }
         if self.has_read_owner {
-            session.run(&sql!("UPDATE {} SET owner = owner", target.table(STATE_TABLE)))?;
-            self.connection.with_continuity(|continuity| continuity.files().written.push(STATE_TABLE));
+            session.run(&sql!(
+                "UPDATE {} SET owner = owner",
+                target.table(STATE_TABLE)
+            ))?;
+            self.connection
+                .with_continuity(|continuity| continuity.files().written.push(STATE_TABLE));
         }
         Ok(())
     }
@@ -136,12 +157,24 @@ impl LakeConnection {
 
     /// Labels the transaction's snapshot with a description and the resulting version.
     pub fn set_commit_message(&self, description: &str, version: Option<Version>) -> Result<()> {
-        let Connection { session, target, branch, source, .. } = &self.connection;
-        let message = literal(&format!("{} {}: {description}", branch.location, branch.branch));
+        let Connection {
+            session,
+            target,
+            branch,
+            source,
+            ..
+        } = &self.connection;
+        let message = literal(&format!(
+            "{} {}: {description}",
+            branch.location, branch.branch
+        ));
         let time = version.and_then(|version| source.time_of(version));
         let time = time.map_or(String::new(), |time| format!(", \"time_ms\": {time}"));
         let version = version.map_or(String::new(), |version| format!(", \"version\": {version}"));
-        let mark = self.connection.with_continuity(|continuity| continuity.mark_transaction()).unwrap_or_default();
+        let mark = self
+            .connection
+            .with_continuity(|continuity| continuity.mark_transaction())
+            .unwrap_or_default();
         let extra = literal(&format!(
             "{{\"store\": \"{}\", \"branch_id\": {}, \"schema\": {}{version}{time}{mark}}}",
             branch.store,
@@ -149,7 +182,11 @@ impl LakeConnection {
             serde_json::Value::from(target.schema.as_str())
         ));
         let set = target.function("set_commit_message");
-        session.run(&sql!("CALL {set}('{AUTHOR}', {message}, extra_info => {extra})")).map(drop)
+        session
+            .run(&sql!(
+                "CALL {set}('{AUTHOR}', {message}, extra_info => {extra})"
+            ))
+            .map(drop)
     }
 
     /// Deletes the table-wide column statistics in the mirror's schema, also of dropped tables.
@@ -177,8 +214,17 @@ impl LakeConnection {
 
     /// Moves the mirror's tables back that DuckLake has created in another schema.
     pub fn repair_misplaced_tables(&mut self) -> Result<()> {
-        let Connection { session, target, branch, .. } = &self.connection;
-        let (catalog, own, newest) = (target.metadata(), target.schema_id(), current_snapshot(session, target)?);
+        let Connection {
+            session,
+            target,
+            branch,
+            ..
+        } = &self.connection;
+        let (catalog, own, newest) = (
+            target.metadata(),
+            target.schema_id(),
+            current_snapshot(session, target)?,
+        );
         let query = sql!(
             "SELECT table_id::VARCHAR FROM {catalog}.ducklake_table AS t \
              JOIN {catalog}.ducklake_snapshot_changes AS made ON made.snapshot_id = t.begin_snapshot \

@@ -39,7 +39,12 @@ impl CatalogFiles {
         );
         let text = |name: Option<&str>| name.map_or(Sql::new("NULL::VARCHAR"), literal);
         let columns = tables.iter().map(|table| {
-            sql!("({}, {}, {})", literal(&table.name), text(key_of(table)), text(age_column.get(&table.name)))
+            sql!(
+                "({}, {}, {})",
+                literal(&table.name),
+                text(key_of(table)),
+                text(age_column.get(&table.name))
+            )
         });
         let columns = columns.chain([Sql::new("(NULL::VARCHAR, NULL::VARCHAR, NULL::VARCHAR)")]);
         let stats = |name: &'static str| {
@@ -66,7 +71,10 @@ impl CatalogFiles {
         ))?;
         let mut files: HashMap<String, Vec<DataFile>> = HashMap::new();
         for row in rows {
-            let (table, path) = (row[0].clone().unwrap_or_default(), row[1].clone().unwrap_or_default());
+            let (table, path) = (
+                row[0].clone().unwrap_or_default(),
+                row[1].clone().unwrap_or_default(),
+            );
             let count = |index: usize| number(&row, index).unwrap_or(0) as u64;
             let times = match age_column.get(&table) {
                 Some(_) => number(&row, 8).zip(number(&row, 9)),
@@ -74,8 +82,19 @@ impl CatalogFiles {
             };
             let (id, keys) = (count(2) as i64, number(&row, 6).zip(number(&row, 7)));
             let (rows, deleted, bytes) = (count(3), count(4), count(5));
-            let (has_only_null_times, partition) = (count(10) == rows, row[11].clone().unwrap_or_default());
-            let file = DataFile { id, path, rows, deleted, bytes, keys, times, has_only_null_times, partition };
+            let (has_only_null_times, partition) =
+                (count(10) == rows, row[11].clone().unwrap_or_default());
+            let file = DataFile {
+                id,
+                path,
+                rows,
+                deleted,
+                bytes,
+                keys,
+                times,
+                has_only_null_times,
+                partition,
+            };
             files.entry(table).or_default().push(file);
         }
         let rows = session.query(&sql!(
@@ -83,14 +102,27 @@ impl CatalogFiles {
              (SELECT table_id, data_file_id AS id, file_size_bytes AS bytes FROM {catalog}.ducklake_data_file UNION ALL \
               SELECT table_id, delete_file_id, file_size_bytes FROM {catalog}.ducklake_delete_file) USING (table_id) GROUP BY 1"
         ))?;
-        let next_id = rows.iter().filter_map(|row| number(row, 2)).max().unwrap_or(0);
-        let written = rows.iter().filter_map(|row| Some((row[0].clone()?, number(row, 1)? as u64))).collect();
-        Ok(CatalogFiles { files, written, next_id })
+        let next_id = rows
+            .iter()
+            .filter_map(|row| number(row, 2))
+            .max()
+            .unwrap_or(0);
+        let written = rows
+            .iter()
+            .filter_map(|row| Some((row[0].clone()?, number(row, 1)? as u64)))
+            .collect();
+        Ok(CatalogFiles {
+            files,
+            written,
+            next_id,
+        })
     }
 }
 
 fn key_of(table: &MirrorTable) -> Option<&str> {
-    table.key_is_rowid.then(|| table.output_columns()[table.output_key_index()].0)
+    table
+        .key_is_rowid
+        .then(|| table.output_columns()[table.output_key_index()].0)
 }
 
 /// Returns a column of a row as an integer.
@@ -100,14 +132,20 @@ pub fn number(row: &TextRow, index: usize) -> Option<i64> {
 
 /// Returns the integers of a query's first column.
 pub fn numbers(session: &Session, query: &Sql) -> Result<Vec<i64>> {
-    Ok(session.query(query)?.iter().filter_map(|row| number(row, 0)).collect())
+    Ok(session
+        .query(query)?
+        .iter()
+        .filter_map(|row| number(row, 0))
+        .collect())
 }
 
 /// Returns the Unix time in milliseconds from the UUIDv7 in a file's name (RFC 9562, 5.7).
 fn written_ms(path: &str) -> Option<i64> {
     let mut parts = path.rsplit_once("ducklake-")?.1.split('-');
     let (high, low, version) = (parts.next()?, parts.next()?, parts.next()?);
-    i64::from_str_radix(&format!("{high}{low}"), 16).ok().filter(|_| version.starts_with('7'))
+    i64::from_str_radix(&format!("{high}{low}"), 16)
+        .ok()
+        .filter(|_| version.starts_with('7'))
 }
 
 #[cfg(test)]
@@ -116,8 +154,14 @@ mod tests {
 
     #[test]
     fn write_time_is_parsed_from_the_file_name() {
-        assert_eq!(written_ms("y=1/ducklake-017f22e2-79b0-7cc3-98c4-dc0c0c07398f.parquet"), Some(1_645_557_742_000));
-        assert_eq!(written_ms("ducklake-017f22e2-79b0-4cc3-98c4-dc0c0c07398f.parquet"), None);
+        assert_eq!(
+            written_ms("y=1/ducklake-017f22e2-79b0-7cc3-98c4-dc0c0c07398f.parquet"),
+            Some(1_645_557_742_000)
+        );
+        assert_eq!(
+            written_ms("ducklake-017f22e2-79b0-4cc3-98c4-dc0c0c07398f.parquet"),
+            None
+        );
         assert_eq!(written_ms("theirs.parquet"), None);
     }
 }

@@ -19,7 +19,9 @@ use super::pins::Pins;
 use super::settings;
 use super::table_files::{Job, TableFiles};
 use crate::tiered::{DataFile, TierLink, TierRules};
-use crate::{Connection, MaintenanceRequest, MaintenanceSettings, MaintenanceStep, StepReport, state};
+use crate::{
+    Connection, MaintenanceRequest, MaintenanceSettings, MaintenanceStep, StepReport, state,
+};
 use maniac_model::error::{DatabaseCause, Error, Result};
 use maniac_model::schema::{COLUMNS_TABLE, MirrorTable, REJECTS_TABLE, STATE_TABLE, Tables};
 use maniac_model::source::now_ms;
@@ -46,23 +48,39 @@ pub struct MaintenanceState {
 
 impl MaintenanceState {
     pub fn new(link: Option<Arc<TierLink>>) -> MaintenanceState {
-        MaintenanceState { is_due: true, expiry: Expiry::default(), link }
+        MaintenanceState {
+            is_due: true,
+            expiry: Expiry::default(),
+            link,
+        }
     }
 
     /// Returns all steps if batches were applied, and otherwise only the time-based steps.
     pub fn due(&self) -> MaintenanceRequest {
         let steps = match self.is_due {
             true => MaintenanceStep::ALL.to_vec(),
-            false => vec![MaintenanceStep::Move, MaintenanceStep::Expire, MaintenanceStep::Clean],
+            false => vec![
+                MaintenanceStep::Move,
+                MaintenanceStep::Expire,
+                MaintenanceStep::Clean,
+            ],
         };
-        MaintenanceRequest { steps, dry_run: false, older_than: None }
+        MaintenanceRequest {
+            steps,
+            dry_run: false,
+            older_than: None,
+        }
     }
 }
 
 /// Implements [`crate::Maintain::maintain`].
 pub fn run(
     lake: &mut LakeConnection,
-    MaintenanceState { is_due, expiry, link }: &mut MaintenanceState,
+    MaintenanceState {
+        is_due,
+        expiry,
+        link,
+    }: &mut MaintenanceState,
     request: &MaintenanceRequest,
     settings: MaintenanceSettings,
     (tables, views): (&Tables, &[String]),
@@ -70,11 +88,30 @@ pub fn run(
 ) -> Result<Vec<StepReport>> {
     settings::check(&lake.connection)?;
     state::check_owner(&lake.connection)?;
-    let own = OWN_TABLES.iter().map(|table| table.to_string()).chain(views.iter().cloned()).collect();
-    let mut run =
-        Run { lake, expiry, link: link.as_deref(), request, settings, tables, own, version, reports: Vec::new() };
+    let own = OWN_TABLES
+        .iter()
+        .map(|table| table.to_string())
+        .chain(views.iter().cloned())
+        .collect();
+    let mut run = Run {
+        lake,
+        expiry,
+        link: link.as_deref(),
+        request,
+        settings,
+        tables,
+        own,
+        version,
+        reports: Vec::new(),
+    };
     let outcome = run.try_all(&request.steps, |run, step| run.step(*step));
-    for StepReport { step, name, count, unit } in run.reports.iter().filter(|_| !request.dry_run) {
+    for StepReport {
+        step,
+        name,
+        count,
+        unit,
+    } in run.reports.iter().filter(|_| !request.dry_run)
+    {
         tracing::info!(%step, name, count, unit, "maintenance step finished");
     }
     outcome?;
@@ -108,7 +145,9 @@ impl Run<'_> {
     ) -> Result<()> {
         let mut first = Ok(());
         for item in items {
-            let Err(error) = work(self, item) else { continue };
+            let Err(error) = work(self, item) else {
+                continue;
+            };
             first = first.and(Err(error));
             if self.lake.connection.verify().is_err() {
                 break;
@@ -127,35 +166,53 @@ impl Run<'_> {
         outcome.map_err(|error| {
             tracing::warn!(%step, kind = ?error.kind(), "maintenance step failed");
             let mirror = self.lake.connection.target.display_name();
-            Error::with_kind(error.kind(), format!("maintenance of {mirror}, step {step}: {error}"))
+            Error::with_kind(
+                error.kind(),
+                format!("maintenance of {mirror}, step {step}: {error}"),
+            )
         })
     }
 
     /// Runs targeted compactions in the tiered tables that support them, and DuckLake's elsewhere.
     fn compact(&mut self, step: MaintenanceStep) -> Result<()> {
-        let tier_files = self.link.map(|link| self.catalog_files(link)).transpose()?.unwrap_or_default();
+        let tier_files = self
+            .link
+            .map(|link| self.catalog_files(link))
+            .transpose()?
+            .unwrap_or_default();
         let files = TableFiles::read(&self.lake.connection)?;
         let (rules, own) = (self.link.map(|link| &link.rules), self.own.clone());
         let mirrored = self.tables.iter().map(|table| (&table.name, Some(table)));
-        self.try_all(mirrored.chain(own.iter().map(|name| (name, None))), |run, (name, table)| {
-            if let (Some(rules), Some(table), Some(files)) = (rules, table, tier_files.get(name))
-                && let Some(compactions) = plan_compactions(step, rules, table, files)
-            {
-                for compaction in compactions {
-                    if !run.request.dry_run {
-                        compaction.run(run.lake, rules, table, run.version)?;
+        self.try_all(
+            mirrored.chain(own.iter().map(|name| (name, None))),
+            |run, (name, table)| {
+                if let (Some(rules), Some(table), Some(files)) =
+                    (rules, table, tier_files.get(name))
+                    && let Some(compactions) = plan_compactions(step, rules, table, files)
+                {
+                    for compaction in compactions {
+                        if !run.request.dry_run {
+                            compaction.run(run.lake, rules, table, run.version)?;
+                        }
+                        run.report_files(step, name, compaction.files());
                     }
-                    run.report_files(step, name, compaction.files());
+                    return Ok(());
                 }
-                return Ok(());
-            }
-            let Some(files) = files.get(&name.to_ascii_lowercase()) else { return Ok(()) };
-            let jobs = match step {
-                MaintenanceStep::Rewrite => files.rewrites(rules.map_or(DELETED_SHARE, |rules| rules.dirty_ratio)),
-                _ => Vec::from_iter(files.merge()),
-            };
-            jobs.iter().try_for_each(|job| run.run_job(name, job).map(|count| run.report_files(step, name, count)))
-        })
+                let Some(files) = files.get(&name.to_ascii_lowercase()) else {
+                    return Ok(());
+                };
+                let jobs = match step {
+                    MaintenanceStep::Rewrite => {
+                        files.rewrites(rules.map_or(DELETED_SHARE, |rules| rules.dirty_ratio))
+                    }
+                    _ => Vec::from_iter(files.merge()),
+                };
+                jobs.iter().try_for_each(|job| {
+                    run.run_job(name, job)
+                        .map(|count| run.report_files(step, name, count))
+                })
+            },
+        )
     }
 
     /// Returns the number of compacted files. DuckLake's own compaction is preferred, because
@@ -167,19 +224,28 @@ impl Run<'_> {
         }
         if let Some((function, argument)) = call {
             load_schema_versions(&self.lake.connection, table)?;
-            let (lake, name, schema) = (self.lake_name(), literal(table), literal(&self.lake.connection.target.schema));
-            let statement =
-                sql!("SELECT files_processed::VARCHAR FROM {function}({lake}, {name}, schema => {schema}, {argument})");
+            let (lake, name, schema) = (
+                self.lake_name(),
+                literal(table),
+                literal(&self.lake.connection.target.schema),
+            );
+            let statement = sql!(
+                "SELECT files_processed::VARCHAR FROM {function}({lake}, {name}, schema => {schema}, {argument})"
+            );
             loop {
                 match self.call_compaction(table, &statement) {
-                    Err(error) if error.database_cause() != Some(&DatabaseCause::SnapshotTaken) => return Err(error),
+                    Err(error) if error.database_cause() != Some(&DatabaseCause::SnapshotTaken) => {
+                        return Err(error);
+                    }
                     Err(_) if self.lake.is_contended() => break,
                     Err(_) => {}
                     Ok(files) => return Ok(files),
                 }
             }
         }
-        groups.iter().try_for_each(|paths| compaction::reinsert_files(self.lake, table, paths, self.version))?;
+        groups.iter().try_for_each(|paths| {
+            compaction::reinsert_files(self.lake, table, paths, self.version)
+        })?;
         Ok(planned)
     }
 
@@ -188,28 +254,41 @@ impl Run<'_> {
         let (lake, version) = (&mut *self.lake, self.version);
         lake.begin()?;
         lake.retries = Retries::Never;
-        lake.connection.with_continuity(|continuity| continuity.files().writes_only(table));
+        lake.connection
+            .with_continuity(|continuity| continuity.files().writes_only(table));
         let outcome = lake.check_owner().and_then(|()| {
             lake.set_commit_message(&format!("{table}{COMPACTED}{version}"), Some(version))?;
             let _bulk = lake.connection.session.activity().bulk_work();
             numbers(&lake.connection.session, statement)
         });
-        lake.end(outcome.is_ok()).and(outcome).map(|counts| counts.iter().sum::<i64>() as u64)
+        lake.end(outcome.is_ok())
+            .and(outcome)
+            .map(|counts| counts.iter().sum::<i64>() as u64)
     }
 
     fn move_old(&mut self) -> Result<()> {
         let Some(link) = self.link else { return Ok(()) };
-        let Some((directory, age)) = &link.rules.cold else { return Ok(()) };
+        let Some((directory, age)) = &link.rules.cold else {
+            return Ok(());
+        };
         let young_ms = now_ms() - age.as_millis() as i64;
-        let is_old =
-            |file: &DataFile| file.has_only_null_times || file.times.is_some_and(|(_, newest)| newest <= young_ms);
+        let is_old = |file: &DataFile| {
+            file.has_only_null_times || file.times.is_some_and(|(_, newest)| newest <= young_ms)
+        };
         let is_due = |file: &&DataFile| !file.is_in(directory) && is_old(file);
         let files = self.catalog_files(link)?;
         for table in self.tables.iter() {
-            let due: Vec<&DataFile> = files.get(&table.name).into_iter().flatten().filter(is_due).collect();
+            let due: Vec<&DataFile> = files
+                .get(&table.name)
+                .into_iter()
+                .flatten()
+                .filter(is_due)
+                .collect();
             if !self.request.dry_run {
                 let _bulk = self.lake.connection.session.activity().bulk_work();
-                due.iter().try_for_each(|file| move_file(&self.lake.connection, &table.name, file, directory))?;
+                due.iter().try_for_each(|file| {
+                    move_file(&self.lake.connection, &table.name, file, directory)
+                })?;
             }
             self.report_files(MaintenanceStep::Move, &table.name, due.len() as u64);
         }
@@ -228,10 +307,16 @@ impl Run<'_> {
     }
 
     fn expire(&mut self) -> Result<()> {
-        let in_use = self.link.map(TierLink::snapshots_in_use).unwrap_or_default();
-        let (old, progress) =
-            self.expiry
-                .plan(&self.lake.connection, self.settings, self.request.older_than, |id| in_use.contains(&id))?;
+        let in_use = self
+            .link
+            .map(TierLink::snapshots_in_use)
+            .unwrap_or_default();
+        let (old, progress) = self.expiry.plan(
+            &self.lake.connection,
+            self.settings,
+            self.request.older_than,
+            |id| in_use.contains(&id),
+        )?;
         for part in old.chunks(EXPIRED_TOGETHER) {
             // After a takeover, the list may name snapshots that the successor needs.
             state::check_owner(&self.lake.connection)?;
@@ -255,9 +340,15 @@ impl Run<'_> {
 
     fn clean(&mut self) -> Result<()> {
         let age = self.request.older_than.unwrap_or(GRACE);
-        let Connection { session, target, .. } = &self.lake.connection;
+        let Connection {
+            session, target, ..
+        } = &self.lake.connection;
         if let Some(catalog) = Pins::find(session, target) {
-            Pins { session, catalog: &catalog }.hold()?;
+            Pins {
+                session,
+                catalog: &catalog,
+            }
+            .hold()?;
         }
         if target.is_in_sqlite() {
             MetadataWriter::open(session, &target.metadata())?.normalize_deletion_times()?;
@@ -279,7 +370,12 @@ impl Run<'_> {
     /// Reports a step that applies to the whole lake.
     fn report(&mut self, step: MaintenanceStep, count: usize, unit: &'static str) {
         let name = self.lake.connection.target.catalog.clone();
-        self.reports.push(StepReport { step, name, count: count as u64, unit });
+        self.reports.push(StepReport {
+            step,
+            name,
+            count: count as u64,
+            unit,
+        });
     }
 
     fn lake_name(&self) -> Sql {
@@ -287,14 +383,24 @@ impl Run<'_> {
     }
 
     fn report_files(&mut self, step: MaintenanceStep, table: &str, count: u64) {
-        self.reports.extend((count > 0).then(|| StepReport { step, name: table.to_string(), count, unit: "files" }));
+        self.reports.extend((count > 0).then(|| StepReport {
+            step,
+            name: table.to_string(),
+            count,
+            unit: "files",
+        }));
     }
 }
 
 /// Makes DuckLake cache the schema versions in which a table changed. A compaction of DuckLake 1.5.5
 /// may load them as of the wrong snapshot, and `AT` is then wrong in this process
 /// (docs/design/lakes.md#maintenance).
-fn load_schema_versions(Connection { session, target, .. }: &Connection, table: &str) -> Result<()> {
+fn load_schema_versions(
+    Connection {
+        session, target, ..
+    }: &Connection,
+    table: &str,
+) -> Result<()> {
     let (catalog, state) = (target.metadata(), target.table(STATE_TABLE));
     let snapshots = sql!(
         "SELECT min(snapshot_id)::VARCHAR FROM {catalog}.ducklake_snapshot WHERE schema_version IN \
@@ -305,7 +411,9 @@ fn load_schema_versions(Connection { session, target, .. }: &Connection, table: 
     );
     for snapshot in numbers(session, &snapshots)? {
         // The query fails if the table did not exist yet, but it still loads the schema version.
-        drop(session.query(&sql!("SELECT NULL::VARCHAR FROM {state} AT (VERSION => {snapshot}) LIMIT 0")));
+        drop(session.query(&sql!(
+            "SELECT NULL::VARCHAR FROM {state} AT (VERSION => {snapshot}) LIMIT 0"
+        )));
     }
     Ok(())
 }
@@ -320,7 +428,11 @@ fn plan_compactions(
 ) -> Option<Vec<Compaction>> {
     let (rewrites, ratio) = (step == MaintenanceStep::Rewrite, rules.dirty_ratio);
     if compaction::is_by_rowids(table) {
-        return Some(if rewrites { compaction::dirty(files, ratio) } else { compaction::small(files) });
+        return Some(if rewrites {
+            compaction::dirty(files, ratio)
+        } else {
+            compaction::small(files)
+        });
     }
     let is_sorted_here = !compaction::has_layout(table);
     match (rewrites, is_sorted_here) {

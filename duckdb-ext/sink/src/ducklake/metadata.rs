@@ -51,9 +51,14 @@ pub struct MetadataWriter<'w> {
 impl<'w> MetadataWriter<'w> {
     /// Checks the format. `catalog` is the qualified name of the schema that has the tables.
     pub fn open(session: &'w Session, catalog: &Sql) -> Result<MetadataWriter<'w>> {
-        let format = sql!("SELECT value FROM {catalog}.ducklake_metadata WHERE key = 'version' AND scope IS NULL");
+        let format = sql!(
+            "SELECT value FROM {catalog}.ducklake_metadata WHERE key = 'version' AND scope IS NULL"
+        );
         check_format(session.value(&format)?.as_deref())?;
-        Ok(MetadataWriter { session, catalog: catalog.clone() })
+        Ok(MetadataWriter {
+            session,
+            catalog: catalog.clone(),
+        })
     }
 
     /// Deletes the table-wide column statistics of tables. DuckLake creates them only at a table's
@@ -63,7 +68,9 @@ impl<'w> MetadataWriter<'w> {
     /// issue 1377), and after a file without bounds. Queries then miss rows or return wrong values.
     pub fn delete_column_stats(&self, tables: &[i64]) -> Result<()> {
         let (catalog, tables) = (&self.catalog, tables.iter().joined(", "));
-        self.run(&sql!("DELETE FROM {catalog}.ducklake_table_column_stats WHERE table_id IN ({tables})"))
+        self.run(&sql!(
+            "DELETE FROM {catalog}.ducklake_table_column_stats WHERE table_id IN ({tables})"
+        ))
     }
 
     /// Moves tables to the schema whose id the query `schema` returns.
@@ -92,7 +99,10 @@ impl<'w> MetadataWriter<'w> {
         if updated == 0 {
             return Ok(());
         }
-        self.run(&sql!("INSERT INTO {catalog}.{SCHEDULE} VALUES ({}, {original}, false, now())", id + MOVED_ID_OFFSET))
+        self.run(&sql!(
+            "INSERT INTO {catalog}.{SCHEDULE} VALUES ({}, {original}, false, now())",
+            id + MOVED_ID_OFFSET
+        ))
     }
 
     /// Removes missing data files from the newest snapshot. The caller must replace their table.
@@ -111,7 +121,10 @@ impl<'w> MetadataWriter<'w> {
     /// DuckLake's cleanup is the only way to delete a file through DuckDB.
     pub fn schedule_deletion(&self, files: &Sql) -> Result<()> {
         let id = sql!("{FIRST_ICEBERG_ID} + (hash(uuid()) % {FIRST_ICEBERG_ID})::BIGINT");
-        self.run(&sql!("INSERT INTO {}.{SCHEDULE} SELECT {id}, path, true, now() FROM ({files})", self.catalog))
+        self.run(&sql!(
+            "INSERT INTO {}.{SCHEDULE} SELECT {id}, path, true, now() FROM ({files})",
+            self.catalog
+        ))
     }
 
     /// Sets the time of the scheduled deletions that match `condition`.
@@ -121,12 +134,18 @@ impl<'w> MetadataWriter<'w> {
         // A catalog in SQLite would take its write lock even for an update of no rows.
         if self
             .session
-            .value(&sql!("SELECT path FROM {}.{SCHEDULE} WHERE {condition} LIMIT 1", self.catalog))?
+            .value(&sql!(
+                "SELECT path FROM {}.{SCHEDULE} WHERE {condition} LIMIT 1",
+                self.catalog
+            ))?
             .is_none()
         {
             return Ok(());
         }
-        self.run(&sql!("UPDATE {}.{SCHEDULE} SET schedule_start = {time} WHERE {condition}", self.catalog))
+        self.run(&sql!(
+            "UPDATE {}.{SCHEDULE} SET schedule_start = {time} WHERE {condition}",
+            self.catalog
+        ))
     }
 
     /// Rewrites the times of scheduled deletions in a SQLite catalog as ISO 8601 in UTC.
@@ -144,8 +163,16 @@ impl<'w> MetadataWriter<'w> {
     /// After a failover the mirror must take one particular id, and skip the ids that processes
     /// have cached (docs/design/lakes.md#catalog-failures). DuckLake chooses all ids itself.
     pub fn add_snapshot(&self, snapshot: Snapshot, extra_info: &str) -> Result<()> {
-        let (Snapshot { id, schema_version, next_catalog_id, next_file_id, time_us }, catalog) =
-            (snapshot, &self.catalog);
+        let (
+            Snapshot {
+                id,
+                schema_version,
+                next_catalog_id,
+                next_file_id,
+                time_us,
+            },
+            catalog,
+        ) = (snapshot, &self.catalog);
         self.run(&sql!(
             "INSERT INTO {catalog}.ducklake_snapshot \
              VALUES ({id}, make_timestamptz({time_us}), {schema_version}, {next_catalog_id}, {next_file_id})"

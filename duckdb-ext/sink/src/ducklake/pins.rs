@@ -31,7 +31,8 @@ impl Pins<'_> {
     /// Returns the database that holds a lake's catalog, if that has a table of pins.
     pub fn find(session: &Session, target: &Target) -> Option<Sql> {
         let location = target.location.as_ref()?;
-        columns(session, &location.catalog, &location.schema, Pins::TABLE).map(|_| location.prefix())
+        columns(session, &location.catalog, &location.schema, Pins::TABLE)
+            .map(|_| location.prefix())
     }
 
     fn table(&self) -> Sql {
@@ -42,19 +43,31 @@ impl Pins<'_> {
     pub fn create(&self) -> Result<()> {
         let columns = "schema_id BIGINT, table_name VARCHAR, path VARCHAR, is_own BIGINT, last_sequence BIGINT, \
                        manifest VARCHAR";
-        self.session.run(&sql!("CREATE TABLE IF NOT EXISTS {} ({columns})", self.table())).map(drop)
+        self.session
+            .run(&sql!(
+                "CREATE TABLE IF NOT EXISTS {} ({columns})",
+                self.table()
+            ))
+            .map(drop)
     }
 
     /// Returns a predicate that is true if the column `schema_id` names a dropped schema.
     pub fn is_dropped(&self) -> Sql {
-        sql!("schema_id NOT IN (SELECT schema_id FROM {}.ducklake_schema WHERE end_snapshot IS NULL)", self.catalog)
+        sql!(
+            "schema_id NOT IN (SELECT schema_id FROM {}.ducklake_schema WHERE end_snapshot IS NULL)",
+            self.catalog
+        )
     }
 
     /// Removes the pins that match `condition`, and schedules their own files for deletion.
     pub fn release(&self, condition: &Sql) -> Result<()> {
         let pins = self.table();
-        self.schedule_deletion(&sql!("SELECT path FROM {pins} WHERE is_own = 1 AND {condition}"))?;
-        self.session.run(&sql!("DELETE FROM {pins} WHERE {condition}")).map(drop)
+        self.schedule_deletion(&sql!(
+            "SELECT path FROM {pins} WHERE is_own = 1 AND {condition}"
+        ))?;
+        self.session
+            .run(&sql!("DELETE FROM {pins} WHERE {condition}"))
+            .map(drop)
     }
 
     /// Schedules own files for deletion. `files` is a query with the column `path`.
@@ -66,7 +79,14 @@ impl Pins<'_> {
     /// are no longer pinned.
     pub fn hold(&self) -> Result<()> {
         let pins = self.table();
-        if self.session.value(&sql!("SELECT path FROM {pins} WHERE {} LIMIT 1", self.is_dropped()))?.is_some() {
+        if self
+            .session
+            .value(&sql!(
+                "SELECT path FROM {pins} WHERE {} LIMIT 1",
+                self.is_dropped()
+            ))?
+            .is_some()
+        {
             self.release(&self.is_dropped())?;
         }
         let is_pinned = sql!(

@@ -17,18 +17,25 @@ static LOCKS: Mutex<BTreeMap<PathBuf, Weak<File>>> = Mutex::new(BTreeMap::new())
 
 /// Locks a file beside the catalog until the result is dropped. Returns `None` for a catalog that
 /// is not a SQLite file.
-pub fn acquire(Connection { session, target, .. }: &Connection) -> Result<Option<Arc<File>>> {
+pub fn acquire(
+    Connection {
+        session, target, ..
+    }: &Connection,
+) -> Result<Option<Arc<File>>> {
     if !target.is_in_sqlite() {
         return Ok(None);
     }
     let catalog = target.file(session)?.unwrap_or_default();
-    let Ok(mut path) = std::fs::canonicalize(catalog.trim_start_matches("sqlite:")) else { return Ok(None) };
+    let Ok(mut path) = std::fs::canonicalize(catalog.trim_start_matches("sqlite:")) else {
+        return Ok(None);
+    };
     path.as_mut_os_string().push("-maniac.lock");
     let mut locks = LOCKS.lock();
     if let Some(file) = locks.get(&path).and_then(Weak::upgrade) {
         return Ok(Some(file));
     }
-    let file = try_lock_whole_file(&path).map_err(|error| Error::input(format!("{}: {error}", path.display())))?;
+    let file = try_lock_whole_file(&path)
+        .map_err(|error| Error::input(format!("{}: {error}", path.display())))?;
     let Some(file) = file.map(Arc::new) else {
         let message = format!(
             "another process applies changes to {}, and a catalog in SQLite supports only one: attach this mirror \

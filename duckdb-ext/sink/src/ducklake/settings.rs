@@ -15,7 +15,11 @@ const INLINING: &str = "data_inlining_row_limit";
 
 /// Fails if a write would be unsafe, and turns inlining off where a user has turned it on again.
 /// Call it before each transaction, because all of this can change under a running mirror.
-pub fn check(connection @ Connection { session, target, .. }: &Connection) -> Result<()> {
+pub fn check(
+    connection @ Connection {
+        session, target, ..
+    }: &Connection,
+) -> Result<()> {
     check_default_order(session)?;
     let schema = literal(&target.schema);
     let rows = session.query(&sql!(
@@ -24,11 +28,18 @@ pub fn check(connection @ Connection { session, target, .. }: &Connection) -> Re
          starts_with(lower(scope_entry), lower({schema}) || '.'), lower(scope_entry) = lower({schema}))",
         target.function("options")
     ))?;
-    let (format, limits): (Vec<TextRow>, _) = rows.into_iter().partition(|row| row[0].as_deref() == Some("GLOBAL"));
+    let (format, limits): (Vec<TextRow>, _) = rows
+        .into_iter()
+        .partition(|row| row[0].as_deref() == Some("GLOBAL"));
     check_format(format.first().and_then(|row| row[1].as_deref()))?;
     for row in limits {
         tracing::warn!("setting data_inlining_row_limit to 0, because a mirror writes only files");
-        disable_inlining(connection, row[1].as_deref().filter(|_| row[0].as_deref() == Some("TABLE")))?;
+        disable_inlining(
+            connection,
+            row[1]
+                .as_deref()
+                .filter(|_| row[0].as_deref() == Some("TABLE")),
+        )?;
     }
     Ok(())
 }
@@ -61,19 +72,36 @@ pub fn configure_schema(connection: &Connection, is_tier: bool) -> Result<()> {
 }
 
 /// Sets the limit of a table or of the schema. Both override those of the lake and of its ATTACH.
-fn disable_inlining(Connection { session, target, .. }: &Connection, table: Option<&str>) -> Result<()> {
-    let table = table.map_or(Sql::default(), |table| sql!(", table_name => {}", literal(table)));
+fn disable_inlining(
+    Connection {
+        session, target, ..
+    }: &Connection,
+    table: Option<&str>,
+) -> Result<()> {
+    let table = table.map_or(Sql::default(), |table| {
+        sql!(", table_name => {}", literal(table))
+    });
     let (set, schema) = (target.function("set_option"), literal(&target.schema));
-    session.run(&sql!("CALL {set}('{INLINING}', 0, schema => {schema}{table})")).map(drop)
+    session
+        .run(&sql!(
+            "CALL {set}('{INLINING}', 0, schema => {schema}{table})"
+        ))
+        .map(drop)
 }
 
 /// Sets an option for the mirror's schema, unless it is already set there or globally.
 pub fn set_default(
-    Connection { session, target, .. }: &Connection,
+    Connection {
+        session, target, ..
+    }: &Connection,
     option: &'static str,
     value: impl AsSql,
 ) -> Result<()> {
-    let (schema, options, set) = (literal(&target.schema), target.function("options"), target.function("set_option"));
+    let (schema, options, set) = (
+        literal(&target.schema),
+        target.function("options"),
+        target.function("set_option"),
+    );
     let chosen = session.value(&sql!(
         "SELECT value FROM {options}() WHERE option_name = '{option}' AND (scope = 'GLOBAL' OR scope_entry = {schema})"
     ))?;

@@ -18,7 +18,10 @@ use crate::state::{self, VersionChange};
 use crate::tiered::TierLink;
 use crate::traits::{Maintain, RowWriter, SchemaWriter, Sink, Transactional};
 use crate::upsert::{self, Outcome, Search};
-use crate::{Batch, Capabilities, Connection, Costs, Drift, Fork, MaintenanceRequest, MaintenanceSettings, StepReport};
+use crate::{
+    Batch, Capabilities, Connection, Costs, Drift, Fork, MaintenanceRequest, MaintenanceSettings,
+    StepReport,
+};
 use maniac_duckdb_host::sessions::Lease;
 use maniac_model::error::Result;
 use maniac_model::schema::{MirrorTable, STATE_TABLE, Step, Tables};
@@ -28,9 +31,17 @@ use maniac_model::sql::{Sql, sql};
 /// The interval between checks of forks and overlays, each of which takes milliseconds in a lake.
 const FORK_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
-pub const COSTS: Costs = Costs { decode: 1_000, write: 4_500, copy: 300, table: 100_000_000 };
+pub const COSTS: Costs = Costs {
+    decode: 1_000,
+    write: 4_500,
+    copy: 300,
+    table: 100_000_000,
+};
 /// A rename in DuckLake 1.5.5 loses earlier alterations of the same transaction (its issue 1332).
-static CAPABILITIES: Capabilities = Capabilities { costs: &COSTS, renames_altered: false };
+static CAPABILITIES: Capabilities = Capabilities {
+    costs: &COSTS,
+    renames_altered: false,
+};
 
 /// The sink for a DuckLake, including the lake tier of a tiered mirror.
 pub struct DuckLakeSink {
@@ -65,12 +76,16 @@ impl DuckLakeSink {
     }
 
     fn remove_idle_forks(&mut self, version: Version) -> Result<()> {
-        let (idle, mut forks) = (self.shared.forks.idle(&self.lake.connection), self.shared.forks.clone());
+        let (idle, mut forks) = (
+            self.shared.forks.idle(&self.lake.connection),
+            self.shared.forks.clone(),
+        );
         if !idle.is_empty() {
-            self.lake.transaction("forks removed", Some(version), |lake| {
-                forks.clone_from(&self.shared.forks);
-                forks.remove(&lake.connection, &idle)
-            })?;
+            self.lake
+                .transaction("forks removed", Some(version), |lake| {
+                    forks.clone_from(&self.shared.forks);
+                    forks.remove(&lake.connection, &idle)
+                })?;
             self.shared.forks = forks;
         }
         Ok(())
@@ -87,7 +102,8 @@ impl SchemaWriter for DuckLakeSink {
     }
 
     fn is_intact(&self, table: &MirrorTable) -> bool {
-        !self.with_placeholders.contains(&table.name) && self.shared.is_intact(&self.lake.connection, table)
+        !self.with_placeholders.contains(&table.name)
+            && self.shared.is_intact(&self.lake.connection, table)
     }
 
     fn can_alter(&self, table: &str) -> bool {
@@ -103,13 +119,20 @@ impl SchemaWriter for DuckLakeSink {
     }
 
     fn drop_table(&mut self, table: &str, is_valid: bool) -> Result<()> {
-        self.shared.drop_table(&self.lake.connection, table, is_valid)
+        self.shared
+            .drop_table(&self.lake.connection, table, is_valid)
     }
 
     fn create_table(&mut self, table: &MirrorTable, _: &Arc<dyn TableScan>) -> Result<()> {
-        let Connection { session, target, .. } = &self.lake.connection;
+        let Connection {
+            session, target, ..
+        } = &self.lake.connection;
         session.run(&target.create_table(table, &[]))?;
-        for layout in table.projection.iter().flat_map(|projection| projection.lake_layout()) {
+        for layout in table
+            .projection
+            .iter()
+            .flat_map(|projection| projection.lake_layout())
+        {
             session.run(&sql!("ALTER TABLE {} {layout}", target.table(&table.name)))?;
         }
         Ok(())
@@ -118,14 +141,21 @@ impl SchemaWriter for DuckLakeSink {
 
 impl RowWriter for DuckLakeSink {
     fn fill(&mut self, table: &MirrorTable, statement: &Sql) -> Result<u64> {
-        let link = self.maintenance.link.as_ref().filter(|_| !has_layout(table));
-        let order = link.map(|link| order_by(&link.rules, table)).unwrap_or_default();
+        let link = self
+            .maintenance
+            .link
+            .as_ref()
+            .filter(|_| !has_layout(table));
+        let order = link
+            .map(|link| order_by(&link.rules, table))
+            .unwrap_or_default();
         let _bulk = self.session().activity().bulk_work();
         self.session().run(&sql!("{statement}{order}"))
     }
 
     fn is_bloated(&mut self, table: &MirrorTable, _: &NetTable) -> Result<bool> {
-        self.shared.is_worth_copying(&self.lake.connection, &table.name)
+        self.shared
+            .is_worth_copying(&self.lake.connection, &table.name)
     }
 
     fn write(&mut self, table: &MirrorTable, changes: &NetTable) -> Result<Outcome> {
@@ -135,14 +165,23 @@ impl RowWriter for DuckLakeSink {
         if let Some(outcome) = self.shared.write(&self.lake.connection, table, changes)? {
             return Ok(outcome);
         }
-        let upsert = |changes: &NetTable| upsert::apply(&self.lake.connection, table, Search::Statistics, changes);
+        let upsert = |changes: &NetTable| {
+            upsert::apply(&self.lake.connection, table, Search::Statistics, changes)
+        };
         if !self.is_tiered() || !is_by_rowids(table) {
             return upsert(changes);
         }
         // Write appended keys and updated rows separately, to get a base file and a delta file.
-        let known = changes.changes.iter().filter(|(_, net)| !matches!(net, Net::Insert(_)));
+        let known = changes
+            .changes
+            .iter()
+            .filter(|(_, net)| !matches!(net, Net::Insert(_)));
         let old = Ranges::up_to(known.filter_map(|(key, _)| rowid(key)).max());
-        for part in [old.complement(), old].iter().rev().filter_map(|ranges| ranges.part_of(table, changes)) {
+        for part in [old.complement(), old]
+            .iter()
+            .rev()
+            .filter_map(|ranges| ranges.part_of(table, changes))
+        {
             if upsert(&part)? != Outcome::Applied {
                 return Ok(Outcome::Diverged);
             }
@@ -178,7 +217,9 @@ impl Transactional for DuckLakeSink {
 
     fn advance(&mut self, change: VersionChange, altered: bool) -> Result<()> {
         if !altered {
-            self.lake.connection.with_continuity(|continuity| continuity.files().writes_only(STATE_TABLE));
+            self.lake
+                .connection
+                .with_continuity(|continuity| continuity.files().writes_only(STATE_TABLE));
         }
         state::advance_in_lake(&self.lake.connection, change)
     }
@@ -208,9 +249,14 @@ impl Sink for DuckLakeSink {
     fn reset(&mut self) -> Result<()> {
         self.lake.reset();
         (self.shared, self.last_check) = Default::default();
-        let connection @ Connection { session, target, .. } = &self.lake.connection;
+        let connection @ Connection {
+            session, target, ..
+        } = &self.lake.connection;
         settings::check(connection)?;
-        if session.value(&sql!("SELECT {}::VARCHAR", target.schema_id()))?.is_some() {
+        if session
+            .value(&sql!("SELECT {}::VARCHAR", target.schema_id()))?
+            .is_some()
+        {
             settings::configure_schema(connection, self.is_tiered())?;
         }
         self.shared.read(connection)
@@ -218,7 +264,9 @@ impl Sink for DuckLakeSink {
 
     /// Uses a separate transaction, because DuckLake cannot set options on an uncommitted schema.
     fn create_schema(&mut self) -> Result<bool> {
-        let Connection { session, target, .. } = &self.lake.connection;
+        let Connection {
+            session, target, ..
+        } = &self.lake.connection;
         session.with_writers_paused(|session| {
             session.in_transaction(|| {
                 session.run(&sql!("CREATE SCHEMA {}", target.schema_name()))?;
@@ -226,7 +274,8 @@ impl Sink for DuckLakeSink {
             })?;
             // Parquet version 2 delta-encodes integers, which then take a quarter to a half of the
             // space. A failure only results in larger files.
-            if let Err(error) = settings::set_default(&self.lake.connection, "parquet_version", "2") {
+            if let Err(error) = settings::set_default(&self.lake.connection, "parquet_version", "2")
+            {
                 tracing::warn!(kind = ?error.kind(), "could not set parquet_version");
             }
             settings::configure_schema(&self.lake.connection, self.is_tiered()).map(|()| true)
@@ -240,7 +289,9 @@ impl Sink for DuckLakeSink {
 
     fn find_drift(&mut self, tables: &Tables, version: Version) -> Result<Drift> {
         match self.last_check {
-            Some(last_check) if last_check.elapsed() < FORK_CHECK_INTERVAL => return Ok(Drift::default()),
+            Some(last_check) if last_check.elapsed() < FORK_CHECK_INTERVAL => {
+                return Ok(Drift::default());
+            }
             Some(_) => {}
             None => self.lake.repair_misplaced_tables()?,
         }
@@ -258,7 +309,9 @@ impl Sink for DuckLakeSink {
     }
 
     fn fork(&mut self, table: &MirrorTable, reader: &str, guard: &Arc<()>) -> Result<Fork> {
-        self.shared.forks.add(&self.lake.connection, table, reader, guard)
+        self.shared
+            .forks
+            .add(&self.lake.connection, table, reader, guard)
     }
 
     fn create_overlay(&mut self, fork: &Fork, table: &MirrorTable) -> Result<()> {
@@ -279,19 +332,33 @@ impl Maintain for DuckLakeSink {
         version: Version,
     ) -> Result<Vec<StepReport>> {
         let (mut stored, others) = (tables.clone(), [others, &self.shared.tables()].concat());
-        for overlay in tables.iter().filter(|table| self.shared.is_overlay(&table.name)) {
+        for overlay in tables
+            .iter()
+            .filter(|table| self.shared.is_overlay(&table.name))
+        {
             stored.take(&overlay.source);
         }
-        maintenance::run(&mut self.lake, &mut self.maintenance, request, settings, (&stored, &others), version)
+        maintenance::run(
+            &mut self.lake,
+            &mut self.maintenance,
+            request,
+            settings,
+            (&stored, &others),
+            version,
+        )
     }
 }
 
 /// Returns true if a commit of DuckLake 1.5.5 may fail because this value is the minimum or the
 /// maximum of a file. Its table then counts as not intact, and a reload gives it other bounds.
 fn has_placeholder(value: &Value) -> bool {
-    let Value::Text(text) = value else { return false };
+    let Value::Text(text) = value else {
+        return false;
+    };
     let is_name = |rest: &[u8]| {
-        ["AUTHOR}", "COMMIT_", "DATA_PATH}", "METADATA_"].iter().any(|name| rest.starts_with(name.as_bytes()))
+        ["AUTHOR}", "COMMIT_", "DATA_PATH}", "METADATA_"]
+            .iter()
+            .any(|name| rest.starts_with(name.as_bytes()))
     };
     text.contains(&b'{') && text.split(|byte| *byte == b'{').skip(1).any(is_name)
 }

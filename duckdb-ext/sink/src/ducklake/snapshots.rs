@@ -19,7 +19,12 @@ const RECENT_SNAPSHOTS: i64 = 100;
 /// # Errors
 /// Returns [`Error::Fenced`] if the owner or the version differs. Also fails if a query fails.
 pub fn snapshot_at_version(
-    connection @ Connection { session, target, branch, .. }: &Connection,
+    connection @ Connection {
+        session,
+        target,
+        branch,
+        ..
+    }: &Connection,
     version: Version,
 ) -> Result<i64> {
     let marked = own_snapshot_filter(target, branch, "TRY_CAST(commit_extra_info AS JSON)");
@@ -35,7 +40,10 @@ pub fn snapshot_at_version(
     let snapshots = [own.and_then(|own| own.parse().ok()), Some(current)];
     state::check_owner(connection)?;
     for snapshot in snapshots.into_iter().flatten() {
-        let query = sql!("SELECT version::VARCHAR FROM {} AT (VERSION => {snapshot})", target.table(STATE_TABLE));
+        let query = sql!(
+            "SELECT version::VARCHAR FROM {} AT (VERSION => {snapshot})",
+            target.table(STATE_TABLE)
+        );
         if session.value(&query)? == Some(version.to_string()) {
             return Ok(snapshot);
         }
@@ -68,7 +76,15 @@ pub fn own_snapshot_filter(target: &Target, identity: &Identity, info: &'static 
 
 /// Returns the snapshot that the session reads.
 pub fn current_snapshot(session: &Session, target: &Target) -> Result<i64> {
-    let sql = sql!("SELECT id::VARCHAR FROM {}()", target.function("current_snapshot"));
+    let sql = sql!(
+        "SELECT id::VARCHAR FROM {}()",
+        target.function("current_snapshot")
+    );
     let id = session.value(&sql)?.and_then(|id| id.parse().ok());
-    id.ok_or_else(|| Error::input(format!("the lake {} has no current snapshot", target.catalog)))
+    id.ok_or_else(|| {
+        Error::input(format!(
+            "the lake {} has no current snapshot",
+            target.catalog
+        ))
+    })
 }

@@ -36,15 +36,24 @@ pub struct Job {
 impl Job {
     fn new(call: Option<(&'static str, Sql)>, groups: &[Vec<&DataFile>]) -> Option<Job> {
         let paths = |group: &Vec<&DataFile>| group.iter().map(|file| file.path.clone()).collect();
-        (!groups.is_empty()).then(|| Job { call, groups: groups.iter().map(paths).collect() })
+        (!groups.is_empty()).then(|| Job {
+            call,
+            groups: groups.iter().map(paths).collect(),
+        })
     }
 }
 
 impl TableFiles {
     /// Returns the files of the tables in the mirror's schema, by table name in ASCII lowercase.
-    pub fn read(Connection { session, target, .. }: &Connection) -> Result<HashMap<String, TableFiles>> {
+    pub fn read(
+        Connection {
+            session, target, ..
+        }: &Connection,
+    ) -> Result<HashMap<String, TableFiles>> {
         let catalog = target.metadata();
-        let current = |table: &'static str| sql!("(FROM {catalog}.ducklake_{table} WHERE end_snapshot IS NULL)");
+        let current = |table: &'static str| {
+            sql!("(FROM {catalog}.ducklake_{table} WHERE end_snapshot IS NULL)")
+        };
         // DuckLake combines only files of one schema version, so that counts as a partition value.
         let rows = session.query(&sql!(
             "SELECT table_name, f.path, record_count::VARCHAR, delete_count::VARCHAR, f.file_size_bytes::VARCHAR, \
@@ -61,10 +70,19 @@ impl TableFiles {
         ))?;
         let mut tables: HashMap<String, TableFiles> = HashMap::new();
         for row in rows {
-            let [name, path, partition] = [0, 1, 5].map(|index| row[index].clone().unwrap_or_default());
-            let [rows, deleted, bytes] = [2, 3, 4].map(|index| number(&row, index).unwrap_or(0) as u64);
+            let [name, path, partition] =
+                [0, 1, 5].map(|index| row[index].clone().unwrap_or_default());
+            let [rows, deleted, bytes] =
+                [2, 3, 4].map(|index| number(&row, index).unwrap_or(0) as u64);
             let table = tables.entry(name.to_ascii_lowercase()).or_default();
-            table.0.push(DataFile { path, rows, deleted, bytes, partition, ..DataFile::default() });
+            table.0.push(DataFile {
+                path,
+                rows,
+                deleted,
+                bytes,
+                partition,
+                ..DataFile::default()
+            });
         }
         Ok(tables)
     }
@@ -72,20 +90,53 @@ impl TableFiles {
     /// Plans to rewrite the files of which `share` is deleted, those with an expensive list of
     /// deleted rows, and many small files with deletions.
     pub fn rewrites(&self, share: f64) -> Vec<Job> {
-        let call = |share: f64| Some(("ducklake_rewrite_data_files", sql!("delete_threshold => {share}")));
+        let call = |share: f64| {
+            Some((
+                "ducklake_rewrite_data_files",
+                sql!("delete_threshold => {share}"),
+            ))
+        };
         let with_deletions = self.0.iter().filter(|file| file.deleted > 0);
-        let (due, others): (Vec<&DataFile>, Vec<_>) = with_deletions.partition(|file| deleted_share(file) >= share);
-        let (tiny, large): (Vec<&DataFile>, Vec<_>) = due.into_iter().partition(|file| file.bytes < NEGLIGIBLE_BYTES);
-        let due: Vec<_> = large.into_iter().map(|file| vec![file]).chain((!tiny.is_empty()).then_some(tiny)).collect();
-        let mut groups = small_runs(others.iter().copied().filter(|file| !has_expensive_list(file)));
-        groups.extend(others.iter().filter(|file| has_expensive_list(file)).map(|file| vec![*file]));
+        let (due, others): (Vec<&DataFile>, Vec<_>) =
+            with_deletions.partition(|file| deleted_share(file) >= share);
+        let (tiny, large): (Vec<&DataFile>, Vec<_>) = due
+            .into_iter()
+            .partition(|file| file.bytes < NEGLIGIBLE_BYTES);
+        let due: Vec<_> = large
+            .into_iter()
+            .map(|file| vec![file])
+            .chain((!tiny.is_empty()).then_some(tiny))
+            .collect();
+        let mut groups = small_runs(
+            others
+                .iter()
+                .copied()
+                .filter(|file| !has_expensive_list(file)),
+        );
+        groups.extend(
+            others
+                .iter()
+                .filter(|file| has_expensive_list(file))
+                .map(|file| vec![*file]),
+        );
         // The margin covers the rounding of the number in a statement.
-        let threshold = groups.iter().flatten().map(|file| deleted_share(file) * 0.999).fold(share, f64::min);
-        let copied: u64 = others.iter().filter(|file| deleted_share(file) >= threshold).map(|file| file.bytes).sum();
+        let threshold = groups
+            .iter()
+            .flatten()
+            .map(|file| deleted_share(file) * 0.999)
+            .fold(share, f64::min);
+        let copied: u64 = others
+            .iter()
+            .filter(|file| deleted_share(file) >= threshold)
+            .map(|file| file.bytes)
+            .sum();
         let wanted: u64 = groups.iter().flatten().map(|file| file.bytes).sum();
         match copied <= NEGLIGIBLE_BYTES.max(2 * wanted) {
             true => Vec::from_iter(Job::new(call(threshold), &[due, groups].concat())),
-            false => Job::new(call(share), &due).into_iter().chain(Job::new(None, &groups)).collect(),
+            false => Job::new(call(share), &due)
+                .into_iter()
+                .chain(Job::new(None, &groups))
+                .collect(),
         }
     }
 
@@ -99,10 +150,24 @@ impl TableFiles {
         for mut files in partitions.into_values() {
             let runs = small_runs(files.iter().copied());
             files.retain(|file| file.bytes < NEGLIGIBLE_BYTES);
-            groups.extend(if runs.is_empty() && files.len() >= MANY_FILES { vec![files] } else { runs });
+            groups.extend(if runs.is_empty() && files.len() >= MANY_FILES {
+                vec![files]
+            } else {
+                runs
+            });
         }
-        let bytes = groups.iter().flatten().map(|file| file.bytes + 1).fold(NEGLIGIBLE_BYTES, u64::max);
-        Job::new(Some(("ducklake_merge_adjacent_files", sql!("max_file_size => {bytes}"))), &groups)
+        let bytes = groups
+            .iter()
+            .flatten()
+            .map(|file| file.bytes + 1)
+            .fold(NEGLIGIBLE_BYTES, u64::max);
+        Job::new(
+            Some((
+                "ducklake_merge_adjacent_files",
+                sql!("max_file_size => {bytes}"),
+            )),
+            &groups,
+        )
     }
 }
 

@@ -27,7 +27,9 @@ pub fn applied_version(
     identity: &Identity,
     state: &State,
 ) -> Result<Option<Version>> {
-    let Some(since) = state.open_since else { return Ok(Some(state.version)) };
+    let Some(since) = state.open_since else {
+        return Ok(Some(state.version));
+    };
     let info = "TRY_CAST(commit_extra_info AS JSON)";
     let rows = session.query(&sql!(
         "SELECT (count(*) + ifnull(sum(TRY_CAST(({info}->>'skipped') AS BIGINT)) FILTER (({info}->>'store') IS NOT NULL), 0) \
@@ -39,7 +41,10 @@ pub fn applied_version(
     ))?;
     let row = rows.into_iter().next().unwrap_or_default();
     let mut columns = row.into_iter().map(Option::unwrap_or_default);
-    let (whole, newest) = (columns.next().unwrap_or_default(), columns.next().unwrap_or_default());
+    let (whole, newest) = (
+        columns.next().unwrap_or_default(),
+        columns.next().unwrap_or_default(),
+    );
     if whole != "true" {
         return Ok(None);
     }
@@ -51,15 +56,24 @@ pub fn applied_version(
 ///
 /// # Errors
 /// Fails if the lake's snapshots cannot be read.
-pub fn applied_time(session: &Session, target: &Target, identity: &Identity, state: &State) -> Result<Option<i64>> {
-    let Some(since) = state.open_since else { return Ok(state.committed_ms) };
+pub fn applied_time(
+    session: &Session,
+    target: &Target,
+    identity: &Identity,
+    state: &State,
+) -> Result<Option<i64>> {
+    let Some(since) = state.open_since else {
+        return Ok(state.committed_ms);
+    };
     let info = "TRY_CAST(commit_extra_info AS JSON)";
     let newest = session.value(&sql!(
         "SELECT max(TRY_CAST(({info}->>'time_ms') AS BIGINT))::VARCHAR FROM {} WHERE snapshot_id > {since} AND {}",
         history(target),
         own_snapshot_filter(target, identity, info),
     ))?;
-    Ok(newest.and_then(|time| time.parse().ok()).max(state.committed_ms))
+    Ok(newest
+        .and_then(|time| time.parse().ok())
+        .max(state.committed_ms))
 }
 
 /// Rewrites each table's comment unchanged, so that a batch conflicts even if it does not write the
@@ -75,9 +89,14 @@ pub fn fence_tables(session: &Session, target: &Target) -> Result<()> {
         literal(&target.schema)
     ))?;
     for row in comments {
-        let [Some(name), comment] = row.as_slice() else { continue };
+        let [Some(name), comment] = row.as_slice() else {
+            continue;
+        };
         let comment = comment.as_deref().map_or(Sql::new("NULL"), literal);
-        session.run(&sql!("COMMENT ON TABLE {} IS {comment}", target.table(name)))?;
+        session.run(&sql!(
+            "COMMENT ON TABLE {} IS {comment}",
+            target.table(name)
+        ))?;
     }
     Ok(())
 }
@@ -87,8 +106,14 @@ pub fn fence_tables(session: &Session, target: &Target) -> Result<()> {
 ///
 /// # Errors
 /// Fails if the lake's catalog cannot be read.
-pub fn inlined_tables(Connection { session, target, .. }: &Connection) -> Result<BTreeSet<String>> {
-    let (Some(location), mut inlined) = (&target.location, BTreeSet::new()) else { return Ok(BTreeSet::new()) };
+pub fn inlined_tables(
+    Connection {
+        session, target, ..
+    }: &Connection,
+) -> Result<BTreeSet<String>> {
+    let (Some(location), mut inlined) = (&target.location, BTreeSet::new()) else {
+        return Ok(BTreeSet::new());
+    };
     let catalog = location.prefix();
     let rows = session.query(&sql!(
         "SELECT DISTINCT t.table_name, unnest([i.table_name, 'ducklake_inlined_delete_' || table_id]) \
@@ -97,9 +122,12 @@ pub fn inlined_tables(Connection { session, target, .. }: &Connection) -> Result
         target.schema_id()
     ))?;
     for row in rows {
-        let Ok([Some(table), Some(holder)]) = <[_; 2]>::try_from(row) else { continue };
+        let Ok([Some(table), Some(holder)]) = <[_; 2]>::try_from(row) else {
+            continue;
+        };
         let first = sql!("SELECT 'a row' FROM {catalog}.{} LIMIT 1", ident(&holder));
-        if columns(session, &location.catalog, &location.schema, &holder).is_some() && session.value(&first)?.is_some()
+        if columns(session, &location.catalog, &location.schema, &holder).is_some()
+            && session.value(&first)?.is_some()
         {
             inlined.insert(table);
         }

@@ -39,7 +39,12 @@ struct ForkEntry {
 
 impl Forks {
     /// Loads the list of forks from the mirror's schema.
-    pub fn read(&mut self, Connection { session, target, .. }: &Connection) -> Result<()> {
+    pub fn read(
+        &mut self,
+        Connection {
+            session, target, ..
+        }: &Connection,
+    ) -> Result<()> {
         self.list.clear();
         if target.columns(session, FORKS_TABLE).is_none() {
             return Ok(());
@@ -49,11 +54,21 @@ impl Forks {
             target.table(FORKS_TABLE)
         ))?;
         for row in rows {
-            if let Ok([Some(number), Some(reader), table, Some(bound)]) = <[Option<String>; 4]>::try_from(row)
+            if let Ok([Some(number), Some(reader), table, Some(bound)]) =
+                <[Option<String>; 4]>::try_from(row)
                 && let (Ok(number), Ok(bound)) = (number.parse(), bound.parse())
             {
-                let fork = Fork { schema: target.schema.clone(), number, rows: 0 };
-                self.list.push(ForkEntry { fork, reader, table, bound });
+                let fork = Fork {
+                    schema: target.schema.clone(),
+                    number,
+                    rows: 0,
+                };
+                self.list.push(ForkEntry {
+                    fork,
+                    reader,
+                    table,
+                    bound,
+                });
             }
         }
         Ok(())
@@ -62,7 +77,9 @@ impl Forks {
     /// Forks a table. The fork is kept at least until `guard` is dropped.
     pub fn add(
         &mut self,
-        connection @ Connection { session, target, .. }: &Connection,
+        connection @ Connection {
+            session, target, ..
+        }: &Connection,
         table: &MirrorTable,
         reader: &str,
         guard: &Arc<()>,
@@ -71,15 +88,28 @@ impl Forks {
         session.run(&sql!(
             "CREATE TABLE IF NOT EXISTS {list} (number BIGINT, reader VARCHAR, table_name VARCHAR, bound BIGINT)"
         ))?;
-        let first = table.key_columns().next().filter(|first| first.column_type == ColumnType::BigInt);
-        let (first, name) = (first.map(|first| ident(&first.name)), target.table(&table.name));
-        let number = |sql: &Sql| -> Result<Option<i64>> { Ok(session.value(sql)?.and_then(|text| text.parse().ok())) };
+        let first = table
+            .key_columns()
+            .next()
+            .filter(|first| first.column_type == ColumnType::BigInt);
+        let (first, name) = (
+            first.map(|first| ident(&first.name)),
+            target.table(&table.name),
+        );
+        let number = |sql: &Sql| -> Result<Option<i64>> {
+            Ok(session.value(sql)?.and_then(|text| text.parse().ok()))
+        };
         let rows = session.count(&name)?;
         let (bound, within) = match first {
             None => (i64::MAX, Sql::new("true")),
             Some(first) => {
-                let bound = number(&sql!("SELECT max({first})::VARCHAR FROM {name}"))?.unwrap_or(i64::MIN);
-                let or_null = if table.key_is_rowid { Sql::default() } else { sql!(" OR {first} IS NULL") };
+                let bound =
+                    number(&sql!("SELECT max({first})::VARCHAR FROM {name}"))?.unwrap_or(i64::MIN);
+                let or_null = if table.key_is_rowid {
+                    Sql::default()
+                } else {
+                    sql!(" OR {first} IS NULL")
+                };
                 (bound, sql!("{first} <= {bound}{or_null}"))
             }
         };
@@ -87,7 +117,11 @@ impl Forks {
         // overlay may still refer to the old number.
         let unused = sql!("SELECT greatest(max(number) + 1, epoch_us(now()))::VARCHAR FROM {list}");
         let unused = number(&unused)?.unwrap_or_default();
-        let fork = Fork { schema: target.schema.clone(), number: unused, rows };
+        let fork = Fork {
+            schema: target.schema.clone(),
+            number: unused,
+            rows,
+        };
         session.run(&sql!(
             "INSERT INTO {list} VALUES ({}, {}, {}, {bound})",
             fork.number,
@@ -96,36 +130,72 @@ impl Forks {
         ))?;
         delta::create(connection, table, &fork.kept())?;
         let names = delta::columns_of(table);
-        let rows = sql!("SELECT {names} FROM {} WHERE {within}", target.table_in_view(&table.name));
-        session.run(&sql!("CREATE VIEW {} AS {rows}", target.table(&fork.unchanged())))?;
+        let rows = sql!(
+            "SELECT {names} FROM {} WHERE {within}",
+            target.table_in_view(&table.name)
+        );
+        session.run(&sql!(
+            "CREATE VIEW {} AS {rows}",
+            target.table(&fork.unchanged())
+        ))?;
         self.guards.push((fork.number, Arc::downgrade(guard)));
         let (reader, table) = (reader.to_string(), Some(table.name.clone()));
-        self.list.push(ForkEntry { fork: fork.clone(), reader, table, bound });
+        self.list.push(ForkEntry {
+            fork: fork.clone(),
+            reader,
+            table,
+            bound,
+        });
         Ok(fork)
     }
 
     pub fn has(&self, table: &str) -> bool {
-        self.list.iter().any(|entry| entry.table.as_deref() == Some(table))
+        self.list
+            .iter()
+            .any(|entry| entry.table.as_deref() == Some(table))
     }
 
     pub fn tables(&self) -> Vec<String> {
-        let filled = self.list.iter().filter(|entry| entry.table.is_none()).map(|entry| entry.fork.unchanged());
-        self.list.iter().map(|entry| entry.fork.kept()).chain(filled).collect()
+        let filled = self
+            .list
+            .iter()
+            .filter(|entry| entry.table.is_none())
+            .map(|entry| entry.fork.unchanged());
+        self.list
+            .iter()
+            .map(|entry| entry.fork.kept())
+            .chain(filled)
+            .collect()
     }
 
     /// Returns the forks that no mirror reads any more.
-    pub fn idle(&mut self, Connection { session, target, .. }: &Connection) -> Vec<Fork> {
+    pub fn idle(
+        &mut self,
+        Connection {
+            session, target, ..
+        }: &Connection,
+    ) -> Vec<Fork> {
         // Check the guards first: once a guard is gone, its mirror's tables are visible below.
         self.guards.retain(|(_, guard)| guard.strong_count() > 0);
         let is_idle = |entry: &&ForkEntry| {
-            let is_guarded = self.guards.iter().any(|(number, _)| *number == entry.fork.number);
-            !is_guarded && columns(session, &target.catalog, &entry.reader, &entry.fork.own()).is_none()
+            let is_guarded = self
+                .guards
+                .iter()
+                .any(|(number, _)| *number == entry.fork.number);
+            !is_guarded
+                && columns(session, &target.catalog, &entry.reader, &entry.fork.own()).is_none()
         };
-        self.list.iter().filter(is_idle).map(|entry| entry.fork.clone()).collect()
+        self.list
+            .iter()
+            .filter(is_idle)
+            .map(|entry| entry.fork.clone())
+            .collect()
     }
 
     pub fn remove(&mut self, connection: &Connection, forks: &[Fork]) -> Result<()> {
-        let mut removed = self.list.extract_if(.., |entry| forks.contains(&entry.fork));
+        let mut removed = self
+            .list
+            .extract_if(.., |entry| forks.contains(&entry.fork));
         removed.try_for_each(|entry| entry.remove(connection))
     }
 
@@ -137,7 +207,10 @@ impl Forks {
         is_overlay: bool,
         changes: &NetTable,
     ) -> Result<()> {
-        let mut forks = self.list.iter().filter(|entry| entry.table.as_ref() == Some(&table.name));
+        let mut forks = self
+            .list
+            .iter()
+            .filter(|entry| entry.table.as_ref() == Some(&table.name));
         forks.try_for_each(|entry| entry.preserve_rows(connection, table, is_overlay, changes))
     }
 
@@ -163,24 +236,41 @@ impl Forks {
 impl ForkEntry {
     fn preserve_rows(
         &self,
-        connection @ Connection { session, target, .. }: &Connection,
+        connection @ Connection {
+            session, target, ..
+        }: &Connection,
         table: &MirrorTable,
         is_overlay: bool,
         changes: &NetTable,
     ) -> Result<()> {
         let keys = |wanted: &dyn Fn(&Net) -> bool| {
             let mut keys = changes.keys(wanted);
-            keys.retain(|key| key.first().and_then(Value::as_integer).is_none_or(|first| first <= self.bound));
+            keys.retain(|key| {
+                key.first()
+                    .and_then(Value::as_integer)
+                    .is_none_or(|first| first <= self.bound)
+            });
             keys
         };
         // After type conversion, a new key may equal that of an existing row.
-        let (with_rows, kept) = (keys(&|net| net.was_there() || table.keys_may_clash()), self.fork.kept());
+        let (with_rows, kept) = (
+            keys(&|net| net.was_there() || table.keys_may_clash()),
+            self.fork.kept(),
+        );
         if !with_rows.is_empty() {
             // Use the delta's columns after `GONE`. The table may have gained columns since the
             // fork.
             let columns = target.columns(session, &kept).unwrap_or_default();
-            let columns: Vec<Sql> = columns.into_iter().skip(1).map(|(name, _)| ident(&name)).collect();
-            let (names, key, kept) = (columns.iter().joined(", "), table.key_list(), target.table(&kept));
+            let columns: Vec<Sql> = columns
+                .into_iter()
+                .skip(1)
+                .map(|(name, _)| ident(&name))
+                .collect();
+            let (names, key, kept) = (
+                columns.iter().joined(", "),
+                table.key_list(),
+                target.table(&kept),
+            );
             // The anti join keeps only the first saved version of each row.
             let save = |rows: &Sql| {
                 session.run(&sql!(
@@ -189,33 +279,76 @@ impl ForkEntry {
             };
             // An overlay is a view, which has no rowids.
             match Locators::suit(table) && !is_overlay {
-                true => save(&sql!("{} AS t", connection.locators.select(session, target, table, &with_rows)?))?,
+                true => save(&sql!(
+                    "{} AS t",
+                    connection
+                        .locators
+                        .select(session, target, table, &with_rows)?
+                ))?,
                 false => upsert::of_keys(session, target, table, &with_rows, save)?,
             };
         }
-        delta::hide_new(connection, table, &kept, &keys(&|net| !net.was_there() || delta::has_row_filter(table)))
+        delta::hide_new(
+            connection,
+            table,
+            &kept,
+            &keys(&|net| !net.was_there() || delta::has_row_filter(table)),
+        )
     }
 
     /// Replaces the view with a table. Returns false if the view cannot be copied, for example
     /// because a user dropped the base table.
-    fn materialize(&self, Connection { session, target, .. }: &Connection) -> Result<bool> {
-        let (name, filled) = (target.table(&self.fork.unchanged()), target.table("_maniac_filled"));
+    fn materialize(
+        &self,
+        Connection {
+            session, target, ..
+        }: &Connection,
+    ) -> Result<bool> {
+        let (name, filled) = (
+            target.table(&self.fork.unchanged()),
+            target.table("_maniac_filled"),
+        );
         if let Err(error) = session.run(&sql!("CREATE TABLE {filled} AS FROM {name}")) {
             tracing::warn!(reader = self.reader, kind = ?error.kind(), "could not materialize a fork");
             return Ok(false);
         }
         session.run(&sql!("DROP VIEW {name}"))?;
-        session.run(&sql!("ALTER TABLE {filled} RENAME TO {}", ident(&self.fork.unchanged())))?;
+        session.run(&sql!(
+            "ALTER TABLE {filled} RENAME TO {}",
+            ident(&self.fork.unchanged())
+        ))?;
         let list = target.table(FORKS_TABLE);
-        session.run(&sql!("UPDATE {list} SET table_name = NULL WHERE number = {}", self.fork.number))?;
+        session.run(&sql!(
+            "UPDATE {list} SET table_name = NULL WHERE number = {}",
+            self.fork.number
+        ))?;
         Ok(true)
     }
 
-    fn remove(&self, Connection { session, target, .. }: &Connection) -> Result<()> {
-        let kind = if self.table.is_some() { "VIEW" } else { "TABLE" };
-        session.run(&sql!("DROP {kind} IF EXISTS {}", target.table(&self.fork.unchanged())))?;
-        session.run(&sql!("DROP TABLE IF EXISTS {}", target.table(&self.fork.kept())))?;
-        session.run(&sql!("DELETE FROM {} WHERE number = {}", target.table(FORKS_TABLE), self.fork.number))?;
+    fn remove(
+        &self,
+        Connection {
+            session, target, ..
+        }: &Connection,
+    ) -> Result<()> {
+        let kind = if self.table.is_some() {
+            "VIEW"
+        } else {
+            "TABLE"
+        };
+        session.run(&sql!(
+            "DROP {kind} IF EXISTS {}",
+            target.table(&self.fork.unchanged())
+        ))?;
+        session.run(&sql!(
+            "DROP TABLE IF EXISTS {}",
+            target.table(&self.fork.kept())
+        ))?;
+        session.run(&sql!(
+            "DELETE FROM {} WHERE number = {}",
+            target.table(FORKS_TABLE),
+            self.fork.number
+        ))?;
         Ok(())
     }
 }

@@ -36,7 +36,11 @@ pub struct Overlays {
 
 impl Overlays {
     /// Loads the list of overlays from the mirror's schema.
-    pub fn read(Connection { session, target, .. }: &Connection) -> Result<Overlays> {
+    pub fn read(
+        Connection {
+            session, target, ..
+        }: &Connection,
+    ) -> Result<Overlays> {
         if target.columns(session, OVERLAYS_TABLE).is_none() {
             return Ok(Overlays::default());
         }
@@ -46,9 +50,19 @@ impl Overlays {
         ))?;
         let overlays = rows.into_iter().filter_map(|row| {
             let [table, schema, number, rows] = <[Option<String>; 4]>::try_from(row).ok()?;
-            Some((table?, Fork { schema: schema?, number: number?.parse().ok()?, rows: rows?.parse().ok()? }))
+            Some((
+                table?,
+                Fork {
+                    schema: schema?,
+                    number: number?.parse().ok()?,
+                    rows: rows?.parse().ok()?,
+                },
+            ))
         });
-        Ok(Overlays { forks: overlays.collect(), ..Overlays::default() })
+        Ok(Overlays {
+            forks: overlays.collect(),
+            ..Overlays::default()
+        })
     }
 
     /// Returns the fork under a table, if the table is an overlay.
@@ -68,11 +82,18 @@ impl Overlays {
     /// whose views are unreadable.
     pub fn lost(
         &self,
-        connection @ Connection { session, target, .. }: &Connection,
+        connection @ Connection {
+            session, target, ..
+        }: &Connection,
         bind_views: bool,
     ) -> Result<HashSet<&str>> {
         let mut forks: HashMap<&str, HashSet<String>> = HashMap::new();
-        for fork in self.forks.values().filter(|fork| !forks.contains_key(fork.schema.as_str())).collect::<Vec<_>>() {
+        for fork in self
+            .forks
+            .values()
+            .filter(|fork| !forks.contains_key(fork.schema.as_str()))
+            .collect::<Vec<_>>()
+        {
             let known = match columns(session, &target.catalog, &fork.schema, FORKS_TABLE) {
                 Some(_) => {
                     let list = target.with_schema(&fork.schema).table(FORKS_TABLE);
@@ -80,19 +101,33 @@ impl Overlays {
                 }
                 None => Vec::new(),
             };
-            forks.insert(&fork.schema, known.into_iter().flatten().flatten().collect());
+            forks.insert(
+                &fork.schema,
+                known.into_iter().flatten().flatten().collect(),
+            );
         }
-        let is_known =
-            |fork: &Fork| forks.get(fork.schema.as_str()).is_some_and(|known| known.contains(&fork.number.to_string()));
-        let is_lost =
-            |(table, fork): &(&String, &Fork)| !is_known(fork) || bind_views && !is_readable(connection, table);
-        Ok(self.forks.iter().filter(is_lost).map(|(table, _)| table.as_str()).collect())
+        let is_known = |fork: &Fork| {
+            forks
+                .get(fork.schema.as_str())
+                .is_some_and(|known| known.contains(&fork.number.to_string()))
+        };
+        let is_lost = |(table, fork): &(&String, &Fork)| {
+            !is_known(fork) || bind_views && !is_readable(connection, table)
+        };
+        Ok(self
+            .forks
+            .iter()
+            .filter(is_lost)
+            .map(|(table, _)| table.as_str())
+            .collect())
     }
 
     /// Creates an overlay on a fork.
     pub fn add(
         &mut self,
-        connection @ Connection { session, target, .. }: &Connection,
+        connection @ Connection {
+            session, target, ..
+        }: &Connection,
         table: &MirrorTable,
         fork: &Fork,
     ) -> Result<()> {
@@ -109,20 +144,38 @@ impl Overlays {
             fork.rows
         ))?;
         delta::create(connection, table, &fork.own())?;
-        session.run(&sql!("CREATE VIEW {} AS {}", target.table(&table.name), view(target, table, fork)))?;
+        session.run(&sql!(
+            "CREATE VIEW {} AS {}",
+            target.table(&table.name),
+            view(target, table, fork)
+        ))?;
         self.forks.insert(table.name.clone(), fork.clone());
         Ok(())
     }
 
     /// Drops a table if it is an overlay, and returns whether it was.
-    pub fn remove(&mut self, Connection { session, target, locators, .. }: &Connection, table: &str) -> Result<bool> {
-        let Some(fork) = self.forks.remove(table) else { return Ok(false) };
+    pub fn remove(
+        &mut self,
+        Connection {
+            session,
+            target,
+            locators,
+            ..
+        }: &Connection,
+        table: &str,
+    ) -> Result<bool> {
+        let Some(fork) = self.forks.remove(table) else {
+            return Ok(false);
+        };
         self.has_plain_keys.remove(table);
         locators.forget(&fork.own());
         session.run(&sql!("DROP VIEW IF EXISTS {}", target.table(table)))?;
         session.run(&sql!("DROP TABLE IF EXISTS {}", target.table(&fork.own())))?;
         let list = target.table(OVERLAYS_TABLE);
-        session.run(&sql!("DELETE FROM {list} WHERE table_name = {}", literal(table)))?;
+        session.run(&sql!(
+            "DELETE FROM {list} WHERE table_name = {}",
+            literal(table)
+        ))?;
         Ok(true)
     }
 
@@ -135,8 +188,12 @@ impl Overlays {
         changes: &NetTable,
         at: Option<Version>,
     ) -> Result<Option<Outcome>> {
-        let Some(own) = self.fork(&table.name).map(Fork::own) else { return Ok(None) };
-        if self.may_clash(connection, table, changes, at)? && hides_others(connection, table, changes)? {
+        let Some(own) = self.fork(&table.name).map(Fork::own) else {
+            return Ok(None);
+        };
+        if self.may_clash(connection, table, changes, at)?
+            && hides_others(connection, table, changes)?
+        {
             return Ok(Some(Outcome::Clashed));
         }
         delta::write(connection, table, &own, Search::Scan, changes).map(Some)
@@ -150,7 +207,9 @@ impl Overlays {
         changes: &NetTable,
         at: Option<Version>,
     ) -> Result<bool> {
-        let Some(at) = at.filter(|_| table.keys_may_clash()) else { return Ok(table.keys_may_clash()) };
+        let Some(at) = at.filter(|_| table.keys_may_clash()) else {
+            return Ok(table.keys_may_clash());
+        };
         let are_plain = changes_plain_keys(table, changes)
             && match self.has_plain_keys.get(&table.name) {
                 Some(known) => *known,
@@ -163,8 +222,17 @@ impl Overlays {
 
 /// Returns true if a changed key collides with the key of another row, which the change would hide.
 fn hides_others(connection: &Connection, table: &MirrorTable, changes: &NetTable) -> Result<bool> {
-    let found = |keys: &[&_]| if keys.is_empty() { Ok(0) } else { upsert::count(connection, table, keys) };
-    let (new, old) = (changes.keys(|net| !net.was_there()), changes.keys(Net::was_there));
+    let found = |keys: &[&_]| {
+        if keys.is_empty() {
+            Ok(0)
+        } else {
+            upsert::count(connection, table, keys)
+        }
+    };
+    let (new, old) = (
+        changes.keys(|net| !net.was_there()),
+        changes.keys(Net::was_there),
+    );
     Ok(found(&new)? > 0 || found(&old)? > old.len() as u64)
 }
 
@@ -177,16 +245,27 @@ pub fn catalog_fingerprint(session: &Session) -> Result<Option<String>> {
 }
 
 /// Returns true if the overlay's view and everything it depends on exist.
-pub fn is_readable(Connection { session, target, .. }: &Connection, table: &str) -> bool {
+pub fn is_readable(
+    Connection {
+        session, target, ..
+    }: &Connection,
+    table: &str,
+) -> bool {
     session.bind(&sql!("FROM {}", target.table(table))).is_ok()
 }
 
 /// Returns true if so many rows differ that a full copy should replace the overlay.
-pub fn is_worth_copying(Connection { session, target, .. }: &Connection, fork: &Fork) -> Result<bool> {
+pub fn is_worth_copying(
+    Connection {
+        session, target, ..
+    }: &Connection,
+    fork: &Fork,
+) -> Result<bool> {
     let kept = target.with_schema(&fork.schema).table(&fork.kept());
     let own = target.table(&fork.own());
-    let differing =
-        session.value(&sql!("SELECT ((SELECT count(*) FROM {own}) + (SELECT count(*) FROM {kept}))::VARCHAR"))?;
+    let differing = session.value(&sql!(
+        "SELECT ((SELECT count(*) FROM {own}) + (SELECT count(*) FROM {kept}))::VARCHAR"
+    ))?;
     let differing = differing.and_then(|count| count.parse().ok()).unwrap_or(0);
     Ok(differing > (fork.rows / ROWS_PER_DIFFERING).max(TOLERATED))
 }
@@ -196,7 +275,10 @@ fn view(target: &Target, table: &MirrorTable, fork: &Fork) -> Sql {
     let key = table.key_list();
     let names = delta::columns_of(table);
     let below = target.with_schema(&fork.schema);
-    let (unchanged, kept) = (below.table_in_view(&fork.unchanged()), below.table_in_view(&fork.kept()));
+    let (unchanged, kept) = (
+        below.table_in_view(&fork.unchanged()),
+        below.table_in_view(&fork.kept()),
+    );
     let own = target.table_in_view(&fork.own());
     sql!(
         "SELECT {names} FROM {unchanged} \

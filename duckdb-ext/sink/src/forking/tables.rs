@@ -48,14 +48,25 @@ impl SharedTables {
     }
 
     /// Returns the source names of the overlays whose forks are missing or unreadable.
-    pub fn lost(&self, connection: &Connection, tables: &Tables, bind_views: bool) -> Result<HashSet<String>> {
+    pub fn lost(
+        &self,
+        connection: &Connection,
+        tables: &Tables,
+        bind_views: bool,
+    ) -> Result<HashSet<String>> {
         let lost = self.overlays.lost(connection, bind_views)?;
-        Ok(tables.iter().filter(|table| lost.contains(table.name.as_str())).map(|table| table.source.clone()).collect())
+        Ok(tables
+            .iter()
+            .filter(|table| lost.contains(table.name.as_str()))
+            .map(|table| table.source.clone())
+            .collect())
     }
 
     /// Returns true if the table is an overlay that a full copy should replace.
     pub fn is_worth_copying(&self, connection: &Connection, table: &str) -> Result<bool> {
-        self.overlays.fork(table).map_or(Ok(false), |fork| overlays::is_worth_copying(connection, fork))
+        self.overlays.fork(table).map_or(Ok(false), |fork| {
+            overlays::is_worth_copying(connection, fork)
+        })
     }
 
     /// Executes a schema change step, whether or not the table is shared.
@@ -71,17 +82,31 @@ impl SharedTables {
             // Forks list their columns explicitly, so a new column does not affect them.
             Step::AddColumn { .. } => {}
         }
-        connection.session.run(&connection.target.statement(step)?).map(drop)
+        connection
+            .session
+            .run(&connection.target.statement(step)?)
+            .map(drop)
     }
 
     /// Drops a table or overlay. Its forks survive only if `is_valid` is true.
-    pub fn drop_table(&mut self, connection: &Connection, table: &str, is_valid: bool) -> Result<()> {
+    pub fn drop_table(
+        &mut self,
+        connection: &Connection,
+        table: &str,
+        is_valid: bool,
+    ) -> Result<()> {
         connection.locators.forget(table);
         self.forks.detach(connection, table, is_valid)?;
         match self.overlays.remove(connection, table)? {
             true => Ok(()),
             // A user may have dropped the table already.
-            false => connection.session.run(&sql!("DROP TABLE IF EXISTS {}", connection.target.table(table))).map(drop),
+            false => connection
+                .session
+                .run(&sql!(
+                    "DROP TABLE IF EXISTS {}",
+                    connection.target.table(table)
+                ))
+                .map(drop),
         }
     }
 
@@ -93,7 +118,9 @@ impl SharedTables {
         table: &MirrorTable,
         changes: &NetTable,
     ) -> Result<Option<Outcome>> {
-        self.forks.preserve_rows(connection, table, self.is_overlay(&table.name), changes)?;
-        self.overlays.write(connection, table, changes, self.batch_version)
+        self.forks
+            .preserve_rows(connection, table, self.is_overlay(&table.name), changes)?;
+        self.overlays
+            .write(connection, table, changes, self.batch_version)
     }
 }

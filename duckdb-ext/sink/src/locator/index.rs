@@ -37,14 +37,18 @@ impl Run {
 
     /// Returns the positions of the live entries with a hash.
     fn find(&self, hash: u32) -> impl Iterator<Item = usize> {
-        let first = self.entries.partition_point(|entry| entry >> 32 < u64::from(hash));
-        let same = (first..self.entries.len()).take_while(move |at| self.entries[*at] >> 32 == u64::from(hash));
+        let first = self
+            .entries
+            .partition_point(|entry| entry >> 32 < u64::from(hash));
+        let same = (first..self.entries.len())
+            .take_while(move |at| self.entries[*at] >> 32 == u64::from(hash));
         same.filter(|at| self.entries[*at] & TOMBSTONE == 0)
     }
 
     /// Removes the tombstones, and the entries from the rowid `end` on.
     fn compact(&mut self, end: i64) {
-        self.entries.retain(|entry| entry & TOMBSTONE == 0 && Run::rowid(self.last, *entry) < end);
+        self.entries
+            .retain(|entry| entry & TOMBSTONE == 0 && Run::rowid(self.last, *entry) < end);
         self.entries.shrink_to_fit();
         (self.last, self.tombstones) = (self.last.min(end - 1), 0);
     }
@@ -75,7 +79,10 @@ impl RowIndex {
         let mut rows = Vec::new();
         for hash in hashes {
             for run in &self.runs {
-                rows.extend(run.find(hash).map(|at| HashedRow { rowid: Run::rowid(run.last, run.entries[at]), hash }));
+                rows.extend(run.find(hash).map(|at| HashedRow {
+                    rowid: Run::rowid(run.last, run.entries[at]),
+                    hash,
+                }));
             }
         }
         rows
@@ -83,14 +90,21 @@ impl RowIndex {
 
     /// Returns up to `count` anchors at doubling distances from the end, newest first.
     pub fn sample_anchors(&self, count: u32) -> Vec<HashedRow> {
-        (0..count).map_while(|n| Some(self.anchors[self.anchors.len().checked_sub(1 << n)?])).collect()
+        (0..count)
+            .map_while(|n| Some(self.anchors[self.anchors.len().checked_sub(1 << n)?]))
+            .collect()
     }
 
     /// Stops covering the rows after the last anchor that precedes the rowid `end`.
     pub fn truncate(&mut self, end: i64) {
-        self.anchors.truncate(self.anchors.partition_point(|anchor| anchor.rowid < end));
+        self.anchors
+            .truncate(self.anchors.partition_point(|anchor| anchor.rowid < end));
         let end = self.end();
-        self.runs.iter_mut().rev().take_while(|run| run.last >= end).for_each(|run| run.compact(end));
+        self.runs
+            .iter_mut()
+            .rev()
+            .take_while(|run| run.last >= end)
+            .for_each(|run| run.compact(end));
         self.runs.retain(|run| !run.entries.is_empty());
     }
 
@@ -98,8 +112,12 @@ impl RowIndex {
     pub fn remove(&mut self, rows: &[HashedRow]) {
         for row in rows {
             let number = self.runs.partition_point(|run| run.last < row.rowid);
-            let Some(run) = self.runs.get_mut(number) else { break };
-            let found = run.find(row.hash).find(|at| Run::rowid(run.last, run.entries[*at]) == row.rowid);
+            let Some(run) = self.runs.get_mut(number) else {
+                break;
+            };
+            let found = run
+                .find(row.hash)
+                .find(|at| Run::rowid(run.last, run.entries[*at]) == row.rowid);
             let Some(at) = found else { continue };
             run.entries[at] |= TOMBSTONE;
             run.tombstones += 1;
@@ -107,8 +125,12 @@ impl RowIndex {
                 run.compact(i64::MAX);
             }
         }
-        if rows.iter().any(|row| self.anchors.binary_search(row).is_ok()) {
-            self.anchors.retain(|anchor| rows.binary_search(anchor).is_err());
+        if rows
+            .iter()
+            .any(|row| self.anchors.binary_search(row).is_ok())
+        {
+            self.anchors
+                .retain(|anchor| rows.binary_search(anchor).is_err());
             self.truncate(i64::MAX);
         }
     }
@@ -116,11 +138,22 @@ impl RowIndex {
     /// Covers more rows. They must be sorted, and be all live rows from `end` up to the last of them.
     pub fn extend(&mut self, rows: &[HashedRow]) {
         let rows = &rows[..rows.len() - rows.len() % ROWS_PER_ANCHOR];
-        self.anchors.extend(rows.iter().skip(ROWS_PER_ANCHOR - 1).step_by(ROWS_PER_ANCHOR));
+        self.anchors.extend(
+            rows.iter()
+                .skip(ROWS_PER_ANCHOR - 1)
+                .step_by(ROWS_PER_ANCHOR),
+        );
         let ranges = rows.chunk_by(|one, next| one.rowid >> LOW_BITS == next.rowid >> LOW_BITS);
         for rows in ranges.flat_map(|rows| rows.chunks(MAX_RUN)) {
-            let (entries, last) = (rows.iter().map(|row| row.entry()).collect(), rows[rows.len() - 1].rowid);
-            let mut run = Run { entries, last, tombstones: 0 };
+            let (entries, last) = (
+                rows.iter().map(|row| row.entry()).collect(),
+                rows[rows.len() - 1].rowid,
+            );
+            let mut run = Run {
+                entries,
+                last,
+                tombstones: 0,
+            };
             run.entries.sort_unstable();
             while let Some(mut older) = self.runs.pop_if(|older| older.can_merge(&run)) {
                 older.compact(i64::MAX);
@@ -138,7 +171,12 @@ mod tests {
     use super::*;
 
     fn rows(rowids: std::ops::Range<i64>) -> Vec<HashedRow> {
-        rowids.map(|rowid| HashedRow { rowid, hash: (rowid as u32).wrapping_mul(0x9e37_79b9) }).collect()
+        rowids
+            .map(|rowid| HashedRow {
+                rowid,
+                hash: (rowid as u32).wrapping_mul(0x9e37_79b9),
+            })
+            .collect()
     }
 
     fn found(index: &RowIndex, rows: &[HashedRow]) -> Vec<HashedRow> {
@@ -153,7 +191,10 @@ mod tests {
             assert!(end - index.end().max(start) < ROWS_PER_ANCHOR as i64);
         }
         assert!(index.runs.len() < 16, "{} runs", index.runs.len());
-        assert_eq!(found(&index, &rows(start..start + 20_000)), rows(start..index.end()));
+        assert_eq!(
+            found(&index, &rows(start..start + 20_000)),
+            rows(start..index.end())
+        );
     }
 
     #[test]
@@ -165,14 +206,20 @@ mod tests {
         index.remove(&[all[767], all[1023]]);
         assert_eq!(found(&index, &all), [&all[..3], &all[4..256]].concat());
         index.remove(&all[4..200]);
-        assert!(index.runs[0].entries.len() < 128, "the tombstones are removed");
+        assert!(
+            index.runs[0].entries.len() < 128,
+            "the tombstones are removed"
+        );
     }
 
     #[test]
     fn a_truncated_index_has_no_later_candidates() {
         let (mut index, all) = (RowIndex::default(), rows(0..2560));
         index.extend(&all);
-        assert_eq!(index.sample_anchors(32), [all[2559], all[2303], all[1791], all[767]]);
+        assert_eq!(
+            index.sample_anchors(32),
+            [all[2559], all[2303], all[1791], all[767]]
+        );
         index.truncate(2000);
         assert_eq!(found(&index, &all), all[..1792]);
         index.truncate(0);

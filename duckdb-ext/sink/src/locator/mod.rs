@@ -46,8 +46,14 @@ impl Locators {
     /// Returns true if rows of this table should be found by a locator. A single integer is cheap to
     /// scan, and a column named `rowid` shadows DuckDB's pseudocolumn.
     pub(crate) fn suit(table: &MirrorTable) -> bool {
-        !table.key_columns().map(|column| column.column_type).eq([ColumnType::BigInt])
-            && !table.output_columns().iter().any(|(name, _)| name.eq_ignore_ascii_case("rowid"))
+        !table
+            .key_columns()
+            .map(|column| column.column_type)
+            .eq([ColumnType::BigInt])
+            && !table
+                .output_columns()
+                .iter()
+                .any(|(name, _)| name.eq_ignore_ascii_case("rowid"))
     }
 
     /// Discards the index of a table.
@@ -70,8 +76,15 @@ impl Locators {
     ) -> Result<u64> {
         let mut deleted = 0;
         self.run(session, table, keys, true, &mut |condition| {
-            let delete = sql!("DELETE FROM {} AS t WHERE {condition}", target.table(&table.name));
-            deleted += if target.lake { target.change(session, &delete) } else { session.run_recurring(&delete) }?;
+            let delete = sql!(
+                "DELETE FROM {} AS t WHERE {condition}",
+                target.table(&table.name)
+            );
+            deleted += if target.lake {
+                target.change(session, &delete)
+            } else {
+                session.run_recurring(&delete)
+            }?;
             Ok(())
         })?;
         Ok(deleted)
@@ -87,7 +100,9 @@ impl Locators {
     ) -> Result<Sql> {
         self.run(session, table, keys, false, &mut |condition| {
             let rows = sql!("FROM {} AS t WHERE {condition}", target.table(&table.name));
-            session.run(&sql!("CREATE OR REPLACE TEMP TABLE {LOCATED} AS {rows}")).map(drop)
+            session
+                .run(&sql!("CREATE OR REPLACE TEMP TABLE {LOCATED} AS {rows}"))
+                .map(drop)
         })?;
         Ok(Sql::new(LOCATED))
     }
@@ -103,18 +118,40 @@ impl Locators {
     ) -> Result<()> {
         let wanted = Arc::new(encode_keys(session, table, keys)?);
         // The index is lost if the statement fails.
-        let mut index = self.indexes.borrow_mut().remove(&table.name).unwrap_or_default();
+        let mut index = self
+            .indexes
+            .borrow_mut()
+            .remove(&table.name)
+            .unwrap_or_default();
         let mut anchor_count = 1;
         loop {
-            let (candidates, anchors) = (index.candidates(wanted.hashes()), index.sample_anchors(anchor_count));
+            let (candidates, anchors) = (
+                index.candidates(wanted.hashes()),
+                index.sample_anchors(anchor_count),
+            );
             let expected = [&candidates[..], &anchors].concat();
-            let filter = KeyFilter::with_tail(session, expected.iter().map(|row| row.rowid).collect(), index.end());
+            let filter = KeyFilter::with_tail(
+                session,
+                expected.iter().map(|row| row.rowid).collect(),
+                index.end(),
+            );
             let probe = Arc::new(Probe::new(wanted.clone(), expected, index.end()));
             let handle = session.register_reusable(probe.clone());
-            let matches = sql!("{}(t.rowid, {}, {})", ROW_FILTER.name, encoded_key(table), handle.number);
-            statement(&sql!("{} AND {matches}", filter.recurring(&Sql::new("t.rowid"))))?;
+            let matches = sql!(
+                "{}(t.rowid, {}, {})",
+                ROW_FILTER.name,
+                encoded_key(table),
+                handle.number
+            );
+            statement(&sql!(
+                "{} AND {matches}",
+                filter.recurring(&Sql::new("t.rowid"))
+            ))?;
             let seen = probe.finish();
-            let missing = candidates.iter().chain(anchors.first()).filter(|row| !seen.confirms(row));
+            let missing = candidates
+                .iter()
+                .chain(anchors.first())
+                .filter(|row| !seen.confirms(row));
             let first_missing = missing.map(|row| row.rowid).min();
             match first_missing {
                 None => index.extend(&seen.new_rows),
@@ -131,7 +168,11 @@ impl Locators {
                 self.indexes.borrow_mut().insert(table.name.clone(), index);
                 return Ok(());
             }
-            tracing::debug!(table = table.name, from = index.end(), "rows were renumbered; indexing them again");
+            tracing::debug!(
+                table = table.name,
+                from = index.end(),
+                "rows were renumbered; indexing them again"
+            );
             anchor_count = u32::BITS;
         }
     }
@@ -139,13 +180,22 @@ impl Locators {
 
 /// Returns an expression that encodes the key of alias `t` as a BLOB. Equal keys have equal BLOBs.
 fn encoded_key(table: &MirrorTable) -> Sql {
-    let parts = table.key_columns().map(|column| sql!("t.{}, 'ASC NULLS LAST'", ident(&column.name)));
+    let parts = table
+        .key_columns()
+        .map(|column| sql!("t.{}, 'ASC NULLS LAST'", ident(&column.name)));
     // Without the empty string, DuckDB would encode a short key of fixed length as a BIGINT.
-    sql!("create_sort_key({}, '', 'ASC NULLS LAST')", parts.joined(", "))
+    sql!(
+        "create_sort_key({}, '', 'ASC NULLS LAST')",
+        parts.joined(", ")
+    )
 }
 
 fn encode_keys(session: &Session, table: &MirrorTable, keys: &[&[Value]]) -> Result<WantedKeys> {
-    let (_rows, from) = register_rows(session, table.key_table(), keys.iter().map(|key| key.to_vec()).collect())?;
+    let (_rows, from) = register_rows(
+        session,
+        table.key_table(),
+        keys.iter().map(|key| key.to_vec()).collect(),
+    )?;
     let collector = Arc::new(KeyCollector::default());
     let handle = session.register_reusable(collector.clone());
     session.run_recurring(&sql!(

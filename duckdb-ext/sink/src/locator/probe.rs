@@ -37,7 +37,9 @@ impl WantedKeys {
     }
 
     fn has(&self, hash: u32, key: &[u8]) -> bool {
-        self.0.binary_search_by(|(its_hash, its_key)| (*its_hash, &**its_key).cmp(&(hash, key))).is_ok()
+        self.0
+            .binary_search_by(|(its_hash, its_key)| (*its_hash, &**its_key).cmp(&(hash, key)))
+            .is_ok()
     }
 }
 
@@ -55,7 +57,9 @@ impl KeyCollector {
 
 impl RowFilter for KeyCollector {
     fn mark(&self, _: &[i64], keys: &[&[u8]], _: &mut [bool]) {
-        self.0.lock().extend(keys.iter().map(|key| (hash(key), Box::from(*key))));
+        self.0
+            .lock()
+            .extend(keys.iter().map(|key| (hash(key), Box::from(*key))));
     }
 }
 
@@ -90,14 +94,21 @@ impl Seen {
 impl Probe {
     pub fn new(wanted: Arc<WantedKeys>, mut expected: Vec<HashedRow>, end: i64) -> Probe {
         expected.sort_unstable();
-        Probe { wanted, expected, end, seen: Mutex::default() }
+        Probe {
+            wanted,
+            expected,
+            end,
+            seen: Mutex::default(),
+        }
     }
 
     /// Returns what the finished statement has seen, sorted by rowid.
     pub fn finish(&self) -> Seen {
         let mut seen = std::mem::take(&mut *self.seen.lock());
         // The rows arrive in long ascending runs, which the stable sort exploits.
-        [&mut seen.matches, &mut seen.confirmed, &mut seen.new_rows].into_iter().for_each(|rows| rows.sort());
+        [&mut seen.matches, &mut seen.confirmed, &mut seen.new_rows]
+            .into_iter()
+            .for_each(|rows| rows.sort());
         seen.new_rows.dedup();
         seen
     }
@@ -105,17 +116,31 @@ impl Probe {
 
 impl RowFilter for Probe {
     fn mark(&self, rowids: &[i64], keys: &[&[u8]], marks: &mut [bool]) {
-        let rows: Vec<HashedRow> =
-            rowids.iter().zip(keys).map(|(&rowid, key)| HashedRow { rowid, hash: hash(key) }).collect();
+        let rows: Vec<HashedRow> = rowids
+            .iter()
+            .zip(keys)
+            .map(|(&rowid, key)| HashedRow {
+                rowid,
+                hash: hash(key),
+            })
+            .collect();
         for ((row, key), mark) in rows.iter().zip(keys).zip(&mut *marks) {
             *mark = self.wanted.has(row.hash, key);
         }
         let seen = &mut *self.seen.lock();
-        seen.matches.extend(rows.iter().zip(&*marks).filter(|(_, mark)| **mark).map(|(row, _)| row));
-        seen.confirmed
-            .extend(rows.iter().filter(|row| row.rowid < self.end && self.expected.binary_search(row).is_ok()));
+        seen.matches.extend(
+            rows.iter()
+                .zip(&*marks)
+                .filter(|(_, mark)| **mark)
+                .map(|(row, _)| row),
+        );
+        seen.confirmed.extend(
+            rows.iter()
+                .filter(|row| row.rowid < self.end && self.expected.binary_search(row).is_ok()),
+        );
         let collected = self.end..=seen.max_rowid.unwrap_or(MAX_COMMITTED_ROWID);
-        seen.new_rows.extend(rows.iter().filter(|row| collected.contains(&row.rowid)));
+        seen.new_rows
+            .extend(rows.iter().filter(|row| collected.contains(&row.rowid)));
         if seen.new_rows.len() >= 2 * MAX_NEW_ROWS {
             seen.max_rowid = Some(seen.new_rows.select_nth_unstable(MAX_NEW_ROWS - 1).1.rowid);
             seen.new_rows.truncate(MAX_NEW_ROWS);

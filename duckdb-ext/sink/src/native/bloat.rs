@@ -37,7 +37,11 @@ impl RowCounts {
     fn with(self, changes: &NetTable) -> RowCounts {
         let deleted = changes.deleted() as u64;
         let inserted = changes.inserted() as u64;
-        RowCounts { dead: self.dead + deleted, live: (self.live + inserted).saturating_sub(deleted), ..self }
+        RowCounts {
+            dead: self.dead + deleted,
+            live: (self.live + inserted).saturating_sub(deleted),
+            ..self
+        }
     }
 
     fn are_bloated(self) -> bool {
@@ -47,7 +51,12 @@ impl RowCounts {
 
 impl Bloat {
     /// Accounts for pending changes. Returns true if the table should be rebuilt instead.
-    pub fn count(&mut self, connection: &Connection, table: &MirrorTable, changes: &NetTable) -> Result<bool> {
+    pub fn count(
+        &mut self,
+        connection: &Connection,
+        table: &MirrorTable,
+        changes: &NetTable,
+    ) -> Result<bool> {
         let counted = self.tables.get(&table.name).copied();
         if counted.is_none() && changes.deleted() == 0 {
             return Ok(false);
@@ -89,15 +98,31 @@ impl Bloat {
 /// Counts the live rows, and derives the dead rows from gaps in DuckDB's rowids. Keeps the previous
 /// estimate if no rowid is available.
 fn count_rows(
-    Connection { session, target, .. }: &Connection,
+    Connection {
+        session, target, ..
+    }: &Connection,
     table: &MirrorTable,
     counted: RowCounts,
 ) -> Result<RowCounts> {
     // A user column named `rowid` shadows DuckDB's pseudocolumn.
-    let hidden = table.output_columns().iter().any(|(name, _)| name.eq_ignore_ascii_case("rowid"));
-    let rowid_end = if hidden { "NULL::VARCHAR" } else { "(max(rowid) + 1)::VARCHAR" };
-    let rows = session.query(&sql!("SELECT count(*)::VARCHAR, {rowid_end} FROM {}", target.table(&table.name)))?;
+    let hidden = table
+        .output_columns()
+        .iter()
+        .any(|(name, _)| name.eq_ignore_ascii_case("rowid"));
+    let rowid_end = if hidden {
+        "NULL::VARCHAR"
+    } else {
+        "(max(rowid) + 1)::VARCHAR"
+    };
+    let rows = session.query(&sql!(
+        "SELECT count(*)::VARCHAR, {rowid_end} FROM {}",
+        target.table(&table.name)
+    ))?;
     let number = |index: usize| rows.first()?.get(index)?.as_ref()?.parse::<u64>().ok();
     let live = number(0).unwrap_or(0);
-    Ok(RowCounts { dead: number(1).map_or(counted.dead, |rowid_end| rowid_end.saturating_sub(live)), live, ..counted })
+    Ok(RowCounts {
+        dead: number(1).map_or(counted.dead, |rowid_end| rowid_end.saturating_sub(live)),
+        live,
+        ..counted
+    })
 }

@@ -27,12 +27,17 @@ const WITH_FSST: [&str; 3] = ["v1.0.0+", "v1.1.0+", "v1.2.0+"];
 
 /// Returns the indexes of the columns that should use FSST, if the database supports it.
 pub fn fsst_columns(
-    Connection { session, target, .. }: &Connection,
+    Connection {
+        session, target, ..
+    }: &Connection,
     table: &MirrorTable,
     scan: &Arc<dyn TableScan>,
 ) -> Result<Vec<usize>> {
-    let texts =
-        table.columns.iter().enumerate().filter(|(_, column)| column.column_type.physical() == ColumnType::Varchar);
+    let texts = table
+        .columns
+        .iter()
+        .enumerate()
+        .filter(|(_, column)| column.column_type.physical() == ColumnType::Varchar);
     let indexes: Vec<usize> = texts.map(|(index, _)| index).collect();
     if indexes.is_empty() || scan.parts() < MIN_PARTS {
         return Ok(Vec::new());
@@ -97,10 +102,22 @@ mod tests {
 
     #[test]
     fn texts_that_repeat_are_left_to_duckdb() {
-        assert!(is_mostly_distinct((0..1000).map(|i| format!("the note of row {i}"))));
-        assert!(is_mostly_distinct((0..1000).map(|i| format!("the note of row {}", i % 900))));
-        assert!(!is_mostly_distinct((0..1000).map(|i| format!("the note of row {}", i % 899))));
-        assert!(!is_mostly_distinct((0..1000).map(|i| format!("row {i}"))), "short");
-        assert!(!is_mostly_distinct((0..999).map(|i| format!("the note of row {i}"))), "too few to tell");
+        assert!(is_mostly_distinct(
+            (0..1000).map(|i| format!("the note of row {i}"))
+        ));
+        assert!(is_mostly_distinct(
+            (0..1000).map(|i| format!("the note of row {}", i % 900))
+        ));
+        assert!(!is_mostly_distinct(
+            (0..1000).map(|i| format!("the note of row {}", i % 899))
+        ));
+        assert!(
+            !is_mostly_distinct((0..1000).map(|i| format!("row {i}"))),
+            "short"
+        );
+        assert!(
+            !is_mostly_distinct((0..999).map(|i| format!("the note of row {i}"))),
+            "too few to tell"
+        );
     }
 }

@@ -43,66 +43,125 @@ impl<'c> Update<'c> {
     /// Plans the update for a table with `rows` rows. Returns `None` if no row is updated, or if
     /// the rows should be deleted and reinserted instead.
     pub fn of(table: &'c MirrorTable, rows: u64, changes: &'c NetTable) -> Option<Update<'c>> {
-        let has_numbers = table.key_columns().map(|column| column.column_type).eq([ColumnType::BigInt]);
-        let indexes =
-            (0..table.columns.len()).filter(|index| !table.in_key(*index) && !changes.unchanged.contains(index));
-        let values: u64 = indexes.clone().map(|index| weight(table.columns[index].column_type)).sum::<Option<u64>>()?;
+        let has_numbers = table
+            .key_columns()
+            .map(|column| column.column_type)
+            .eq([ColumnType::BigInt]);
+        let indexes = (0..table.columns.len())
+            .filter(|index| !table.in_key(*index) && !changes.unchanged.contains(index));
+        let values: u64 = indexes
+            .clone()
+            .map(|index| weight(table.columns[index].column_type))
+            .sum::<Option<u64>>()?;
         if !has_numbers || table.projection.is_some() || values == 0 || values * rows > MAX_VALUES {
             return None;
         }
         let mut keys = Vec::new();
-        let mut columns: Vec<Column<'_>> =
-            indexes.map(|index| Column { index, keys: Vec::new(), texts: HashMap::new() }).collect();
-        for (key, net) in changes.changes.iter().filter(|(_, net)| matches!(net, Net::Replace(_) | Net::Patch(_))) {
+        let mut columns: Vec<Column<'_>> = indexes
+            .map(|index| Column {
+                index,
+                keys: Vec::new(),
+                texts: HashMap::new(),
+            })
+            .collect();
+        for (key, net) in changes
+            .changes
+            .iter()
+            .filter(|(_, net)| matches!(net, Net::Replace(_) | Net::Patch(_)))
+        {
             let number = key.first()?.as_integer()?;
             keys.push(key.as_slice());
             for column in &mut columns {
-                let Some(value) = net.value(column.index) else { continue };
+                let Some(value) = net.value(column.index) else {
+                    continue;
+                };
                 column.keys.push(key);
                 if *value != Value::Null {
-                    column.texts.insert(number, cast_text(value, table.columns[column.index].column_type)?);
+                    column.texts.insert(
+                        number,
+                        cast_text(value, table.columns[column.index].column_type)?,
+                    );
                 }
             }
         }
         columns.retain(|column| !column.keys.is_empty());
-        (!columns.is_empty()).then_some(Update { table, changes, keys, columns })
+        (!columns.is_empty()).then_some(Update {
+            table,
+            changes,
+            keys,
+            columns,
+        })
     }
 
     /// Estimates how many rows leave an overwritten long string as garbage.
     pub fn long_text_rows(&self) -> u64 {
-        let of_texts = self.columns.iter().filter(|column| is_text(self.table.columns[column.index].column_type));
-        let long = |column: &Column<'_>| column.texts.values().filter(|text| text.len() > SHORT_TEXT).count();
+        let of_texts = self
+            .columns
+            .iter()
+            .filter(|column| is_text(self.table.columns[column.index].column_type));
+        let long = |column: &Column<'_>| {
+            column
+                .texts
+                .values()
+                .filter(|text| text.len() > SHORT_TEXT)
+                .count()
+        };
         of_texts.map(long).max().unwrap_or(0) as u64
     }
 
     /// Applies all changes of the table, inside the session's transaction.
     pub fn apply(
         self,
-        connection @ Connection { session, target, .. }: &Connection,
+        connection @ Connection {
+            session, target, ..
+        }: &Connection,
         search: Search,
     ) -> Result<Outcome> {
-        let Update { table, changes, keys, columns } = self;
+        let Update {
+            table,
+            changes,
+            keys,
+            columns,
+        } = self;
         let gone = changes.keys(|net| *net == Net::Delete);
         let mut found = upsert::delete_by(connection, table, search, &gone)?;
         let key = sql!("t.{}", table.key_list());
         let (mut handles, mut assignments) = (Vec::new(), Vec::new());
         for column in columns {
-            let (name, kind) = (ident(&table.columns[column.index].name), table.columns[column.index].column_type);
+            let (name, kind) = (
+                ident(&table.columns[column.index].name),
+                table.columns[column.index].column_type,
+            );
             let texts = Texts::register(session, column.texts);
-            let given = (column.keys.len() < keys.len()).then(|| KeyFilter::new(session, &column.keys)).flatten();
+            let given = (column.keys.len() < keys.len())
+                .then(|| KeyFilter::new(session, &column.keys))
+                .flatten();
             let value = sql!("CAST({} AS {kind})", texts.of(&key));
             assignments.push(match &given {
-                Some(given) => sql!("{name} = CASE WHEN {} THEN {value} ELSE t.{name} END", given.condition(&key)),
+                Some(given) => sql!(
+                    "{name} = CASE WHEN {} THEN {value} ELSE t.{name} END",
+                    given.condition(&key)
+                ),
                 None => sql!("{name} = {value}"),
             });
             handles.push((texts, given));
         }
-        let update = sql!("UPDATE {} AS t SET {}", target.table(&table.name), assignments.iter().joined(", "));
+        let update = sql!(
+            "UPDATE {} AS t SET {}",
+            target.table(&table.name),
+            assignments.iter().joined(", ")
+        );
         // The plan of a statement that reads the updated column must not be cached.
         let reads = handles.iter().any(|(_, given)| given.is_some());
-        let search = if reads && search == Search::Recurring { Search::Scan } else { search };
+        let search = if reads && search == Search::Recurring {
+            Search::Scan
+        } else {
+            search
+        };
         for part in search.parts(&keys) {
-            found += search.change(session, (target, table), &update, part).unwrap_or(Ok(0))?;
+            found += search
+                .change(session, (target, table), &update, part)
+                .unwrap_or(Ok(0))?;
         }
         if found != changes.deleted() as u64 {
             return Ok(Outcome::Diverged);

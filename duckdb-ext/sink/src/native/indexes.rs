@@ -10,16 +10,31 @@ const PREFIX: &str = "_maniac_secondary_";
 
 /// Returns the name and the column of each index. A rowid has the index of the primary key.
 fn declared(table: &MirrorTable) -> impl Iterator<Item = (String, &str)> {
-    let is_rowid = |column: &str| table.key_is_rowid && table.key_columns().any(|key| key.name == column);
-    let columns = table.indexed_columns().filter(move |column| !is_rowid(column));
-    columns.enumerate().map(|(n, column)| (format!("{PREFIX}{n}_{}", table.name), column))
+    let is_rowid =
+        |column: &str| table.key_is_rowid && table.key_columns().any(|key| key.name == column);
+    let columns = table
+        .indexed_columns()
+        .filter(move |column| !is_rowid(column));
+    columns
+        .enumerate()
+        .map(|(n, column)| (format!("{PREFIX}{n}_{}", table.name), column))
 }
 
 /// Indexes a table that the current transaction has created. An older table may have deleted rows
 /// that a reader still sees, and DuckDB 1.5 fails fatally when it later misses them in the index.
-pub(super) fn create(Connection { session, target, .. }: &Connection, table: &MirrorTable) -> Result<()> {
+pub(super) fn create(
+    Connection {
+        session, target, ..
+    }: &Connection,
+    table: &MirrorTable,
+) -> Result<()> {
     for (name, column) in declared(table) {
-        session.run(&sql!("CREATE INDEX {} ON {} ({})", ident(&name), target.table(&table.name), ident(column)))?;
+        session.run(&sql!(
+            "CREATE INDEX {} ON {} ({})",
+            ident(&name),
+            target.table(&table.name),
+            ident(column)
+        ))?;
     }
     Ok(())
 }
@@ -38,7 +53,9 @@ pub fn remove(connection: &Connection, table: &MirrorTable) -> Result<()> {
 /// # Errors
 /// Fails if DuckDB rejects a statement.
 pub fn drop_untrusted(connection: &Connection, view_tables: &[String]) -> Result<Vec<String>> {
-    let Connection { session, target, .. } = connection;
+    let Connection {
+        session, target, ..
+    } = connection;
     let query = sql!(
         "SELECT index_name FROM {} WHERE starts_with(index_name, '{PREFIX}') OR list_contains([{}], table_name)",
         target.listing("indexes"),
@@ -47,7 +64,9 @@ pub fn drop_untrusted(connection: &Connection, view_tables: &[String]) -> Result
     let rows = session.with_lakes_paused(|session| session.query(&query))?;
     let mut present: Vec<String> = rows.into_iter().flatten().flatten().collect();
     if loses_entries(connection)? {
-        present.drain(..).try_for_each(|name| drop_index(connection, &name))?;
+        present
+            .drain(..)
+            .try_for_each(|name| drop_index(connection, &name))?;
     }
     Ok(present)
 }
@@ -71,11 +90,23 @@ pub fn persist(connection: &Connection, wal: &Wal) -> Result<()> {
 /// Returns true before DuckDB 2.0. A secondary index then loses the changes that were replayed from
 /// the write-ahead log, if its database is closed before its table is used.
 fn loses_entries(connection: &Connection) -> Result<bool> {
-    let version = connection.session.catalog_value("SELECT version()")?.unwrap_or_default();
-    let major = version.strip_prefix('v').and_then(|number| number.split('.').next()?.parse::<u32>().ok());
+    let version = connection
+        .session
+        .catalog_value("SELECT version()")?
+        .unwrap_or_default();
+    let major = version
+        .strip_prefix('v')
+        .and_then(|number| number.split('.').next()?.parse::<u32>().ok());
     Ok(major.is_none_or(|major| major < 2))
 }
 
-fn drop_index(Connection { session, target, .. }: &Connection, name: &str) -> Result<()> {
-    session.run(&sql!("DROP INDEX IF EXISTS {}", target.table(name))).map(drop)
+fn drop_index(
+    Connection {
+        session, target, ..
+    }: &Connection,
+    name: &str,
+) -> Result<()> {
+    session
+        .run(&sql!("DROP INDEX IF EXISTS {}", target.table(name)))
+        .map(drop)
 }

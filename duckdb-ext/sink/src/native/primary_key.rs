@@ -68,29 +68,54 @@ impl Unindexed {
 
 impl PrimaryKeys {
     pub fn new(low_lag: bool) -> PrimaryKeys {
-        let eager_key_rows = if low_lag { LOW_LAG_EAGER_KEY_ROWS } else { EAGER_KEY_ROWS };
-        PrimaryKeys { eager_key_rows, unindexed: HashMap::new() }
+        let eager_key_rows = if low_lag {
+            LOW_LAG_EAGER_KEY_ROWS
+        } else {
+            EAGER_KEY_ROWS
+        };
+        PrimaryKeys {
+            eager_key_rows,
+            unindexed: HashMap::new(),
+        }
     }
 
     /// Reads which tables lack a key, and their sizes, keeping the accumulated costs. Each table is
     /// queried by name, because listing tables would access every attached database.
-    pub fn refresh(&mut self, Connection { session, target, .. }: &Connection, tables: &[&MirrorTable]) -> Result<()> {
+    pub fn refresh(
+        &mut self,
+        Connection {
+            session, target, ..
+        }: &Connection,
+        tables: &[&MirrorTable],
+    ) -> Result<()> {
         let before = std::mem::take(&mut self.unindexed);
         for table in tables.iter().filter(|table| key_column(table).is_some()) {
             let name = target.table(&table.name);
             // pragma_table_info is unsuitable, because it loses quotes within a name. A dropped
             // table is ignored here and detected when it is next written.
             let rows = session.query(&sql!("DESCRIBE {name}")).and_then(|columns| {
-                let has_key = columns.iter().any(|column| column[DESCRIBE_KEY].as_deref() == Some("PRI"));
-                if has_key { Ok(None) } else { session.value(&sql!("SELECT count(*)::VARCHAR FROM {name}")) }
+                let has_key = columns
+                    .iter()
+                    .any(|column| column[DESCRIBE_KEY].as_deref() == Some("PRI"));
+                if has_key {
+                    Ok(None)
+                } else {
+                    session.value(&sql!("SELECT count(*)::VARCHAR FROM {name}"))
+                }
             });
             let rows = rows.unwrap_or_else(|error| {
                 tracing::debug!(table = table.name, kind = ?error.kind(), "could not check for a primary key");
                 None
             });
-            if let Some(rows) = rows.and_then(|rows| rows.parse().ok()).filter(|rows| *rows > 0) {
-                let wasted_reads = before.get(&table.name).map_or(0, |unindexed| unindexed.wasted_reads);
-                self.unindexed.insert(table.name.clone(), Unindexed { rows, wasted_reads });
+            if let Some(rows) = rows
+                .and_then(|rows| rows.parse().ok())
+                .filter(|rows| *rows > 0)
+            {
+                let wasted_reads = before
+                    .get(&table.name)
+                    .map_or(0, |unindexed| unindexed.wasted_reads);
+                self.unindexed
+                    .insert(table.name.clone(), Unindexed { rows, wasted_reads });
             }
         }
         Ok(())
@@ -100,14 +125,24 @@ impl PrimaryKeys {
     /// A table with secondary indexes gets it at any size, because DuckDB cannot add it later.
     pub fn filled(
         &mut self,
-        Connection { session, target, .. }: &Connection,
+        Connection {
+            session, target, ..
+        }: &Connection,
         table: &MirrorTable,
         rows: u64,
     ) -> Result<()> {
         self.unindexed.remove(&table.name);
         match add_key(target, table) {
-            Some(statement) if rows <= self.eager_key_rows || table.has_indexes() => drop(session.run(&statement)?),
-            Some(_) => drop(self.unindexed.insert(table.name.clone(), Unindexed { rows, wasted_reads: 0 })),
+            Some(statement) if rows <= self.eager_key_rows || table.has_indexes() => {
+                drop(session.run(&statement)?)
+            }
+            Some(_) => drop(self.unindexed.insert(
+                table.name.clone(),
+                Unindexed {
+                    rows,
+                    wasted_reads: 0,
+                },
+            )),
             None => {}
         }
         Ok(())
@@ -137,10 +172,15 @@ impl PrimaryKeys {
             return;
         }
         for table in batch.tables.iter() {
-            let Some(unindexed) = self.unindexed.get_mut(&table.name) else { continue };
+            let Some(unindexed) = self.unindexed.get_mut(&table.name) else {
+                continue;
+            };
             let changes = batch.commits.iter().flat_map(|commit| &commit.tables);
-            let of_table = changes.filter(|changes| changes.table.eq_ignore_ascii_case(&table.source));
-            let known = of_table.flat_map(|changes| &changes.rows).filter(|row| !matches!(row, RowChange::Insert(_)));
+            let of_table =
+                changes.filter(|changes| changes.table.eq_ignore_ascii_case(&table.source));
+            let known = of_table
+                .flat_map(|changes| &changes.rows)
+                .filter(|row| !matches!(row, RowChange::Insert(_)));
             unindexed.record_lookup(known.count() + (batch.view_lookups)(table));
         }
     }
@@ -155,13 +195,20 @@ impl PrimaryKeys {
     /// retried after more lookups.
     pub fn add_due(
         &mut self,
-        Connection { session, target, .. }: &Connection,
+        Connection {
+            session, target, ..
+        }: &Connection,
         tables: &Tables,
         is_cancelled: &(dyn Fn() -> bool + Sync),
     ) {
         for table in tables.iter() {
-            let due = self.unindexed.get_mut(&table.name).filter(|unindexed| unindexed.is_worth_a_key());
-            let Some((unindexed, statement)) = due.and_then(|due| Some((due, add_key(target, table)?))) else {
+            let due = self
+                .unindexed
+                .get_mut(&table.name)
+                .filter(|unindexed| unindexed.is_worth_a_key());
+            let Some((unindexed, statement)) =
+                due.and_then(|due| Some((due, add_key(target, table)?)))
+            else {
                 continue;
             };
             match session.run_cancellable(&statement, is_cancelled) {
@@ -171,7 +218,10 @@ impl PrimaryKeys {
                 }
                 Err(error) if error.is_interrupt() => return,
                 Err(_) => {
-                    tracing::debug!(table = table.name, "could not add the primary key; will retry");
+                    tracing::debug!(
+                        table = table.name,
+                        "could not add the primary key; will retry"
+                    );
                     unindexed.wasted_reads /= 2;
                 }
             }
@@ -180,9 +230,19 @@ impl PrimaryKeys {
 
     /// Returns false if an inserted key already exists in an unindexed table, which indicates
     /// drift. In an indexed table, DuckDB detects the duplicate itself.
-    pub fn check(&mut self, connection: &Connection, table: &MirrorTable, changes: &NetTable) -> Result<bool> {
-        let Some(unindexed) = self.unindexed.get_mut(&table.name) else { return Ok(true) };
-        let new = changes.changes.iter().filter(|(_, net)| matches!(net, Net::Insert(_)));
+    pub fn check(
+        &mut self,
+        connection: &Connection,
+        table: &MirrorTable,
+        changes: &NetTable,
+    ) -> Result<bool> {
+        let Some(unindexed) = self.unindexed.get_mut(&table.name) else {
+            return Ok(true);
+        };
+        let new = changes
+            .changes
+            .iter()
+            .filter(|(_, net)| matches!(net, Net::Insert(_)));
         let new: Vec<&[Value]> = new.map(|(key, _)| key.as_slice()).collect();
         unindexed.rows += new.len() as u64;
         let within = is_within(connection, table, &new)?;
@@ -206,14 +266,28 @@ fn key_column(table: &MirrorTable) -> Option<&MirrorColumn> {
 /// half as much as indexing during it.
 fn add_key(target: &Target, table: &MirrorTable) -> Option<Sql> {
     let column = key_column(table)?;
-    Some(sql!("ALTER TABLE {} ADD PRIMARY KEY ({})", target.table(&table.name), ident(&column.name)))
+    Some(sql!(
+        "ALTER TABLE {} ADD PRIMARY KEY ({})",
+        target.table(&table.name),
+        ident(&column.name)
+    ))
 }
 
 /// Returns true if the table has a row between the smallest and the largest of the keys, which is
 /// rare.
-fn is_within(Connection { session, target, .. }: &Connection, table: &MirrorTable, keys: &[&[Value]]) -> Result<bool> {
-    let numbers = || keys.iter().filter_map(|key| key.first().and_then(Value::as_integer));
-    let (Some(min), Some(max), Some(index)) = (numbers().min(), numbers().max(), table.key.first()) else {
+fn is_within(
+    Connection {
+        session, target, ..
+    }: &Connection,
+    table: &MirrorTable,
+    keys: &[&[Value]],
+) -> Result<bool> {
+    let numbers = || {
+        keys.iter()
+            .filter_map(|key| key.first().and_then(Value::as_integer))
+    };
+    let (Some(min), Some(max), Some(index)) = (numbers().min(), numbers().max(), table.key.first())
+    else {
         return Ok(false);
     };
     let column = ident(&table.columns[*index].name);
@@ -231,7 +305,10 @@ mod tests {
     #[test]
     fn repeated_small_lookups_justify_a_key() {
         let lookups = |rows: u64, keys: usize| {
-            let mut unindexed = Unindexed { rows, wasted_reads: 0 };
+            let mut unindexed = Unindexed {
+                rows,
+                wasted_reads: 0,
+            };
             (1..1000).find(|_| {
                 unindexed.record_lookup(keys);
                 unindexed.is_worth_a_key()
@@ -239,7 +316,11 @@ mod tests {
         };
         assert_eq!(lookups(10_000_000, 1), Some(33));
         assert_eq!(lookups(10_000_000, 2_000), Some(60));
-        assert_eq!(lookups(10_000_000, 5_000), None, "reading all keys costs less");
+        assert_eq!(
+            lookups(10_000_000, 5_000),
+            None,
+            "reading all keys costs less"
+        );
         assert_eq!(lookups(10_000_000, 0), None);
         assert_eq!(lookups(50_000_000, 5_000), Some(42));
     }

@@ -20,8 +20,16 @@ use maniac_model::schema::{MirrorTable, Step, Tables};
 use maniac_model::source::TableScan;
 use maniac_model::sql::{Sql, sql};
 
-pub const COSTS: Costs = Costs { decode: 1_000, write: 3_500, copy: 350, table: 10_000_000 };
-static CAPABILITIES: Capabilities = Capabilities { costs: &COSTS, renames_altered: true };
+pub const COSTS: Costs = Costs {
+    decode: 1_000,
+    write: 3_500,
+    copy: 350,
+    table: 10_000_000,
+};
+static CAPABILITIES: Capabilities = Capabilities {
+    costs: &COSTS,
+    renames_altered: true,
+};
 
 /// The sink for a DuckDB database.
 pub struct NativeSink {
@@ -44,7 +52,10 @@ struct TableState {
 
 impl NativeSink {
     pub fn new(connection: Connection, low_lag: bool) -> Result<NativeSink> {
-        let state = TableState { keys: PrimaryKeys::new(low_lag), shared: SharedTables::default() };
+        let state = TableState {
+            keys: PrimaryKeys::new(low_lag),
+            shared: SharedTables::default(),
+        };
         let mut writer = NativeSink {
             triggers: Triggers::new(&connection.session),
             connection,
@@ -64,7 +75,9 @@ impl NativeSink {
 
     /// Rebuilds a table from its own rows if it is bloated. The transaction must do nothing else.
     pub fn shrink(&mut self, table: &MirrorTable) -> Result<()> {
-        let Some(rows) = self.bloat.recount(&self.connection, table)? else { return Ok(()) };
+        let Some(rows) = self.bloat.recount(&self.connection, table)? else {
+            return Ok(());
+        };
         tracing::info!(table = table.name, rows, "rebuilding a bloated table");
         self.rewrite(table, None)?;
         self.filled(table, rows)
@@ -75,7 +88,12 @@ impl NativeSink {
         self.connection.locators.forget(&table.name);
         let name = self.connection.target.table(&table.name);
         let order = order.unwrap_or_else(|| sql!(" ORDER BY {}", table.output_key_index() + 1));
-        self.connection.session.run(&sql!("CREATE OR REPLACE TABLE {name} AS SELECT * FROM {name}{order}")).map(drop)
+        self.connection
+            .session
+            .run(&sql!(
+                "CREATE OR REPLACE TABLE {name} AS SELECT * FROM {name}{order}"
+            ))
+            .map(drop)
     }
 }
 
@@ -113,7 +131,9 @@ impl SchemaWriter for NativeSink {
     fn drop_table(&mut self, table: &str, is_valid: bool) -> Result<()> {
         self.state.keys.renamed(table, None);
         self.triggers.suspend(&self.connection, table)?;
-        self.state.shared.drop_table(&self.connection, table, is_valid)
+        self.state
+            .shared
+            .drop_table(&self.connection, table, is_valid)
     }
 
     fn create_table(&mut self, table: &MirrorTable, scan: &Arc<dyn TableScan>) -> Result<()> {
@@ -122,7 +142,10 @@ impl SchemaWriter for NativeSink {
             None => fsst_columns(&self.connection, table, scan)?,
             Some(_) => Vec::new(),
         };
-        self.connection.session.run(&self.connection.target.create_table(table, &fsst)).map(drop)
+        self.connection
+            .session
+            .run(&self.connection.target.create_table(table, &fsst))
+            .map(drop)
     }
 }
 
@@ -142,14 +165,23 @@ impl RowWriter for NativeSink {
         }
         self.triggers.suspend(&self.connection, &table.name)?;
         self.bloat.forget(&table.name);
-        self.rewrite(table, table.projection.as_ref().and_then(|projection| projection.order()))?;
+        self.rewrite(
+            table,
+            table
+                .projection
+                .as_ref()
+                .and_then(|projection| projection.order()),
+        )?;
         // The number of rows matters only for a table without indexes.
         self.filled(table, 0)
     }
 
     fn is_bloated(&mut self, table: &MirrorTable, changes: &NetTable) -> Result<bool> {
         match self.state.shared.is_overlay(&table.name) {
-            true => self.state.shared.is_worth_copying(&self.connection, &table.name),
+            true => self
+                .state
+                .shared
+                .is_worth_copying(&self.connection, &table.name),
             false => self.bloat.count(&self.connection, table, changes),
         }
     }
@@ -199,7 +231,9 @@ impl Sink for NativeSink {
     fn reload(&mut self, tables: &Tables) -> Result<()> {
         let TableState { keys, shared } = &mut self.state;
         shared.read(&self.connection)?;
-        let own = tables.iter().filter(|table| !shared.is_overlay(&table.name));
+        let own = tables
+            .iter()
+            .filter(|table| !shared.is_overlay(&table.name));
         let own: Vec<&MirrorTable> = own.map(|table| &**table).collect();
         keys.refresh(&self.connection, &own)
     }
@@ -217,7 +251,9 @@ impl Sink for NativeSink {
     }
 
     fn build_indexes(&mut self, tables: &Tables, is_cancelled: &(dyn Fn() -> bool + Sync)) {
-        self.state.keys.add_due(&self.connection, tables, is_cancelled);
+        self.state
+            .keys
+            .add_due(&self.connection, tables, is_cancelled);
     }
 
     /// Reports the overlays whose forks are missing.
@@ -227,17 +263,27 @@ impl Sink for NativeSink {
         }
         // Binding a view takes a millisecond, so it is skipped while the catalog is unchanged.
         let fingerprint = catalog_fingerprint(&self.connection.session)?;
-        let tables = self.state.shared.lost(&self.connection, tables, fingerprint != self.checked_fingerprint)?;
+        let tables = self.state.shared.lost(
+            &self.connection,
+            tables,
+            fingerprint != self.checked_fingerprint,
+        )?;
         // Keep no fingerprint if there is drift, so that a failed repair is retried.
         self.checked_fingerprint = fingerprint.filter(|_| tables.is_empty());
         Ok(tables)
     }
 
     fn fork(&mut self, table: &MirrorTable, reader: &str, guard: &Arc<()>) -> Result<Fork> {
-        self.state.shared.forks.add(&self.connection, table, reader, guard)
+        self.state
+            .shared
+            .forks
+            .add(&self.connection, table, reader, guard)
     }
 
     fn create_overlay(&mut self, fork: &Fork, table: &MirrorTable) -> Result<()> {
-        self.state.shared.overlays.add(&self.connection, table, fork)
+        self.state
+            .shared
+            .overlays
+            .add(&self.connection, table, fork)
     }
 }

@@ -26,7 +26,13 @@ impl Triggers {
     }
 
     /// Drops the triggers on other tables whose statements mention `table`.
-    pub fn suspend(&mut self, Connection { session, target, .. }: &Connection, table: &str) -> Result<()> {
+    pub fn suspend(
+        &mut self,
+        Connection {
+            session, target, ..
+        }: &Connection,
+        table: &str,
+    ) -> Result<()> {
         if !self.are_supported {
             return Ok(());
         }
@@ -57,6 +63,9 @@ impl Triggers {
                 ))
             })
         });
-        connection.end(restored.is_ok()).and(restored).and(session.run("RESET search_path").map(drop))
+        connection
+            .end(restored.is_ok())
+            .and(restored)
+            .and(session.run("RESET search_path").map(drop))
     }
 }

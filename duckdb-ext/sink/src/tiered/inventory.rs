@@ -85,12 +85,17 @@ impl DataFile {
     /// Returns true if the file was moved to any cold storage. A move prefixes its name with a
     /// timestamp.
     pub(crate) fn is_cold(&self) -> bool {
-        self.path.rsplit('/').next().is_some_and(|name| name.contains("-ducklake-"))
+        self.path
+            .rsplit('/')
+            .next()
+            .is_some_and(|name| name.contains("-ducklake-"))
     }
 
     /// Returns true if the file is under `directory`.
     pub fn is_in(&self, directory: &str) -> bool {
-        self.path.strip_prefix(directory).is_some_and(|rest| rest.starts_with('/'))
+        self.path
+            .strip_prefix(directory)
+            .is_some_and(|rest| rest.starts_with('/'))
     }
 }
 
@@ -109,7 +114,13 @@ impl LakeTable {
 
     /// Returns the minimum and maximum rowid of all files, or their time range for other keys.
     pub fn span(&self) -> Option<(i64, i64)> {
-        let spans = self.files.iter().filter_map(|file| if self.table.key_is_rowid { file.keys } else { file.times });
+        let spans = self.files.iter().filter_map(|file| {
+            if self.table.key_is_rowid {
+                file.keys
+            } else {
+                file.times
+            }
+        });
         spans.reduce(|(min, max), (first, last)| (min.min(first), max.max(last)))
     }
 
@@ -121,22 +132,36 @@ impl LakeTable {
     /// Returns the base-2 logarithm of a slice's width. Sparser keys give wider slices.
     pub fn slice_bits(&self) -> u32 {
         let span = self.span().map_or(0, |(min, max)| max.abs_diff(min));
-        let max_bits = if self.table.key_is_rowid { i64::BITS - 2 } else { MAX_TIME_BITS };
+        let max_bits = if self.table.key_is_rowid {
+            i64::BITS - 2
+        } else {
+            MAX_TIME_BITS
+        };
         (SLICE_BITS + (span / self.rows().max(1)).max(1).ilog2()).min(max_bits)
     }
 
     /// Returns the table's division into slices.
     pub fn slices(&self, tiering_key: TieringKey) -> Slicing {
-        let (all, bytes) = (self.rows().max(1), self.files.iter().map(|file| file.bytes).sum::<u64>());
+        let (all, bytes) = (
+            self.rows().max(1),
+            self.files.iter().map(|file| file.bytes).sum::<u64>(),
+        );
         // Rows with the same position always fall into one slice.
         let together = match (tiering_key, self.span()) {
             (TieringKey::Whole, _) => all,
-            (TieringKey::Time(index), Some((oldest, newest))) if self.table.output_columns()[index].1 == "DATE" => {
+            (TieringKey::Time(index), Some((oldest, newest)))
+                if self.table.output_columns()[index].1 == "DATE" =>
+            {
                 all / (newest.abs_diff(oldest) / DAY_MS.unsigned_abs() + 1)
             }
             _ => 1,
         };
         let rows = all.min(1 << SLICE_BITS).max(together);
-        Slicing { tiering_key, bits: self.slice_bits(), rows, bytes: bytes as f64 * rows as f64 / all as f64 }
+        Slicing {
+            tiering_key,
+            bits: self.slice_bits(),
+            rows,
+            bytes: bytes as f64 * rows as f64 / all as f64,
+        }
     }
 }

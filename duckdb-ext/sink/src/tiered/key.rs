@@ -64,17 +64,30 @@ pub const NULL_TIME: i64 = i64::MAX;
 
 /// Returns the expression for the position in a time column. It is never NULL.
 pub fn time_position(column: &Sql, data_type: &str) -> Sql {
-    sql!("coalesce(epoch_ms({}), {NULL_TIME})", time_of(column, data_type))
+    sql!(
+        "coalesce(epoch_ms({}), {NULL_TIME})",
+        time_of(column, data_type)
+    )
 }
 
 /// Returns the index of the named visible column if it has a date or timestamp type, or had one
 /// before it was widened.
 pub fn time_column(table: &MirrorTable, column: &str) -> Option<usize> {
     let visible = table.output_columns();
-    let index = visible.iter().position(|(name, _)| name.eq_ignore_ascii_case(column))?;
+    let index = visible
+        .iter()
+        .position(|(name, _)| name.eq_ignore_ascii_case(column))?;
     let (name, data_type) = &visible[index];
-    let narrower = table.columns.iter().filter(|known| known.name == *name).flat_map(|known| &known.narrower);
-    narrower.map(ToString::to_string).chain([data_type.to_string()]).any(|kind| is_time(&kind)).then_some(index)
+    let narrower = table
+        .columns
+        .iter()
+        .filter(|known| known.name == *name)
+        .flat_map(|known| &known.narrower);
+    narrower
+        .map(ToString::to_string)
+        .chain([data_type.to_string()])
+        .any(|kind| is_time(&kind))
+        .then_some(index)
 }
 
 /// Returns the expression for the time in such a column. It is NULL for other values.
@@ -88,7 +101,10 @@ pub fn time_in(table: &MirrorTable, index: usize) -> Sql {
 pub fn time_within(ranges: &Ranges, column: &Sql, data_type: &str) -> Sql {
     let time = time_of(column, data_type);
     let constant = |ms: i64| match data_type {
-        "DATE" => sql!("DATE '1970-01-01' + {}", (ms + DAY_MS - 1).div_euclid(DAY_MS)),
+        "DATE" => sql!(
+            "DATE '1970-01-01' + {}",
+            (ms + DAY_MS - 1).div_euclid(DAY_MS)
+        ),
         "TIMESTAMP WITH TIME ZONE" => sql!("to_timestamp({ms} / 1000)"),
         _ => sql!("epoch_ms({ms})"),
     };
@@ -96,14 +112,25 @@ pub fn time_within(ranges: &Ranges, column: &Sql, data_type: &str) -> Sql {
         (i64::MIN, i64::MAX) => Sql::new("true"),
         (i64::MIN, last) => sql!("{time} < {}", constant(last + 1)),
         (first, i64::MAX) => sql!("{time} >= {} OR {time} IS NULL", constant(first)),
-        (first, last) => sql!("{time} >= {} AND {time} < {}", constant(first), constant(last + 1)),
+        (first, last) => sql!(
+            "{time} >= {} AND {time} < {}",
+            constant(first),
+            constant(last + 1)
+        ),
     })
 }
 
 fn is_time(data_type: &str) -> bool {
-    ["DATE", "TIMESTAMP"].iter().any(|time| data_type.starts_with(time)) && !data_type.ends_with(']')
+    ["DATE", "TIMESTAMP"]
+        .iter()
+        .any(|time| data_type.starts_with(time))
+        && !data_type.ends_with(']')
 }
 
 fn time_of(column: &Sql, data_type: &str) -> Sql {
-    if is_time(data_type) { column.clone() } else { sql!("TRY_CAST({column} AS TIMESTAMP)") }
+    if is_time(data_type) {
+        column.clone()
+    } else {
+        sql!("TRY_CAST({column} AS TIMESTAMP)")
+    }
 }

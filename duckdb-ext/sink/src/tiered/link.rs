@@ -58,7 +58,13 @@ impl TierLink {
     /// Creates a link that has no inventory yet.
     pub fn new(rules: TierRules, lake: Target, hot: Target) -> TierLink {
         let tracker = rules.temperature.map(AccessTracker::new).map(Mutex::new);
-        TierLink { rules, lake, hot, tracker, exchange: Mutex::default() }
+        TierLink {
+            rules,
+            lake,
+            hot,
+            tracker,
+            exchange: Mutex::default(),
+        }
     }
 
     /// Returns the most recently published inventory.
@@ -72,12 +78,23 @@ impl TierLink {
         if std::mem::take(&mut exchange.has_lost_files) {
             exchange.first_readable = inventory.snapshot;
         }
-        while let Some((_, rows, _)) = exchange.unflushed.pop_front_if(|(version, ..)| *version <= inventory.version) {
+        while let Some((_, rows, _)) = exchange
+            .unflushed
+            .pop_front_if(|(version, ..)| *version <= inventory.version)
+        {
             exchange.unflushed_rows -= rows;
         }
         exchange.unrequested_rows = exchange.unrequested_rows.min(exchange.unflushed_rows);
-        exchange.earlier.extend(exchange.inventory.replace(Arc::new(inventory)).as_ref().map(Arc::downgrade));
-        exchange.earlier.retain(|earlier| earlier.strong_count() > 0);
+        exchange.earlier.extend(
+            exchange
+                .inventory
+                .replace(Arc::new(inventory))
+                .as_ref()
+                .map(Arc::downgrade),
+        );
+        exchange
+            .earlier
+            .retain(|earlier| earlier.strong_count() > 0);
     }
 
     /// Withdraws the inventory, and makes the hot tier check the snapshots that its views read.
@@ -90,7 +107,14 @@ impl TierLink {
     /// Returns the number of recorded losses, and the first snapshot that has all of its files.
     pub(crate) fn losses(&self) -> (u64, i64) {
         let exchange = self.exchange.lock();
-        (exchange.losses, if exchange.has_lost_files { i64::MAX } else { exchange.first_readable })
+        (
+            exchange.losses,
+            if exchange.has_lost_files {
+                i64::MAX
+            } else {
+                exchange.first_readable
+            },
+        )
     }
 
     pub(crate) fn pin(&self, snapshots: BTreeSet<i64>) {
@@ -100,18 +124,31 @@ impl TierLink {
     /// Returns the snapshots that must not expire, because views read them or soon may.
     pub(crate) fn snapshots_in_use(&self) -> BTreeSet<i64> {
         let exchange = self.exchange.lock();
-        let inventories = exchange.earlier.iter().filter_map(Weak::upgrade).chain(exchange.inventory.clone());
-        inventories.map(|inventory| inventory.snapshot).chain(exchange.pinned.iter().copied()).collect()
+        let inventories = exchange
+            .earlier
+            .iter()
+            .filter_map(Weak::upgrade)
+            .chain(exchange.inventory.clone());
+        inventories
+            .map(|inventory| inventory.snapshot)
+            .chain(exchange.pinned.iter().copied())
+            .collect()
     }
 
     /// Records a batch of the hot tier. Returns true if enough rows have changed to request a
     /// flush.
     pub fn record_batch(&self, version: Version, rows: u64) -> bool {
         let exchange = &mut *self.exchange.lock();
-        if exchange.inventory.as_ref().is_some_and(|inventory| inventory.version >= version) {
+        if exchange
+            .inventory
+            .as_ref()
+            .is_some_and(|inventory| inventory.version >= version)
+        {
             return false;
         }
-        exchange.unflushed.push_back((version, rows, Instant::now()));
+        exchange
+            .unflushed
+            .push_back((version, rows, Instant::now()));
         exchange.unflushed_rows += rows;
         exchange.unrequested_rows += rows;
         let is_due = exchange.unrequested_rows >= self.rules.flush_rows;
@@ -124,18 +161,28 @@ impl TierLink {
     /// Returns the number of unflushed rows, and the time at which the oldest was applied.
     pub fn unflushed(&self) -> (u64, Option<Instant>) {
         let exchange = self.exchange.lock();
-        (exchange.unflushed_rows, exchange.unflushed.front().map(|(.., since)| *since))
+        (
+            exchange.unflushed_rows,
+            exchange.unflushed.front().map(|(.., since)| *since),
+        )
     }
 
     /// Returns the minimum time until `flush_interval` triggers a flush.
     pub fn until_flush(&self) -> Duration {
-        self.rules.flush_interval.saturating_sub(self.unflushed().1.map_or(Duration::ZERO, |since| since.elapsed()))
+        self.rules.flush_interval.saturating_sub(
+            self.unflushed()
+                .1
+                .map_or(Duration::ZERO, |since| since.elapsed()),
+        )
     }
 
     /// Records the hot tier's mappings at `version`. Returns true if they have changed.
     pub fn set_mappings(&self, mappings: &Mappings, version: Version) -> bool {
         // A history table would require one lake snapshot per commit.
-        let (known, mappings) = (&mut self.exchange.lock().mappings, mappings.without_histories());
+        let (known, mappings) = (
+            &mut self.exchange.lock().mappings,
+            mappings.without_histories(),
+        );
         let has_changed = known.as_ref().is_none_or(|(known, _)| *known != mappings);
         if has_changed {
             *known = Some((mappings, Some(version)));
@@ -168,7 +215,11 @@ impl TierLink {
     pub fn accept_mappings(&self, mappings: &Mappings) {
         let exchange = &mut *self.exchange.lock();
         exchange.rejected = None;
-        if let Some((_, since)) = exchange.mappings.as_mut().filter(|(known, _)| known == mappings) {
+        if let Some((_, since)) = exchange
+            .mappings
+            .as_mut()
+            .filter(|(known, _)| known == mappings)
+        {
             *since = None;
         }
     }
@@ -196,7 +247,12 @@ pub struct ReadCounter {
 
 impl ReadCounter {
     fn count(&self, count: impl FnOnce(&mut AccessTracker)) {
-        if let Some(tracker) = self.link.upgrade().as_ref().and_then(|link| link.tracker.as_ref()) {
+        if let Some(tracker) = self
+            .link
+            .upgrade()
+            .as_ref()
+            .and_then(|link| link.tracker.as_ref())
+        {
             count(&mut tracker.lock());
         }
     }
@@ -206,7 +262,12 @@ impl ReadCounter {
         let columns = indexes.iter().filter_map(|index| self.columns.get(*index));
         self.count(|counts| {
             columns.for_each(|column| counts.count_column(&self.table, column, false, now_ms()));
-            counts.count_rows(&self.table, self.is_whole.then_some(0).into_iter(), false, now_ms());
+            counts.count_rows(
+                &self.table,
+                self.is_whole.then_some(0).into_iter(),
+                false,
+                now_ms(),
+            );
         });
     }
 }
@@ -214,6 +275,8 @@ impl ReadCounter {
 impl NumberSet for ReadCounter {
     fn mark(&self, numbers: &[i64], marks: &mut [bool]) {
         marks.fill(true);
-        self.count(|counts| counts.count_rows(&self.table, numbers.iter().copied(), false, now_ms()));
+        self.count(|counts| {
+            counts.count_rows(&self.table, numbers.iter().copied(), false, now_ms())
+        });
     }
 }

@@ -35,13 +35,23 @@ pub fn write(
     if !changes_plain_keys(hot, changes) {
         return Ok(Outcome::Clashed);
     }
-    delta::add_keys(connection, hot, marks, &changes.keys(|_| true), (ColumnType::BigInt, at.0 as i64), "")?;
+    delta::add_keys(
+        connection,
+        hot,
+        marks,
+        &changes.keys(|_| true),
+        (ColumnType::BigInt, at.0 as i64),
+        "",
+    )?;
     // The number of deleted rows is not checked, because some rows exist only in the lake.
     let gone = changes.keys(Net::was_there);
     upsert::delete_by(connection, hot, upsert::Search::Statistics, &gone)?;
     match &changes.mapped {
         Some(rows) => {
-            connection.session.run(&sql!("INSERT INTO {} FROM {rows}", connection.target.table(&hot.name)))?;
+            connection.session.run(&sql!(
+                "INSERT INTO {} FROM {rows}",
+                connection.target.table(&hot.name)
+            ))?;
         }
         None => upsert::append(connection, hot, changes.rows())?,
     }
@@ -49,19 +59,36 @@ pub fn write(
 }
 
 /// Removes the marks up to `version`. Recreates the table, because DELETE would not free space.
-pub fn forget_up_to(Connection { session, target, .. }: &Connection, marks: &str, version: Version) -> Result<()> {
+pub fn forget_up_to(
+    Connection {
+        session, target, ..
+    }: &Connection,
+    marks: &str,
+    version: Version,
+) -> Result<()> {
     let marks = target.table(marks);
-    session.run(&sql!("CREATE OR REPLACE TABLE {marks} AS FROM {marks} WHERE {GONE} > {version}")).map(drop)
+    session
+        .run(&sql!(
+            "CREATE OR REPLACE TABLE {marks} AS FROM {marks} WHERE {GONE} > {version}"
+        ))
+        .map(drop)
 }
 
 /// Deletes the hot rows that meet a condition and have no mark.
 pub fn evict(
-    Connection { session, target, locators, .. }: &Connection,
+    Connection {
+        session,
+        target,
+        locators,
+        ..
+    }: &Connection,
     hot: &MirrorTable,
     marks: &str,
     old: &Sql,
 ) -> Result<()> {
-    let same = hot.key_columns().map(|column| sql!("m.{0} = t.{0}", ident(&column.name)));
+    let same = hot
+        .key_columns()
+        .map(|column| sql!("m.{0} = t.{0}", ident(&column.name)));
     let evicted = session.run(&sql!(
         "DELETE FROM {} AS t WHERE {old} AND NOT EXISTS (FROM {} AS m WHERE {})",
         target.table(&hot.name),

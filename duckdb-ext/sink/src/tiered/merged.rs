@@ -19,7 +19,9 @@ use super::marks;
 use crate::delta::{self, GONE};
 use crate::key_filter::KeyFilter;
 use crate::ranges::Ranges;
-use crate::tiered::{LakeInventory, LakeTable, READ_FILTER, TieringKey, time_position, time_within};
+use crate::tiered::{
+    LakeInventory, LakeTable, READ_FILTER, TieringKey, time_position, time_within,
+};
 use crate::{Connection, Target};
 use maniac_model::error::{Error, Result};
 use maniac_model::schema::{MirrorTable, STATE_TABLE, Step, TIERS_TABLE, typed_literal};
@@ -67,14 +69,24 @@ struct MarkedKey {
 
 impl MergedTable {
     /// Reads the mirror's merged tables, by name.
-    pub fn read(Connection { session, target, .. }: &Connection) -> Result<BTreeMap<String, MergedTable>> {
+    pub fn read(
+        Connection {
+            session, target, ..
+        }: &Connection,
+    ) -> Result<BTreeMap<String, MergedTable>> {
         if target.columns(session, TIERS_TABLE).is_none() {
             return Ok(BTreeMap::new());
         }
-        let rows = session.query(&sql!("SELECT table_name, parts FROM {}", target.table(TIERS_TABLE)))?;
+        let rows = session.query(&sql!(
+            "SELECT table_name, parts FROM {}",
+            target.table(TIERS_TABLE)
+        ))?;
         let merged = rows.into_iter().map(|row| {
             let mut row = row.into_iter().map(Option::unwrap_or_default);
-            let (name, parts) = (row.next().unwrap_or_default(), row.next().unwrap_or_default());
+            let (name, parts) = (
+                row.next().unwrap_or_default(),
+                row.next().unwrap_or_default(),
+            );
             Ok((name, serde_json::from_str(&parts).map_err(Error::source)?))
         });
         merged.collect()
@@ -82,7 +94,10 @@ impl MergedTable {
 
     /// Creates the delta of a new merged table, which has no ranges and must be pinned next.
     pub fn begin(connection: &Connection, table: &MirrorTable, number: i64) -> Result<MergedTable> {
-        let key: Vec<String> = table.key_columns().map(|column| column.name.clone()).collect();
+        let key: Vec<String> = table
+            .key_columns()
+            .map(|column| column.name.clone())
+            .collect();
         let merged = MergedTable {
             number,
             key: key[0].clone(),
@@ -90,7 +105,9 @@ impl MergedTable {
             ..MergedTable::default()
         };
         let list = connection.target.table(TIERS_TABLE);
-        connection.session.run(&sql!("CREATE TABLE IF NOT EXISTS {list} (table_name VARCHAR, parts VARCHAR)"))?;
+        connection.session.run(&sql!(
+            "CREATE TABLE IF NOT EXISTS {list} (table_name VARCHAR, parts VARCHAR)"
+        ))?;
         match merged.marked {
             None => delta::create(connection, table, &merged.delta())?,
             Some(_) => marks::create(connection, table, &merged.delta())?,
@@ -103,9 +120,13 @@ impl MergedTable {
         match &self.marked {
             None => Some(TieringKey::Rowid),
             Some(MarkedKey { time: None, .. }) => Some(TieringKey::Whole),
-            Some(MarkedKey { time: Some(time), .. }) => {
-                self.columns.iter().position(|column| column.in_lake == time.in_lake).map(TieringKey::Time)
-            }
+            Some(MarkedKey {
+                time: Some(time), ..
+            }) => self
+                .columns
+                .iter()
+                .position(|column| column.in_lake == time.in_lake)
+                .map(TieringKey::Time),
         }
     }
 
@@ -122,12 +143,18 @@ impl MergedTable {
     }
 
     pub fn column_names(&self) -> Vec<String> {
-        self.columns.iter().map(|column| column.name.clone()).collect()
+        self.columns
+            .iter()
+            .map(|column| column.name.clone())
+            .collect()
     }
 
     /// Returns the definition of the hot table.
     pub fn hot_table(&self, table: &MirrorTable) -> MirrorTable {
-        MirrorTable { name: self.hot(), ..table.clone() }
+        MirrorTable {
+            name: self.hot(),
+            ..table.clone()
+        }
     }
 
     /// Switches to the inventory's snapshot, at which the lake's table must have the same columns.
@@ -140,33 +167,53 @@ impl MergedTable {
         (inventory, lake, tiering_key): (&LakeInventory, &LakeTable, TieringKey),
         changed: &[i64],
     ) -> Result<()> {
-        let columns = table.output_columns().into_iter().zip(lake.table.output_columns());
+        let columns = table
+            .output_columns()
+            .into_iter()
+            .zip(lake.table.output_columns());
         let columns = columns.map(|((name, data_type), (there, _))| Column {
             name: name.into(),
             data_type,
             in_lake: ident(there),
         });
         self.columns = columns.collect();
-        (self.lake_table, self.snapshot, self.version) =
-            (lake.table.name.clone(), inventory.snapshot, inventory.version.0);
+        (self.lake_table, self.snapshot, self.version) = (
+            lake.table.name.clone(),
+            inventory.snapshot,
+            inventory.version.0,
+        );
         if let Some(marked) = &mut self.marked {
-            marked.time =
-                if let TieringKey::Time(index) = tiering_key { Some(self.columns[index].clone()) } else { None };
+            marked.time = if let TieringKey::Time(index) = tiering_key {
+                Some(self.columns[index].clone())
+            } else {
+                None
+            };
             marks::forget_up_to(connection, &self.delta(), inventory.version)?;
             return self.evict(connection, table, &self.ranges.clone(), changed);
         }
         // Recreate the delta, because DELETE would not free space.
-        let (delta, filter) =
-            (connection.target.table(&self.delta()), KeyFilter::of_numbers(&connection.session, changed.to_vec()));
-        let kept = filter.as_ref().map_or(Sql::new("false"), |filter| filter.condition(&ident(&self.key)));
-        connection.session.run(&sql!("CREATE OR REPLACE TABLE {delta} AS FROM {delta} WHERE {kept}")).map(drop)
+        let (delta, filter) = (
+            connection.target.table(&self.delta()),
+            KeyFilter::of_numbers(&connection.session, changed.to_vec()),
+        );
+        let kept = filter.as_ref().map_or(Sql::new("false"), |filter| {
+            filter.condition(&ident(&self.key))
+        });
+        connection
+            .session
+            .run(&sql!(
+                "CREATE OR REPLACE TABLE {delta} AS FROM {delta} WHERE {kept}"
+            ))
+            .map(drop)
     }
 
     /// Removes `ranges` from the hot table and reads them from the lake instead. The table must
     /// have been pinned with its current columns. `changed` is as for `pin`.
     pub fn evict(
         &mut self,
-        connection @ Connection { session, target, .. }: &Connection,
+        connection @ Connection {
+            session, target, ..
+        }: &Connection,
         table: &MirrorTable,
         ranges: &Ranges,
         changed: &[i64],
@@ -176,29 +223,53 @@ impl MergedTable {
             let old = marked.within(ranges, |time| ident(&time.name));
             return marks::evict(connection, &self.hot_table(table), &self.delta(), &old);
         }
-        let (hot, delta, key) = (target.table(&self.hot()), target.table(&self.delta()), ident(&self.key));
-        let changed: Vec<i64> = changed.iter().copied().filter(|key| ranges.contains(*key)).collect();
+        let (hot, delta, key) = (
+            target.table(&self.hot()),
+            target.table(&self.delta()),
+            ident(&self.key),
+        );
+        let changed: Vec<i64> = changed
+            .iter()
+            .copied()
+            .filter(|key| ranges.contains(*key))
+            .collect();
         if let Some(filter) = KeyFilter::of_numbers(session, changed.clone()) {
             let keys: Vec<[Value; 1]> = changed.iter().map(|key| [Value::Integer(*key)]).collect();
             let keys: Vec<&[Value]> = keys.iter().map(|key| &key[..]).collect();
             delta::hide(connection, table, &self.delta(), &keys)?;
-            session.run(&sql!("INSERT INTO {delta} SELECT false, * FROM {hot} WHERE {}", filter.condition(&key)))?;
+            session.run(&sql!(
+                "INSERT INTO {delta} SELECT false, * FROM {hot} WHERE {}",
+                filter.condition(&key)
+            ))?;
         }
-        session.run(&sql!("DELETE FROM {hot} WHERE {}", ranges.condition(&key))).map(drop)
+        session
+            .run(&sql!("DELETE FROM {hot} WHERE {}", ranges.condition(&key)))
+            .map(drop)
     }
 
     /// Copies `ranges` from the lake to the hot table. Returns the number of rows.
     pub fn fetch(
         &mut self,
-        Connection { session, target, locators, .. }: &Connection,
+        Connection {
+            session,
+            target,
+            locators,
+            ..
+        }: &Connection,
         lake: &Target,
         ranges: &Ranges,
     ) -> Result<u64> {
         locators.forget(&self.hot());
         let rows = self.lake_rows_query(target, lake, ranges, "true");
-        let rows = session.run(&sql!("INSERT INTO {} FROM ({rows})", target.table(&self.hot())))?;
+        let rows = session.run(&sql!(
+            "INSERT INTO {} FROM ({rows})",
+            target.table(&self.hot())
+        ))?;
         if self.marked.is_none() {
-            let (delta, within) = (target.table(&self.delta()), ranges.condition(&ident(&self.key)));
+            let (delta, within) = (
+                target.table(&self.delta()),
+                ranges.condition(&ident(&self.key)),
+            );
             session.run(&sql!("DELETE FROM {delta} WHERE {within}"))?;
         }
         self.ranges = self.ranges.without(ranges);
@@ -209,15 +280,28 @@ impl MergedTable {
     pub fn alter(&mut self, step: &Step) -> [Step; 2] {
         match step {
             Step::RenameColumn { from, to, .. } => {
-                let names = self.columns.iter_mut().map(|column| &mut column.name).chain([&mut self.key]);
+                let names = self
+                    .columns
+                    .iter_mut()
+                    .map(|column| &mut column.name)
+                    .chain([&mut self.key]);
                 let names = names.chain(self.marked.iter_mut().flat_map(|marked| &mut marked.key));
-                names.filter(|name| *name == from).for_each(|name| name.clone_from(to));
+                names
+                    .filter(|name| *name == from)
+                    .for_each(|name| name.clone_from(to));
             }
             Step::DropColumn { column, .. } => self.columns.retain(|known| known.name != *column),
-            Step::AddColumn { column, default, .. } => {
-                let value = typed_literal(default, column.column_type).unwrap_or_else(|| "NULL".into());
+            Step::AddColumn {
+                column, default, ..
+            } => {
+                let value =
+                    typed_literal(default, column.column_type).unwrap_or_else(|| "NULL".into());
                 let (name, data_type) = (column.name.clone(), sql!("{}", column.column_type));
-                self.columns.push(Column { in_lake: sql!("CAST({value} AS {data_type})"), name, data_type });
+                self.columns.push(Column {
+                    in_lake: sql!("CAST({value} AS {data_type})"),
+                    name,
+                    data_type,
+                });
             }
             Step::Drop { .. } | Step::RenameTable { .. } => {}
         }
@@ -226,7 +310,13 @@ impl MergedTable {
 
     /// Returns true if the pinned snapshot is unused, or still holds the expected version. A user
     /// may have expired it or replaced the lake.
-    pub fn has_valid_snapshot(&self, Connection { session, branch, .. }: &Connection, lake: &Target) -> bool {
+    pub fn has_valid_snapshot(
+        &self,
+        Connection {
+            session, branch, ..
+        }: &Connection,
+        lake: &Target,
+    ) -> bool {
         let query = sql!(
             "SELECT 'yes' FROM {} AT (VERSION => {}) WHERE store = {} AND branch_id = {} AND version = {}",
             lake.table(STATE_TABLE),
@@ -242,19 +332,37 @@ impl MergedTable {
     /// counter, if any.
     pub fn create_view(
         &self,
-        Connection { session, target, .. }: &Connection,
+        Connection {
+            session, target, ..
+        }: &Connection,
         lake: &Target,
         name: &str,
         reads: Option<i64>,
     ) -> Result<()> {
-        let counted = reads.zip(self.position()).map(|(reads, at)| sql!("{}({at}, {reads})", READ_FILTER.name));
+        let counted = reads
+            .zip(self.position())
+            .map(|(reads, at)| sql!("{}({at}, {reads})", READ_FILTER.name));
         let counted = counted.unwrap_or_else(|| Sql::new("true"));
-        let mut parts =
-            vec![sql!("SELECT {} FROM {} WHERE {counted}", self.listed(), target.table_in_view(&self.hot()))];
-        parts.extend((!self.ranges.is_empty()).then(|| self.lake_rows_query(target, lake, &self.ranges, &counted)));
+        let mut parts = vec![sql!(
+            "SELECT {} FROM {} WHERE {counted}",
+            self.listed(),
+            target.table_in_view(&self.hot())
+        )];
+        parts.extend(
+            (!self.ranges.is_empty())
+                .then(|| self.lake_rows_query(target, lake, &self.ranges, &counted)),
+        );
         parts.extend(reads.map(|reads| {
-            let columns = self.columns.iter().enumerate().map(|(index, column)| sql!("c{index}::{}", column.data_type));
-            sql!("SELECT {} FROM {PROBE}({reads}, {})", columns.joined(", "), self.columns.len())
+            let columns = self
+                .columns
+                .iter()
+                .enumerate()
+                .map(|(index, column)| sql!("c{index}::{}", column.data_type));
+            sql!(
+                "SELECT {} FROM {PROBE}({reads}, {})",
+                columns.joined(", "),
+                self.columns.len()
+            )
         }));
         session.run(&sql!(
             "CREATE OR REPLACE VIEW {} AS {}",
@@ -263,7 +371,10 @@ impl MergedTable {
         ))?;
         let (list, name) = (target.table(TIERS_TABLE), literal(name));
         let parts = literal(&serde_json::to_string(self).map_err(Error::source)?);
-        if session.run(&sql!("UPDATE {list} SET parts = {parts} WHERE table_name = {name}"))? == 0 {
+        if session.run(&sql!(
+            "UPDATE {list} SET parts = {parts} WHERE table_name = {name}"
+        ))? == 0
+        {
             session.run(&sql!("INSERT INTO {list} VALUES ({name}, {parts})"))?;
         }
         Ok(())
@@ -273,30 +384,59 @@ impl MergedTable {
     fn position(&self) -> Option<Sql> {
         match self.tiering_key()? {
             TieringKey::Rowid => Some(ident(&self.key)),
-            TieringKey::Time(index) => {
-                Some(time_position(&ident(&self.columns[index].name), &self.columns[index].data_type))
-            }
+            TieringKey::Time(index) => Some(time_position(
+                &ident(&self.columns[index].name),
+                &self.columns[index].data_type,
+            )),
             TieringKey::Whole => None,
         }
     }
 
     /// Drops the view and deletes the stored definition.
-    pub fn drop_view(Connection { session, target, .. }: &Connection, name: &str) -> Result<()> {
+    pub fn drop_view(
+        Connection {
+            session, target, ..
+        }: &Connection,
+        name: &str,
+    ) -> Result<()> {
         session.run(&sql!("DROP VIEW IF EXISTS {}", target.table(name)))?;
-        session.run(&sql!("DELETE FROM {} WHERE table_name = {}", target.table(TIERS_TABLE), literal(name))).map(drop)
+        session
+            .run(&sql!(
+                "DELETE FROM {} WHERE table_name = {}",
+                target.table(TIERS_TABLE),
+                literal(name)
+            ))
+            .map(drop)
     }
 
     /// Returns the query for the rows in `ranges` that are not in the hot table.
-    fn lake_rows_query(&self, target: &Target, lake: &Target, ranges: &Ranges, counted: impl AsSql) -> Sql {
-        let (names, key, delta) = (self.listed(), ident(&self.key), target.table_in_view(&self.delta()));
-        let there = self.columns.iter().map(|column| sql!("{} AS {}", column.in_lake, ident(&column.name)));
+    fn lake_rows_query(
+        &self,
+        target: &Target,
+        lake: &Target,
+        ranges: &Ranges,
+        counted: impl AsSql,
+    ) -> Sql {
+        let (names, key, delta) = (
+            self.listed(),
+            ident(&self.key),
+            target.table_in_view(&self.delta()),
+        );
+        let there = self
+            .columns
+            .iter()
+            .map(|column| sql!("{} AS {}", column.in_lake, ident(&column.name)));
         let there = there.joined(", ");
         let (table, snapshot) = (lake.table(&self.lake_table), self.snapshot);
         if let Some(marked) = &self.marked {
             let within = marked.within(ranges, |time| sql!("there.{}", time.in_lake));
             let key = marked.key.iter().map(|name| ident(name)).joined(", ");
-            let rows = sql!("SELECT {there} FROM {table} AS there AT (VERSION => {snapshot}) WHERE {within}");
-            return sql!("SELECT {names} FROM (FROM ({rows}) WHERE {counted}) ANTI JOIN {delta} USING ({key})");
+            let rows = sql!(
+                "SELECT {there} FROM {table} AS there AT (VERSION => {snapshot}) WHERE {within}"
+            );
+            return sql!(
+                "SELECT {names} FROM (FROM ({rows}) WHERE {counted}) ANTI JOIN {delta} USING ({key})"
+            );
         }
         let within = ranges.condition(&key);
         sql!(
@@ -306,7 +446,10 @@ impl MergedTable {
     }
 
     fn listed(&self) -> Sql {
-        self.columns.iter().map(|column| ident(&column.name)).joined(", ")
+        self.columns
+            .iter()
+            .map(|column| ident(&column.name))
+            .joined(", ")
     }
 }
 

@@ -35,7 +35,12 @@ impl RecentChanges {
     pub fn watch(&mut self, tables: &Tables, version: Version) {
         if !std::mem::replace(&mut self.knows_all, true) {
             for table in tables.iter() {
-                self.tables.entry(table.name.clone()).or_insert(ChangedKeys { since: version, keys: Vec::new() });
+                self.tables
+                    .entry(table.name.clone())
+                    .or_insert(ChangedKeys {
+                        since: version,
+                        keys: Vec::new(),
+                    });
             }
         }
     }
@@ -47,9 +52,14 @@ impl RecentChanges {
     }
 
     pub fn add(&mut self, table: &str, version: Version, keys: impl Iterator<Item = i64>) {
-        let Some(changed) = self.tables.get_mut(table) else { return };
+        let Some(changed) = self.tables.get_mut(table) else {
+            return;
+        };
         // Keep the list sorted: a failed batch may have reached a later version than this one.
-        let version = changed.keys.last().map_or(version, |(last, _)| version.max(*last));
+        let version = changed
+            .keys
+            .last()
+            .map_or(version, |(last, _)| version.max(*last));
         changed.keys.extend(keys.map(|key| (version, key)));
         if changed.keys.len() > MAX_KEYS {
             self.forget(table);
@@ -58,23 +68,37 @@ impl RecentChanges {
 
     /// Records versions that were coalesced with the following version.
     pub fn skip(&mut self, versions: Range<Version>) {
-        self.skipped.extend((!versions.is_empty()).then_some(versions));
+        self.skipped
+            .extend((!versions.is_empty()).then_some(versions));
     }
 
     /// Discards the changes up to and including `version`.
     pub fn forget_up_to(&mut self, version: Version) {
         self.skipped.retain(|skipped| skipped.end > version);
         for changed in self.tables.values_mut() {
-            changed.keys.drain(..changed.keys.partition_point(|(at, _)| *at <= version));
+            changed
+                .keys
+                .drain(..changed.keys.partition_point(|(at, _)| *at <= version));
             changed.since = changed.since.max(version);
         }
     }
 
     /// Returns the keys that may have changed after `version`, or `None` if they are unknown.
     pub fn changed_after(&self, table: &str, version: Version) -> Option<Vec<i64>> {
-        let was_seen = !self.skipped.iter().any(|skipped| skipped.contains(&version));
-        let changed = self.tables.get(table).filter(|changed| was_seen && changed.since <= version)?;
-        let mut keys: Vec<i64> = changed.keys.iter().filter(|(at, _)| *at > version).map(|(_, key)| *key).collect();
+        let was_seen = !self
+            .skipped
+            .iter()
+            .any(|skipped| skipped.contains(&version));
+        let changed = self
+            .tables
+            .get(table)
+            .filter(|changed| was_seen && changed.since <= version)?;
+        let mut keys: Vec<i64> = changed
+            .keys
+            .iter()
+            .filter(|(at, _)| *at > version)
+            .map(|(_, key)| *key)
+            .collect();
         keys.sort_unstable();
         keys.dedup();
         Some(keys)
@@ -88,12 +112,27 @@ mod tests {
     #[test]
     fn changes_after_a_coalesced_version_are_unknown() {
         let mut recent = RecentChanges::default();
-        recent.tables.insert("t".to_string(), ChangedKeys { since: Version(1), keys: Vec::new() });
+        recent.tables.insert(
+            "t".to_string(),
+            ChangedKeys {
+                since: Version(1),
+                keys: Vec::new(),
+            },
+        );
         recent.skip(Version(2)..Version(5));
         recent.add("t", Version(5), [7].into_iter());
-        for (version, keys) in [(1, Some(vec![7])), (2, None), (4, None), (5, Some(Vec::new()))] {
+        for (version, keys) in [
+            (1, Some(vec![7])),
+            (2, None),
+            (4, None),
+            (5, Some(Vec::new())),
+        ] {
             recent.forget_up_to(Version(version));
-            assert_eq!(recent.changed_after("t", Version(version)), keys, "{version}");
+            assert_eq!(
+                recent.changed_after("t", Version(version)),
+                keys,
+                "{version}"
+            );
         }
     }
 }

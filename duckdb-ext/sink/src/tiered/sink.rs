@@ -50,7 +50,11 @@ pub struct TieredSink {
 }
 
 impl TieredSink {
-    pub fn new(native: NativeSink, merged: BTreeMap<String, MergedTable>, link: Arc<TierLink>) -> TieredSink {
+    pub fn new(
+        native: NativeSink,
+        merged: BTreeMap<String, MergedTable>,
+        link: Arc<TierLink>,
+    ) -> TieredSink {
         let writer = TieredSink {
             native,
             link,
@@ -70,15 +74,21 @@ impl TieredSink {
     }
 
     fn publish_pinned_snapshots(&self) {
-        let reading = self.merged.values().filter(|merged| !merged.ranges.is_empty());
-        self.link.pin(reading.map(|merged| merged.snapshot).collect());
+        let reading = self
+            .merged
+            .values()
+            .filter(|merged| !merged.ranges.is_empty());
+        self.link
+            .pin(reading.map(|merged| merged.snapshot).collect());
     }
 
     /// Returns `tables` with each merged table replaced by its hot table.
     fn native_tables(&self, tables: &Tables) -> Tables {
         let mut native = tables.clone();
         if !self.merged.is_empty() {
-            let hot = tables.iter().filter_map(|table| Some(self.merged.get(&table.name)?.hot_table(table)));
+            let hot = tables
+                .iter()
+                .filter_map(|table| Some(self.merged.get(&table.name)?.hot_table(table)));
             hot.for_each(|table| native.add(table));
         }
         native
@@ -87,20 +97,38 @@ impl TieredSink {
     /// Stores a merged table and creates its view. Reads are counted only if `source` is given.
     fn create_view(&mut self, name: &str, source: Option<&str>, merged: MergedTable) -> Result<()> {
         let connection = self.native.connection();
-        let reads = source.filter(|_| self.link.tracker.is_some()).map(|source| {
-            let (link, table) = (Arc::downgrade(&self.link), source.to_ascii_lowercase());
-            let (columns, is_whole) = (merged.column_names(), merged.tiering_key() == Some(TieringKey::Whole));
-            connection.session.register(Arc::new(ReadCounter { link, table, columns, is_whole }))
-        });
-        merged.create_view(connection, &self.link.lake, name, reads.as_ref().map(|reads| reads.number))?;
-        self.reads.extend(reads.map(|reads| (merged.number(), reads)));
+        let reads = source
+            .filter(|_| self.link.tracker.is_some())
+            .map(|source| {
+                let (link, table) = (Arc::downgrade(&self.link), source.to_ascii_lowercase());
+                let (columns, is_whole) = (
+                    merged.column_names(),
+                    merged.tiering_key() == Some(TieringKey::Whole),
+                );
+                connection.session.register(Arc::new(ReadCounter {
+                    link,
+                    table,
+                    columns,
+                    is_whole,
+                }))
+            });
+        merged.create_view(
+            connection,
+            &self.link.lake,
+            name,
+            reads.as_ref().map(|reads| reads.number),
+        )?;
+        self.reads
+            .extend(reads.map(|reads| (merged.number(), reads)));
         Arc::make_mut(&mut self.merged).insert(name.to_string(), merged);
         Ok(())
     }
 
     /// Drops a merged table's view and delta. Returns the name of the remaining hot table.
     fn unmerge(&mut self, name: &str) -> Result<Option<String>> {
-        let Some(merged) = Arc::make_mut(&mut self.merged).remove(name) else { return Ok(None) };
+        let Some(merged) = Arc::make_mut(&mut self.merged).remove(name) else {
+            return Ok(None);
+        };
         self.reads.remove(&merged.number());
         MergedTable::drop_view(self.native.connection(), name)?;
         self.native.drop_table(&merged.delta(), true)?;
@@ -109,32 +137,57 @@ impl TieredSink {
 
     /// Starts a merged table. Returns `None` if its keys at version `at` may collide in the
     /// mirror's column types (see `marks`).
-    fn begin_merged(&mut self, table: &MirrorTable, source: &dyn Source, at: Version) -> Result<Option<MergedTable>> {
+    fn begin_merged(
+        &mut self,
+        table: &MirrorTable,
+        source: &dyn Source,
+        at: Version,
+    ) -> Result<Option<MergedTable>> {
         if self.unmarkable.contains(&table.name) || !has_plain_keys(source, table, at)? {
             self.unmarkable.insert(table.name.clone());
             return Ok(None);
         }
         // A timestamp in the name makes a collision with a source table unlikely.
-        let number = self.merged.values().map(|merged| merged.number() + 1).fold(now_ms(), i64::max);
+        let number = self
+            .merged
+            .values()
+            .map(|merged| merged.number() + 1)
+            .fold(now_ms(), i64::max);
         MergedTable::begin(self.native.connection(), table, number).map(Some)
     }
 
     /// Returns the lake's table and the tiering key, if rows may be read from the lake. That
     /// excludes tables with a history, which would read the lake in every batch. If the tiering key
     /// has changed, all rows must first return to the hot tier.
-    fn in_lake<'s>(&self, inventory: &'s LakeInventory, table: &MirrorTable) -> Option<(&'s LakeTable, TieringKey)> {
-        let lake = inventory.table(&table.source).filter(|lake| has_same_rows(table, &lake.table))?;
-        let reading = self.merged.get(&table.name).filter(|merged| !merged.ranges.is_empty());
-        let tiering_key = TieringKey::of(&self.link.rules, table).or_else(|| reading?.tiering_key())?;
+    fn in_lake<'s>(
+        &self,
+        inventory: &'s LakeInventory,
+        table: &MirrorTable,
+    ) -> Option<(&'s LakeTable, TieringKey)> {
+        let lake = inventory
+            .table(&table.source)
+            .filter(|lake| has_same_rows(table, &lake.table))?;
+        let reading = self
+            .merged
+            .get(&table.name)
+            .filter(|merged| !merged.ranges.is_empty());
+        let tiering_key =
+            TieringKey::of(&self.link.rules, table).or_else(|| reading?.tiering_key())?;
         let keeps_key = reading.is_none_or(|merged| merged.tiering_key() == Some(tiering_key));
-        (keeps_key && table.history().is_none() && !self.native.is_shared(&table.name)).then_some((lake, tiering_key))
+        (keeps_key && table.history().is_none() && !self.native.is_shared(&table.name))
+            .then_some((lake, tiering_key))
     }
 
     /// Returns an unprocessed inventory, unless it is ahead of `version`.
     fn new_inventory(&self, version: Version) -> Option<Arc<LakeInventory>> {
-        let is_known =
-            |inventory: &Arc<LakeInventory>| self.inventory.as_ref().is_some_and(|known| Arc::ptr_eq(known, inventory));
-        self.link.inventory().filter(|inventory| inventory.version <= version && !is_known(inventory))
+        let is_known = |inventory: &Arc<LakeInventory>| {
+            self.inventory
+                .as_ref()
+                .is_some_and(|known| Arc::ptr_eq(known, inventory))
+        };
+        self.link
+            .inventory()
+            .filter(|inventory| inventory.version <= version && !is_known(inventory))
     }
 
     /// Moves one slice of a table as the inventory requires, in the caller's transaction. Returns
@@ -152,14 +205,21 @@ impl TieredSink {
         };
         let lake = self.in_lake(inventory, table);
         let current = || known.as_ref().map(|known| known.ranges.clone());
-        let wanted = lake.and_then(|(lake, _)| lake.old.clone().or_else(current)).unwrap_or_default();
+        let wanted = lake
+            .and_then(|(lake, _)| lake.old.clone().or_else(current))
+            .unwrap_or_default();
         let stays_merged = !wanted.is_empty() || lake.is_some() && self.link.tracker.is_some();
         let mut merged = match &known {
             Some(known) => known.clone(),
             None if !stays_merged => return Ok(false),
             None => {
-                let Some(merged) = self.begin_merged(table, source, at)? else { return Ok(false) };
-                self.native.alter(&Step::RenameTable { from: table.name.clone(), to: merged.hot() })?;
+                let Some(merged) = self.begin_merged(table, source, at)? else {
+                    return Ok(false);
+                };
+                self.native.alter(&Step::RenameTable {
+                    from: table.name.clone(),
+                    to: merged.hot(),
+                })?;
                 merged
             }
         };
@@ -169,17 +229,25 @@ impl TieredSink {
             lake.filter(|_| merged.ranges.is_empty() || merged.snapshot != inventory.snapshot)
         {
             merged.pin(connection, table, (inventory, lake, tiering_key), &changed)?;
-            self.bloated.extend((tiering_key != TieringKey::Rowid).then(|| table.name.clone()));
+            self.bloated
+                .extend((tiering_key != TieringKey::Rowid).then(|| table.name.clone()));
         }
         // Earlier changes have no marks, so no row can be evicted until the lake has them.
         if known.is_none() && !table.key_is_rowid && !changed.is_empty() {
             self.recent.forget(&table.name);
-            return self.create_view(&table.name, Some(&table.source), merged).map(|()| false);
+            return self
+                .create_view(&table.name, Some(&table.source), merged)
+                .map(|()| false);
         }
-        let sized = inventory.table(&table.source).filter(|_| merged.tiering_key() != Some(TieringKey::Whole));
+        let sized = inventory
+            .table(&table.source)
+            .filter(|_| merged.tiering_key() != Some(TieringKey::Whole));
         let sized = sized.and_then(|lake| Some((1 << lake.slice_bits(), lake.span()?)));
         let (keys, counted) = sized.unwrap_or((1, (0, -1)));
-        let (evicted, fetched) = (wanted.without(&merged.ranges), merged.ranges.without(&wanted));
+        let (evicted, fetched) = (
+            wanted.without(&merged.ranges),
+            merged.ranges.without(&wanted),
+        );
         if !evicted.is_empty() {
             tracing::debug!(table = table.name, "evicting a slice from the hot tier");
             merged.evict(connection, table, &evicted.prefix(keys, counted), &changed)?;
@@ -190,17 +258,28 @@ impl TieredSink {
         } else if !stays_merged {
             let hot = self.unmerge(&table.name)?.unwrap_or_default();
             // The next step may merge the table again with another tiering key.
-            return self.native.alter(&Step::RenameTable { from: hot, to: table.name.clone() }).map(|()| true);
+            return self
+                .native
+                .alter(&Step::RenameTable {
+                    from: hot,
+                    to: table.name.clone(),
+                })
+                .map(|()| true);
         }
         if known.as_ref() == Some(&merged) {
             return self.shrink(table);
         }
-        self.create_view(&table.name, Some(&table.source), merged).map(|()| true)
+        self.create_view(&table.name, Some(&table.source), merged)
+            .map(|()| true)
     }
 
     /// Reclaims the space of evicted rows. This is a table's last step, so it returns false.
     fn shrink(&mut self, table: &MirrorTable) -> Result<bool> {
-        if let Some(merged) = self.merged.get(&table.name).filter(|_| self.bloated.remove(&table.name)) {
+        if let Some(merged) = self
+            .merged
+            .get(&table.name)
+            .filter(|_| self.bloated.remove(&table.name))
+        {
             self.native.shrink(&merged.hot_table(table))?;
         }
         Ok(false)
@@ -210,31 +289,54 @@ impl TieredSink {
     fn record_changes(&mut self, table: &MirrorTable, changes: &NetTable) {
         let changes = changes.changes.iter();
         match table.key_is_rowid {
-            true => self.recent.add(&table.name, self.at, changes.clone().filter_map(|(key, _)| rowid(key))),
-            false => self.recent.add(&table.name, self.at, changes.clone().take(1).map(|_| 0)),
+            true => self.recent.add(
+                &table.name,
+                self.at,
+                changes.clone().filter_map(|(key, _)| rowid(key)),
+            ),
+            false => self
+                .recent
+                .add(&table.name, self.at, changes.clone().take(1).map(|_| 0)),
         }
         if let Some(tracker) = &self.link.tracker
             && let Some(tiering_key) = TieringKey::of(&self.link.rules, table)
         {
             let positions = changes.filter_map(|change| tiering_key.position_of(table, change));
-            tracker.lock().count_rows(&table.source.to_ascii_lowercase(), positions, true, now_ms());
+            tracker.lock().count_rows(
+                &table.source.to_ascii_lowercase(),
+                positions,
+                true,
+                now_ms(),
+            );
         }
     }
 
     fn count_changed_columns(&self, commits: &[Commit], tables: &Tables) {
-        let Some(tracker) = &self.link.tracker else { return };
+        let Some(tracker) = &self.link.tracker else {
+            return;
+        };
         let mut changed = HashSet::new();
         for changes in commits.iter().flat_map(|commit| &commit.tables) {
-            let Some(table) = tables.position(&changes.table) else { continue };
+            let Some(table) = tables.position(&changes.table) else {
+                continue;
+            };
             for row in &changes.rows {
-                let RowChange::Update { new, .. } = row else { continue };
-                let columns = (0..new.len()).filter(|index| new[*index].is_some() && !changes.key.contains(index));
+                let RowChange::Update { new, .. } = row else {
+                    continue;
+                };
+                let columns = (0..new.len())
+                    .filter(|index| new[*index].is_some() && !changes.key.contains(index));
                 changed.extend(columns.map(|column| (table, column)));
             }
         }
         for (table, column) in changed {
             if let Some(column) = tables[table].columns.get(column) {
-                tracker.lock().count_column(&tables[table].source.to_ascii_lowercase(), &column.name, true, now_ms());
+                tracker.lock().count_column(
+                    &tables[table].source.to_ascii_lowercase(),
+                    &column.name,
+                    true,
+                    now_ms(),
+                );
             }
         }
     }
@@ -243,9 +345,20 @@ impl TieredSink {
 /// Returns deletions for the keys that the batch inserted and deleted again, omitting those that do
 /// not fit the key's types.
 fn transient(table: &MirrorTable, changes: &NetTable) -> NetTable {
-    let fits = |key: &&Row| key.iter().zip(table.key_columns()).all(|(part, of)| fit(part, of.column_type).is_some());
-    let changes = changes.transient.iter().filter(fits).map(|key| (key.clone(), Net::Delete));
-    NetTable { changes: changes.collect(), ..NetTable::default() }
+    let fits = |key: &&Row| {
+        key.iter()
+            .zip(table.key_columns())
+            .all(|(part, of)| fit(part, of.column_type).is_some())
+    };
+    let changes = changes
+        .transient
+        .iter()
+        .filter(fits)
+        .map(|key| (key.clone(), Net::Delete));
+    NetTable {
+        changes: changes.collect(),
+        ..NetTable::default()
+    }
 }
 
 /// Returns true if two tables at the same version have the same rows, ignoring names. The tiers
@@ -253,11 +366,19 @@ fn transient(table: &MirrorTable, changes: &NetTable) -> NetTable {
 fn has_same_rows(one: &MirrorTable, other: &MirrorTable) -> bool {
     let made_by = |table: &MirrorTable| {
         table.projection.as_ref().map(|projection| {
-            let visible = projection.outputs.iter().map(|column| (column.expression.clone(), column.data_type.clone()));
-            (projection.inputs.clone(), projection.condition.clone(), visible.collect::<Vec<_>>())
+            let visible = projection
+                .outputs
+                .iter()
+                .map(|column| (column.expression.clone(), column.data_type.clone()));
+            (
+                projection.inputs.clone(),
+                projection.condition.clone(),
+                visible.collect::<Vec<_>>(),
+            )
         })
     };
-    let are_alike = one.key == other.key && one.types() == other.types() && made_by(one) == made_by(other);
+    let are_alike =
+        one.key == other.key && one.types() == other.types() && made_by(one) == made_by(other);
     one.key_is_rowid == other.key_is_rowid && (are_alike || one.has_same_output(other))
 }
 
@@ -271,9 +392,10 @@ impl SchemaWriter for TieredSink {
     }
 
     fn is_intact(&self, table: &MirrorTable) -> bool {
-        self.merged
-            .get(&table.name)
-            .map_or_else(|| self.native.is_intact(table), |merged| self.native.is_intact(&merged.hot_table(table)))
+        self.merged.get(&table.name).map_or_else(
+            || self.native.is_intact(table),
+            |merged| self.native.is_intact(&merged.hot_table(table)),
+        )
     }
 
     fn can_alter(&self, table: &str) -> bool {
@@ -287,7 +409,9 @@ impl SchemaWriter for TieredSink {
     fn alter(&mut self, step: &Step) -> Result<()> {
         let name = step.table();
         self.recent.forget(name);
-        let Some(mut merged) = self.merged.get(name).cloned() else { return self.native.alter(step) };
+        let Some(mut merged) = self.merged.get(name).cloned() else {
+            return self.native.alter(step);
+        };
         // The new view has no read counter until the next flush.
         match step {
             Step::Drop { .. } => self.drop_table(name, true),
@@ -297,7 +421,10 @@ impl SchemaWriter for TieredSink {
                 self.create_view(to, None, merged)
             }
             _ => {
-                merged.alter(step).iter().try_for_each(|step| self.native.alter(step))?;
+                merged
+                    .alter(step)
+                    .iter()
+                    .try_for_each(|step| self.native.alter(step))?;
                 self.create_view(name, None, merged)
             }
         }
@@ -306,7 +433,8 @@ impl SchemaWriter for TieredSink {
     fn drop_table(&mut self, table: &str, is_valid: bool) -> Result<()> {
         self.recent.forget(table);
         let hot = self.unmerge(table)?;
-        self.native.drop_table(hot.as_deref().unwrap_or(table), is_valid)
+        self.native
+            .drop_table(hot.as_deref().unwrap_or(table), is_valid)
     }
 
     fn create_table(&mut self, table: &MirrorTable, scan: &Arc<dyn TableScan>) -> Result<()> {
@@ -328,7 +456,9 @@ impl RowWriter for TieredSink {
     /// For a merged table, schedules a rebuild of only the hot table after the batch. A full reload
     /// is requested only for a key that cannot be marked.
     fn is_bloated(&mut self, table: &MirrorTable, changes: &NetTable) -> Result<bool> {
-        let Some(merged) = self.merged.get(&table.name) else { return self.native.is_bloated(table, changes) };
+        let Some(merged) = self.merged.get(&table.name) else {
+            return self.native.is_bloated(table, changes);
+        };
         let hot = match table.key_is_rowid {
             true => merged.ranges.complement().part_of(table, changes),
             false if changes_plain_keys(table, changes) => Some(Cow::Borrowed(changes)),
@@ -347,21 +477,39 @@ impl RowWriter for TieredSink {
         // The lake may be at a version inside this batch, and so hold rows that the batch inserts
         // and deletes again.
         let transient = transient(table, changes);
-        [&transient, changes].into_iter().for_each(|changes| self.record_changes(table, changes));
-        let Some(merged) = self.merged.get(&table.name) else { return self.native.write(table, changes) };
-        let (connection, hot, delta) = (self.native.connection(), merged.hot_table(table), merged.delta());
+        [&transient, changes]
+            .into_iter()
+            .for_each(|changes| self.record_changes(table, changes));
+        let Some(merged) = self.merged.get(&table.name) else {
+            return self.native.write(table, changes);
+        };
+        let (connection, hot, delta) = (
+            self.native.connection(),
+            merged.hot_table(table),
+            merged.delta(),
+        );
         for changes in [&transient, changes] {
-            let outcome = match table.key_is_rowid.then(|| merged.ranges.part_of(table, changes)) {
+            let outcome = match table
+                .key_is_rowid
+                .then(|| merged.ranges.part_of(table, changes))
+            {
                 None => marks::write(connection, &hot, &delta, changes, self.at)?,
                 Some(None) => Outcome::Applied,
-                Some(Some(others)) => delta::write(connection, table, &delta, Search::Recurring, &others)?,
+                Some(Some(others)) => {
+                    delta::write(connection, table, &delta, Search::Recurring, &others)?
+                }
             };
             if outcome != Outcome::Applied {
                 return Ok(outcome);
             }
         }
-        let changes = table.key_is_rowid.then(|| merged.ranges.complement().part_of(table, changes)).flatten();
-        changes.map_or(Ok(Outcome::Applied), |changes| self.native.write(&hot, &changes))
+        let changes = table
+            .key_is_rowid
+            .then(|| merged.ranges.complement().part_of(table, changes))
+            .flatten();
+        changes.map_or(Ok(Outcome::Applied), |changes| {
+            self.native.write(&hot, &changes)
+        })
     }
 }
 
@@ -399,18 +547,28 @@ impl Sink for TieredSink {
 
     fn prepare(&mut self, batch: &Batch<'_>) -> Result<()> {
         self.at = batch.commits.last().map_or(self.at, |last| last.version);
-        batch.commits.iter().for_each(|commit| self.recent.skip(commit.first..commit.version));
+        batch
+            .commits
+            .iter()
+            .for_each(|commit| self.recent.skip(commit.first..commit.version));
         // Inventories use source names, which can change without a schema step in the mirror.
-        let changes = batch.commits.iter().flat_map(|commit| commit.schema.as_deref().unwrap_or_default());
+        let changes = batch
+            .commits
+            .iter()
+            .flat_map(|commit| commit.schema.as_deref().unwrap_or_default());
         for index in changes.filter_map(|change| batch.tables.position(change.before.as_ref()?)) {
             self.recent.forget(&batch.tables[index].name);
         }
         self.count_changed_columns(batch.commits, batch.tables);
-        self.native.prepare(&Batch { tables: &self.native_tables(batch.tables), ..*batch })
+        self.native.prepare(&Batch {
+            tables: &self.native_tables(batch.tables),
+            ..*batch
+        })
     }
 
     fn build_indexes(&mut self, tables: &Tables, is_cancelled: &(dyn Fn() -> bool + Sync)) {
-        self.native.build_indexes(&self.native_tables(tables), is_cancelled);
+        self.native
+            .build_indexes(&self.native_tables(tables), is_cancelled);
     }
 
     /// After an attach or a loss in the lake, also reports the tables whose snapshots are unusable.
@@ -421,13 +579,20 @@ impl Sink for TieredSink {
             self.inventory = None;
             self.due.clear();
             for table in tables.iter() {
-                let Some(merged) = self.merged.get(&table.name).cloned() else { continue };
+                let Some(merged) = self.merged.get(&table.name).cloned() else {
+                    continue;
+                };
                 // Recreate the view, because the lake may now be attached under another name.
                 let is_sound = (merged.ranges.is_empty() || merged.snapshot >= first_readable)
                     && merged.has_valid_snapshot(self.connection(), &self.link.lake)
-                    && self.create_view(&table.name, Some(&table.source), merged).is_ok();
+                    && self
+                        .create_view(&table.name, Some(&table.source), merged)
+                        .is_ok();
                 if !is_sound {
-                    tracing::warn!(table = table.name, "the lake snapshot of a tiered table is unusable");
+                    tracing::warn!(
+                        table = table.name,
+                        "the lake snapshot of a tiered table is unusable"
+                    );
                     drift.insert(table.source.clone());
                 }
             }
@@ -437,7 +602,9 @@ impl Sink for TieredSink {
     }
 
     fn fork(&mut self, _: &MirrorTable, _: &str, _: &Arc<()>) -> Result<Fork> {
-        Err(Error::input("base_mirror := ... can't name a tiered mirror: omit base_mirror to copy the tables"))
+        Err(Error::input(
+            "base_mirror := ... can't name a tiered mirror: omit base_mirror to copy the tables",
+        ))
     }
 
     fn create_overlay(&mut self, fork: &Fork, table: &MirrorTable) -> Result<()> {
@@ -454,25 +621,50 @@ impl Sink for TieredSink {
 }
 
 impl Tier for TieredSink {
-    fn load_from_lake(&mut self, table: &mut MirrorTable, source: &dyn Source, at: Version) -> Result<Option<u64>> {
-        let Some(inventory) = self.link.inventory().filter(|inventory| inventory.version == at) else {
+    fn load_from_lake(
+        &mut self,
+        table: &mut MirrorTable,
+        source: &dyn Source,
+        at: Version,
+    ) -> Result<Option<u64>> {
+        let Some(inventory) = self
+            .link
+            .inventory()
+            .filter(|inventory| inventory.version == at)
+        else {
             return Ok(None);
         };
         let is_of_use = |lake: &&LakeTable| lake.has_old() && !lake.has_rejects;
-        let Some(lake) = inventory.table(&table.source).filter(is_of_use) else { return Ok(None) };
+        let Some(lake) = inventory.table(&table.source).filter(is_of_use) else {
+            return Ok(None);
+        };
         if table.projection.is_none() && lake.table.projection.is_none() {
             for (column, there) in table.columns.iter_mut().zip(&lake.table.columns) {
                 (column.column_type, column.narrower) = (there.column_type, there.narrower.clone());
             }
         }
-        let Some((_, tiering_key)) = self.in_lake(&inventory, table) else { return Ok(None) };
-        let Some(mut merged) = self.begin_merged(table, source, at)? else { return Ok(None) };
+        let Some((_, tiering_key)) = self.in_lake(&inventory, table) else {
+            return Ok(None);
+        };
+        let Some(mut merged) = self.begin_merged(table, source, at)? else {
+            return Ok(None);
+        };
         let (hot, connection) = (merged.hot_table(table), self.native.connection());
-        connection.session.run(&connection.target.create_table(&hot, &[]))?;
+        connection
+            .session
+            .run(&connection.target.create_table(&hot, &[]))?;
         merged.pin(connection, table, (&inventory, lake, tiering_key), &[])?;
         merged.ranges = Ranges::default().complement();
-        let fetched = merged.fetch(connection, &self.link.lake, &lake.old.clone().unwrap_or_default().complement())?;
-        let there = sql!("{} AT (VERSION => {})", self.link.lake.table(&lake.table.name), inventory.snapshot);
+        let fetched = merged.fetch(
+            connection,
+            &self.link.lake,
+            &lake.old.clone().unwrap_or_default().complement(),
+        )?;
+        let there = sql!(
+            "{} AT (VERSION => {})",
+            self.link.lake.table(&lake.table.name),
+            inventory.snapshot
+        );
         let rows = connection.session.count(&there)?;
         self.native.filled(&hot, fetched)?;
         self.recent.forget(&table.name);
@@ -485,7 +677,8 @@ impl Tier for TieredSink {
     }
 
     fn has_move(&self, version: Version) -> bool {
-        !self.has_unchecked_loss() && (!self.due.is_empty() || self.new_inventory(version).is_some())
+        !self.has_unchecked_loss()
+            && (!self.due.is_empty() || self.new_inventory(version).is_some())
     }
 
     /// A table whose move fails is not retried until the next inventory.
@@ -499,8 +692,8 @@ impl Tier for TieredSink {
             self.recent.forget_up_to(inventory.version);
             let may_merge = |lake: &LakeTable| lake.has_old() || self.link.tracker.is_some();
             for table in tables.iter() {
-                let is_due =
-                    self.merged.contains_key(&table.name) || inventory.table(&table.source).is_some_and(may_merge);
+                let is_due = self.merged.contains_key(&table.name)
+                    || inventory.table(&table.source).is_some_and(may_merge);
                 if is_due && !self.due.contains(&table.source) {
                     self.due.push_back(table.source.clone());
                 }
@@ -508,7 +701,9 @@ impl Tier for TieredSink {
             self.inventory = Some(inventory);
         }
         let index = self.due.pop_front().and_then(|name| tables.position(&name));
-        let (Some(index), Some(inventory)) = (index, self.inventory.clone()) else { return Ok(()) };
+        let (Some(index), Some(inventory)) = (index, self.inventory.clone()) else {
+            return Ok(());
+        };
         self.begin()?;
         let stepped = self.step(&inventory, &tables[index], source, version);
         let ended = self.end(stepped.is_ok());
@@ -521,6 +716,8 @@ impl Tier for TieredSink {
     }
 
     fn native_parts(&self, table: &str) -> Option<[String; 2]> {
-        self.merged.get(table).map(|merged| [merged.hot(), merged.delta()])
+        self.merged
+            .get(table)
+            .map(|merged| [merged.hot(), merged.delta()])
     }
 }

@@ -45,7 +45,11 @@ impl Count {
 
     fn add(&mut self, policy: &TemperaturePolicy, now_ms: i64) {
         if self.all == 0 || now_ms - self.last_ms >= TICK_MS {
-            *self = Count { all: self.all + 1, decayed: self.at(policy, now_ms) + 1.0, last_ms: now_ms };
+            *self = Count {
+                all: self.all + 1,
+                decayed: self.at(policy, now_ms) + 1.0,
+                last_ms: now_ms,
+            };
         }
     }
 }
@@ -66,7 +70,11 @@ struct Heat {
 
 impl Heat {
     fn count(&mut self, is_change: bool) -> &mut Count {
-        if is_change { &mut self.changes } else { &mut self.reads }
+        if is_change {
+            &mut self.changes
+        } else {
+            &mut self.reads
+        }
     }
 
     fn last_ms(&self) -> i64 {
@@ -76,7 +84,8 @@ impl Heat {
     fn temperature(&self, policy: &TemperaturePolicy, bytes: f64, now_ms: i64) -> f64 {
         let [frequency, recency, size] = policy.weights;
         let accesses = self.reads.at(policy, now_ms) + self.changes.at(policy, now_ms);
-        let sum = frequency * accesses / (accesses + HALF_FREQUENCY) + recency * decay(policy, now_ms - self.last_ms())
+        let sum = frequency * accesses / (accesses + HALF_FREQUENCY)
+            + recency * decay(policy, now_ms - self.last_ms())
             - size * bytes / (bytes + HALF_SIZE);
         (sum / (frequency + recency)).max(0.0)
     }
@@ -106,9 +115,10 @@ impl Slicing {
     fn range(&self, number: i64) -> (i64, i64) {
         match self.tiering_key {
             TieringKey::Whole => (i64::MIN, i64::MAX),
-            TieringKey::Time(_) | TieringKey::Rowid => {
-                (number << self.bits, number << self.bits | ((1 << self.bits) - 1))
-            }
+            TieringKey::Time(_) | TieringKey::Rowid => (
+                number << self.bits,
+                number << self.bits | ((1 << self.bits) - 1),
+            ),
         }
     }
 }
@@ -149,7 +159,10 @@ pub struct AccessTracker {
 
 impl AccessTracker {
     pub fn new(policy: TemperaturePolicy) -> AccessTracker {
-        AccessTracker { policy, tables: BTreeMap::new() }
+        AccessTracker {
+            policy,
+            tables: BTreeMap::new(),
+        }
     }
 
     /// Sets the tables to track. Accesses to other tables are ignored.
@@ -157,30 +170,59 @@ impl AccessTracker {
         let mut known = std::mem::take(&mut self.tables);
         for (name, slicing) in tables {
             // Keep the counters if the key density has changed only slightly.
-            let is_near = |bits: u32| slicing.tiering_key == TieringKey::Whole || bits.abs_diff(slicing.bits) < 2;
-            let table = match known
-                .remove(&name)
-                .filter(|table| table.slicing.tiering_key == slicing.tiering_key && is_near(table.slicing.bits))
-            {
-                Some(table) => Table { slicing: Slicing { bits: table.slicing.bits, ..slicing }, ..table },
-                None => Table { slicing, slices: BTreeMap::new(), columns: BTreeMap::new() },
+            let is_near = |bits: u32| {
+                slicing.tiering_key == TieringKey::Whole || bits.abs_diff(slicing.bits) < 2
+            };
+            let table = match known.remove(&name).filter(|table| {
+                table.slicing.tiering_key == slicing.tiering_key && is_near(table.slicing.bits)
+            }) {
+                Some(table) => Table {
+                    slicing: Slicing {
+                        bits: table.slicing.bits,
+                        ..slicing
+                    },
+                    ..table
+                },
+                None => Table {
+                    slicing,
+                    slices: BTreeMap::new(),
+                    columns: BTreeMap::new(),
+                },
             };
             self.tables.insert(name, table);
         }
     }
 
-    pub fn count_rows(&mut self, table: &str, positions: impl Iterator<Item = i64>, is_change: bool, now_ms: i64) {
-        let Some(table) = self.tables.get_mut(table) else { return };
+    pub fn count_rows(
+        &mut self,
+        table: &str,
+        positions: impl Iterator<Item = i64>,
+        is_change: bool,
+        now_ms: i64,
+    ) {
+        let Some(table) = self.tables.get_mut(table) else {
+            return;
+        };
         let (slicing, mut last) = (table.slicing, None);
         let slices = positions.filter_map(|position| slicing.number(position));
         for slice in slices.filter(|slice| last.replace(*slice) != Some(*slice)) {
-            table.slices.entry(slice).or_default().count(is_change).add(&self.policy, now_ms);
+            table
+                .slices
+                .entry(slice)
+                .or_default()
+                .count(is_change)
+                .add(&self.policy, now_ms);
         }
     }
 
     pub fn count_column(&mut self, table: &str, column: &str, is_change: bool, now_ms: i64) {
         if let Some(table) = self.tables.get_mut(table) {
-            table.columns.entry(column.to_string()).or_default().count(is_change).add(&self.policy, now_ms);
+            table
+                .columns
+                .entry(column.to_string())
+                .or_default()
+                .count(is_change)
+                .add(&self.policy, now_ms);
         }
     }
 
@@ -189,17 +231,28 @@ impl AccessTracker {
         let policy = self.policy;
         let mut wanted: Vec<(f64, u64, &mut Heat, i64)> = Vec::new();
         for (name, table) in &mut self.tables {
-            let old: Vec<bool> = table.slices.keys().map(|slice| is_old(name, table.slicing.range(*slice))).collect();
+            let old: Vec<bool> = table
+                .slices
+                .keys()
+                .map(|slice| is_old(name, table.slicing.range(*slice)))
+                .collect();
             for (heat, is_old) in table.slices.values_mut().zip(old) {
                 let temperature = heat.temperature(&policy, table.slicing.bytes, now_ms);
                 let was_above = std::mem::replace(&mut heat.was_above, temperature > PROMOTE_ABOVE);
                 let rank = match heat.hot_since_ms.take() {
                     _ if !is_old => None,
-                    Some(since) if ((now_ms - since) as f64) < MIN_RESIDENCE * policy.half_life_ms as f64 => {
+                    Some(since)
+                        if ((now_ms - since) as f64)
+                            < MIN_RESIDENCE * policy.half_life_ms as f64 =>
+                    {
                         Some((2.0, since))
                     }
-                    Some(since) => (temperature >= DEMOTE_BELOW).then_some((temperature + MARGIN, since)),
-                    None => (was_above && temperature > PROMOTE_ABOVE).then_some((temperature, now_ms)),
+                    Some(since) => {
+                        (temperature >= DEMOTE_BELOW).then_some((temperature + MARGIN, since))
+                    }
+                    None => {
+                        (was_above && temperature > PROMOTE_ABOVE).then_some((temperature, now_ms))
+                    }
                 };
                 wanted.extend(rank.map(|(rank, since)| (rank, table.slicing.rows, heat, since)));
             }
@@ -215,7 +268,9 @@ impl AccessTracker {
 
     /// Returns the ranges that the last evaluation chose as hot.
     pub fn hot(&self, table: &str) -> Ranges {
-        let Some(table) = self.tables.get(table) else { return Ranges::default() };
+        let Some(table) = self.tables.get(table) else {
+            return Ranges::default();
+        };
         table
             .slices
             .iter()
@@ -227,19 +282,29 @@ impl AccessTracker {
     pub fn stats(&self, now_ms: i64) -> Vec<AccessStats> {
         let of_table = |(name, table): (&String, &Table)| {
             let slices = table.slices.iter().map(|(slice, heat)| {
-                (None, Some((table.slicing.tiering_key, table.slicing.range(*slice))), table.slicing.bytes, heat)
+                (
+                    None,
+                    Some((table.slicing.tiering_key, table.slicing.range(*slice))),
+                    table.slicing.bytes,
+                    heat,
+                )
             });
-            let columns = table.columns.iter().map(|(column, heat)| (Some(column.clone()), None, 0.0, heat));
-            let readings = slices.chain(columns).map(|(column, slice, bytes, heat)| AccessStats {
-                table: name.clone(),
-                column,
-                slice,
-                reads: heat.reads.all,
-                changes: heat.changes.all,
-                last_ms: heat.last_ms(),
-                temperature: heat.temperature(&self.policy, bytes, now_ms),
-                is_hot: heat.hot_since_ms.is_some(),
-            });
+            let columns = table
+                .columns
+                .iter()
+                .map(|(column, heat)| (Some(column.clone()), None, 0.0, heat));
+            let readings = slices
+                .chain(columns)
+                .map(|(column, slice, bytes, heat)| AccessStats {
+                    table: name.clone(),
+                    column,
+                    slice,
+                    reads: heat.reads.all,
+                    changes: heat.changes.all,
+                    last_ms: heat.last_ms(),
+                    temperature: heat.temperature(&self.policy, bytes, now_ms),
+                    is_hot: heat.hot_since_ms.is_some(),
+                });
             readings.collect::<Vec<_>>()
         };
         self.tables.iter().flat_map(of_table).collect()

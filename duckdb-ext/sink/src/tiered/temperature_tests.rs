@@ -8,9 +8,17 @@ const BITS: u32 = 17;
 
 /// Returns a tracker for one table, of which `capacity` slices may be hot.
 fn tracker(capacity: u64) -> AccessTracker {
-    let mut tracker =
-        AccessTracker::new(TemperaturePolicy { half_life_ms: HOUR, weights: [6.0, 4.0, 1.0], rows: capacity << BITS });
-    let slices = Slicing { tiering_key: TieringKey::Rowid, bits: BITS, rows: 1 << 17, bytes: f64::from(1 << 21) };
+    let mut tracker = AccessTracker::new(TemperaturePolicy {
+        half_life_ms: HOUR,
+        weights: [6.0, 4.0, 1.0],
+        rows: capacity << BITS,
+    });
+    let slices = Slicing {
+        tiering_key: TieringKey::Rowid,
+        bits: BITS,
+        rows: 1 << 17,
+        bytes: f64::from(1 << 21),
+    };
     tracker.set_tables([("t".to_string(), slices)].into_iter());
     tracker
 }
@@ -28,11 +36,18 @@ fn is_hot_after_evaluation(tracker: &mut AccessTracker, slice: i64, now_ms: i64)
 fn a_slice_is_promoted_at_the_second_evaluation_and_demoted_late() {
     let mut tracker = tracker(1);
     read(&mut tracker, 7, 0);
-    assert!(!is_hot_after_evaluation(&mut tracker, 7, 1) && !is_hot_after_evaluation(&mut tracker, 7, 2), "read once");
+    assert!(
+        !is_hot_after_evaluation(&mut tracker, 7, 1)
+            && !is_hot_after_evaluation(&mut tracker, 7, 2),
+        "read once"
+    );
     (1..10).for_each(|second| read(&mut tracker, 7, second * 1000));
     assert!(!is_hot_after_evaluation(&mut tracker, 7, MINUTE));
     assert!(is_hot_after_evaluation(&mut tracker, 7, 2 * MINUTE));
-    assert!(is_hot_after_evaluation(&mut tracker, 7, 2 * HOUR), "it would not come now, but it stays");
+    assert!(
+        is_hot_after_evaluation(&mut tracker, 7, 2 * HOUR),
+        "it would not come now, but it stays"
+    );
     assert!(tracker.stats(2 * HOUR)[0].temperature < PROMOTE_ABOVE);
     assert!(!is_hot_after_evaluation(&mut tracker, 7, 4 * HOUR));
 }
@@ -43,7 +58,10 @@ fn alternately_read_slices_do_not_flap() {
     let mut were_hot = BTreeSet::new();
     for minute in 0..600 {
         read(&mut tracker, minute % 2, minute * MINUTE);
-        were_hot.extend((0..2).filter(|slice| is_hot_after_evaluation(&mut tracker, *slice, minute * MINUTE + 1)));
+        were_hot
+            .extend((0..2).filter(|slice| {
+                is_hot_after_evaluation(&mut tracker, *slice, minute * MINUTE + 1)
+            }));
     }
     assert_eq!(were_hot.len(), 1);
 }
@@ -62,15 +80,26 @@ fn simulate(trace: Trace, by_temperature: i64) -> (f64, usize) {
         let newest = 400 + minute / 60;
         let last_old = newest - (48 - by_temperature);
         for query in 0..10 {
-            random = random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-            let slice = trace((random >> 11) as f64 / (1_u64 << 53) as f64, newest, minute / 60).clamp(0, newest);
+            random = random
+                .wrapping_mul(6_364_136_223_846_793_005)
+                .wrapping_add(1_442_695_040_888_963_407);
+            let slice = trace(
+                (random >> 11) as f64 / (1_u64 << 53) as f64,
+                newest,
+                minute / 60,
+            )
+            .clamp(0, newest);
             hits += i64::from(slice > last_old || hot.contains(slice << BITS));
             read(&mut tracker, slice, minute * MINUTE + query * 6000);
         }
-        tracker.evaluate(|_, (first, _)| first >> BITS <= last_old, (minute + 1) * MINUTE);
+        tracker.evaluate(
+            |_, (first, _)| first >> BITS <= last_old,
+            (minute + 1) * MINUTE,
+        );
         let before = std::mem::replace(&mut hot, tracker.hot("t"));
-        fetched +=
-            (0..=last_old).filter(|slice| hot.contains(slice << BITS) && !before.contains(slice << BITS)).count();
+        fetched += (0..=last_old)
+            .filter(|slice| hot.contains(slice << BITS) && !before.contains(slice << BITS))
+            .count();
     }
     (hits as f64 / (minutes * 10) as f64, fetched)
 }
@@ -79,18 +108,39 @@ fn simulate(trace: Trace, by_temperature: i64) -> (f64, usize) {
 #[test]
 fn against_plain_age() {
     let traces: [(&str, Trace, f64); 4] = [
-        ("the newer, the more often", |dice, newest, _| newest + (dice.ln() * 12.0) as i64, -0.1),
+        (
+            "the newer, the more often",
+            |dice, newest, _| newest + (dice.ln() * 12.0) as i64,
+            -0.1,
+        ),
         (
             "half of them in 16 old slices",
-            |dice, newest, _| if dice < 0.5 { (dice * 32.0) as i64 * 9 } else { newest },
+            |dice, newest, _| {
+                if dice < 0.5 {
+                    (dice * 32.0) as i64 * 9
+                } else {
+                    newest
+                }
+            },
             0.4,
         ),
-        ("20 other old slices each day", |dice, _, hour| hour / 24 * 50 + (dice * 20.0) as i64, 0.9),
-        ("all alike", |dice, newest, _| (dice * newest as f64) as i64, -0.05),
+        (
+            "20 other old slices each day",
+            |dice, _, hour| hour / 24 * 50 + (dice * 20.0) as i64,
+            0.9,
+        ),
+        (
+            "all alike",
+            |dice, newest, _| (dice * newest as f64) as i64,
+            -0.05,
+        ),
     ];
     for (name, trace, min_gain) in traces {
         let ((by_age, _), (by_both, fetched)) = (simulate(trace, 0), simulate(trace, 24));
         println!("| {name} | {by_age:.2} | {by_both:.2} | {fetched} |");
-        assert!(by_both - by_age >= min_gain, "{name}: {by_both} against {by_age}");
+        assert!(
+            by_both - by_age >= min_gain,
+            "{name}: {by_both} against {by_age}"
+        );
     }
 }

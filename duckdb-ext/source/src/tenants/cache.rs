@@ -76,18 +76,28 @@ impl SourceCache {
 
     /// Closes the least recently used sources, so that another one can be opened.
     fn evict(&self) {
-        let mut open: Vec<_> =
-            self.sources().into_iter().filter_map(|source| Some((source.last_use()?, source))).collect();
+        let mut open: Vec<_> = self
+            .sources()
+            .into_iter()
+            .filter_map(|source| Some((source.last_use()?, source)))
+            .collect();
         let excess = (open.len() + 1).saturating_sub(MAX_OPEN);
         open.sort_by_key(|(last_use, _)| *last_use);
-        open.iter().filter(|(_, source)| source.close(true)).take(excess).for_each(drop);
+        open.iter()
+            .filter(|(_, source)| source.close(true))
+            .take(excess)
+            .for_each(drop);
     }
 
     /// Checks the closed sources, and closes the idle ones. Returns the CPU time of the checks.
     fn poll(&self) -> Duration {
         let (start, mut sources) = (thread_cpu_time(), self.sources());
         sources.iter().for_each(|source| source.check_fingerprint());
-        sources.retain(|source| source.last_use().is_some_and(|last_use| last_use.elapsed() >= IDLE_TIMEOUT));
+        sources.retain(|source| {
+            source
+                .last_use()
+                .is_some_and(|last_use| last_use.elapsed() >= IDLE_TIMEOUT)
+        });
         let cpu_time = thread_cpu_time().saturating_sub(start);
         for source in sources {
             source.close(false);

@@ -10,7 +10,8 @@ use maniac_follow::FileFingerprint;
 use maniac_history::Bookmark;
 use maniac_model::error::Result;
 use maniac_model::source::{
-    Backlog, Commit, Commits, Heads, Identity, Key, Row, Source, SourceTable, TableChange, TableFilter, TableScan,
+    Backlog, Commit, Commits, Heads, Identity, Key, Row, Source, SourceTable, TableChange,
+    TableFilter, TableScan,
 };
 use maniac_sqlite_format::Schema;
 use maniac_store::HeadFingerprint;
@@ -45,7 +46,10 @@ struct Fingerprint {
 }
 
 enum State {
-    Open { source: Arc<LocalSource>, last_use: Instant },
+    Open {
+        source: Arc<LocalSource>,
+        last_use: Instant,
+    },
     Closed(Closed),
 }
 
@@ -62,12 +66,24 @@ impl ClosableSource {
     pub fn open(opener: Opener, branch: &str) -> Result<ClosableSource> {
         (opener.before_open)();
         let (location, keyfile) = (&opener.location, opener.keyfile.as_deref());
-        let capture = opener.file.as_ref().map(|file| follow(file, location, keyfile)).transpose()?;
+        let capture = opener
+            .file
+            .as_ref()
+            .map(|file| follow(file, location, keyfile))
+            .transpose()?;
         let mut source = LocalSource::open(location, branch, keyfile)?;
         source.capture = capture;
         let identity = source.identity();
-        let state = Mutex::new(State::Open { source: Arc::new(source), last_use: Instant::now() });
-        Ok(ClosableSource { opener, identity, transition: Mutex::default(), state })
+        let state = Mutex::new(State::Open {
+            source: Arc::new(source),
+            last_use: Instant::now(),
+        });
+        Ok(ClosableSource {
+            opener,
+            identity,
+            transition: Mutex::default(),
+            state,
+        })
     }
 
     /// Returns the time of the last read, or `None` if the source is closed.
@@ -81,12 +97,18 @@ impl ClosableSource {
     /// Closes the source unless it is in use, and returns true if it did. A file that is being
     /// written or cannot be followed is closed only if `is_forced`, and then counts as changed.
     pub fn close(&self, is_forced: bool) -> bool {
-        let Some(_transition) = self.transition.try_lock() else { return false };
+        let Some(_transition) = self.transition.try_lock() else {
+            return false;
+        };
         // The state and this function each have a reference.
         let is_unused = |source: &Arc<LocalSource>| Arc::strong_count(source) == 2;
-        let Some(source) = self.if_open().filter(is_unused) else { return false };
+        let Some(source) = self.if_open().filter(is_unused) else {
+            return false;
+        };
         let fingerprint = self.take_fingerprint(&source);
-        let closed = describe(&source, fingerprint).ok().filter(|closed| is_forced || closed.fingerprint.is_some());
+        let closed = describe(&source, fingerprint)
+            .ok()
+            .filter(|closed| is_forced || closed.fingerprint.is_some());
         let mut state = self.state.lock();
         match (closed, &mut *state) {
             (Some(closed), _) if is_unused(&source) => *state = State::Closed(closed),
@@ -102,19 +124,28 @@ impl ClosableSource {
             Some(file) => Some(FileFingerprint::take(Path::new(file))?),
             None => None,
         };
-        source.capture.as_ref().map_or(Ok(()), |_| source.catch_up(CLOSE_TIMEOUT)).ok()?;
+        source
+            .capture
+            .as_ref()
+            .map_or(Ok(()), |_| source.catch_up(CLOSE_TIMEOUT))
+            .ok()?;
         let store = HeadFingerprint::read(&Os, Path::new(&self.opener.location))?;
         source.head().ok().map(|_| Fingerprint { store, file })
     }
 
     /// Finds out whether a closed source has changed. It costs a few system calls.
     pub fn check_fingerprint(&self) {
-        let Some(Some(known)) = self.if_closed(|closed| closed.fingerprint.clone()) else { return };
+        let Some(Some(known)) = self.if_closed(|closed| closed.fingerprint.clone()) else {
+            return;
+        };
         let store = HeadFingerprint::read(&Os, Path::new(&self.opener.location));
-        if (store != Some(known.store) || known.file.as_ref().is_some_and(|file| !file.is_current()))
+        if (store != Some(known.store)
+            || known.file.as_ref().is_some_and(|file| !file.is_current()))
             && let State::Closed(closed) = &mut *self.state.lock()
         {
-            closed.fingerprint.take_if(|fingerprint| Arc::ptr_eq(fingerprint, &known));
+            closed
+                .fingerprint
+                .take_if(|fingerprint| Arc::ptr_eq(fingerprint, &known));
         }
     }
 
@@ -158,24 +189,41 @@ impl ClosableSource {
             State::Closed(closed) => closed.bookmark,
         };
         let source = Arc::new(self.reopen(bookmark)?);
-        *self.state.lock() = State::Open { source: source.clone(), last_use: Instant::now() };
+        *self.state.lock() = State::Open {
+            source: source.clone(),
+            last_use: Instant::now(),
+        };
         Ok(source)
     }
 
     /// Fails unless the store still has the commit that was the head when it was closed.
     fn reopen(&self, bookmark: Bookmark) -> Result<LocalSource> {
-        let Opener { location, keyfile, file, before_open } = &self.opener;
+        let Opener {
+            location,
+            keyfile,
+            file,
+            before_open,
+        } = &self.opener;
         before_open();
         let main = LocalSource::open(location, "main", keyfile.as_deref())?;
-        let (store, is_moved) = (main.store(), main.identity.directory != self.identity.directory);
-        match bookmark.find_in(&store).map_err(|error| main.of_history(error))? {
+        let (store, is_moved) = (
+            main.store(),
+            main.identity.directory != self.identity.directory,
+        );
+        match bookmark
+            .find_in(&store)
+            .map_err(|error| main.of_history(error))?
+        {
             Presence::Present => {}
             Presence::Unknown if !is_moved => {}
             _ => return Err(replaced(location)),
         }
         let mut source = main.with_branch(bookmark.branch, self.identity.clone());
         // The capture is not awaited, so that a locked file does not occupy the caller's thread.
-        source.capture = file.as_ref().map(|file| start_following(&store, file)).transpose()?;
+        source.capture = file
+            .as_ref()
+            .map(|file| start_following(&store, file))
+            .transpose()?;
         Ok(source)
     }
 
@@ -191,9 +239,13 @@ impl ClosableSource {
 fn describe(source: &LocalSource, fingerprint: Option<Fingerprint>) -> Result<Closed> {
     let store = source.store();
     let newest = store.head();
-    let bookmark = Bookmark::at_head(&store, source.branch).map_err(|error| source.of_history(error))?;
+    let bookmark =
+        Bookmark::at_head(&store, source.branch).map_err(|error| source.of_history(error))?;
     Ok(Closed {
-        heads: Heads { branch: bookmark.version, store: newest.max(bookmark.version) },
+        heads: Heads {
+            branch: bookmark.version,
+            store: newest.max(bookmark.version),
+        },
         bookmark,
         fingerprint: fingerprint.map(Arc::new),
     })
@@ -222,15 +274,23 @@ impl Source for ClosableSource {
     fn catch_up(&self, timeout: Duration) -> Result<()> {
         // This notices a store that has been moved or has changed.
         self.head()?;
-        if self.closed_heads().is_some() { Ok(()) } else { self.source()?.catch_up(timeout) }
+        if self.closed_heads().is_some() {
+            Ok(())
+        } else {
+            self.source()?.catch_up(timeout)
+        }
     }
 
     fn check_contact(&self) -> Result<()> {
-        self.if_open().map_or(Ok(()), |source| source.check_contact())
+        self.if_open()
+            .map_or(Ok(()), |source| source.check_contact())
     }
 
     fn wait(&self, after: Version, timeout: Duration, done: &dyn Fn() -> bool) -> Result<Version> {
-        self.close_if_moved(self.source().and_then(|source| source.wait(after, timeout, done)))
+        self.close_if_moved(
+            self.source()
+                .and_then(|source| source.wait(after, timeout, done)),
+        )
     }
 
     fn interrupt(&self) {
@@ -243,7 +303,12 @@ impl Source for ClosableSource {
         self.source()?.commits(after, wanted)
     }
 
-    fn differing(&self, from: (&Identity, Version), to: Version, max_bytes: u64) -> Result<Option<Commit>> {
+    fn differing(
+        &self,
+        from: (&Identity, Version),
+        to: Version,
+        max_bytes: u64,
+    ) -> Result<Option<Commit>> {
         self.source()?.differing(from, to, max_bytes)
     }
 
@@ -296,8 +361,12 @@ impl Source for ClosableSource {
     }
 
     fn time_of(&self, version: Version) -> Option<i64> {
-        let known = self.if_closed(|closed| (closed.heads.branch == version).then_some(closed.bookmark.time_ms));
-        known.flatten().unwrap_or_else(|| self.source().ok()?.time_of(version))
+        let known = self.if_closed(|closed| {
+            (closed.heads.branch == version).then_some(closed.bookmark.time_ms)
+        });
+        known
+            .flatten()
+            .unwrap_or_else(|| self.source().ok()?.time_of(version))
     }
 
     fn find_commit(&self, version: Version, time_ms: Option<i64>) -> Result<Presence> {

@@ -41,28 +41,51 @@ impl TenantListing {
                 "has no wildcard: give a pattern such as 'tenants/*.maniac', or branches := '*' for a tenant per branch",
             );
         };
-        let (directory, rest) = pattern.split_at(pattern[..wildcard].rfind('/').map_or(0, |slash| slash + 1));
+        let (directory, rest) =
+            pattern.split_at(pattern[..wildcard].rfind('/').map_or(0, |slash| slash + 1));
         let rest = rest.trim_end_matches('/');
         if kind.is_remote() {
-            return refuse("is a URL, and only local paths can be listed: call maniac_attach for each store");
+            return refuse(
+                "is a URL, and only local paths can be listed: call maniac_attach for each store",
+            );
         } else if rest.split('/').any(|part| matches!(part, "" | "." | "..")) {
-            return refuse("has an empty name, . or .. after a wildcard: give the path without them");
+            return refuse(
+                "has an empty name, . or .. after a wildcard: give the path without them",
+            );
         }
-        let directory = std::path::absolute(Path::new(".").join(directory)).map_err(Error::source)?;
-        Ok(TenantListing { pattern: parse(rest)?, scope: Scope::Directory(directory) })
+        let directory =
+            std::path::absolute(Path::new(".").join(directory)).map_err(Error::source)?;
+        Ok(TenantListing {
+            pattern: parse(rest)?,
+            scope: Scope::Directory(directory),
+        })
     }
 
     /// Lists the branches of a store whose names match `pattern`. The store stays open.
     ///
     /// # Errors
     /// Fails if the pattern is malformed, or if the store cannot be opened.
-    pub fn of_branches(location: &str, pattern: &str, keyfile: Option<&str>) -> Result<TenantListing> {
+    pub fn of_branches(
+        location: &str,
+        pattern: &str,
+        keyfile: Option<&str>,
+    ) -> Result<TenantListing> {
         let pattern = parse(pattern)?;
-        let location = match SourceName::parse(location).map_err(Error::input)?.kind.is_remote() {
+        let location = match SourceName::parse(location)
+            .map_err(Error::input)?
+            .kind
+            .is_remote()
+        {
             true => location.to_owned(),
-            false => std::path::absolute(location).map_err(Error::source)?.to_string_lossy().into_owned(),
+            false => std::path::absolute(location)
+                .map_err(Error::source)?
+                .to_string_lossy()
+                .into_owned(),
         };
-        Ok(TenantListing { pattern, scope: Scope::Store(LocalSource::open(&location, "main", keyfile)?.into()) })
+        Ok(TenantListing {
+            pattern,
+            scope: Scope::Store(LocalSource::open(&location, "main", keyfile)?.into()),
+        })
     }
 
     /// Returns the directory or the store that contains all tenants.
@@ -86,7 +109,9 @@ impl TenantListing {
     /// # Errors
     /// Fails if the source is unreachable.
     pub fn catch_up(&self) -> Result<()> {
-        let Scope::Store(source) = &self.scope else { return Ok(()) };
+        let Scope::Store(source) = &self.scope else {
+            return Ok(());
+        };
         let source = source.lock().clone();
         match source.identity.kind().is_remote() && source.is_in_place() {
             true => source.catch_up(std::time::Duration::ZERO),
@@ -105,15 +130,28 @@ impl TenantListing {
                 let mut source = source.lock();
                 // Each tenant decides for itself whether a new store continues its history.
                 if !source.is_in_place() {
-                    *source = LocalSource::open(&source.identity.location, "main", source.keyfile.as_deref())?;
+                    *source = LocalSource::open(
+                        &source.identity.location,
+                        "main",
+                        source.keyfile.as_deref(),
+                    )?;
                 }
-                let names = source.store().refs().branches().map_err(of_store)?.into_iter().map(|branch| branch.name);
+                let names = source
+                    .store()
+                    .refs()
+                    .branches()
+                    .map_err(of_store)?
+                    .into_iter()
+                    .map(|branch| branch.name);
                 let address = |branch: String| TenantAddress {
                     name: tenant_name(self.pattern.as_str(), &branch).to_owned(),
                     location: source.identity.location.clone(),
                     branch: Some(branch),
                 };
-                Ok(names.filter(|name| self.pattern.matches(name)).map(address).collect())
+                Ok(names
+                    .filter(|name| self.pattern.matches(name))
+                    .map(address)
+                    .collect())
             }
         }
     }
@@ -121,26 +159,45 @@ impl TenantListing {
     fn paths(&self, directory: &Path) -> Result<Vec<TenantAddress>> {
         let check = || {
             directory.read_dir().map(drop).map_err(|error| {
-                let kind = if directory.exists() { Kind::Unavailable } else { Kind::NotFound };
-                Error::with_kind(kind, format!("cannot list the tenants in {}: {error}", directory.display()))
+                let kind = if directory.exists() {
+                    Kind::Unavailable
+                } else {
+                    Kind::NotFound
+                };
+                Error::with_kind(
+                    kind,
+                    format!(
+                        "cannot list the tenants in {}: {error}",
+                        directory.display()
+                    ),
+                )
             })
         };
-        let pattern = Path::new(&Pattern::escape(&directory.to_string_lossy())).join(self.pattern.as_str());
+        let pattern =
+            Path::new(&Pattern::escape(&directory.to_string_lossy())).join(self.pattern.as_str());
         check()?;
-        let paths = glob::glob_with(&pattern.to_string_lossy(), MatchOptions::new()).map_err(Error::source)?;
+        let paths = glob::glob_with(&pattern.to_string_lossy(), MatchOptions::new())
+            .map_err(Error::source)?;
         let paths = paths.collect::<std::result::Result<Vec<_>, _>>();
-        let paths =
-            paths.map_err(|error| Error::with_kind(Kind::Unavailable, format!("cannot list tenants: {error}")))?;
+        let paths = paths.map_err(|error| {
+            Error::with_kind(Kind::Unavailable, format!("cannot list tenants: {error}"))
+        })?;
         // The directory may have been moved meanwhile.
         check()?;
         let address = |path: &PathBuf| {
-            let (location, relative) = (path.to_str()?, path.strip_prefix(directory).ok()?.to_str()?);
+            let (location, relative) =
+                (path.to_str()?, path.strip_prefix(directory).ok()?.to_str()?);
             let is_hidden = relative.split('/').any(|part| part.starts_with('.'));
-            let is_sibling = SIBLINGS.iter().any(|suffix| location.ends_with(suffix)) && !path.is_dir();
-            let file = relative.strip_suffix(".maniac").filter(|file| self.pattern.matches(file));
+            let is_sibling =
+                SIBLINGS.iter().any(|suffix| location.ends_with(suffix)) && !path.is_dir();
+            let file = relative
+                .strip_suffix(".maniac")
+                .filter(|file| self.pattern.matches(file));
             let is_derived = file.is_some_and(|file| is_store_of(path, &directory.join(file)));
             // Opening a FIFO or a device could block forever.
-            let is_special = path.metadata().is_ok_and(|metadata| !metadata.is_file() && !metadata.is_dir());
+            let is_special = path
+                .metadata()
+                .is_ok_and(|metadata| !metadata.is_file() && !metadata.is_dir());
             (!is_hidden && !is_sibling && !is_derived && !is_special).then(|| TenantAddress {
                 name: tenant_name(self.pattern.as_str(), relative).to_owned(),
                 location: location.to_owned(),
@@ -155,19 +212,25 @@ impl TenantListing {
 fn is_store_of(store: &Path, file: &Path) -> bool {
     // `SOURCE` has the path of the followed file (docs/format.md).
     let followed = || std::fs::read_to_string(store.join("SOURCE"));
-    is_plain_file(file) || followed().is_ok_and(|path| Path::new(&path).file_name() == file.file_name())
+    is_plain_file(file)
+        || followed().is_ok_and(|path| Path::new(&path).file_name() == file.file_name())
 }
 
 fn parse(pattern: &str) -> Result<Pattern> {
-    Pattern::new(pattern).map_err(|error| Error::input(format!("{pattern} is not a valid pattern: {}", error.msg)))
+    Pattern::new(pattern)
+        .map_err(|error| Error::input(format!("{pattern} is not a valid pattern: {}", error.msg)))
 }
 
 /// Returns the part of `matched` from the first wildcard to the last, or all of it if that is
 /// empty.
 fn tenant_name<'a>(pattern: &str, matched: &'a str) -> &'a str {
     let prefix = &pattern[..pattern.find(WILDCARDS).unwrap_or(0)];
-    let suffix = pattern.rfind(['*', '?', ']']).map_or("", |last| &pattern[last + 1..]);
-    let name = matched.strip_prefix(prefix).and_then(|rest| rest.strip_suffix(suffix));
+    let suffix = pattern
+        .rfind(['*', '?', ']'])
+        .map_or("", |last| &pattern[last + 1..]);
+    let name = matched
+        .strip_prefix(prefix)
+        .and_then(|rest| rest.strip_suffix(suffix));
     name.filter(|name| !name.is_empty()).unwrap_or(matched)
 }
 
@@ -184,7 +247,10 @@ mod tests {
             ("tenants/[a", "not a valid pattern"),
         ] {
             let error = TenantListing::of_paths(pattern).err().expect(pattern);
-            assert!(error.kind() == Kind::Input && error.to_string().contains(reason), "{error}");
+            assert!(
+                error.kind() == Kind::Input && error.to_string().contains(reason),
+                "{error}"
+            );
         }
     }
 

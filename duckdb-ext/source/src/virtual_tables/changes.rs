@@ -16,8 +16,17 @@ use super::modules::define;
 use super::rows::{RowReader, last_blob};
 
 /// The suffixes of the shadow tables that hold no column of their virtual table.
-const INDEXES: [&str; 9] =
-    ["_data", "_idx", "_docsize", "_config", "_segments", "_segdir", "_stat", "_parent", "_info"];
+const INDEXES: [&str; 9] = [
+    "_data",
+    "_idx",
+    "_docsize",
+    "_config",
+    "_segments",
+    "_segdir",
+    "_stat",
+    "_parent",
+    "_info",
+];
 
 /// A larger change of a shadow table causes a reload. A few rows can be this large, because each
 /// changed vector brings its old and its new chunk.
@@ -37,7 +46,9 @@ pub fn filtered_name<'t>(table: &'t Table, extent: Extent, wanted: Wanted<'_>) -
 
 /// Returns the virtual table of which this table stores a column.
 fn owner_of_rows(table: &Table) -> Option<&str> {
-    let TableKind::Shadow { of } = &table.kind else { return None };
+    let TableKind::Shadow { of } = &table.kind else {
+        return None;
+    };
     (!INDEXES.contains(&table.name.get(of.len()..)?)).then_some(of)
 }
 
@@ -61,7 +72,11 @@ impl VirtualTables {
                 _ => {}
             }
         }
-        VirtualTables { schema: schema.clone(), tables, shadows }
+        VirtualTables {
+            schema: schema.clone(),
+            tables,
+            shadows,
+        }
     }
 
     pub fn shadow(&self, name: &str) -> Option<&Table> {
@@ -70,7 +85,9 @@ impl VirtualTables {
 
     /// Returns the table with the same name and definition.
     fn same(&self, other: &VirtualTable) -> Option<&Arc<VirtualTable>> {
-        self.tables.iter().find(|table| table.sql == other.sql && table.source == other.source)
+        self.tables
+            .iter()
+            .find(|table| table.sql == other.sql && table.source == other.source)
     }
 
     /// Rewrites a commit that leads from the schema `old` to this one. `snapshots` returns the
@@ -83,23 +100,43 @@ impl VirtualTables {
     ) -> Result<()> {
         if let Some(changes) = &mut commit.schema {
             let dropped = old.tables.iter().filter(|table| self.same(table).is_none());
-            changes.extend(dropped.map(|table| TableChange { before: Some(table.source.name.clone()), after: None }));
+            changes.extend(dropped.map(|table| TableChange {
+                before: Some(table.source.name.clone()),
+                after: None,
+            }));
             let created = self.tables.iter().filter(|table| old.same(table).is_none());
-            changes.extend(created.map(|table| TableChange { before: None, after: Some(table.source.clone()) }));
+            changes.extend(created.map(|table| TableChange {
+                before: None,
+                after: Some(table.source.clone()),
+            }));
         }
-        let decoded: Vec<_> =
-            commit.tables.extract_if(.., |changes| self.shadows.contains_key(&changes.table)).collect();
-        let mut skipped: Vec<_> = commit.left_out.extract_if(.., |name| self.shadows.contains_key(name)).collect();
-        skipped.extend(commit.unkeyed.extract_if(.., |name| self.shadows.contains_key(name)));
+        let decoded: Vec<_> = commit
+            .tables
+            .extract_if(.., |changes| self.shadows.contains_key(&changes.table))
+            .collect();
+        let mut skipped: Vec<_> = commit
+            .left_out
+            .extract_if(.., |name| self.shadows.contains_key(name))
+            .collect();
+        skipped.extend(
+            commit
+                .unkeyed
+                .extract_if(.., |name| self.shadows.contains_key(name)),
+        );
         for table in &self.tables {
             let name = &table.source.name;
             let is_own = |shadow: &String| {
-                self.shadow(shadow).and_then(owner_of_rows).is_some_and(|of| of.eq_ignore_ascii_case(name))
+                self.shadow(shadow)
+                    .and_then(owner_of_rows)
+                    .is_some_and(|of| of.eq_ignore_ascii_case(name))
             };
             let rows = match old.same(table).filter(|_| !skipped.iter().any(is_own)) {
                 Some(_) if !decoded.iter().any(|changes| is_own(&changes.table)) => continue,
                 Some(former) => {
-                    let readers = [RowReader::new(&old.schema, former), RowReader::new(&self.schema, table)];
+                    let readers = [
+                        RowReader::new(&old.schema, former),
+                        RowReader::new(&self.schema, table),
+                    ];
                     // After an error, the reload either succeeds or reports it.
                     changed_rows(table, &decoded, readers, &snapshots()?).ok()
                 }
@@ -107,7 +144,11 @@ impl VirtualTables {
             };
             match rows {
                 Some(rows) if rows.is_empty() => {}
-                Some(rows) => commit.tables.push(TableChanges { table: name.clone(), key: vec![0], rows }),
+                Some(rows) => commit.tables.push(TableChanges {
+                    table: name.clone(),
+                    key: vec![0],
+                    rows,
+                }),
                 None => commit.left_out.push(name.clone()),
             }
         }
@@ -121,11 +162,16 @@ fn changed_rows(
     [mut old, mut new]: [RowReader; 2],
     [before, after]: &[Snapshot; 2],
 ) -> std::result::Result<Vec<RowChange>, FormatError> {
-    let (Some(before), Some(after)) = (Database::open(before)?, Database::open(after)?) else { return Ok(Vec::new()) };
+    let (Some(before), Some(after)) = (Database::open(before)?, Database::open(after)?) else {
+        return Ok(Vec::new());
+    };
     // Rows are paired by key, because a text key gets another rowid when it is inserted again.
     let mut pairs: BTreeMap<(i64, Vec<u8>), [Option<Row>; 2]> = BTreeMap::new();
     for rowid in candidates(table, shadows, &after)? {
-        for (side, row) in [old.row(&before, rowid)?, new.row(&after, rowid)?].into_iter().enumerate() {
+        for (side, row) in [old.row(&before, rowid)?, new.row(&after, rowid)?]
+            .into_iter()
+            .enumerate()
+        {
             let key = match row.as_deref() {
                 None => continue,
                 Some([Value::Text(text), ..]) => (0, text.to_vec()),
@@ -136,7 +182,10 @@ fn changed_rows(
     }
     let known = |row: Row| row.into_iter().map(Some).collect();
     let changes = pairs.into_values().filter_map(|pair| match pair {
-        [Some(old), Some(new)] => (old != new).then(|| RowChange::Update { old: known(old), new: known(new) }),
+        [Some(old), Some(new)] => (old != new).then(|| RowChange::Update {
+            old: known(old),
+            new: known(new),
+        }),
         [Some(old), None] => Some(RowChange::Delete(known(old))),
         [None, new] => new.map(RowChange::Insert),
     });
@@ -161,23 +210,39 @@ fn candidates(
             Location::Auxiliary { table, .. } => rowids.extend(keys(table)),
             Location::Partition { chunks, column } => {
                 for (chunk, change) in changes_of(shadows, chunks) {
-                    if !matches!(change, RowChange::Update { new, .. } if new.get(*column) == Some(&None)) {
+                    if !matches!(change, RowChange::Update { new, .. } if new.get(*column) == Some(&None))
+                    {
                         rowids.extend(members(chunks, chunk)?);
                     }
                 }
             }
-            Location::Slot { chunks, table, slot } => {
+            Location::Slot {
+                chunks,
+                table,
+                slot,
+            } => {
                 for (chunk, change) in changes_of(shadows, table) {
                     let all = members(chunks, chunk)?.into_iter().enumerate();
-                    rowids.extend(all.filter(|(index, _)| may_differ(change, slot, *index)).map(|(_, rowid)| rowid));
+                    rowids.extend(
+                        all.filter(|(index, _)| may_differ(change, slot, *index))
+                            .map(|(_, rowid)| rowid),
+                    );
                 }
                 if let Slot::Text(texts) = slot {
                     rowids.extend(keys(texts));
                 }
             }
-            Location::Coordinate { nodes, index: 0, count, .. } => {
+            Location::Coordinate {
+                nodes,
+                index: 0,
+                count,
+                ..
+            } => {
                 for node in keys(nodes) {
-                    rowids.extend(node_entries(&last_blob(after, nodes, node)?, *count).map(|(rowid, _)| rowid));
+                    rowids.extend(
+                        node_entries(&last_blob(after, nodes, node)?, *count)
+                            .map(|(rowid, _)| rowid),
+                    );
                 }
             }
             Location::Directory(_) | Location::Coordinate { .. } => {}
@@ -187,13 +252,28 @@ fn candidates(
 }
 
 /// Returns a shadow table's changes, each with the integer key in its first column.
-fn changes_of<'c>(shadows: &'c [TableChanges], shadow: &'c Arc<Table>) -> impl Iterator<Item = (i64, &'c RowChange)> {
-    let rows = shadows.iter().filter(|changes| changes.table == shadow.name).flat_map(|changes| &changes.rows);
-    rows.filter_map(|change| Some((change.old_value(0).or(change.new_value(0))?.as_integer()?, change)))
+fn changes_of<'c>(
+    shadows: &'c [TableChanges],
+    shadow: &'c Arc<Table>,
+) -> impl Iterator<Item = (i64, &'c RowChange)> {
+    let rows = shadows
+        .iter()
+        .filter(|changes| changes.table == shadow.name)
+        .flat_map(|changes| &changes.rows);
+    rows.filter_map(|change| {
+        Some((
+            change.old_value(0).or(change.new_value(0))?.as_integer()?,
+            change,
+        ))
+    })
 }
 
 fn may_differ(chunk: &RowChange, slot: &Slot, index: usize) -> bool {
-    let RowChange::Update { old, new } = chunk else { return true };
-    let ([_, Some(Value::Blob(old))], [_, Some(Value::Blob(new))]) = (&old[..], &new[..]) else { return true };
+    let RowChange::Update { old, new } = chunk else {
+        return true;
+    };
+    let ([_, Some(Value::Blob(old))], [_, Some(Value::Blob(new))]) = (&old[..], &new[..]) else {
+        return true;
+    };
     old.get(slot.range(index)) != new.get(slot.range(index))
 }

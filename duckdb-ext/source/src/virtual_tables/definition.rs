@@ -28,9 +28,18 @@ pub enum Location {
     /// A column of the row's chunk in sqlite-vec.
     Partition { chunks: Arc<Table>, column: usize },
     /// The row's slot in the blob that `table` has for each of the `chunks` of sqlite-vec.
-    Slot { chunks: Arc<Table>, table: Arc<Table>, slot: Slot },
+    Slot {
+        chunks: Arc<Table>,
+        table: Arc<Table>,
+        slot: Slot,
+    },
     /// Coordinate `index` of the `count` in the row's entry in an R*Tree node.
-    Coordinate { nodes: Arc<Table>, index: usize, count: usize, is_integer: bool },
+    Coordinate {
+        nodes: Arc<Table>,
+        index: usize,
+        count: usize,
+        is_integer: bool,
+    },
 }
 
 /// The encoding of a value in a chunk of sqlite-vec. Numbers are little-endian.
@@ -63,6 +72,10 @@ impl Slot {
 /// 4 bytes. All are big-endian.
 pub fn node_entries(node: &[u8], coordinates: usize) -> impl Iterator<Item = (i64, &[[u8; 4]])> {
     let (&[_, _, high, low], entries) = node.split_first_chunk().unwrap_or((&[0; 4], &[]));
-    let entries = entries.chunks_exact(8 + 4 * coordinates).take(u16::from_be_bytes([high, low]).into());
-    entries.filter_map(<[u8]>::split_first_chunk).map(|(rowid, rest)| (i64::from_be_bytes(*rowid), rest.as_chunks().0))
+    let entries = entries
+        .chunks_exact(8 + 4 * coordinates)
+        .take(u16::from_be_bytes([high, low]).into());
+    entries
+        .filter_map(<[u8]>::split_first_chunk)
+        .map(|(rowid, rest)| (i64::from_be_bytes(*rowid), rest.as_chunks().0))
 }

@@ -5,7 +5,8 @@ use std::sync::Arc;
 use maniac_changeset::ROWID_COLUMN;
 use maniac_model::source::{SourceColumn, SourceTable};
 use maniac_sqlite_format::{
-    Encoding, ModuleCall, Schema, SchemaRow, Table, TableKind, has_keyword, quote_identifier, tokens,
+    Encoding, ModuleCall, Schema, SchemaRow, Table, TableKind, has_keyword, quote_identifier,
+    tokens,
 };
 
 use super::definition::{Location, Slot, VirtualTable};
@@ -14,24 +15,57 @@ const COPY_IT: &str = "keep the data in an ordinary table, and mirror that";
 
 /// Returns the definition of a virtual table, or why it cannot be read and the way out.
 pub fn define(schema: &Schema, table: &Table) -> Result<VirtualTable, String> {
-    let call = ModuleCall::parse(&table.sql).ok_or_else(|| format!("its definition cannot be parsed: {COPY_IT}"))?;
-    let mut builder = Builder { schema, name: &table.name, call: &call, columns: Vec::new() };
+    let call = ModuleCall::parse(&table.sql)
+        .ok_or_else(|| format!("its definition cannot be parsed: {COPY_IT}"))?;
+    let mut builder = Builder {
+        schema,
+        name: &table.name,
+        call: &call,
+        columns: Vec::new(),
+    };
     builder.add(ROWID_COLUMN, "INTEGER", Location::Directory(0));
     let directory = match call.module.as_str() {
         "fts3" | "fts4" => builder.fts4()?,
         "fts5" => builder.fts5()?,
         "rtree" | "rtree_i32" => builder.rtree()?,
         "vec0" => builder.vec0()?,
-        other => return Err(format!("only its module {other} can read its rows: {COPY_IT}")),
+        other => {
+            return Err(format!(
+                "only its module {other} can read its rows: {COPY_IT}"
+            ));
+        }
     };
     let (columns, locations): (Vec<_>, Vec<_>) = builder.columns.into_iter().unzip();
-    let key = format!("CREATE TABLE t({} {} PRIMARY KEY)", quote_identifier(&columns[0].name), columns[0].declared);
+    let key = format!(
+        "CREATE TABLE t({} {} PRIMARY KEY)",
+        quote_identifier(&columns[0].name),
+        columns[0].declared
+    );
     let (name, root) = (directory.name.clone(), directory.root.0);
-    let row = SchemaRow { rowid: 0, kind: "table".into(), table_name: name.clone(), name, root, sql: Some(key) };
+    let row = SchemaRow {
+        rowid: 0,
+        kind: "table".into(),
+        table_name: name.clone(),
+        name,
+        root,
+        sql: Some(key),
+    };
     let keyed = Table::from_row(&row, directory.kind.clone(), Encoding::Utf8)?;
     let key_is_rowid = keyed.rowid_alias.is_some();
-    let source = SourceTable { name: table.name.clone(), columns, key: vec![0], key_is_rowid, is_virtual: true };
-    Ok(VirtualTable { source, sql: table.sql.clone(), directory, keyed, locations })
+    let source = SourceTable {
+        name: table.name.clone(),
+        columns,
+        key: vec![0],
+        key_is_rowid,
+        is_virtual: true,
+    };
+    Ok(VirtualTable {
+        source,
+        sql: table.sql.clone(),
+        directory,
+        keyed,
+        locations,
+    })
 }
 
 /// Collects columns. The method of each module returns the directory.
@@ -44,45 +78,88 @@ struct Builder<'a> {
 
 impl Builder<'_> {
     fn add(&mut self, name: &str, declared: &str, location: Location) {
-        self.columns.push((SourceColumn { name: name.into(), declared: declared.into(), default: None }, location));
+        self.columns.push((
+            SourceColumn {
+                name: name.into(),
+                declared: declared.into(),
+                default: None,
+            },
+            location,
+        ));
     }
 
     fn count(&self, test: fn(&Location) -> bool) -> usize {
-        self.columns.iter().filter(|(_, location)| test(location)).count()
+        self.columns
+            .iter()
+            .filter(|(_, location)| test(location))
+            .count()
     }
 
     /// Returns a shadow table that has at least this many columns.
     fn shadow(&self, suffix: &str, columns: usize) -> Result<Arc<Table>, String> {
         let name = format!("{}_{suffix}", self.name);
         let found = self.schema.table(&name).filter(|table| {
-            matches!(table.kind, TableKind::Shadow { .. }) && !table.without_rowid && table.stored.len() >= columns
+            matches!(table.kind, TableKind::Shadow { .. })
+                && !table.without_rowid
+                && table.stored.len() >= columns
         });
-        found.cloned().ok_or_else(|| format!("its shadow table {name} is missing or has an unknown layout: {COPY_IT}"))
+        found.cloned().ok_or_else(|| {
+            format!("its shadow table {name} is missing or has an unknown layout: {COPY_IT}")
+        })
     }
 
     /// Returns an option of FTS4 or FTS5. A column may have the same name.
     fn option(&self, name: &str) -> Option<&str> {
-        let mut named = self.call.arguments.iter().filter(|argument| argument.name.eq_ignore_ascii_case(name));
-        named.find_map(|argument| argument.value.as_deref()).filter(|_| self.call.module != "fts3")
+        let mut named = self
+            .call
+            .arguments
+            .iter()
+            .filter(|argument| argument.name.eq_ignore_ascii_case(name));
+        named
+            .find_map(|argument| argument.value.as_deref())
+            .filter(|_| self.call.module != "fts3")
     }
 
     fn content(&self) -> Result<Arc<Table>, String> {
         match (self.option("content"), self.option("compress")) {
-            (Some(""), _) => Err(format!("it is contentless, so SQLite does not store its documents: {COPY_IT}")),
-            (Some(table), _) => Err(format!("it only indexes the documents of {table}: mirror {table} instead")),
-            (_, Some(function)) => Err(format!("the application's {function}() compresses its documents: {COPY_IT}")),
+            (Some(""), _) => Err(format!(
+                "it is contentless, so SQLite does not store its documents: {COPY_IT}"
+            )),
+            (Some(table), _) => Err(format!(
+                "it only indexes the documents of {table}: mirror {table} instead"
+            )),
+            (_, Some(function)) => Err(format!(
+                "the application's {function}() compresses its documents: {COPY_IT}"
+            )),
             _ => self.shadow("content", self.columns.len()),
         }
     }
 
     /// The content is `(id, c0, c1, ...)`.
     fn fts5(&mut self) -> Result<Arc<Table>, String> {
-        for column in self.call.arguments.iter().filter(|it| it.value.is_none() && !it.text.is_empty()) {
+        for column in self
+            .call
+            .arguments
+            .iter()
+            .filter(|it| it.value.is_none() && !it.text.is_empty())
+        {
             // FTS5 accepts words that are no identifiers in SQL, such as `2nd`.
-            let word = column.text.split_whitespace().next().filter(|_| column.name.is_empty());
+            let word = column
+                .text
+                .split_whitespace()
+                .next()
+                .filter(|_| column.name.is_empty());
             // An UNINDEXED column often holds a number, such as the key of another table.
-            let declared = if has_keyword(&column.text, "unindexed") { "" } else { "TEXT" };
-            self.add(word.unwrap_or(&column.name), declared, Location::Directory(self.columns.len()));
+            let declared = if has_keyword(&column.text, "unindexed") {
+                ""
+            } else {
+                "TEXT"
+            };
+            self.add(
+                word.unwrap_or(&column.name),
+                declared,
+                Location::Directory(self.columns.len()),
+            );
         }
         self.content()
     }
@@ -93,7 +170,8 @@ impl Builder<'_> {
         let language = self.option("languageid").unwrap_or("langid").to_string();
         for (index, column) in content.columns.iter().skip(1).enumerate() {
             let name = column.name.strip_prefix(&format!("c{index}"));
-            let (name, declared) = name.map_or((language.as_str(), "INTEGER"), |name| (name, "TEXT"));
+            let (name, declared) =
+                name.map_or((language.as_str(), "INTEGER"), |name| (name, "TEXT"));
             self.add(name, declared, Location::Directory(index + 1));
         }
         self.content()
@@ -101,18 +179,39 @@ impl Builder<'_> {
 
     /// The directory is `(rowid, nodeno, a0, a1, ...)`, with the auxiliary columns.
     fn rtree(&mut self) -> Result<Arc<Table>, String> {
-        let arguments = self.call.arguments.iter().filter(|argument| !argument.text.is_empty());
-        let (auxiliary, own): (Vec<_>, Vec<_>) = arguments.partition(|argument| argument.text.starts_with('+'));
-        let (key, coordinates) = own.split_first().ok_or_else(|| format!("it has no columns: {COPY_IT}"))?;
+        let arguments = self
+            .call
+            .arguments
+            .iter()
+            .filter(|argument| !argument.text.is_empty());
+        let (auxiliary, own): (Vec<_>, Vec<_>) =
+            arguments.partition(|argument| argument.text.starts_with('+'));
+        let (key, coordinates) = own
+            .split_first()
+            .ok_or_else(|| format!("it has no columns: {COPY_IT}"))?;
         self.columns[0].0.name.clone_from(&key.name);
         let (count, is_integer) = (coordinates.len(), self.call.module == "rtree_i32");
         for (index, column) in coordinates.iter().enumerate() {
-            let location = Location::Coordinate { nodes: self.shadow("node", 2)?, index, count, is_integer };
-            self.add(&column.name, if is_integer { "INTEGER" } else { "REAL" }, location);
+            let location = Location::Coordinate {
+                nodes: self.shadow("node", 2)?,
+                index,
+                count,
+                is_integer,
+            };
+            self.add(
+                &column.name,
+                if is_integer { "INTEGER" } else { "REAL" },
+                location,
+            );
         }
         for (index, column) in auxiliary.iter().enumerate() {
             let words = tokens(&column.text).unwrap_or_default();
-            let word = |at: usize| words.get(at).map(|word| word.unquoted()).unwrap_or_default();
+            let word = |at: usize| {
+                words
+                    .get(at)
+                    .map(|word| word.unquoted())
+                    .unwrap_or_default()
+            };
             self.add(&word(1), &word(2), Location::Directory(index + 2));
         }
         self.shadow("rowid", auxiliary.len() + 2)
@@ -120,7 +219,12 @@ impl Builder<'_> {
 
     /// The directory is `(rowid, id, chunk_id, chunk_offset)`, where `id` is a text key.
     fn vec0(&mut self) -> Result<Arc<Table>, String> {
-        for column in self.call.arguments.iter().filter(|it| it.value.is_none() && !it.text.is_empty()) {
+        for column in self
+            .call
+            .arguments
+            .iter()
+            .filter(|it| it.value.is_none() && !it.text.is_empty())
+        {
             self.vec0_column(&column.text)?;
         }
         self.shadow("rowids", 4)
@@ -128,29 +232,65 @@ impl Builder<'_> {
 
     fn vec0_column(&mut self, text: &str) -> Result<(), String> {
         let unknown = || format!("the storage of its column \"{text}\" is unknown: {COPY_IT}");
-        let mut words = text.split(|c: char| !c.is_ascii_alphanumeric() && c != '_').filter(|word| !word.is_empty());
+        let mut words = text
+            .split(|c: char| !c.is_ascii_alphanumeric() && c != '_')
+            .filter(|word| !word.is_empty());
         let name = words.next().ok_or_else(unknown)?;
         let words: Vec<String> = words.map(str::to_ascii_lowercase).collect();
         let words: Vec<&str> = words.iter().map(String::as_str).collect();
         if text.contains('[') && !text.starts_with('+') {
             let (declared, size) = vector_type(&words).ok_or_else(unknown)?;
-            let number = self.count(|it| matches!(it, Location::Slot { slot: Slot::Vector(_), .. }));
-            return self.add_slot(name, &declared, &format!("vector_chunks{number:02}"), Slot::Vector(size));
+            let number = self.count(|it| {
+                matches!(
+                    it,
+                    Location::Slot {
+                        slot: Slot::Vector(_),
+                        ..
+                    }
+                )
+            });
+            return self.add_slot(
+                name,
+                &declared,
+                &format!("vector_chunks{number:02}"),
+                Slot::Vector(size),
+            );
         }
-        let declared = words.first().and_then(|word| scalar_type(word)).ok_or_else(unknown)?;
+        let declared = words
+            .first()
+            .and_then(|word| scalar_type(word))
+            .ok_or_else(unknown)?;
         match words[1..] {
             _ if text.starts_with('+') => {
                 let column = 1 + self.count(|it| matches!(it, Location::Auxiliary { .. }));
-                self.add(name, declared, Location::Auxiliary { table: self.shadow("auxiliary", column + 1)?, column });
+                self.add(
+                    name,
+                    declared,
+                    Location::Auxiliary {
+                        table: self.shadow("auxiliary", column + 1)?,
+                        column,
+                    },
+                );
             }
             ["primary", "key", ..] => {
-                self.add(name, declared, Location::Directory(usize::from(declared == "TEXT")));
+                self.add(
+                    name,
+                    declared,
+                    Location::Directory(usize::from(declared == "TEXT")),
+                );
                 self.columns.swap_remove(0);
             }
             // The chunks are `(chunk_id, size, sequence_id, partition00, ..., validity, rowids)`.
             ["partition", "key", ..] => {
                 let column = 3 + self.count(|it| matches!(it, Location::Partition { .. }));
-                self.add(name, declared, Location::Partition { chunks: self.shadow("chunks", column + 3)?, column });
+                self.add(
+                    name,
+                    declared,
+                    Location::Partition {
+                        chunks: self.shadow("chunks", column + 3)?,
+                        column,
+                    },
+                );
             }
             _ => {
                 let number =
@@ -167,9 +307,23 @@ impl Builder<'_> {
         Ok(())
     }
 
-    fn add_slot(&mut self, name: &str, declared: &str, suffix: &str, slot: Slot) -> Result<(), String> {
+    fn add_slot(
+        &mut self,
+        name: &str,
+        declared: &str,
+        suffix: &str,
+        slot: Slot,
+    ) -> Result<(), String> {
         let (chunks, table) = (self.shadow("chunks", 4)?, self.shadow(suffix, 2)?);
-        self.add(name, declared, Location::Slot { chunks, table, slot });
+        self.add(
+            name,
+            declared,
+            Location::Slot {
+                chunks,
+                table,
+                slot,
+            },
+        );
         Ok(())
     }
 }
@@ -177,7 +331,9 @@ impl Builder<'_> {
 /// Returns the declared type and the size in bytes. Other options, such as the indexes of later
 /// releases, may change the storage.
 fn vector_type(words: &[&str]) -> Option<(String, usize)> {
-    let ([element, dimensions] | [element, dimensions, "distance_metric", _]) = words else { return None };
+    let ([element, dimensions] | [element, dimensions, "distance_metric", _]) = words else {
+        return None;
+    };
     let dimensions = usize::from(dimensions.parse::<u16>().ok()?);
     match *element {
         "float" | "float32" | "f32" => Some((format!("FLOAT[{dimensions}]"), 4 * dimensions)),

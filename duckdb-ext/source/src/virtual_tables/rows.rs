@@ -8,7 +8,8 @@ use std::sync::Arc;
 use maniac_base::PageNo;
 use maniac_model::source::{Row, Value};
 use maniac_sqlite_format::{
-    Cell, Database, FormatError, RecordFields, RowLayout, Schema, Selection, Table, TreePage, chain, full_payload,
+    Cell, Database, FormatError, RecordFields, RowLayout, Schema, Selection, Table, TreePage,
+    chain, full_payload,
 };
 
 use super::definition::{Location, Slot, VirtualTable, node_entries};
@@ -33,14 +34,22 @@ pub struct RowReader {
 
 impl RowReader {
     pub fn new(schema: &Arc<Schema>, table: &Arc<VirtualTable>) -> RowReader {
-        RowReader { schema: schema.clone(), table: table.clone(), chains: HashMap::new() }
+        RowReader {
+            schema: schema.clone(),
+            table: table.clone(),
+            chains: HashMap::new(),
+        }
     }
 
     /// Returns a whole row, if it exists.
     pub fn row(&mut self, db: &Database<'_>, rowid: i64) -> Result<Option<Row>> {
         let entry = stored_row(db, &self.table.directory, rowid)?;
         entry
-            .map(|entry| (0..self.table.locations.len()).map(|column| self.value(db, &entry, column)).collect())
+            .map(|entry| {
+                (0..self.table.locations.len())
+                    .map(|column| self.value(db, &entry, column))
+                    .collect()
+            })
             .transpose()
     }
 
@@ -49,20 +58,31 @@ impl RowReader {
         let definition = self.table.clone();
         let damaged = || FormatError::Schema {
             table: definition.source.name.clone(),
-            reason: format!("its shadow tables lack a value of column {}", definition.source.columns[column].name),
+            reason: format!(
+                "its shadow tables lack a value of column {}",
+                definition.source.columns[column].name
+            ),
         };
         let integer = |index: usize| entry[index].as_integer().ok_or_else(damaged);
         let value = match &definition.locations[column] {
             Location::Directory(column) => Some(entry[*column].clone()),
-            Location::Auxiliary { table, column } => {
-                Some(stored_row(db, table, integer(0)?)?.map_or(Value::Null, |mut row| row.swap_remove(*column)))
-            }
+            Location::Auxiliary { table, column } => Some(
+                stored_row(db, table, integer(0)?)?
+                    .map_or(Value::Null, |mut row| row.swap_remove(*column)),
+            ),
             Location::Partition { chunks, column } => {
                 stored_row(db, chunks, integer(CHUNK)?)?.map(|mut row| row.swap_remove(*column))
             }
-            Location::Coordinate { nodes, index, count, is_integer } => {
+            Location::Coordinate {
+                nodes,
+                index,
+                count,
+                is_integer,
+            } => {
                 let (rowid, node) = (integer(0)?, last_blob(db, nodes, integer(NODE)?)?);
-                let bytes = node_entries(&node, *count).find(|it| it.0 == rowid).map(|it| it.1[*index]);
+                let bytes = node_entries(&node, *count)
+                    .find(|it| it.0 == rowid)
+                    .map(|it| it.1[*index]);
                 bytes.map(|bytes| match is_integer {
                     true => Value::Integer(i32::from_be_bytes(bytes).into()),
                     false => real(f32::from_be_bytes(bytes).into()),
@@ -76,15 +96,23 @@ impl RowReader {
                 let bytes = self.payload_part(db, &cell, range)?;
                 match slot {
                     Slot::Vector(_) => Some(Value::Blob(bytes.into())),
-                    Slot::Boolean => bytes.first().map(|byte| Value::Integer(((byte >> (index % 8)) & 1).into())),
-                    Slot::Integer => bytes.first_chunk().map(|bytes| Value::Integer(i64::from_le_bytes(*bytes))),
-                    Slot::Real => bytes.first_chunk().map(|bytes| real(f64::from_le_bytes(*bytes))),
+                    Slot::Boolean => bytes
+                        .first()
+                        .map(|byte| Value::Integer(((byte >> (index % 8)) & 1).into())),
+                    Slot::Integer => bytes
+                        .first_chunk()
+                        .map(|bytes| Value::Integer(i64::from_le_bytes(*bytes))),
+                    Slot::Real => bytes
+                        .first_chunk()
+                        .map(|bytes| real(f64::from_le_bytes(*bytes))),
                     Slot::Text(texts) => {
                         let (length, prefix) = bytes.split_first_chunk().ok_or_else(damaged)?;
                         match prefix.get(..u32::from_le_bytes(*length) as usize) {
                             Some(text) => Some(Value::Text(text.to_vec().into())),
-                            None => decode(db, texts, db.seek_row(&self.schema, texts, &entry[..1])?)?
-                                .and_then(|mut row| row.pop()),
+                            None => {
+                                decode(db, texts, db.seek_row(&self.schema, texts, &entry[..1])?)?
+                                    .and_then(|mut row| row.pop())
+                            }
                         }
                     }
                 }
@@ -94,10 +122,17 @@ impl RowReader {
     }
 
     /// Reads a range that lies within the cell's payload.
-    fn payload_part(&mut self, db: &Database<'_>, cell: &Cell<'_>, range: Range<usize>) -> Result<Vec<u8>> {
+    fn payload_part(
+        &mut self,
+        db: &Database<'_>,
+        cell: &Cell<'_>,
+        range: Range<usize>,
+    ) -> Result<Vec<u8>> {
         let local = cell.local.len();
         let mut bytes = cell.local[range.start.min(local)..range.end.min(local)].to_vec();
-        let Some(first) = cell.overflow.filter(|_| range.end > local) else { return Ok(bytes) };
+        let Some(first) = cell.overflow.filter(|_| range.end > local) else {
+            return Ok(bytes);
+        };
         if self.chains.len() >= MAX_CHAINS {
             self.chains.clear();
         }
@@ -110,7 +145,11 @@ impl RowReader {
         while bytes.len() < range.len() {
             let at = range.start + bytes.len() - local;
             let shared = || FormatError::malformed(first, 0, "two rows share an overflow page");
-            let page = db.page(*pages.get(at / capacity).ok_or_else(shared)?, cell.page, cell.offset)?;
+            let page = db.page(
+                *pages.get(at / capacity).ok_or_else(shared)?,
+                cell.page,
+                cell.offset,
+            )?;
             let rest = &page[4 + at % capacity..4 + capacity];
             bytes.extend_from_slice(&rest[..rest.len().min(range.len() - bytes.len())]);
         }
@@ -120,14 +159,20 @@ impl RowReader {
 
 /// SQLite reads a NaN as NULL.
 fn real(number: f64) -> Value {
-    if number.is_nan() { Value::Null } else { Value::Real(number) }
+    if number.is_nan() {
+        Value::Null
+    } else {
+        Value::Real(number)
+    }
 }
 
 /// Converts a range of the blob in a record `(integer, blob)` to a range of the payload.
 fn within_last_field(cell: &Cell<'_>, range: Range<usize>) -> Option<Range<usize>> {
     // The header has its own size, the integer's serial type, and then the blob's as a varint.
     let varint = cell.local.get(2..usize::from(*cell.local.first()?))?;
-    let serial = varint.iter().fold(0, |serial, byte| (serial << 7) | usize::from(byte & 0x7f));
+    let serial = varint
+        .iter()
+        .fold(0, |serial, byte| (serial << 7) | usize::from(byte & 0x7f));
     let length = serial.checked_sub(12)? / 2;
     let start = cell.len.checked_sub(length)?;
     (!range.is_empty() && range.end <= length).then(|| start + range.start..start + range.end)
@@ -145,11 +190,25 @@ fn stored_row(db: &Database<'_>, table: &Table, rowid: i64) -> Result<Option<Row
     decode(db, table, db.seek(table.root, rowid)?)
 }
 
-fn decode(db: &Database<'_>, table: &Table, found: Option<(TreePage<'_>, usize)>) -> Result<Option<Row>> {
-    let Some((page, index)) = found else { return Ok(None) };
+fn decode(
+    db: &Database<'_>,
+    table: &Table,
+    found: Option<(TreePage<'_>, usize)>,
+) -> Result<Option<Row>> {
+    let Some((page, index)) = found else {
+        return Ok(None);
+    };
     let cell = page.cell(index)?;
     let (payload, mut fields) = (full_payload(db, &cell)?, RecordFields::default());
-    fields.parse(&payload).map_err(|what| FormatError::malformed(cell.page, cell.offset, what))?;
+    fields
+        .parse(&payload)
+        .map_err(|what| FormatError::malformed(cell.page, cell.offset, what))?;
     let layout = RowLayout::new(table, db.header().encoding, Selection::Stored);
-    Ok(Some(layout.row(cell.rowid, &payload, &fields).values().map(maniac_base::Value::into_owned).collect()))
+    Ok(Some(
+        layout
+            .row(cell.rowid, &payload, &fields)
+            .values()
+            .map(maniac_base::Value::into_owned)
+            .collect(),
+    ))
 }

@@ -4,7 +4,9 @@ use std::sync::Arc;
 
 use maniac_model::error::{Error, Result};
 use maniac_model::source::{Reader, Row, RowsView, TableScan};
-use maniac_sqlite_format::{Database, Encoding, FieldSource, FormatError, RowBlock, RowLayout, Schema};
+use maniac_sqlite_format::{
+    Database, Encoding, FieldSource, FormatError, RowBlock, RowLayout, Schema,
+};
 use maniac_store::Snapshot;
 
 use super::definition::{Location, VirtualTable};
@@ -17,7 +19,12 @@ pub fn scan_of(
     schema: Arc<Schema>,
     snapshot: Snapshot,
 ) -> Arc<dyn TableScan> {
-    Arc::new(VirtualScan { directory, table, schema, snapshot })
+    Arc::new(VirtualScan {
+        directory,
+        table,
+        schema,
+        snapshot,
+    })
 }
 
 #[derive(Clone)]
@@ -34,12 +41,18 @@ impl TableScan for VirtualScan {
     }
 
     fn sample(&self) -> Arc<dyn TableScan> {
-        Arc::new(VirtualScan { directory: self.directory.sample(), ..self.clone() })
+        Arc::new(VirtualScan {
+            directory: self.directory.sample(),
+            ..self.clone()
+        })
     }
 
     fn reader(self: Arc<Self>, columns: &[usize]) -> Box<dyn Reader> {
-        let columns: Vec<usize> =
-            columns.iter().copied().filter(|column| *column < self.table.locations.len()).collect();
+        let columns: Vec<usize> = columns
+            .iter()
+            .copied()
+            .filter(|column| *column < self.table.locations.len())
+            .collect();
         let in_directory = |column: &usize| match self.table.locations[*column] {
             Location::Directory(column) => Some(column),
             _ => None,
@@ -47,7 +60,10 @@ impl TableScan for VirtualScan {
         if let Some(stored) = columns.iter().map(in_directory).collect::<Option<Vec<_>>>() {
             return self.directory.clone().reader(&stored);
         }
-        let entries = self.directory.clone().reader(&Vec::from_iter(0..self.table.directory.stored.len()));
+        let entries = self
+            .directory
+            .clone()
+            .reader(&Vec::from_iter(0..self.table.directory.stored.len()));
         Box::new(VirtualReader {
             rows: RowReader::new(&self.schema, &self.table),
             scan: self,
@@ -69,22 +85,44 @@ struct VirtualReader {
 
 impl Reader for VirtualReader {
     /// Passes each row as a block of constants.
-    fn read(&mut self, limit: usize, each: &mut dyn FnMut(usize, &RowsView<'_>) -> Result<()>) -> Result<usize> {
-        let VirtualScan { table, snapshot, .. } = &*self.scan;
+    fn read(
+        &mut self,
+        limit: usize,
+        each: &mut dyn FnMut(usize, &RowsView<'_>) -> Result<()>,
+    ) -> Result<usize> {
+        let VirtualScan {
+            table, snapshot, ..
+        } = &*self.scan;
         let unreadable = |error: FormatError| {
-            Error::with_kind(error.kind(), format!("{} at version {}: {error}", table.source.name, snapshot.version()))
+            Error::with_kind(
+                error.kind(),
+                format!(
+                    "{} at version {}: {error}",
+                    table.source.name,
+                    snapshot.version()
+                ),
+            )
         };
         if self.mapped >= crate::scan::RELEASED_BYTES {
             snapshot.release();
             self.mapped = 0;
         }
-        let Some(db) = Database::open(snapshot).map_err(unreadable)? else { return Ok(0) };
-        let (mut block, mut layout) = (RowBlock::new(0), RowLayout { encoding: Encoding::Utf8, sources: Vec::new() });
+        let Some(db) = Database::open(snapshot).map_err(unreadable)? else {
+            return Ok(0);
+        };
+        let (mut block, mut layout) = (
+            RowBlock::new(0),
+            RowLayout {
+                encoding: Encoding::Utf8,
+                sources: Vec::new(),
+            },
+        );
         block.push(0, &[], 0..0).map_err(Error::source)?;
         self.entries.read(limit, &mut |first, entries| {
             for row in 0..entries.len() {
-                let entry: Row =
-                    (0..table.directory.stored.len()).map(|at| entries.value(row, at).into_owned()).collect();
+                let entry: Row = (0..table.directory.stored.len())
+                    .map(|at| entries.value(row, at).into_owned())
+                    .collect();
                 layout.sources.clear();
                 for column in &self.columns {
                     let value = self.rows.value(&db, &entry, *column).map_err(unreadable)?;

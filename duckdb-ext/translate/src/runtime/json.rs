@@ -60,14 +60,19 @@ fn split_value(text: &str) -> Checked<(&str, &str)> {
 /// Returns a member of a valid value. SQLite takes the first of several with one key.
 fn member<'d>(mut rest: &'d str, step: &Step<'_>) -> Checked<Option<&'d str>> {
     let (mut separator, mut index) = (if let Step::Key(_) = step { '{' } else { '[' }, 0);
-    while let Some(item) = rest.strip_prefix(separator).filter(|item| !item.trim_ascii_start().starts_with(['}', ']']))
+    while let Some(item) = rest
+        .strip_prefix(separator)
+        .filter(|item| !item.trim_ascii_start().starts_with(['}', ']']))
     {
         let (first, after) = split_value(item)?;
         let (is_wanted, (value, after)) = match step {
             Step::Index(wanted) => (index == *wanted, (first, after)),
             // Older versions compare keys without decoding their escapes.
             Step::Key(_) if first.contains('\\') => return Err(UNUSUAL),
-            Step::Key(wanted) => (first[1..first.len() - 1] == **wanted, split_value(&after[1..])?),
+            Step::Key(wanted) => (
+                first[1..first.len() - 1] == **wanted,
+                split_value(&after[1..])?,
+            ),
         };
         if is_wanted {
             return Ok(Some(value));
@@ -82,7 +87,9 @@ fn find<'d>(document: &'d str, path: &str) -> Checked<Option<&'d str>> {
         return Err(UNUSUAL);
     };
     while let Some((step, rest)) = step(path) {
-        let Some(found) = member(value, &step)? else { return Ok(None) };
+        let Some(found) = member(value, &step)? else {
+            return Ok(None);
+        };
         (value, path) = (found, rest);
     }
     Ok(Some(value))
@@ -93,26 +100,42 @@ fn find<'d>(document: &'d str, path: &str) -> Checked<Option<&'d str>> {
 /// # Errors
 /// Fails unless the document is standard JSON, and the value is a scalar that is certain.
 pub fn extract(document: &str, path: &str) -> Checked<Option<String>> {
-    let Some(value) = find(document, path)? else { return Ok(None) };
+    let Some(value) = find(document, path)? else {
+        return Ok(None);
+    };
     let (number, class) = match value.as_bytes()[0] {
         b'n' => return Ok(None),
         b'{' | b'[' => return Err("it extracts an object or an array from JSON"),
-        b'"' if !value.contains('\\') => return Ok(Some(["t", &value[1..value.len() - 1]].concat())),
+        b'"' if !value.contains('\\') => {
+            return Ok(Some(["t", &value[1..value.len() - 1]].concat()));
+        }
         b'"' => {
-            let text = serde_json::from_str::<String>(value).ok().filter(|text| !text.contains('\0'));
+            let text = serde_json::from_str::<String>(value)
+                .ok()
+                .filter(|text| !text.contains('\0'));
             return Ok(Some(["t", &text.ok_or(UNUSUAL)?].concat()));
         }
         b't' => (1.0, 'i'),
         b'f' => (0.0, 'i'),
         _ => match number::parse(value) {
-            Some(Value::Integer(number)) if number.unsigned_abs() < 1 << f64::MANTISSA_DIGITS => (number as f64, 'i'),
+            Some(Value::Integer(number)) if number.unsigned_abs() < 1 << f64::MANTISSA_DIGITS => {
+                (number as f64, 'i')
+            }
             Some(Value::Real(number)) => (number, 'r'),
             _ => return Err("a number in JSON has an exponent or too many digits"),
         },
     };
-    let ordered = if number < 0.0 { !number.to_bits() } else { number.to_bits() | SIGN };
-    let digits = (0..16).rev().map(|place| char::from(b"0123456789abcdef"[(ordered >> (4 * place)) as usize & 15]));
-    Ok(Some(['n'].into_iter().chain(digits).chain([class]).collect()))
+    let ordered = if number < 0.0 {
+        !number.to_bits()
+    } else {
+        number.to_bits() | SIGN
+    };
+    let digits = (0..16)
+        .rev()
+        .map(|place| char::from(b"0123456789abcdef"[(ordered >> (4 * place)) as usize & 15]));
+    Ok(Some(
+        ['n'].into_iter().chain(digits).chain([class]).collect(),
+    ))
 }
 
 /// Returns the tagged result of `json_type` for a plain path.
@@ -136,8 +159,13 @@ pub fn type_of(document: &str, path: &str) -> Checked<Option<String>> {
 /// # Errors
 /// Fails for a whole real, which equals an integer with another tag.
 pub fn key(tagged: &str) -> Checked<&str> {
-    let is_whole_real = tagged.ends_with('r') && to_number(tagged).is_ok_and(|number| number.trunc() == number);
-    if is_whole_real { Err("a real in JSON is a whole number; cast it to REAL") } else { Ok(tagged) }
+    let is_whole_real =
+        tagged.ends_with('r') && to_number(tagged).is_ok_and(|number| number.trunc() == number);
+    if is_whole_real {
+        Err("a real in JSON is a whole number; cast it to REAL")
+    } else {
+        Ok(tagged)
+    }
 }
 
 /// Returns a tagged number.
@@ -145,9 +173,15 @@ pub fn key(tagged: &str) -> Checked<&str> {
 /// # Errors
 /// Fails for a text.
 pub fn to_number(tagged: &str) -> Checked<f64> {
-    let ordered = tagged.strip_prefix('n').and_then(|digits| u64::from_str_radix(digits.get(..16)?, 16).ok());
+    let ordered = tagged
+        .strip_prefix('n')
+        .and_then(|digits| u64::from_str_radix(digits.get(..16)?, 16).ok());
     let ordered = ordered.ok_or("it uses a text from JSON as a number")?;
-    Ok(f64::from_bits(if ordered & SIGN == 0 { !ordered } else { ordered ^ SIGN }))
+    Ok(f64::from_bits(if ordered & SIGN == 0 {
+        !ordered
+    } else {
+        ordered ^ SIGN
+    }))
 }
 
 /// Returns a tagged text without its tag.
@@ -155,7 +189,9 @@ pub fn to_number(tagged: &str) -> Checked<f64> {
 /// # Errors
 /// Fails for a number.
 pub fn to_text(tagged: &str) -> Checked<&str> {
-    tagged.strip_prefix('t').ok_or("it uses a number from JSON as a text")
+    tagged
+        .strip_prefix('t')
+        .ok_or("it uses a number from JSON as a text")
 }
 
 /// Returns the value as a text, as DuckDB's own `->>` does.

@@ -9,7 +9,10 @@ pub fn split_value(text: &str) -> Option<(&str, &str)> {
     let start = after_space(text.as_bytes());
     let end = after_value(start, 0)?;
     let offset = |rest: &[u8]| text.len() - rest.len();
-    Some((&text[offset(start)..offset(end)], &text[offset(after_space(end))..]))
+    Some((
+        &text[offset(start)..offset(end)],
+        &text[offset(after_space(end))..],
+    ))
 }
 
 fn after_space(mut text: &[u8]) -> &[u8] {
@@ -56,7 +59,11 @@ fn after_string(mut text: &[u8]) -> Option<&[u8]> {
     loop {
         text = match text {
             [b'"', rest @ ..] => return Some(rest),
-            [b'\\', b'"' | b'\\' | b'/' | b'b' | b'f' | b'n' | b'r' | b't', rest @ ..] => rest,
+            [
+                b'\\',
+                b'"' | b'\\' | b'/' | b'b' | b'f' | b'n' | b'r' | b't',
+                rest @ ..,
+            ] => rest,
             [b'\\', b'u', rest @ ..] if rest.get(..4)?.iter().all(u8::is_ascii_hexdigit) => rest,
             [] | [b'\\' | 0..0x20, ..] => return None,
             [_, rest @ ..] => rest,
@@ -65,8 +72,16 @@ fn after_string(mut text: &[u8]) -> Option<&[u8]> {
 }
 
 fn after_number(text: &[u8]) -> Option<&[u8]> {
-    let text = if let [b'0', rest @ ..] = text { rest } else { after_digits(text)? };
-    let text = if let [b'.', rest @ ..] = text { after_digits(rest)? } else { text };
+    let text = if let [b'0', rest @ ..] = text {
+        rest
+    } else {
+        after_digits(text)?
+    };
+    let text = if let [b'.', rest @ ..] = text {
+        after_digits(rest)?
+    } else {
+        text
+    };
     match text {
         [b'e' | b'E', b'+' | b'-', rest @ ..] | [b'e' | b'E', rest @ ..] => after_digits(rest),
         _ => Some(text),
@@ -84,10 +99,16 @@ mod tests {
     fn damaged_documents_are_judged_as_serde_json_does() {
         let document = r#" {"a": [-0.5e+1, 10, true, {}, [ ]], "\u00e9\n": null, "c": false}"#;
         for at in 0..document.len() {
-            for sign in ["", "0", ",", ":", "\"", "\\", "]", "}", " ", "\t", ".", "-", "é"] {
+            for sign in [
+                "", "0", ",", ":", "\"", "\\", "]", "}", " ", "\t", ".", "-", "é",
+            ] {
                 let text = [&document[..at], sign, &document[at + 1..]].concat();
                 let is_valid = serde_json::from_str::<serde_json::Value>(&text).is_ok();
-                assert_eq!(matches!(super::split_value(&text), Some((_, ""))), is_valid, "{text}");
+                assert_eq!(
+                    matches!(super::split_value(&text), Some((_, ""))),
+                    is_valid,
+                    "{text}"
+                );
             }
         }
     }

@@ -14,7 +14,8 @@ pub const LEADING_INTEGER: &str = "_maniac_leading_integer";
 /// # Errors
 /// Fails unless the whole text is a 64-bit integer.
 pub fn integer(text: &str) -> Checked<i64> {
-    text.parse().map_err(|_| "it computes with a text that is no integer")
+    text.parse()
+        .map_err(|_| "it computes with a text that is no integer")
 }
 
 /// Computes `CAST(text AS INTEGER)`.
@@ -32,11 +33,15 @@ pub fn leading_integer(text: &str) -> Checked<i64> {
 
 /// Parses an integer or a short decimal fraction. Older versions round other reals incorrectly.
 pub(crate) fn parse(text: &str) -> Option<Value> {
-    let are_digits = |part: &str| !part.is_empty() && part.bytes().all(|byte| byte.is_ascii_digit());
+    let are_digits =
+        |part: &str| !part.is_empty() && part.bytes().all(|byte| byte.is_ascii_digit());
     match text.strip_prefix('-').unwrap_or(text).split_once('.') {
         None => text.parse().ok().map(Value::Integer),
         Some((whole, fraction))
-            if are_digits(whole) && are_digits(fraction) && fraction.len() <= 4 && text.len() <= 15 =>
+            if are_digits(whole)
+                && are_digits(fraction)
+                && fraction.len() <= 4
+                && text.len() <= 15 =>
         {
             text.parse().ok().map(Value::Real)
         }

@@ -54,8 +54,14 @@ pub fn in_order(terms: &mut [i128]) -> Checked<f64> {
     // The stable sort is the faster one for the long sorted runs that a scan produces.
     terms.sort();
     let terms = terms.iter().map(|term| f64::from_bits(*term as u64));
-    let (sum, magnitude) = terms.fold((0.0, 0.0), |(sum, magnitude), term| (sum + term, magnitude + term.abs()));
-    if magnitude < PRECISION { Ok(sum) } else { Err(TOO_LARGE) }
+    let (sum, magnitude) = terms.fold((0.0, 0.0), |(sum, magnitude), term| {
+        (sum + term, magnitude + term.abs())
+    });
+    if magnitude < PRECISION {
+        Ok(sum)
+    } else {
+        Err(TOO_LARGE)
+    }
 }
 
 /// The aggregates of a sum's terms.
@@ -76,8 +82,12 @@ impl ExactSum {
     /// # Errors
     /// Fails if that may depend on their order.
     pub fn plain(&self) -> Checked<f64> {
-        let is_certain = self.is_exact_up_to(self.magnitude) || self.steps <= 2.0 && self.bits & 1 == 0;
-        self.rounded_if(is_certain, "a sum of reals may depend on the order of the rows, as most do before SQLite 3.43")
+        let is_certain =
+            self.is_exact_up_to(self.magnitude) || self.steps <= 2.0 && self.bits & 1 == 0;
+        self.rounded_if(
+            is_certain,
+            "a sum of reals may depend on the order of the rows, as most do before SQLite 3.43",
+        )
     }
 
     /// Returns the result of Kahan-Babuska-Neumaier summation.
@@ -87,16 +97,21 @@ impl ExactSum {
     pub fn compensated(&self) -> Checked<f64> {
         let compensation = MARGIN * self.steps * self.magnitude / PRECISION;
         let rounds_alike = || {
-            let error = ((self.steps + 1.0) / 2.0 * compensation / PRECISION * UNITS + self.steps).ceil() as i128;
+            let error = ((self.steps + 1.0) / 2.0 * compensation / PRECISION * UNITS + self.steps)
+                .ceil() as i128;
             self.units.saturating_sub(error) as f64 == self.units.saturating_add(error) as f64
         };
         let is_certain = self.is_exact_up_to(compensation) || rounds_alike();
-        self.rounded_if(is_certain, "a sum of reals may depend on the order of the rows")
+        self.rounded_if(
+            is_certain,
+            "a sum of reals may depend on the order of the rows",
+        )
     }
 
     /// Returns true if a double represents each multiple of the terms' lowest bit below `bound`.
     fn is_exact_up_to(&self, bound: f64) -> bool {
-        self.bits & 1 == 0 && bound * UNITS < PRECISION * 2f64.powi(self.bits.trailing_zeros() as i32)
+        self.bits & 1 == 0
+            && bound * UNITS < PRECISION * 2f64.powi(self.bits.trailing_zeros() as i32)
     }
 
     fn rounded_if(&self, is_certain: bool, reason: &'static str) -> Checked<f64> {
@@ -116,21 +131,43 @@ mod tests {
     fn in_sqlite(terms: &[f64]) -> [f64; 2] {
         let (sum, error) = terms.iter().fold((0f64, 0.0), |(sum, error), term| {
             let next = sum + term;
-            (next, error + if sum.abs() > term.abs() { sum - next + term } else { term - next + sum })
+            (
+                next,
+                error
+                    + if sum.abs() > term.abs() {
+                        sum - next + term
+                    } else {
+                        term - next + sum
+                    },
+            )
         });
         [sum, sum + error]
     }
 
     #[test]
     fn a_certain_sum_is_sqlites_in_every_order() {
-        let (values, mut accepted) = ([0.1, -0.1, 0.5, 1e15, -1e15, 3e-9, -1e-20, 2f64.powi(-72)], [0; 2]);
+        let (values, mut accepted) = (
+            [0.1, -0.1, 0.5, 1e15, -1e15, 3e-9, -1e-20, 2f64.powi(-72)],
+            [0; 2],
+        );
         for choice in 0..1 << 15 {
             let terms = [0, 3, 6, 9, 12].map(|shift| values[choice >> shift & 7]);
             let units = terms.map(|term| fixed_point(term).unwrap());
-            let (bits, magnitude) = (units.iter().fold(0, |all, one| all | one), terms.map(f64::abs).iter().sum());
-            let sum = ExactSum { units: units.iter().sum(), bits, magnitude, steps: 5.0 };
+            let (bits, magnitude) = (
+                units.iter().fold(0, |all, one| all | one),
+                terms.map(f64::abs).iter().sum(),
+            );
+            let sum = ExactSum {
+                units: units.iter().sum(),
+                bits,
+                magnitude,
+                steps: 5.0,
+            };
             for (kind, found) in [sum.plain(), sum.compensated()].into_iter().enumerate() {
-                assert!(found.is_err() || found == Ok(in_sqlite(&terms)[kind]), "{terms:?}");
+                assert!(
+                    found.is_err() || found == Ok(in_sqlite(&terms)[kind]),
+                    "{terms:?}"
+                );
                 accepted[kind] += usize::from(found.is_ok());
             }
         }

@@ -1,6 +1,8 @@
 //! Parses and shifts times as SQLite does. A time is a number of microseconds since 1970.
 
-use maniac_model::schema::time::{MICROS_PER_DAY, YEAR_10000, civil_from_days, days_of_date, timestamp};
+use maniac_model::schema::time::{
+    MICROS_PER_DAY, YEAR_10000, civil_from_days, days_of_date, timestamp,
+};
 
 use super::Checked;
 
@@ -27,7 +29,9 @@ pub fn parse(text: &str) -> Checked<Option<i64>> {
     let clock = text.get("YYYY-MM-DD ".len()..).unwrap_or_default();
     let is_utc = !clock.bytes().any(|byte| matches!(byte, b'+' | b'-' | b' '));
     match timestamp(text).filter(|_| is_utc && !text.starts_with('0')) {
-        None if !text.is_empty() => Err("a date function reads a text that is not an ISO 8601 time in UTC"),
+        None if !text.is_empty() => {
+            Err("a date function reads a text that is not an ISO 8601 time in UTC")
+        }
         time => Ok(time),
     }
 }
@@ -37,7 +41,10 @@ pub fn parse(text: &str) -> Checked<Option<i64>> {
 /// # Errors
 /// Fails outside the years that all versions of SQLite compute with and print alike.
 pub fn within_years(time: i64) -> Checked<i64> {
-    (YEAR_1000 * MICROS_PER_DAY..=(YEAR_10000 - 1) * MICROS_PER_DAY).contains(&time).then_some(time).ok_or(OUT_OF_RANGE)
+    (YEAR_1000 * MICROS_PER_DAY..=(YEAR_10000 - 1) * MICROS_PER_DAY)
+        .contains(&time)
+        .then_some(time)
+        .ok_or(OUT_OF_RANGE)
 }
 
 /// Applies the modifier `weekday N`, or a whole number of a unit such as `-3 days`.
@@ -49,7 +56,9 @@ pub fn modify(time: i64, modifier: &str) -> Checked<i64> {
     let day = within_years(time)?.div_euclid(MICROS_PER_DAY);
     if let ("weekday", &[weekday @ b'0'..=b'6']) = (count, unit.as_bytes()) {
         // Day 0 was a Thursday.
-        return within_years(time + (i64::from(weekday - b'0') - 4 - day).rem_euclid(7) * MICROS_PER_DAY);
+        return within_years(
+            time + (i64::from(weekday - b'0') - 4 - day).rem_euclid(7) * MICROS_PER_DAY,
+        );
     }
     let count = i64::from(count.parse::<i32>().map_err(|_| UNKNOWN_MODIFIER)?);
     let seconds = match unit.strip_suffix('s').unwrap_or(unit) {
@@ -67,7 +76,9 @@ pub fn modify(time: i64, modifier: &str) -> Checked<i64> {
 /// SQLite carries the days that a shorter month lacks into the next one.
 fn add_months(day: i64, count: i64) -> Checked<i64> {
     let (year, month, day) = civil_from_days(day);
-    let months @ 0..120_000 = year * 12 + month - 1 + count else { return Err(OUT_OF_RANGE) };
+    let months @ 0..120_000 = year * 12 + month - 1 + count else {
+        return Err(OUT_OF_RANGE);
+    };
     Ok(days_of_date(months as u32 / 12, months as u32 % 12 + 1, 1).ok_or(OUT_OF_RANGE)? + day - 1)
 }
 
@@ -79,11 +90,14 @@ pub fn to_local(time: i64, transitions: &str) -> Checked<i64> {
     const START_BYTES: usize = 11;
     const RECORD_BYTES: usize = 18;
     let signed = |field: &[u8]| {
-        let magnitude = field[1..].iter().fold(0, |number, digit| number * 10 + i64::from(digit & 15));
+        let magnitude = field[1..]
+            .iter()
+            .fold(0, |number, digit| number * 10 + i64::from(digit & 15));
         magnitude * if field[0] == b'-' { -SECOND } else { SECOND }
     };
     let (records, _) = transitions.as_bytes().as_chunks::<RECORD_BYTES>();
-    match records.split_at(records.partition_point(|record| signed(&record[..START_BYTES]) <= time)) {
+    match records.split_at(records.partition_point(|record| signed(&record[..START_BYTES]) <= time))
+    {
         ([.., current], [_, ..]) => Ok(time + signed(&current[START_BYTES..])),
         _ => Err("it converts a time outside the years 1900 to 2099 to another time zone"),
     }

@@ -17,8 +17,16 @@ pub struct AggregateCall<'e> {
 impl<'e> AggregateCall<'e> {
     /// Returns `None` if the expression has another form.
     pub fn of(call: &'e Expr) -> Option<AggregateCall<'e>> {
-        let Expr::Call { operator: Operator::Aggregate, template, arguments } = call else { return None };
-        let argument = |text: &str| arguments.get(text.strip_prefix(PLACEHOLDER)?.parse::<usize>().ok()?);
+        let Expr::Call {
+            operator: Operator::Aggregate,
+            template,
+            arguments,
+        } = call
+        else {
+            return None;
+        };
+        let argument =
+            |text: &str| arguments.get(text.strip_prefix(PLACEHOLDER)?.parse::<usize>().ok()?);
         let (name, rest) = template.split_once('(')?;
         let (inside, rest) = rest.split_once(')')?;
         let distinct = inside.strip_prefix("DISTINCT ");
@@ -28,9 +36,16 @@ impl<'e> AggregateCall<'e> {
         };
         let filter = match rest {
             "" => None,
-            _ => Some(argument(rest.strip_prefix(" FILTER (WHERE ")?.strip_suffix(')')?)?),
+            _ => Some(argument(
+                rest.strip_prefix(" FILTER (WHERE ")?.strip_suffix(')')?,
+            )?),
         };
-        Some(AggregateCall { name, is_distinct: distinct.is_some(), value, filter })
+        Some(AggregateCall {
+            name,
+            is_distinct: distinct.is_some(),
+            value,
+            filter,
+        })
     }
 
     /// Returns `None` unless the aggregate would be additive without DISTINCT.
@@ -42,6 +57,12 @@ impl<'e> AggregateCall<'e> {
 /// Builds a call without DISTINCT.
 pub fn aggregate(name: &str, value: Option<&Expr>, filter: Option<&Expr>) -> Expr {
     let arguments: Vec<&Expr> = value.into_iter().chain(filter).collect();
-    let clause = filter.map_or(String::new(), |_| format!(" FILTER (WHERE ${})", arguments.len() - 1));
-    Expr::call(Operator::Aggregate, &format!("{name}({}){clause}", value.map_or("", |_| "$0")), &arguments)
+    let clause = filter.map_or(String::new(), |_| {
+        format!(" FILTER (WHERE ${})", arguments.len() - 1)
+    });
+    Expr::call(
+        Operator::Aggregate,
+        &format!("{name}({}){clause}", value.map_or("", |_| "$0")),
+        &arguments,
+    )
 }

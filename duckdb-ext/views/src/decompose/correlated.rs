@@ -23,7 +23,11 @@ pub struct Link {
 impl Link {
     pub fn condition(&self) -> Expr {
         match self.is_null_safe {
-            true => Expr::call(Operator::Other, "$0 IS NOT DISTINCT FROM $1", &[&self.outer, &self.inner]),
+            true => Expr::call(
+                Operator::Other,
+                "$0 IS NOT DISTINCT FROM $1",
+                &[&self.outer, &self.inner],
+            ),
             false => self.outer.equals(&self.inner),
         }
     }

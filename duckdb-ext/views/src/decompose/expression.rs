@@ -12,16 +12,28 @@ impl Expr {
     /// Builds a call from a template in which `$0`, `$1`, ... stand for the arguments.
     pub fn call(operator: Operator, template: &str, arguments: &[&Expr]) -> Expr {
         let template = Sql::unchecked(template.replace('$', PLACEHOLDER));
-        Expr::Call { operator, template, arguments: arguments.iter().copied().cloned().collect() }
+        Expr::Call {
+            operator,
+            template,
+            arguments: arguments.iter().copied().cloned().collect(),
+        }
     }
 
     pub fn literal(text: impl Into<Sql>) -> Expr {
-        Expr::Call { operator: Operator::Literal, template: text.into(), arguments: Vec::new() }
+        Expr::Call {
+            operator: Operator::Literal,
+            template: text.into(),
+            arguments: Vec::new(),
+        }
     }
 
     pub fn cast(self, data_type: &Sql) -> Expr {
         let template = sql!("CAST({PLACEHOLDER}0 AS {data_type})");
-        Expr::Call { operator: Operator::Strict, template, arguments: vec![self] }
+        Expr::Call {
+            operator: Operator::Strict,
+            template,
+            arguments: vec![self],
+        }
     }
 
     pub fn equals(&self, other: &Expr) -> Expr {
@@ -34,20 +46,30 @@ impl Expr {
 
     /// Returns this expression where `condition` is true, and `otherwise` elsewhere.
     pub fn when(&self, condition: &Expr, otherwise: &Expr) -> Expr {
-        Expr::call(Operator::Other, "CASE WHEN $0 THEN $1 ELSE $2 END", &[condition, self, otherwise])
+        Expr::call(
+            Operator::Other,
+            "CASE WHEN $0 THEN $1 ELSE $2 END",
+            &[condition, self, otherwise],
+        )
     }
 
     /// Returns the conjunction of `conditions`, which is true if there are none.
     pub fn all(conditions: Vec<Expr>) -> Expr {
-        let and = |left: Expr, right: Expr| Expr::call(Operator::And, "$0 AND $1", &[&left, &right]);
-        conditions.into_iter().reduce(and).unwrap_or(Expr::literal("true"))
+        let and =
+            |left: Expr, right: Expr| Expr::call(Operator::And, "$0 AND $1", &[&left, &right]);
+        conditions
+            .into_iter()
+            .reduce(and)
+            .unwrap_or(Expr::literal("true"))
     }
 
     pub fn conjuncts(self) -> Vec<Expr> {
         match self {
-            Expr::Call { operator: Operator::And, arguments, .. } => {
-                arguments.into_iter().flat_map(Expr::conjuncts).collect()
-            }
+            Expr::Call {
+                operator: Operator::And,
+                arguments,
+                ..
+            } => arguments.into_iter().flat_map(Expr::conjuncts).collect(),
             other => vec![other],
         }
     }
@@ -57,7 +79,13 @@ impl Expr {
     }
 
     pub fn is_window(&self) -> bool {
-        matches!(self, Expr::Call { operator: Operator::Window { .. }, .. })
+        matches!(
+            self,
+            Expr::Call {
+                operator: Operator::Window { .. },
+                ..
+            }
+        )
     }
 
     pub fn reads_clock(&self) -> bool {
@@ -89,21 +117,30 @@ impl Expr {
     /// look into subqueries.
     pub fn find(&self, matches: &dyn Fn(&Expr) -> bool, found: &mut Vec<Expr>) {
         if !matches(self) {
-            self.arguments().iter().for_each(|argument| argument.find(matches, found));
+            self.arguments()
+                .iter()
+                .for_each(|argument| argument.find(matches, found));
         } else if !found.contains(self) {
             found.push(self.clone());
         }
     }
 
     pub fn contains(&self, matches: &dyn Fn(&Expr) -> bool) -> bool {
-        matches(self) || self.arguments().iter().any(|argument| argument.contains(matches))
+        matches(self)
+            || self
+                .arguments()
+                .iter()
+                .any(|argument| argument.contains(matches))
     }
 
     /// Replaces each occurrence of `from[i]` with `to[i]`. It does not look into subqueries.
     pub fn replace(&mut self, from: &[Expr], to: &[Expr]) {
         match from.iter().position(|other| other == self) {
             Some(index) => *self = to[index].clone(),
-            None => self.arguments_mut().iter_mut().for_each(|argument| argument.replace(from, to)),
+            None => self
+                .arguments_mut()
+                .iter_mut()
+                .for_each(|argument| argument.replace(from, to)),
         }
     }
 
@@ -114,7 +151,9 @@ impl Expr {
             *self = new;
             return;
         }
-        self.arguments_mut().iter_mut().for_each(|argument| argument.rewrite(replacement));
+        self.arguments_mut()
+            .iter_mut()
+            .for_each(|argument| argument.rewrite(replacement));
         if let Expr::Subquery(subquery) = self {
             subquery.select.rewrite(replacement);
         }
@@ -135,15 +174,20 @@ impl Expr {
     pub fn is_null_with(&self, is_null: &dyn Fn(ColumnId) -> bool) -> bool {
         match self {
             Expr::Column(column) => is_null(*column),
-            Expr::Call { operator: Operator::Equal | Operator::Strict, arguments, .. } => {
-                arguments.iter().any(|argument| argument.is_null_with(is_null))
-            }
+            Expr::Call {
+                operator: Operator::Equal | Operator::Strict,
+                arguments,
+                ..
+            } => arguments
+                .iter()
+                .any(|argument| argument.is_null_with(is_null)),
             _ => self.is(Operator::Literal) && *self == Expr::literal("NULL"),
         }
     }
 
     /// Returns true if the condition cannot be true when those columns are NULL.
     pub fn rejects_null(&self, is_null: &dyn Fn(ColumnId) -> bool) -> bool {
-        self.is_null_with(is_null) || self.is(Operator::IsNotNull) && self.arguments()[0].is_null_with(is_null)
+        self.is_null_with(is_null)
+            || self.is(Operator::IsNotNull) && self.arguments()[0].is_null_with(is_null)
     }
 }

@@ -38,13 +38,28 @@ pub struct Rows {
 
 impl JoinInput {
     pub fn new(id: usize, relation: Relation) -> JoinInput {
-        JoinInput { id, relation, arguments: Vec::new(), unique_columns: None, on: None, is_subquery: false }
+        JoinInput {
+            id,
+            relation,
+            arguments: Vec::new(),
+            unique_columns: None,
+            on: None,
+            is_subquery: false,
+        }
     }
 
     /// Returns all columns of this source alone.
     pub fn rows(self) -> Rows {
-        let columns = (0..self.relation.columns.len()).map(|index| Expr::column(self.id, index)).collect();
-        Rows { join: Join { sources: vec![self], ..Join::default() }, columns }
+        let columns = (0..self.relation.columns.len())
+            .map(|index| Expr::column(self.id, index))
+            .collect();
+        Rows {
+            join: Join {
+                sources: vec![self],
+                ..Join::default()
+            },
+            columns,
+        }
     }
 }
 
@@ -81,20 +96,36 @@ impl Join {
 
     /// Returns the size of the largest source.
     pub fn size(&self) -> Size {
-        self.sources.iter().map(|source| source.relation.size).max().unwrap_or(Size::OneRow)
+        self.sources
+            .iter()
+            .map(|source| source.relation.size)
+            .max()
+            .unwrap_or(Size::OneRow)
     }
 
     /// Returns a join that has at least the values of `columns` that this one has, without the
     /// subqueries that they do not need.
     pub fn without_subqueries(&self, columns: &[ColumnId]) -> Join {
-        let is_kept =
-            |column: &ColumnId| self.sources.iter().any(|source| source.id == column.relation && !source.is_subquery);
+        let is_kept = |column: &ColumnId| {
+            self.sources
+                .iter()
+                .any(|source| source.id == column.relation && !source.is_subquery)
+        };
         let mut join = self.clone();
-        let conditions =
-            self.sources.iter().filter(|source| !source.is_subquery).flat_map(|source| source.on.iter().flatten());
-        if columns.iter().copied().chain(conditions.flat_map(Expr::columns)).all(|column| is_kept(&column)) {
+        let conditions = self
+            .sources
+            .iter()
+            .filter(|source| !source.is_subquery)
+            .flat_map(|source| source.on.iter().flatten());
+        if columns
+            .iter()
+            .copied()
+            .chain(conditions.flat_map(Expr::columns))
+            .all(|column| is_kept(&column))
+        {
             join.sources.retain(|source| !source.is_subquery);
-            join.filter.retain(|condition| condition.columns().iter().all(is_kept));
+            join.filter
+                .retain(|condition| condition.columns().iter().all(is_kept));
         }
         join
     }
@@ -103,26 +134,39 @@ impl Join {
     pub fn print(&self, value: &Expr) -> PlanResult<Sql> {
         match value {
             Expr::Column(ColumnId { relation, index }) => {
-                let Some(position) = self.sources.iter().position(|source| source.id == *relation) else {
+                let Some(position) = self
+                    .sources
+                    .iter()
+                    .position(|source| source.id == *relation)
+                else {
                     return refuse(
                         "a column is read where it is not incremental: outside its grouping, or as an outer reference \
                          within a set operation or an outer join",
                     );
                 };
-                Ok(sql!("_t{position}.{}", ident(&self.sources[position].relation.columns[*index])))
+                Ok(sql!(
+                    "_t{position}.{}",
+                    ident(&self.sources[position].relation.columns[*index])
+                ))
             }
-            Expr::Call { operator, template, arguments } => {
+            Expr::Call {
+                operator,
+                template,
+                arguments,
+            } => {
                 let arguments = self.print_all(arguments)?;
                 let text = if arguments.is_empty() {
                     template.clone()
                 } else {
                     substitute_tables(template, &|index| arguments[index].clone())
                 };
-                let is_delimited =
-                    *operator == Operator::Literal || template.starts_with('(') && template.ends_with(')');
+                let is_delimited = *operator == Operator::Literal
+                    || template.starts_with('(') && template.ends_with(')');
                 Ok(if is_delimited { text } else { sql!("({text})") })
             }
-            Expr::Subquery(_) => refuse("a subquery in the condition of an outer join is not incremental"),
+            Expr::Subquery(_) => {
+                refuse("a subquery in the condition of an outer join is not incremental")
+            }
         }
     }
 
@@ -133,44 +177,72 @@ impl Join {
     /// Prints `keyword` and a conjunction, or nothing if there are no conditions.
     pub fn print_conditions(&self, keyword: &'static str, conditions: &[Expr]) -> PlanResult<Sql> {
         let conditions = self.print_all(conditions)?.iter().joined(" AND ");
-        Ok(if conditions.is_empty() { conditions } else { sql!(" {keyword} {conditions}") })
+        Ok(if conditions.is_empty() {
+            conditions
+        } else {
+            sql!(" {keyword} {conditions}")
+        })
     }
 
     pub fn print_order(&self, order: &[SortKey]) -> PlanResult<Vec<Sql>> {
-        order.iter().map(|key| Ok(sql!("{}{}", self.print(&key.value)?, key.options))).collect()
+        order
+            .iter()
+            .map(|key| Ok(sql!("{}{}", self.print(&key.value)?, key.options)))
+            .collect()
     }
 
     /// Prints a query whose columns are named `c0`, `c1`, ...
     pub fn select(&self, columns: &[Expr]) -> PlanResult<Sql> {
-        let listed = self.print_all(columns)?.into_iter().enumerate().map(|(index, text)| sql!("{text} AS c{index}"));
+        let listed = self
+            .print_all(columns)?
+            .into_iter()
+            .enumerate()
+            .map(|(index, text)| sql!("{text} AS c{index}"));
         let mut query = sql!("SELECT {} FROM ", listed.joined(", "));
         for (position, source) in self.sources.iter().enumerate() {
             let table = self.print_source(position, &ident(&source.relation.name))?;
             query.push(match &source.on {
                 _ if position == 0 => table,
                 None => sql!(" CROSS JOIN {table}"),
-                Some(on) => sql!(" LEFT JOIN {table} ON {}", self.print(&Expr::all(on.clone()))?),
+                Some(on) => sql!(
+                    " LEFT JOIN {table} ON {}",
+                    self.print(&Expr::all(on.clone()))?
+                ),
             });
         }
-        Ok(sql!("{query}{}", self.print_conditions("WHERE", &self.filter)?))
+        Ok(sql!(
+            "{query}{}",
+            self.print_conditions("WHERE", &self.filter)?
+        ))
     }
 
     /// Prints a FROM clause that has the columns of the join and no rows, for finding types.
     pub fn empty_input(&self) -> PlanResult<Sql> {
         let mut from = Sql::new("FROM (SELECT 1)");
         for (position, source) in self.sources.iter().enumerate() {
-            from.push(sql!(", {}", self.print_source(position, &source.relation.from.clone().unwrap_or_default())?));
+            from.push(sql!(
+                ", {}",
+                self.print_source(position, &source.relation.from.clone().unwrap_or_default())?
+            ));
         }
         Ok(sql!("{from} WHERE false"))
     }
 
     /// Prints a FROM item: the source's table function, or else `table`.
     fn print_source(&self, position: usize, table: &Sql) -> PlanResult<Sql> {
-        let JoinInput { relation: Relation { name, columns, .. }, arguments, .. } = &self.sources[position];
+        let JoinInput {
+            relation: Relation { name, columns, .. },
+            arguments,
+            ..
+        } = &self.sources[position];
         if arguments.is_empty() {
             return Ok(sql!("{table} AS _t{position}"));
         }
         let columns = columns.iter().map(|column| ident(column)).joined(", ");
-        Ok(sql!("{}({}) AS _t{position}({columns})", ident(name), self.print_all(arguments)?.iter().joined(", ")))
+        Ok(sql!(
+            "{}({}) AS _t{position}({columns})",
+            ident(name),
+            self.print_all(arguments)?.iter().joined(", ")
+        ))
     }
 }

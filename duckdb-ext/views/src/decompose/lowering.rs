@@ -8,7 +8,8 @@ use super::correlated::{Correlated, Link};
 use super::join::{Join, JoinInput, Rows};
 use super::pushdown::push_down;
 use super::query::{
-    ColumnId, Definitions, Expr, Grouping, Input, JoinKind, Limit, Operator, Select, SetOperator, define, expanding,
+    ColumnId, Definitions, Expr, Grouping, Input, JoinKind, Limit, Operator, Select, SetOperator,
+    define, expanding,
 };
 use super::steps::{Freedom, Steps};
 use super::time_window;
@@ -18,7 +19,9 @@ use crate::parse::select::PLACEHOLDER;
 use maniac_model::sql::{Joined, Sql, sql};
 
 /// The aggregates that are accepted over sorted rows without an ORDER BY of their own.
-const ORDER_INDEPENDENT: [&str; 8] = ["count", "sum(", "min(", "max(", "avg(", "median(", "stddev", "bool_"];
+const ORDER_INDEPENDENT: [&str; 8] = [
+    "count", "sum(", "min(", "max(", "avg(", "median(", "stddev", "bool_",
+];
 
 pub struct Lowering<'p> {
     pub steps: Steps<'p>,
@@ -27,7 +30,8 @@ pub struct Lowering<'p> {
 impl Lowering<'_> {
     /// Lowers a query without outer references.
     pub fn query(&mut self, select: Select) -> PlanResult<Rows> {
-        self.correlated(select, &Join::default()).map(|correlated| correlated.rows)
+        self.correlated(select, &Join::default())
+            .map(|correlated| correlated.rows)
     }
 
     /// Lowers a query that may read the columns of `outer`.
@@ -51,15 +55,34 @@ impl Lowering<'_> {
         }
         join = self.limit(join, &mut select)?;
         join.order = select.order;
-        let links = links.into_iter().zip(select.partition).map(|(link, inner)| Link { inner, ..link }).collect();
-        Ok(Correlated { rows: Rows { join, columns: select.columns }, links })
+        let links = links
+            .into_iter()
+            .zip(select.partition)
+            .map(|(link, inner)| Link { inner, ..link })
+            .collect();
+        Ok(Correlated {
+            rows: Rows {
+                join,
+                columns: select.columns,
+            },
+            links,
+        })
     }
 
     /// Lowers FROM and WHERE, and rewrites the other clauses to read the resulting join.
-    pub fn filtered_input(&mut self, select: &mut Select, outer: &Join) -> PlanResult<(Join, Vec<Link>)> {
+    pub fn filtered_input(
+        &mut self,
+        select: &mut Select,
+        outer: &Join,
+    ) -> PlanResult<(Join, Vec<Link>)> {
         push_down(select);
-        let (outer_columns, mut join, mut links) = (select.outer_columns(), Join::default(), Vec::new());
-        let from = Select { input: select.input.clone(), relations: select.relations.clone(), ..Select::default() };
+        let (outer_columns, mut join, mut links) =
+            (select.outer_columns(), Join::default(), Vec::new());
+        let from = Select {
+            input: select.input.clone(),
+            relations: select.relations.clone(),
+            ..Select::default()
+        };
         if !from.outer_columns().is_empty() {
             links = self.join_domain(&mut join, select, outer, &outer_columns)?;
         }
@@ -86,14 +109,40 @@ impl Lowering<'_> {
             Input::Table { id, name } => (id, self.steps.table(id, &name)?.rows()),
             Input::Constant { id, query } => (id, self.steps.constant(query, Size::Groups)?.rows()),
             Input::Function { .. } if join.sources.is_empty() => {
-                return refuse("an outer join with a table function over a column is not incremental");
+                return refuse(
+                    "an outer join with a table function over a column is not incremental",
+                );
             }
-            Input::Function { id, name, mut arguments, columns } => {
-                arguments.iter_mut().for_each(|argument| argument.rewrite(&mut expanding(definitions)));
-                let relation = Relation { name, columns, from: None, size: Size::Table };
-                (id, JoinInput { arguments, ..JoinInput::new(id, relation) }.rows())
+            Input::Function {
+                id,
+                name,
+                mut arguments,
+                columns,
+            } => {
+                arguments
+                    .iter_mut()
+                    .for_each(|argument| argument.rewrite(&mut expanding(definitions)));
+                let relation = Relation {
+                    name,
+                    columns,
+                    from: None,
+                    size: Size::Table,
+                };
+                (
+                    id,
+                    JoinInput {
+                        arguments,
+                        ..JoinInput::new(id, relation)
+                    }
+                    .rows(),
+                )
             }
-            Input::SetOperation { id, operator, is_all, inputs } => (id, self.set_operation(operator, is_all, inputs)?),
+            Input::SetOperation {
+                id,
+                operator,
+                is_all,
+                inputs,
+            } => (id, self.set_operation(operator, is_all, inputs)?),
             Input::Subquery { id, mut select } => {
                 select.rewrite(&mut expanding(definitions));
                 let mut columns = self.join_lateral(join, *select)?;
@@ -101,16 +150,34 @@ impl Lowering<'_> {
                 definitions.extend(define(id, columns));
                 return Ok(());
             }
-            Input::Join { kind: JoinKind::Inner, left, right, mut on } => {
-                [left, right].into_iter().try_for_each(|side| self.join_input(join, *side, used, definitions))?;
-                on.iter_mut().for_each(|condition| condition.rewrite(&mut expanding(definitions)));
+            Input::Join {
+                kind: JoinKind::Inner,
+                left,
+                right,
+                mut on,
+            } => {
+                [left, right]
+                    .into_iter()
+                    .try_for_each(|side| self.join_input(join, *side, used, definitions))?;
+                on.iter_mut()
+                    .for_each(|condition| condition.rewrite(&mut expanding(definitions)));
                 return self.filter(join, on);
             }
-            Input::Join { kind: JoinKind::Left, left, right, on } => {
+            Input::Join {
+                kind: JoinKind::Left,
+                left,
+                right,
+                on,
+            } => {
                 self.join_input(join, *left, used, definitions)?;
                 return self.left_join(join, (*right, on), used, definitions);
             }
-            Input::Join { kind: JoinKind::Full, left, right, on } => {
+            Input::Join {
+                kind: JoinKind::Full,
+                left,
+                right,
+                on,
+            } => {
                 let (columns, rows) = self.full_join([*left, *right], on, used)?;
                 definitions.extend(columns.into_iter().zip(rows.columns));
                 join.append(rows.join);
@@ -125,16 +192,27 @@ impl Lowering<'_> {
     /// Casts the literals that a subquery returns, because a literal adapts its type to the
     /// expression that reads it, and a column does not.
     fn type_literals(&self, columns: &mut [Expr]) -> PlanResult<()> {
-        for value in columns.iter_mut().filter(|value| value.is(Operator::Literal) && !value.is_null_with(&|_| false)) {
-            let types = self.steps.types(&Join::default(), std::slice::from_ref(value))?;
+        for value in columns
+            .iter_mut()
+            .filter(|value| value.is(Operator::Literal) && !value.is_null_with(&|_| false))
+        {
+            let types = self
+                .steps
+                .types(&Join::default(), std::slice::from_ref(value))?;
             *value = value.clone().cast(&types[0]);
         }
         Ok(())
     }
 
     /// Lowers one side of an outer join. Returns the columns that the query uses, and their values.
-    fn join_side(&mut self, input: Input, used: &[ColumnId], outer: &Join) -> PlanResult<(Vec<ColumnId>, Correlated)> {
-        let (mut join, mut links, mut definitions) = (Join::default(), Vec::new(), Definitions::new());
+    fn join_side(
+        &mut self,
+        input: Input,
+        used: &[ColumnId],
+        outer: &Join,
+    ) -> PlanResult<(Vec<ColumnId>, Correlated)> {
+        let (mut join, mut links, mut definitions) =
+            (Join::default(), Vec::new(), Definitions::new());
         match input {
             Input::Subquery { id, select } if !select.outer_columns().is_empty() => {
                 let mut correlated = self.rows_of(*select, outer)?;
@@ -144,8 +222,17 @@ impl Lowering<'_> {
             }
             input => self.join_input(&mut join, input, used, &mut definitions)?,
         }
-        let (ids, columns) = definitions.into_iter().filter(|(column, _)| used.contains(column)).unzip();
-        Ok((ids, Correlated { rows: Rows { join, columns }, links }))
+        let (ids, columns) = definitions
+            .into_iter()
+            .filter(|(column, _)| used.contains(column))
+            .unzip();
+        Ok((
+            ids,
+            Correlated {
+                rows: Rows { join, columns },
+                links,
+            },
+        ))
     }
 
     fn left_join(
@@ -157,15 +244,31 @@ impl Lowering<'_> {
     ) -> PlanResult<()> {
         *join = self.steps.with_source(join)?;
         right.rewrite(&mut expanding(definitions));
-        let (ids, Correlated { mut rows, mut links }) = self.join_side(right, used, join)?;
+        let (
+            ids,
+            Correlated {
+                mut rows,
+                mut links,
+            },
+        ) = self.join_side(right, used, join)?;
         // The delta rules need a single relation, whose columns are NULL where it has no match.
-        if rows.join.sources.len() != 1 || !rows.columns.iter().all(|value| value.is_null_with(&|_| true)) {
-            rows.columns.extend(links.iter().map(|link| link.inner.clone()));
+        if rows.join.sources.len() != 1
+            || !rows
+                .columns
+                .iter()
+                .all(|value| value.is_null_with(&|_| true))
+        {
+            rows.columns
+                .extend(links.iter().map(|link| link.inner.clone()));
             rows = self.steps.store(rows.join, &rows.columns)?;
-            links.iter_mut().zip(&rows.columns[ids.len()..]).for_each(|(link, inner)| link.inner = inner.clone());
+            links
+                .iter_mut()
+                .zip(&rows.columns[ids.len()..])
+                .for_each(|(link, inner)| link.inner = inner.clone());
         }
         definitions.extend(ids.into_iter().zip(rows.columns));
-        on.iter_mut().for_each(|condition| condition.rewrite(&mut expanding(definitions)));
+        on.iter_mut()
+            .for_each(|condition| condition.rewrite(&mut expanding(definitions)));
         on.extend(links.iter().map(Link::condition).chain(rows.join.filter));
         let mut source = rows.join.sources.remove(0);
         (source.on, source.is_subquery) = (Some(on), false);
@@ -180,9 +283,11 @@ impl Lowering<'_> {
         mut on: Vec<Expr>,
         used: &[ColumnId],
     ) -> PlanResult<(Vec<ColumnId>, Rows)> {
-        let (mut ids, mut columns, mut stored, mut markers) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
+        let (mut ids, mut columns, mut stored, mut markers) =
+            (Vec::new(), Vec::new(), Vec::new(), Vec::new());
         for side in sides {
-            let (own, Correlated { mut rows, .. }) = self.join_side(side, used, &Join::default())?;
+            let (own, Correlated { mut rows, .. }) =
+                self.join_side(side, used, &Join::default())?;
             rows.columns.push(Expr::literal("true"));
             let mut rows = self.steps.store(rows.join, &rows.columns)?;
             markers.extend(rows.columns.pop());
@@ -191,19 +296,39 @@ impl Lowering<'_> {
             stored.extend(rows.join.sources);
         }
         let definitions = ids.iter().copied().zip(columns.iter().cloned()).collect();
-        on.iter_mut().for_each(|condition| condition.rewrite(&mut expanding(&definitions)));
+        on.iter_mut()
+            .for_each(|condition| condition.rewrite(&mut expanding(&definitions)));
         let part = |first: usize, filter: Vec<Expr>| {
             let mut sources = vec![stored[first].clone(), stored[1 - first].clone()];
             sources[1].on = Some(on.clone());
-            Rows { join: Join { sources, filter, order: Vec::new() }, columns: columns.clone() }
+            Rows {
+                join: Join {
+                    sources,
+                    filter,
+                    order: Vec::new(),
+                },
+                columns: columns.clone(),
+            }
         };
         let is_unmatched = Expr::call(Operator::Other, "$0 IS NULL", &[&markers[0]]);
-        Ok((ids, self.steps.union(&[part(0, Vec::new()), part(1, vec![is_unmatched])], true)?))
+        Ok((
+            ids,
+            self.steps
+                .union(&[part(0, Vec::new()), part(1, vec![is_unmatched])], true)?,
+        ))
     }
 
     /// Computes INTERSECT and EXCEPT from the number of copies of each row on each side.
-    fn set_operation(&mut self, operator: SetOperator, is_all: bool, inputs: Vec<Select>) -> PlanResult<Rows> {
-        let parts = inputs.into_iter().map(|select| self.query(select)).collect::<PlanResult<Vec<Rows>>>()?;
+    fn set_operation(
+        &mut self,
+        operator: SetOperator,
+        is_all: bool,
+        inputs: Vec<Select>,
+    ) -> PlanResult<Rows> {
+        let parts = inputs
+            .into_iter()
+            .map(|select| self.query(select))
+            .collect::<PlanResult<Vec<Rows>>>()?;
         let copies = match (operator, is_all) {
             (SetOperator::Union, _) => return self.steps.union(&parts, is_all),
             (SetOperator::Intersect, _) => "least(count($0), count(*) - count($0))",
@@ -211,7 +336,9 @@ impl Lowering<'_> {
             (SetOperator::Except, false) => "CAST(count($0) = count(*) AS BIGINT)",
         };
         let mut parts = parts.into_iter();
-        let Some(mut left) = parts.next() else { return refuse("a set operation has no operands") };
+        let Some(mut left) = parts.next() else {
+            return refuse("a set operation has no operands");
+        };
         for mut right in parts {
             left.columns.push(Expr::literal("true"));
             right.columns.push(Expr::literal("NULL"));
@@ -249,22 +376,38 @@ impl Lowering<'_> {
         }
         let (partition, mut having) = (select.partition.clone(), Vec::new());
         if !partition.is_empty() && sets.iter().any(Vec::is_empty) {
-            return refuse("a correlated total with a window function, OFFSET or grouping sets is not incremental");
+            return refuse(
+                "a correlated total with a window function, OFFSET or grouping sets is not incremental",
+            );
         }
         if matches!(&sets[..], [only] if !only.is_empty()) {
-            let is_later =
-                |value: &Expr| value.is_subquery() || value.is(Operator::Grouping) || value.is(Operator::Clock);
-            (select.having, having) = take(&mut select.having).into_iter().partition(|value| value.contains(&is_later));
-            having.iter_mut().for_each(|value| value.rewrite(&mut expanding(&define(id, keys.clone()).collect())));
+            let is_later = |value: &Expr| {
+                value.is_subquery() || value.is(Operator::Grouping) || value.is(Operator::Clock)
+            };
+            (select.having, having) = take(&mut select.having)
+                .into_iter()
+                .partition(|value| value.contains(&is_later));
+            having.iter_mut().for_each(|value| {
+                value.rewrite(&mut expanding(&define(id, keys.clone()).collect()))
+            });
         }
         let mut parts = Vec::new();
         for set in &sets {
-            let own: Vec<Expr> = partition.iter().chain(set.iter().map(|index| &keys[*index])).cloned().collect();
+            let own: Vec<Expr> = partition
+                .iter()
+                .chain(set.iter().map(|index| &keys[*index]))
+                .cloned()
+                .collect();
             let Rows { join, mut columns } = self.aggregate(&join, &own, &aggregates, &having)?;
             let values = columns.split_off(own.len());
             let own_keys = columns.split_off(partition.len());
-            let key = |index| set.iter().position(|member| *member == index).map(|position| own_keys[position].clone());
-            columns.extend((0..keys.len()).map(|index| key(index).unwrap_or(Expr::literal("NULL"))));
+            let key = |index| {
+                set.iter()
+                    .position(|member| *member == index)
+                    .map(|position| own_keys[position].clone())
+            };
+            columns
+                .extend((0..keys.len()).map(|index| key(index).unwrap_or(Expr::literal("NULL"))));
             for call in &groupings {
                 columns.push(grouping_bits(call, id, set)?);
             }
@@ -272,8 +415,11 @@ impl Lowering<'_> {
             columns.extend(values.into_iter().take(aggregates.len()));
             parts.push(Rows { join, columns });
         }
-        let Rows { join, mut columns } =
-            if parts.len() == 1 { parts.remove(0) } else { self.steps.union(&parts, true)? };
+        let Rows { join, mut columns } = if parts.len() == 1 {
+            parts.remove(0)
+        } else {
+            self.steps.union(&parts, true)?
+        };
         let values = columns.split_off(partition.len() + keys.len());
         let mut definitions: Definitions = define(id, columns.split_off(partition.len())).collect();
         select.partition.clear();
@@ -290,47 +436,92 @@ impl Lowering<'_> {
 
     /// Returns `keys` and then `aggregates` for each group. Without keys, a DISTINCT aggregate gets
     /// a step for its distinct values, because recomputing its one group would read the table.
-    pub fn aggregate(&mut self, join: &Join, keys: &[Expr], aggregates: &[Expr], having: &[Expr]) -> PlanResult<Rows> {
+    pub fn aggregate(
+        &mut self,
+        join: &Join,
+        keys: &[Expr],
+        aggregates: &[Expr],
+        having: &[Expr],
+    ) -> PlanResult<Rows> {
         if let Some(rows) = time_window::split(&mut self.steps, join, keys, aggregates, having)? {
             return Ok(rows);
         }
         let as_distinct = |call| AggregateCall::of(call).filter(|call| call.is_distinct);
-        let others: Vec<Expr> = aggregates.iter().filter(|call| as_distinct(*call).is_none()).cloned().collect();
-        let is_recomputed = |call: &Expr| AggregateCall::of(call).is_none_or(|call| call.kind().is_none());
+        let others: Vec<Expr> = aggregates
+            .iter()
+            .filter(|call| as_distinct(*call).is_none())
+            .cloned()
+            .collect();
+        let is_recomputed =
+            |call: &Expr| AggregateCall::of(call).is_none_or(|call| call.kind().is_none());
         let scans_anyway = self.steps.freedom != Freedom::None && others.iter().any(is_recomputed)
             || join.filter.iter().any(Expr::reads_clock);
         if !keys.is_empty() || others.len() == aggregates.len() || scans_anyway {
             return self.steps.aggregate(join, keys, aggregates, having);
         }
-        let mut result = Rows { join: Join::default(), columns: aggregates.to_vec() };
+        let mut result = Rows {
+            join: Join::default(),
+            columns: aggregates.to_vec(),
+        };
         let mut add = |calls: &[Expr], rows: Rows| {
-            result.columns.iter_mut().for_each(|value| value.replace(calls, &rows.columns));
+            result
+                .columns
+                .iter_mut()
+                .for_each(|value| value.replace(calls, &rows.columns));
             result.join.append(rows.join);
         };
         if !others.is_empty() {
             add(&others, self.steps.aggregate(join, &[], &others, &[])?);
         }
         for call in aggregates {
-            let Some(AggregateCall { name, value, filter, .. }) = as_distinct(call) else { continue };
+            let Some(AggregateCall {
+                name,
+                value,
+                filter,
+                ..
+            }) = as_distinct(call)
+            else {
+                continue;
+            };
             let mut join = join.clone();
             join.filter.extend(filter.cloned());
-            let values = self.steps.aggregate(&join, value.cloned().as_slice(), &[], &[])?;
+            let values = self
+                .steps
+                .aggregate(&join, value.cloned().as_slice(), &[], &[])?;
             let plain = aggregate(name, values.columns.first(), None);
-            add(std::slice::from_ref(call), self.steps.aggregate(&values.join, &[], &[plain], &[])?);
+            add(
+                std::slice::from_ref(call),
+                self.steps.aggregate(&values.join, &[], &[plain], &[])?,
+            );
         }
         Ok(result)
     }
 
     /// Computes the window functions, with one step for those that share their partition keys.
     fn windows(&mut self, mut join: Join, select: &mut Select) -> PlanResult<Join> {
-        while let Some(keys) = select.find(&Expr::is_window).iter().map(partition_keys).min_by_key(Vec::len) {
+        while let Some(keys) = select
+            .find(&Expr::is_window)
+            .iter()
+            .map(partition_keys)
+            .min_by_key(Vec::len)
+        {
             if !select.partition.is_empty() {
                 return refuse("a window function in a correlated subquery is not incremental");
             }
-            let is_due = |value: &Expr| value.is_window() && keys.iter().all(|key| partition_keys(value).contains(key));
-            let is_last = select.find(&|value| value.is_window() && !is_due(value)).is_empty();
-            let qualify = if is_last { take(&mut select.qualify) } else { Vec::new() };
-            let mut values = match is_last && select.find(&|value| value.is(Operator::Unnest)).is_empty() {
+            let is_due = |value: &Expr| {
+                value.is_window() && keys.iter().all(|key| partition_keys(value).contains(key))
+            };
+            let is_last = select
+                .find(&|value| value.is_window() && !is_due(value))
+                .is_empty();
+            let qualify = if is_last {
+                take(&mut select.qualify)
+            } else {
+                Vec::new()
+            };
+            let mut values = match is_last
+                && select.find(&|value| value.is(Operator::Unnest)).is_empty()
+            {
                 true => select.stored_values(),
                 false => select.find(&|value| is_due(value) || matches!(value, Expr::Column(_))),
             };
@@ -339,7 +530,9 @@ impl Lowering<'_> {
             select.replace(&[keys, values].concat(), &stored.columns);
             join = stored.join;
         }
-        take(&mut select.qualify).into_iter().for_each(|condition| join.add_filter(condition));
+        take(&mut select.qualify)
+            .into_iter()
+            .for_each(|condition| join.add_filter(condition));
         Ok(join)
     }
 
@@ -368,12 +561,22 @@ impl Lowering<'_> {
     fn limit(&mut self, mut join: Join, select: &mut Select) -> PlanResult<Join> {
         if !select.distinct_on.is_empty() {
             let keys = [select.partition.clone(), take(&mut select.distinct_on)].concat();
-            join = self.first_rows(&join, select, &keys, Limit { count: Some(1), offset: 0 })?;
+            join = self.first_rows(
+                &join,
+                select,
+                &keys,
+                Limit {
+                    count: Some(1),
+                    offset: 0,
+                },
+            )?;
         }
         let limit @ Limit { count, offset } = select.limit;
         if let Some(count) = count.filter(|_| select.partition.is_empty()) {
             let values = select.stored_values();
-            let stored = self.steps.top(&join, &values, &select.order, count.saturating_add(offset))?;
+            let stored =
+                self.steps
+                    .top(&join, &values, &select.order, count.saturating_add(offset))?;
             select.replace(&values, &stored.columns);
             join = stored.join;
         }
@@ -384,25 +587,56 @@ impl Lowering<'_> {
     }
 
     /// Applies `limit` to each partition. All stored values break ties.
-    fn first_rows(&mut self, join: &Join, select: &mut Select, keys: &[Expr], limit: Limit) -> PlanResult<Join> {
-        let keys: Vec<Expr> = keys.iter().filter(|key| !key.is(Operator::Literal)).cloned().collect();
+    fn first_rows(
+        &mut self,
+        join: &Join,
+        select: &mut Select,
+        keys: &[Expr],
+        limit: Limit,
+    ) -> PlanResult<Join> {
+        let keys: Vec<Expr> = keys
+            .iter()
+            .filter(|key| !key.is(Operator::Literal))
+            .cloned()
+            .collect();
         let mut values = select.stored_values();
         values.retain(|value| !keys.contains(value));
-        let sort_keys = select.order.iter().map(|key| (&key.value, key.options.clone()));
+        let sort_keys = select
+            .order
+            .iter()
+            .map(|key| (&key.value, key.options.clone()));
         let (mut arguments, mut order) = (keys.clone(), Vec::new());
-        for (value, options) in sort_keys.chain(values.iter().map(|value| (value, Sql::default()))) {
+        for (value, options) in sort_keys.chain(values.iter().map(|value| (value, Sql::default())))
+        {
             order.push(sql!("{PLACEHOLDER}{}{options}", arguments.len()));
             arguments.push(value.clone());
         }
-        let clause = |keyword: &'static str, list: Sql| if list.is_empty() { list } else { sql!(" {keyword} {list}") };
+        let clause = |keyword: &'static str, list: Sql| {
+            if list.is_empty() {
+                list
+            } else {
+                sql!(" {keyword} {list}")
+            }
+        };
         let template = sql!(
             "row_number() OVER ({}{}) BETWEEN {} AND {}",
-            clause("PARTITION BY", (0..keys.len()).map(|index| sql!("{PLACEHOLDER}{index}")).joined(", ")),
+            clause(
+                "PARTITION BY",
+                (0..keys.len())
+                    .map(|index| sql!("{PLACEHOLDER}{index}"))
+                    .joined(", ")
+            ),
             clause("ORDER BY", order.iter().joined(", ")),
             limit.offset + 1,
-            limit.count.map_or(u64::MAX, |count| count.saturating_add(limit.offset))
+            limit
+                .count
+                .map_or(u64::MAX, |count| count.saturating_add(limit.offset))
         );
-        let is_kept = Expr::Call { operator: Operator::Other, template, arguments };
+        let is_kept = Expr::Call {
+            operator: Operator::Other,
+            template,
+            arguments,
+        };
         let stored = self.steps.partitions(join, &keys, &values, &[is_kept])?;
         select.replace(&[keys, values].concat(), &stored.columns);
         Ok(stored.join)
@@ -412,22 +646,41 @@ impl Lowering<'_> {
 /// Refuses a function that would depend on the ORDER BY of a subquery, since a step has no order.
 pub fn check_order(join: &Join, select: &mut Select) -> PlanResult<()> {
     let depends_on_order = |value: &Expr| match value {
-        Expr::Call { operator: Operator::Aggregate | Operator::Window { .. }, template, .. } => {
-            let is_independent = ORDER_INDEPENDENT.iter().any(|name| template.starts_with(name));
+        Expr::Call {
+            operator: Operator::Aggregate | Operator::Window { .. },
+            template,
+            ..
+        } => {
+            let is_independent = ORDER_INDEPENDENT
+                .iter()
+                .any(|name| template.starts_with(name));
             !template.contains("ORDER BY") && (!is_independent || template.contains("ROWS "))
         }
         _ => false,
     };
     match join.order.is_empty() || select.find(&depends_on_order).is_empty() {
         true => Ok(()),
-        false => refuse("a function that relies on the ORDER BY of a subquery is not incremental: give it its own"),
+        false => refuse(
+            "a function that relies on the ORDER BY of a subquery is not incremental: give it its own",
+        ),
     }
 }
 
 /// Returns the PARTITION BY keys of a window function, without constants.
 fn partition_keys(window: &Expr) -> Vec<Expr> {
-    let Expr::Call { operator: Operator::Window { partitions }, arguments, .. } = window else { return Vec::new() };
-    arguments[..*partitions].iter().filter(|key| !key.columns().is_empty()).cloned().collect()
+    let Expr::Call {
+        operator: Operator::Window { partitions },
+        arguments,
+        ..
+    } = window
+    else {
+        return Vec::new();
+    };
+    arguments[..*partitions]
+        .iter()
+        .filter(|key| !key.columns().is_empty())
+        .cloned()
+        .collect()
 }
 
 /// Evaluates `GROUPING(a, b, ...)` for a grouping set: one bit for each key that the set lacks.
@@ -435,7 +688,9 @@ fn grouping_bits(call: &Expr, id: usize, set: &[usize]) -> PlanResult<Expr> {
     let mut bits = 0_u64;
     for argument in call.arguments() {
         match argument {
-            Expr::Column(key) if key.relation == id => bits = bits << 1 | u64::from(!set.contains(&key.index)),
+            Expr::Column(key) if key.relation == id => {
+                bits = bits << 1 | u64::from(!set.contains(&key.index))
+            }
             _ => return refuse("GROUPING of a constant is not incremental"),
         }
     }

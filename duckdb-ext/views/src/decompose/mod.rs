@@ -46,7 +46,9 @@ pub fn decompose(
     if select.columns.len() != columns.len() {
         return refuse("an expression that makes columns of its own is not incremental: name each");
     }
-    let mut lowering = Lowering { steps: Steps::new(planner, prefix, binder.relation_count(), freedom) };
+    let mut lowering = Lowering {
+        steps: Steps::new(planner, prefix, binder.relation_count(), freedom),
+    };
     let rows = lowering.query(select)?;
     lowering.steps.finish(rows)
 }

@@ -19,20 +19,32 @@ pub struct Namespace {
 
 /// Returns the first entry with this name, ignoring case.
 pub fn lookup<'n, T>(entries: &'n [(String, T)], name: &str) -> Option<&'n T> {
-    entries.iter().find(|(own, _)| own.eq_ignore_ascii_case(name)).map(|(_, value)| value)
+    entries
+        .iter()
+        .find(|(own, _)| own.eq_ignore_ascii_case(name))
+        .map(|(_, value)| value)
 }
 
 impl Namespace {
     /// Describes the relation `id`, whose columns have these names.
     pub fn of_table(alias: &str, id: usize, names: Vec<String>) -> Namespace {
-        let columns: Named =
-            names.into_iter().enumerate().map(|(index, name)| (name, Expr::column(id, index))).collect();
-        Namespace { tables: vec![(alias.to_string(), columns.clone())], columns, aliases: Named::new() }
+        let columns: Named = names
+            .into_iter()
+            .enumerate()
+            .map(|(index, name)| (name, Expr::column(id, index)))
+            .collect();
+        Namespace {
+            tables: vec![(alias.to_string(), columns.clone())],
+            columns,
+            aliases: Named::new(),
+        }
     }
 
     /// Joins two namespaces. `merged` has the column that replaces each pair of USING.
     pub fn joined(mut self, mut right: Namespace, merged: &Named) -> Namespace {
-        right.columns.retain(|(name, _)| lookup(merged, name).is_none());
+        right
+            .columns
+            .retain(|(name, _)| lookup(merged, name).is_none());
         for (name, value) in &mut self.columns {
             if let Some(merged) = lookup(merged, name) {
                 *value = merged.clone();
@@ -46,13 +58,24 @@ impl Namespace {
     /// Resolves `[[database.]schema.][table.]column[.field ...]`.
     pub fn column(&self, names: &[&str]) -> Option<Expr> {
         let qualified = (0..3).rev().find_map(|skipped| {
-            let [table, column, fields @ ..] = names.get(skipped..)? else { return None };
-            let tables = self.tables.iter().filter(|(alias, _)| alias.eq_ignore_ascii_case(table));
+            let [table, column, fields @ ..] = names.get(skipped..)? else {
+                return None;
+            };
+            let tables = self
+                .tables
+                .iter()
+                .filter(|(alias, _)| alias.eq_ignore_ascii_case(table));
             // A leading column is a struct, and not a schema.
             let is_struct = skipped > 0 && lookup(&self.columns, names[0]).is_some();
-            Some((tables.filter(|_| !is_struct).find_map(|(_, columns)| lookup(columns, column))?, fields))
+            Some((
+                tables
+                    .filter(|_| !is_struct)
+                    .find_map(|(_, columns)| lookup(columns, column))?,
+                fields,
+            ))
         });
-        let (column, fields) = qualified.or_else(|| Some((lookup(&self.columns, names.first()?)?, &names[1..])))?;
+        let (column, fields) =
+            qualified.or_else(|| Some((lookup(&self.columns, names.first()?)?, &names[1..])))?;
         let field = |value: Expr, field: &&str| Expr::Call {
             operator: Operator::Strict,
             template: sql!("({PLACEHOLDER}0).{}", ident(field)),

@@ -22,13 +22,23 @@ fn push_conditions(input: &mut Input, conditions: &mut Vec<Expr>) {
             let can_push = is_transparent(select);
             conditions.retain(|condition| !(can_push && push_condition(*id, select, condition)));
         }
-        Input::Join { kind: JoinKind::Inner, left, right, on } => {
+        Input::Join {
+            kind: JoinKind::Inner,
+            left,
+            right,
+            on,
+        } => {
             for side in [left, right] {
                 push_conditions(side, conditions);
                 push_conditions(side, on);
             }
         }
-        Input::Join { kind: JoinKind::Left, left, right, on } => {
+        Input::Join {
+            kind: JoinKind::Left,
+            left,
+            right,
+            on,
+        } => {
             push_conditions(left, conditions);
             push_conditions(right, on);
         }
@@ -39,12 +49,18 @@ fn push_conditions(input: &mut Input, conditions: &mut Vec<Expr>) {
 /// Returns true if the subquery `id` has taken the condition.
 fn push_condition(id: usize, select: &mut Select, condition: &Expr) -> bool {
     // A literal would adapt its type to the condition, which a column does not.
-    let is_own = |column: &ColumnId| column.relation == id && !select.columns[column.index].is(Operator::Literal);
+    let is_own = |column: &ColumnId| {
+        column.relation == id && !select.columns[column.index].is(Operator::Literal)
+    };
     let mut pushed = condition.clone();
-    pushed.rewrite(&mut expanding(&define(id, select.columns.clone()).collect()));
+    pushed.rewrite(&mut expanding(
+        &define(id, select.columns.clone()).collect(),
+    ));
     let is_taken = condition.columns().iter().all(is_own)
         && pushed.contains(&Expr::is_window)
-        && !pushed.contains(&|value| value.is_subquery() || value.is(Operator::Lambda) || value.is(Operator::Collate));
+        && !pushed.contains(&|value| {
+            value.is_subquery() || value.is(Operator::Lambda) || value.is(Operator::Collate)
+        });
     select.qualify.extend(is_taken.then_some(pushed));
     is_taken
 }
@@ -56,10 +72,17 @@ fn prune_columns(input: &mut Input, used: &[ColumnId]) {
         Input::Subquery { id, select } if select.grouping.is_none() => {
             let can_prune = is_transparent(select);
             let columns = select.columns.iter_mut().enumerate().filter(|_| can_prune);
-            let unused = columns.filter(|(index, _)| !used.contains(&ColumnId { relation: *id, index: *index }));
+            let unused = columns.filter(|(index, _)| {
+                !used.contains(&ColumnId {
+                    relation: *id,
+                    index: *index,
+                })
+            });
             unused.for_each(|(_, value)| *value = Expr::literal("NULL"));
         }
-        Input::Join { left, right, .. } => [left, right].into_iter().for_each(|side| prune_columns(side, used)),
+        Input::Join { left, right, .. } => [left, right]
+            .into_iter()
+            .for_each(|side| prune_columns(side, used)),
         _ => {}
     }
 }

@@ -166,15 +166,24 @@ pub enum SubqueryKind {
 impl Select {
     /// Returns the expressions of the clauses after GROUP BY.
     pub fn results_mut(&mut self) -> impl Iterator<Item = &mut Expr> {
-        let lists =
-            [&mut self.partition, &mut self.having, &mut self.qualify, &mut self.columns, &mut self.distinct_on];
-        lists.into_iter().flatten().chain(self.order.iter_mut().map(|key| &mut key.value))
+        let lists = [
+            &mut self.partition,
+            &mut self.having,
+            &mut self.qualify,
+            &mut self.columns,
+            &mut self.distinct_on,
+        ];
+        lists
+            .into_iter()
+            .flatten()
+            .chain(self.order.iter_mut().map(|key| &mut key.value))
     }
 
     /// Applies [`Expr::find`] to the clauses after GROUP BY.
     pub fn find(&mut self, matches: &dyn Fn(&Expr) -> bool) -> Vec<Expr> {
         let mut found = Vec::new();
-        self.results_mut().for_each(|result| result.find(matches, &mut found));
+        self.results_mut()
+            .for_each(|result| result.find(matches, &mut found));
         found
     }
 
@@ -185,15 +194,23 @@ impl Select {
 
     /// Applies [`Expr::replace`] to the clauses after GROUP BY.
     pub fn replace(&mut self, from: &[Expr], to: &[Expr]) {
-        self.results_mut().for_each(|result| result.replace(from, to));
+        self.results_mut()
+            .for_each(|result| result.replace(from, to));
     }
 
     /// Applies [`Expr::rewrite`] to all clauses.
     pub fn rewrite(&mut self, replacement: &mut dyn FnMut(&Expr) -> Option<Expr>) {
         self.input.rewrite(replacement);
-        let keys = self.grouping.iter_mut().flat_map(|grouping| &mut grouping.keys);
-        self.filter.iter_mut().chain(keys).for_each(|value| value.rewrite(replacement));
-        self.results_mut().for_each(|result| result.rewrite(replacement));
+        let keys = self
+            .grouping
+            .iter_mut()
+            .flat_map(|grouping| &mut grouping.keys);
+        self.filter
+            .iter_mut()
+            .chain(keys)
+            .for_each(|value| value.rewrite(replacement));
+        self.results_mut()
+            .for_each(|result| result.rewrite(replacement));
     }
 
     /// Returns all columns that the query reads.
@@ -210,15 +227,22 @@ impl Select {
 
     /// Returns the columns of enclosing queries that the query reads.
     pub fn outer_columns(&self) -> Vec<ColumnId> {
-        self.read_columns().into_iter().filter(|column| !self.relations.contains(&column.relation)).collect()
+        self.read_columns()
+            .into_iter()
+            .filter(|column| !self.relations.contains(&column.relation))
+            .collect()
     }
 
     /// Returns true for an aggregation without GROUP BY that no later clause can empty.
     pub fn is_single_group(&mut self) -> bool {
-        self.grouping.as_ref().is_some_and(|grouping| grouping.sets == [Vec::<usize>::new()])
+        self.grouping
+            .as_ref()
+            .is_some_and(|grouping| grouping.sets == [Vec::<usize>::new()])
             && self.limit.count != Some(0)
             && self.limit.offset == 0
-            && self.find(&|value| value.is_window() || value.is(Operator::Unnest)).is_empty()
+            && self
+                .find(&|value| value.is_window() || value.is(Operator::Unnest))
+                .is_empty()
     }
 }
 
@@ -226,14 +250,21 @@ impl Input {
     pub fn rewrite(&mut self, replacement: &mut dyn FnMut(&Expr) -> Option<Expr>) {
         match self {
             Input::Nothing | Input::Table { .. } | Input::Constant { .. } => {}
-            Input::Function { arguments, .. } => {
-                arguments.iter_mut().for_each(|argument| argument.rewrite(replacement))
-            }
+            Input::Function { arguments, .. } => arguments
+                .iter_mut()
+                .for_each(|argument| argument.rewrite(replacement)),
             Input::Subquery { select, .. } => select.rewrite(replacement),
-            Input::SetOperation { inputs, .. } => inputs.iter_mut().for_each(|select| select.rewrite(replacement)),
-            Input::Join { left, right, on, .. } => {
-                [left, right].into_iter().for_each(|side| side.rewrite(replacement));
-                on.iter_mut().for_each(|condition| condition.rewrite(replacement));
+            Input::SetOperation { inputs, .. } => inputs
+                .iter_mut()
+                .for_each(|select| select.rewrite(replacement)),
+            Input::Join {
+                left, right, on, ..
+            } => {
+                [left, right]
+                    .into_iter()
+                    .for_each(|side| side.rewrite(replacement));
+                on.iter_mut()
+                    .for_each(|condition| condition.rewrite(replacement));
             }
         }
     }
@@ -241,10 +272,22 @@ impl Input {
     /// Removes and returns the join conditions that may as well be in WHERE.
     pub fn take_conditions(&mut self) -> Vec<Expr> {
         match self {
-            Input::Join { kind: JoinKind::Inner, left, right, on } => {
-                [left.take_conditions(), right.take_conditions(), std::mem::take(on)].concat()
-            }
-            Input::Join { kind: JoinKind::Left, left, .. } => left.take_conditions(),
+            Input::Join {
+                kind: JoinKind::Inner,
+                left,
+                right,
+                on,
+            } => [
+                left.take_conditions(),
+                right.take_conditions(),
+                std::mem::take(on),
+            ]
+            .concat(),
+            Input::Join {
+                kind: JoinKind::Left,
+                left,
+                ..
+            } => left.take_conditions(),
             _ => Vec::new(),
         }
     }
@@ -260,5 +303,13 @@ pub fn expanding(definitions: &Definitions) -> impl FnMut(&Expr) -> Option<Expr>
 
 /// Defines the columns of the relation `id`.
 pub fn define(id: usize, values: Vec<Expr>) -> impl Iterator<Item = (ColumnId, Expr)> {
-    values.into_iter().enumerate().map(move |(index, value)| (ColumnId { relation: id, index }, value))
+    values.into_iter().enumerate().map(move |(index, value)| {
+        (
+            ColumnId {
+                relation: id,
+                index,
+            },
+            value,
+        )
+    })
 }

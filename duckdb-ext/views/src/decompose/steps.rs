@@ -41,8 +41,20 @@ pub struct Steps<'p> {
 
 impl<'p> Steps<'p> {
     /// `next_relation` is the first relation number that the binder has not used.
-    pub fn new(planner: &'p Planner<'p>, prefix: &'p str, next_relation: usize, freedom: Freedom) -> Steps<'p> {
-        Steps { freedom, planner, prefix, relations: planner.relations.to_vec(), list: Vec::new(), next_relation }
+    pub fn new(
+        planner: &'p Planner<'p>,
+        prefix: &'p str,
+        next_relation: usize,
+        freedom: Freedom,
+    ) -> Steps<'p> {
+        Steps {
+            freedom,
+            planner,
+            prefix,
+            relations: planner.relations.to_vec(),
+            list: Vec::new(),
+            next_relation,
+        }
     }
 
     pub fn table(&self, id: usize, name: &str) -> PlanResult<JoinInput> {
@@ -59,12 +71,21 @@ impl<'p> Steps<'p> {
         size: Size,
         plan: impl FnOnce(&Planner<'_>, &Sql) -> PlanResult<StepPlan>,
     ) -> PlanResult<JoinInput> {
-        let index = self.list.iter().position(|step| step.query == query).unwrap_or(self.list.len());
+        let index = self
+            .list
+            .iter()
+            .position(|step| step.query == query)
+            .unwrap_or(self.list.len());
         if index == MAX_STEPS {
-            return refuse(format!("the query needs more than {MAX_STEPS} steps: make views of its parts"));
+            return refuse(format!(
+                "the query needs more than {MAX_STEPS} steps: make views of its parts"
+            ));
         }
         if index == self.list.len() {
-            let planner = Planner { relations: &self.relations, ..*self.planner };
+            let planner = Planner {
+                relations: &self.relations,
+                ..*self.planner
+            };
             let plan = match self.freedom == Freedom::ReadClock && self.reads_clock(&query)? {
                 true => planner.whole(&query).map(|plan| StepPlan {
                     class: Class::Query,
@@ -74,13 +95,24 @@ impl<'p> Steps<'p> {
                 false => plan(&planner, &query),
             };
             // An offset would refer to the text of the step.
-            let plan = plan.map_err(|error| PlanError { offset: None, is_final: false, ..error })?;
+            let plan = plan.map_err(|error| PlanError {
+                offset: None,
+                is_final: false,
+                ..error
+            })?;
             let name = format!("{}{}", self.prefix, index + 1);
             self.relations.push(plan.as_relation(&name, size));
-            self.list.push(HiddenStep { name, query, plan: Arc::new(plan) });
+            self.list.push(HiddenStep {
+                name,
+                query,
+                plan: Arc::new(plan),
+            });
         }
         self.next_relation += 1;
-        Ok(JoinInput::new(self.next_relation - 1, self.relations[self.planner.relations.len() + index].clone()))
+        Ok(JoinInput::new(
+            self.next_relation - 1,
+            self.relations[self.planner.relations.len() + index].clone(),
+        ))
     }
 
     /// Returns true if a query depends on the current time, directly or through its inputs.
@@ -88,17 +120,26 @@ impl<'p> Steps<'p> {
         let tree = self.planner.parser.read(query)?;
         let runs_on_read = |name: &str| {
             self.planner.clock_views.contains(&name)
-                || self.list.iter().any(|step| step.name == name && step.plan.class == Class::Query)
+                || self
+                    .list
+                    .iter()
+                    .any(|step| step.name == name && step.plan.class == Class::Query)
         };
         Ok(calls(&tree).chain(columns(&tree)).any(is_clock)
-            || tables_in(&tree).iter().any(|input| runs_on_read(&input.table)))
+            || tables_in(&tree)
+                .iter()
+                .any(|input| runs_on_read(&input.table)))
     }
 
     /// Stores the result of a query that reads no table.
     pub fn constant(&mut self, query: Sql, size: Size) -> PlanResult<JoinInput> {
         self.add(query, size, |planner, query| {
             let reason = "it reads no table".to_string();
-            Ok(StepPlan { reason, cost: Cost::Change, ..planner.whole(query)? })
+            Ok(StepPlan {
+                reason,
+                cost: Cost::Change,
+                ..planner.whole(query)?
+            })
         })
     }
 
@@ -106,7 +147,8 @@ impl<'p> Steps<'p> {
     pub fn with_source(&mut self, join: &Join) -> PlanResult<Join> {
         let mut join = join.clone();
         if join.sources.is_empty() {
-            join.sources.push(self.constant(Sql::new("SELECT true AS c0"), Size::OneRow)?);
+            join.sources
+                .push(self.constant(Sql::new("SELECT true AS c0"), Size::OneRow)?);
         }
         Ok(join)
     }
@@ -116,81 +158,177 @@ impl<'p> Steps<'p> {
         let (mut queries, mut size) = (Vec::new(), Size::Groups);
         for Rows { join, columns } in parts {
             let marker = [Expr::literal("true")];
-            queries.push(self.with_source(join)?.select(if columns.is_empty() { &marker } else { columns })?);
+            queries.push(self.with_source(join)?.select(if columns.is_empty() {
+                &marker
+            } else {
+                columns
+            })?);
             size = size.max(join.size());
         }
-        let query = queries.iter().joined(if is_all { " UNION ALL " } else { " UNION " });
-        Ok(self.add(query, if is_all { size } else { Size::Groups }, |planner, query| planner.step(query))?.rows())
+        let query = queries
+            .iter()
+            .joined(if is_all { " UNION ALL " } else { " UNION " });
+        Ok(self
+            .add(
+                query,
+                if is_all { size } else { Size::Groups },
+                |planner, query| planner.step(query),
+            )?
+            .rows())
     }
 
     pub fn store(&mut self, join: Join, columns: &[Expr]) -> PlanResult<Rows> {
-        self.union(&[Rows { join, columns: columns.to_vec() }], true)
+        self.union(
+            &[Rows {
+                join,
+                columns: columns.to_vec(),
+            }],
+            true,
+        )
     }
 
     /// Stores a row for each group: the keys, and then `values`.
-    pub fn aggregate(&mut self, join: &Join, keys: &[Expr], values: &[Expr], having: &[Expr]) -> PlanResult<Rows> {
+    pub fn aggregate(
+        &mut self,
+        join: &Join,
+        keys: &[Expr],
+        values: &[Expr],
+        having: &[Expr],
+    ) -> PlanResult<Rows> {
         let join = self.with_source(join)?;
         let mut columns = [keys, values].concat();
         if columns.is_empty() {
             columns.push(Expr::call(Operator::Aggregate, "count(*)", &[]));
         }
-        let positions = if keys.is_empty() { Sql::new("()") } else { (1..=keys.len()).joined(", ") };
-        let query = sql!("{} GROUP BY {positions}{}", join.select(&columns)?, join.print_conditions("HAVING", having)?);
+        let positions = if keys.is_empty() {
+            Sql::new("()")
+        } else {
+            (1..=keys.len()).joined(", ")
+        };
+        let query = sql!(
+            "{} GROUP BY {positions}{}",
+            join.select(&columns)?,
+            join.print_conditions("HAVING", having)?
+        );
         let freedom = self.freedom;
-        let source = self.add(query, if keys.is_empty() { Size::OneRow } else { Size::Groups }, |planner, query| {
-            let plan = planner.step(query)?;
-            if plan.class == Class::Whole && freedom == Freedom::None {
-                check_recomputable(&join, &plan.reason)?;
-            }
-            Ok(plan)
-        })?;
-        Ok(JoinInput { unique_columns: Some(keys.len()), ..source }.rows())
+        let source = self.add(
+            query,
+            if keys.is_empty() {
+                Size::OneRow
+            } else {
+                Size::Groups
+            },
+            |planner, query| {
+                let plan = planner.step(query)?;
+                if plan.class == Class::Whole && freedom == Freedom::None {
+                    check_recomputable(&join, &plan.reason)?;
+                }
+                Ok(plan)
+            },
+        )?;
+        Ok(JoinInput {
+            unique_columns: Some(keys.len()),
+            ..source
+        }
+        .rows())
     }
 
     /// Stores `keys` and `values`, which have window functions over partitions within `keys`.
-    pub fn partitions(&mut self, join: &Join, keys: &[Expr], values: &[Expr], qualify: &[Expr]) -> PlanResult<Rows> {
+    pub fn partitions(
+        &mut self,
+        join: &Join,
+        keys: &[Expr],
+        values: &[Expr],
+        qualify: &[Expr],
+    ) -> PlanResult<Rows> {
         let (join, mut columns) = (self.with_source(join)?, [keys, values].concat());
         if columns.is_empty() {
             columns.push(Expr::literal("true"));
         }
-        if columns.iter().any(|value| value.contains(&|value| value.is(Operator::Collate))) {
+        if columns
+            .iter()
+            .any(|value| value.contains(&|value| value.is(Operator::Collate)))
+        {
             return refuse(STORED_COLLATION);
         }
         let (class, reason) = match keys {
-            [] => (Class::Whole, "a window function or OFFSET without a partition depends on all rows"),
-            _ => (Class::Groups, "the partitions with changed rows are recomputed"),
+            [] => (
+                Class::Whole,
+                "a window function or OFFSET without a partition depends on all rows",
+            ),
+            _ => (
+                Class::Groups,
+                "the partitions with changed rows are recomputed",
+            ),
         };
         if keys.is_empty() {
             check_recomputable(&join, reason)?;
         }
         let clauses = join.print_conditions("QUALIFY", qualify)?;
-        let source = self.add(sql!("{}{clauses}", join.select(&columns)?), join.size(), |planner, query| {
-            let mut changed = planner.step(&join.select(&[keys, &[Expr::literal("true")]].concat())?)?;
-            changed.joined.iter_mut().for_each(|joined| joined.row.truncate(keys.len()));
-            let shape = Shape::Groups { columns: join.print_all(&columns)?, clauses, keys: (0..keys.len()).collect() };
-            let cost = if keys.is_empty() { Cost::Data } else { changed.cost.max(Cost::Group) };
-            Ok(StepPlan {
-                class,
-                reason: reason.to_string(),
-                cost,
-                joined: changed.joined,
-                shape,
-                ..planner.whole(query)?
-            })
-        })?;
+        let source = self.add(
+            sql!("{}{clauses}", join.select(&columns)?),
+            join.size(),
+            |planner, query| {
+                let mut changed =
+                    planner.step(&join.select(&[keys, &[Expr::literal("true")]].concat())?)?;
+                changed
+                    .joined
+                    .iter_mut()
+                    .for_each(|joined| joined.row.truncate(keys.len()));
+                let shape = Shape::Groups {
+                    columns: join.print_all(&columns)?,
+                    clauses,
+                    keys: (0..keys.len()).collect(),
+                };
+                let cost = if keys.is_empty() {
+                    Cost::Data
+                } else {
+                    changed.cost.max(Cost::Group)
+                };
+                Ok(StepPlan {
+                    class,
+                    reason: reason.to_string(),
+                    cost,
+                    joined: changed.joined,
+                    shape,
+                    ..planner.whole(query)?
+                })
+            },
+        )?;
         Ok(source.rows())
     }
 
     /// Stores the first `count` rows. Each sort key must be among `columns`. The other columns
     /// break ties, so that the result does not depend on the order of the changes.
-    pub fn top(&mut self, join: &Join, columns: &[Expr], order: &[SortKey], count: u64) -> PlanResult<Rows> {
+    pub fn top(
+        &mut self,
+        join: &Join,
+        columns: &[Expr],
+        order: &[SortKey],
+        count: u64,
+    ) -> PlanResult<Rows> {
         let marker = [Expr::literal("true")];
-        let (join, columns) = (self.with_source(join)?, if columns.is_empty() { &marker } else { columns });
-        let position =
-            |key: &SortKey| Some((columns.iter().position(|value| *value == key.value)?, key.options.clone()));
-        let keys = order.iter().filter_map(position).chain((0..columns.len()).map(|index| (index, Sql::default())));
-        let order = keys.map(|(index, options)| sql!("{PLACEHOLDER}{index}{options}")).joined(", ");
-        let (rows, sorted) = (join.select(columns)?, substitute_tables(&order, &|index| sql!("c{index}")));
+        let (join, columns) = (
+            self.with_source(join)?,
+            if columns.is_empty() { &marker } else { columns },
+        );
+        let position = |key: &SortKey| {
+            Some((
+                columns.iter().position(|value| *value == key.value)?,
+                key.options.clone(),
+            ))
+        };
+        let keys = order
+            .iter()
+            .filter_map(position)
+            .chain((0..columns.len()).map(|index| (index, Sql::default())));
+        let order = keys
+            .map(|(index, options)| sql!("{PLACEHOLDER}{index}{options}"))
+            .joined(", ");
+        let (rows, sorted) = (
+            join.select(columns)?,
+            substitute_tables(&order, &|index| sql!("c{index}")),
+        );
         let source = self.add(
             sql!("SELECT * FROM ({rows}) ORDER BY {sorted} LIMIT {count}"),
             Size::Groups,
@@ -213,45 +351,85 @@ impl<'p> Steps<'p> {
 
     /// Returns the DuckDB types of expressions.
     pub fn types(&self, join: &Join, values: &[Expr]) -> PlanResult<Vec<Sql>> {
-        let query = sql!("SELECT {} {}", join.print_all(values)?.iter().joined(", "), join.empty_input()?);
-        let columns = self.planner.describe(&query).or_else(|error| refuse(error.summary()))?;
+        let query = sql!(
+            "SELECT {} {}",
+            join.print_all(values)?.iter().joined(", "),
+            join.empty_input()?
+        );
+        let columns = self
+            .planner
+            .describe(&query)
+            .or_else(|error| refuse(error.summary()))?;
         Ok(columns.into_iter().map(|column| column.data_type).collect())
     }
 
     /// Returns the value of an aggregate over no rows, or `None` if that is NULL.
     pub fn empty_value(&self, join: &Join, aggregate: &Expr) -> PlanResult<Option<Expr>> {
-        let value =
-            self.planner.executor.value(&sql!("SELECT {}::VARCHAR {}", join.print(aggregate)?, join.empty_input()?))?;
+        let value = self.planner.executor.value(&sql!(
+            "SELECT {}::VARCHAR {}",
+            join.print(aggregate)?,
+            join.empty_input()?
+        ))?;
         let typed = |value: String| {
-            Ok(Expr::literal(literal(&value)).cast(&self.types(join, std::slice::from_ref(aggregate))?[0]))
+            Ok(Expr::literal(literal(&value))
+                .cast(&self.types(join, std::slice::from_ref(aggregate))?[0]))
         };
         value.map(typed).transpose()
     }
 
     /// Makes `rows` a projection of the last step, and returns all steps.
-    pub fn finish(mut self, Rows { mut join, mut columns }: Rows) -> PlanResult<Graph> {
+    pub fn finish(
+        mut self,
+        Rows {
+            mut join,
+            mut columns,
+        }: Rows,
+    ) -> PlanResult<Graph> {
         let mut order = std::mem::take(&mut join.order);
         order.retain(|key| !key.value.is(Operator::Literal));
-        let is_last_step = |source: &JoinInput| self.list.last().is_some_and(|step| step.name == source.relation.name);
+        let is_last_step = |source: &JoinInput| {
+            self.list
+                .last()
+                .is_some_and(|step| step.name == source.relation.name)
+        };
         // DuckDB prints some lambdas in a syntax that the reader's connection may not allow.
         let has_lambda = columns
             .iter()
             .chain(order.iter().map(|key| &key.value))
             .any(|value| value.contains(&|value| value.is(Operator::Lambda)));
-        if has_lambda || !matches!(&join.sources[..], [only] if is_last_step(only)) || !join.filter.is_empty() {
+        if has_lambda
+            || !matches!(&join.sources[..], [only] if is_last_step(only))
+            || !join.filter.is_empty()
+        {
             let mut values = Vec::new();
             let results = columns.iter().chain(order.iter().map(|key| &key.value));
-            results.for_each(|value| value.find(&|value| !value.is(Operator::Literal), &mut values));
+            results
+                .for_each(|value| value.find(&|value| !value.is(Operator::Literal), &mut values));
             let stored = self.store(join, &values)?;
-            let results = columns.iter_mut().chain(order.iter_mut().map(|key| &mut key.value));
+            let results = columns
+                .iter_mut()
+                .chain(order.iter_mut().map(|key| &mut key.value));
             results.for_each(|value| value.replace(&values, &stored.columns));
             join = stored.join;
         }
         // Steps after the one that the result reads are not needed.
         let JoinInput { id, relation, .. } = &join.sources[0];
-        self.list.truncate(self.list.iter().take_while(|step| step.name != relation.name).count() + 1);
-        let keys = self.list.last().map_or(Vec::new(), |step| step.plan.delta_keys());
-        let position = |index| columns.iter().position(|value| *value == Expr::column(*id, index));
+        self.list.truncate(
+            self.list
+                .iter()
+                .take_while(|step| step.name != relation.name)
+                .count()
+                + 1,
+        );
+        let keys = self
+            .list
+            .last()
+            .map_or(Vec::new(), |step| step.plan.delta_keys());
+        let position = |index| {
+            columns
+                .iter()
+                .position(|value| *value == Expr::column(*id, index))
+        };
         let projection = Projection {
             key: keys.into_iter().map(position).collect(),
             columns: join.print_all(&columns)?,
@@ -263,14 +441,21 @@ impl<'p> Steps<'p> {
         if is_stored {
             on_read.clear();
         }
-        Ok(Graph { steps, on_read, projection, size: relation.size })
+        Ok(Graph {
+            steps,
+            on_read,
+            projection,
+            size: relation.size,
+        })
     }
 }
 
 /// Allows a step to be recomputed on every change only if all its inputs are aggregated.
 fn check_recomputable(join: &Join, reason: &str) -> PlanResult<()> {
     match join.size() {
-        Size::Table => refuse(format!("every change would recompute the view from whole tables, since {reason}")),
+        Size::Table => refuse(format!(
+            "every change would recompute the view from whole tables, since {reason}"
+        )),
         Size::Groups | Size::OneRow => Ok(()),
     }
 }

@@ -48,14 +48,23 @@ fn queries_become_steps() {
         ),
         (
             "SELECT id FROM orders QUALIFY rank() OVER (PARTITION BY region ORDER BY weight) = 1",
-            &["Groups: SELECT _t0.region AS c0, _t0.id AS c1 FROM orders AS _t0 QUALIFY ((rank() OVER (PARTITION BY \
-                 _t0.region ORDER BY _t0.weight)) = 1)"],
+            &[
+                "Groups: SELECT _t0.region AS c0, _t0.id AS c1 FROM orders AS _t0 QUALIFY ((rank() OVER (PARTITION BY \
+                 _t0.region ORDER BY _t0.weight)) = 1)",
+            ],
         ),
     ];
     let fixture = Fixture::open("steps");
     for (query, expected) in cases {
-        let graph = fixture.try_plan(query, Mode::Incremental).unwrap().graph.unwrap();
-        let steps = graph.steps.iter().map(|step| format!("{:?}: {}", step.plan.class, step.query).replace('"', ""));
+        let graph = fixture
+            .try_plan(query, Mode::Incremental)
+            .unwrap()
+            .graph
+            .unwrap();
+        let steps = graph
+            .steps
+            .iter()
+            .map(|step| format!("{:?}: {}", step.plan.class, step.query).replace('"', ""));
         assert_eq!(steps.collect::<Vec<_>>(), *expected, "{query}");
     }
 }
@@ -79,6 +88,10 @@ fn other_queries_are_refused_but_may_be_refreshed() {
         ),
     ] {
         let error = fixture.try_plan(query, Mode::Incremental).unwrap_err();
-        assert_eq!((error.reason.as_str(), error.is_final), (reason, false), "{query}");
+        assert_eq!(
+            (error.reason.as_str(), error.is_final),
+            (reason, false),
+            "{query}"
+        );
     }
 }

@@ -19,8 +19,14 @@ use crate::plan::aggregation::AggregateKind;
 use maniac_model::sql::Sql;
 
 /// The comparisons whose result changes only where one operand passes another.
-const COMPARISONS: [&str; 6] =
-    ["($0 < $1)", "($0 <= $1)", "($0 > $1)", "($0 >= $1)", "($0 = $1)", "($0 BETWEEN $1 AND $2)"];
+const COMPARISONS: [&str; 6] = [
+    "($0 < $1)",
+    "($0 <= $1)",
+    "($0 > $1)",
+    "($0 >= $1)",
+    "($0 = $1)",
+    "($0 BETWEEN $1 AND $2)",
+];
 /// True if `$0` is on the day of the bound `$1`. The margin covers the local times that a change to
 /// or from daylight saving time puts out of order.
 const ON_BOUNDARY: &str = "$0 >= date_trunc('day', CAST($1 AS TIMESTAMP) - INTERVAL 2 HOUR) \
@@ -46,32 +52,73 @@ pub fn split(
     values: &[Expr],
     having: &[Expr],
 ) -> PlanResult<Option<Rows>> {
-    if !join.filter.iter().chain(keys).chain(values).any(Expr::reads_clock) {
+    if !join
+        .filter
+        .iter()
+        .chain(keys)
+        .chain(values)
+        .any(Expr::reads_clock)
+    {
         return Ok(None);
     }
-    let (mut window, filter): (Vec<Expr>, _) = join.filter.iter().cloned().partition(Expr::reads_clock);
-    let join = &Join { filter, ..join.clone() };
-    let fixed_keys = keys.iter().filter(|key| !key.reads_clock() && !key.columns().is_empty()).cloned().collect();
-    let mut partials = Partials { steps, join, keys: fixed_keys, bounds: Vec::new(), aggregates: Vec::new() };
+    let (mut window, filter): (Vec<Expr>, _) =
+        join.filter.iter().cloned().partition(Expr::reads_clock);
+    let join = &Join {
+        filter,
+        ..join.clone()
+    };
+    let fixed_keys = keys
+        .iter()
+        .filter(|key| !key.reads_clock() && !key.columns().is_empty())
+        .cloned()
+        .collect();
+    let mut partials = Partials {
+        steps,
+        join,
+        keys: fixed_keys,
+        bounds: Vec::new(),
+        aggregates: Vec::new(),
+    };
     let mut calls = Vec::new();
-    values.iter().chain(having).for_each(|value| value.find(&|value| value.is(Operator::Aggregate), &mut calls));
-    let has_keys = keys.iter().chain(&window).try_for_each(|value| partials.add_keys(value));
-    let Some(totals) = has_keys.and(calls.iter().map(|call| partials.total(call)).collect::<Option<Vec<_>>>()) else {
+    values
+        .iter()
+        .chain(having)
+        .for_each(|value| value.find(&|value| value.is(Operator::Aggregate), &mut calls));
+    let has_keys = keys
+        .iter()
+        .chain(&window)
+        .try_for_each(|value| partials.add_keys(value));
+    let Some(totals) = has_keys.and(
+        calls
+            .iter()
+            .map(|call| partials.total(call))
+            .collect::<Option<Vec<_>>>(),
+    ) else {
         return Ok(None);
     };
-    let Partials { keys: stored_keys, bounds, aggregates, .. } = partials;
+    let Partials {
+        keys: stored_keys,
+        bounds,
+        aggregates,
+        ..
+    } = partials;
     // A step without keys has a row even if its input has none, which would become a group.
     if stored_keys.is_empty() && bounds.is_empty() {
         return Ok(None);
     }
     let (inputs, mut rows) = partial_rows(steps, join, &stored_keys, &bounds, &aggregates)?;
     let [mut keys, mut values, mut having] = [keys, values, having].map(<[Expr]>::to_vec);
-    for value in [&mut keys, &mut values, &mut having, &mut window].into_iter().flatten() {
+    for value in [&mut keys, &mut values, &mut having, &mut window]
+        .into_iter()
+        .flatten()
+    {
         value.replace(&calls, &totals);
         value.replace(&inputs, &rows.columns);
     }
     rows.join.filter = window;
-    steps.aggregate(&rows.join, &keys, &values, &having).map(Some)
+    steps
+        .aggregate(&rows.join, &keys, &values, &having)
+        .map(Some)
 }
 
 /// Adds the steps of the partial aggregates. Also returns the expression of each of their columns.
@@ -83,26 +130,45 @@ fn partial_rows(
     aggregates: &[Expr],
 ) -> PlanResult<(Vec<Expr>, Rows)> {
     let mut times = Vec::new();
-    bounds.iter().for_each(|(time, _)| time.find(&|_| true, &mut times));
-    let day = |time| Expr::call(Operator::Strict, "CAST(CAST($0 AS DATE) AS TIMESTAMP)", &[time]);
+    bounds
+        .iter()
+        .for_each(|(time, _)| time.find(&|_| true, &mut times));
+    let day = |time| {
+        Expr::call(
+            Operator::Strict,
+            "CAST(CAST($0 AS DATE) AS TIMESTAMP)",
+            &[time],
+        )
+    };
     let daily_keys: Vec<Expr> = times.iter().map(day).chain(keys.iter().cloned()).collect();
     let mut daily = steps.aggregate(join, &daily_keys, aggregates, &[])?;
     let inputs = [&times, keys, aggregates].concat();
-    let boundaries = bounds.iter().map(|(time, bound)| Expr::call(Operator::Other, ON_BOUNDARY, &[time, bound]));
-    let Some(mut on_boundary) = boundaries.reduce(|a, b| Expr::call(Operator::Other, "$0 OR $1", &[&a, &b])) else {
+    let boundaries = bounds
+        .iter()
+        .map(|(time, bound)| Expr::call(Operator::Other, ON_BOUNDARY, &[time, bound]));
+    let Some(mut on_boundary) =
+        boundaries.reduce(|a, b| Expr::call(Operator::Other, "$0 OR $1", &[&a, &b]))
+    else {
         return Ok((inputs, daily));
     };
     let mut boundary = join.clone();
     boundary.filter.push(on_boundary.clone());
     let exact = steps.aggregate(&boundary, &inputs[..daily_keys.len()], aggregates, &[])?;
     on_boundary.replace(&inputs, &daily.columns);
-    daily.join.filter.push(Expr::call(Operator::Other, "$0 IS NOT TRUE", &[&on_boundary]));
+    daily.join.filter.push(Expr::call(
+        Operator::Other,
+        "$0 IS NOT TRUE",
+        &[&on_boundary],
+    ));
     Ok((inputs, steps.union(&[daily, exact], true)?))
 }
 
 impl Partials<'_> {
     fn type_of(&self, value: &Expr) -> Option<Sql> {
-        self.steps.types(self.join, std::slice::from_ref(value)).ok()?.pop()
+        self.steps
+            .types(self.join, std::slice::from_ref(value))
+            .ok()?
+            .pop()
     }
 
     /// Adds the keys from which a reader can compute `value`. Returns `None` if one of them might
@@ -112,47 +178,77 @@ impl Partials<'_> {
             return Some(());
         }
         if !value.reads_clock() {
-            return ["DATE", "BOOLEAN"].contains(&self.type_of(value)?.as_str()).then(|| self.keys.push(value.clone()));
+            return ["DATE", "BOOLEAN"]
+                .contains(&self.type_of(value)?.as_str())
+                .then(|| self.keys.push(value.clone()));
         }
-        self.add_bounds(value).or_else(|| value.arguments().iter().try_for_each(|argument| self.add_keys(argument)))
+        self.add_bounds(value).or_else(|| {
+            value
+                .arguments()
+                .iter()
+                .try_for_each(|argument| self.add_keys(argument))
+        })
     }
 
     /// Records a comparison of a timestamp with times that are the same for all rows.
     fn add_bounds(&mut self, comparison: &Expr) -> Option<()> {
-        let Expr::Call { template, arguments, .. } = comparison else { return None };
-        let (bounds, others): (Vec<&Expr>, Vec<&Expr>) = arguments.iter().partition(|value| value.columns().is_empty());
+        let Expr::Call {
+            template,
+            arguments,
+            ..
+        } = comparison
+        else {
+            return None;
+        };
+        let (bounds, others): (Vec<&Expr>, Vec<&Expr>) = arguments
+            .iter()
+            .partition(|value| value.columns().is_empty());
         let [time] = others[..] else { return None };
         let is_time = |bound: &&Expr| {
-            matches!(self.type_of(bound).as_deref(), Some("DATE" | "TIMESTAMP" | "TIMESTAMP WITH TIME ZONE"))
+            matches!(
+                self.type_of(bound).as_deref(),
+                Some("DATE" | "TIMESTAMP" | "TIMESTAMP WITH TIME ZONE")
+            )
         };
         let is_window = COMPARISONS.contains(&template.replace(PLACEHOLDER, "$").as_str())
             && !time.reads_clock()
             && !self.keys.contains(time)
             && self.type_of(time)? == "TIMESTAMP"
             && bounds.iter().all(is_time);
-        is_window.then(|| self.bounds.extend(bounds.into_iter().map(|bound| (time.clone(), bound.clone()))))
+        is_window.then(|| {
+            self.bounds.extend(
+                bounds
+                    .into_iter()
+                    .map(|bound| (time.clone(), bound.clone())),
+            )
+        })
     }
 
     /// Returns `call` as an expression over partial aggregates, and adds those.
     fn total(&mut self, call: &Expr) -> Option<Expr> {
         let data_type = self.type_of(call)?;
-        let call =
-            AggregateCall::of(call).filter(|call| !call.is_distinct && !call.value.is_some_and(Expr::reads_clock))?;
+        let call = AggregateCall::of(call)
+            .filter(|call| !call.is_distinct && !call.value.is_some_and(Expr::reads_clock))?;
         let window = call.filter.filter(|filter| filter.reads_clock());
-        window.into_iter().try_for_each(|window| self.add_keys(window))?;
+        window
+            .into_iter()
+            .try_for_each(|window| self.add_keys(window))?;
         let mut combine = |outer: &str, inner: &str| {
             let partial = aggregate(inner, call.value, call.filter.filter(|_| window.is_none()));
             partial.find(&|_| true, &mut self.aggregates);
             aggregate(outer, Some(&partial), window)
         };
         let total = match call.kind()? {
-            AggregateKind::Rows | AggregateKind::Count => {
-                Expr::call(Operator::Other, "coalesce($0, 0)", &[&combine("sum", call.name)])
-            }
+            AggregateKind::Rows | AggregateKind::Count => Expr::call(
+                Operator::Other,
+                "coalesce($0, 0)",
+                &[&combine("sum", call.name)],
+            ),
             AggregateKind::Sum => combine("sum", call.name),
             AggregateKind::Min | AggregateKind::Max => combine(call.name, call.name),
             AggregateKind::Average if data_type == "DOUBLE" => {
-                let [sum, count] = ["sum", "count"].map(|inner| combine("sum", inner).cast(&data_type));
+                let [sum, count] =
+                    ["sum", "count"].map(|inner| combine("sum", inner).cast(&data_type));
                 Expr::call(Operator::Strict, "$0 / $1", &[&sum, &count])
             }
             AggregateKind::Average => return None,

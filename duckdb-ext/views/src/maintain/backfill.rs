@@ -37,7 +37,12 @@ impl Backfill {
         plan: &StepPlan,
         table: &dyn Fn(&str) -> Option<MirrorTable>,
     ) -> Result<Backfill> {
-        let (Connection { session, target, .. }, mut slices) = (connection, Backfill::default());
+        let (
+            Connection {
+                session, target, ..
+            },
+            mut slices,
+        ) = (connection, Backfill::default());
         for joined in &plan.joined {
             let first = joined.sources.first().and_then(|source| {
                 let table = table(&source.table)?;
@@ -48,18 +53,25 @@ impl Backfill {
                 let from = target.table(&source.table);
                 let rows = count(session, &from)?;
                 let count = rows.div_ceil(SLICE_ROWS).max(MIN_SLICES);
-                let shares = (1..count).map(|n| sql!("{:?}", n as f64 / count as f64)).joined(", ");
+                let shares = (1..count)
+                    .map(|n| sql!("{:?}", n as f64 / count as f64))
+                    .joined(", ");
                 let bounds = session.query(&sql!(
                     "SELECT bound::VARCHAR, typeof(bound) FROM (SELECT unnest(quantile_disc({column}, [{shares}])) \
                      AS bound FROM {from} USING SAMPLE {SLICE_ROWS} ROWS) ORDER BY bound"
                 ))?;
                 let bounds = bounds.iter().filter_map(|row| match row.as_slice() {
-                    [Some(text), Some(data_type)] if round_trips(data_type) && !text.contains('\0') => {
+                    [Some(text), Some(data_type)]
+                        if round_trips(data_type) && !text.contains('\0') =>
+                    {
                         Some(literal(text))
                     }
                     _ => None,
                 });
-                part = KeyRanges { column: sql!("{}.{column}", ident(&source.alias)), bounds: bounds.collect() };
+                part = KeyRanges {
+                    column: sql!("{}.{column}", ident(&source.alias)),
+                    bounds: bounds.collect(),
+                };
                 slices.rows += rows;
             }
             slices.ranges.push(part);
@@ -73,7 +85,10 @@ impl Backfill {
 
     /// Counts one more slice as done. Returns `None` after the last.
     pub fn advance(self) -> Option<Backfill> {
-        (self.done + 1 < self.count()).then_some(Backfill { done: self.done + 1, ..self })
+        (self.done + 1 < self.count()).then_some(Backfill {
+            done: self.done + 1,
+            ..self
+        })
     }
 
     /// Estimates how many rows of the first tables have been read.
@@ -82,13 +97,21 @@ impl Backfill {
     }
 
     fn count(&self) -> usize {
-        self.ranges.iter().map(|part| part.bounds.len()).max().unwrap_or(0) + 1
+        self.ranges
+            .iter()
+            .map(|part| part.bounds.len())
+            .max()
+            .unwrap_or(0)
+            + 1
     }
 
     /// Restricts a plan to the completed slices. Its `query`, which creates the table, is empty.
     pub fn completed_plan(&self, plan: &StepPlan) -> StepPlan {
         let done = self.narrowed(plan, &|part| part.up_to(self.done));
-        StepPlan { query: sql!("SELECT * FROM ({}) LIMIT 0", plan.query), ..done }
+        StepPlan {
+            query: sql!("SELECT * FROM ({}) LIMIT 0", plan.query),
+            ..done
+        }
     }
 
     /// Restricts a plan to the next slice.
@@ -98,7 +121,9 @@ impl Backfill {
             match self.done.checked_sub(1).map(|last| part.bounds.get(last)) {
                 None => upper,
                 Some(None) => Sql::new("false"),
-                Some(Some(bound)) if self.done < part.bounds.len() => sql!("{column} > {bound} AND {upper}"),
+                Some(Some(bound)) if self.done < part.bounds.len() => {
+                    sql!("{column} > {bound} AND {upper}")
+                }
                 Some(Some(bound)) => sql!("({column} > {bound} OR {column} IS NULL)"),
             }
         })
@@ -106,11 +131,19 @@ impl Backfill {
 
     fn narrowed(&self, plan: &StepPlan, condition: &dyn Fn(&KeyRanges) -> Sql) -> StepPlan {
         let narrowed = plan.joined.iter().enumerate().map(|(index, joined)| {
-            let (own, more) =
-                (joined.filter.clone().unwrap_or(Sql::new("true")), self.ranges.get(index).map(condition));
-            JoinedRows { filter: Some(sql!("({own}) AND {}", more.unwrap_or(Sql::new("false")))), ..joined.clone() }
+            let (own, more) = (
+                joined.filter.clone().unwrap_or(Sql::new("true")),
+                self.ranges.get(index).map(condition),
+            );
+            JoinedRows {
+                filter: Some(sql!("({own}) AND {}", more.unwrap_or(Sql::new("false")))),
+                ..joined.clone()
+            }
         });
-        StepPlan { joined: narrowed.collect(), ..plan.clone() }
+        StepPlan {
+            joined: narrowed.collect(),
+            ..plan.clone()
+        }
     }
 }
 

@@ -25,9 +25,15 @@ impl Bloat {
             return Ok(false);
         }
         // Gaps in the rowids show the dead rows from before the mirror was attached.
-        let counts = sql!("SELECT count(*)::VARCHAR, (max(rowid) + 1 - count(*))::VARCHAR FROM {}", table());
+        let counts = sql!(
+            "SELECT count(*)::VARCHAR, (max(rowid) + 1 - count(*))::VARCHAR FROM {}",
+            table()
+        );
         let [live, gaps] = numbers(session, &counts)?;
-        *self = Bloat { dead: self.dead.max(gaps), live: Some(live) };
+        *self = Bloat {
+            dead: self.dead.max(gaps),
+            live: Some(live),
+        };
         Ok(self.is_excessive())
     }
 

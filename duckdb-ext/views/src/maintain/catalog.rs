@@ -43,7 +43,12 @@ const COLUMNS: &str = "place BIGINT, view_name VARCHAR, query VARCHAR, kept_in V
                        stopped VARCHAR, is_deferred BOOLEAN, version BIGINT, steps VARCHAR, partition_by VARCHAR";
 
 pub fn create(session: &Session, target: &Target) -> Result<()> {
-    session.run(&sql!("CREATE TABLE IF NOT EXISTS {} ({COLUMNS})", target.table(VIEWS_TABLE))).map(drop)
+    session
+        .run(&sql!(
+            "CREATE TABLE IF NOT EXISTS {} ({COLUMNS})",
+            target.table(VIEWS_TABLE)
+        ))
+        .map(drop)
 }
 
 /// Returns the stored views in dependency order.
@@ -58,22 +63,38 @@ pub fn read(session: &Session, target: &Target) -> Result<Vec<StoredView>> {
         target.table(VIEWS_TABLE)
     ))?;
     let number = |text: Option<String>| text.and_then(|text| text.parse().ok());
-    let stored = rows.into_iter().filter_map(|row| match <[Option<String>; 9]>::try_from(row) {
-        Ok([Some(name), Some(sql), Some(backing_table), refresh, stopped, is_deferred, version, steps, keys]) => {
-            Some(StoredView {
+    let stored = rows
+        .into_iter()
+        .filter_map(|row| match <[Option<String>; 9]>::try_from(row) {
+            Ok(
+                [
+                    Some(name),
+                    Some(sql),
+                    Some(backing_table),
+                    refresh,
+                    stopped,
+                    is_deferred,
+                    version,
+                    steps,
+                    keys,
+                ],
+            ) => Some(StoredView {
                 name,
                 sql,
                 backing_table,
                 refresh: number(refresh),
                 stopped,
                 is_deferred: is_deferred.as_deref() == Some("true"),
-                partition_by: keys.and_then(|keys| serde_json::from_str(&keys).ok()).unwrap_or_default(),
+                partition_by: keys
+                    .and_then(|keys| serde_json::from_str(&keys).ok())
+                    .unwrap_or_default(),
                 version: number(version).map(Version),
-                steps: steps.and_then(|steps| serde_json::from_str(&steps).ok()).unwrap_or_default(),
-            })
-        }
-        _ => None,
-    });
+                steps: steps
+                    .and_then(|steps| serde_json::from_str(&steps).ok())
+                    .unwrap_or_default(),
+            }),
+            _ => None,
+        });
     Ok(stored.collect())
 }
 
@@ -81,17 +102,28 @@ pub fn read(session: &Session, target: &Target) -> Result<Vec<StoredView>> {
 pub fn write(writer: &mut dyn RowWriter, views: &[StoredView]) -> Result<()> {
     let table = writer.connection().target.table(VIEWS_TABLE);
     let session = &writer.connection().session;
-    let columns = writer.target().columns(session, VIEWS_TABLE).unwrap_or_default();
+    let columns = writer
+        .target()
+        .columns(session, VIEWS_TABLE)
+        .unwrap_or_default();
     match columns.iter().any(|(name, _)| name == "partition_by") {
         true => session.run(&sql!("DELETE FROM {table}"))?,
         false => session.run(&sql!("CREATE OR REPLACE TABLE {table} ({COLUMNS})"))?,
     };
     let rows = views.iter().enumerate().map(|(position, view)| {
         let text = |text: Option<&str>| text.map_or(Sql::new("NULL"), literal);
-        let number = |number: Option<u64>| number.map_or(Sql::new("NULL"), |number| sql!("{number}"));
-        let steps = serde_json::to_string(&view.steps).ok().filter(|_| !view.steps.is_empty());
-        let keys = serde_json::to_string(&view.partition_by).ok().filter(|_| !view.partition_by.is_empty());
-        let texts = [&view.name, &view.sql, &view.backing_table].map(|text| literal(text)).iter().joined(", ");
+        let number =
+            |number: Option<u64>| number.map_or(Sql::new("NULL"), |number| sql!("{number}"));
+        let steps = serde_json::to_string(&view.steps)
+            .ok()
+            .filter(|_| !view.steps.is_empty());
+        let keys = serde_json::to_string(&view.partition_by)
+            .ok()
+            .filter(|_| !view.partition_by.is_empty());
+        let texts = [&view.name, &view.sql, &view.backing_table]
+            .map(|text| literal(text))
+            .iter()
+            .joined(", ");
         sql!(
             "({position}, {texts}, {}, {}, {}, {}, {}, {})",
             number(view.refresh),
@@ -103,5 +135,11 @@ pub fn write(writer: &mut dyn RowWriter, views: &[StoredView]) -> Result<()> {
         )
     });
     let rows = rows.joined(", ");
-    if rows.is_empty() { Ok(()) } else { session.run(&sql!("INSERT INTO {table} VALUES {rows}")).map(drop) }
+    if rows.is_empty() {
+        Ok(())
+    } else {
+        session
+            .run(&sql!("INSERT INTO {table} VALUES {rows}"))
+            .map(drop)
+    }
 }

@@ -37,11 +37,20 @@ impl CostModel {
             return Ok(true);
         }
         // Only then does a share of the table stand for the same share of the joined rows.
-        let has_table = |joined: &JoinedRows| joined.sources.iter().any(|source| source.table == table.name);
+        let has_table = |joined: &JoinedRows| {
+            joined
+                .sources
+                .iter()
+                .any(|source| source.table == table.name)
+        };
         if max_removed == 0 || plan.is_optional(&table.name) || !plan.joined.iter().all(has_table) {
             return Ok(false);
         }
-        let sizes = plan.reads.iter().map(|name| self.rows(connection, name)).collect::<Result<Vec<_>>>()?;
+        let sizes = plan
+            .reads
+            .iter()
+            .map(|name| self.rows(connection, name))
+            .collect::<Result<Vec<_>>>()?;
         if sizes.iter().all(|rows| *rows < MIN_ROWS) {
             return Ok(false);
         }
@@ -66,8 +75,15 @@ impl CostModel {
 
     /// Returns true if a recomputed step gets a new table. Only in memory does writing a row cost
     /// less than comparing it.
-    pub fn can_replace(&mut self, connection: &Connection, plan: &StepPlan, is_read: bool) -> Result<bool> {
-        let Connection { session, target, .. } = connection;
+    pub fn can_replace(
+        &mut self,
+        connection: &Connection,
+        plan: &StepPlan,
+        is_read: bool,
+    ) -> Result<bool> {
+        let Connection {
+            session, target, ..
+        } = connection;
         if self.is_in_memory.is_none() {
             self.is_in_memory = Some(!target.lake && target.file(session)?.is_none());
         }
@@ -83,11 +99,19 @@ impl CostModel {
     #[cfg(debug_assertions)]
     fn is_forced(&mut self) -> bool {
         self.decisions += 1;
-        let interval = std::env::var("MANIAC_RECOMPUTE_EVERY").ok().and_then(|text| text.parse().ok());
+        let interval = std::env::var("MANIAC_RECOMPUTE_EVERY")
+            .ok()
+            .and_then(|text| text.parse().ok());
         interval.is_some_and(|interval| self.decisions.is_multiple_of(interval))
     }
 
-    fn rows(&mut self, Connection { session, target, .. }: &Connection, name: &str) -> Result<u64> {
+    fn rows(
+        &mut self,
+        Connection {
+            session, target, ..
+        }: &Connection,
+        name: &str,
+    ) -> Result<u64> {
         let (rows, uses) = self.sizes.entry(name.to_string()).or_default();
         if uses.is_multiple_of(USES_PER_COUNT) {
             *rows = count(session, &target.table(name))?;

@@ -62,16 +62,34 @@ impl MaterializedView {
     /// Fails if the view or its tables cannot be read.
     pub fn compare(&self, session: &Session, target: &Target) -> Result<[i64; 3]> {
         let row = session.query(&self.comparison(target))?.concat();
-        Ok([0, 1, 2].map(|index| row[index].as_ref().and_then(|count| count.parse().ok()).unwrap_or(-1)))
+        Ok([0, 1, 2].map(|index| {
+            row[index]
+                .as_ref()
+                .and_then(|count| count.parse().ok())
+                .unwrap_or(-1)
+        }))
     }
 
     /// Returns the query for the three numbers of [`Self::compare`], as texts in one row.
     pub fn comparison(&self, target: &Target) -> Sql {
         // The factor moves the rounding boundaries of FLOAT away from round decimal numbers.
-        let approximate =
-            |name: &String| sql!("TRY_CAST(round({}, 9) * pi() AS FLOAT) AS {}", ident(name), ident(name));
-        let replaced = self.approximate_columns.iter().map(approximate).joined(", ");
-        let columns = if replaced.is_empty() { Sql::new("*") } else { sql!("* REPLACE ({replaced})") };
+        let approximate = |name: &String| {
+            sql!(
+                "TRY_CAST(round({}, 9) * pi() AS FLOAT) AS {}",
+                ident(name),
+                ident(name)
+            )
+        };
+        let replaced = self
+            .approximate_columns
+            .iter()
+            .map(approximate)
+            .joined(", ");
+        let columns = if replaced.is_empty() {
+            Sql::new("*")
+        } else {
+            sql!("* REPLACE ({replaced})")
+        };
         let stored = sql!("(SELECT {columns} FROM {})", target.table(&self.name));
         let computed = sql!("(SELECT {columns} FROM ({}))", self.query);
         // Use one statement, so that all counts see the same version.
@@ -82,7 +100,10 @@ impl MaterializedView {
             counted(&sql!("({stored} EXCEPT ALL {computed})")),
         ];
 
-        let counts = counts.map(|count| sql!("{count}::VARCHAR")).iter().joined(", ");
+        let counts = counts
+            .map(|count| sql!("{count}::VARCHAR"))
+            .iter()
+            .joined(", ");
         sql!("SELECT {counts}")
     }
 }
@@ -100,70 +121,114 @@ pub enum Readiness {
 impl MaterializedViews {
     /// Returns the status of every view except shadows and retained old versions.
     pub fn statuses(&self, target: &Target) -> Vec<MaterializedView> {
-        let reports = self.list.iter().filter(|view| !view.is_shadow_or_old()).map(|view| {
-            let plan = view.plan.as_ref().map(|plan| &plan.definition);
-            let reason = match &view.state {
-                ViewState::Failed(reason) | ViewState::Stopped(reason) => reason.clone(),
-                _ => plan.map_or(String::new(), |plan| plan.reason.clone()),
-            };
-            // DuckDB's threads add the values of a large group in no fixed order.
-            let may_round = |step: &Step| {
-                step.plan.has_float_sums() || step.plan.class == Class::Whole && step.plan.keys().is_empty()
-            };
-            let has_float_sums = view.reads_clock() || view.steps.iter().any(may_round);
-            let floats = plan.iter().flat_map(|plan| &plan.columns).filter(|column| is_float(&column.data_type));
-            MaterializedView {
-                name: view.name.clone(),
-                sql: view.sql.clone(),
-                class: plan.map(|plan| plan.class),
-                reason,
-                is_live: view.state == ViewState::Live,
-                query: plan.map_or(Sql::default(), |plan| plan.query(target)),
-                refresh: view.refresh,
-                is_deferred: view.is_deferred,
-                partition_by: view.partition_by.clone(),
-                is_awaiting_rows: view.is_awaiting_rows(),
-                version: self.version_of(view),
-                computed_at: view.computed_at,
-                incremental_updates: view.steps.iter().map(|step| step.incremental_updates).sum(),
-                recomputations: view.steps.iter().map(|step| step.recomputations).sum(),
-                approximate_columns: floats.filter(|_| has_float_sums).map(|column| column.name.clone()).collect(),
-            }
-        });
+        let reports = self
+            .list
+            .iter()
+            .filter(|view| !view.is_shadow_or_old())
+            .map(|view| {
+                let plan = view.plan.as_ref().map(|plan| &plan.definition);
+                let reason = match &view.state {
+                    ViewState::Failed(reason) | ViewState::Stopped(reason) => reason.clone(),
+                    _ => plan.map_or(String::new(), |plan| plan.reason.clone()),
+                };
+                // DuckDB's threads add the values of a large group in no fixed order.
+                let may_round = |step: &Step| {
+                    step.plan.has_float_sums()
+                        || step.plan.class == Class::Whole && step.plan.keys().is_empty()
+                };
+                let has_float_sums = view.reads_clock() || view.steps.iter().any(may_round);
+                let floats = plan
+                    .iter()
+                    .flat_map(|plan| &plan.columns)
+                    .filter(|column| is_float(&column.data_type));
+                MaterializedView {
+                    name: view.name.clone(),
+                    sql: view.sql.clone(),
+                    class: plan.map(|plan| plan.class),
+                    reason,
+                    is_live: view.state == ViewState::Live,
+                    query: plan.map_or(Sql::default(), |plan| plan.query(target)),
+                    refresh: view.refresh,
+                    is_deferred: view.is_deferred,
+                    partition_by: view.partition_by.clone(),
+                    is_awaiting_rows: view.is_awaiting_rows(),
+                    version: self.version_of(view),
+                    computed_at: view.computed_at,
+                    incremental_updates: view
+                        .steps
+                        .iter()
+                        .map(|step| step.incremental_updates)
+                        .sum(),
+                    recomputations: view.steps.iter().map(|step| step.recomputations).sum(),
+                    approximate_columns: floats
+                        .filter(|_| has_float_sums)
+                        .map(|column| column.name.clone())
+                        .collect(),
+                }
+            });
         reports.collect()
     }
 
     /// Schedules the rebuild of a view.
     pub fn request_rebuild(&mut self, name: &str) {
-        self.list.iter_mut().filter(|view| view.is_named(name)).for_each(|view| view.state = ViewState::NeedsRebuild);
+        self.list
+            .iter_mut()
+            .filter(|view| view.is_named(name))
+            .for_each(|view| view.state = ViewState::NeedsRebuild);
     }
 
     /// Plans a view without creating it.
     ///
     /// # Errors
     /// Returns [`Error::Input`] with the reason if the query cannot be maintained.
-    pub fn plan(&self, connection: &Connection, tables: &Tables, request: &ViewRequest<'_>) -> Result<ViewPlan> {
-        self.resolver.plan_request(&self.list, connection, tables, request).map_err(|error| {
-            let hint = match error.is_final {
-                true => "",
-                false => ". With refresh := '1 minute' the view is recomputed at that interval",
-            };
-            Error::input(format!("view {}: {}{hint}", request.name, error.message(request.sql)))
-        })
+    pub fn plan(
+        &self,
+        connection: &Connection,
+        tables: &Tables,
+        request: &ViewRequest<'_>,
+    ) -> Result<ViewPlan> {
+        self.resolver
+            .plan_request(&self.list, connection, tables, request)
+            .map_err(|error| {
+                let hint = match error.is_final {
+                    true => "",
+                    false => ". With refresh := '1 minute' the view is recomputed at that interval",
+                };
+                Error::input(format!(
+                    "view {}: {}{hint}",
+                    request.name,
+                    error.message(request.sql)
+                ))
+            })
     }
 
     /// Adds a view or replaces its query. [`Self::finish`] then computes its rows.
     ///
     /// # Errors
     /// Fails if the table of view definitions cannot be created.
-    pub fn add(&mut self, writer: &mut dyn RowWriter, request: &ViewRequest<'_>, plan: ViewPlan) -> Result<()> {
+    pub fn add(
+        &mut self,
+        writer: &mut dyn RowWriter,
+        request: &ViewRequest<'_>,
+        plan: ViewPlan,
+    ) -> Result<()> {
         if !writer.connection().has_table(VIEWS_TABLE) {
-            let Connection { session, target, .. } = writer.connection();
+            let Connection {
+                session, target, ..
+            } = writer.connection();
             catalog::create(session, target)?;
         }
-        let known = self.list.iter().position(|view| view.is_named(request.name));
-        let mut view = known.map_or_else(|| View::new(request.name), |index| self.list.remove(index));
-        (view.sql, view.refresh, view.is_deferred) = (request.sql.to_string(), request.refresh, request.is_deferred);
+        let known = self
+            .list
+            .iter()
+            .position(|view| view.is_named(request.name));
+        let mut view =
+            known.map_or_else(|| View::new(request.name), |index| self.list.remove(index));
+        (view.sql, view.refresh, view.is_deferred) = (
+            request.sql.to_string(),
+            request.refresh,
+            request.is_deferred,
+        );
         view.partition_by = request.partition_by.to_vec();
         // Only then can other views be affected.
         self.needs_replan |= known.is_some() || self.has_stopped();
@@ -193,10 +258,17 @@ impl MaterializedViews {
     /// Returns true if the requested view already exists, is live and can be read.
     pub fn is_current(&self, connection: &Connection, request: &ViewRequest<'_>) -> bool {
         let same = |view: &View| {
-            view.is_named(request.name) && *request == ViewRequest { name: request.name, ..view.request() }
+            view.is_named(request.name)
+                && *request
+                    == ViewRequest {
+                        name: request.name,
+                        ..view.request()
+                    }
         };
         self.list.iter().any(|view| {
-            same(view) && view.state == ViewState::Live && (view.is_awaiting_rows() || view.is_intact(connection))
+            same(view)
+                && view.state == ViewState::Live
+                && (view.is_awaiting_rows() || view.is_intact(connection))
         })
     }
 
@@ -205,9 +277,18 @@ impl MaterializedViews {
     /// # Errors
     /// Fails if another view reads it, or if a statement fails.
     pub fn remove(&mut self, writer: &mut dyn RowWriter, name: &str) -> Result<bool> {
-        let Some(index) = self.list.iter().position(|view| view.is_named(name)) else { return Ok(false) };
-        if let Some(reader) = self.list.iter().find(|reader| reader.reads(&self.list[index].name)) {
-            return Err(Error::input(format!("view {} reads {name}: drop that one first", reader.name)));
+        let Some(index) = self.list.iter().position(|view| view.is_named(name)) else {
+            return Ok(false);
+        };
+        if let Some(reader) = self
+            .list
+            .iter()
+            .find(|reader| reader.reads(&self.list[index].name))
+        {
+            return Err(Error::input(format!(
+                "view {} reads {name}: drop that one first",
+                reader.name
+            )));
         }
         self.list.remove(index).drop(writer)?;
         self.write(writer)?;
@@ -217,18 +298,24 @@ impl MaterializedViews {
     /// Returns the progress of the shadow view `name`.
     pub fn readiness(&self, target: &Target, name: &str) -> Readiness {
         match self.list.iter().find(|view| view.is_named(name)) {
-            Some(View { state: ViewState::Stopped(reason) | ViewState::Failed(reason), .. }) => {
-                Readiness::Stopped(reason.clone())
-            }
+            Some(View {
+                state: ViewState::Stopped(reason) | ViewState::Failed(reason),
+                ..
+            }) => Readiness::Stopped(reason.clone()),
             Some(view) if view.state == ViewState::Live && view.is_complete() => {
-                let checks = view
-                    .steps
-                    .iter()
-                    .map(|step| sql!("({}) = 'true'", verification_query(target, &step.name, &step.plan)));
+                let checks = view.steps.iter().map(|step| {
+                    sql!(
+                        "({}) = 'true'",
+                        verification_query(target, &step.name, &step.plan)
+                    )
+                });
                 Readiness::Filled(sql!("SELECT ({})::VARCHAR", checks.joined(" AND ")))
             }
             Some(view) => Readiness::Filling(
-                view.steps.last().and_then(|step| step.backfill.as_ref()).map_or(0, Backfill::rows_read),
+                view.steps
+                    .last()
+                    .and_then(|step| step.backfill.as_ref())
+                    .map_or(0, Backfill::rows_read),
             ),
             None => Readiness::Stopped("it was dropped".to_string()),
         }
@@ -238,21 +325,46 @@ impl MaterializedViews {
     ///
     /// # Errors
     /// Fails if the view was dropped, or if a statement fails.
-    pub fn backfill_slice(&mut self, writer: &mut dyn RowWriter, tables: &Tables, name: &str) -> Result<()> {
+    pub fn backfill_slice(
+        &mut self,
+        writer: &mut dyn RowWriter,
+        tables: &Tables,
+        name: &str,
+    ) -> Result<()> {
         let index = self.position(name)?;
         let view = &self.list[index];
         if view.state != ViewState::Live || view.is_complete() {
             return Ok(());
         }
-        let Some(Step { plan, backfill: Some(mut slices), .. }) = view.steps.last().cloned() else {
+        let Some(Step {
+            plan,
+            backfill: Some(mut slices),
+            ..
+        }) = view.steps.last().cloned()
+        else {
             return self.list[index].create_steps(writer, None);
         };
         let (connection, last) = (writer.connection(), view.steps.len() - 1);
         if !slices.has_begun() {
             let tables = with_histories(connection, tables);
             slices = Backfill::sample(connection, &plan, &|name| {
-                let other = || Some(self.list[self.position(name).ok()?].plan.as_ref()?.as_table(name));
-                let step = || Some(view.steps.iter().find(|step| step.name == name)?.plan.as_table(name));
+                let other = || {
+                    Some(
+                        self.list[self.position(name).ok()?]
+                            .plan
+                            .as_ref()?
+                            .as_table(name),
+                    )
+                };
+                let step = || {
+                    Some(
+                        view.steps
+                            .iter()
+                            .find(|step| step.name == name)?
+                            .plan
+                            .as_table(name),
+                    )
+                };
                 tables
                     .iter()
                     .find(|table| table.name == name)
@@ -262,7 +374,10 @@ impl MaterializedViews {
             })?;
         }
         let rows = slices.next_plan(&plan).rows(&connection.target);
-        connection.session.run(&sql!("CREATE OR REPLACE TEMP TABLE {} AS {rows}", pending_delta(index, last)))?;
+        connection.session.run(&sql!(
+            "CREATE OR REPLACE TEMP TABLE {} AS {rows}",
+            pending_delta(index, last)
+        ))?;
         let step = &mut self.list[index].steps[last];
         (step.backfill, step.has_changes) = (slices.advance(), true);
         Ok(())
@@ -282,13 +397,17 @@ impl MaterializedViews {
     ) -> Result<()> {
         // Another view may have evolved since this one was planned.
         if self.depends_on(&self.list[self.position(shadow)?], name) {
-            return Err(Error::input(format!("view {name} would read itself, by way of another view")));
+            return Err(Error::input(format!(
+                "view {name} would read itself, by way of another view"
+            )));
         }
         let mut new = self.list.remove(self.position(shadow)?);
         let index = self.position(name)?;
         let mut old = self.list.remove(index);
         let name = old.name.clone();
-        match retain_as.filter(|_| old.state == ViewState::Live && old.is_intact(writer.connection())) {
+        match retain_as
+            .filter(|_| old.state == ViewState::Live && old.is_intact(writer.connection()))
+        {
             Some(retain_as) => {
                 old.rename(writer, retain_as)?;
                 self.list.push(old);
@@ -302,7 +421,11 @@ impl MaterializedViews {
     }
 
     fn depends_on(&self, view: &View, name: &str) -> bool {
-        view.reads(name) || self.list.iter().any(|other| view.reads(&other.name) && self.depends_on(other, name))
+        view.reads(name)
+            || self
+                .list
+                .iter()
+                .any(|other| view.reads(&other.name) && self.depends_on(other, name))
     }
 
     fn position(&self, name: &str) -> Result<usize> {

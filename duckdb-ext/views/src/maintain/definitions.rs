@@ -22,7 +22,9 @@ impl ViewDefinitions {
     /// # Errors
     /// Fails if the mirror's metadata tables cannot be read.
     pub fn read(session: &Session, target: &Target) -> Result<ViewDefinitions> {
-        let views = catalog::read(session, target)?.into_iter().filter(|view| !is_shadow_or_old(&view.name));
+        let views = catalog::read(session, target)?
+            .into_iter()
+            .filter(|view| !is_shadow_or_old(&view.name));
         let views = views
             .map(|view| StoredView {
                 backing_table: String::new(),
@@ -32,7 +34,10 @@ impl ViewDefinitions {
                 ..view
             })
             .collect();
-        Ok(ViewDefinitions { views, renames: Renames::read(session, target)? })
+        Ok(ViewDefinitions {
+            views,
+            renames: Renames::read(session, target)?,
+        })
     }
 
     /// Returns true if there is no view.

@@ -31,12 +31,25 @@ impl MaterializedViews {
     /// Returns the steps that would maintain `sql`, in order.
     pub fn explain(&self, connection: &Connection, tables: &Tables, sql: &str) -> Vec<PlannedStep> {
         const NAME: &str = "NAME";
-        let (target, request) =
-            (&connection.target, ViewRequest { name: "", sql, refresh: None, is_deferred: false, partition_by: &[] });
-        let plan = match self.resolver.plan_request(&self.list, connection, tables, &request) {
+        let (target, request) = (
+            &connection.target,
+            ViewRequest {
+                name: "",
+                sql,
+                refresh: None,
+                is_deferred: false,
+                partition_by: &[],
+            },
+        );
+        let plan = match self
+            .resolver
+            .plan_request(&self.list, connection, tables, &request)
+        {
             Ok(plan) => plan,
             Err(error) => {
-                let (class, cost) = (!error.is_final).then_some((Class::Whole, Cost::Data)).unzip();
+                let (class, cost) = (!error.is_final)
+                    .then_some((Class::Whole, Cost::Data))
+                    .unzip();
                 return vec![PlannedStep {
                     class,
                     cost,
@@ -48,43 +61,82 @@ impl MaterializedViews {
         };
         let mut steps = plan.steps(NAME);
         let stored_count = steps.len();
-        steps.extend(plan.graph.iter().flat_map(|graph| &graph.on_read).map(|step| (step.name.as_str(), &step.plan)));
-        let views = self.list.iter().filter_map(|view| Some(view.plan.as_ref()?.as_table(&view.name)));
-        let stored = views.chain(steps.iter().map(|(name, step)| step.as_table(name))).map(Arc::new);
-        let inputs: Vec<_> = with_histories(connection, tables).into_iter().chain(stored).collect();
+        steps.extend(
+            plan.graph
+                .iter()
+                .flat_map(|graph| &graph.on_read)
+                .map(|step| (step.name.as_str(), &step.plan)),
+        );
+        let views = self
+            .list
+            .iter()
+            .filter_map(|view| Some(view.plan.as_ref()?.as_table(&view.name)));
+        let stored = views
+            .chain(steps.iter().map(|(name, step)| step.as_table(name)))
+            .map(Arc::new);
+        let inputs: Vec<_> = with_histories(connection, tables)
+            .into_iter()
+            .chain(stored)
+            .collect();
         let label = |name: &str| match steps.iter().position(|(own, _)| *own == name) {
             Some(index) => format!("step_{}", index + 1),
             None => name.to_string(),
         };
         let explained = steps.iter().enumerate().map(|(index, (name, step))| {
-            let (rows, changes) = (Statements { target, name, plan: step }, pending_delta(0, index));
+            let (rows, changes) = (
+                Statements {
+                    target,
+                    name,
+                    plan: step,
+                },
+                pending_delta(0, index),
+            );
             let mut phases = vec![("made".to_string(), rows.creation())];
-            if let Some(output) =
-                plan.output(NAME, target).filter(|_| plan.graph.is_some() && index + 1 == stored_count)
+            if let Some(output) = plan
+                .output(NAME, target)
+                .filter(|_| plan.graph.is_some() && index + 1 == stored_count)
             {
-                phases[0].1.push(sql!("CREATE VIEW {} AS {output}", target.table(NAME)));
+                phases[0]
+                    .1
+                    .push(sql!("CREATE VIEW {} AS {output}", target.table(NAME)));
             }
             for table in inputs.iter().filter(|table| step.reads(&table.name)) {
-                let propagation = rows.propagate(&TableDelta { target, table, delta: DELTA }, &changes, true);
+                let propagation = rows.propagate(
+                    &TableDelta {
+                        target,
+                        table,
+                        delta: DELTA,
+                    },
+                    &changes,
+                    true,
+                );
                 phases.push((format!("{} changes", label(&table.name)), propagation));
             }
             phases.push(("end of a batch".to_string(), rows.explain_update(&changes)));
             if !step.joined.is_empty() {
-                phases.push(("recomputing is cheaper".to_string(), rows.explain_rewrite(&rows.all_rows(), None)));
+                phases.push((
+                    "recomputing is cheaper".to_string(),
+                    rows.explain_rewrite(&rows.all_rows(), None),
+                ));
             }
             if step.class == Class::Query {
                 phases = vec![(
                     "each read".to_string(),
-                    vec![substitute_tables(&step.query, &|index| ident(&step.reads[index]))],
+                    vec![substitute_tables(&step.query, &|index| {
+                        ident(&step.reads[index])
+                    })],
                 )];
             }
-            let statements =
-                phases.into_iter().flat_map(|(phase, list)| list.into_iter().map(move |sql| (phase.clone(), sql)));
+            let statements = phases
+                .into_iter()
+                .flat_map(|(phase, list)| list.into_iter().map(move |sql| (phase.clone(), sql)));
             PlannedStep {
                 class: Some(step.class),
                 cost: Some(step.cost).filter(|_| step.class != Class::Query),
                 reason: step.reason.clone(),
-                query: Some(substitute_tables(&step.query, &|index| ident(&label(&step.reads[index])))),
+                query: Some(substitute_tables(&step.query, &|index| {
+                    ident(&label(&step.reads[index]))
+                })),
                 statements: statements.collect(),
             }
         });

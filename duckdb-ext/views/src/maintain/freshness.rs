@@ -21,7 +21,12 @@ pub struct Freshness {
 impl Freshness {
     /// Describes rows of `version` that may be refreshed after `delay`.
     pub fn new(version: Option<Version>, is_stale: bool, delay: Duration) -> Freshness {
-        Freshness { version, is_stale, running_since: None, next: Instant::now() + delay }
+        Freshness {
+            version,
+            is_stale,
+            running_since: None,
+            next: Instant::now() + delay,
+        }
     }
 
     /// Returns true if no input has changed since the rows were computed.

@@ -8,21 +8,42 @@ use maniac_sink::Connection;
 
 /// Returns the mirror's tables and their history tables.
 pub fn with_histories(connection: &Connection, tables: &Tables) -> Vec<Arc<MirrorTable>> {
-    let histories = tables.iter().filter_map(|table| history_of(connection, table)).map(Arc::new);
+    let histories = tables
+        .iter()
+        .filter_map(|table| history_of(connection, table))
+        .map(Arc::new);
     tables.iter().cloned().chain(histories).collect()
 }
 
 /// Describes the history table of `table`. The columns are read from the target, because earlier
 /// mappings may have left additional ones.
-pub fn history_of(Connection { session, target, .. }: &Connection, table: &MirrorTable) -> Option<MirrorTable> {
+pub fn history_of(
+    Connection {
+        session, target, ..
+    }: &Connection,
+    table: &MirrorTable,
+) -> Option<MirrorTable> {
     let name = table.history()?.name.clone();
     let found = target.columns(session, &name)?;
-    let column = |(name, _)| MirrorColumn { name, ..MirrorColumn::default() };
-    let (mut columns, mut key): (Vec<MirrorColumn>, _) = (found.into_iter().map(column).collect(), Vec::new());
+    let column = |(name, _)| MirrorColumn {
+        name,
+        ..MirrorColumn::default()
+    };
+    let (mut columns, mut key): (Vec<MirrorColumn>, _) =
+        (found.into_iter().map(column).collect(), Vec::new());
     for of_key in table.key_columns() {
-        let position = columns.iter().position(|column| column.name.eq_ignore_ascii_case(&of_key.name))?;
+        let position = columns
+            .iter()
+            .position(|column| column.name.eq_ignore_ascii_case(&of_key.name))?;
         columns[position].column_type = of_key.column_type;
         key.push(position);
     }
-    Some(MirrorTable { source: table.source.clone(), name, columns, key, key_is_rowid: false, projection: None })
+    Some(MirrorTable {
+        source: table.source.clone(),
+        name,
+        columns,
+        key,
+        key_is_rowid: false,
+        projection: None,
+    })
 }

@@ -20,26 +20,46 @@ pub struct Index {
 impl Index {
     /// Creates the index if it is worthwhile. Call this outside a transaction. A failed attempt is
     /// repeated later.
-    pub fn add_if_due(&mut self, Connection { session, target, .. }: &Connection, plan: &StepPlan, step: &str) {
+    pub fn add_if_due(
+        &mut self,
+        Connection {
+            session, target, ..
+        }: &Connection,
+        plan: &StepPlan,
+        step: &str,
+    ) {
         let has_key = matches!(&plan.shape, Shape::Aggregation(aggregation) if aggregation.keys.first().is_some_and(|kind| kind == "BIGINT"));
-        if has_key && target.has_indexes() && !self.exists && self.batches.is_multiple_of(CHECK_INTERVAL) {
+        if has_key
+            && target.has_indexes()
+            && !self.exists
+            && self.batches.is_multiple_of(CHECK_INTERVAL)
+        {
             let table = plan.backing_table(step, target);
             let (index, table) = (ident(&name(&table)), target.table(&table));
             let worthwhile = session.value(&sql!(
                 "SELECT 'yes' FROM {table} \
                  HAVING count(*) BETWEEN {MIN_GROUPS} AND {MAX_GROUPS_PER_KEY} * approx_count_distinct(k0)"
             ));
-            let create = |_| session.run(&sql!("CREATE INDEX IF NOT EXISTS {index} ON {table} (k0)"));
+            let create =
+                |_| session.run(&sql!("CREATE INDEX IF NOT EXISTS {index} ON {table} (k0)"));
             match worthwhile.and_then(|worthwhile| worthwhile.map(create).transpose()) {
                 Ok(created) => self.exists = created.is_some(),
-                Err(error) => tracing::warn!(%table, kind = ?error.kind(), "could not index a materialized view"),
+                Err(error) => {
+                    tracing::warn!(%table, kind = ?error.kind(), "could not index a materialized view")
+                }
             }
         }
         self.batches += 1;
     }
 
     /// Drops the index. DuckDB cannot rename a table that has one.
-    pub fn remove(&mut self, Connection { session, target, .. }: &Connection, table: &str) -> Result<()> {
+    pub fn remove(
+        &mut self,
+        Connection {
+            session, target, ..
+        }: &Connection,
+        table: &str,
+    ) -> Result<()> {
         *self = Index::default();
         if target.has_indexes() {
             session.run(&sql!("DROP INDEX IF EXISTS {}", target.table(&name(table))))?;

@@ -10,13 +10,22 @@ use maniac_sink::RowWriter;
 
 impl ViewDefinitions {
     fn partitioned(&self) -> Vec<View> {
-        self.views.iter().filter(|view| !view.partition_by.is_empty()).cloned().map(View::from_stored).collect()
+        self.views
+            .iter()
+            .filter(|view| !view.partition_by.is_empty())
+            .cloned()
+            .map(View::from_stored)
+            .collect()
     }
 
     /// Returns true if the partitioned views of a lake tier are exactly those of these definitions.
     pub fn are_adopted_by(&self, lake: &MaterializedViews) -> bool {
-        let own = lake.list.iter().filter(|view| !view.partition_by.is_empty());
-        own.map(View::request).eq(self.partitioned().iter().map(View::request))
+        let own = lake
+            .list
+            .iter()
+            .filter(|view| !view.partition_by.is_empty());
+        own.map(View::request)
+            .eq(self.partitioned().iter().map(View::request))
     }
 
     /// Replaces the partitioned views of a lake tier, in the current transaction. Those with a new
@@ -35,6 +44,10 @@ impl ViewDefinitions {
         }
         lake.list.splice(..0, wanted);
         (lake.resolver.renames, lake.needs_replan) = (Arc::new(self.renames.clone()), true);
-        if lake.list.is_empty() { lake.write(writer) } else { lake.create_catalog(writer) }
+        if lake.list.is_empty() {
+            lake.write(writer)
+        } else {
+            lake.create_catalog(writer)
+        }
     }
 }

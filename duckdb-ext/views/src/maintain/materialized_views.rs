@@ -47,13 +47,23 @@ impl MaterializedViews {
     ///
     /// # Errors
     /// Fails if the mirror's metadata tables cannot be read.
-    pub fn reload(&self, connection: &Connection, tables: &mut Tables) -> Result<MaterializedViews> {
-        let mut list: Vec<View> =
-            catalog::read(&connection.session, &connection.target)?.into_iter().map(View::from_stored).collect();
+    pub fn reload(
+        &self,
+        connection: &Connection,
+        tables: &mut Tables,
+    ) -> Result<MaterializedViews> {
+        let mut list: Vec<View> = catalog::read(&connection.session, &connection.target)?
+            .into_iter()
+            .map(View::from_stored)
+            .collect();
         for view in &mut list {
-            let Some(known) = self.list.iter().find(|known| known.is_named(&view.name)) else { continue };
-            (view.freshness.next, view.computed_at) =
-                (view.freshness.next.min(known.freshness.next), known.computed_at);
+            let Some(known) = self.list.iter().find(|known| known.is_named(&view.name)) else {
+                continue;
+            };
+            (view.freshness.next, view.computed_at) = (
+                view.freshness.next.min(known.freshness.next),
+                known.computed_at,
+            );
             if known.state == ViewState::NeedsRebuild {
                 view.state = ViewState::NeedsRebuild;
             }
@@ -61,7 +71,10 @@ impl MaterializedViews {
         let renames = Arc::new(Renames::read(&connection.session, &connection.target)?);
         let mut views = MaterializedViews {
             list,
-            resolver: Resolver { renames, functions: self.resolver.functions.clone() },
+            resolver: Resolver {
+                renames,
+                functions: self.resolver.functions.clone(),
+            },
             ..MaterializedViews::default()
         };
         views.reserve_names(tables);
@@ -71,26 +84,50 @@ impl MaterializedViews {
 
     /// Returns the same queries as plain views, to be created in another mirror.
     pub fn as_queries(&self, target: &Target) -> MaterializedViews {
-        let list = self.list.iter().filter(|view| !view.is_shadow_or_old()).map(|view| {
-            let mut query = View::new(&view.name);
-            // References to this mirror's schema must resolve to the other mirror's.
-            let plan = view.plan.as_ref().filter(|_| view.sql.to_lowercase().contains(&target.schema.to_lowercase()));
-            let sql = plan.map_or_else(
-                || view.sql.clone(),
-                |plan| substitute_tables(&plan.definition.query, &|index| ident(&plan.definition.reads[index])).into(),
-            );
-            (query.sql, query.refresh) = (sql, Some(ALWAYS));
-            query
-        });
-        MaterializedViews { list: list.collect(), resolver: self.resolver.clone(), ..MaterializedViews::default() }
+        let list = self
+            .list
+            .iter()
+            .filter(|view| !view.is_shadow_or_old())
+            .map(|view| {
+                let mut query = View::new(&view.name);
+                // References to this mirror's schema must resolve to the other mirror's.
+                let plan = view.plan.as_ref().filter(|_| {
+                    view.sql
+                        .to_lowercase()
+                        .contains(&target.schema.to_lowercase())
+                });
+                let sql = plan.map_or_else(
+                    || view.sql.clone(),
+                    |plan| {
+                        substitute_tables(&plan.definition.query, &|index| {
+                            ident(&plan.definition.reads[index])
+                        })
+                        .into()
+                    },
+                );
+                (query.sql, query.refresh) = (sql, Some(ALWAYS));
+                query
+            });
+        MaterializedViews {
+            list: list.collect(),
+            resolver: self.resolver.clone(),
+            ..MaterializedViews::default()
+        }
     }
 
     /// Returns the views of a mirror that inherits them. They are still to be computed.
     pub fn inherited(definitions: ViewDefinitions, functions: Arc<Functions>) -> MaterializedViews {
-        let list = definitions.views.into_iter().map(View::from_stored).collect();
+        let list = definitions
+            .views
+            .into_iter()
+            .map(View::from_stored)
+            .collect();
         MaterializedViews {
             list,
-            resolver: Resolver { functions, renames: Arc::new(definitions.renames) },
+            resolver: Resolver {
+                functions,
+                renames: Arc::new(definitions.renames),
+            },
             ..MaterializedViews::default()
         }
     }
@@ -113,20 +150,29 @@ impl MaterializedViews {
     /// Reserves the names of the views and their backing tables, so that no source table gets one.
     pub fn reserve_names(&self, tables: &mut Tables) {
         for view in &self.list {
-            let steps = view.stored_steps.iter().flat_map(|step| [&step.name, &step.table]);
-            steps.chain([&view.name, &view.backing_table]).for_each(|name| tables.names().keep(name));
+            let steps = view
+                .stored_steps
+                .iter()
+                .flat_map(|step| [&step.name, &step.table]);
+            steps
+                .chain([&view.name, &view.backing_table])
+                .for_each(|name| tables.names().keep(name));
         }
     }
 
     /// Returns the names of the backing tables and of the table of definitions.
     pub fn tables(&self) -> Vec<String> {
         let own = self.list.iter().flat_map(View::tables);
-        own.chain((!self.list.is_empty()).then(|| VIEWS_TABLE.to_string())).collect()
+        own.chain((!self.list.is_empty()).then(|| VIEWS_TABLE.to_string()))
+            .collect()
     }
 
     /// Returns true if a view is known to have an index.
     pub fn has_indexes(&self) -> bool {
-        self.list.iter().flat_map(|view| &view.steps).any(|step| step.index.exists)
+        self.list
+            .iter()
+            .flat_map(|view| &view.steps)
+            .any(|step| step.index.exists)
     }
 
     /// Returns true if a view reads this mirror table.
@@ -142,21 +188,34 @@ impl MaterializedViews {
     /// Frees the dead rows of the views, and indexes those that have become large. Call this
     /// between transactions. A failed attempt is repeated later.
     pub fn maintain_tables(&mut self, sink: &mut dyn Sink) {
-        let steps = self.list.iter_mut().filter(|view| view.state == ViewState::Live).flat_map(|view| &mut view.steps);
+        let steps = self
+            .list
+            .iter_mut()
+            .filter(|view| view.state == ViewState::Live)
+            .flat_map(|view| &mut view.steps);
         for step in steps.filter(|step| step.backfill.is_none()) {
             if let Err(error) = step.reclaim(sink) {
                 tracing::warn!(step = step.name, kind = ?error.kind(), "could not compact a materialized view");
             }
-            step.index.add_if_due(sink.connection(), &step.plan, &step.name);
+            step.index
+                .add_if_due(sink.connection(), &step.plan, &step.name);
         }
     }
 
     /// Estimates whether a view joins the delta of `changed` with `table` on that table's key.
     pub fn joins_by_key(&self, changed: &str, table: &MirrorTable) -> bool {
         let [key] = table.key[..] else { return false };
-        let steps = self.list.iter().filter(|view| view.is_incremental_over(changed)).flat_map(|view| &view.steps);
-        let plans = steps.map(|step| &step.plan).filter(|plan| plan.reads(changed));
-        plans.flat_map(|plan| &plan.joined).any(|joined| joined.joins_on(&table.name, &table.columns[key].name))
+        let steps = self
+            .list
+            .iter()
+            .filter(|view| view.is_incremental_over(changed))
+            .flat_map(|view| &view.steps);
+        let plans = steps
+            .map(|step| &step.plan)
+            .filter(|plan| plan.reads(changed));
+        plans
+            .flat_map(|plan| &plan.joined)
+            .any(|joined| joined.joins_on(&table.name, &table.columns[key].name))
     }
 
     /// Schedules the rebuild of the views that read a table that was reloaded or altered.
@@ -172,14 +231,24 @@ impl MaterializedViews {
     ///
     /// # Errors
     /// Fails if the rename cannot be stored.
-    pub fn table_renamed(&mut self, writer: &mut dyn RowWriter, from: &str, to: &str) -> Result<()> {
-        if self.add_rename(from, to) { self.resolver.renames.write(writer) } else { Ok(()) }
+    pub fn table_renamed(
+        &mut self,
+        writer: &mut dyn RowWriter,
+        from: &str,
+        to: &str,
+    ) -> Result<()> {
+        if self.add_rename(from, to) {
+            self.resolver.renames.write(writer)
+        } else {
+            Ok(())
+        }
     }
 
     /// Records a table rename in memory only. Returns true if it affects a view.
     pub fn add_rename(&mut self, from: &str, to: &str) -> bool {
         let mentions = |view: &View| {
-            view.reads(from) || view.plan.is_none() && view.sql.to_lowercase().contains(&from.to_lowercase())
+            view.reads(from)
+                || view.plan.is_none() && view.sql.to_lowercase().contains(&from.to_lowercase())
         };
         let is_read = self.list.iter().any(mentions);
         Arc::make_mut(&mut self.resolver.renames).add(from, to, is_read)
@@ -193,7 +262,10 @@ impl MaterializedViews {
 
     /// Marks the views that read a changed table or view as stale.
     pub(super) fn invalidate_readers(&mut self, table: &str) {
-        self.list.iter_mut().filter(|view| view.reads(table)).for_each(View::invalidate);
+        self.list
+            .iter_mut()
+            .filter(|view| view.reads(table))
+            .for_each(View::invalidate);
     }
 
     /// Updates, rebuilds or stops each view after all tables of a transaction are written.
@@ -210,7 +282,8 @@ impl MaterializedViews {
         version: Version,
     ) -> Result<bool> {
         if std::mem::take(&mut self.needs_replan) || altered {
-            self.resolver.replan(&mut self.list, writer.connection(), tables);
+            self.resolver
+                .replan(&mut self.list, writer.connection(), tables);
         }
         let mut changed = false;
         for index in 0..self.list.len() {
@@ -227,7 +300,10 @@ impl MaterializedViews {
                     changed = true;
                 }
                 ViewState::Failed(reason) => {
-                    tracing::error!(view = name, "stopping a materialized view; maniac_views() has the reason");
+                    tracing::error!(
+                        view = name,
+                        "stopping a materialized view; maniac_views() has the reason"
+                    );
                     self.list[index].drop(writer)?;
                     self.list[index].state = ViewState::Stopped(reason);
                     if self.list[index].is_volatile() {
@@ -251,7 +327,10 @@ impl MaterializedViews {
 
     /// Returns the version of a view's rows, or `None` if that is the mirror's version.
     pub(super) fn version_of(&self, view: &View) -> Option<Version> {
-        let own = view.freshness.version.filter(|_| !view.freshness.is_current());
+        let own = view
+            .freshness
+            .version
+            .filter(|_| !view.freshness.is_current());
         own.into_iter().chain(self.input_version(view)).min()
     }
 
@@ -260,12 +339,18 @@ impl MaterializedViews {
         if !self.has_refreshed_views() {
             return None;
         }
-        self.list.iter().filter(|input| view.reads(&input.name)).filter_map(|input| self.version_of(input)).min()
+        self.list
+            .iter()
+            .filter(|input| view.reads(&input.name))
+            .filter_map(|input| self.version_of(input))
+            .min()
     }
 
     /// Returns true if the rows of some view may be older than the mirror's version.
     fn has_refreshed_views(&self) -> bool {
-        self.list.iter().any(|view| view.freshness.version.is_some())
+        self.list
+            .iter()
+            .any(|view| view.freshness.version.is_some())
     }
 
     /// Returns the time until the next scheduled rebuild or restart of a view.
@@ -275,7 +360,11 @@ impl MaterializedViews {
 
     /// Marks the stopped views whose restart is due for a rebuild.
     pub fn restart_due(&mut self) {
-        for view in self.list.iter_mut().filter(|view| matches!(view.state, ViewState::Stopped(_))) {
+        for view in self
+            .list
+            .iter_mut()
+            .filter(|view| matches!(view.state, ViewState::Stopped(_)))
+        {
             if view.restart.take_due() {
                 // The views that read a stopped one need plans again.
                 (self.needs_replan, view.state) = (true, ViewState::NeedsRebuild);
@@ -288,22 +377,34 @@ impl MaterializedViews {
     /// # Errors
     /// Fails if the table of definitions cannot be written.
     pub fn write(&self, writer: &mut dyn RowWriter) -> Result<()> {
-        catalog::write(writer, &self.list.iter().map(View::stored).collect::<Vec<_>>())
+        catalog::write(
+            writer,
+            &self.list.iter().map(View::stored).collect::<Vec<_>>(),
+        )
     }
 
     /// Returns true if the statement that failed belongs to this view.
     pub fn has_failed(&self, name: &str) -> bool {
-        self.running.as_ref().is_some_and(|running| running.eq_ignore_ascii_case(name))
+        self.running
+            .as_ref()
+            .is_some_and(|running| running.eq_ignore_ascii_case(name))
     }
 
     /// Restores the state from before a failed transaction. Returns true if a view caused the
     /// error; a retry then rebuilds or stops that view.
     pub fn undo(&mut self, before: &MaterializedViews, error: &Error) -> bool {
         let running = self.running.take();
-        let failed = self.list.iter().find(|view| Some(&view.name) == running.as_ref());
-        let failed = failed.filter(|view| !view.may_retry(error)).map(|view| (view.name.clone(), view.state.clone()));
+        let failed = self
+            .list
+            .iter()
+            .find(|view| Some(&view.name) == running.as_ref());
+        let failed = failed
+            .filter(|view| !view.may_retry(error))
+            .map(|view| (view.name.clone(), view.state.clone()));
         *self = before.clone();
-        let Some((name, state)) = failed else { return false };
+        let Some((name, state)) = failed else {
+            return false;
+        };
         let reason = error.summary();
         // If even dropping the view fails, the mirror can only report the error and retry.
         if matches!(state, ViewState::Failed(_)) {
@@ -329,12 +430,21 @@ impl MaterializedViews {
             view.drop(writer)?;
             view.state = ViewState::NeedsRebuild;
         }
-        if self.list.is_empty() { Ok(()) } else { self.write(writer) }
+        if self.list.is_empty() {
+            Ok(())
+        } else {
+            self.write(writer)
+        }
     }
 
     /// Returns true if both have the same definitions.
     pub fn has_same_definitions(&self, other: &MaterializedViews) -> bool {
-        let is_known = |view: &View| other.list.iter().any(|known| known.request() == view.request());
+        let is_known = |view: &View| {
+            other
+                .list
+                .iter()
+                .any(|known| known.request() == view.request())
+        };
         self.list.len() == other.list.len() && self.list.iter().all(is_known)
     }
 
@@ -354,12 +464,16 @@ impl MaterializedViews {
 
     /// Returns true if any view has stopped.
     pub fn has_stopped(&self) -> bool {
-        self.list.iter().any(|view| matches!(view.state, ViewState::Stopped(_)))
+        self.list
+            .iter()
+            .any(|view| matches!(view.state, ViewState::Stopped(_)))
     }
 
     /// Returns true if a view is waiting to be rebuilt or dropped.
     pub fn has_pending_work(&self) -> bool {
-        self.list.iter().any(|view| matches!(view.state, ViewState::NeedsRebuild | ViewState::Failed(_)))
+        self.list
+            .iter()
+            .any(|view| matches!(view.state, ViewState::NeedsRebuild | ViewState::Failed(_)))
     }
 }
 

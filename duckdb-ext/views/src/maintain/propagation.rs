@@ -24,15 +24,25 @@ type StepId = (usize, usize);
 impl MaterializedViews {
     /// Returns true if an incremental view needs the old and the new rows of these changes.
     pub fn needs_delta(&self, table: &MirrorTable, changes: &NetTable) -> bool {
-        let views = self.list.iter().filter(|view| view.is_incremental_over(&table.name));
-        views.flat_map(|view| &view.steps).any(|step| is_affected(&step.plan, table, changes))
+        let views = self
+            .list
+            .iter()
+            .filter(|view| view.is_incremental_over(&table.name));
+        views
+            .flat_map(|view| &view.steps)
+            .any(|step| is_affected(&step.plan, table, changes))
     }
 
     /// Captures the old rows. Call this before writing `changes`.
     ///
     /// # Errors
     /// Fails if a statement fails.
-    pub fn before_write(&mut self, connection: &Connection, table: &MirrorTable, changes: &NetTable) -> Result<()> {
+    pub fn before_write(
+        &mut self,
+        connection: &Connection,
+        table: &MirrorTable,
+        changes: &NetTable,
+    ) -> Result<()> {
         let keys = changes.keys(|net| !matches!(net, Net::Insert(_)));
         if keys.is_empty() || !self.needs_delta(table, changes) {
             return Ok(());
@@ -44,7 +54,12 @@ impl MaterializedViews {
     ///
     /// # Errors
     /// Fails if a statement fails.
-    pub fn after_write(&mut self, connection: &Connection, table: &MirrorTable, changes: &NetTable) -> Result<()> {
+    pub fn after_write(
+        &mut self,
+        connection: &Connection,
+        table: &MirrorTable,
+        changes: &NetTable,
+    ) -> Result<()> {
         if changes.changes.is_empty() || !self.reads(&table.name) {
             return Ok(());
         }
@@ -88,9 +103,15 @@ impl MaterializedViews {
         keys: &[&[Value]],
         change: impl FnOnce() -> Result<()>,
     ) -> Result<()> {
-        let dependents = table.history().map_or(Vec::new(), |history| self.dependents(&history.name));
-        let history = (!dependents.is_empty()).then(|| history_of(connection, table)).flatten();
-        let Some(history) = history else { return change() };
+        let dependents = table
+            .history()
+            .map_or(Vec::new(), |history| self.dependents(&history.name));
+        let history = (!dependents.is_empty())
+            .then(|| history_of(connection, table))
+            .flatten();
+        let Some(history) = history else {
+            return change();
+        };
         capture_rows(connection, &history, keys, -1, true)?;
         change()?;
         capture_rows(connection, &history, keys, 1, false)?;
@@ -101,13 +122,18 @@ impl MaterializedViews {
     fn dependents(&mut self, table: &str) -> Vec<StepId> {
         self.invalidate_readers(table);
         let views = (0..self.list.len()).filter(|view| self.list[*view].is_incremental_over(table));
-        views.flat_map(|view| self.readers_in(view, table)).collect()
+        views
+            .flat_map(|view| self.readers_in(view, table))
+            .collect()
     }
 
     /// Returns the steps of one view that read a table, a view or a step.
     fn readers_in(&self, view: usize, name: &str) -> Vec<StepId> {
         let steps = self.list[view].steps.iter().enumerate();
-        steps.filter(|(_, step)| step.plan.reads(name)).map(|(step, _)| (view, step)).collect()
+        steps
+            .filter(|(_, step)| step.plan.reads(name))
+            .map(|(step, _)| (view, step))
+            .collect()
     }
 
     /// Returns true if the delta of a step is needed, by a later step or by another view.
@@ -117,10 +143,17 @@ impl MaterializedViews {
 
     /// Returns what the readers of a step need to know of its change.
     fn demand(&self, id @ (view, step): StepId) -> Demand {
-        let (name, later) = (&self.list[view].steps[step].name, &self.list[view].steps[step + 1..]);
+        let (name, later) = (
+            &self.list[view].steps[step].name,
+            &self.list[view].steps[step + 1..],
+        );
         match self.is_read(id) {
             false => Demand::Nothing,
-            true if later.is_empty() || later.iter().any(|step| step.plan.reads_around_delta(name)) => Demand::Keys,
+            true if later.is_empty()
+                || later.iter().any(|step| step.plan.reads_around_delta(name)) =>
+            {
+                Demand::Keys
+            }
             true => Demand::Difference,
         }
     }
@@ -133,7 +166,9 @@ impl MaterializedViews {
         changes: &NetTable,
         delta: &Sql,
     ) -> Result<Vec<StepId>> {
-        let Connection { session, target, .. } = connection;
+        let Connection {
+            session, target, ..
+        } = connection;
         let mut remaining = Vec::new();
         for id @ (view, step) in self.dependents(&table.name) {
             let (name, is_read) = (self.list[view].name.clone(), self.is_read(id));
@@ -148,8 +183,23 @@ impl MaterializedViews {
             self.running = Some(name.clone());
             let _announced = session.announce(&name);
             let plan = &step.backfilled_plan();
-            let rows = ViewTable::new(session, Statements { target, name: &step.name, plan }, Demand::Nothing);
-            let is_added = rows.apply_small_delta(&TableDelta { target, table, delta }, step.index.exists)?;
+            let rows = ViewTable::new(
+                session,
+                Statements {
+                    target,
+                    name: &step.name,
+                    plan,
+                },
+                Demand::Nothing,
+            );
+            let is_added = rows.apply_small_delta(
+                &TableDelta {
+                    target,
+                    table,
+                    delta,
+                },
+                step.index.exists,
+            )?;
             step.bloat.dead += rows.dead_rows.get();
             step.incremental_updates += u64::from(is_added);
             self.running = None;
@@ -170,7 +220,9 @@ impl MaterializedViews {
         steps: &[StepId],
         changes: Option<&NetTable>,
     ) -> Result<()> {
-        let Connection { session, target, .. } = connection;
+        let Connection {
+            session, target, ..
+        } = connection;
         let max_removed = changes.map_or(u64::MAX, |changes| changes.deleted() as u64);
         let is_mixed = changes.is_some_and(|changes| may_have_irrelevant_updates(table, changes));
         for &(view, index) in steps {
@@ -179,18 +231,37 @@ impl MaterializedViews {
             let step = &mut steps[index];
             let interrupted = self.running.replace(name.clone());
             let _announced = session.announce(name);
-            let all = TableDelta { target, table, delta: DELTA };
+            let all = TableDelta {
+                target,
+                table,
+                delta: DELTA,
+            };
             // Filtering pays only if one changed row can cause work on many rows.
-            let relevant = (is_mixed && step.plan.cost > Cost::Change).then(|| all.relevant_to(&step.plan));
-            let changed = TableDelta { delta: relevant.as_ref().unwrap_or(DELTA), ..all };
+            let relevant =
+                (is_mixed && step.plan.cost > Cost::Change).then(|| all.relevant_to(&step.plan));
+            let changed = TableDelta {
+                delta: relevant.as_ref().unwrap_or(DELTA),
+                ..all
+            };
             if !step.is_stale && step.backfill.is_none() {
-                step.is_stale =
-                    self.costs.prefers_recomputing(connection, (&step.plan, is_read), &changed, max_removed)?;
+                step.is_stale = self.costs.prefers_recomputing(
+                    connection,
+                    (&step.plan, is_read),
+                    &changed,
+                    max_removed,
+                )?;
             }
             if !step.is_stale {
-                let rows = Statements { target, name: &step.name, plan: &step.backfilled_plan() };
-                let statements = rows.propagate(&changed, &pending_delta(view, index), !step.has_changes);
-                statements.iter().try_for_each(|statement| session.run(statement).map(drop))?;
+                let rows = Statements {
+                    target,
+                    name: &step.name,
+                    plan: &step.backfilled_plan(),
+                };
+                let statements =
+                    rows.propagate(&changed, &pending_delta(view, index), !step.has_changes);
+                statements
+                    .iter()
+                    .try_for_each(|statement| session.run(statement).map(drop))?;
             }
             step.has_changes = true;
             step.has_removed |= max_removed > 0 || step.plan.is_optional(&table.name);
@@ -207,8 +278,18 @@ impl MaterializedViews {
             }
             let _announced = writer.connection().session.announce(&self.list[view].name);
             let (is_read, demand) = (self.is_read((view, index)), self.demand((view, index)));
-            let View { name, plan: Some(plan), steps, .. } = &mut self.list[view] else { continue };
-            let can_replace = self.costs.can_replace(writer.connection(), &steps[index].plan, is_read)?;
+            let View {
+                name,
+                plan: Some(plan),
+                steps,
+                ..
+            } = &mut self.list[view]
+            else {
+                continue;
+            };
+            let can_replace =
+                self.costs
+                    .can_replace(writer.connection(), &steps[index].plan, is_read)?;
             if !steps[index].update(writer, &pending_delta(view, index), demand, can_replace)? {
                 continue;
             }
@@ -236,7 +317,9 @@ fn is_update((_, net): &(Vec<Value>, Net)) -> bool {
 
 /// Returns false if the changes are known to be updates of columns that the step does not read.
 fn is_affected(plan: &StepPlan, table: &MirrorTable, changes: &NetTable) -> bool {
-    let is_same = |index: &usize| changes.unchanged.contains(index) || table.key_is_rowid && table.in_key(*index);
+    let is_same = |index: &usize| {
+        changes.unchanged.contains(index) || table.key_is_rowid && table.in_key(*index)
+    };
     let mut updated = (0..table.columns.len()).filter(|index| !is_same(index));
     plan.reads(&table.name)
         && (table.projection.is_some()
@@ -251,18 +334,33 @@ fn may_have_irrelevant_updates(table: &MirrorTable, changes: &NetTable) -> bool 
 }
 
 /// Turns `DELTA` of a view's last step into that of the view. Returns false if it is empty.
-fn project_delta(Connection { session, target, .. }: &Connection, name: &str, plan: &ViewPlan) -> Result<bool> {
-    let Some(Graph { projection, .. }) = plan.projected_graph() else { return Ok(true) };
+fn project_delta(
+    Connection {
+        session, target, ..
+    }: &Connection,
+    name: &str,
+    plan: &ViewPlan,
+) -> Result<bool> {
+    let Some(Graph { projection, .. }) = plan.projected_graph() else {
+        return Ok(true);
+    };
     session.run(&plan.project_delta(projection))?;
     let mut affected = None;
     if projection.key.is_none() {
-        let types = plan.definition.columns.iter().map(|column| column.data_type.clone()).collect();
+        let types = plan
+            .definition
+            .columns
+            .iter()
+            .map(|column| column.data_type.clone())
+            .collect();
         affected = AffectedKeys::find(&**session, PROJECTED, types)?;
         if affected.is_none() {
             return Ok(false);
         }
     }
-    session.run(&plan.complete_delta(&target.table(name), affected.as_ref())).map(|_| true)
+    session
+        .run(&plan.complete_delta(&target.table(name), affected.as_ref()))
+        .map(|_| true)
 }
 
 /// Appends the current rows with the given keys to `DELTA`.
@@ -273,8 +371,16 @@ fn capture_rows(
     weight: i32,
     is_new: bool,
 ) -> Result<()> {
-    let Connection { session, target, .. } = connection;
+    let Connection {
+        session, target, ..
+    } = connection;
     upsert::of_keys(session, target, table, keys, |rows| {
-        session.run(&append_delta(&sql!("(SELECT t.* FROM {rows})"), weight, is_new)).map(drop)
+        session
+            .run(&append_delta(
+                &sql!("(SELECT t.* FROM {rows})"),
+                weight,
+                is_new,
+            ))
+            .map(drop)
     })
 }

@@ -45,24 +45,42 @@ pub struct Refresh {
 impl Refreshes {
     /// Returns the time until [`Self::start_due`] or [`Self::take_finished`] has work to do.
     pub fn next_due(&self, views: &MaterializedViews) -> Option<Duration> {
-        let is_over = |refresh: &Refresh| refresh.statement.is_finished() || refresh.position(views).is_none();
-        let running = self.0.iter().map(|refresh| if is_over(refresh) { Duration::ZERO } else { POLL_INTERVAL });
+        let is_over = |refresh: &Refresh| {
+            refresh.statement.is_finished() || refresh.position(views).is_none()
+        };
+        let running = self.0.iter().map(|refresh| {
+            if is_over(refresh) {
+                Duration::ZERO
+            } else {
+                POLL_INTERVAL
+            }
+        });
         let waiting = views.list.iter().filter(|_| self.0.len() < MAX_RUNNING);
-        running.chain(waiting.filter_map(|view| time_to_refresh(views, view))).min()
+        running
+            .chain(waiting.filter_map(|view| time_to_refresh(views, view)))
+            .min()
     }
 
     /// Starts the refreshes that are due. Call this outside a transaction, when the mirror shows
     /// `version`.
-    pub fn start_due(&mut self, views: &mut MaterializedViews, connection: &Connection, version: Version) {
+    pub fn start_due(
+        &mut self,
+        views: &mut MaterializedViews,
+        connection: &Connection,
+        version: Version,
+    ) {
         for index in 0..views.list.len() {
-            if self.0.len() == MAX_RUNNING || time_to_refresh(views, &views.list[index]) != Some(Duration::ZERO) {
+            if self.0.len() == MAX_RUNNING
+                || time_to_refresh(views, &views.list[index]) != Some(Duration::ZERO)
+            {
                 continue;
             }
             let version = views.input_version(&views.list[index]).unwrap_or(version);
             let view = &mut views.list[index];
             match Refresh::start(view, connection, version) {
                 Ok(refresh) => {
-                    (view.freshness.is_stale, view.freshness.running_since) = (false, Some(refresh.started));
+                    (view.freshness.is_stale, view.freshness.running_since) =
+                        (false, Some(refresh.started));
                     self.0.push(refresh);
                 }
                 Err(error) => {
@@ -76,7 +94,10 @@ impl Refreshes {
     /// Cancels the refreshes of views that were dropped or rebuilt, and returns a finished one.
     pub fn take_finished(&mut self, views: &MaterializedViews) -> Option<Refresh> {
         self.0.retain(|refresh| refresh.position(views).is_some());
-        let index = self.0.iter().position(|refresh| refresh.statement.is_finished())?;
+        let index = self
+            .0
+            .iter()
+            .position(|refresh| refresh.statement.is_finished())?;
         Some(self.0.remove(index))
     }
 }
@@ -84,8 +105,17 @@ impl Refreshes {
 impl MaterializedViews {
     /// Makes the refresh of a view due now, unless its rows are current. Returns true if it does.
     pub fn request_refresh(&mut self, name: &str) -> bool {
-        let is_stale = |view: &&mut View| view.is_whole() && view.stores_rows() && !view.freshness.is_current();
-        let Some(view) = self.list.iter_mut().find(|view| view.is_named(name)).filter(is_stale) else { return false };
+        let is_stale = |view: &&mut View| {
+            view.is_whole() && view.stores_rows() && !view.freshness.is_current()
+        };
+        let Some(view) = self
+            .list
+            .iter_mut()
+            .find(|view| view.is_named(name))
+            .filter(is_stale)
+        else {
+            return false;
+        };
         view.freshness = Freshness::new(view.freshness.version, true, Duration::ZERO);
         true
     }
@@ -94,7 +124,13 @@ impl MaterializedViews {
 /// Returns a statement that fails unless `query` still has the planned columns. Nothing else
 /// reports the schema change of a table outside the mirror.
 fn check_columns(query: &Sql, columns: &[Column]) -> Sql {
-    let planned = columns.iter().map(|column| sql!("[{}, {}]", literal(&column.name), literal(&column.data_type)));
+    let planned = columns.iter().map(|column| {
+        sql!(
+            "[{}, {}]",
+            literal(&column.name),
+            literal(&column.data_type)
+        )
+    });
     sql!(
         "SELECT CASE WHEN list([column_name, column_type]) <> [{}] THEN error('its columns have changed') END \
          FROM (DESCRIBE {query})",
@@ -104,40 +140,90 @@ fn check_columns(query: &Sql, columns: &[Column]) -> Sql {
 
 /// Returns the time until a view is refreshed, unless it is current or cannot be computed yet.
 fn time_to_refresh(views: &MaterializedViews, view: &View) -> Option<Duration> {
-    let Freshness { is_stale, running_since, next, .. } = view.freshness;
-    let is_wanted =
-        view.state == ViewState::Live && view.is_whole() && view.stores_rows() && is_stale && running_since.is_none();
-    let lacks_input = || views.list.iter().any(|input| input.is_awaiting_rows() && view.reads(&input.name));
+    let Freshness {
+        is_stale,
+        running_since,
+        next,
+        ..
+    } = view.freshness;
+    let is_wanted = view.state == ViewState::Live
+        && view.is_whole()
+        && view.stores_rows()
+        && is_stale
+        && running_since.is_none();
+    let lacks_input = || {
+        views
+            .list
+            .iter()
+            .any(|input| input.is_awaiting_rows() && view.reads(&input.name))
+    };
     (is_wanted && !lacks_input()).then(|| next.saturating_duration_since(Instant::now()))
 }
 
 impl Refresh {
-    fn start(view: &View, Connection { session, target, .. }: &Connection, version: Version) -> Result<Refresh> {
+    fn start(
+        view: &View,
+        Connection {
+            session, target, ..
+        }: &Connection,
+        version: Version,
+    ) -> Result<Refresh> {
         static COUNT: AtomicU64 = AtomicU64::new(0);
-        let plan = view.plan.as_ref().ok_or_else(|| Error::input("the view has no plan"))?;
+        let plan = view
+            .plan
+            .as_ref()
+            .ok_or_else(|| Error::input("the view has no plan"))?;
         let is_delta = !plan.replaces_all && !view.is_awaiting_rows();
         let mut query = plan.definition.query(target);
-        let check = plan.is_volatile.then(|| check_columns(&query, &plan.definition.columns));
+        let check = plan
+            .is_volatile
+            .then(|| check_columns(&query, &plan.definition.columns));
         if is_delta {
-            let columns = (0..plan.definition.columns.len()).map(|index| sql!("r{index}")).joined(", ");
+            let columns = (0..plan.definition.columns.len())
+                .map(|index| sql!("r{index}"))
+                .joined(", ");
             query = sql!(
                 "SELECT {columns}, CAST(sum(w) AS BIGINT) AS w FROM (SELECT *, 1 FROM ({query}) UNION ALL SELECT *, -1 FROM {}) \
                  AS rows({columns}, w) GROUP BY {columns} HAVING sum(w) <> 0",
                 target.table(&view.name)
             );
         }
-        let session = session.another().ok_or_else(|| Error::input("all of maniac's connections are in use"))?;
+        let session = session
+            .another()
+            .ok_or_else(|| Error::input("all of maniac's connections are in use"))?;
         // DuckDB 1.4 cannot hide a database.
         let attach = sql!("ATTACH IF NOT EXISTS ':memory:' AS {DATABASE}");
-        session.run(&sql!("{attach} (HIDDEN true)")).or_else(|_| session.run(&attach))?;
+        session
+            .run(&sql!("{attach} (HIDDEN true)"))
+            .or_else(|_| session.run(&attach))?;
         session.run("BEGIN")?;
         // The first read of a database fixes the snapshot.
-        let first_read = session.value(&sql!("SELECT max(view_name) FROM {}", target.table(VIEWS_TABLE)));
+        let first_read = session.value(&sql!(
+            "SELECT max(view_name) FROM {}",
+            target.table(VIEWS_TABLE)
+        ));
         first_read.inspect_err(|_| drop(session.run("ROLLBACK")))?;
-        let result = sql!("{DATABASE}.main.result_{}", COUNT.fetch_add(1, Ordering::Relaxed));
-        let (create, cleanup) = (sql!("CREATE TABLE {result} AS {query}"), sql!("DROP TABLE IF EXISTS {result}"));
-        let statement = BackgroundStatement::start(session, check.into_iter().chain([create]).collect(), cleanup)?;
-        Ok(Refresh { view: view.name.clone(), started: Instant::now(), version, result, is_delta, statement })
+        let result = sql!(
+            "{DATABASE}.main.result_{}",
+            COUNT.fetch_add(1, Ordering::Relaxed)
+        );
+        let (create, cleanup) = (
+            sql!("CREATE TABLE {result} AS {query}"),
+            sql!("DROP TABLE IF EXISTS {result}"),
+        );
+        let statement = BackgroundStatement::start(
+            session,
+            check.into_iter().chain([create]).collect(),
+            cleanup,
+        )?;
+        Ok(Refresh {
+            view: view.name.clone(),
+            started: Instant::now(),
+            version,
+            result,
+            is_delta,
+            statement,
+        })
     }
 
     /// Returns the name of the view.
@@ -147,8 +233,13 @@ impl Refresh {
 
     /// Returns the index of the view, unless it has been dropped, stopped or rebuilt meanwhile.
     fn position(&self, views: &MaterializedViews) -> Option<usize> {
-        let is_it = |view: &View| view.name == self.view && view.freshness.running_since == Some(self.started);
-        views.list.iter().position(|view| is_it(view) && view.state == ViewState::Live)
+        let is_it = |view: &View| {
+            view.name == self.view && view.freshness.running_since == Some(self.started)
+        };
+        views
+            .list
+            .iter()
+            .position(|view| is_it(view) && view.state == ViewState::Live)
     }
 
     /// Returns the error of the query, once.
@@ -165,16 +256,25 @@ impl Refresh {
     /// # Errors
     /// Fails if a statement fails.
     pub fn apply(&self, views: &mut MaterializedViews, writer: &mut dyn RowWriter) -> Result<()> {
-        let Some(index) = self.position(views) else { return Ok(()) };
+        let Some(index) = self.position(views) else {
+            return Ok(());
+        };
         let view = &mut views.list[index];
         // The pause keeps a slow view from using the processor more than half of the time.
-        let pause = view.refresh.unwrap_or(DEFAULT_INTERVAL).max(self.started.elapsed());
+        let pause = view
+            .refresh
+            .unwrap_or(DEFAULT_INTERVAL)
+            .max(self.started.elapsed());
         let is_stale = view.freshness.is_stale || view.is_volatile();
         view.freshness = Freshness::new(Some(self.version), is_stale, pause);
         view.computed_at = Some(self.started);
         if let Some(step) = view.steps.first_mut().filter(|_| self.is_delta) {
             (step.has_changes, step.has_removed) = (true, true);
-            let stage = sql!("CREATE OR REPLACE TEMP TABLE {} AS FROM {}", pending_delta(index, 0), self.result);
+            let stage = sql!(
+                "CREATE OR REPLACE TEMP TABLE {} AS FROM {}",
+                pending_delta(index, 0),
+                self.result
+            );
             return writer.connection().session.run(&stage).map(drop);
         }
         view.create(writer, Some(&sql!("FROM {}", self.result)))?;
@@ -184,8 +284,16 @@ impl Refresh {
 
     /// Records that the query or its transaction has failed. The view stops, unless a retry or a
     /// new plan may succeed.
-    pub fn fail(&self, views: &mut MaterializedViews, connection: &Connection, tables: &Tables, error: &Error) {
-        let Some(index) = views.list.iter().position(|view| view.name == self.view) else { return };
+    pub fn fail(
+        &self,
+        views: &mut MaterializedViews,
+        connection: &Connection,
+        tables: &Tables,
+        error: &Error,
+    ) {
+        let Some(index) = views.list.iter().position(|view| view.name == self.view) else {
+            return;
+        };
         let failed_plan = views.list[index].plan.clone();
         if views.list[index].is_volatile() {
             views.resolver.replan(&mut views.list, connection, tables);

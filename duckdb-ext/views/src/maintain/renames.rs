@@ -35,23 +35,33 @@ impl Renames {
             .values_mut()
             .filter(|current| current.eq_ignore_ascii_case(from))
             .for_each(|current| *current = to.into());
-        self.0.extend(is_read.then(|| (from.to_ascii_lowercase(), to.into())));
-        self.0.retain(|former, current| !former.eq_ignore_ascii_case(current));
+        self.0
+            .extend(is_read.then(|| (from.to_ascii_lowercase(), to.into())));
+        self.0
+            .retain(|former, current| !former.eq_ignore_ascii_case(current));
         *self != before
     }
 
     /// Returns the query with current names, or `None` if it is to be used as it is.
     pub fn apply(
         &self,
-        Connection { session, target, .. }: &Connection,
+        Connection {
+            session, target, ..
+        }: &Connection,
         sql: &str,
         exists: impl Fn(&str) -> bool,
     ) -> Option<Sql> {
-        let found = (!self.0.is_empty()).then(|| references(session, sql))?.ok()?.into_iter().filter_map(|reference| {
-            let is_own = reference.schema.is_empty() || reference.schema.eq_ignore_ascii_case(&target.schema);
-            let current = self.0.get(&reference.table.to_ascii_lowercase())?;
-            (is_own && !exists(&reference.table) && exists(current)).then(|| (reference, ident(current)))
-        });
+        let found = (!self.0.is_empty())
+            .then(|| references(session, sql))?
+            .ok()?
+            .into_iter()
+            .filter_map(|reference| {
+                let is_own = reference.schema.is_empty()
+                    || reference.schema.eq_ignore_ascii_case(&target.schema);
+                let current = self.0.get(&reference.table.to_ascii_lowercase())?;
+                (is_own && !exists(&reference.table) && exists(current))
+                    .then(|| (reference, ident(current)))
+            });
         replace(sql, found.collect()).ok()
     }
 }

@@ -34,10 +34,16 @@ impl Resolver {
         request: &ViewRequest<'_>,
         prefix: &str,
     ) -> PlanResult<ViewPlan> {
-        let Connection { session, target, .. } = connection;
+        let Connection {
+            session, target, ..
+        } = connection;
         let of_table = |table: &Arc<MirrorTable>| Relation {
             name: table.name.clone(),
-            columns: table.output_columns().into_iter().map(|(name, _)| name.to_string()).collect(),
+            columns: table
+                .output_columns()
+                .into_iter()
+                .map(|(name, _)| name.to_string())
+                .collect(),
             from: Some(target.table(&table.name)),
             size: Size::Table,
         };
@@ -47,13 +53,24 @@ impl Resolver {
             .filter(|_| matches!(view.state, ViewState::Live | ViewState::NeedsRebuild))
         {
             Some(plan) => plan.as_relation(&view.name),
-            None => Relation { name: view.name.clone(), columns: Vec::new(), from: None, size: Size::Table },
+            None => Relation {
+                name: view.name.clone(),
+                columns: Vec::new(),
+                from: None,
+                size: Size::Table,
+            },
         };
-        let relations: Vec<Relation> =
-            with_histories(connection, tables).iter().map(of_table).chain(readable.iter().map(of_view)).collect();
+        let relations: Vec<Relation> = with_histories(connection, tables)
+            .iter()
+            .map(of_table)
+            .chain(readable.iter().map(of_view))
+            .collect();
         let later_views: Vec<&str> = all.iter().map(|view| view.name.as_str()).collect();
-        let clock_views: Vec<&str> =
-            readable.iter().filter(|view| view.reads_clock()).map(|view| view.name.as_str()).collect();
+        let clock_views: Vec<&str> = readable
+            .iter()
+            .filter(|view| view.reads_clock())
+            .map(|view| view.name.as_str())
+            .collect();
         let (executor, functions) = (session, &self.functions);
         let planner = Planner {
             executor,
@@ -65,16 +82,30 @@ impl Resolver {
             clock_views: &clock_views,
         };
         let sql = self.renames.apply(connection, request.sql, |name| {
-            relations.iter().any(|relation| relation.name.eq_ignore_ascii_case(name))
+            relations
+                .iter()
+                .any(|relation| relation.name.eq_ignore_ascii_case(name))
         });
-        let mut plan = ViewPlan::new(&planner, sql.as_deref().unwrap_or(request.sql), request.mode(), prefix)?;
+        let mut plan = ViewPlan::new(
+            &planner,
+            sql.as_deref().unwrap_or(request.sql),
+            request.mode(),
+            prefix,
+        )?;
         if !request.partition_by.is_empty() {
             plan = partitioned(&planner, plan, request.partition_by, prefix)?;
             let is_in_lake = |name: &str| {
                 tables.iter().any(|table| table.name == name)
-                    || readable.iter().any(|view| view.name == name && !view.partition_by.is_empty())
+                    || readable
+                        .iter()
+                        .any(|view| view.name == name && !view.partition_by.is_empty())
             };
-            if let Some(name) = plan.definition.reads.iter().find(|name| !target.lake && !is_in_lake(name)) {
+            if let Some(name) = plan
+                .definition
+                .reads
+                .iter()
+                .find(|name| !target.lake && !is_in_lake(name))
+            {
                 let reason = format!(
                     "it reads {name}, which only the hot tier maintains: with tiers, a partitioned view can read \
                      tables and other partitioned views"
@@ -85,7 +116,10 @@ impl Resolver {
         if request.mode() == Mode::Query {
             return Ok(plan);
         }
-        let mut stored = plan.steps(request.name).into_iter().filter(|(_, step)| step.class != Class::Query);
+        let mut stored = plan
+            .steps(request.name)
+            .into_iter()
+            .filter(|(_, step)| step.class != Class::Query);
         let unsupported = stored.find_map(|(_, step)| step.unsupported_type(target));
         let unreadable =
             readable.iter().filter(|view| plan.definition.reads(&view.name)).find_map(|view @ View { name, .. }| {
@@ -109,9 +143,18 @@ impl Resolver {
     pub fn replan(&self, views: &mut [View], connection: &Connection, tables: &Tables) {
         for index in 0..views.len() {
             let earlier: Vec<&View> = views[..index].iter().collect();
-            let own = views[index].step_names().next().map(|name| name.trim_end_matches(char::is_numeric).to_string());
+            let own = views[index]
+                .step_names()
+                .next()
+                .map(|name| name.trim_end_matches(char::is_numeric).to_string());
             let prefix = own.unwrap_or_else(|| unused_prefix(views));
-            let plan = self.plan_of(connection, tables, (&earlier, views), &views[index].request(), &prefix);
+            let plan = self.plan_of(
+                connection,
+                tables,
+                (&earlier, views),
+                &views[index].request(),
+                &prefix,
+            );
             let view = &mut views[index];
             match plan {
                 Ok(plan) => view.set_plan(plan, &connection.target),
@@ -141,18 +184,33 @@ impl Resolver {
         // A view must not read the views that depend on it. That rules out cycles.
         let (mut dependents, mut others): (Vec<&View>, Vec<&View>) = Default::default();
         for view in views.iter().filter(|view| !view.is_shadow_or_old()) {
-            match view.is_named(request.name) || dependents.iter().any(|input| view.reads(&input.name)) {
+            match view.is_named(request.name)
+                || dependents.iter().any(|input| view.reads(&input.name))
+            {
                 true => dependents.push(view),
                 false => others.push(view),
             }
         }
-        self.plan_of(connection, tables, (&others, views), request, &unused_prefix(views))
+        self.plan_of(
+            connection,
+            tables,
+            (&others, views),
+            request,
+            &unused_prefix(views),
+        )
     }
 }
 
 /// Returns a prefix for the names of steps that none of `views` has.
 fn unused_prefix(views: &[View]) -> String {
-    let names = || views.iter().flat_map(|view| view.step_names().chain([view.name.as_str()]));
+    let names = || {
+        views
+            .iter()
+            .flat_map(|view| view.step_names().chain([view.name.as_str()]))
+    };
     let is_unused = |prefix: &String| !names().any(|name| name.starts_with(prefix));
-    (1..).map(|number| format!("_maniac_step_{number}_")).find(is_unused).unwrap_or_default()
+    (1..)
+        .map(|number| format!("_maniac_step_{number}_"))
+        .find(is_unused)
+        .unwrap_or_default()
 }

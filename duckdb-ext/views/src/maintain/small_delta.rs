@@ -25,37 +25,67 @@ impl ViewTable<'_> {
     /// without changing anything if the general path is needed.
     pub fn apply_small_delta(&self, changed: &TableDelta<'_>, has_index: bool) -> Result<bool> {
         // In a lake every statement reads files, so one statement per group is slower.
-        let (Shape::Aggregation(aggregation), false) = (&self.statements.plan.shape, self.statements.target.lake)
+        let (Shape::Aggregation(aggregation), false) =
+            (&self.statements.plan.shape, self.statements.target.lake)
         else {
             return Ok(false);
         };
-        let joined =
-            self.statements.plan.joined.iter().map(|joined| changed.queries(joined)).collect::<Option<Vec<_>>>();
+        let joined = self
+            .statements
+            .plan
+            .joined
+            .iter()
+            .map(|joined| changed.queries(joined))
+            .collect::<Option<Vec<_>>>();
         let is_eligible = !aggregation.parts.iter().any(Aggregate::is_extreme)
-            && aggregation.keys.iter().all(|data_type| round_trips(data_type));
-        let Some(joined) = joined.filter(|_| is_eligible) else { return Ok(false) };
+            && aggregation
+                .keys
+                .iter()
+                .all(|data_type| round_trips(data_type));
+        let Some(joined) = joined.filter(|_| is_eligible) else {
+            return Ok(false);
+        };
 
-        let added: Vec<Accumulator> =
-            aggregation.accumulators(self.statements.target).into_iter().filter(|state| state.term.is_some()).collect();
+        let added: Vec<Accumulator> = aggregation
+            .accumulators(self.statements.target)
+            .into_iter()
+            .filter(|state| state.term.is_some())
+            .collect();
         let keys = (0..aggregation.keys.len()).map(|index| sql!("r{index}"));
-        let columns = keys.chain(added.iter().filter_map(|state| state.term.clone())).chain([Sql::new("w")]);
+        let columns = keys
+            .chain(added.iter().filter_map(|state| state.term.clone()))
+            .chain([Sql::new("w")]);
         let rows = self.session.query(&sql!(
             "SELECT {} FROM ({}) LIMIT {}",
-            columns.map(|column| sql!("CAST({column} AS VARCHAR)")).joined(", "),
+            columns
+                .map(|column| sql!("CAST({column} AS VARCHAR)"))
+                .joined(", "),
             joined.concat().iter().joined(" UNION ALL "),
             MAX_JOINED + 1
         ))?;
         let is_irreversible = |row: &TextRow| {
-            added.iter().zip(&row[aggregation.keys.len()..]).any(|(state, term)| !state.is_reversible && term.is_some())
+            added
+                .iter()
+                .zip(&row[aggregation.keys.len()..])
+                .any(|(state, term)| !state.is_reversible && term.is_some())
         };
         if rows.len() > MAX_JOINED
             || rows.iter().any(is_irreversible)
-            || rows.iter().flatten().flatten().any(|text| text.contains('\0'))
+            || rows
+                .iter()
+                .flatten()
+                .flatten()
+                .any(|text| text.contains('\0'))
         {
             return Ok(false);
         }
         for (keys, terms) in groups(&rows, aggregation.keys.len()) {
-            self.add_to_group(aggregation, keys, &added.iter().zip(terms).collect::<Vec<_>>(), has_index)?;
+            self.add_to_group(
+                aggregation,
+                keys,
+                &added.iter().zip(terms).collect::<Vec<_>>(),
+                has_index,
+            )?;
         }
         Ok(true)
     }
@@ -72,28 +102,52 @@ impl ViewTable<'_> {
             let (state, terms) = added.iter().find(|(state, _)| state.name == name)?;
             total(terms, &state.data_type)
         };
-        if added.iter().all(|(state, _)| change_of(&state.name).is_none()) {
+        if added
+            .iter()
+            .all(|(state, _)| change_of(&state.name).is_none())
+        {
             return Ok(());
         }
-        let state =
-            aggregation.accumulators_with(self.statements.target, &|name| change_of(name).unwrap_or(Sql::new("0")));
-        let value = |(key, data_type): (&Option<String>, &Sql)| key.as_ref().map(|key| value_literal(key, data_type));
+        let state = aggregation.accumulators_with(self.statements.target, &|name| {
+            change_of(name).unwrap_or(Sql::new("0"))
+        });
+        let value = |(key, data_type): (&Option<String>, &Sql)| {
+            key.as_ref().map(|key| value_literal(key, data_type))
+        };
         let keys: Vec<Option<Sql>> = keys.iter().zip(&aggregation.keys).map(value).collect();
-        let (backing_table, is_group) = (self.statements.backing_table(), is_group(&keys, has_index));
+        let (backing_table, is_group) =
+            (self.statements.backing_table(), is_group(&keys, has_index));
 
-        let changing = state.iter().filter(|state| state.term.is_none() || change_of(&state.name).is_some());
-        let set: Vec<Sql> = changing.map(|state| sql!("{} = {}", state.name, state.merged)).collect();
-        if self.session.run(&sql!("UPDATE {backing_table} AS v SET {} WHERE {is_group}", set.iter().joined(", ")))? == 0
+        let changing = state
+            .iter()
+            .filter(|state| state.term.is_none() || change_of(&state.name).is_some());
+        let set: Vec<Sql> = changing
+            .map(|state| sql!("{} = {}", state.name, state.merged))
+            .collect();
+        if self.session.run(&sql!(
+            "UPDATE {backing_table} AS v SET {} WHERE {is_group}",
+            set.iter().joined(", ")
+        ))? == 0
         {
-            let values = keys.iter().map(|key| key.clone().unwrap_or(Sql::new("NULL")));
-            let values: Vec<Sql> = values.chain(state.iter().map(|state| state.merged.clone())).collect();
-            let zeroes = added.iter().map(|(state, _)| sql!("CAST(0 AS {}) AS {}", state.data_type, state.name));
+            let values = keys
+                .iter()
+                .map(|key| key.clone().unwrap_or(Sql::new("NULL")));
+            let values: Vec<Sql> = values
+                .chain(state.iter().map(|state| state.merged.clone()))
+                .collect();
+            let zeroes = added
+                .iter()
+                .map(|(state, _)| sql!("CAST(0 AS {}) AS {}", state.data_type, state.name));
             let (values, zeroes) = (values.iter().joined(", "), zeroes.joined(", "));
-            self.session.run(&sql!("INSERT INTO {backing_table} SELECT {values} FROM (SELECT {zeroes}) AS v"))?;
+            self.session.run(&sql!(
+                "INSERT INTO {backing_table} SELECT {values} FROM (SELECT {zeroes}) AS v"
+            ))?;
         } else if !keys.is_empty() && added[0].1.values().sum::<i64>() < 0 {
             // A plain `n = 0` would stop DuckDB from using the index on the key.
             let is_empty = "row(v.n, v.k0) IS NOT DISTINCT FROM row(0, v.k0)";
-            self.delete(&sql!("DELETE FROM {backing_table} AS v WHERE {is_group} AND {is_empty}"))?;
+            self.delete(&sql!(
+                "DELETE FROM {backing_table} AS v WHERE {is_group} AND {is_empty}"
+            ))?;
         }
         Ok(())
     }
@@ -104,10 +158,18 @@ fn groups(rows: &[TextRow], keys: usize) -> BTreeMap<&[Option<String>], Vec<Term
     let mut groups = BTreeMap::new();
     for (weight, row) in rows.iter().filter_map(|row| row.split_last()) {
         let (keys, values) = row.split_at(keys);
-        let weight = if weight.as_deref() == Some("1") { 1 } else { -1 };
-        let columns = groups.entry(keys).or_insert_with(|| vec![Terms::new(); values.len()]);
+        let weight = if weight.as_deref() == Some("1") {
+            1
+        } else {
+            -1
+        };
+        let columns = groups
+            .entry(keys)
+            .or_insert_with(|| vec![Terms::new(); values.len()]);
         for (terms, value) in columns.iter_mut().zip(values) {
-            value.iter().for_each(|value| *terms.entry(value).or_default() += weight);
+            value
+                .iter()
+                .for_each(|value| *terms.entry(value).or_default() += weight);
         }
     }
     groups
@@ -116,13 +178,18 @@ fn groups(rows: &[TextRow], keys: usize) -> BTreeMap<&[Option<String>], Vec<Term
 /// Returns an expression for the sum of the terms, or `None` if it is known to be zero.
 fn total(terms: &Terms<'_>, data_type: &Sql) -> Option<Sql> {
     // Adding integers here leaves DuckDB fewer operators to bind.
-    let add =
-        |sum: i64, (value, times): (&&str, &i64)| sum.checked_add(value.parse::<i64>().ok()?.checked_mul(*times)?);
+    let add = |sum: i64, (value, times): (&&str, &i64)| {
+        sum.checked_add(value.parse::<i64>().ok()?.checked_mul(*times)?)
+    };
     if let Some(sum) = terms.iter().try_fold(0, add) {
         return (sum != 0).then(|| sql!("{sum}"));
     }
     let term = |(value, times): (&&str, &i64)| {
-        let term = sql!(" {} {}", if *times < 0 { "-" } else { "+" }, value_literal(value, data_type));
+        let term = sql!(
+            " {} {}",
+            if *times < 0 { "-" } else { "+" },
+            value_literal(value, data_type)
+        );
         std::iter::repeat_n(term, times.unsigned_abs() as usize)
     };
     let total: Sql = terms.iter().flat_map(term).collect();
@@ -134,7 +201,10 @@ fn total(terms: &Terms<'_>, data_type: &Sql) -> Option<Sql> {
 fn is_group(keys: &[Option<Sql>], has_index: bool) -> Sql {
     all(keys.iter().enumerate().map(|(index, key)| match key {
         _ if has_index && index > 0 => {
-            sql!("row(v.k{index}, v.k0) IS NOT DISTINCT FROM row({}, v.k0)", key.clone().unwrap_or(Sql::new("NULL")))
+            sql!(
+                "row(v.k{index}, v.k0) IS NOT DISTINCT FROM row({}, v.k0)",
+                key.clone().unwrap_or(Sql::new("NULL"))
+            )
         }
         Some(key) => sql!("v.k{index} = {key}"),
         None => sql!("v.k{index} IS NULL"),

@@ -60,7 +60,10 @@ impl Step {
 
     /// Returns the plan, restricted to the slices that have been backfilled.
     pub fn backfilled_plan(&self) -> Arc<StepPlan> {
-        self.backfill.as_ref().map_or_else(|| self.plan.clone(), |slices| Arc::new(slices.completed_plan(&self.plan)))
+        self.backfill.as_ref().map_or_else(
+            || self.plan.clone(),
+            |slices| Arc::new(slices.completed_plan(&self.plan)),
+        )
     }
 
     /// Creates the backing table, and fills it from `rows` or else from the step's inputs.
@@ -69,9 +72,18 @@ impl Step {
         if let Some(rows) = rows {
             Arc::make_mut(&mut plan).query = rows.clone();
         }
-        let Connection { session, target, .. } = writer.connection();
-        let statements = Statements { target, name: &self.name, plan: &plan }.creation();
-        statements.iter().try_for_each(|statement| session.run(statement).map(drop))
+        let Connection {
+            session, target, ..
+        } = writer.connection();
+        let statements = Statements {
+            target,
+            name: &self.name,
+            plan: &plan,
+        }
+        .creation();
+        statements
+            .iter()
+            .try_for_each(|statement| session.run(statement).map(drop))
     }
 
     /// Applies the pending delta in `changes`. Returns false if the rows are known to be unchanged.
@@ -84,13 +96,24 @@ impl Step {
         can_replace: bool,
     ) -> Result<bool> {
         let plan = &self.backfilled_plan();
-        let Connection { session, target, .. } = writer.connection();
-        let table = ViewTable::new(session, Statements { target, name: &self.name, plan }, demand);
+        let Connection {
+            session, target, ..
+        } = writer.connection();
+        let table = ViewTable::new(
+            session,
+            Statements {
+                target,
+                name: &self.name,
+                plan,
+            },
+            demand,
+        );
         let skips_comparison = self.comparisons_to_skip > 0;
         self.comparisons_to_skip -= u32::from(skips_comparison);
         table.most_rows_differ.set(skips_comparison);
         let has_partitions = matches!(plan.shape, Shape::Groups { .. }) && self.backfill.is_none();
-        let is_replaced = can_replace && (self.is_stale || has_partitions && is_worth_replacing(&table, changes)?);
+        let is_replaced = can_replace
+            && (self.is_stale || has_partitions && is_worth_replacing(&table, changes)?);
         let changed = if is_replaced {
             let rows = table.statements.all_rows();
             self.replace_table(writer, &rows)?;
@@ -117,8 +140,14 @@ impl Step {
 
     /// Copies a bloated native table without its dead rows, in a transaction of its own.
     pub fn reclaim(&mut self, sink: &mut dyn Sink) -> Result<()> {
-        let Connection { session, target, .. } = sink.connection();
-        let statements = Statements { target, name: &self.name, plan: &self.plan };
+        let Connection {
+            session, target, ..
+        } = sink.connection();
+        let statements = Statements {
+            target,
+            name: &self.name,
+            plan: &self.plan,
+        };
         if target.lake || !self.bloat.is_due(session, || statements.backing_table())? {
             return Ok(());
         }
@@ -134,24 +163,47 @@ impl Step {
 
     /// Replaces the backing table with one that has the result of `rows`, and no index.
     fn replace_table(&self, writer: &mut dyn RowWriter, rows: &Sql) -> Result<()> {
-        let Connection { session, target, .. } = writer.connection();
-        let (new, name) = (target.table(REPLACEMENT), self.plan.backing_table(&self.name, target));
-        let statements = Statements { target, name: &self.name, plan: &self.plan }.create_table(&new, rows);
-        statements.iter().try_for_each(|statement| session.run(statement).map(drop))?;
+        let Connection {
+            session, target, ..
+        } = writer.connection();
+        let (new, name) = (
+            target.table(REPLACEMENT),
+            self.plan.backing_table(&self.name, target),
+        );
+        let statements = Statements {
+            target,
+            name: &self.name,
+            plan: &self.plan,
+        }
+        .create_table(&new, rows);
+        statements
+            .iter()
+            .try_for_each(|statement| session.run(statement).map(drop))?;
         writer.drop_table(&name, true)?;
-        writer.connection().session.run(&sql!("ALTER TABLE {new} RENAME TO {}", ident(&name))).map(drop)
+        writer
+            .connection()
+            .session
+            .run(&sql!("ALTER TABLE {new} RENAME TO {}", ident(&name)))
+            .map(drop)
     }
 }
 
 /// Returns true if computing a new table is cheaper than rewriting the changed partitions.
 fn is_worth_replacing(table: &ViewTable<'_>, changes: &Sql) -> Result<bool> {
-    let ViewTable { session, statements, .. } = table;
+    let ViewTable {
+        session,
+        statements,
+        ..
+    } = table;
     // Rows that differ are also deleted, and cause compactions.
     let min_percent = if table.most_rows_differ.get() { 20 } else { 60 };
     let rows = count(session, &statements.backing_table())?;
     if rows < MIN_ROWS {
         return Ok(false);
     }
-    let Some(groups) = AffectedKeys::find_changed(*session, changes, statements.key_types())? else { return Ok(false) };
+    let Some(groups) = AffectedKeys::find_changed(*session, changes, statements.key_types())?
+    else {
+        return Ok(false);
+    };
     Ok(count(session, &statements.stored_groups(Some(&groups)))? * 100 > rows * min_percent)
 }

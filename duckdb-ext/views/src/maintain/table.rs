@@ -42,18 +42,35 @@ pub struct ViewTable<'v> {
 
 impl<'v> ViewTable<'v> {
     pub fn new(session: &'v Session, statements: Statements<'v>, demand: Demand) -> ViewTable<'v> {
-        ViewTable { session, statements, demand, most_rows_differ: Cell::new(false), dead_rows: Cell::new(0) }
+        ViewTable {
+            session,
+            statements,
+            demand,
+            most_rows_differ: Cell::new(false),
+            dead_rows: Cell::new(0),
+        }
     }
 
     /// Applies the delta in `changes`. `has_removed` is true if it may remove rows.
     pub fn update(&self, changes: &Sql, has_removed: bool, has_index: bool) -> Result<bool> {
         let (session, statements) = (self.session, &self.statements);
         if let Some(top) = statements.top() {
-            let Some(is_removed) = session.value(&top.effect(changes))? else { return Ok(false) };
-            return self.rewrite(&if is_removed == "true" { top.recomputed() } else { top.merged(changes) }, None);
+            let Some(is_removed) = session.value(&top.effect(changes))? else {
+                return Ok(false);
+            };
+            return self.rewrite(
+                &if is_removed == "true" {
+                    top.recomputed()
+                } else {
+                    top.merged(changes)
+                },
+                None,
+            );
         }
         match &statements.plan.shape {
-            Shape::Aggregation(aggregation) => self.merge(aggregation, changes, has_removed, has_index),
+            Shape::Aggregation(aggregation) => {
+                self.merge(aggregation, changes, has_removed, has_index)
+            }
             Shape::Groups { .. } => match self.affected(changes, statements.key_types())? {
                 Some(groups) => self.rewrite(&statements.group_rows(&groups), Some(&groups)),
                 None => Ok(false),
@@ -61,7 +78,9 @@ impl<'v> ViewTable<'v> {
             _ if !has_removed && self.demand == Demand::Nothing => {
                 Ok(session.run(&statements.insert_rows(changes))? > 0)
             }
-            _ => session.run(&statements.net(changes)).and_then(|_| self.apply_net()),
+            _ => session
+                .run(&statements.net(changes))
+                .and_then(|_| self.apply_net()),
         }
     }
 
@@ -71,26 +90,37 @@ impl<'v> ViewTable<'v> {
         let (session, statements) = (self.session, &self.statements);
         let replace = |rows: &Sql| {
             let all = || statements.target.table(statements.name);
-            let output = groups.map_or_else(all, |groups| statements.affected_rows(groups, &statements.plan.keys()));
+            let output = groups.map_or_else(all, |groups| {
+                statements.affected_rows(groups, &statements.plan.keys())
+            });
             self.capturing(&output, || self.replace_groups(rows, groups))
         };
         if self.most_rows_differ.get() {
             return replace(rows).map(|()| true);
         }
-        statements.difference(rows, groups).iter().try_for_each(|sql| session.run(sql).map(drop))?;
+        statements
+            .difference(rows, groups)
+            .iter()
+            .try_for_each(|sql| session.run(sql).map(drop))?;
         let computed = count(session, COMPUTED)?;
-        let [different, removed_copies] =
-            numbers(session, &sql!("SELECT count(*)::VARCHAR, greatest(-min(w), 0)::VARCHAR FROM {NET}"))?;
+        let [different, removed_copies] = numbers(
+            session,
+            &sql!("SELECT count(*)::VARCHAR, greatest(-min(w), 0)::VARCHAR FROM {NET}"),
+        )?;
         if different > computed {
             self.most_rows_differ.set(computed >= MIN_ROWS);
             replace(&sql!("FROM {COMPUTED}"))?;
-        } else if different > 0 && (removed_copies > 1 || self.needs_capture() || statements.target.lake) {
+        } else if different > 0
+            && (removed_copies > 1 || self.needs_capture() || statements.target.lake)
+        {
             self.apply_net()?;
         } else if different > 0 {
             self.write_net((removed_copies > 0).then(|| statements.delete_by_rowid()))?;
         }
         if computed.max(different) > MAX_KEPT_ROWS {
-            [COMPUTED, NET].iter().try_for_each(|table| session.run(&sql!("DROP TABLE {table}")).map(drop))?;
+            [COMPUTED, NET]
+                .iter()
+                .try_for_each(|table| session.run(&sql!("DROP TABLE {table}")).map(drop))?;
         }
         Ok(different > 0)
     }
@@ -105,19 +135,41 @@ impl<'v> ViewTable<'v> {
     }
 
     fn replace_groups(&self, rows: &Sql, groups: Option<&AffectedKeys>) -> Result<()> {
-        self.delete(&sql!("DELETE FROM {}", self.statements.stored_groups(groups)))?;
-        self.session.run(&sql!("INSERT INTO {} {rows}", self.statements.backing_table())).map(drop)
+        self.delete(&sql!(
+            "DELETE FROM {}",
+            self.statements.stored_groups(groups)
+        ))?;
+        self.session
+            .run(&sql!(
+                "INSERT INTO {} {rows}",
+                self.statements.backing_table()
+            ))
+            .map(drop)
     }
 
     /// Deletes and inserts the stored rows in `NET`.
     fn apply_net(&self) -> Result<bool> {
         let (statements, columns) = (&self.statements, &self.statements.plan.columns);
         let (positions, types): (Vec<usize>, Vec<Sql>) = match &statements.plan.shape {
-            Shape::Aggregation(aggregation) => (aggregation.positions.clone(), aggregation.keys.clone()),
-            _ => columns.iter().map(|column| column.data_type.clone()).enumerate().unzip(),
+            Shape::Aggregation(aggregation) => {
+                (aggregation.positions.clone(), aggregation.keys.clone())
+            }
+            _ => columns
+                .iter()
+                .map(|column| column.data_type.clone())
+                .enumerate()
+                .unzip(),
         };
-        let Some(affected) = self.affected(NET, types)? else { return Ok(false) };
-        let write = || self.write_net(affected.may_remove.then(|| statements.delete_rows(&affected)));
+        let Some(affected) = self.affected(NET, types)? else {
+            return Ok(false);
+        };
+        let write = || {
+            self.write_net(
+                affected
+                    .may_remove
+                    .then(|| statements.delete_rows(&affected)),
+            )
+        };
         match self.needs_capture() {
             true => self.capturing(&statements.affected_rows(&affected, &positions), write)?,
             false => write()?,
@@ -126,7 +178,9 @@ impl<'v> ViewTable<'v> {
     }
 
     fn write_net(&self, deletion: Option<Sql>) -> Result<()> {
-        deletion.iter().try_for_each(|statement| self.delete(statement))?;
+        deletion
+            .iter()
+            .try_for_each(|statement| self.delete(statement))?;
         self.session.run(&self.statements.insert_rows(NET))?;
         if self.demand != Demand::Nothing && !self.needs_capture() {
             self.session.run(&self.statements.net_delta())?;
@@ -141,40 +195,74 @@ impl<'v> ViewTable<'v> {
     }
 
     /// Adds the delta to the state of each group.
-    fn merge(&self, aggregation: &Aggregation, changes: &Sql, has_removed: bool, has_index: bool) -> Result<bool> {
-        let (session, statements, target) = (self.session, &self.statements, self.statements.target);
+    fn merge(
+        &self,
+        aggregation: &Aggregation,
+        changes: &Sql,
+        has_removed: bool,
+        has_index: bool,
+    ) -> Result<bool> {
+        let (session, statements, target) =
+            (self.session, &self.statements, self.statements.target);
         // A row that the batch both added and removed must not become a minimum or maximum.
         let changes = match has_removed && aggregation.has_extremes() {
-            true => session.run(&statements.net(changes)).map(|_| NET_EXPANDED)?,
+            true => session
+                .run(&statements.net(changes))
+                .map(|_| NET_EXPANDED)?,
             false => changes,
         };
-        let Some(affected) = self.affected(changes, statements.key_types())? else { return Ok(false) };
+        let Some(affected) = self.affected(changes, statements.key_types())? else {
+            return Ok(false);
+        };
         let has_removed = has_removed && affected.may_remove;
-        self.capturing(&statements.affected_rows(&affected, &aggregation.positions), || {
-            let table = statements.backing_table();
-            let lost = match aggregation.lost_extremes(&table, changes).filter(|_| has_removed) {
-                Some(lost) => {
-                    session.run(&sql!("CREATE OR REPLACE TEMP TABLE {LOST_EXTREMES} AS {lost}"))?;
-                    AffectedKeys::find(session, LOST_EXTREMES, statements.key_types())?
+        self.capturing(
+            &statements.affected_rows(&affected, &aggregation.positions),
+            || {
+                let table = statements.backing_table();
+                let lost = match aggregation
+                    .lost_extremes(&table, changes)
+                    .filter(|_| has_removed)
+                {
+                    Some(lost) => {
+                        session.run(&sql!(
+                            "CREATE OR REPLACE TEMP TABLE {LOST_EXTREMES} AS {lost}"
+                        ))?;
+                        AffectedKeys::find(session, LOST_EXTREMES, statements.key_types())?
+                    }
+                    None => None,
+                };
+                let affected = if has_index {
+                    affected.by_first_column()
+                } else {
+                    affected
+                };
+                let merged = target.change(
+                    session,
+                    &aggregation.merge(target, &table, changes, &affected),
+                )?;
+                // A minimum or maximum may be a text or a list, which is not overwritten in place.
+                if aggregation.parts.iter().any(Aggregate::is_extreme) {
+                    self.add_dead(merged);
                 }
-                None => None,
-            };
-            let affected = if has_index { affected.by_first_column() } else { affected };
-            let merged = target.change(session, &aggregation.merge(target, &table, changes, &affected))?;
-            // A minimum or maximum may be a text or a list, which is not overwritten in place.
-            if aggregation.parts.iter().any(Aggregate::is_extreme) {
-                self.add_dead(merged);
-            }
-            if let Some(lost) = lost {
-                self.replace_groups(&statements.group_rows(&lost), Some(&lost))?;
-            }
-            let find_shrunk = || session.query(&statements.shrunk_groups(changes)).map(|rows| !rows.is_empty());
-            let has_shrunk = has_removed && affected.has_shrunk.map_or_else(find_shrunk, Ok)?;
-            for delete_rows in if has_shrunk { statements.delete_empty_groups(&affected) } else { Vec::new() } {
-                self.add_dead(target.change(session, &delete_rows)?);
-            }
-            Ok(())
-        })?;
+                if let Some(lost) = lost {
+                    self.replace_groups(&statements.group_rows(&lost), Some(&lost))?;
+                }
+                let find_shrunk = || {
+                    session
+                        .query(&statements.shrunk_groups(changes))
+                        .map(|rows| !rows.is_empty())
+                };
+                let has_shrunk = has_removed && affected.has_shrunk.map_or_else(find_shrunk, Ok)?;
+                for delete_rows in if has_shrunk {
+                    statements.delete_empty_groups(&affected)
+                } else {
+                    Vec::new()
+                } {
+                    self.add_dead(target.change(session, &delete_rows)?);
+                }
+                Ok(())
+            },
+        )?;
         // A change of a group's state often leaves its row as it is, such as under DISTINCT.
         Ok(self.demand == Demand::Nothing || session.value(&net_change())?.is_some())
     }
@@ -182,7 +270,9 @@ impl<'v> ViewTable<'v> {
     fn affected(&self, changes: &Sql, types: Vec<Sql>) -> Result<Option<AffectedKeys>> {
         let affected = AffectedKeys::find_changed(self.session, changes, types)?;
         Ok(match self.statements.target.lake {
-            true => affected.map(|affected| affected.for_lake(|keys| KeyFilter::of_numbers(self.session, keys))),
+            true => affected.map(|affected| {
+                affected.for_lake(|keys| KeyFilter::of_numbers(self.session, keys))
+            }),
             false => affected,
         })
     }
@@ -206,5 +296,10 @@ pub fn count(session: &Session, rows: &Sql) -> Result<u64> {
 /// Runs a query for one row of counts, which are texts. NULL is 0.
 pub fn numbers<const N: usize>(session: &Session, query: &Sql) -> Result<[u64; N]> {
     let row = session.query(query)?.concat();
-    Ok(std::array::from_fn(|index| row[index].as_ref().and_then(|count| count.parse().ok()).unwrap_or(0)))
+    Ok(std::array::from_fn(|index| {
+        row[index]
+            .as_ref()
+            .and_then(|count| count.parse().ok())
+            .unwrap_or(0)
+    }))
 }

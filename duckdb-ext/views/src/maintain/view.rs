@@ -134,7 +134,11 @@ impl View {
             refresh,
             is_deferred: stored.is_deferred,
             partition_by: stored.partition_by,
-            freshness: Freshness::new(stored.version, true, stored.version.and(refresh).unwrap_or_default()),
+            freshness: Freshness::new(
+                stored.version,
+                true,
+                stored.version.and(refresh).unwrap_or_default(),
+            ),
             ..View::new(&stored.name)
         }
     }
@@ -154,7 +158,11 @@ impl View {
     }
 
     pub fn stores_rows(&self) -> bool {
-        self.refresh != Some(ALWAYS) && self.plan.as_ref().is_none_or(|plan| plan.definition.class != Class::Query)
+        self.refresh != Some(ALWAYS)
+            && self
+                .plan
+                .as_ref()
+                .is_none_or(|plan| plan.definition.class != Class::Query)
     }
 
     /// Returns true if the rows depend on the time at which they are read.
@@ -167,14 +175,17 @@ impl View {
     }
 
     pub fn reads(&self, table: &str) -> bool {
-        self.plan.as_ref().is_some_and(|plan| plan.definition.reads(table))
+        self.plan
+            .as_ref()
+            .is_some_and(|plan| plan.definition.reads(table))
     }
 
     /// Returns true if changes of `table` are applied to this view incrementally.
     pub fn is_incremental_over(&self, table: &str) -> bool {
         // A table that only the readers of the view scan needs no delta.
         let graph = self.plan.as_ref().and_then(|plan| plan.graph.as_ref());
-        let is_stored = graph.is_none_or(|graph| graph.steps.iter().any(|step| step.plan.reads(table)));
+        let is_stored =
+            graph.is_none_or(|graph| graph.steps.iter().any(|step| step.plan.reads(table)));
         self.state == ViewState::Live && self.reads(table) && is_stored && !self.is_whole()
     }
 
@@ -191,12 +202,18 @@ impl View {
     }
 
     pub fn is_volatile(&self) -> bool {
-        self.plan.as_ref().is_some_and(|plan| plan.is_whole() && plan.is_volatile)
+        self.plan
+            .as_ref()
+            .is_some_and(|plan| plan.is_whole() && plan.is_volatile)
     }
 
     /// Returns true if a retry may succeed. A file that the query reads may be missing for good.
     pub fn may_retry(&self, error: &Error) -> bool {
-        if self.is_volatile() { error.is_interrupt() } else { error.is_transient() }
+        if self.is_volatile() {
+            error.is_interrupt()
+        } else {
+            error.is_transient()
+        }
     }
 
     /// Returns true for a deferred view whose present query has not run yet.
@@ -206,7 +223,9 @@ impl View {
 
     /// Returns true if all steps exist and have all their rows.
     pub fn is_complete(&self) -> bool {
-        self.plan.as_ref().is_some_and(|plan| plan.steps(&self.name).len() == self.steps.len())
+        self.plan
+            .as_ref()
+            .is_some_and(|plan| plan.steps(&self.name).len() == self.steps.len())
             && self.steps.iter().all(|step| step.backfill.is_none())
     }
 
@@ -230,7 +249,11 @@ impl View {
             // A view that has just failed would fail again.
             ViewState::Failed(_) => {}
             ViewState::Live if is_same && self.steps.is_empty() => {
-                self.steps = plan.steps(&self.name).into_iter().map(|(name, plan)| Step::new(name, plan)).collect();
+                self.steps = plan
+                    .steps(&self.name)
+                    .into_iter()
+                    .map(|(name, plan)| Step::new(name, plan))
+                    .collect();
             }
             ViewState::Live if is_same => {}
             _ => self.state = ViewState::NeedsRebuild,
@@ -240,10 +263,16 @@ impl View {
 
     /// Returns false if a user has dropped or replaced the view or its backing table.
     pub fn is_intact(&self, connection: &Connection) -> bool {
-        let Connection { session, target, .. } = connection;
-        self.tables().iter().all(|table| connection.has_table(table))
+        let Connection {
+            session, target, ..
+        } = connection;
+        self.tables()
+            .iter()
+            .all(|table| connection.has_table(table))
             && (self.backing_table == self.name || !connection.has_table(&self.name))
-            && session.bind(&sql!("FROM {}", target.table(&self.name))).is_ok()
+            && session
+                .bind(&sql!("FROM {}", target.table(&self.name)))
+                .is_ok()
     }
 
     pub fn drop(&mut self, writer: &mut dyn RowWriter) -> Result<()> {
@@ -251,12 +280,18 @@ impl View {
         if self.backing_table.is_empty() {
             return Ok(());
         }
-        let steps = self.stored_steps.iter().rev().map(|step| (&step.name, &step.table));
+        let steps = self
+            .stored_steps
+            .iter()
+            .rev()
+            .map(|step| (&step.name, &step.table));
         for (name, table) in steps.chain([(&self.name, &self.backing_table)]) {
             if writer.connection().has_table(table) {
                 writer.drop_table(table, true)?;
             }
-            let connection @ Connection { session, target, .. } = writer.connection();
+            let connection @ Connection {
+                session, target, ..
+            } = writer.connection();
             // If a user has replaced the view with a table, that table stays. DROP VIEW would fail.
             if table != name && !connection.has_table(name) {
                 session.run(&sql!("DROP VIEW IF EXISTS {}", target.table(name)))?;
@@ -271,22 +306,32 @@ impl View {
     pub fn rebuild(&mut self, writer: &mut dyn RowWriter, version: Version) -> Result<()> {
         if self.is_deferred {
             self.steps.clear();
-            (self.state, self.freshness) = (ViewState::Live, Freshness::new(None, true, Duration::ZERO));
+            (self.state, self.freshness) =
+                (ViewState::Live, Freshness::new(None, true, Duration::ZERO));
             return Ok(());
         }
         self.computed_at = Some(Instant::now());
         self.create(writer, None)?;
         let version = Some(version).filter(|_| self.is_whole() && self.stores_rows());
-        self.freshness = Freshness::new(version, self.is_volatile(), self.refresh.unwrap_or_default());
+        self.freshness = Freshness::new(
+            version,
+            self.is_volatile(),
+            self.refresh.unwrap_or_default(),
+        );
         Ok(())
     }
 
     /// Replaces the view's tables. `rows` is a query for the result, if that is already known.
     pub fn create(&mut self, writer: &mut dyn RowWriter, rows: Option<&Sql>) -> Result<()> {
         self.drop(writer)?;
-        let Some(plan) = &self.plan else { return Ok(()) };
+        let Some(plan) = &self.plan else {
+            return Ok(());
+        };
         let target = &writer.connection().target;
-        (self.backing_table, self.stored_steps) = (plan.backing_table(&self.name, target), stored_steps(plan, target));
+        (self.backing_table, self.stored_steps) = (
+            plan.backing_table(&self.name, target),
+            stored_steps(plan, target),
+        );
         self.create_steps(writer, rows)?;
         (self.state, self.restart) = (ViewState::Live, Backoff::default());
         Ok(())
@@ -294,18 +339,26 @@ impl View {
 
     /// Creates the missing steps. In a shadow, it returns after one that has to be backfilled.
     pub fn create_steps(&mut self, writer: &mut dyn RowWriter, rows: Option<&Sql>) -> Result<()> {
-        let Some(plan) = &self.plan else { return Ok(()) };
+        let Some(plan) = &self.plan else {
+            return Ok(());
+        };
         let planned = plan.steps(&self.name);
         for (name, plan) in &planned[self.steps.len()..] {
-            let is_sliced = self.name.starts_with(SHADOW) && !matches!(plan.class, Class::Whole | Class::Query);
-            let step = Step { backfill: is_sliced.then(Backfill::default), ..Step::new(name, plan) };
+            let is_sliced =
+                self.name.starts_with(SHADOW) && !matches!(plan.class, Class::Whole | Class::Query);
+            let step = Step {
+                backfill: is_sliced.then(Backfill::default),
+                ..Step::new(name, plan)
+            };
             step.create(writer, rows)?;
             self.steps.push(step);
             if is_sliced {
                 break;
             }
         }
-        let Connection { session, target, .. } = writer.connection();
+        let Connection {
+            session, target, ..
+        } = writer.connection();
         if plan.projected_graph().is_some() && self.steps.len() == planned.len() {
             session.run(&sql!(
                 "CREATE VIEW {} AS {}",
@@ -318,13 +371,22 @@ impl View {
 
     /// Renames a live view. Hidden steps keep their names.
     pub fn rename(&mut self, writer: &mut dyn RowWriter, name: &str) -> Result<()> {
-        let Some(plan) = &self.plan else { return Ok(()) };
-        let Connection { session, target, .. } = writer.connection();
+        let Some(plan) = &self.plan else {
+            return Ok(());
+        };
+        let Connection {
+            session, target, ..
+        } = writer.connection();
         let (backing_table, stores_rows) = (plan.backing_table(name, target), self.stores_rows());
-        if let Some(step) = self.steps.last_mut().filter(|_| plan.projected_graph().is_none()) {
+        if let Some(step) = self
+            .steps
+            .last_mut()
+            .filter(|_| plan.projected_graph().is_none())
+        {
             step.name = name.to_string();
             if stores_rows {
-                step.index.remove(writer.connection(), &self.backing_table)?;
+                step.index
+                    .remove(writer.connection(), &self.backing_table)?;
                 session.run(&sql!(
                     "ALTER TABLE {} RENAME TO {}",
                     target.table(&self.backing_table),
@@ -344,20 +406,37 @@ impl View {
     pub fn tables(&self) -> Vec<String> {
         match self.stored_steps.is_empty() {
             true => Vec::from_iter(
-                (self.stores_rows() && !self.backing_table.is_empty()).then(|| self.backing_table.clone()),
+                (self.stores_rows() && !self.backing_table.is_empty())
+                    .then(|| self.backing_table.clone()),
             ),
             false => {
-                let created = if self.steps.is_empty() { usize::MAX } else { self.steps.len() };
+                let created = if self.steps.is_empty() {
+                    usize::MAX
+                } else {
+                    self.steps.len()
+                };
                 let own = Some(&self.backing_table).filter(|table| **table == self.name);
-                self.stored_steps.iter().map(|step| &step.table).chain(own).take(created).cloned().collect()
+                self.stored_steps
+                    .iter()
+                    .map(|step| &step.table)
+                    .chain(own)
+                    .take(created)
+                    .cloned()
+                    .collect()
             }
         }
     }
 
     /// Returns the names of the hidden steps, the planned ones before the stored ones.
     pub fn step_names(&self) -> impl Iterator<Item = &str> {
-        let planned = self.plan.iter().flat_map(|plan| &plan.graph).flat_map(|graph| &graph.steps);
-        planned.map(|step| step.name.as_str()).chain(self.stored_steps.iter().map(|step| step.name.as_str()))
+        let planned = self
+            .plan
+            .iter()
+            .flat_map(|plan| &plan.graph)
+            .flat_map(|graph| &graph.steps);
+        planned
+            .map(|step| step.name.as_str())
+            .chain(self.stored_steps.iter().map(|step| step.name.as_str()))
     }
 }
 

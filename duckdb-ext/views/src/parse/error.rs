@@ -17,13 +17,24 @@ pub struct PlanError {
 
 /// Fails with a reason why the query is not incremental, which has no position in its text.
 pub fn refuse<T>(reason: impl Into<String>) -> PlanResult<T> {
-    Err(PlanError { reason: reason.into(), offset: None, is_final: false })
+    Err(PlanError {
+        reason: reason.into(),
+        offset: None,
+        is_final: false,
+    })
 }
 
 impl PlanError {
     pub fn not_incremental(reason: impl Into<String>, node: &Json) -> PlanError {
-        let offset = node.get("query_location").and_then(Json::as_u64).and_then(|offset| usize::try_from(offset).ok());
-        PlanError { reason: reason.into(), offset, is_final: false }
+        let offset = node
+            .get("query_location")
+            .and_then(Json::as_u64)
+            .and_then(|offset| usize::try_from(offset).ok());
+        PlanError {
+            reason: reason.into(),
+            offset,
+            is_final: false,
+        }
     }
 
     /// The query is not a single step. The decomposition reports the reason if it fails too.
@@ -32,7 +43,10 @@ impl PlanError {
     }
 
     pub fn invalid(reason: impl Into<String>, node: &Json) -> PlanError {
-        PlanError { is_final: true, ..PlanError::not_incremental(reason, node) }
+        PlanError {
+            is_final: true,
+            ..PlanError::not_incremental(reason, node)
+        }
     }
 
     /// The query cannot be a view at all, for a reason that has no position in its text.
@@ -43,13 +57,19 @@ impl PlanError {
     /// Returns the reason with an excerpt of the query.
     pub fn message(&self, sql: &str) -> String {
         const EXCERPT_CHARS: usize = 30;
-        let excerpt =
-            self.offset.and_then(|offset| Some((offset, sql.get(offset..)?))).filter(|(_, rest)| !rest.is_empty());
+        let excerpt = self
+            .offset
+            .and_then(|offset| Some((offset, sql.get(offset..)?)))
+            .filter(|(_, rest)| !rest.is_empty());
         match excerpt {
             Some((offset, rest)) => {
                 let start: String = rest.chars().take(EXCERPT_CHARS).collect();
                 let more = if start.len() < rest.len() { "..." } else { "" };
-                format!("{} (at character {}: {start}{more})", self.reason, sql[..offset].chars().count() + 1)
+                format!(
+                    "{} (at character {}: {start}{more})",
+                    self.reason,
+                    sql[..offset].chars().count() + 1
+                )
             }
             None => self.reason.clone(),
         }
@@ -77,7 +97,10 @@ mod tests {
             error.message(sql),
             "a window function looks at other rows (at character 13: row_number() OVER () FROM orde...)"
         );
-        assert_eq!(PlanError::not_incremental("why", &json!({"query_location": u64::MAX})).message(sql), "why");
+        assert_eq!(
+            PlanError::not_incremental("why", &json!({"query_location": u64::MAX})).message(sql),
+            "why"
+        );
         assert_eq!(
             PlanError::not_incremental("why", &json!({"query_location": 9})).message(sql),
             "why",

@@ -58,7 +58,9 @@ pub struct Equality {
 
 impl Relation {
     pub fn has(&self, column: &str) -> bool {
-        self.columns.iter().any(|name| name.eq_ignore_ascii_case(column))
+        self.columns
+            .iter()
+            .any(|name| name.eq_ignore_ascii_case(column))
     }
 }
 
@@ -79,8 +81,10 @@ impl OuterJoin {
         keys.retain(|key| !sources[key.source].is_function());
         let is_null_safe = keys.iter().all(|key| key.is_null_safe);
         keys.retain(|key| key.is_null_safe == is_null_safe);
-        let outer =
-            keys.iter().map(|key| key.source).min_by_key(|source| (sources[*source].outer_join.is_some(), *source));
+        let outer = keys
+            .iter()
+            .map(|key| key.source)
+            .min_by_key(|source| (sources[*source].outer_join.is_some(), *source));
         let outer = outer.ok_or_else(|| {
             PlanError::not_incremental(
                 "a LEFT JOIN is incremental only if one of its conditions is an equality with a table before it",
@@ -88,9 +92,21 @@ impl OuterJoin {
             )
         })?;
         let of_outer = keys.into_iter().filter(|key| key.source == outer);
-        let keys = of_outer
-            .map(|Equality { sides: [left, right], .. }| Ok((parser.expression(&left)?, parser.expression(&right)?)));
-        let operator = if is_null_safe { "IS NOT DISTINCT FROM" } else { "=" };
-        Ok(OuterJoin { outer, keys: keys.collect::<PlanResult<Vec<_>>>()?, operator })
+        let keys = of_outer.map(
+            |Equality {
+                 sides: [left, right],
+                 ..
+             }| Ok((parser.expression(&left)?, parser.expression(&right)?)),
+        );
+        let operator = if is_null_safe {
+            "IS NOT DISTINCT FROM"
+        } else {
+            "="
+        };
+        Ok(OuterJoin {
+            outer,
+            keys: keys.collect::<PlanResult<Vec<_>>>()?,
+            operator,
+        })
     }
 }

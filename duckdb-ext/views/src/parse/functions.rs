@@ -28,15 +28,22 @@ const SCALAR_MACROS: &str = "array_append array_pop_back array_pop_front array_p
     list_reverse list_string_agg list_sum map_contains_entry map_contains_value md5_number_lower md5_number_upper \
     nullif round_even roundbankers split_part";
 /// Built-in macros that aggregate their arguments.
-const AGGREGATE_MACROS: &str = "geomean geometric_mean json_group_array json_group_object wavg weighted_avg";
+const AGGREGATE_MACROS: &str =
+    "geomean geometric_mean json_group_array json_group_object wavg weighted_avg";
 /// Functions that depend on the start of the transaction. `age` does so with one argument.
 const CLOCK_FUNCTIONS: &str = "age ago current_date current_localtime current_localtimestamp current_time \
     current_timestamp get_current_time get_current_timestamp localtime localtimestamp now today transaction_timestamp";
 /// Table functions that depend only on their arguments.
 const PURE_TABLE_FUNCTIONS: [&str; 3] = ["json_each", "json_tree", "unnest"];
 /// Functions that depend on the session, although DuckDB 1.5 lists them as consistent.
-const SESSION_FUNCTIONS: [&str; 6] =
-    ["getvariable", "current_setting", "version", "current_localtime", "current_localtimestamp", "getenv"];
+const SESSION_FUNCTIONS: [&str; 6] = [
+    "getvariable",
+    "current_setting",
+    "version",
+    "current_localtime",
+    "current_localtimestamp",
+    "getenv",
+];
 /// Functions that are called without parentheses. All of them depend on the time or the session.
 const KEYWORD_FUNCTIONS: [&str; 11] = [
     "current_catalog",
@@ -71,23 +78,29 @@ impl Functions {
              WHEN bool_or(function_type = 'scalar' AND stability = 'CONSISTENT') THEN 'scalar' \
              WHEN bool_or(function_type IN ('scalar', 'table')) THEN 'volatile' ELSE 'macro' END, \
              (max(list_position(parameter_types, 'LAMBDA')) - 1)::VARCHAR FROM duckdb_functions() WHERE function_type <> 'pragma' GROUP BY 1"))?;
-        let known = rows.into_iter().filter_map(|row| match <[Option<String>; 3]>::try_from(row) {
-            Ok([Some(name), Some(kind), lambda]) => {
-                let kind = match kind.as_str() {
-                    "aggregate" => FunctionKind::Aggregate,
-                    "macro" if is_among(&name, AGGREGATE_MACROS) => FunctionKind::Aggregate,
-                    "macro" if !is_among(&name, SCALAR_MACROS) => FunctionKind::Macro,
-                    "volatile" if !PURE_TABLE_FUNCTIONS.contains(&name.as_str()) => FunctionKind::Volatile,
-                    _ if SESSION_FUNCTIONS.contains(&name.as_str()) => FunctionKind::Volatile,
-                    _ => lambda
-                        .and_then(|index| index.parse().ok())
-                        .map_or(FunctionKind::Scalar, FunctionKind::WithLambda),
-                };
-                Some((name, kind))
-            }
-            _ => None,
-        });
-        let by_name = KEYWORD_FUNCTIONS.iter().map(|name| (name.to_string(), FunctionKind::Volatile));
+        let known = rows
+            .into_iter()
+            .filter_map(|row| match <[Option<String>; 3]>::try_from(row) {
+                Ok([Some(name), Some(kind), lambda]) => {
+                    let kind = match kind.as_str() {
+                        "aggregate" => FunctionKind::Aggregate,
+                        "macro" if is_among(&name, AGGREGATE_MACROS) => FunctionKind::Aggregate,
+                        "macro" if !is_among(&name, SCALAR_MACROS) => FunctionKind::Macro,
+                        "volatile" if !PURE_TABLE_FUNCTIONS.contains(&name.as_str()) => {
+                            FunctionKind::Volatile
+                        }
+                        _ if SESSION_FUNCTIONS.contains(&name.as_str()) => FunctionKind::Volatile,
+                        _ => lambda
+                            .and_then(|index| index.parse().ok())
+                            .map_or(FunctionKind::Scalar, FunctionKind::WithLambda),
+                    };
+                    Some((name, kind))
+                }
+                _ => None,
+            });
+        let by_name = KEYWORD_FUNCTIONS
+            .iter()
+            .map(|name| (name.to_string(), FunctionKind::Volatile));
         Ok(Functions(known.chain(by_name).collect()))
     }
 
@@ -123,29 +136,39 @@ pub fn check_functions(
 ) -> PlanResult<()> {
     let refuse = |name: &str, node: &Json| match functions.kind(name, arguments(node).len()) {
         _ if allows_clock && is_clock(node) => Ok(()),
-        Some(FunctionKind::Volatile) => Err(PlanError::not_incremental(format!("{name} is not deterministic"), node)),
-        Some(FunctionKind::Macro) => {
-            Err(PlanError::not_incremental(format!("{name} is a macro: replace it with its definition"), node))
-        }
+        Some(FunctionKind::Volatile) => Err(PlanError::not_incremental(
+            format!("{name} is not deterministic"),
+            node,
+        )),
+        Some(FunctionKind::Macro) => Err(PlanError::not_incremental(
+            format!("{name} is a macro: replace it with its definition"),
+            node,
+        )),
         _ => Ok(()),
     };
     calls(tree).try_for_each(|call| refuse(text(call, "function_name"), call))?;
-    let is_function = |name: &str| KEYWORD_FUNCTIONS.contains(&name.to_lowercase().as_str()) && !is_column(name);
-    columns(tree).into_iter().try_for_each(|node| match items(node, "column_names") {
-        [Json::String(name)] if is_function(name) => refuse(name, node),
-        _ => Ok(()),
-    })
+    let is_function =
+        |name: &str| KEYWORD_FUNCTIONS.contains(&name.to_lowercase().as_str()) && !is_column(name);
+    columns(tree)
+        .into_iter()
+        .try_for_each(|node| match items(node, "column_names") {
+            [Json::String(name)] if is_function(name) => refuse(name, node),
+            _ => Ok(()),
+        })
 }
 
 fn is_among(name: &str, names: &str) -> bool {
-    names.split(' ').any(|known| known.eq_ignore_ascii_case(name))
+    names
+        .split(' ')
+        .any(|known| known.eq_ignore_ascii_case(name))
 }
 
 /// Returns true for a call that reads the current time, and for a bare name that may be one.
 pub fn is_clock(node: &Json) -> bool {
     match items(node, "column_names") {
         [Json::String(name)] => {
-            KEYWORD_FUNCTIONS.contains(&name.to_lowercase().as_str()) && is_among(name, CLOCK_FUNCTIONS)
+            KEYWORD_FUNCTIONS.contains(&name.to_lowercase().as_str())
+                && is_among(name, CLOCK_FUNCTIONS)
         }
         _ => is_among(text(node, "function_name"), CLOCK_FUNCTIONS) && arguments(node).len() < 2,
     }
@@ -154,15 +177,30 @@ pub fn is_clock(node: &Json) -> bool {
 /// Returns the columns of a table function in FROM, if it can be joined to each row before it.
 /// Versions of DuckDB name a single column differently, so that needs an alias.
 pub fn lateral_columns(node: &Json) -> Option<Vec<String>> {
-    const JSON_COLUMNS: [&str; 8] = ["key", "value", "type", "atom", "id", "parent", "fullkey", "path"];
+    const JSON_COLUMNS: [&str; 8] = [
+        "key", "value", "type", "atom", "id", "parent", "fullkey", "path",
+    ];
     let (call, aliases) = (&node["function"], items(node, "column_name_alias"));
-    let others = match (text(call, "function_name"), arguments(call).len(), aliases.len()) {
-        _ if text(node, "with_ordinality") == "WITH_ORDINALITY" || !node["sample"].is_null() => return None,
+    let others = match (
+        text(call, "function_name"),
+        arguments(call).len(),
+        aliases.len(),
+    ) {
+        _ if text(node, "with_ordinality") == "WITH_ORDINALITY" || !node["sample"].is_null() => {
+            return None;
+        }
         ("json_each" | "json_tree", _, named) => JSON_COLUMNS.get(named..)?,
         ("unnest", 1, 1) | ("range" | "generate_series", _, 1) => &[],
         _ => return None,
     };
-    Some(aliases.iter().filter_map(Json::as_str).chain(others.iter().copied()).map(str::to_string).collect())
+    Some(
+        aliases
+            .iter()
+            .filter_map(Json::as_str)
+            .chain(others.iter().copied())
+            .map(str::to_string)
+            .collect(),
+    )
 }
 
 /// Returns all function calls in a tree.

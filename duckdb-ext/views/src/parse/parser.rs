@@ -17,8 +17,13 @@ pub struct Parser<'s> {
 
 impl<'s> Parser<'s> {
     pub fn new(executor: &'s dyn Executor) -> Result<Parser<'s>> {
-        let mut parser = Parser { executor, template: Json::Null };
-        parser.template = parser.read("SELECT 1").map_err(|error| Error::input(error.reason))?;
+        let mut parser = Parser {
+            executor,
+            template: Json::Null,
+        };
+        parser.template = parser
+            .read("SELECT 1")
+            .map_err(|error| Error::input(error.reason))?;
         Ok(parser)
     }
 
@@ -41,29 +46,47 @@ impl<'s> Parser<'s> {
     }
 
     fn parse(&self, sql: &str) -> PlanResult<Json> {
-        const NOT_A_QUERY: &str = "the query must be one SELECT statement, and a PIVOT must list its values with IN";
+        const NOT_A_QUERY: &str =
+            "the query must be one SELECT statement, and a PIVOT must list its values with IN";
         let mut statements = parse_queries(self.executor, sql)?.map_err(|error| {
-            let reason = if error.is_not_a_query { NOT_A_QUERY } else { &error.message };
-            PlanError { offset: error.offset, ..PlanError::fatal(reason) }
+            let reason = if error.is_not_a_query {
+                NOT_A_QUERY
+            } else {
+                &error.message
+            };
+            PlanError {
+                offset: error.offset,
+                ..PlanError::fatal(reason)
+            }
         })?;
         match statements.len() {
             1 => Ok(statements.remove(0)),
-            count => Err(PlanError::fatal(format!("a view needs exactly one query; got {count}"))),
+            count => Err(PlanError::fatal(format!(
+                "a view needs exactly one query; got {count}"
+            ))),
         }
     }
 
     /// Adds casts to numbers that would change type when printed: DuckDB prints the DOUBLE 1e-1 as
     /// 0.1, and the DECIMAL 100. as 100.
     fn cast_numbers(&self, tree: &mut Json) -> PlanResult<()> {
-        let first =
-            |sql: String| Ok::<_, PlanError>(self.parse(&format!("SELECT {sql}"))?["node"]["select_list"][0].take());
-        let data_type =
-            tree.pointer("/value/type").filter(|_| text(tree, "class") == "CONSTANT").unwrap_or(&Json::Null);
+        let first = |sql: String| {
+            Ok::<_, PlanError>(
+                self.parse(&format!("SELECT {sql}"))?["node"]["select_list"][0].take(),
+            )
+        };
+        let data_type = tree
+            .pointer("/value/type")
+            .filter(|_| text(tree, "class") == "CONSTANT")
+            .unwrap_or(&Json::Null);
         let cast = match text(data_type, "id") {
             "DOUBLE" => Some(format!("CAST('{}' AS DOUBLE)", tree["value"]["value"])),
             "DECIMAL" => {
                 let printed = self.expression(tree)?;
-                let (width, scale) = (&data_type["type_info"]["width"], &data_type["type_info"]["scale"]);
+                let (width, scale) = (
+                    &data_type["type_info"]["width"],
+                    &data_type["type_info"]["scale"],
+                );
                 let is_another = first(printed.to_string())?["value"]["type"] != *data_type;
                 is_another.then(|| format!("CAST('{printed}' AS DECIMAL({width}, {scale}))"))
             }
@@ -90,7 +113,9 @@ impl<'s> Parser<'s> {
         expression["alias"] = Json::from("");
         statement["node"]["select_list"] = Json::Array(vec![expression]);
         let text = self.query(&statement)?;
-        Ok(Sql::unchecked(text.strip_prefix("SELECT ").unwrap_or(&text)))
+        Ok(Sql::unchecked(
+            text.strip_prefix("SELECT ").unwrap_or(&text),
+        ))
     }
 
     /// Prints a FROM clause, including the keyword.
@@ -98,6 +123,8 @@ impl<'s> Parser<'s> {
         let mut statement = self.template.clone();
         statement["node"]["from_table"] = from.clone();
         let text = self.query(&statement)?;
-        Ok(text.find("FROM").map_or(Sql::default(), |offset| Sql::unchecked(&text[offset..])))
+        Ok(text
+            .find("FROM")
+            .map_or(Sql::default(), |offset| Sql::unchecked(&text[offset..])))
     }
 }

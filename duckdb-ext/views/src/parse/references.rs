@@ -29,7 +29,10 @@ pub fn references(session: &Session, sql: &str) -> Result<Vec<Reference>> {
     match parse_queries(session, sql)?.as_deref() {
         Ok([statement]) => Ok(tables_in(statement)),
         Ok(_) => Err(Error::input("give one SELECT statement")),
-        Err(error) => Err(Error::input(format!("the query can't be run: {}", error.message))),
+        Err(error) => Err(Error::input(format!(
+            "the query can't be run: {}",
+            error.message
+        ))),
     }
 }
 
@@ -50,10 +53,19 @@ pub fn replace(sql: &str, mut sources: Vec<(Reference, Sql)>) -> Result<Sql> {
     sources.dedup_by_key(|(reference, _)| reference.offset);
     let (mut replaced, mut end) = (String::new(), 0);
     for (reference, source) in &sources {
-        let parts = [&reference.catalog, &reference.schema].iter().filter(|part| !part.is_empty()).count() + 1;
-        let name = name_at(sql, reference.offset, parts).filter(|(last, _)| *last == reference.table);
-        let (_, name_end) =
-            name.ok_or_else(|| Error::input(format!("cannot locate the table name {} in the query", reference.table)))?;
+        let parts = [&reference.catalog, &reference.schema]
+            .iter()
+            .filter(|part| !part.is_empty())
+            .count()
+            + 1;
+        let name =
+            name_at(sql, reference.offset, parts).filter(|(last, _)| *last == reference.table);
+        let (_, name_end) = name.ok_or_else(|| {
+            Error::input(format!(
+                "cannot locate the table name {} in the query",
+                reference.table
+            ))
+        })?;
         replaced.push_str(&before_source(&sql[end..reference.offset]));
         replaced.push_str(source);
         if !reference.has_alias {
@@ -70,7 +82,10 @@ pub fn replace(sql: &str, mut sources: Vec<(Reference, Sql)>) -> Result<Sql> {
 fn before_source(text: &str) -> String {
     let words = text.trim_end();
     let (front, last) = words.split_at(words.trim_end_matches(is_letter).len());
-    let is_comment = front.rsplit('\n').next().is_some_and(|line| line.contains("--"));
+    let is_comment = front
+        .rsplit('\n')
+        .next()
+        .is_some_and(|line| line.contains("--"));
     match last.to_ascii_uppercase().as_str() {
         "TABLE" if !is_comment => format!("{front}FROM "),
         "DESCRIBE" | "DESC" | "SHOW" | "SUMMARIZE" if !is_comment => format!("{words} FROM "),
@@ -92,28 +107,45 @@ struct Finder {
 
 impl Finder {
     fn walk(&mut self, tree: &Json) {
-        let Json::Object(fields) = tree else { return children(tree).for_each(|item| self.walk(item)) };
+        let Json::Object(fields) = tree else {
+            return children(tree).for_each(|item| self.walk(item));
+        };
         let in_scope = self.local.len();
         // Each CTE sees the earlier ones, and a recursive CTE also sees itself.
-        self.local.extend(tree["cte_name"].as_str().map(str::to_ascii_lowercase));
+        self.local
+            .extend(tree["cte_name"].as_str().map(str::to_ascii_lowercase));
         for local in items(&tree["cte_map"], "map") {
             self.walk(&local["value"]);
-            self.local.extend(local["key"].as_str().map(str::to_ascii_lowercase));
+            self.local
+                .extend(local["key"].as_str().map(str::to_ascii_lowercase));
         }
         self.found.extend(self.reference(tree));
-        fields.iter().filter(|(name, _)| *name != "cte_map").for_each(|(_, field)| self.walk(field));
+        fields
+            .iter()
+            .filter(|(name, _)| *name != "cte_map")
+            .for_each(|(_, field)| self.walk(field));
         self.local.truncate(in_scope);
     }
 
     fn reference(&self, node: &Json) -> Option<Reference> {
         let text = |name: &str| text(node, name).to_string();
-        let (catalog, schema, table) = (text("catalog_name"), text("schema_name"), text("table_name"));
+        let (catalog, schema, table) = (
+            text("catalog_name"),
+            text("schema_name"),
+            text("table_name"),
+        );
         let is_local = schema.is_empty() && self.local.contains(&table.to_ascii_lowercase());
         if text("type") != "BASE_TABLE" || is_local {
             return None;
         }
         let offset = usize::try_from(node["query_location"].as_u64()?).ok()?;
-        Some(Reference { catalog, schema, table, offset, has_alias: !text("alias").is_empty() })
+        Some(Reference {
+            catalog,
+            schema,
+            table,
+            offset,
+            has_alias: !text("alias").is_empty(),
+        })
     }
 }
 
@@ -132,7 +164,9 @@ fn name_at(sql: &str, offset: usize, parts: usize) -> Option<(String, usize)> {
                 let mut letters = quoted.char_indices().peekable();
                 let end = loop {
                     match letters.next()? {
-                        (_, '"') if letters.next_if(|(_, next)| *next == '"').is_some() => name.push('"'),
+                        (_, '"') if letters.next_if(|(_, next)| *next == '"').is_some() => {
+                            name.push('"')
+                        }
                         (end, '"') => break end,
                         (_, letter) => name.push(letter),
                     }
@@ -154,21 +188,36 @@ mod tests {
 
     fn reference(catalog: &str, schema: &str, table: &str, offset: usize) -> Reference {
         let [catalog, schema, table] = [catalog, schema, table].map(str::to_string);
-        Reference { catalog, schema, table, offset, has_alias: false }
+        Reference {
+            catalog,
+            schema,
+            table,
+            offset,
+            has_alias: false,
+        }
     }
 
     #[test]
     fn names_are_replaced_however_they_are_written() {
         let sql = r#"SELECT 'é' FROM shop . "ord""ers" o, orders, memory.shop.items"#;
         let offset = |name: &str| sql.find(name).unwrap();
-        let named = Reference { has_alias: true, ..reference("", "shop", "ord\"ers", offset("shop")) };
+        let named = Reference {
+            has_alias: true,
+            ..reference("", "shop", "ord\"ers", offset("shop"))
+        };
         let sources = vec![
-            (reference("memory", "shop", "items", offset("memory")), "c()".into()),
+            (
+                reference("memory", "shop", "items", offset("memory")),
+                "c()".into(),
+            ),
             (named, "a()".into()),
             (reference("", "", "orders", offset("orders")), "b()".into()),
         ];
         let replaced = replace(sql, sources).unwrap();
-        assert_eq!(replaced, r#"SELECT 'é' FROM a() o, b() AS "orders", c() AS "items""#);
+        assert_eq!(
+            replaced,
+            r#"SELECT 'é' FROM a() o, b() AS "orders", c() AS "items""#
+        );
         assert!(replace(sql, vec![(reference("", "", "other", 0), Sql::default())]).is_err());
     }
 
@@ -181,7 +230,11 @@ mod tests {
         });
         let mut finder = Finder::default();
         finder.walk(&serde_json::json!([tree, table("b", 6)]));
-        let found: Vec<_> = finder.found.iter().map(|found| (found.table.as_str(), found.offset)).collect();
+        let found: Vec<_> = finder
+            .found
+            .iter()
+            .map(|found| (found.table.as_str(), found.offset))
+            .collect();
         assert_eq!(found, [("a", 1), ("c", 5), ("b", 6)]);
     }
 }

@@ -7,7 +7,9 @@ use serde_json::Value as Json;
 use super::error::{PlanError, PlanResult};
 use super::from_item::{FromItem, Relation};
 use super::functions::{Functions, calls};
-use super::tree::{argument_mut, children_mut, column, columns, items, normalized, qualifier, text};
+use super::tree::{
+    argument_mut, children_mut, column, columns, items, normalized, qualifier, text,
+};
 
 pub struct Scope<'f> {
     functions: &'f Functions,
@@ -41,7 +43,13 @@ pub struct Groups {
 
 impl<'f> Scope<'f> {
     pub fn new(functions: &'f Functions) -> Scope<'f> {
-        Scope { functions, sources: Vec::new(), tables: Vec::new(), merged: Vec::new(), aliases: HashMap::new() }
+        Scope {
+            functions,
+            sources: Vec::new(),
+            tables: Vec::new(),
+            merged: Vec::new(),
+            aliases: HashMap::new(),
+        }
     }
 
     /// Records the alias of a select item. A later item with the same alias replaces it.
@@ -54,24 +62,37 @@ impl<'f> Scope<'f> {
 
     /// Returns the sources of the columns in an expression that `check` has qualified.
     pub fn sources_of(&self, tree: &Json) -> Vec<usize> {
-        columns(tree).into_iter().filter_map(|column| self.named(qualifier(column)?)).collect()
+        columns(tree)
+            .into_iter()
+            .filter_map(|column| self.named(qualifier(column)?))
+            .collect()
     }
 
     /// Returns the source that an expression reads, if it reads exactly one.
     pub fn only_source(&self, tree: &Json) -> Option<usize> {
         let found = self.sources_of(tree);
-        found.first().copied().filter(|first| found.iter().all(|source| source == first))
+        found
+            .first()
+            .copied()
+            .filter(|first| found.iter().all(|source| source == first))
     }
 
     /// Returns true if equalities in `conditions` and USING connect all sources. Otherwise a
     /// changed row is joined with all rows of another source.
     pub fn is_connected(&self, conditions: &[&Json]) -> bool {
         let using = self.merged.iter().map(|(_, left, right)| (*left, *right));
-        let edges: Vec<_> =
-            conditions.iter().flat_map(|condition| self.equated_sources(condition)).chain(using).collect();
-        let mut reached: Vec<usize> =
-            (0..self.sources.len()).filter(|index| *index == 0 || self.sources[*index].is_function()).collect();
-        while let Some((a, b)) = edges.iter().find(|(a, b)| reached.contains(a) != reached.contains(b)) {
+        let edges: Vec<_> = conditions
+            .iter()
+            .flat_map(|condition| self.equated_sources(condition))
+            .chain(using)
+            .collect();
+        let mut reached: Vec<usize> = (0..self.sources.len())
+            .filter(|index| *index == 0 || self.sources[*index].is_function())
+            .collect();
+        while let Some((a, b)) = edges
+            .iter()
+            .find(|(a, b)| reached.contains(a) != reached.contains(b))
+        {
             reached.push(if reached.contains(a) { *b } else { *a });
         }
         reached.len() == self.sources.len()
@@ -79,28 +100,40 @@ impl<'f> Scope<'f> {
 
     /// Returns the pairs of sources between which a condition requires an equality.
     fn equated_sources(&self, condition: &Json) -> Vec<(usize, usize)> {
-        let parts = items(condition, "children").iter().map(|part| self.equated_sources(part));
+        let parts = items(condition, "children")
+            .iter()
+            .map(|part| self.equated_sources(part));
         match text(condition, "type") {
             "CONJUNCTION_AND" => parts.flatten().collect(),
             "CONJUNCTION_OR" => parts
                 .reduce(|all, part| all.into_iter().filter(|pair| part.contains(pair)).collect())
                 .unwrap_or_default(),
             "COMPARE_EQUAL" | "COMPARE_NOT_DISTINCT_FROM" => {
-                let (left, right) = (self.sources_of(&condition["left"]), self.sources_of(&condition["right"]));
-                left.iter().flat_map(|a| right.iter().map(move |b| (*a.min(b), *a.max(b)))).collect()
+                let (left, right) = (
+                    self.sources_of(&condition["left"]),
+                    self.sources_of(&condition["right"]),
+                );
+                left.iter()
+                    .flat_map(|a| right.iter().map(move |b| (*a.min(b), *a.max(b))))
+                    .collect()
             }
             _ => Vec::new(),
         }
     }
 
     fn named(&self, alias: &str) -> Option<usize> {
-        self.sources.iter().position(|source| source.alias.eq_ignore_ascii_case(alias))
+        self.sources
+            .iter()
+            .position(|source| source.alias.eq_ignore_ascii_case(alias))
     }
 
     /// Returns the pairs of sources that are joined with USING on this column.
     fn merges(&self, name: &str) -> impl Iterator<Item = (usize, usize)> {
         let name = name.to_ascii_lowercase();
-        self.merged.iter().filter(move |(merged, ..)| *merged == name).map(|(_, left, right)| (*left, *right))
+        self.merged
+            .iter()
+            .filter(move |(merged, ..)| *merged == name)
+            .map(|(_, left, right)| (*left, *right))
     }
 
     /// Expands `*` in a select item into columns.
@@ -108,18 +141,33 @@ impl<'f> Scope<'f> {
         if text(tree, "class") != "STAR" {
             return Ok(vec![tree.clone()]);
         }
-        let plain = ["exclude_list", "replace_list", "qualified_exclude_list", "rename_list"];
-        if tree["columns"] == Json::Bool(true) || plain.iter().any(|list| !items(tree, list).is_empty()) {
+        let plain = [
+            "exclude_list",
+            "replace_list",
+            "qualified_exclude_list",
+            "rename_list",
+        ];
+        if tree["columns"] == Json::Bool(true)
+            || plain.iter().any(|list| !items(tree, list).is_empty())
+        {
             return Err(PlanError::needs_steps());
         }
         let of = text(tree, "relation_name");
         let sources = self.sources.iter().enumerate();
-        let chosen = sources.filter(|(_, source)| of.is_empty() || source.alias.eq_ignore_ascii_case(of));
-        let columns =
-            chosen.flat_map(|(index, source)| self.tables[index].columns.iter().map(move |name| (index, source, name)));
-        let is_merged = |index: usize, name: &str| self.merges(name).any(|(_, right)| right == index);
+        let chosen =
+            sources.filter(|(_, source)| of.is_empty() || source.alias.eq_ignore_ascii_case(of));
+        let columns = chosen.flat_map(|(index, source)| {
+            self.tables[index]
+                .columns
+                .iter()
+                .map(move |name| (index, source, name))
+        });
+        let is_merged =
+            |index: usize, name: &str| self.merges(name).any(|(_, right)| right == index);
         let output = columns.filter(|(index, _, name)| !of.is_empty() || !is_merged(*index, name));
-        Ok(output.map(|(_, source, name)| column(&[&source.alias, name])).collect())
+        Ok(output
+            .map(|(_, source, name)| column(&[&source.alias, name]))
+            .collect())
     }
 
     /// Rejects constructs that are not incremental, and qualifies all column references.
@@ -129,19 +177,35 @@ impl<'f> Scope<'f> {
 
     /// Like `check`, for the condition of a join whose first source is `first`.
     pub fn check_on(&self, tree: &mut Json, first: usize) -> PlanResult<()> {
-        self.check_part(tree, &Context { first, ..Context::default() })
+        self.check_part(
+            tree,
+            &Context {
+                first,
+                ..Context::default()
+            },
+        )
     }
 
     /// Like `check`, for a HAVING clause.
     pub fn check_having(&self, tree: &mut Json, groups: &Groups) -> PlanResult<()> {
-        self.check_part(tree, &Context { groups: Some(groups), ..Context::default() })
+        self.check_part(
+            tree,
+            &Context {
+                groups: Some(groups),
+                ..Context::default()
+            },
+        )
     }
 
     fn check_part(&self, tree: &mut Json, context: &Context<'_>) -> PlanResult<()> {
         match text(tree, "class") {
-            "WINDOW" | "SUBQUERY" | "STAR" | "POSITIONAL_REFERENCE" => Err(PlanError::needs_steps()),
+            "WINDOW" | "SUBQUERY" | "STAR" | "POSITIONAL_REFERENCE" => {
+                Err(PlanError::needs_steps())
+            }
             "PARAMETER" => Err(PlanError::invalid("a view has no parameters", tree)),
-            "OPERATOR" if text(tree, "type") == "GROUPING_FUNCTION" => Err(PlanError::needs_steps()),
+            "OPERATOR" if text(tree, "type") == "GROUPING_FUNCTION" => {
+                Err(PlanError::needs_steps())
+            }
             "COLUMN_REF" => self.resolve(tree, context),
             "FUNCTION" => self.check_call(tree, context.clone()),
             _ => self.check_within(tree, context),
@@ -155,19 +219,31 @@ impl<'f> Scope<'f> {
     /// JSON's `->` is also parsed as a lambda. Only the enclosing function distinguishes the two.
     fn check_call(&self, call: &mut Json, mut context: Context<'_>) -> PlanResult<()> {
         let name = text(call, "function_name");
-        context.groups = context.groups.filter(|_| !self.functions.is_aggregate(name));
+        context.groups = context
+            .groups
+            .filter(|_| !self.functions.is_aggregate(name));
         let index = self.functions.lambda_index(name);
-        let lambda = index.and_then(|index| argument_mut(call, index)).filter(|given| text(given, "class") == "LAMBDA");
+        let lambda = index
+            .and_then(|index| argument_mut(call, index))
+            .filter(|given| text(given, "class") == "LAMBDA");
         let lambda = lambda.map(Json::take);
         self.check_within(call, &context)?;
-        let (Some(mut lambda), Some(given)) = (lambda, index.and_then(|index| argument_mut(call, index))) else {
+        let (Some(mut lambda), Some(given)) =
+            (lambda, index.and_then(|index| argument_mut(call, index)))
+        else {
             return Ok(());
         };
-        context.parameters.extend(columns(&lambda["lhs"]).into_iter().flat_map(names_of));
+        context
+            .parameters
+            .extend(columns(&lambda["lhs"]).into_iter().flat_map(names_of));
         self.check_part(&mut lambda["expr"], &context)?;
         // The parameter would shadow the table alias that now qualifies a column.
         let read = self.sources_of(&lambda["expr"]);
-        if context.parameters.iter().any(|name| self.named(name).is_some_and(|index| read.contains(&index))) {
+        if context
+            .parameters
+            .iter()
+            .any(|name| self.named(name).is_some_and(|index| read.contains(&index)))
+        {
             return Err(PlanError::needs_steps());
         }
         *given = lambda;
@@ -178,11 +254,17 @@ impl<'f> Scope<'f> {
     /// alias precedes a column unless GROUP BY names the column.
     fn resolve(&self, tree: &mut Json, context: &Context<'_>) -> PlanResult<()> {
         let names = names_of(tree);
-        if names.first().is_none_or(|first| context.parameters.iter().any(|name| name.eq_ignore_ascii_case(first))) {
+        if names.first().is_none_or(|first| {
+            context
+                .parameters
+                .iter()
+                .any(|name| name.eq_ignore_ascii_case(first))
+        }) {
             return Ok(());
         }
         let Some(qualified) = self.qualified(&names, context.first) else {
-            let missing = PlanError::not_incremental(format!("there is no column {}", names.join(".")), tree);
+            let missing =
+                PlanError::not_incremental(format!("there is no column {}", names.join(".")), tree);
             return self.substitute_alias(tree).then_some(()).ok_or(missing);
         };
         let mut found = tree.clone();
@@ -206,11 +288,23 @@ impl<'f> Scope<'f> {
     fn qualified(&self, names: &[String], first: usize) -> Option<Vec<String>> {
         let of_source = |index: usize, names: &[String]| {
             let (name, fields) = names.split_first()?;
-            let column = self.tables[index].columns.iter().find(|column| column.eq_ignore_ascii_case(name))?;
-            Some([&self.sources[index].alias, column].into_iter().chain(fields).cloned().collect())
+            let column = self.tables[index]
+                .columns
+                .iter()
+                .find(|column| column.eq_ignore_ascii_case(name))?;
+            Some(
+                [&self.sources[index].alias, column]
+                    .into_iter()
+                    .chain(fields)
+                    .cloned()
+                    .collect(),
+            )
         };
         let (name, rest) = names.split_first()?;
-        let merged = self.merges(name).map(|(left, _)| left).filter(|left| *left >= first);
+        let merged = self
+            .merges(name)
+            .map(|(left, _)| left)
+            .filter(|left| *left >= first);
         let mut sources = merged.chain(first..self.tables.len()).chain(0..first);
         self.named(name)
             .and_then(|index| of_source(index, rest))
@@ -219,8 +313,12 @@ impl<'f> Scope<'f> {
 
     /// Replaces a reference to an alias with its expression. Returns false if it is no alias.
     fn substitute_alias(&self, tree: &mut Json) -> bool {
-        let [Json::String(name)] = items(tree, "column_names") else { return false };
-        let Some(aliased) = self.aliases.get(&name.to_ascii_lowercase()) else { return false };
+        let [Json::String(name)] = items(tree, "column_names") else {
+            return false;
+        };
+        let Some(aliased) = self.aliases.get(&name.to_ascii_lowercase()) else {
+            return false;
+        };
         let alias = tree["alias"].take();
         *tree = aliased.clone();
         tree["alias"] = alias;
@@ -233,5 +331,9 @@ impl<'f> Scope<'f> {
 }
 
 fn names_of(column: &Json) -> Vec<String> {
-    items(column, "column_names").iter().filter_map(Json::as_str).map(str::to_string).collect()
+    items(column, "column_names")
+        .iter()
+        .filter_map(Json::as_str)
+        .map(str::to_string)
+        .collect()
 }

@@ -17,7 +17,8 @@ use maniac_model::sql::Sql;
 /// The prefix of the numbered names that stand for tables in the SQL of a plan.
 pub const PLACEHOLDER: &str = "_maniac_source_";
 /// The reason for refusing a stored value that has a collation.
-pub const STORED_COLLATION: &str = "COLLATE is incremental in WHERE and ON only: take lower() of the text";
+pub const STORED_COLLATION: &str =
+    "COLLATE is incremental in WHERE and ON only: take lower() of the text";
 
 /// A column of the result.
 #[derive(Clone, Debug)]
@@ -56,7 +57,10 @@ pub fn read(
     relations: &dyn Fn(&str) -> Option<Relation>,
     node: &Json,
 ) -> PlanResult<Select> {
-    let mut reader = Reader { relations, scope: Scope::new(functions) };
+    let mut reader = Reader {
+        relations,
+        scope: Scope::new(functions),
+    };
     let distinct = reader.check_clauses(node)?;
     let mut from = node.get("from_table").cloned().unwrap_or_default();
     reader.join(parser, &mut from)?;
@@ -65,35 +69,82 @@ pub fn read(
         for mut tree in reader.scope.expand(tree)? {
             reader.scope.check(&mut tree)?;
             reader.scope.name(&tree);
-            listed.push(Item { is_aggregate: reader.scope.has_aggregate(&tree), tree });
+            listed.push(Item {
+                is_aggregate: reader.scope.has_aggregate(&tree),
+                tree,
+            });
         }
     }
     let clause = |name: &str| node.get(name).filter(|tree| !tree.is_null()).cloned();
     let (mut filter, mut having) = (clause("where_clause"), clause("having"));
-    filter.iter_mut().try_for_each(|tree| reader.scope.check(tree))?;
+    filter
+        .iter_mut()
+        .try_for_each(|tree| reader.scope.check(tree))?;
     let grouping = reader.grouping(node, &listed, having.is_some(), distinct)?;
     if let (Some(having), Grouping::By(keys)) = (&mut having, &grouping) {
-        let keys = keys.iter().map(|index| normalized(&listed[*index].tree)).collect();
-        reader.scope.check_having(having, &Groups { keys, by_all: groups_by_all(node) })?;
+        let keys = keys
+            .iter()
+            .map(|index| normalized(&listed[*index].tree))
+            .collect();
+        reader.scope.check_having(
+            having,
+            &Groups {
+                keys,
+                by_all: groups_by_all(node),
+            },
+        )?;
     }
     // Strings that are equal under a collation would be grouped in some statements only.
-    if let Some(tree) = listed.iter().map(|item| &item.tree).chain(&having).find(|tree| has_collation(tree)) {
+    if let Some(tree) = listed
+        .iter()
+        .map(|item| &item.tree)
+        .chain(&having)
+        .find(|tree| has_collation(tree))
+    {
         return Err(PlanError::not_incremental(STORED_COLLATION, tree));
     }
     let conditions: Vec<&Json> = join_conditions(&from).into_iter().chain(&filter).collect();
-    let is_cross_join =
-        !reader.scope.is_connected(&conditions) && reader.scope.tables.iter().any(|table| table.size != Size::OneRow);
+    let is_cross_join = !reader.scope.is_connected(&conditions)
+        && reader
+            .scope
+            .tables
+            .iter()
+            .any(|table| table.size != Size::OneRow);
     if !is_cross_join && reader.scope.sources.len() > 2 {
-        filter.iter_mut().chain([&mut from]).try_for_each(|tree| reader.hide_inequalities(parser, tree))?;
+        filter
+            .iter_mut()
+            .chain([&mut from])
+            .try_for_each(|tree| reader.hide_inequalities(parser, tree))?;
     }
-    let (filter, filter_tree) = (filter.as_ref().map(|tree| parser.expression(tree)).transpose()?, filter);
+    let (filter, filter_tree) = (
+        filter
+            .as_ref()
+            .map(|tree| parser.expression(tree))
+            .transpose()?,
+        filter,
+    );
     let (from, from_tree, sources) = (parser.tables(&from)?, from, reader.scope.sources);
-    Ok(Select { sources, from, filter, from_tree, filter_tree, items: listed, grouping, having, is_cross_join })
+    Ok(Select {
+        sources,
+        from,
+        filter,
+        from_tree,
+        filter_tree,
+        items: listed,
+        grouping,
+        having,
+        is_cross_join,
+    })
 }
 
 fn join_conditions(from: &Json) -> Vec<&Json> {
     match text(from, "type") {
-        "JOIN" => [join_conditions(&from["left"]), join_conditions(&from["right"]), vec![&from["condition"]]].concat(),
+        "JOIN" => [
+            join_conditions(&from["left"]),
+            join_conditions(&from["right"]),
+            vec![&from["condition"]],
+        ]
+        .concat(),
         _ => Vec::new(),
     }
 }
@@ -111,14 +162,21 @@ impl Reader<'_> {
     /// Rejects clauses that make a row depend on other groups. Returns true for SELECT DISTINCT.
     fn check_clauses(&self, node: &Json) -> PlanResult<bool> {
         let is_distinct = |modifier: &Json| {
-            text(modifier, "type") == "DISTINCT_MODIFIER" && items(modifier, "distinct_on_targets").is_empty()
+            text(modifier, "type") == "DISTINCT_MODIFIER"
+                && items(modifier, "distinct_on_targets").is_empty()
         };
         let modifiers = items(node, "modifiers");
         let is_plain = items(&node["cte_map"], "map").is_empty()
             && modifiers.iter().all(is_distinct)
-            && ["qualify", "sample"].iter().all(|field| node[field].is_null())
+            && ["qualify", "sample"]
+                .iter()
+                .all(|field| node[field].is_null())
             && items(node, "group_sets").len() <= 1;
-        if is_plain { Ok(!modifiers.is_empty()) } else { Err(PlanError::needs_steps()) }
+        if is_plain {
+            Ok(!modifiers.is_empty())
+        } else {
+            Err(PlanError::needs_steps())
+        }
     }
 
     /// Records the sources in a node of the FROM clause, and replaces them with placeholders.
@@ -142,11 +200,21 @@ impl Reader<'_> {
                 let mut keys = Vec::new();
                 for name in items(node, "using_columns").iter().filter_map(Json::as_str) {
                     // USING ignores tables that a comma separates from the join.
-                    let find = |from: usize, to: usize| (from..to).find(|index| self.scope.tables[*index].has(name));
-                    if let (Some(left), Some(right)) = (find(first, before), find(before, self.scope.tables.len())) {
+                    let find = |from: usize, to: usize| {
+                        (from..to).find(|index| self.scope.tables[*index].has(name))
+                    };
+                    if let (Some(left), Some(right)) =
+                        (find(first, before), find(before, self.scope.tables.len()))
+                    {
                         let side = |index: usize| column(&[&self.scope.sources[index].alias, name]);
-                        keys.push(Equality { source: left, sides: [side(left), side(right)], is_null_safe: false });
-                        self.scope.merged.push((name.to_ascii_lowercase(), left, right));
+                        keys.push(Equality {
+                            source: left,
+                            sides: [side(left), side(right)],
+                            is_null_safe: false,
+                        });
+                        self.scope
+                            .merged
+                            .push((name.to_ascii_lowercase(), left, right));
                     }
                 }
                 if let Some(condition) = node.get_mut("condition").filter(|tree| !tree.is_null()) {
@@ -171,8 +239,17 @@ impl Reader<'_> {
         if alias.is_empty() || self.scope.sources_of(&node["function"]).is_empty() {
             return Err(PlanError::needs_steps());
         }
-        self.scope.sources.push(FromItem { table: String::new(), alias, outer_join: None });
-        self.scope.tables.push(Relation { name: String::new(), columns, from: None, size: Size::Table });
+        self.scope.sources.push(FromItem {
+            table: String::new(),
+            alias,
+            outer_join: None,
+        });
+        self.scope.tables.push(Relation {
+            name: String::new(),
+            columns,
+            from: None,
+            size: Size::Table,
+        });
         Ok(())
     }
 
@@ -180,7 +257,9 @@ impl Reader<'_> {
         let name = text(node, "table_name").to_string();
         let relation = (self.relations)(&name)
             .ok_or_else(|| PlanError::invalid(format!("{name} is no table of the mirror"), node))?;
-        let plain = ["sample", "at_clause"].iter().all(|field| node.get(field).is_none_or(Json::is_null));
+        let plain = ["sample", "at_clause"]
+            .iter()
+            .all(|field| node.get(field).is_none_or(Json::is_null));
         if !plain || !items(node, "column_name_alias").is_empty() {
             return Err(PlanError::needs_steps());
         }
@@ -191,7 +270,11 @@ impl Reader<'_> {
         let placeholder = format!("{PLACEHOLDER}{}", self.scope.sources.len());
         node["alias"] = Json::from(alias.as_str());
         rename_tables(node, &mut |_, _, _| Ok(Some(placeholder.clone())))?;
-        self.scope.sources.push(FromItem { table: relation.name.clone(), alias, outer_join: None });
+        self.scope.sources.push(FromItem {
+            table: relation.name.clone(),
+            alias,
+            outer_join: None,
+        });
         self.scope.tables.push(relation);
         Ok(())
     }
@@ -203,9 +286,14 @@ impl Reader<'_> {
         let table = |side: &str| self.scope.only_source(&tree[side]);
         match text(tree, "type") {
             "JOIN" => {
-                let parts: &[&str] =
-                    if text(tree, "join_type") == "INNER" { &["left", "right", "condition"] } else { &["left"] };
-                parts.iter().try_for_each(|part| self.hide_inequalities(parser, &mut tree[*part]))?;
+                let parts: &[&str] = if text(tree, "join_type") == "INNER" {
+                    &["left", "right", "condition"]
+                } else {
+                    &["left"]
+                };
+                parts
+                    .iter()
+                    .try_for_each(|part| self.hide_inequalities(parser, &mut tree[*part]))?;
             }
             "CONJUNCTION_AND" => {
                 for part in tree["children"].as_array_mut().into_iter().flatten() {
@@ -214,9 +302,12 @@ impl Reader<'_> {
             }
             "COMPARE_EQUAL" | "COMPARE_NOT_DISTINCT_FROM" => {}
             _ if text(tree, "class") == "COMPARISON"
-                && table("left").zip(table("right")).is_some_and(|(left, right)| left != right) =>
+                && table("left")
+                    .zip(table("right"))
+                    .is_some_and(|(left, right)| left != right) =>
             {
-                let mut hidden = parser.read("SELECT coalesce(NULL, false)")?["node"]["select_list"][0].take();
+                let mut hidden =
+                    parser.read("SELECT coalesce(NULL, false)")?["node"]["select_list"][0].take();
                 hidden["children"][0] = tree.take();
                 *tree = hidden;
             }
@@ -228,14 +319,17 @@ impl Reader<'_> {
     /// Collects the equalities between the source at `index` and a single earlier source.
     fn equalities(&self, condition: &Json, index: usize, keys: &mut Vec<Equality>) {
         match text(condition, "type") {
-            "CONJUNCTION_AND" => {
-                items(condition, "children").iter().for_each(|part| self.equalities(part, index, keys))
-            }
+            "CONJUNCTION_AND" => items(condition, "children")
+                .iter()
+                .for_each(|part| self.equalities(part, index, keys)),
             // Keys are looked up without the collation, which would miss matches.
-            comparison @ ("COMPARE_EQUAL" | "COMPARE_NOT_DISTINCT_FROM") if !has_collation(condition) => {
+            comparison @ ("COMPARE_EQUAL" | "COMPARE_NOT_DISTINCT_FROM")
+                if !has_collation(condition) =>
+            {
                 let (left, right) = (&condition["left"], &condition["right"]);
                 for (outer, inner) in [(left, right), (right, left)] {
-                    if let (Some(source), Some(joined)) = (self.scope.only_source(outer), self.scope.only_source(inner))
+                    if let (Some(source), Some(joined)) =
+                        (self.scope.only_source(outer), self.scope.only_source(inner))
                         && source < index
                         && joined == index
                     {
@@ -251,7 +345,13 @@ impl Reader<'_> {
         }
     }
 
-    fn grouping(&self, node: &Json, listed: &[Item], having: bool, distinct: bool) -> PlanResult<Grouping> {
+    fn grouping(
+        &self,
+        node: &Json,
+        listed: &[Item],
+        having: bool,
+        distinct: bool,
+    ) -> PlanResult<Grouping> {
         let expressions = items(node, "group_expressions");
         let all = groups_by_all(node);
         let has_aggregate = listed.iter().any(|item| item.is_aggregate);
@@ -264,8 +364,10 @@ impl Reader<'_> {
         }
         if all {
             // Constants are not keys: with only constants there is one group, even without rows.
-            let is_key =
-                |index: &usize| !listed[*index].is_aggregate && !self.scope.sources_of(&listed[*index].tree).is_empty();
+            let is_key = |index: &usize| {
+                !listed[*index].is_aggregate
+                    && !self.scope.sources_of(&listed[*index].tree).is_empty()
+            };
             let keys: Vec<usize> = (0..listed.len()).filter(is_key).collect();
             if keys.is_empty() && !has_aggregate {
                 return Err(PlanError::needs_steps());
@@ -277,14 +379,17 @@ impl Reader<'_> {
         }
         let mut keys = Vec::new();
         for expression in expressions {
-            let position =
-                ordinal(expression).filter(|index| (1..=listed.len()).contains(index)).map(|index| index - 1);
+            let position = ordinal(expression)
+                .filter(|index| (1..=listed.len()).contains(index))
+                .map(|index| index - 1);
             let mut resolved = expression.clone();
             let index = match position {
                 Some(index) => Some(index),
                 None => {
                     self.scope.check(&mut resolved)?;
-                    listed.iter().position(|item| normalized(&item.tree) == normalized(&resolved))
+                    listed
+                        .iter()
+                        .position(|item| normalized(&item.tree) == normalized(&resolved))
                 }
             };
             let index = index.ok_or_else(PlanError::needs_steps)?;
@@ -300,7 +405,9 @@ impl Reader<'_> {
 pub fn ordinal(expression: &Json) -> Option<usize> {
     let (value, literal) = (&expression["value"], &expression["literal"]);
     match text(expression, "class") {
-        "CONSTANT" if value["type"]["id"] == "INTEGER" => usize::try_from(value["value"].as_u64()?).ok(),
+        "CONSTANT" if value["type"]["id"] == "INTEGER" => {
+            usize::try_from(value["value"].as_u64()?).ok()
+        }
         "CONSTANT" if literal["kind"] == "INTEGER" => text(literal, "text").parse().ok(),
         _ => None,
     }

@@ -14,12 +14,18 @@ pub fn text<'t>(node: &'t Json, field: &str) -> &'t str {
 
 /// Returns an array field, or an empty slice.
 pub fn items<'t>(node: &'t Json, field: &str) -> &'t [Json] {
-    node.get(field).and_then(Json::as_array).map_or(&[], Vec::as_slice)
+    node.get(field)
+        .and_then(Json::as_array)
+        .map_or(&[], Vec::as_slice)
 }
 
 /// Returns the items of an array, or the values of an object.
 pub fn children(tree: &Json) -> impl Iterator<Item = &Json> {
-    tree.as_array().into_iter().flatten().chain(tree.as_object().into_iter().flat_map(|fields| fields.values()))
+    tree.as_array().into_iter().flatten().chain(
+        tree.as_object()
+            .into_iter()
+            .flat_map(|fields| fields.values()),
+    )
 }
 
 /// Like [`children`], for editing them.
@@ -34,14 +40,20 @@ pub fn children_mut(tree: &mut Json) -> Box<dyn Iterator<Item = &mut Json> + '_>
 pub fn arguments(node: &Json) -> Vec<&Json> {
     match node.get("children").and_then(Json::as_array) {
         Some(children) => children.iter().collect(),
-        None => items(node, "arguments").iter().filter_map(|argument| argument.get("expression")).collect(),
+        None => items(node, "arguments")
+            .iter()
+            .filter_map(|argument| argument.get("expression"))
+            .collect(),
     }
 }
 
 pub fn argument_mut(call: &mut Json, index: usize) -> Option<&mut Json> {
     match call.get("children") {
         Some(_) => call.get_mut("children")?.get_mut(index),
-        None => call.get_mut("arguments")?.get_mut(index)?.get_mut("expression"),
+        None => call
+            .get_mut("arguments")?
+            .get_mut(index)?
+            .get_mut("expression"),
     }
 }
 
@@ -54,9 +66,15 @@ pub fn rewrite_method_calls(tree: &mut Json) {
 }
 
 fn rewrite_method_call(call: &mut Json) {
-    let names: Vec<&str> =
-        [text(call, "catalog"), text(call, "schema")].into_iter().filter(|name| !name.is_empty()).collect();
-    let has_functions = |name: &&str| ["system", "main", "pg_catalog"].iter().any(|own| own.eq_ignore_ascii_case(name));
+    let names: Vec<&str> = [text(call, "catalog"), text(call, "schema")]
+        .into_iter()
+        .filter(|name| !name.is_empty())
+        .collect();
+    let has_functions = |name: &&str| {
+        ["system", "main", "pg_catalog"]
+            .iter()
+            .any(|own| own.eq_ignore_ascii_case(name))
+    };
     if names.iter().all(has_functions) {
         return;
     }
@@ -73,19 +91,32 @@ fn rewrite_method_call(call: &mut Json) {
 
 /// Returns the operands of a set operation. DuckDB 1.5 has two, and 2.0 a list.
 pub fn operands(node: &Json) -> impl Iterator<Item = &Json> {
-    [&node["left"], &node["right"]].into_iter().filter(|side| !side.is_null()).chain(items(node, "children"))
+    [&node["left"], &node["right"]]
+        .into_iter()
+        .filter(|side| !side.is_null())
+        .chain(items(node, "children"))
 }
 
 /// Returns true for a call such as `struct_pack(a)`, which names a field after a column.
 pub fn has_unnamed_field(call: &Json) -> bool {
-    let is_unnamed = |field: &&Json| text(field, "class") == "COLUMN_REF" && text(field, "alias").is_empty();
-    ["struct_pack", "struct_insert", "struct_update", "union_value"].contains(&text(call, "function_name"))
+    let is_unnamed =
+        |field: &&Json| text(field, "class") == "COLUMN_REF" && text(field, "alias").is_empty();
+    [
+        "struct_pack",
+        "struct_insert",
+        "struct_update",
+        "union_value",
+    ]
+    .contains(&text(call, "function_name"))
         && arguments(call).iter().any(is_unnamed)
 }
 
 /// Returns the aliases of all expressions in a tree.
 pub fn aliases(tree: &Json) -> Vec<&str> {
-    children(tree).flat_map(aliases).chain(tree.get("alias").and_then(Json::as_str)).collect()
+    children(tree)
+        .flat_map(aliases)
+        .chain(tree.get("alias").and_then(Json::as_str))
+        .collect()
 }
 
 /// Builds a column reference.
@@ -95,13 +126,19 @@ pub fn column(names: &[&str]) -> Json {
 
 /// Returns the first part of a qualified column reference.
 pub fn qualifier(column: &Json) -> Option<&str> {
-    let [first, _, ..] = items(column, "column_names") else { return None };
+    let [first, _, ..] = items(column, "column_names") else {
+        return None;
+    };
     first.as_str()
 }
 
 /// Returns the column references in a tree.
 pub fn columns(tree: &Json) -> Vec<&Json> {
-    if text(tree, "class") == "COLUMN_REF" { vec![tree] } else { children(tree).flat_map(columns).collect() }
+    if text(tree, "class") == "COLUMN_REF" {
+        vec![tree]
+    } else {
+        children(tree).flat_map(columns).collect()
+    }
 }
 
 /// Removes source offsets and the top-level alias, so that equal expressions compare equal.
@@ -131,7 +168,9 @@ pub fn rename_tables(node: &mut Json, each: Renaming<'_>) -> PlanResult<()> {
     }
     let prefix = [text(node, "catalog_name"), text(node, "schema_name")].join(".");
     let name = text(node, "table_name").to_string();
-    let Some(to) = each(prefix.trim_matches('.'), &name, node)? else { return Ok(()) };
+    let Some(to) = each(prefix.trim_matches('.'), &name, node)? else {
+        return Ok(());
+    };
     if text(node, "alias").is_empty() {
         node["alias"] = Json::from(name);
     }

@@ -65,14 +65,25 @@ impl AffectedKeys {
     }
 
     /// Reads the keys. Returns `None` if the relation is empty.
-    pub fn find(executor: &dyn Executor, relation: &Sql, types: Vec<Sql>) -> Result<Option<AffectedKeys>> {
-        let rows =
-            executor.query(&sql!("SELECT DISTINCT {} FROM {relation} LIMIT {}", texts(&types), MAX_LISTED + 1))?;
+    pub fn find(
+        executor: &dyn Executor,
+        relation: &Sql,
+        types: Vec<Sql>,
+    ) -> Result<Option<AffectedKeys>> {
+        let rows = executor.query(&sql!(
+            "SELECT DISTINCT {} FROM {relation} LIMIT {}",
+            texts(&types),
+            MAX_LISTED + 1
+        ))?;
         Ok(AffectedKeys::of(relation, types, &rows))
     }
 
     /// Like `find`, for weighted rows. Also sets `has_shrunk` and `may_remove` if there are few rows.
-    pub fn find_changed(executor: &dyn Executor, relation: &Sql, types: Vec<Sql>) -> Result<Option<AffectedKeys>> {
+    pub fn find_changed(
+        executor: &dyn Executor,
+        relation: &Sql,
+        types: Vec<Sql>,
+    ) -> Result<Option<AffectedKeys>> {
         let rows = executor.query(&sql!(
             "SELECT {}, w::VARCHAR FROM {relation} LIMIT {}",
             texts(&types),
@@ -83,11 +94,23 @@ impl AffectedKeys {
         }
         let mut grown: HashMap<&[Option<String>], i64> = HashMap::new();
         for (weight, keys) in rows.iter().filter_map(|row| row.split_last()) {
-            *grown.entry(keys).or_default() += weight.as_ref().and_then(|weight| weight.parse().ok()).unwrap_or(0);
+            *grown.entry(keys).or_default() += weight
+                .as_ref()
+                .and_then(|weight| weight.parse().ok())
+                .unwrap_or(0);
         }
         let has_shrunk = Some(grown.values().any(|grown| *grown < 0));
-        let may_remove = rows.iter().filter_map(|row| row.last()?.as_ref()).any(|weight| weight.starts_with('-'));
-        Ok(AffectedKeys::of(relation, types, &rows).map(|affected| AffectedKeys { has_shrunk, may_remove, ..affected }))
+        let may_remove = rows
+            .iter()
+            .filter_map(|row| row.last()?.as_ref())
+            .any(|weight| weight.starts_with('-'));
+        Ok(
+            AffectedKeys::of(relation, types, &rows).map(|affected| AffectedKeys {
+                has_shrunk,
+                may_remove,
+                ..affected
+            }),
+        )
     }
 
     fn of(relation: &Sql, types: Vec<Sql>, rows: &[TextRow]) -> Option<AffectedKeys> {
@@ -96,18 +119,33 @@ impl AffectedKeys {
         }
         let can_be_listed = rows.len() <= MAX_LISTED
             && types.iter().all(|data_type| round_trips(data_type))
-            && !rows.iter().flatten().flatten().any(|text| text.contains('\0'));
+            && !rows
+                .iter()
+                .flatten()
+                .flatten()
+                .any(|text| text.contains('\0'));
         let lists = can_be_listed.then(|| {
             let of_column = |(index, data_type): (usize, &Sql)| {
-                let mut values: Vec<&str> = rows.iter().filter_map(|row| row[index].as_deref()).collect();
+                let mut values: Vec<&str> = rows
+                    .iter()
+                    .filter_map(|row| row[index].as_deref())
+                    .collect();
                 values.sort_unstable();
                 values.dedup();
-                let values = values.into_iter().map(|value| value_literal(value, data_type));
-                (values.collect(), rows.iter().any(|row| row[index].is_none()))
+                let values = values
+                    .into_iter()
+                    .map(|value| value_literal(value, data_type));
+                (
+                    values.collect(),
+                    rows.iter().any(|row| row[index].is_none()),
+                )
             };
             types.iter().enumerate().map(of_column).collect()
         });
-        Some(AffectedKeys { lists, ..AffectedKeys::by_join(relation, types) })
+        Some(AffectedKeys {
+            lists,
+            ..AffectedKeys::by_join(relation, types)
+        })
     }
 
     /// Restricts conditions to the first column, so that DuckDB can use its index.
@@ -123,26 +161,34 @@ impl AffectedKeys {
             let numbers = numbers(values).filter(|_| self.types[0] == "BIGINT" && !has_null)?;
             KeyFilter::pays_in_lake(numbers.iter().copied()).then(|| register(numbers))?
         };
-        AffectedKeys { filter: filter(), ..self }
+        AffectedKeys {
+            filter: filter(),
+            ..self
+        }
     }
 
     /// Returns a cheap condition on the key expressions `texts` that matches at least these keys.
     pub fn pruning(&self, texts: &[Sql]) -> Sql {
         match self.filter.as_ref().zip(texts.first()) {
             Some((filter, first)) => filter.condition(first),
-            None => self.by_columns(texts, &|values| range(values).unwrap_or_else(|| list(values))),
+            None => self.by_columns(texts, &|values| {
+                range(values).unwrap_or_else(|| list(values))
+            }),
         }
     }
 
     /// `among` turns values into a predicate such as `IN (...)`.
     fn by_columns(&self, texts: &[Sql], among: &dyn Fn(&[Sql]) -> Sql) -> Sql {
-        let Some(lists) = &self.lists else { return Sql::new("true") };
-        let conditions =
-            texts.iter().zip(lists).map(|(text, (values, has_null))| match (values.as_slice(), has_null) {
+        let Some(lists) = &self.lists else {
+            return Sql::new("true");
+        };
+        let conditions = texts.iter().zip(lists).map(|(text, (values, has_null))| {
+            match (values.as_slice(), has_null) {
                 ([], _) => sql!("{text} IS NULL"),
                 (values, false) => sql!("{text} {}", among(values)),
                 (values, true) => sql!("({text} {} OR {text} IS NULL)", among(values)),
-            });
+            }
+        });
         all(conditions)
     }
 
@@ -152,10 +198,22 @@ impl AffectedKeys {
             return self.by_columns(texts, &list);
         }
         // The prefix keeps an unqualified name, as in a lambda, from resolving to these columns.
-        let names: Vec<Sql> = (0..self.types.len()).map(|index| sql!("_maniac_r{index}")).collect();
-        let renamed = names.iter().enumerate().map(|(index, name)| sql!(", r{index} AS {name}"));
-        let rows = sql!("SELECT 1 AS _maniac_one{} FROM {}", renamed.collect::<Sql>(), self.relation);
-        sql!("EXISTS (SELECT 1 FROM ({rows}) WHERE {})", same(&names, texts))
+        let names: Vec<Sql> = (0..self.types.len())
+            .map(|index| sql!("_maniac_r{index}"))
+            .collect();
+        let renamed = names
+            .iter()
+            .enumerate()
+            .map(|(index, name)| sql!(", r{index} AS {name}"));
+        let rows = sql!(
+            "SELECT 1 AS _maniac_one{} FROM {}",
+            renamed.collect::<Sql>(),
+            self.relation
+        );
+        sql!(
+            "EXISTS (SELECT 1 FROM ({rows}) WHERE {})",
+            same(&names, texts)
+        )
     }
 }
 
@@ -177,8 +235,14 @@ fn range(values: &[Sql]) -> Option<Sql> {
 
 /// Returns the select list that reads the keys as text.
 fn texts(types: &[Sql]) -> Sql {
-    let texts = (0..types.len()).map(|index| sql!("CAST(r{index} AS VARCHAR)")).collect::<Vec<_>>();
-    if texts.is_empty() { Sql::new("'all'") } else { texts.iter().joined(", ") }
+    let texts = (0..types.len())
+        .map(|index| sql!("CAST(r{index} AS VARCHAR)"))
+        .collect::<Vec<_>>();
+    if texts.is_empty() {
+        Sql::new("'all'")
+    } else {
+        texts.iter().joined(", ")
+    }
 }
 
 pub fn round_trips(data_type: &str) -> bool {
@@ -188,7 +252,9 @@ pub fn round_trips(data_type: &str) -> bool {
 /// Returns the literal for a value that DuckDB has cast to text.
 pub fn value_literal(value: &str, data_type: &Sql) -> Sql {
     match data_type.as_str() {
-        "BIGINT" | "INTEGER" | "SMALLINT" | "TINYINT" if let Ok(number) = value.parse::<i64>() => sql!("{number}"),
+        "BIGINT" | "INTEGER" | "SMALLINT" | "TINYINT" if let Ok(number) = value.parse::<i64>() => {
+            sql!("{number}")
+        }
         "VARCHAR" => literal(value),
         _ => sql!("CAST({} AS {data_type})", literal(value)),
     }
@@ -197,10 +263,17 @@ pub fn value_literal(value: &str, data_type: &Sql) -> Sql {
 /// Returns the conjunction of the conditions.
 pub fn all(conditions: impl Iterator<Item = Sql>) -> Sql {
     let conditions: Vec<Sql> = conditions.collect();
-    if conditions.is_empty() { Sql::new("true") } else { conditions.iter().joined(" AND ") }
+    if conditions.is_empty() {
+        Sql::new("true")
+    } else {
+        conditions.iter().joined(" AND ")
+    }
 }
 
 /// Returns the condition that two rows are equal, where NULL equals NULL.
 pub fn same(a: &[Sql], b: &[Sql]) -> Sql {
-    all(a.iter().zip(b).map(|(a, b)| sql!("{a} IS NOT DISTINCT FROM {b}")))
+    all(a
+        .iter()
+        .zip(b)
+        .map(|(a, b)| sql!("{a} IS NOT DISTINCT FROM {b}")))
 }

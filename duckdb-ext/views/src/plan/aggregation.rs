@@ -88,7 +88,11 @@ impl Aggregate {
     }
 
     fn as_double(&self) -> Sql {
-        if self.data_type == "DOUBLE" { sql!("({})", self.value()) } else { sql!("CAST({} AS DOUBLE)", self.value()) }
+        if self.data_type == "DOUBLE" {
+            sql!("({})", self.value())
+        } else {
+            sql!("CAST({} AS DOUBLE)", self.value())
+        }
     }
 
     pub fn is_extreme(&self) -> bool {
@@ -108,7 +112,10 @@ impl Aggregation {
     pub fn of_rows(columns: &[Column]) -> Aggregation {
         let positions = 0..columns.len();
         Aggregation {
-            keys: columns.iter().map(|column| column.data_type.clone()).collect(),
+            keys: columns
+                .iter()
+                .map(|column| column.data_type.clone())
+                .collect(),
             output: positions.clone().map(|index| sql!("k{index}")).collect(),
             positions: positions.collect(),
             parts: Vec::new(),
@@ -126,17 +133,29 @@ impl Aggregation {
         self.accumulators_with(target, &|name| sql!("d.{name}"))
     }
 
-    pub fn accumulators_with(&self, target: &Target, change_of: &dyn Fn(&Sql) -> Sql) -> Vec<Accumulator> {
+    pub fn accumulators_with(
+        &self,
+        target: &Target,
+        change_of: &dyn Fn(&Sql) -> Sql,
+    ) -> Vec<Accumulator> {
         let added = |name: Sql, term: Sql, total: Sql, data_type: &Sql| Accumulator {
             term: Some(term),
             is_reversible: true,
             data_type: stored_type(target, data_type).clone(),
-            total: sql!("CAST(coalesce({total}, 0) AS {})", stored_type(target, data_type)),
+            total: sql!(
+                "CAST(coalesce({total}, 0) AS {})",
+                stored_type(target, data_type)
+            ),
             merged: sql!("v.{name} + {}", change_of(&name)),
             is_unchanged: sql!("{name} = 0"),
             name,
         };
-        let mut state = vec![added(Sql::new("n"), Sql::new("1"), Sql::new("sum(w)"), &Sql::new("BIGINT"))];
+        let mut state = vec![added(
+            Sql::new("n"),
+            Sql::new("1"),
+            Sql::new("sum(w)"),
+            &Sql::new("BIGINT"),
+        )];
         for (index, part) in self.parts.iter().enumerate() {
             let value = part.value();
             if part.kind == AggregateKind::Count
@@ -144,16 +163,26 @@ impl Aggregation {
                 || part.kind == AggregateKind::Rows && part.filter.is_some()
             {
                 let counts = sql!("({value}) IS NOT NULL");
-                let (term, total) = (sql!("CASE WHEN {counts} THEN 1 END"), sql!("sum(w) FILTER (WHERE {counts})"));
+                let (term, total) = (
+                    sql!("CASE WHEN {counts} THEN 1 END"),
+                    sql!("sum(w) FILTER (WHERE {counts})"),
+                );
                 state.push(added(sql!("c{index}"), term, total, &Sql::new("BIGINT")));
             }
             if let Some(data_type) = sum_type(&part.data_type).filter(|_| part.is_summed()) {
-                let value = if data_type == "HUGEINT" { sql!("CAST({value} AS HUGEINT)") } else { value.clone() };
+                let value = if data_type == "HUGEINT" {
+                    sql!("CAST({value} AS HUGEINT)")
+                } else {
+                    value.clone()
+                };
                 let total = sql!("sum(CASE WHEN w > 0 THEN {value} ELSE -({value}) END)");
                 state.push(added(sql!("s{index}"), value, total, &data_type));
             }
             if part.is_float_sum() {
-                for (name, term) in ["h", "s", "l"].into_iter().zip(float_sum::parts(&part.as_double())) {
+                for (name, term) in ["h", "s", "l"]
+                    .into_iter()
+                    .zip(float_sum::parts(&part.as_double()))
+                {
                     state.push(added(
                         sql!("{name}{index}"),
                         term.clone(),
@@ -196,66 +225,140 @@ impl Aggregation {
     /// Returns the column list of CREATE TABLE. 128-bit numbers are not compressed, because
     /// decompressing them would dominate the time of an update.
     pub fn definition(&self, target: &Target) -> Sql {
-        let keys =
-            self.keys.iter().enumerate().map(|(index, data_type)| sql!("k{index} {}", stored_type(target, data_type)));
-        let state = self.accumulators(target).into_iter().map(|Accumulator { name, data_type, .. }| {
-            let is_large = data_type == "HUGEINT" || data_type.starts_with("DECIMAL(38,");
-            sql!("{name} {data_type}{}", if is_large { " USING COMPRESSION uncompressed" } else { "" })
-        });
+        let keys = self
+            .keys
+            .iter()
+            .enumerate()
+            .map(|(index, data_type)| sql!("k{index} {}", stored_type(target, data_type)));
+        let state = self.accumulators(target).into_iter().map(
+            |Accumulator {
+                 name, data_type, ..
+             }| {
+                let is_large = data_type == "HUGEINT" || data_type.starts_with("DECIMAL(38,");
+                sql!(
+                    "{name} {data_type}{}",
+                    if is_large {
+                        " USING COMPRESSION uncompressed"
+                    } else {
+                        ""
+                    }
+                )
+            },
+        );
         keys.chain(state).joined(", ")
     }
 
     /// Returns the query that aggregates the joined rows in `rows`.
     pub fn totals(&self, target: &Target, rows: &Sql) -> Sql {
-        self.select(rows, self.accumulators(target).iter().map(|state| sql!("{} AS {}", state.total, state.name)))
+        self.select(
+            rows,
+            self.accumulators(target)
+                .iter()
+                .map(|state| sql!("{} AS {}", state.total, state.name)),
+        )
     }
 
     fn select(&self, rows: &Sql, columns: impl Iterator<Item = Sql>) -> Sql {
         let keys: Vec<Sql> = (0..self.keys.len()).map(|index| sql!("r{index}")).collect();
-        let listed = keys.iter().enumerate().map(|(index, key)| sql!("{key} AS k{index}")).chain(columns);
-        let groups = if keys.is_empty() { Sql::default() } else { sql!(" GROUP BY {}", keys.iter().joined(", ")) };
+        let listed = keys
+            .iter()
+            .enumerate()
+            .map(|(index, key)| sql!("{key} AS k{index}"))
+            .chain(columns);
+        let groups = if keys.is_empty() {
+            Sql::default()
+        } else {
+            sql!(" GROUP BY {}", keys.iter().joined(", "))
+        };
         sql!("SELECT {} FROM {rows}{groups}", listed.joined(", "))
     }
 
     /// Returns the select list that derives keys `k0`, ... and results `a0`, ... from the state.
     pub fn values(&self) -> Sql {
         // A lake stores a HUGEINT as a DECIMAL, for which operators such as `//` differ.
-        let typed =
-            |name: Sql, data_type: &Sql| if data_type == "HUGEINT" { sql!("CAST({name} AS HUGEINT)") } else { name };
-        let aggregates = self.parts.iter().enumerate().map(|(index, part)| match part.kind {
-            AggregateKind::Rows if part.filter.is_none() => sql!("n AS a{index}"),
-            AggregateKind::Rows | AggregateKind::Count => sql!("c{index} AS a{index}"),
-            AggregateKind::Sum | AggregateKind::Average if part.is_float_sum() => {
-                let sum = float_sum::total(["h", "s", "l"].map(|name| sql!("{name}{index}")), &sql!("o{index}"));
-                let value = if part.kind == AggregateKind::Sum { sum } else { sql!("{sum} / c{index}") };
-                sql!("CASE WHEN c{index} > 0 THEN {value} END AS a{index}")
+        let typed = |name: Sql, data_type: &Sql| {
+            if data_type == "HUGEINT" {
+                sql!("CAST({name} AS HUGEINT)")
+            } else {
+                name
             }
-            AggregateKind::Sum => {
-                let sum = typed(sql!("s{index}"), &sum_type(&part.data_type).unwrap_or_default());
-                sql!("CASE WHEN c{index} > 0 THEN {sum} END AS a{index}")
-            }
-            AggregateKind::Average => sql!("q{index} AS a{index}"),
-            AggregateKind::Min | AggregateKind::Max => sql!("{} AS a{index}", typed(sql!("m{index}"), &part.data_type)),
-        });
-        let keys = self
-            .keys
+        };
+        let aggregates = self
+            .parts
             .iter()
             .enumerate()
-            .map(|(index, data_type)| sql!("{} AS k{index}", typed(sql!("k{index}"), data_type)));
+            .map(|(index, part)| match part.kind {
+                AggregateKind::Rows if part.filter.is_none() => sql!("n AS a{index}"),
+                AggregateKind::Rows | AggregateKind::Count => sql!("c{index} AS a{index}"),
+                AggregateKind::Sum | AggregateKind::Average if part.is_float_sum() => {
+                    let sum = float_sum::total(
+                        ["h", "s", "l"].map(|name| sql!("{name}{index}")),
+                        &sql!("o{index}"),
+                    );
+                    let value = if part.kind == AggregateKind::Sum {
+                        sum
+                    } else {
+                        sql!("{sum} / c{index}")
+                    };
+                    sql!("CASE WHEN c{index} > 0 THEN {value} END AS a{index}")
+                }
+                AggregateKind::Sum => {
+                    let sum = typed(
+                        sql!("s{index}"),
+                        &sum_type(&part.data_type).unwrap_or_default(),
+                    );
+                    sql!("CASE WHEN c{index} > 0 THEN {sum} END AS a{index}")
+                }
+                AggregateKind::Average => sql!("q{index} AS a{index}"),
+                AggregateKind::Min | AggregateKind::Max => {
+                    sql!("{} AS a{index}", typed(sql!("m{index}"), &part.data_type))
+                }
+            });
+        let keys =
+            self.keys.iter().enumerate().map(|(index, data_type)| {
+                sql!("{} AS k{index}", typed(sql!("k{index}"), data_type))
+            });
         let values = keys.chain(aggregates).collect::<Vec<_>>();
         // A view may have no columns but constants.
-        if values.is_empty() { Sql::new("n") } else { values.iter().joined(", ") }
+        if values.is_empty() {
+            Sql::new("n")
+        } else {
+            values.iter().joined(", ")
+        }
     }
 
     /// Returns the statement that merges the delta in `changes` into the backing table.
-    pub fn merge(&self, target: &Target, backing_table: &Sql, changes: &Sql, affected: &AffectedKeys) -> Sql {
+    pub fn merge(
+        &self,
+        target: &Target,
+        backing_table: &Sql,
+        changes: &Sql,
+        affected: &AffectedKeys,
+    ) -> Sql {
         let keys = self.key_names();
-        let of = |side: &'static str| keys.iter().map(|key| sql!("{side}.{key}")).collect::<Vec<_>>();
-        let same = sql!("{} AND {}", same(&of("v"), &of("d")), affected.pruning(&of("v")));
+        let of = |side: &'static str| {
+            keys.iter()
+                .map(|key| sql!("{side}.{key}"))
+                .collect::<Vec<_>>()
+        };
+        let same = sql!(
+            "{} AND {}",
+            same(&of("v"), &of("d")),
+            affected.pruning(&of("v"))
+        );
         let state = self.accumulators(target);
-        let idle = state.iter().map(|state| &state.is_unchanged).joined(" AND ");
-        let set = state.iter().map(|state| sql!("{} = {}", state.name, state.merged)).joined(", ");
-        let names: Vec<&Sql> = keys.iter().chain(state.iter().map(|state| &state.name)).collect();
+        let idle = state
+            .iter()
+            .map(|state| &state.is_unchanged)
+            .joined(" AND ");
+        let set = state
+            .iter()
+            .map(|state| sql!("{} = {}", state.name, state.merged))
+            .joined(", ");
+        let names: Vec<&Sql> = keys
+            .iter()
+            .chain(state.iter().map(|state| &state.name))
+            .collect();
         let new = names.iter().map(|name| sql!("d.{name}")).joined(", ");
         sql!(
             "MERGE INTO {backing_table} AS v USING (SELECT * FROM ({}) WHERE NOT ({idle})) AS d ON {same} \
@@ -267,7 +370,12 @@ impl Aggregation {
 
     /// Returns the types of the input values that are stored: keys, minimums and maximums.
     pub fn stored_input_types(&self) -> impl Iterator<Item = &Sql> {
-        self.keys.iter().chain(self.parts.iter().filter(|part| part.is_extreme()).map(|part| &part.data_type))
+        self.keys.iter().chain(
+            self.parts
+                .iter()
+                .filter(|part| part.is_extreme())
+                .map(|part| &part.data_type),
+        )
     }
 
     pub fn has_float_sums(&self) -> bool {
@@ -286,13 +394,20 @@ impl Aggregation {
         for (index, part) in self.parts.iter().enumerate() {
             if part.is_extreme() {
                 let ((aggregate, _, beyond), value) = (part.extreme(), part.value());
-                columns.push(sql!("{aggregate}({value}) FILTER (WHERE w > 0) AS m{index}"));
-                columns.push(sql!("{aggregate}({value}) FILTER (WHERE w < 0) AS g{index}"));
+                columns.push(sql!(
+                    "{aggregate}({value}) FILTER (WHERE w > 0) AS m{index}"
+                ));
+                columns.push(sql!(
+                    "{aggregate}({value}) FILTER (WHERE w < 0) AS g{index}"
+                ));
                 lost.push(sql!(
                     "d.g{index} {beyond} v.m{index} AND NOT coalesce(d.m{index} {beyond} d.g{index}, false)"
                 ));
             } else if part.is_float_sum() {
-                columns.push(sql!("count({}) FILTER (WHERE w < 0) AS g{index}", float_sum::outlier(&part.as_double())));
+                columns.push(sql!(
+                    "count({}) FILTER (WHERE w < 0) AS g{index}",
+                    float_sum::outlier(&part.as_double())
+                ));
                 lost.push(sql!("d.g{index} > 0"));
             }
         }
@@ -300,10 +415,22 @@ impl Aggregation {
             return None;
         }
         let keys = self.key_names();
-        let of = |side: &'static str| keys.iter().map(|key| sql!("{side}.{key}")).collect::<Vec<_>>();
+        let of = |side: &'static str| {
+            keys.iter()
+                .map(|key| sql!("{side}.{key}"))
+                .collect::<Vec<_>>()
+        };
         let same = same(&of("v"), &of("d"));
-        let listed = of("d").into_iter().enumerate().map(|(index, key)| sql!("{key} AS r{index}")).collect::<Vec<_>>();
-        let listed = if keys.is_empty() { Sql::new("1") } else { listed.iter().joined(", ") };
+        let listed = of("d")
+            .into_iter()
+            .enumerate()
+            .map(|(index, key)| sql!("{key} AS r{index}"))
+            .collect::<Vec<_>>();
+        let listed = if keys.is_empty() {
+            Sql::new("1")
+        } else {
+            listed.iter().joined(", ")
+        };
         Some(sql!(
             "SELECT {listed} FROM {backing_table} AS v JOIN ({}) AS d ON {same} WHERE {}",
             self.select(changes, columns.into_iter()),
@@ -314,10 +441,25 @@ impl Aggregation {
 
 /// Returns the type of a sum of this type, if the sum is exact.
 pub fn sum_type(data_type: &str) -> Option<Sql> {
-    const INTEGERS: [&str; 9] =
-        ["BOOLEAN", "TINYINT", "SMALLINT", "INTEGER", "BIGINT", "HUGEINT", "UTINYINT", "USMALLINT", "UINTEGER"];
-    match data_type.strip_prefix("DECIMAL(").and_then(|rest| rest.split_once(',')) {
-        Some((_, scale)) => Some(sql!("DECIMAL(38,{})", scale.strip_suffix(')')?.parse::<u8>().ok()?)),
+    const INTEGERS: [&str; 9] = [
+        "BOOLEAN",
+        "TINYINT",
+        "SMALLINT",
+        "INTEGER",
+        "BIGINT",
+        "HUGEINT",
+        "UTINYINT",
+        "USMALLINT",
+        "UINTEGER",
+    ];
+    match data_type
+        .strip_prefix("DECIMAL(")
+        .and_then(|rest| rest.split_once(','))
+    {
+        Some((_, scale)) => Some(sql!(
+            "DECIMAL(38,{})",
+            scale.strip_suffix(')')?.parse::<u8>().ok()?
+        )),
         None => INTEGERS.contains(&data_type).then(|| Sql::new("HUGEINT")),
     }
 }

@@ -23,12 +23,16 @@ const AVERAGE: &str = "_maniac_average";
 
 /// Registers that function. Fails if DuckDB rejects it.
 pub fn register_average(session: &Session) -> Result<()> {
-    register_row_function(session, AVERAGE, [Varchar, BigInt], |row| average(row.text(0), row.integer(1)))
+    register_row_function(session, AVERAGE, [Varchar, BigInt], |row| {
+        average(row.text(0), row.integer(1))
+    })
 }
 
 /// Returns the expression that averages values of an exact type, given their sum and count.
 pub fn average_expression(data_type: &Sql, sum: &Sql, count: &Sql) -> Sql {
-    let decimal = data_type.strip_prefix("DECIMAL(").and_then(|rest| rest.strip_suffix(')')?.split_once(','));
+    let decimal = data_type
+        .strip_prefix("DECIMAL(")
+        .and_then(|rest| rest.strip_suffix(')')?.split_once(','));
     // DuckDB averages 16-bit types in DOUBLE.
     let scale = match decimal {
         Some(("1" | "2" | "3" | "4", scale)) => scale.parse().ok(),
@@ -36,7 +40,9 @@ pub fn average_expression(data_type: &Sql, sum: &Sql, count: &Sql) -> Sql {
     };
     match scale.map(|scale| 10_u32.pow(scale)) {
         Some(unit) => {
-            sql!("CAST(CAST(({sum}) * {unit} AS HUGEINT) AS DOUBLE) / nullif(CAST({count} AS DOUBLE) * {unit}, 0)")
+            sql!(
+                "CAST(CAST(({sum}) * {unit} AS HUGEINT) AS DOUBLE) / nullif(CAST({count} AS DOUBLE) * {unit}, 0)"
+            )
         }
         None => sql!("{}(CAST({sum} AS VARCHAR), {count})", AVERAGE),
     }
@@ -44,20 +50,28 @@ pub fn average_expression(data_type: &Sql, sum: &Sql, count: &Sql) -> Sql {
 
 fn average(sum: &str, count: i64) -> std::result::Result<Option<f64>, &'static str> {
     let (whole, fraction) = sum.split_once('.').unwrap_or((sum, ""));
-    let digits = format!("{whole}{fraction}").parse().ok().zip(10_i128.checked_pow(fraction.len() as u32));
+    let digits = format!("{whole}{fraction}")
+        .parse()
+        .ok()
+        .zip(10_i128.checked_pow(fraction.len() as u32));
     let (sum, unit) = digits.ok_or("_maniac_average is an internal function")?;
     if count <= 0 {
         return Ok(None);
     }
     let unit: LongDouble = of_hugeint::<Double>(unit).convert(&mut false).value;
     let divisor = (LongDouble::from_i128(count.into()).value * unit).value;
-    let quotient: Double = (of_hugeint::<LongDouble>(sum) / divisor).value.convert(&mut false).value;
+    let quotient: Double = (of_hugeint::<LongDouble>(sum) / divisor)
+        .value
+        .convert(&mut false)
+        .value;
     Ok(Some(f64::from_bits(quotient.to_bits() as u64)))
 }
 
 /// DuckDB converts the two halves of 64 bits one by one, and rounds after each step.
 fn of_hugeint<F: Float>(number: i128) -> F {
-    let (upper, lower, of) = (number >> 64, i128::from(number as u64), |number| F::from_i128(number).value);
+    let (upper, lower, of) = (number >> 64, i128::from(number as u64), |number| {
+        F::from_i128(number).value
+    });
     let max = i128::from(u64::MAX);
     match upper {
         -1 => (-of(max - lower) - of(1)).value,

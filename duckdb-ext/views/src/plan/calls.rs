@@ -34,7 +34,12 @@ pub struct Calls<'f> {
 impl<'f> Calls<'f> {
     /// `keys` are the normalized trees of the GROUP BY expressions.
     pub fn new(functions: &'f Functions, keys: Vec<Json>) -> Calls<'f> {
-        Calls { functions, keys, found: Vec::new(), arguments: Vec::new() }
+        Calls {
+            functions,
+            keys,
+            found: Vec::new(),
+            arguments: Vec::new(),
+        }
     }
 
     /// Replaces group keys with columns `k0`, ... and aggregates with `a0`, ... Fails with the
@@ -82,9 +87,13 @@ impl<'f> Calls<'f> {
         if tree["export_state"] == json!(true) {
             return Err(format!("the state of {name} is not additive"));
         }
-        let kind = additive_kind(&name, values.len()).ok_or_else(|| format!("{name} is not additive"))?;
+        let kind =
+            additive_kind(&name, values.len()).ok_or_else(|| format!("{name} is not additive"))?;
         let mut position = |argument: &Json| {
-            let known = self.arguments.iter().position(|known| normalized(known) == normalized(argument));
+            let known = self
+                .arguments
+                .iter()
+                .position(|known| normalized(known) == normalized(argument));
             let index = known.unwrap_or_else(|| {
                 self.arguments.push(argument.clone());
                 self.arguments.len() - 1
@@ -92,24 +101,53 @@ impl<'f> Calls<'f> {
             self.keys.len() + index
         };
         let value = values.first().map(|value| position(value));
-        let filter = tree.get("filter").filter(|filter| !filter.is_null()).map(&mut position);
-        self.found.push((plain, Aggregate { kind, value, filter, data_type: Sql::default() }));
+        let filter = tree
+            .get("filter")
+            .filter(|filter| !filter.is_null())
+            .map(&mut position);
+        self.found.push((
+            plain,
+            Aggregate {
+                kind,
+                value,
+                filter,
+                data_type: Sql::default(),
+            },
+        ));
         Ok(self.found.len() - 1)
     }
 
     /// Builds the aggregation, or fails if a type has no exact sum. `types` describes the joined
     /// row. `output` and `having` are the expressions that `take` returned.
-    pub fn aggregation(self, types: &[Column], output: Vec<Sql>, having: Option<Sql>) -> Result<Aggregation, String> {
-        let keys = types.iter().take(self.keys.len()).map(|column| column.data_type.clone()).collect();
+    pub fn aggregation(
+        self,
+        types: &[Column],
+        output: Vec<Sql>,
+        having: Option<Sql>,
+    ) -> Result<Aggregation, String> {
+        let keys = types
+            .iter()
+            .take(self.keys.len())
+            .map(|column| column.data_type.clone())
+            .collect();
         let mut parts = Vec::new();
         for (_, mut part) in self.found {
-            part.data_type =
-                part.value.and_then(|index| types.get(index)).map_or(Sql::default(), |column| column.data_type.clone());
+            part.data_type = part
+                .value
+                .and_then(|index| types.get(index))
+                .map_or(Sql::default(), |column| column.data_type.clone());
             if part.is_summed() && !part.is_float_sum() && sum_type(&part.data_type).is_none() {
                 return Err(format!("values of {} have no exact sum", part.data_type));
             }
             parts.push(part);
         }
-        Ok(Aggregation { keys, positions: Vec::new(), parts, output, having, is_split: false })
+        Ok(Aggregation {
+            keys,
+            positions: Vec::new(),
+            parts,
+            output,
+            having,
+            is_split: false,
+        })
     }
 }

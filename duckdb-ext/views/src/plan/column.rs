@@ -21,6 +21,8 @@ pub fn stored_type<'k>(target: &Target, data_type: &'k Sql) -> &'k Sql {
 
 /// Returns a FROM item that has these columns, for finding the types of a query.
 pub fn null_row(columns: &[Column]) -> Sql {
-    let typed = columns.iter().map(|Column { name, data_type }| sql!("CAST(NULL AS {data_type}) AS {}", ident(name)));
+    let typed = columns
+        .iter()
+        .map(|Column { name, data_type }| sql!("CAST(NULL AS {data_type}) AS {}", ident(name)));
     sql!("(SELECT {})", typed.joined(", "))
 }

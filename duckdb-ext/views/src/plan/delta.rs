@@ -39,23 +39,40 @@ impl TableDelta<'_> {
     }
 
     fn columns_where(&self, is_wanted: impl Fn(&str) -> bool) -> Vec<Sql> {
-        self.table.output_columns().iter().filter(|(name, _)| is_wanted(name)).map(|(name, _)| ident(name)).collect()
+        self.table
+            .output_columns()
+            .iter()
+            .filter(|(name, _)| is_wanted(name))
+            .map(|(name, _)| ident(name))
+            .collect()
     }
 
     /// Returns the delta without the updates that leave the columns of `plan` as they are. The
     /// table's key must be unique.
     pub fn relevant_to(&self, plan: &StepPlan) -> Sql {
         let keys = self.table.key_columns().map(|column| ident(&column.name));
-        let compared = keys.chain(self.columns_where(|name| plan.reads_column(&self.table.name, name))).joined(", ");
-        sql!("(SELECT * FROM {} QUALIFY sum({WEIGHT}) OVER (PARTITION BY {compared}) <> 0)", self.delta)
+        let compared = keys
+            .chain(self.columns_where(|name| plan.reads_column(&self.table.name, name)))
+            .joined(", ");
+        sql!(
+            "(SELECT * FROM {} QUALIFY sum({WEIGHT}) OVER (PARTITION BY {compared}) <> 0)",
+            self.delta
+        )
     }
 
     /// Returns the condition that the row with the alias `row` is not in the delta.
     fn is_unchanged(&self, row: impl AsSql) -> Sql {
-        let equals = if self.table.key_is_rowid { "=" } else { "IS NOT DISTINCT FROM" };
+        let equals = if self.table.key_is_rowid {
+            "="
+        } else {
+            "IS NOT DISTINCT FROM"
+        };
         let keys = self.table.key_columns().map(|column| ident(&column.name));
         let same = all(keys.map(|key| sql!("_maniac_d.{key} {equals} {row}.{key}")));
-        sql!("NOT EXISTS (SELECT 1 FROM {} AS _maniac_d WHERE {same})", self.delta)
+        sql!(
+            "NOT EXISTS (SELECT 1 FROM {} AS _maniac_d WHERE {same})",
+            self.delta
+        )
     }
 
     /// Returns a subquery for the table before the change.
@@ -71,7 +88,9 @@ impl TableDelta<'_> {
 
     /// Returns the positions of the table in the join. A self-join has several.
     fn positions(&self, joined: &JoinedRows) -> Vec<usize> {
-        (0..joined.sources.len()).filter(|index| joined.sources[*index].table == self.table.name).collect()
+        (0..joined.sources.len())
+            .filter(|index| joined.sources[*index].table == self.table.name)
+            .collect()
     }
 
     /// Returns source `index` of the join while the delta is applied at `position`. Later
@@ -85,14 +104,28 @@ impl TableDelta<'_> {
 
     /// Returns the delta of the join for a position that is not the right side of a LEFT JOIN.
     fn query(&self, joined: &JoinedRows, position: usize) -> Sql {
-        let table = |index| if index == position { self.delta.clone() } else { self.table_at(joined, position, index) };
-        joined.select(&joined.columns(&sql!("{}.{WEIGHT}", ident(&joined.sources[position].alias))), &table, None)
+        let table = |index| {
+            if index == position {
+                self.delta.clone()
+            } else {
+                self.table_at(joined, position, index)
+            }
+        };
+        joined.select(
+            &joined.columns(&sql!("{}.{WEIGHT}", ident(&joined.sources[position].alias))),
+            &table,
+            None,
+        )
     }
 
     /// Returns the delta query of each position, or `None` if one is the right side of a LEFT JOIN.
     pub fn queries(&self, joined: &JoinedRows) -> Option<Vec<Sql>> {
-        let query =
-            |position: usize| joined.sources[position].outer_join.is_none().then(|| self.query(joined, position));
+        let query = |position: usize| {
+            joined.sources[position]
+                .outer_join
+                .is_none()
+                .then(|| self.query(joined, position))
+        };
         self.positions(joined).into_iter().map(query).collect()
     }
 
@@ -113,13 +146,18 @@ impl TableDelta<'_> {
                     // Filtering the right side of another LEFT JOIN would produce false NULL rows,
                     // so the condition then applies after the join.
                     let filters_after_join = joined.sources[outer_join.outer].outer_join.is_some();
-                    let condition =
-                        filters_after_join.then(|| sql!("EXISTS (SELECT 1 FROM {join_keys} WHERE {matches})"));
+                    let condition = filters_after_join
+                        .then(|| sql!("EXISTS (SELECT 1 FROM {join_keys} WHERE {matches})"));
                     let part = |sign: &'static str, weight: &'static str| {
                         let table = |index| match index {
-                            index if index == position => sql!("(SELECT * FROM {NEIGHBORS} WHERE {WEIGHT} {sign} 0)"),
+                            index if index == position => {
+                                sql!("(SELECT * FROM {NEIGHBORS} WHERE {WEIGHT} {sign} 0)")
+                            }
                             index if index == outer_join.outer && !filters_after_join => {
-                                sql!("(SELECT * FROM {} AS {outer} SEMI JOIN {join_keys} ON {matches})", table(index))
+                                sql!(
+                                    "(SELECT * FROM {} AS {outer} SEMI JOIN {join_keys} ON {matches})",
+                                    table(index)
+                                )
                             }
                             index => table(index),
                         };
@@ -138,7 +176,11 @@ impl TableDelta<'_> {
     fn collect_neighbors(&self, joined: &JoinedRows, outer_join: &OuterJoin, alias: &Sql) -> Sql {
         let (table, qualified) = (&self.table.name, |name: &Sql| sql!("{alias}.{name}"));
         let read = self.columns_where(|name| joined.reads_column(table, name));
-        let compared = self.columns_where(|name| joined.matches_by(table, name)).iter().map(qualified).joined(", ");
+        let compared = self
+            .columns_where(|name| joined.matches_by(table, name))
+            .iter()
+            .map(qualified)
+            .joined(", ");
         let (columns, own) = (read.iter().joined(", "), read.iter().map(qualified));
         sql!(
             "CREATE OR REPLACE TEMP TABLE {NEIGHBORS} AS SELECT DISTINCT ON ({compared}) {}, 0 AS {WEIGHT} \
@@ -154,13 +196,24 @@ impl TableDelta<'_> {
 
     /// Returns a subquery for the LEFT JOIN keys of the changed rows.
     fn join_keys(&self, outer_join: &OuterJoin, alias: &Sql) -> Sql {
-        let keys = outer_join.keys.iter().enumerate().map(|(index, (_, inner))| sql!("{inner} AS l{index}"));
-        sql!("(SELECT {} FROM {} AS {alias}) AS _maniac_l", keys.joined(", "), self.delta)
+        let keys = outer_join
+            .keys
+            .iter()
+            .enumerate()
+            .map(|(index, (_, inner))| sql!("{inner} AS l{index}"));
+        sql!(
+            "(SELECT {} FROM {} AS {alias}) AS _maniac_l",
+            keys.joined(", "),
+            self.delta
+        )
     }
 }
 
 /// Returns the condition that one `side` of a LEFT JOIN's equalities has the keys of a changed row.
-fn has_changed_keys(OuterJoin { keys, operator, .. }: &OuterJoin, side: fn(&(Sql, Sql)) -> &Sql) -> Sql {
+fn has_changed_keys(
+    OuterJoin { keys, operator, .. }: &OuterJoin,
+    side: fn(&(Sql, Sql)) -> &Sql,
+) -> Sql {
     keys.iter()
         .map(side)
         .enumerate()
@@ -170,7 +223,11 @@ fn has_changed_keys(OuterJoin { keys, operator, .. }: &OuterJoin, side: fn(&(Sql
 
 /// Returns the statement that appends `rows` to `DELTA`, or creates it if `is_new`.
 pub fn append_delta(rows: &Sql, weight: i32, is_new: bool) -> Sql {
-    append(DELTA, &sql!("SELECT *, {weight} AS {WEIGHT} FROM {rows}"), is_new)
+    append(
+        DELTA,
+        &sql!("SELECT *, {weight} AS {WEIGHT} FROM {rows}"),
+        is_new,
+    )
 }
 
 fn append(table: &Sql, query: &Sql, is_new: bool) -> Sql {

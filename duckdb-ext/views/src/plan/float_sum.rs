@@ -32,7 +32,9 @@ pub fn parts(value: &Sql) -> [Sql; 3] {
 
 /// Returns the value if it is an outlier, and NULL otherwise. DuckDB sorts NaN above all numbers.
 pub fn outlier(value: &Sql) -> Sql {
-    sql!("CASE WHEN abs({value}) >= {SCALE} OR abs({value}) < {MIN_EXACT} AND {value} <> 0 THEN {value} END")
+    sql!(
+        "CASE WHEN abs({value}) >= {SCALE} OR abs({value}) < {MIN_EXACT} AND {value} <> 0 THEN {value} END"
+    )
 }
 
 /// Returns the sum as a DOUBLE, given the sums of the parts and of the outliers.

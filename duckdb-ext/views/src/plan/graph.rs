@@ -37,28 +37,60 @@ pub struct Projection {
 impl Graph {
     /// Returns the FROM item for the rows of the last step, in the view that users read.
     pub fn result(&self, target: &Target) -> Option<Sql> {
-        let Some(last) = self.on_read.last() else { return Some(ident(&self.steps.last()?.name)) };
+        let Some(last) = self.on_read.last() else {
+            return Some(ident(&self.steps.last()?.name));
+        };
         let table = |name: &str| match self.on_read.iter().any(|step| step.name == name) {
             true => ident(name),
             false => target.table_in_view(name),
         };
         let queries = self.on_read.iter().map(|HiddenStep { name, plan, .. }| {
-            sql!("{} AS ({})", ident(name), substitute_tables(&plan.query, &|index| table(&plan.reads[index])))
+            sql!(
+                "{} AS ({})",
+                ident(name),
+                substitute_tables(&plan.query, &|index| table(&plan.reads[index]))
+            )
         });
-        Some(sql!("(WITH {} FROM {})", queries.joined(", "), ident(&last.name)))
+        Some(sql!(
+            "(WITH {} FROM {})",
+            queries.joined(", "),
+            ident(&last.name)
+        ))
     }
 
     /// Returns the highest cost of a step, and a description that names such a step.
     pub fn summary(&self) -> (Cost, String) {
-        let count = if self.steps.len() == 1 { "1 step".to_string() } else { format!("{} steps", self.steps.len()) };
-        let cost = self.steps.iter().map(|step| step.plan.cost).max().unwrap_or(Cost::Change);
+        let count = if self.steps.len() == 1 {
+            "1 step".to_string()
+        } else {
+            format!("{} steps", self.steps.len())
+        };
+        let cost = self
+            .steps
+            .iter()
+            .map(|step| step.plan.cost)
+            .max()
+            .unwrap_or(Cost::Change);
         let quantity = match cost {
-            Cost::Change => return (cost, format!("it has {count}, whose cost follows the change")),
+            Cost::Change => {
+                return (
+                    cost,
+                    format!("it has {count}, whose cost follows the change"),
+                );
+            }
             Cost::Matches => "the matches of a join",
             Cost::Group => "the size of a group",
             Cost::Data => "the data",
         };
-        let step = self.steps.iter().take_while(|step| step.plan.cost != cost).count() + 1;
-        (cost, format!("it has {count}, and the cost of step {step} follows {quantity}"))
+        let step = self
+            .steps
+            .iter()
+            .take_while(|step| step.plan.cost != cost)
+            .count()
+            + 1;
+        (
+            cost,
+            format!("it has {count}, and the cost of step {step} follows {quantity}"),
+        )
     }
 }

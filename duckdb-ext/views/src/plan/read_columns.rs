@@ -10,11 +10,16 @@ impl StepPlan {
     pub fn reads_column(&self, table: &str, column: &str) -> bool {
         let computed = match &self.shape {
             Shape::Whole => return self.reads(table),
-            Shape::Groups { columns, clauses, .. } => columns.iter().chain([clauses]).collect(),
+            Shape::Groups {
+                columns, clauses, ..
+            } => columns.iter().chain([clauses]).collect(),
             _ => Vec::new(),
         };
         self.joined.iter().any(|joined| {
-            joined.reads_column(table, column) || computed.iter().any(|text| joined.names(text, table, column))
+            joined.reads_column(table, column)
+                || computed
+                    .iter()
+                    .any(|text| joined.names(text, table, column))
         })
     }
 }
@@ -23,7 +28,11 @@ impl JoinedRows {
     /// Returns false if the joined rows cannot depend on this column.
     pub fn reads_column(&self, table: &str, column: &str) -> bool {
         self.matches_by(table, column)
-            || self.row.iter().chain(&self.filter).any(|text| self.names(text, table, column))
+            || self
+                .row
+                .iter()
+                .chain(&self.filter)
+                .any(|text| self.names(text, table, column))
     }
 
     /// Returns false if no condition in the FROM clause depends on this column.
@@ -32,18 +41,26 @@ impl JoinedRows {
     }
 
     fn names(&self, text: &str, table: &str, column: &str) -> bool {
-        self.sources.iter().any(|source| source.table == table && names(text, &source.alias, column))
+        self.sources
+            .iter()
+            .any(|source| source.table == table && names(text, &source.alias, column))
     }
 }
 
 /// Returns true if `text` has `alias.column`, or `column` without a qualifier, as in USING.
 fn names(text: &str, alias: &str, column: &str) -> bool {
-    let [text, alias, column] = [text, alias, column].map(|text| text.replace('"', "").to_ascii_lowercase());
+    let [text, alias, column] =
+        [text, alias, column].map(|text| text.replace('"', "").to_ascii_lowercase());
     let is_word = |letter: char| letter.is_alphanumeric() || letter == '_';
     text.char_indices().any(|(start, _)| {
         let (before, rest) = text.split_at(start);
-        rest.strip_prefix(&column).is_some_and(|after| !after.starts_with(is_word))
-            && before.strip_suffix('.').map_or(!before.ends_with(is_word), |qualifier| qualifier.ends_with(&alias))
+        rest.strip_prefix(&column)
+            .is_some_and(|after| !after.starts_with(is_word))
+            && before
+                .strip_suffix('.')
+                .map_or(!before.ends_with(is_word), |qualifier| {
+                    qualifier.ends_with(&alias)
+                })
     }) || column.is_empty()
 }
 
@@ -53,7 +70,12 @@ mod tests {
 
     #[test]
     fn a_column_is_found_by_its_whole_name() {
-        for text in ["d.seen", "(\"D\".\"Seen\" + 1)", "d.seen.field", "USING (id, seen)"] {
+        for text in [
+            "d.seen",
+            "(\"D\".\"Seen\" + 1)",
+            "d.seen.field",
+            "USING (id, seen)",
+        ] {
             assert!(names(text, "d", "seen"), "{text}");
         }
         for text in ["r.seen", "d.seen_at", "d.last_seen"] {

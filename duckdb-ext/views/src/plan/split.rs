@@ -26,26 +26,51 @@ pub fn split(
     (joined, aggregation): (&JoinedRows, &Aggregation),
     (row, types): (&[&Json], &[Column]),
 ) -> PlanResult<Option<Vec<JoinedRows>>> {
-    let Some((last, others)) = select.sources.split_last() else { return Ok(None) };
+    let Some((last, others)) = select.sources.split_last() else {
+        return Ok(None);
+    };
     let keys = aggregation.keys.len();
     let adds_nothing = aggregation.parts.iter().all(|part| {
         (part.kind == AggregateKind::Count || part.is_summed())
-            && part.value.is_some_and(|index| is_null_without(row[index], last))
+            && part
+                .value
+                .is_some_and(|index| is_null_without(row[index], last))
     });
-    let mut read = row[..keys].iter().copied().chain(&select.filter_tree).flat_map(columns);
+    let mut read = row[..keys]
+        .iter()
+        .copied()
+        .chain(&select.filter_tree)
+        .flat_map(columns);
     let reads_others = read.all(|column| others.iter().any(|source| is_of(column, source)));
     if text(&select.from_tree, "join_type") != "LEFT" || !adds_nothing || !reads_others {
         return Ok(None);
     }
-    let mut outer =
-        JoinedRows { sources: others.to_vec(), from: parser.tables(&select.from_tree["left"])?, ..joined.clone() };
+    let mut outer = JoinedRows {
+        sources: others.to_vec(),
+        from: parser.tables(&select.from_tree["left"])?,
+        ..joined.clone()
+    };
     for (value, Column { data_type, .. }) in outer.row.iter_mut().zip(types).skip(keys) {
         *value = sql!("CAST(NULL AS {data_type})");
     }
     let mut from = select.from_tree.clone();
     from["join_type"] = "INNER".into();
-    let sources = [others, &[FromItem { outer_join: None, ..last.clone() }]].concat();
-    Ok(Some(vec![outer, JoinedRows { sources, from: parser.tables(&from)?, ..joined.clone() }]))
+    let sources = [
+        others,
+        &[FromItem {
+            outer_join: None,
+            ..last.clone()
+        }],
+    ]
+    .concat();
+    Ok(Some(vec![
+        outer,
+        JoinedRows {
+            sources,
+            from: parser.tables(&from)?,
+            ..joined.clone()
+        },
+    ]))
 }
 
 /// Returns true if the expression must be NULL when all columns of `source` are NULL.
@@ -54,7 +79,9 @@ fn is_null_without(tree: &Json, source: &FromItem) -> bool {
         "COLUMN_REF" => is_of(tree, source),
         "CAST" => is_null_without(&tree["child"], source),
         "FUNCTION" if ["+", "-", "*", "/", "//", "%"].contains(&text(tree, "function_name")) => {
-            arguments(tree).into_iter().any(|argument| is_null_without(argument, source))
+            arguments(tree)
+                .into_iter()
+                .any(|argument| is_null_without(argument, source))
         }
         _ => false,
     }

@@ -12,8 +12,9 @@ use maniac_sink::Target;
 pub const NET: &Sql = &Sql::new("temp.main._maniac_net");
 const REMOVED: &str = "(SELECT * FROM temp.main._maniac_net WHERE w < 0)";
 /// `NET`, expanded into rows of weight 1 or -1.
-pub const NET_EXPANDED: &Sql =
-    &Sql::new("(SELECT * REPLACE (sign(w) AS w) FROM (SELECT *, unnest(range(abs(w))) FROM temp.main._maniac_net))");
+pub const NET_EXPANDED: &Sql = &Sql::new(
+    "(SELECT * REPLACE (sign(w) AS w) FROM (SELECT *, unnest(range(abs(w))) FROM temp.main._maniac_net))",
+);
 /// The recomputed rows of some groups or of a whole step.
 pub const COMPUTED: &Sql = &Sql::new("temp.main._maniac_computed");
 /// The groups that have lost their minimum or maximum.
@@ -28,7 +29,8 @@ pub struct Statements<'v> {
 
 impl Statements<'_> {
     pub fn backing_table(&self) -> Sql {
-        self.target.table(&self.plan.backing_table(self.name, self.target))
+        self.target
+            .table(&self.plan.backing_table(self.name, self.target))
     }
 
     /// Returns the statements that create and fill the view.
@@ -38,7 +40,10 @@ impl Statements<'_> {
             _ => self.create_table(&self.backing_table(), &self.sorted(&self.all_rows())),
         };
         if let Some(output) = self.plan.output(self.name, self.target) {
-            statements.push(sql!("CREATE VIEW {} AS {output}", self.target.table(self.name)));
+            statements.push(sql!(
+                "CREATE VIEW {} AS {output}",
+                self.target.table(self.name)
+            ));
         }
         statements
     }
@@ -49,12 +54,17 @@ impl Statements<'_> {
         if let Shape::Aggregation(aggregation) = &plan.shape {
             return aggregation.totals(target, &sql!("({})", plan.rows(target)));
         }
-        let columns =
-            plan.columns.iter().map(|Column { name, data_type }| match (ident(name), stored_type(target, data_type)) {
+        let columns = plan.columns.iter().map(|Column { name, data_type }| {
+            match (ident(name), stored_type(target, data_type)) {
                 (name, stored) if stored == data_type && plan.partitions.is_none() => name,
                 (name, stored) => sql!("CAST({name} AS {stored}) AS {name}"),
-            });
-        sql!("SELECT {} FROM ({})", columns.joined(", "), plan.query(target))
+            }
+        });
+        sql!(
+            "SELECT {} FROM ({})",
+            columns.joined(", "),
+            plan.query(target)
+        )
     }
 
     /// Sorts a query for stored rows by their groups, which lets later updates skip row groups.
@@ -72,12 +82,20 @@ impl Statements<'_> {
         let create = match &self.plan.shape {
             // A lake must keep its schema cached during a DDL statement, so that statement is short.
             _ if self.target.lake => sql!("CREATE TABLE {table} AS FROM ({query}) LIMIT 0"),
-            Shape::Aggregation(aggregation) => sql!("CREATE TABLE {table} ({})", aggregation.definition(self.target)),
+            Shape::Aggregation(aggregation) => sql!(
+                "CREATE TABLE {table} ({})",
+                aggregation.definition(self.target)
+            ),
             _ => return vec![sql!("CREATE TABLE {table} AS {query}")],
         };
         let partitions = self.plan.partitions.iter().filter(|_| self.target.lake);
-        let partitions = partitions.map(|keys| sql!("ALTER TABLE {table} SET PARTITIONED BY ({keys})"));
-        [create].into_iter().chain(partitions).chain([sql!("INSERT INTO {table} {query}")]).collect()
+        let partitions =
+            partitions.map(|keys| sql!("ALTER TABLE {table} SET PARTITIONED BY ({keys})"));
+        [create]
+            .into_iter()
+            .chain(partitions)
+            .chain([sql!("INSERT INTO {table} {query}")])
+            .collect()
     }
 
     /// Returns the statements that propagate a table's delta into `changes`. With `is_new`, they
@@ -93,7 +111,9 @@ impl Statements<'_> {
 
     /// Returns the builder of the statements for LIMIT, if the step has that shape.
     pub fn top(&self) -> Option<Top<'_>> {
-        let Shape::Top { order, count } = &self.plan.shape else { return None };
+        let Shape::Top { order, count } = &self.plan.shape else {
+            return None;
+        };
         let order = substitute_tables(order, &|index| sql!("r{index}"));
         Some(Top {
             target: self.target,
@@ -108,8 +128,14 @@ impl Statements<'_> {
     /// Returns a FROM item with a WHERE clause for the affected rows of the view. `positions` are
     /// the indexes of the keys among its columns.
     pub fn affected_rows(&self, affected: &AffectedKeys, positions: &[usize]) -> Sql {
-        let keys = positions.iter().map(|position| sql!("v.{}", ident(&self.plan.columns[*position].name)));
-        sql!("{} AS v WHERE {}", self.target.table(self.name), affected.condition(&keys.collect::<Vec<_>>()))
+        let keys = positions
+            .iter()
+            .map(|position| sql!("v.{}", ident(&self.plan.columns[*position].name)));
+        sql!(
+            "{} AS v WHERE {}",
+            self.target.table(self.name),
+            affected.condition(&keys.collect::<Vec<_>>())
+        )
     }
 
     /// Returns the statements of an update for display, with joins instead of lists of keys.
@@ -117,16 +143,32 @@ impl Statements<'_> {
         let affected = |relation: &Sql| AffectedKeys::by_join(relation, self.key_types());
         match &self.plan.shape {
             Shape::Whole => Vec::new(),
-            Shape::Rows => vec![self.net(changes), self.delete_rows(&affected(NET)), self.insert_rows(NET)],
-            Shape::Groups { .. } => {
-                self.explain_rewrite(&self.group_rows(&affected(changes)), Some(&affected(changes)))
-            }
+            Shape::Rows => vec![
+                self.net(changes),
+                self.delete_rows(&affected(NET)),
+                self.insert_rows(NET),
+            ],
+            Shape::Groups { .. } => self.explain_rewrite(
+                &self.group_rows(&affected(changes)),
+                Some(&affected(changes)),
+            ),
             Shape::Top { .. } => self.top().map_or(Vec::new(), |top| {
-                [vec![top.effect(changes)], self.explain_rewrite(&top.merged(changes), None)].concat()
+                [
+                    vec![top.effect(changes)],
+                    self.explain_rewrite(&top.merged(changes), None),
+                ]
+                .concat()
             }),
             Shape::Aggregation(aggregation) => {
-                let merge = aggregation.merge(self.target, &self.backing_table(), changes, &affected(changes));
-                std::iter::once(merge).chain(self.delete_empty_groups(&affected(changes))).collect()
+                let merge = aggregation.merge(
+                    self.target,
+                    &self.backing_table(),
+                    changes,
+                    &affected(changes),
+                );
+                std::iter::once(merge)
+                    .chain(self.delete_empty_groups(&affected(changes)))
+                    .collect()
             }
         }
     }
@@ -141,7 +183,12 @@ impl Statements<'_> {
     pub fn key_types(&self) -> Vec<Sql> {
         match &self.plan.shape {
             Shape::Aggregation(aggregation) => aggregation.keys.clone(),
-            _ => self.plan.keys().into_iter().map(|index| self.plan.columns[index].data_type.clone()).collect(),
+            _ => self
+                .plan
+                .keys()
+                .into_iter()
+                .map(|index| self.plan.columns[index].data_type.clone())
+                .collect(),
         }
     }
 
@@ -149,7 +196,12 @@ impl Statements<'_> {
     fn own_keys(&self) -> Vec<Sql> {
         match &self.plan.shape {
             Shape::Aggregation(aggregation) => aggregation.key_names(),
-            _ => self.plan.keys().into_iter().map(|index| ident(&self.plan.columns[index].name)).collect(),
+            _ => self
+                .plan
+                .keys()
+                .into_iter()
+                .map(|index| ident(&self.plan.columns[index].name))
+                .collect(),
         }
     }
 
@@ -157,23 +209,46 @@ impl Statements<'_> {
     fn own_columns(&self) -> Vec<Sql> {
         match &self.plan.shape {
             Shape::Aggregation(aggregation) => {
-                let state = aggregation.accumulators(self.target).into_iter().map(|state| state.name);
+                let state = aggregation
+                    .accumulators(self.target)
+                    .into_iter()
+                    .map(|state| state.name);
                 aggregation.key_names().into_iter().chain(state).collect()
             }
-            _ => self.plan.columns.iter().map(|column| ident(&column.name)).collect(),
+            _ => self
+                .plan
+                .columns
+                .iter()
+                .map(|column| ident(&column.name))
+                .collect(),
         }
     }
 
     /// Returns the query that computes the stored rows of the affected groups.
     pub fn group_rows(&self, affected: &AffectedKeys) -> Sql {
-        let condition = |joined: &JoinedRows| affected.condition(&joined.row[..self.own_keys().len()]);
+        let condition =
+            |joined: &JoinedRows| affected.condition(&joined.row[..self.own_keys().len()]);
         match (&self.plan.shape, self.plan.joined.as_slice()) {
-            (Shape::Groups { columns, clauses, .. }, [joined]) => {
+            (
+                Shape::Groups {
+                    columns, clauses, ..
+                },
+                [joined],
+            ) => {
                 let current = |index: usize| self.target.table(&joined.sources[index].table);
-                sql!("{}{clauses}", joined.select(&columns.iter().joined(", "), &current, Some(&condition(joined))))
+                sql!(
+                    "{}{clauses}",
+                    joined.select(
+                        &columns.iter().joined(", "),
+                        &current,
+                        Some(&condition(joined))
+                    )
+                )
             }
             (Shape::Aggregation(aggregation), parts) => {
-                let rows = parts.iter().map(|joined| joined.rows(self.target, Some(&condition(joined))));
+                let rows = parts
+                    .iter()
+                    .map(|joined| joined.rows(self.target, Some(&condition(joined))));
                 aggregation.totals(self.target, &sql!("({})", rows.joined(" UNION ALL ")))
             }
             _ => unreachable!("only an aggregation or a single grouped join has groups"),
@@ -183,7 +258,11 @@ impl Statements<'_> {
     /// Returns a FROM item with a WHERE clause for the stored rows of `groups`, or for all rows.
     pub fn stored_groups(&self, groups: Option<&AffectedKeys>) -> Sql {
         // The names are qualified because the delta may have columns of the same names.
-        let own: Vec<Sql> = self.own_keys().iter().map(|name| sql!("v.{name}")).collect();
+        let own: Vec<Sql> = self
+            .own_keys()
+            .iter()
+            .map(|name| sql!("v.{name}"))
+            .collect();
         let condition = groups.map_or(Sql::new("true"), |groups| groups.condition(&own));
         sql!("{} AS v WHERE {condition}", self.backing_table())
     }
@@ -205,7 +284,10 @@ impl Statements<'_> {
 
     /// Returns the statement that deletes one copy of each row that a difference removes.
     pub fn delete_by_rowid(&self) -> Sql {
-        sql!("DELETE FROM {} WHERE rowid IN (SELECT place FROM {REMOVED})", self.backing_table())
+        sql!(
+            "DELETE FROM {} WHERE rowid IN (SELECT place FROM {REMOVED})",
+            self.backing_table()
+        )
     }
 
     /// Returns the statement that creates `DELTA` from `NET`, which must have the view's columns.
@@ -213,27 +295,53 @@ impl Statements<'_> {
         let column = |(index, Column { name, data_type }): (usize, &Column)| {
             sql!("CAST(r{index} AS {data_type}) AS {}", ident(name))
         };
-        let columns = self.plan.columns.iter().enumerate().map(column).joined(", ");
-        create_delta(&sql!("(SELECT {columns}, CAST(w AS INTEGER) AS {WEIGHT} FROM {NET_EXPANDED})"))
+        let columns = self
+            .plan
+            .columns
+            .iter()
+            .enumerate()
+            .map(column)
+            .joined(", ");
+        create_delta(&sql!(
+            "(SELECT {columns}, CAST(w AS INTEGER) AS {WEIGHT} FROM {NET_EXPANDED})"
+        ))
     }
 
     /// Returns a query that has a row if some group has lost rows. Checking first is worthwhile,
     /// because deleting empty groups in a lake takes as long as the rest of the update.
     pub fn shrunk_groups(&self, changes: &Sql) -> Sql {
-        let keys: Vec<Sql> = (0..self.key_types().len()).map(|index| sql!("r{index}")).collect();
-        let groups = if keys.is_empty() { Sql::default() } else { sql!(" GROUP BY {}", keys.iter().joined(", ")) };
+        let keys: Vec<Sql> = (0..self.key_types().len())
+            .map(|index| sql!("r{index}"))
+            .collect();
+        let groups = if keys.is_empty() {
+            Sql::default()
+        } else {
+            sql!(" GROUP BY {}", keys.iter().joined(", "))
+        };
         sql!("SELECT 'one' FROM {changes}{groups} HAVING sum(w) < 0 LIMIT 1")
     }
 
     /// Returns the statements that delete empty groups.
     pub fn delete_empty_groups(&self, affected: &AffectedKeys) -> Vec<Sql> {
         let keys = self.own_keys();
-        let delete_rows = sql!("DELETE FROM {} WHERE n = 0 AND {}", self.backing_table(), affected.pruning(&keys));
-        if keys.is_empty() { Vec::new() } else { vec![delete_rows] }
+        let delete_rows = sql!(
+            "DELETE FROM {} WHERE n = 0 AND {}",
+            self.backing_table(),
+            affected.pruning(&keys)
+        );
+        if keys.is_empty() {
+            Vec::new()
+        } else {
+            vec![delete_rows]
+        }
     }
 
     fn joined_columns(&self) -> Sql {
-        let columns = self.plan.joined.first().map_or(self.plan.columns.len(), |joined| joined.row.len());
+        let columns = self
+            .plan
+            .joined
+            .first()
+            .map_or(self.plan.columns.len(), |joined| joined.row.len());
         numbered("", columns).iter().joined(", ")
     }
 
@@ -248,7 +356,11 @@ impl Statements<'_> {
 
     /// Returns the statement that deletes one copy of a row per unit of negative weight.
     pub fn delete_rows(&self, affected: &AffectedKeys) -> Sql {
-        let own: Vec<Sql> = self.own_columns().iter().map(|name| sql!("v.{name}")).collect();
+        let own: Vec<Sql> = self
+            .own_columns()
+            .iter()
+            .map(|name| sql!("v.{name}"))
+            .collect();
         let net = numbered("d.", own.len());
         let backing_table = self.backing_table();
         sql!(
@@ -286,15 +398,27 @@ pub fn verification_query(target: &Target, name: &str, plan: &StepPlan) -> Sql {
     }
     let is_exact = |index: usize, data_type: &str| match &plan.shape {
         Shape::Rows | Shape::Top { .. } => true,
-        Shape::Aggregation(aggregation) if aggregation.has_float_sums() => aggregation.positions.contains(&index),
+        Shape::Aggregation(aggregation) if aggregation.has_float_sums() => {
+            aggregation.positions.contains(&index)
+        }
         _ if data_type.contains("DOUBLE") || data_type.contains("FLOAT") => false,
         Shape::Groups { columns, keys, .. } => {
             keys.contains(&index) || EXACT.iter().any(|call| columns[index].starts_with(call))
         }
         _ => true,
     };
-    let exact = plan.columns.iter().enumerate().filter(|(index, column)| is_exact(*index, &column.data_type));
-    let exact: Sql = exact.map(|(_, column)| sql!(", {}::VARCHAR", ident(&column.name))).collect();
+    let exact = plan
+        .columns
+        .iter()
+        .enumerate()
+        .filter(|(index, column)| is_exact(*index, &column.data_type));
+    let exact: Sql = exact
+        .map(|(_, column)| sql!(", {}::VARCHAR", ident(&column.name)))
+        .collect();
     let sum = |from: Sql| sql!("(SELECT [count(*), ifnull(sum(hash(0{exact})), 0)] FROM {from})");
-    sql!("SELECT ({} = {})::VARCHAR", sum(target.table(name)), sum(sql!("({})", plan.query(target))))
+    sql!(
+        "SELECT ({} = {})::VARCHAR",
+        sum(target.table(name)),
+        sum(sql!("({})", plan.query(target)))
+    )
 }

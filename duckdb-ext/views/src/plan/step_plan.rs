@@ -19,7 +19,8 @@ use maniac_model::sql::{AsSql, Joined, Sql, ident, sql};
 use maniac_sink::Target;
 
 /// The reason why a view or a step that depends on the current time has the class `Query`.
-pub const RUNS_ON_READ: &str = "it depends on the current time, so it stores no rows and runs each time it is read";
+pub const RUNS_ON_READ: &str =
+    "it depends on the current time, so it stores no rows and runs each time it is read";
 
 /// The maintenance strategy of a view, as shown to users.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -92,7 +93,11 @@ pub enum Shape {
     Rows,
     /// Each joined row is the key of a group or a partition, whose `columns` are recomputed.
     /// `clauses` follow WHERE in that query.
-    Groups { columns: Vec<Sql>, clauses: Sql, keys: Vec<usize> },
+    Groups {
+        columns: Vec<Sql>,
+        clauses: Sql,
+        keys: Vec<usize>,
+    },
     /// The first `count` joined rows are kept. `order` has a `PLACEHOLDER` for each column.
     Top { order: Sql, count: u64 },
     /// Joined rows consist of group keys and the arguments of additive aggregates.
@@ -133,34 +138,57 @@ pub fn substitute_tables(text: &Sql, table: &dyn Fn(usize) -> Sql) -> Sql {
 impl JoinedRows {
     /// Returns a query for the current joined rows that meet `condition`.
     pub fn rows(&self, target: &Target, condition: Option<&Sql>) -> Sql {
-        self.select(&self.columns("1"), &|index| target.table(&self.sources[index].table), condition)
+        self.select(
+            &self.columns("1"),
+            &|index| target.table(&self.sources[index].table),
+            condition,
+        )
     }
 
     /// Returns the select list: the columns `r0`, `r1`, ... and the weight `w`.
     pub fn columns(&self, weight: impl AsSql) -> Sql {
-        let columns = self.row.iter().enumerate().map(|(index, text)| sql!("{text} AS r{index}, "));
+        let columns = self
+            .row
+            .iter()
+            .enumerate()
+            .map(|(index, text)| sql!("{text} AS r{index}, "));
         sql!("{}{weight} AS w", columns.collect::<Sql>())
     }
 
     /// Returns a SELECT from the join, with an optional additional condition.
     pub fn select(&self, list: &Sql, table: &dyn Fn(usize) -> Sql, condition: Option<&Sql>) -> Sql {
         let filter = self.filter.iter().chain(condition).joined(" AND ");
-        let filter = if filter.is_empty() { filter } else { sql!(" WHERE {filter}") };
-        sql!("SELECT {list} {}{filter}", substitute_tables(&self.from, table))
+        let filter = if filter.is_empty() {
+            filter
+        } else {
+            sql!(" WHERE {filter}")
+        };
+        sql!(
+            "SELECT {list} {}{filter}",
+            substitute_tables(&self.from, table)
+        )
     }
 
     /// Returns true if the text of a condition mentions the column.
     pub fn joins_on(&self, table: &str, column: &str) -> bool {
         let mut sources = self.sources.iter().filter(|source| source.table == table);
         sources.any(|source| {
-            let from = format!("{} {}", self.from, self.filter.as_deref().unwrap_or_default()).replace('"', "");
-            from.contains(&format!("{}.{column}", source.alias)) || from.contains(&format!("USING ({column})"))
+            let from = format!(
+                "{} {}",
+                self.from,
+                self.filter.as_deref().unwrap_or_default()
+            )
+            .replace('"', "");
+            from.contains(&format!("{}.{column}", source.alias))
+                || from.contains(&format!("USING ({column})"))
         })
     }
 
     /// Returns true if the table is the right side of a LEFT JOIN.
     fn is_optional(&self, table: &str) -> bool {
-        self.sources.iter().any(|source| source.table == table && source.outer_join.is_some())
+        self.sources
+            .iter()
+            .any(|source| source.table == table && source.outer_join.is_some())
     }
 }
 
@@ -186,12 +214,18 @@ impl StepPlan {
 
     /// Returns a query for all current joined rows.
     pub fn rows(&self, target: &Target) -> Sql {
-        self.joined.iter().map(|joined| joined.rows(target, None)).joined(" UNION ALL ")
+        self.joined
+            .iter()
+            .map(|joined| joined.rows(target, None))
+            .joined(" UNION ALL ")
     }
 
     /// Describes the view as an input table of other views.
     pub fn as_table(&self, name: &str) -> MirrorTable {
-        let column = |column: &Column| MirrorColumn { name: column.name.clone(), ..MirrorColumn::default() };
+        let column = |column: &Column| MirrorColumn {
+            name: column.name.clone(),
+            ..MirrorColumn::default()
+        };
         MirrorTable {
             source: String::new(),
             name: name.to_string(),
@@ -204,8 +238,17 @@ impl StepPlan {
 
     /// Describes the result to the planner of the steps and views that read it.
     pub fn as_relation(&self, name: &str, size: Size) -> Relation {
-        let columns = self.columns.iter().map(|column| column.name.clone()).collect();
-        Relation { name: name.to_string(), columns, from: Some(null_row(&self.columns)), size }
+        let columns = self
+            .columns
+            .iter()
+            .map(|column| column.name.clone())
+            .collect();
+        Relation {
+            name: name.to_string(),
+            columns,
+            from: Some(null_row(&self.columns)),
+            size,
+        }
     }
 
     /// Returns true if the result has a row for each group, or a limited number of rows.
@@ -233,14 +276,22 @@ impl StepPlan {
 
     /// Returns the key of the step's delta, which has all old and all new rows of each changed key.
     pub fn delta_keys(&self) -> Vec<usize> {
-        if self.is_aggregated() { self.keys() } else { (0..self.columns.len()).collect() }
+        if self.is_aggregated() {
+            self.keys()
+        } else {
+            (0..self.columns.len()).collect()
+        }
     }
 
     /// Returns the reason why the target cannot store one of the column types, if any.
     pub fn unsupported_type(&self, target: &Target) -> Option<&'static str> {
         let types: Vec<&Sql> = match &self.shape {
             Shape::Aggregation(aggregation) => aggregation.stored_input_types().collect(),
-            _ => self.columns.iter().map(|column| &column.data_type).collect(),
+            _ => self
+                .columns
+                .iter()
+                .map(|column| &column.data_type)
+                .collect(),
         };
         types
             .into_iter()
@@ -260,12 +311,16 @@ impl StepPlan {
     /// table directly.
     pub fn output(&self, name: &str, target: &Target) -> Option<Sql> {
         if self.class == Class::Query {
-            return Some(substitute_tables(&self.query, &|index| target.table_in_view(&self.reads[index])));
+            return Some(substitute_tables(&self.query, &|index| {
+                target.table_in_view(&self.reads[index])
+            }));
         }
         let columns = |texts: &mut dyn Iterator<Item = Sql>| {
             let output = texts
                 .zip(&self.columns)
-                .map(|(text, Column { name, data_type })| sql!("CAST({text} AS {data_type}) AS {}", ident(name)));
+                .map(|(text, Column { name, data_type })| {
+                    sql!("CAST({text} AS {data_type}) AS {}", ident(name))
+                });
             output.joined(", ")
         };
         // DuckDB resolves this name in the view's own schema, whatever the database's alias is.
@@ -273,12 +328,20 @@ impl StepPlan {
         match &self.shape {
             Shape::Aggregation(aggregation) => {
                 let listed = columns(&mut aggregation.output.iter().cloned());
-                let having = aggregation.having.as_ref().map_or(Sql::default(), |having| sql!(" WHERE {having}"));
-                Some(sql!("SELECT {listed} FROM (SELECT {} FROM {backing}){having}", aggregation.values()))
+                let having = aggregation
+                    .having
+                    .as_ref()
+                    .map_or(Sql::default(), |having| sql!(" WHERE {having}"));
+                Some(sql!(
+                    "SELECT {listed} FROM (SELECT {} FROM {backing}){having}",
+                    aggregation.values()
+                ))
             }
             Shape::Rows | Shape::Groups { .. } | Shape::Top { .. } | Shape::Whole => {
-                let changed =
-                    self.columns.iter().any(|column| stored_type(target, &column.data_type) != &column.data_type);
+                let changed = self
+                    .columns
+                    .iter()
+                    .any(|column| stored_type(target, &column.data_type) != &column.data_type);
                 let listed = || columns(&mut self.columns.iter().map(|column| ident(&column.name)));
                 changed.then(|| sql!("SELECT {} FROM {backing}", listed()))
             }
@@ -288,9 +351,13 @@ impl StepPlan {
     /// Plans whose state has a different layout or meaning get different names, so that a table
     /// of another plan is rebuilt.
     fn hidden_table_name(&self, name: &str) -> String {
-        let is_split = matches!(&self.shape, Shape::Aggregation(aggregation) if aggregation.is_split);
+        let is_split =
+            matches!(&self.shape, Shape::Aggregation(aggregation) if aggregation.is_split);
         let floats = if self.has_float_sums() { "float_" } else { "" };
-        format!("_maniac_{floats}{}_{name}", if is_split { "sums" } else { "view" })
+        format!(
+            "_maniac_{floats}{}_{name}",
+            if is_split { "sums" } else { "view" }
+        )
     }
 }
 
@@ -300,9 +367,10 @@ mod tests {
 
     #[test]
     fn placeholders_are_substituted() {
-        let filled = substitute_tables(&Sql::new("FROM _maniac_source_1 AS o JOIN _maniac_source_10 AS i"), &|index| {
-            sql!("<{index}>")
-        });
+        let filled = substitute_tables(
+            &Sql::new("FROM _maniac_source_1 AS o JOIN _maniac_source_10 AS i"),
+            &|index| sql!("<{index}>"),
+        );
         assert_eq!(filled, "FROM <1> AS o JOIN <10> AS i");
     }
 }

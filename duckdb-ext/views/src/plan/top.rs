@@ -39,7 +39,10 @@ impl Top<'_> {
 
     /// Returns a query that merges the added rows with the result.
     pub fn merged(&self, changes: &Sql) -> Sql {
-        self.first(&sql!("SELECT *, unnest(range(greatest(w, 1))) FROM {} WHERE w >= 0", self.candidates(changes)))
+        self.first(&sql!(
+            "SELECT *, unnest(range(greatest(w, 1))) FROM {} WHERE w >= 0",
+            self.candidates(changes)
+        ))
     }
 
     /// Returns a query that computes the result from the step's inputs.
@@ -48,6 +51,11 @@ impl Top<'_> {
     }
 
     fn first(&self, rows: &Sql) -> Sql {
-        sql!("SELECT {} FROM ({rows}) ORDER BY {} LIMIT {}", self.columns, self.order, self.count)
+        sql!(
+            "SELECT {} FROM ({rows}) ORDER BY {} LIMIT {}",
+            self.columns,
+            self.order,
+            self.count
+        )
     }
 }

@@ -17,14 +17,22 @@ pub struct Backoff {
 /// The first attempt is immediate. The delays of the others grow from 250 ms to a minute.
 impl Default for Backoff {
     fn default() -> Backoff {
-        Backoff { delay: Duration::ZERO, ..Backoff::new(Duration::from_millis(250), Duration::from_secs(60)) }
+        Backoff {
+            delay: Duration::ZERO,
+            ..Backoff::new(Duration::from_millis(250), Duration::from_secs(60))
+        }
     }
 }
 
 impl Backoff {
     /// Returns a backoff whose first delay is `min`.
     pub const fn new(min: Duration, max: Duration) -> Backoff {
-        Backoff { min, max, delay: min, due: None }
+        Backoff {
+            min,
+            max,
+            delay: min,
+            due: None,
+        }
     }
 
     /// Returns the current delay, and doubles the next one.
@@ -35,7 +43,9 @@ impl Backoff {
 
     /// Returns the delay after further doublings, for a caller that counts its failures itself.
     pub fn delay_after(&self, doublings: u32) -> Duration {
-        self.delay.saturating_mul(2_u32.saturating_pow(doublings)).min(self.max)
+        self.delay
+            .saturating_mul(2_u32.saturating_pow(doublings))
+            .min(self.max)
     }
 
     /// Schedules an attempt after the current delay, unless one is scheduled.
@@ -45,7 +55,8 @@ impl Backoff {
 
     /// Returns the time until the scheduled attempt.
     pub fn remaining(&self) -> Option<Duration> {
-        self.due.map(|due| due.saturating_duration_since(Instant::now()))
+        self.due
+            .map(|due| due.saturating_duration_since(Instant::now()))
     }
 
     /// Returns true, once, when the scheduled attempt is due. The delay then doubles.
@@ -80,17 +91,33 @@ mod tests {
 
     #[test]
     fn no_number_of_failures_overflows() {
-        for (doublings, expected) in [(0, 20), (1, 40), (7, 2560), (8, 5000), (32, 5000), (u32::MAX, 5000)] {
-            assert_eq!(between(20, 5000).delay_after(doublings).as_millis(), expected, "{doublings}");
+        for (doublings, expected) in [
+            (0, 20),
+            (1, 40),
+            (7, 2560),
+            (8, 5000),
+            (32, 5000),
+            (u32::MAX, 5000),
+        ] {
+            assert_eq!(
+                between(20, 5000).delay_after(doublings).as_millis(),
+                expected,
+                "{doublings}"
+            );
         }
-        assert_eq!(Backoff::new(Duration::MAX, Duration::MAX).delay_after(1), Duration::MAX);
+        assert_eq!(
+            Backoff::new(Duration::MAX, Duration::MAX).delay_after(1),
+            Duration::MAX
+        );
     }
 
     #[test]
     fn a_scheduled_attempt_is_due_once() {
         let hour = 3_600_000;
-        for (mut backoff, is_due, next_ms) in [(Backoff::default(), true, 250), (between(hour, 2 * hour), false, hour)]
-        {
+        for (mut backoff, is_due, next_ms) in [
+            (Backoff::default(), true, 250),
+            (between(hour, 2 * hour), false, hour),
+        ] {
             assert!(!backoff.take_due());
             backoff.schedule();
             assert_eq!([backoff.take_due(), backoff.take_due()], [is_due, false]);

@@ -55,6 +55,9 @@ mod tests {
 
     #[test]
     fn incremental_matches_one_shot() {
-        assert_eq!(Checksum::default().with(b"1234").with(b"56789").value(), checksum(b"123456789"));
+        assert_eq!(
+            Checksum::default().with(b"1234").with(b"56789").value(),
+            checksum(b"123456789")
+        );
     }
 }

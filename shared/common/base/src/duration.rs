@@ -20,15 +20,28 @@ pub fn parse(text: &str) -> Option<Duration> {
         // jiff accepts fractions only of hours and smaller units.
         let (number, unit) = text.split_at(text.trim_end_matches(char::is_alphabetic).len());
         let (whole, fraction) = number.trim_end().split_once('.')?;
-        let fraction = format!("0.{fraction}").parse().ok().filter(|part| *part < 1.0 && !whole.starts_with('-'))?;
-        Some(parse_span(&format!("{whole}{unit}"))? + parse_span(&format!("1{unit}"))?.mul_f64(fraction))
+        let fraction = format!("0.{fraction}")
+            .parse()
+            .ok()
+            .filter(|part| *part < 1.0 && !whole.starts_with('-'))?;
+        Some(
+            parse_span(&format!("{whole}{unit}"))?
+                + parse_span(&format!("1{unit}"))?.mul_f64(fraction),
+        )
     })
 }
 
 fn parse_span(text: &str) -> Option<Duration> {
     let span: Span = text.parse().ok()?;
-    let (years, months) = (u32::try_from(span.get_years()).ok()?, u32::try_from(span.get_months()).ok()?);
-    let rest = span.years(0).months(0).to_duration(SpanRelativeTo::days_are_24_hours()).ok()?;
+    let (years, months) = (
+        u32::try_from(span.get_years()).ok()?,
+        u32::try_from(span.get_months()).ok()?,
+    );
+    let rest = span
+        .years(0)
+        .months(0)
+        .to_duration(SpanRelativeTo::days_are_24_hours())
+        .ok()?;
     Some(YEAR * (years + months / 12) + MONTH * (months % 12) + Duration::try_from(rest).ok()?)
 }
 
@@ -37,16 +50,27 @@ fn parse_span(text: &str) -> Option<Duration> {
 /// # Errors
 /// Fails with a message that names the option if the text is invalid or less than `min`.
 pub fn parse_option(name: &str, text: &str, min: Duration) -> Result<Duration, String> {
-    parse(text).filter(|duration| *duration >= min).ok_or_else(|| {
-        let bound = if min.is_zero() { String::new() } else { format!(" of at least {}", format(min)) };
-        format!("{name} must be a duration{bound}, such as '1 minute'; got '{text}'")
-    })
+    parse(text)
+        .filter(|duration| *duration >= min)
+        .ok_or_else(|| {
+            let bound = if min.is_zero() {
+                String::new()
+            } else {
+                format!(" of at least {}", format(min))
+            };
+            format!("{name} must be a duration{bound}, such as '1 minute'; got '{text}'")
+        })
 }
 
 /// Formats a duration in the largest unit that divides its milliseconds, such as `90 minutes`.
 pub fn format(duration: Duration) -> String {
     let ms = duration.as_millis();
-    let units = [(u128::from(DAY_MS), "day"), (3_600_000, "hour"), (60_000, "minute"), (1000, "second")];
+    let units = [
+        (u128::from(DAY_MS), "day"),
+        (3_600_000, "hour"),
+        (60_000, "minute"),
+        (1000, "second"),
+    ];
     match units.into_iter().find(|(unit, _)| ms.is_multiple_of(*unit)) {
         _ if ms == 0 => "0 seconds".to_owned(),
         Some((unit, name)) if ms == unit => format!("1 {name}"),
@@ -77,7 +101,11 @@ mod tests {
             ("1000:00:00", "1000 hours"),
             ("1 year 2 months 3 days 18:00:00", "429 days"),
         ] {
-            assert_eq!(parse(text).map(format).as_deref(), Some(formatted), "{text}");
+            assert_eq!(
+                parse(text).map(format).as_deref(),
+                Some(formatted),
+                "{text}"
+            );
             assert_eq!(parse(formatted), parse(text), "{text}");
         }
     }
@@ -85,7 +113,17 @@ mod tests {
     #[test]
     fn invalid_durations_are_rejected() {
         let huge = "9223372036854775807 seconds";
-        for text in ["", "5", "1.5", "days", "-1 seconds", "-0.5 days", "1 month ago", "1.5e99 days", huge] {
+        for text in [
+            "",
+            "5",
+            "1.5",
+            "days",
+            "-1 seconds",
+            "-0.5 days",
+            "1 month ago",
+            "1.5e99 days",
+            huge,
+        ] {
             assert_eq!(parse(text), None, "{text}");
         }
         assert_eq!(

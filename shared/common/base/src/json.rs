@@ -31,11 +31,17 @@ pub fn push_json(out: &mut String, value: &Value<'_>) {
         Value::Null => out.push_str("null"),
         Value::Integer(number) => push(out, format_args!("{number}")),
         Value::Real(number) if number.is_finite() => push(out, format_args!("{number:?}")),
-        Value::Real(number) => out.push_str(if *number > 0.0 { "\"Infinity\"" } else { "\"-Infinity\"" }),
+        Value::Real(number) => out.push_str(if *number > 0.0 {
+            "\"Infinity\""
+        } else {
+            "\"-Infinity\""
+        }),
         Value::Text(text) => push_string(out, &String::from_utf8_lossy(text)),
         Value::Blob(bytes) => {
             out.push_str("\"x'");
-            bytes.iter().for_each(|byte| push(out, format_args!("{byte:02X}")));
+            bytes
+                .iter()
+                .for_each(|byte| push(out, format_args!("{byte:02X}")));
             out.push_str("'\"");
         }
     }
@@ -56,7 +62,8 @@ fn push_string(out: &mut String, text: &str) {
 }
 
 fn push(out: &mut String, arguments: std::fmt::Arguments<'_>) {
-    out.write_fmt(arguments).expect("writing to a string does not fail");
+    out.write_fmt(arguments)
+        .expect("writing to a string does not fail");
 }
 
 #[cfg(test)]

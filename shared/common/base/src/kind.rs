@@ -165,7 +165,10 @@ impl Kind {
     /// Splits the result of [`Kind::label`] into kind and message. Returns `None` for other text.
     pub fn split_label(text: &str) -> Option<(Kind, &str)> {
         let (name, message) = text.strip_prefix("maniac: ")?.split_once(": ")?;
-        CODES.iter().find(|codes| codes.name == name).map(|codes| (codes.kind, message))
+        CODES
+            .iter()
+            .find(|codes| codes.name == name)
+            .map(|codes| (codes.kind, message))
     }
 
     /// Classifies an operating system error.
@@ -193,12 +196,21 @@ mod tests {
 
     #[test]
     fn the_documented_table_is_this_one() {
-        let page = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../../../docs/reference/errors.md")).unwrap();
-        let rows: Vec<&str> =
-            page.lines().filter(|line| line.starts_with("| ") && !line.starts_with("| kind")).collect();
+        let page = std::fs::read_to_string(concat!(
+            env!("CARGO_MANIFEST_DIR"),
+            "/../../../docs/reference/errors.md"
+        ))
+        .unwrap();
+        let rows: Vec<&str> = page
+            .lines()
+            .filter(|line| line.starts_with("| ") && !line.starts_with("| kind"))
+            .collect();
         let expected = CODES.iter().map(|codes| {
             let ((sqlite, number), (c, _)) = (codes.sqlite, codes.c);
-            format!("| {} | {} | `{sqlite}` ({number}) | `{c}` |", codes.name, codes.what_to_do)
+            format!(
+                "| {} | {} | `{sqlite}` ({number}) | `{c}` |",
+                codes.name, codes.what_to_do
+            )
         });
         assert_eq!(rows, expected.collect::<Vec<_>>());
     }

@@ -73,6 +73,10 @@ impl PageError {
     /// Returns the error for a page outside a database of `page_count` pages.
     pub fn out_of_range(page: PageNo, page_count: u32) -> Self {
         let reason = format!("the database has pages 1 to {page_count}");
-        PageError { page, kind: PageErrorKind::OutOfRange, reason }
+        PageError {
+            page,
+            kind: PageErrorKind::OutOfRange,
+            reason,
+        }
     }
 }

@@ -3,8 +3,7 @@
 const MASK: &str = "***";
 
 /// A setting is secret if its name ends with one of these, ignoring case, `_` and `-`.
-const SECRET_NAMES: &str =
-    "password passwd pwd secret token signature credential accesskey accountkey apikey encryptionkey secretkey";
+const SECRET_NAMES: &str = "password passwd pwd secret token signature credential accesskey accountkey apikey encryptionkey secretkey";
 
 /// Masks the passwords of URLs, and the values of settings such as `password=...`.
 pub fn redact(message: &str) -> String {
@@ -26,26 +25,35 @@ pub fn redact(message: &str) -> String {
 /// Returns the bounds of the password in `//user:password@host`.
 fn url_password(text: &str) -> Option<(usize, usize)> {
     let url = text.strip_prefix("//")?.split(char::is_whitespace).next()?;
-    let colon = url.find([':', '/']).filter(|at| url[*at..].starts_with(':'))?;
+    let colon = url
+        .find([':', '/'])
+        .filter(|at| url[*at..].starts_with(':'))?;
     let first = colon + url[colon..].find('@')?;
     // The password may contain an unescaped `@` or `/`.
     let end = first + url[first..].split(['/', '?']).next()?.rfind('@')?;
     // In `//host:5432/db?password=a@b`, the secret is a setting.
-    let has_query = url[colon..first].split_once('?').is_some_and(|(_, query)| query.contains('='));
+    let has_query = url[colon..first]
+        .split_once('?')
+        .is_some_and(|(_, query)| query.contains('='));
     (!has_query).then_some((colon + 3, end + 2))
 }
 
 /// Returns the bounds of the value that starts `after`, if `before` ends with a secret's name.
 /// Values are quoted and escaped as in libpq's connection strings.
 fn setting_value(before: &str, after: &str) -> Option<(usize, usize)> {
-    let name = before.trim_end().rsplit(|c: char| !c.is_ascii_alphanumeric() && c != '_' && c != '-').next()?;
+    let name = before
+        .trim_end()
+        .rsplit(|c: char| !c.is_ascii_alphanumeric() && c != '_' && c != '-')
+        .next()?;
     let name = name.to_ascii_lowercase().replace(['_', '-'], "");
     if name != "sig" && !SECRET_NAMES.split(' ').any(|secret| name.ends_with(secret)) {
         return None;
     }
     let value = after.trim_start();
     // Inside a SQL literal, the quotes are doubled.
-    let mut quote = ["''", "'", "\""].into_iter().find(|quote| value.starts_with(quote));
+    let mut quote = ["''", "'", "\""]
+        .into_iter()
+        .find(|quote| value.starts_with(quote));
     let mut characters = value.char_indices().skip(quote.map_or(0, str::len));
     quote.take_if(|quote| *quote == "''" && value.starts_with("'' "));
     let start = after.len() - value.len();
@@ -54,7 +62,10 @@ fn setting_value(before: &str, after: &str) -> Option<(usize, usize)> {
             characters.next();
         } else if quote.is_none() && character.is_ascii_whitespace() {
             // Keep the punctuation that ends a quoted connection string.
-            return Some((start, start + value[..at].strip_suffix("\":").map_or(at, str::len)));
+            return Some((
+                start,
+                start + value[..at].strip_suffix("\":").map_or(at, str::len),
+            ));
         } else {
             quote.take_if(|quote| value[at..].starts_with(*quote));
         }
@@ -69,15 +80,36 @@ mod tests {
     #[test]
     fn secrets_are_masked() {
         for (message, expected) in [
-            ("at \"host=h password=a\"b\": refused", "at \"host=h password=***\": refused"),
-            (r"PASSWORD = 'a \' é' port=1 sslpassword=a\ b", "PASSWORD = *** port=1 sslpassword=***"),
+            (
+                "at \"host=h password=a\"b\": refused",
+                "at \"host=h password=***\": refused",
+            ),
+            (
+                r"PASSWORD = 'a \' é' port=1 sslpassword=a\ b",
+                "PASSWORD = *** port=1 sslpassword=***",
+            ),
             ("password=''a b'' port=1", "password=*** port=1"),
             ("password='' port=1", "password=*** port=1"),
-            ("postgresql://me:a/b@c@h:1/db failed", "postgresql://me:***@h:1/db failed"),
-            ("postgresql://h:1/db?password=a@b failed", "postgresql://h:1/db?password=*** failed"),
-            ("s3://b/f?s3_secret_access_key=a&x=b (403)", "s3://b/f?s3_secret_access_key=*** (403)"),
-            ("https://h/f?X-Amz-Signature=a", "https://h/f?X-Amz-Signature=***"),
-            ("AccountName=n;AccountKey=a==", "AccountName=n;AccountKey=***"),
+            (
+                "postgresql://me:a/b@c@h:1/db failed",
+                "postgresql://me:***@h:1/db failed",
+            ),
+            (
+                "postgresql://h:1/db?password=a@b failed",
+                "postgresql://h:1/db?password=*** failed",
+            ),
+            (
+                "s3://b/f?s3_secret_access_key=a&x=b (403)",
+                "s3://b/f?s3_secret_access_key=*** (403)",
+            ),
+            (
+                "https://h/f?X-Amz-Signature=a",
+                "https://h/f?X-Amz-Signature=***",
+            ),
+            (
+                "AccountName=n;AccountKey=a==",
+                "AccountName=n;AccountKey=***",
+            ),
         ] {
             assert_eq!(redact(message), expected);
             assert_eq!(redact(expected), expected);
@@ -86,8 +118,13 @@ mod tests {
 
     #[test]
     fn other_text_is_unchanged() {
-        for message in ["password authentication failed", "token := 'file'", "key=é http://h:80/a", "password=", "://"]
-        {
+        for message in [
+            "password authentication failed",
+            "token := 'file'",
+            "key=é http://h:80/a",
+            "password=",
+            "://",
+        ] {
             assert_eq!(redact(message), message);
         }
     }

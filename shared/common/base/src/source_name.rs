@@ -33,7 +33,9 @@ impl SourceKind {
 pub fn scheme_of(text: &str) -> Option<&str> {
     let (scheme, _) = text.split_once("://")?;
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"+-.".contains(&byte);
-    (scheme.starts_with(|first: char| first.is_ascii_alphabetic()) && scheme.bytes().all(is_allowed)).then_some(scheme)
+    (scheme.starts_with(|first: char| first.is_ascii_alphabetic())
+        && scheme.bytes().all(is_allowed))
+    .then_some(scheme)
 }
 
 /// The parts of a source's name.
@@ -56,16 +58,29 @@ impl<'a> SourceName<'a> {
     /// Returns the reason and the way out for a URI of SQLite, an unknown scheme, or an escape that
     /// is not UTF-8.
     pub fn parse(text: &'a str) -> Result<SourceName<'a>, String> {
-        let (kind, (base, query)) = (SourceKind::of(text), text.split_once('?').unwrap_or((text, "")));
+        let (kind, (base, query)) = (
+            SourceKind::of(text),
+            text.split_once('?').unwrap_or((text, "")),
+        );
         let pairs = query.split('&').filter(|pair| !pair.is_empty());
         if let Some(path) = base.strip_prefix("file:")
             && (kind == SourceKind::Path || pairs.clone().any(|pair| pair.starts_with("vfs=")))
         {
-            let path = percent_decode_str(path.strip_prefix("//").unwrap_or(path)).decode_utf8_lossy();
-            return Err(format!("{base} is a URI for SQLite: give only {path}, and name a branch or a key separately"));
+            let path =
+                percent_decode_str(path.strip_prefix("//").unwrap_or(path)).decode_utf8_lossy();
+            return Err(format!(
+                "{base} is a URI for SQLite: give only {path}, and name a branch or a key separately"
+            ));
         }
         let (location, branch) = match (kind, scheme_of(text)) {
-            (SourceKind::Path, None) => return Ok(SourceName { kind, location: text, branch: None, settings: vec![] }),
+            (SourceKind::Path, None) => {
+                return Ok(SourceName {
+                    kind,
+                    location: text,
+                    branch: None,
+                    settings: vec![],
+                });
+            }
             (SourceKind::Path, Some(scheme)) => {
                 return Err(format!(
                     "a source cannot have the scheme {scheme}: give a path, a bucket (s3, gs, az or file), or a \
@@ -83,23 +98,37 @@ impl<'a> SourceName<'a> {
             Ok((name.to_owned(), decode(value)?))
         };
         let settings = pairs.map(setting).collect::<Result<_, String>>()?;
-        Ok(SourceName { kind, location, branch: Some(decode(branch)?).filter(|name| !name.is_empty()), settings })
+        Ok(SourceName {
+            kind,
+            location,
+            branch: Some(decode(branch)?).filter(|name| !name.is_empty()),
+            settings,
+        })
     }
 
     /// Returns the last part of the path, such as `shop.maniac`. A cluster has none.
     pub fn file_name(&self) -> Option<&'a str> {
-        self.location.trim_end_matches('/').rsplit('/').next().filter(|_| self.kind != SourceKind::Cluster)
+        self.location
+            .trim_end_matches('/')
+            .rsplit('/')
+            .next()
+            .filter(|_| self.kind != SourceKind::Cluster)
     }
 
     /// Returns the requested branch, or else that of the URL, or else `main`.
     pub fn branch_or(&self, requested: Option<&str>) -> String {
-        requested.or(self.branch.as_deref()).unwrap_or("main").to_owned()
+        requested
+            .or(self.branch.as_deref())
+            .unwrap_or("main")
+            .to_owned()
     }
 }
 
 fn decode(part: &str) -> Result<String, String> {
     let decoded = percent_decode_str(part).decode_utf8();
-    decoded.map(Into::into).map_err(|_| format!("the URL's part {part} does not decode to UTF-8"))
+    decoded
+        .map(Into::into)
+        .map_err(|_| format!("the URL's part {part} does not decode to UTF-8"))
 }
 
 #[cfg(test)]
@@ -109,14 +138,38 @@ mod tests {
     #[test]
     fn names_are_split() {
         for (text, kind, file_name, branch) in [
-            ("a/what?.maniac/", SourceKind::Path, Some("what?.maniac"), "main"),
+            (
+                "a/what?.maniac/",
+                SourceKind::Path,
+                Some("what?.maniac"),
+                "main",
+            ),
             ("./s3://a", SourceKind::Path, Some("a"), "main"),
-            ("s3://bucket/shop/?cache_dir=/var/cache", SourceKind::Bucket, Some("shop"), "main"),
-            ("file:///backups/shop", SourceKind::Bucket, Some("shop"), "main"),
-            ("maniac://a:1,b:2/dev/x%3F?tls_ca=/ca", SourceKind::Cluster, None, "dev/x?"),
+            (
+                "s3://bucket/shop/?cache_dir=/var/cache",
+                SourceKind::Bucket,
+                Some("shop"),
+                "main",
+            ),
+            (
+                "file:///backups/shop",
+                SourceKind::Bucket,
+                Some("shop"),
+                "main",
+            ),
+            (
+                "maniac://a:1,b:2/dev/x%3F?tls_ca=/ca",
+                SourceKind::Cluster,
+                None,
+                "dev/x?",
+            ),
         ] {
             let name = SourceName::parse(text).unwrap();
-            assert_eq!((name.kind, name.file_name(), &*name.branch_or(None)), (kind, file_name, branch), "{text}");
+            assert_eq!(
+                (name.kind, name.file_name(), &*name.branch_or(None)),
+                (kind, file_name, branch),
+                "{text}"
+            );
         }
     }
 
@@ -124,11 +177,20 @@ mod tests {
     fn a_refusal_has_the_way_out() {
         for (text, advice) in [
             ("file:a%20b.maniac?vfs=maniac", "give only a b.maniac,"),
-            ("file:///data/shop.maniac?mode=ro&vfs=maniac", "give only /data/shop.maniac,"),
-            ("postgres://user:secret@host/shop", "the scheme postgres: give a path"),
+            (
+                "file:///data/shop.maniac?mode=ro&vfs=maniac",
+                "give only /data/shop.maniac,",
+            ),
+            (
+                "postgres://user:secret@host/shop",
+                "the scheme postgres: give a path",
+            ),
         ] {
             let reason = SourceName::parse(text).unwrap_err();
-            assert!(reason.contains(advice) && !reason.contains("secret"), "{reason}");
+            assert!(
+                reason.contains(advice) && !reason.contains("secret"),
+                "{reason}"
+            );
         }
     }
 }

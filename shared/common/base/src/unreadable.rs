@@ -57,11 +57,21 @@ pub fn verify_file(
         return Err(format!("it does not start with {}", magic.escape_ascii()).into());
     }
     let content = strip_checksum(bytes).ok_or("it does not match its checksum")?;
-    let found = content.get(..8).ok_or("it ends inside its header")?.u32_at(4);
+    let found = content
+        .get(..8)
+        .ok_or("it ends inside its header")?
+        .u32_at(4);
     if !formats.contains(&found) {
-        return Err(Unreadable::Format(UnsupportedFormat { found, supported: *formats.end() }));
+        return Err(Unreadable::Format(UnsupportedFormat {
+            found,
+            supported: *formats.end(),
+        }));
     }
-    if content.len() < min_bytes { Err("it ends inside its header".into()) } else { Ok(content) }
+    if content.len() < min_bytes {
+        Err("it ends inside its header".into())
+    } else {
+        Ok(content)
+    }
 }
 
 impl From<String> for Unreadable {
@@ -84,19 +94,40 @@ mod tests {
     #[test]
     fn only_an_intact_file_has_an_unsupported_format() {
         let intact = |content: &[u8]| with_checksum(content.to_vec());
-        let format = |found| Err(Unreadable::Format(UnsupportedFormat { found, supported: 3 }));
+        let format = |found| {
+            Err(Unreadable::Format(UnsupportedFormat {
+                found,
+                supported: 3,
+            }))
+        };
         for (bytes, expected) in [
             (intact(b"TEST\x02\0\0\0ab"), Ok(10)),
             (intact(b"TEST\x03\0\0\0abc"), Ok(11)),
             (intact(b"TEST\x01\0\0\0"), format(1)),
             (intact(b"TEST\x04\0\0\0"), format(4)),
-            (intact(b"TEST\x02\0\0\0a"), Err("it ends inside its header".into())),
+            (
+                intact(b"TEST\x02\0\0\0a"),
+                Err("it ends inside its header".into()),
+            ),
             (intact(b"TEST"), Err("it ends inside its header".into())),
-            (intact(b"BEST\x02\0\0\0ab"), Err("it does not start with TEST".into())),
-            (b"TEST\x04\0\0\0ab12345678".to_vec(), Err("it does not match its checksum".into())),
-            (b"TEST".to_vec(), Err("it does not match its checksum".into())),
+            (
+                intact(b"BEST\x02\0\0\0ab"),
+                Err("it does not start with TEST".into()),
+            ),
+            (
+                b"TEST\x04\0\0\0ab12345678".to_vec(),
+                Err("it does not match its checksum".into()),
+            ),
+            (
+                b"TEST".to_vec(),
+                Err("it does not match its checksum".into()),
+            ),
         ] {
-            assert_eq!(verify_file(&bytes, *b"TEST", 2..=3, 10).map(<[u8]>::len), expected, "{bytes:?}");
+            assert_eq!(
+                verify_file(&bytes, *b"TEST", 2..=3, 10).map(<[u8]>::len),
+                expected,
+                "{bytes:?}"
+            );
         }
     }
 }

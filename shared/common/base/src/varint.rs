@@ -55,7 +55,11 @@ mod tests {
             let mut out = Vec::new();
             write_varint(&mut out, value);
             assert_eq!(read_varint(&out), Some((value, out.len())), "{value:#x}");
-            assert_eq!(read_varint(&out[..out.len() - 1]), None, "{value:#x} cut short");
+            assert_eq!(
+                read_varint(&out[..out.len() - 1]),
+                None,
+                "{value:#x} cut short"
+            );
         }
     }
 
@@ -63,7 +67,14 @@ mod tests {
     /// with the top byte set.
     #[test]
     fn lengths_are_the_shortest() {
-        for (value, length) in [(0x7f, 1), (0x80, 2), (0x3fff, 2), (0x4000, 3), (1 << 56, 9), (u64::MAX, 9)] {
+        for (value, length) in [
+            (0x7f, 1),
+            (0x80, 2),
+            (0x3fff, 2),
+            (0x4000, 3),
+            (1 << 56, 9),
+            (u64::MAX, 9),
+        ] {
             let mut out = Vec::new();
             write_varint(&mut out, value);
             assert_eq!(out.len(), length, "{value:#x}");

@@ -14,28 +14,48 @@ pub struct Access {
 impl Access {
     /// Returns the same owner, with permissions for no other user.
     pub fn private(self) -> Access {
-        Access { mode: 0o600, ..self }
+        Access {
+            mode: 0o600,
+            ..self
+        }
     }
 
     /// Returns the mode for a copy that has `group`. If that is another group, its members and all
     /// other users get only what both classes have in the source.
     pub(crate) fn mode_for(self, group: u32) -> u32 {
         let common = self.mode >> 3 & self.mode & 0o007;
-        if group == self.group { self.mode } else { self.mode & 0o700 | common << 3 | common }
+        if group == self.group {
+            self.mode
+        } else {
+            self.mode & 0o700 | common << 3 | common
+        }
     }
 
     /// Returns the permission bits of the classes that may not read a copy that has `group`.
     pub(crate) fn forbidden_for(self, group: u32) -> u32 {
-        [0o070, 0o007].into_iter().filter(|class| self.mode_for(group) & class & 0o044 == 0).sum()
+        [0o070, 0o007]
+            .into_iter()
+            .filter(|class| self.mode_for(group) & class & 0o044 == 0)
+            .sum()
     }
 
     /// Removes the permissions of the users who cannot enter an enclosing directory.
     pub(crate) fn inside(self, directory: Access) -> Access {
         match (directory.mode & 0o011, self.mode & 0o044) {
             (0o011, _) => self,
-            (0o010, 0o044) => Access { group: directory.group, mode: self.mode_for(directory.group) & 0o770, ..self },
-            (0o010, _) if directory.group == self.group => Access { mode: self.mode & 0o770, ..self },
-            _ => Access { mode: self.mode & 0o700, ..self },
+            (0o010, 0o044) => Access {
+                group: directory.group,
+                mode: self.mode_for(directory.group) & 0o770,
+                ..self
+            },
+            (0o010, _) if directory.group == self.group => Access {
+                mode: self.mode & 0o770,
+                ..self
+            },
+            _ => Access {
+                mode: self.mode & 0o700,
+                ..self
+            },
         }
     }
 }

@@ -6,7 +6,10 @@
 
 #![warn(missing_docs)]
 
-#[cfg(not(all(any(target_os = "linux", target_os = "macos"), target_pointer_width = "64")))]
+#[cfg(not(all(
+    any(target_os = "linux", target_os = "macos"),
+    target_pointer_width = "64"
+)))]
 compile_error!("Maniac needs 64-bit Linux or macOS. On Windows, build and run it in WSL 2.");
 
 mod access;
@@ -81,7 +84,12 @@ pub trait Disk: Send + Sync {
     /// Opens a file.
     fn open(&self, path: &Path, how: Open) -> io::Result<Box<dyn File>>;
     /// Creates a file with a unique name in `directory`. The caller must rename or remove it.
-    fn create_temporary(&self, directory: &Path, prefix: &str, suffix: &str) -> io::Result<(PathBuf, Box<dyn File>)>;
+    fn create_temporary(
+        &self,
+        directory: &Path,
+        prefix: &str,
+        suffix: &str,
+    ) -> io::Result<(PathBuf, Box<dyn File>)>;
     /// Creates an anonymous file, which is deleted when it is closed.
     fn create_unnamed(&self, directory: &Path) -> io::Result<Box<dyn File>>;
     /// Returns the metadata of a path, following symbolic links.
@@ -100,8 +108,13 @@ pub trait Disk: Send + Sync {
     fn create_directory_for(&self, path: &Path, source: Access) -> io::Result<()>;
     /// Creates a directory and its missing ancestors. Succeeds if the directory exists.
     fn create_directories(&self, path: &Path) -> io::Result<()> {
-        let Some(parent) = path.parent() else { return Ok(()) };
-        if self.stat(parent).is_err_and(|error| error.kind() == io::ErrorKind::NotFound) {
+        let Some(parent) = path.parent() else {
+            return Ok(());
+        };
+        if self
+            .stat(parent)
+            .is_err_and(|error| error.kind() == io::ErrorKind::NotFound)
+        {
             self.create_directories(parent)?;
         }
         match self.create_directory(path) {

@@ -42,14 +42,19 @@ pub fn report_panics() {
 /// The panic's own message is omitted, because it may quote a row value.
 fn describe(place: &str) -> String {
     let name = thread::current().name().unwrap_or_default().to_owned();
-    format!("the thread \"{name}\" has panicked{place}: report this bug in Maniac, and restart the process")
+    format!(
+        "the thread \"{name}\" has panicked{place}: report this bug in Maniac, and restart the process"
+    )
 }
 
 /// Starts a thread whose panics are reported.
 ///
 /// # Errors
 /// Fails if the operating system refuses another thread.
-pub fn spawn<T: Send + 'static>(name: &str, run: impl FnOnce() -> T + Send + 'static) -> io::Result<JoinHandle<T>> {
+pub fn spawn<T: Send + 'static>(
+    name: &str,
+    run: impl FnOnce() -> T + Send + 'static,
+) -> io::Result<JoinHandle<T>> {
     spawn_with(Builder::new().name(name.into()), run)
 }
 
@@ -105,7 +110,8 @@ mod tests {
         assert_eq!(waiter.recv(), Ok(2));
         let report = first_panic().unwrap();
         assert!(
-            report.contains(concat!("\"timer\" has panicked at ", file!())) && !report.contains("secret"),
+            report.contains(concat!("\"timer\" has panicked at ", file!()))
+                && !report.contains("secret"),
             "{report}"
         );
     }

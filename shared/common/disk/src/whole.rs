@@ -24,8 +24,15 @@ pub fn read_whole(disk: &dyn Disk, path: &Path, max_bytes: u64) -> io::Result<Ve
 ///
 /// # Errors
 /// Fails if creating, writing or renaming fails. `path` is then unchanged.
-pub fn replace_whole(disk: &dyn Disk, path: &Path, write: impl FnOnce(&dyn File) -> io::Result<()>) -> io::Result<()> {
-    let (directory, name) = (path.parent().unwrap_or(Path::new("")), path.file_name().unwrap_or_default());
+pub fn replace_whole(
+    disk: &dyn Disk,
+    path: &Path,
+    write: impl FnOnce(&dyn File) -> io::Result<()>,
+) -> io::Result<()> {
+    let (directory, name) = (
+        path.parent().unwrap_or(Path::new("")),
+        path.file_name().unwrap_or_default(),
+    );
     let prefix = format!("{}-", name.to_string_lossy());
     let (partial, file) = disk.create_temporary(directory, &prefix, UNFINISHED)?;
     let written = write(&*file).and_then(|()| disk.rename(&partial, path));

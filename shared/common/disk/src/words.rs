@@ -102,7 +102,9 @@ impl HeadWords {
     pub(crate) fn first_words(&self) -> [u64; FIRST] {
         use std::sync::atomic::Ordering::SeqCst;
         let long = |word: &AtomicU64| word.load(SeqCst);
-        let pair = |a: &AtomicU32, b: &AtomicU32| u64::from(a.load(SeqCst)) | u64::from(b.load(SeqCst)) << 32;
+        let pair = |a: &AtomicU32, b: &AtomicU32| {
+            u64::from(a.load(SeqCst)) | u64::from(b.load(SeqCst)) << 32
+        };
         [
             long(&self.magic),
             long(&self.format),
@@ -123,8 +125,16 @@ impl HeadWords {
 
     /// Initialises the words from the file's contents.
     pub(crate) fn from_bytes(bytes: &[u8]) -> HeadWords {
-        let word = |n: usize| AtomicU64::new(u64::from_le_bytes(bytes[8 * n..8 * n + 8].try_into().expect("eight")));
-        let half = |n: usize| AtomicU32::new(u32::from_le_bytes(bytes[4 * n..4 * n + 4].try_into().expect("four")));
+        let word = |n: usize| {
+            AtomicU64::new(u64::from_le_bytes(
+                bytes[8 * n..8 * n + 8].try_into().expect("eight"),
+            ))
+        };
+        let half = |n: usize| {
+            AtomicU32::new(u32::from_le_bytes(
+                bytes[4 * n..4 * n + 4].try_into().expect("four"),
+            ))
+        };
         HeadWords {
             magic: word(0),
             format: word(1),

@@ -10,7 +10,9 @@ use std::thread;
 use std::time::Duration;
 
 use maniac_disk::Disk;
-use maniac_disk::os::{ForeignFile, LocalListener, LockMode, Os, connect_local, process_start_time};
+use maniac_disk::os::{
+    ForeignFile, LocalListener, LockMode, Os, connect_local, process_start_time,
+};
 use rustix::fs::{FlockOperation, fcntl_lock};
 
 const DAY: Duration = Duration::from_secs(86_400);
@@ -28,7 +30,13 @@ fn many_foreign_files_are_closed_without_releasing_posix_locks() {
         let lock = || ForeignFile::open(&path).unwrap().other_lock(0..1).unwrap();
 
         let mut bytes = [0; 8];
-        assert_eq!(ForeignFile::open(&path).unwrap().read(&mut bytes, 1).unwrap(), 3);
+        assert_eq!(
+            ForeignFile::open(&path)
+                .unwrap()
+                .read(&mut bytes, 1)
+                .unwrap(),
+            3
+        );
         assert_eq!(&bytes[..3], b"ata");
         assert_eq!(lock(), Some(LockMode::Exclusive), "file {number}");
 
@@ -37,20 +45,32 @@ fn many_foreign_files_are_closed_without_releasing_posix_locks() {
         assert_eq!(lock(), None);
     }
     // Without a second descriptor table, each descriptor stays parked.
-    assert_eq!(descriptors() < before + 100, cfg!(all(target_os = "linux", not(feature = "portable"))));
+    assert_eq!(
+        descriptors() < before + 100,
+        cfg!(all(target_os = "linux", not(feature = "portable")))
+    );
 }
 
 #[test]
 fn a_socket_name_has_one_listener_and_is_free_afterwards() {
     let name = format!("maniac/test/{}", std::process::id());
     let bind = |timeout| LocalListener::bind(&name, timeout);
-    assert_eq!(connect_local(&name).unwrap_err().kind(), ErrorKind::ConnectionRefused);
+    assert_eq!(
+        connect_local(&name).unwrap_err().kind(),
+        ErrorKind::ConnectionRefused
+    );
 
     let listener = bind(Duration::from_millis(1)).unwrap();
-    assert_eq!(bind(Duration::ZERO).err().map(|error| error.kind()), Some(ErrorKind::AddrInUse));
+    assert_eq!(
+        bind(Duration::ZERO).err().map(|error| error.kind()),
+        Some(ErrorKind::AddrInUse)
+    );
     assert_eq!(listener.accept().unwrap_err().kind(), ErrorKind::WouldBlock);
     connect_local(&name).unwrap().write_all(b"hello").unwrap();
-    assert_eq!(io::read_to_string(listener.accept().unwrap()).unwrap(), "hello");
+    assert_eq!(
+        io::read_to_string(listener.accept().unwrap()).unwrap(),
+        "hello"
+    );
     drop(listener);
     assert!(connect_local(&name).is_err());
 
@@ -90,7 +110,8 @@ fn a_hole_has_exactly_its_range() {
 #[test]
 fn the_check_of_a_file_system_leaves_no_file() {
     let directory = tempfile::tempdir().unwrap();
-    Os.check_file_system(&directory.path().join("scratch")).unwrap();
+    Os.check_file_system(&directory.path().join("scratch"))
+        .unwrap();
     assert!(Os.list(directory.path()).unwrap().is_empty());
 }
 

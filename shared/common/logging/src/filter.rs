@@ -19,20 +19,36 @@ impl Filter {
     pub fn parse(directives: &str) -> Result<Option<Filter>, String> {
         // `Targets::from_str` would silently accept a misspelled level as the name of a target.
         let mut targets = Targets::new();
-        for directive in directives.split(',').map(str::trim).filter(|directive| !directive.is_empty()) {
-            let (target, level) = directive.split_once('=').unwrap_or((OWN_TARGETS, directive));
+        for directive in directives
+            .split(',')
+            .map(str::trim)
+            .filter(|directive| !directive.is_empty())
+        {
+            let (target, level) = directive
+                .split_once('=')
+                .unwrap_or((OWN_TARGETS, directive));
             let (target, level) = (target.trim(), level.trim());
             if !target.starts_with(OWN_TARGETS) {
-                return Err(format!("a target in MANIAC_LOG must begin with '{OWN_TARGETS}'; got '{target}'"));
+                return Err(format!(
+                    "a target in MANIAC_LOG must begin with '{OWN_TARGETS}'; got '{target}'"
+                ));
             }
-            let Some(level) = level.parse::<LevelFilter>().ok().filter(|_| !level.is_empty()) else {
+            let Some(level) = level
+                .parse::<LevelFilter>()
+                .ok()
+                .filter(|_| !level.is_empty())
+            else {
                 return Err(format!(
                     "a level in MANIAC_LOG must be off, error, warn, info, debug or trace; got '{level}'"
                 ));
             };
             targets = targets.with_target(target, level);
         }
-        let max_level = targets.iter().map(|(_, level)| level).max().filter(|level| *level != LevelFilter::OFF);
+        let max_level = targets
+            .iter()
+            .map(|(_, level)| level)
+            .max()
+            .filter(|level| *level != LevelFilter::OFF);
         Ok(max_level.map(|max_level| Filter { targets, max_level }))
     }
 
@@ -51,7 +67,9 @@ mod tests {
 
     #[test]
     fn the_longest_target_decides() {
-        let filter = Filter::parse("WARN, maniac_raft=debug,maniac_raft::transport=off,").unwrap().unwrap();
+        let filter = Filter::parse("WARN, maniac_raft=debug,maniac_raft::transport=off,")
+            .unwrap()
+            .unwrap();
         assert!(filter.enables("maniac_store::open", Level::WARN));
         assert!(!filter.enables("maniac_store::open", Level::INFO));
         assert!(filter.enables("maniac_raft::node", Level::DEBUG));
@@ -62,9 +80,18 @@ mod tests {
     #[test]
     fn other_crates_cannot_be_enabled() {
         let filter = Filter::parse("trace").unwrap().unwrap();
-        for target in ["openraft::core", "object_store::client", "h2::codec", "hyper", ""] {
+        for target in [
+            "openraft::core",
+            "object_store::client",
+            "h2::codec",
+            "hyper",
+            "",
+        ] {
             assert!(!filter.enables(target, Level::ERROR), "{target}");
-            assert!(Filter::parse(&format!("{target}=trace")).is_err(), "{target}");
+            assert!(
+                Filter::parse(&format!("{target}=trace")).is_err(),
+                "{target}"
+            );
         }
     }
 
@@ -80,7 +107,10 @@ mod tests {
             ("info,maniac=loud", "got 'loud'"),
             ("h2=trace", "a target in MANIAC_LOG must begin"),
         ] {
-            assert!(Filter::parse(directives).is_err_and(|error| error.contains(reason)), "{directives}");
+            assert!(
+                Filter::parse(directives).is_err_and(|error| error.contains(reason)),
+                "{directives}"
+            );
         }
     }
 }

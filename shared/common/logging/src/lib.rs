@@ -39,11 +39,14 @@ pub fn init() {
 fn install() -> Result<(), String> {
     let variable = |name| std::env::var_os(name).filter(|value| !value.is_empty());
     let directives = variable("MANIAC_LOG").unwrap_or_else(|| "error".into());
-    let Some(filter) = Filter::parse(&directives.to_string_lossy())? else { return Ok(()) };
+    let Some(filter) = Filter::parse(&directives.to_string_lossy())? else {
+        return Ok(());
+    };
     let path = variable("MANIAC_LOG_FILE").map(PathBuf::from);
     let output = Output::open(path.as_deref()).map_err(|error| match &path {
         Some(path) => format!("cannot open MANIAC_LOG_FILE {}: {error}", path.display()),
         None => error.to_string(),
     })?;
-    tracing::subscriber::set_global_default(LineSubscriber::new(filter, output)).map_err(|error| error.to_string())
+    tracing::subscriber::set_global_default(LineSubscriber::new(filter, output))
+        .map_err(|error| error.to_string())
 }

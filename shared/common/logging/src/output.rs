@@ -17,7 +17,9 @@ pub struct Output {
 }
 
 fn open(path: Option<&Path>) -> io::Result<File> {
-    path.map_or_else(duplicate_stderr, |path| File::options().append(true).create(true).open(path))
+    path.map_or_else(duplicate_stderr, |path| {
+        File::options().append(true).create(true).open(path)
+    })
 }
 
 fn identity(file: &File) -> io::Result<(u64, u64)> {
@@ -29,7 +31,11 @@ impl Output {
     pub fn open(path: Option<&Path>) -> io::Result<Output> {
         let file = open(path)?;
         // A daemon also changes its working directory.
-        Ok(Output { path: path.map(std::path::absolute).transpose()?, identity: identity(&file)?, file })
+        Ok(Output {
+            path: path.map(std::path::absolute).transpose()?,
+            identity: identity(&file)?,
+            file,
+        })
     }
 
     /// Writes a line. If the descriptor no longer belongs to the destination, opens that again.

@@ -82,12 +82,22 @@ fn format_fields(record: impl FnOnce(&mut dyn Visit)) -> String {
 
 fn format_line(event: &Event<'_>) -> String {
     let mut fields = format_fields(|visitor| event.record(visitor));
-    fields += &SPANS.try_with(|spans| spans.borrow().concat()).unwrap_or_default();
+    fields += &SPANS
+        .try_with(|spans| spans.borrow().concat())
+        .unwrap_or_default();
     let (level, target) = (event.metadata().level(), event.metadata().target());
-    let mut line = format!("{:.3} {level:5} [{}] {target}:", Timestamp::now(), std::process::id());
+    let mut line = format!(
+        "{:.3} {level:5} [{}] {target}:",
+        Timestamp::now(),
+        std::process::id()
+    );
     // Table names and paths can contain line breaks, which must not forge a line of the log.
     for character in fields.chars() {
-        if character.is_control() { line.extend(character.escape_default()) } else { line.push(character) }
+        if character.is_control() {
+            line.extend(character.escape_default())
+        } else {
+            line.push(character)
+        }
     }
     line.push('\n');
     line
@@ -114,7 +124,10 @@ mod tests {
         assert!(time.parse::<Timestamp>().is_ok(), "{time}");
         assert_eq!(
             rest,
-            format!("INFO  [{}] maniac_test: table loaded rows=7 table=a\\nb mirror=shop\n", std::process::id())
+            format!(
+                "INFO  [{}] maniac_test: table loaded rows=7 table=a\\nb mirror=shop\n",
+                std::process::id()
+            )
         );
     }
 }

@@ -23,22 +23,34 @@ pub struct Access {
 impl Access {
     /// Returns the request for the handler, or the response that refuses it.
     pub fn admit(&self, request: &Parts) -> Result<Request, Response> {
-        let text = |name| request.headers.get(name).and_then(|value| value.to_str().ok());
+        let text = |name| {
+            request
+                .headers
+                .get(name)
+                .and_then(|value| value.to_str().ok())
+        };
         if !text(header::HOST).is_some_and(|host| self.serves(host)) {
             let message = "The Host header must be localhost, an IP address, or a name in the server's certificate.";
             return Err(Response::text(421, message));
         }
-        let is_probe = request.uri.path() == HEALTH_PATH && !request.headers.contains_key(header::AUTHORIZATION);
+        let is_probe = request.uri.path() == HEALTH_PATH
+            && !request.headers.contains_key(header::AUTHORIZATION);
         let token = self.token.as_ref().filter(|_| !is_probe);
         if let Some(token) = token {
             let presented = text(header::AUTHORIZATION).and_then(credential);
-            if !presented.is_some_and(|presented| presented.as_bytes().ct_eq(token.as_bytes()).into()) {
-                let message = "Send the token as a bearer token, or as the password of any user name.";
+            if !presented
+                .is_some_and(|presented| presented.as_bytes().ct_eq(token.as_bytes()).into())
+            {
+                let message =
+                    "Send the token as a bearer token, or as the password of any user name.";
                 return Err(Response::text(401, message));
             }
         }
         if request.method != Method::GET && request.method != Method::HEAD {
-            return Err(Response::text(405, "This server is read-only. Write through SQLite."));
+            return Err(Response::text(
+                405,
+                "This server is read-only. Write through SQLite.",
+            ));
         }
         Ok(Request::new(&request.uri, token.is_some()))
     }
@@ -46,12 +58,16 @@ impl Access {
     /// Accepts only hosts that another site cannot point at this server, which prevents DNS
     /// rebinding. The port is ignored, because a tunnel may change it.
     fn serves(&self, host: &str) -> bool {
-        let Ok(authority) = host.parse::<Authority>() else { return false };
+        let Ok(authority) = host.parse::<Authority>() else {
+            return false;
+        };
         match ServerName::try_from(authority.host().trim_matches(['[', ']'])) {
             Ok(ServerName::IpAddress(_)) => true,
             Ok(_) if authority.host().eq_ignore_ascii_case("localhost") => true,
             Ok(name) => self.certificate.as_ref().is_some_and(|certificate| {
-                ParsedCertificate::try_from(certificate).and_then(|parsed| verify_server_name(&parsed, &name)).is_ok()
+                ParsedCertificate::try_from(certificate)
+                    .and_then(|parsed| verify_server_name(&parsed, &name))
+                    .is_ok()
             }),
             Err(_) => false,
         }
@@ -63,7 +79,13 @@ fn credential(authorization: &str) -> Option<String> {
     let (scheme, value) = authorization.split_once(' ')?;
     match scheme.to_ascii_lowercase().as_str() {
         "bearer" => Some(value.trim().to_owned()),
-        "basic" => Some(String::from_utf8(STANDARD.decode(value.trim()).ok()?).ok()?.split_once(':')?.1.to_owned()),
+        "basic" => Some(
+            String::from_utf8(STANDARD.decode(value.trim()).ok()?)
+                .ok()?
+                .split_once(':')?
+                .1
+                .to_owned(),
+        ),
         _ => None,
     }
 }
@@ -74,8 +96,12 @@ mod tests {
 
     #[test]
     fn a_request_needs_a_known_host_the_token_and_a_reading_method() {
-        let access = Access { token: Some("secret".into()), certificate: None };
-        let basic = |password: &str| format!("Basic {}", STANDARD.encode(format!("anyone:{password}")));
+        let access = Access {
+            token: Some("secret".into()),
+            certificate: None,
+        };
+        let basic =
+            |password: &str| format!("Basic {}", STANDARD.encode(format!("anyone:{password}")));
         let (bearer, no_password, password) = (Some("Bearer secret"), basic(""), basic("secret"));
         // A request is admitted as authenticated or not, or is refused with a status.
         for (method, path, host, authorization, expected) in [
@@ -93,18 +119,38 @@ mod tests {
             ("GET", "/", "localhost", Some(""), Err(401)),
             ("GET", "/", "localhost", Some("Bearer "), Err(401)),
             ("GET", "/", "localhost", Some("Bearer secret0"), Err(401)),
-            ("GET", "/", "localhost", Some(no_password.as_str()), Err(401)),
+            (
+                "GET",
+                "/",
+                "localhost",
+                Some(no_password.as_str()),
+                Err(401),
+            ),
             ("GET", "/", "localhost", Some(password.as_str()), Ok(true)),
             ("GET", "/healthz", "localhost", None, Ok(false)),
-            ("GET", "/healthz", "localhost", Some("Bearer wrong"), Err(401)),
+            (
+                "GET",
+                "/healthz",
+                "localhost",
+                Some("Bearer wrong"),
+                Err(401),
+            ),
         ] {
-            let mut request = http::Request::builder().method(method).uri(path).header(header::HOST, host);
+            let mut request = http::Request::builder()
+                .method(method)
+                .uri(path)
+                .header(header::HOST, host);
             if let Some(value) = authorization {
                 request = request.header(header::AUTHORIZATION, value);
             }
             let admitted = access.admit(&request.body(()).unwrap().into_parts().0);
-            let outcome = admitted.map(|request| request.is_authenticated).map_err(|refusal| refusal.parts().0);
-            assert_eq!(outcome, expected, "{method} {path} {host} {authorization:?}");
+            let outcome = admitted
+                .map(|request| request.is_authenticated)
+                .map_err(|refusal| refusal.parts().0);
+            assert_eq!(
+                outcome, expected,
+                "{method} {path} {host} {authorization:?}"
+            );
         }
     }
 }

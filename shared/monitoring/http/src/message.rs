@@ -22,11 +22,22 @@ pub struct Request {
 impl Request {
     pub(crate) fn new(uri: &Uri, is_authenticated: bool) -> Request {
         let decode = |text: &str| percent_decode_str(text).decode_utf8_lossy().into_owned();
-        let pairs = uri.query().unwrap_or_default().split('&').filter_map(|pair| pair.split_once('='));
+        let pairs = uri
+            .query()
+            .unwrap_or_default()
+            .split('&')
+            .filter_map(|pair| pair.split_once('='));
         Request {
             target: uri.to_string(),
-            segments: uri.path().split('/').filter(|segment| !segment.is_empty()).map(decode).collect(),
-            parameters: pairs.map(|(name, value)| (decode(name), decode(&value.replace('+', " ")))).collect(),
+            segments: uri
+                .path()
+                .split('/')
+                .filter(|segment| !segment.is_empty())
+                .map(decode)
+                .collect(),
+            parameters: pairs
+                .map(|(name, value)| (decode(name), decode(&value.replace('+', " "))))
+                .collect(),
             is_authenticated,
         }
     }
@@ -48,7 +59,10 @@ impl Request {
 
     /// Returns the first query parameter with this name, decoded.
     pub fn parameter(&self, name: &str) -> Option<&str> {
-        self.parameters.iter().find(|(known, _)| known == name).map(|(_, value)| value.as_str())
+        self.parameters
+            .iter()
+            .find(|(known, _)| known == name)
+            .map(|(_, value)| value.as_str())
     }
 }
 
@@ -62,7 +76,11 @@ pub struct Response {
 impl Response {
     /// Returns a response with an HTTP status code, a media type and a body.
     pub fn new(status: u16, content_type: &str, body: impl Into<Vec<u8>>) -> Response {
-        Response { status, content_type: content_type.to_owned(), body: body.into().into() }
+        Response {
+            status,
+            content_type: content_type.to_owned(),
+            body: body.into().into(),
+        }
     }
 
     /// Returns a response of plain text, to which a line break is appended.
@@ -81,27 +99,38 @@ impl Response {
     }
 
     pub(crate) fn without_body(self) -> Response {
-        Response { body: Bytes::new(), ..self }
+        Response {
+            body: Bytes::new(),
+            ..self
+        }
     }
 
     pub(crate) fn into_http(self) -> http::Response<Full<Bytes>> {
         let mut response = http::Response::new(Full::new(self.body));
-        *response.status_mut() = self.status.try_into().unwrap_or(http::StatusCode::INTERNAL_SERVER_ERROR);
+        *response.status_mut() = self
+            .status
+            .try_into()
+            .unwrap_or(http::StatusCode::INTERNAL_SERVER_ERROR);
         let headers = [
             (header::CONTENT_SECURITY_POLICY, CONTENT_SECURITY_POLICY),
             (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
             (header::CACHE_CONTROL, "no-store"),
         ];
         let required = match self.status {
-            401 => Some((header::WWW_AUTHENTICATE, "Basic realm=\"Maniac\", charset=\"UTF-8\"")),
+            401 => Some((
+                header::WWW_AUTHENTICATE,
+                "Basic realm=\"Maniac\", charset=\"UTF-8\"",
+            )),
             405 => Some((header::ALLOW, "GET, HEAD")),
             _ => None,
         };
         let headers = headers.into_iter().chain(required);
-        response.headers_mut().extend(headers.map(|(name, value)| (name, HeaderValue::from_static(value))));
         response
             .headers_mut()
-            .extend(HeaderValue::try_from(self.content_type).map(|value| (header::CONTENT_TYPE, value)));
+            .extend(headers.map(|(name, value)| (name, HeaderValue::from_static(value))));
+        response.headers_mut().extend(
+            HeaderValue::try_from(self.content_type).map(|value| (header::CONTENT_TYPE, value)),
+        );
         response
     }
 }

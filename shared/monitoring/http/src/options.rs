@@ -60,15 +60,21 @@ impl ListenOptions {
     pub(crate) fn endpoint(&self) -> Result<Endpoint, ListenError> {
         let ip = match self.address.as_deref() {
             None | Some("localhost") => IpAddr::V4(Ipv4Addr::LOCALHOST),
-            Some(text) => text
-                .parse()
-                .map_err(|_| invalid(format!("address must be an IP address, such as '127.0.0.1'; got '{text}'")))?,
+            Some(text) => text.parse().map_err(|_| {
+                invalid(format!(
+                    "address must be an IP address, such as '127.0.0.1'; got '{text}'"
+                ))
+            })?,
         };
         let token = self.token_file.as_deref().map(read_token).transpose()?;
         let (tls, certificate) = match (&self.tls_cert, &self.tls_key) {
             (Some(cert), Some(key)) => Some(read_identity(cert, key)?).unzip(),
             (None, None) => (None, None),
-            _ => return Err(invalid("tls_cert and tls_key must be given together".into())),
+            _ => {
+                return Err(invalid(
+                    "tls_cert and tls_key must be given together".into(),
+                ));
+            }
         };
         if !ip.is_loopback() && (token.is_none() || tls.is_none()) {
             return Err(invalid(format!(
@@ -76,16 +82,26 @@ impl ListenOptions {
                  127.0.0.1"
             )));
         }
-        Ok(Endpoint { address: SocketAddr::new(ip, self.port), access: Access { token, certificate }, tls })
+        Ok(Endpoint {
+            address: SocketAddr::new(ip, self.port),
+            access: Access { token, certificate },
+            tls,
+        })
     }
 }
 
 fn invalid(message: String) -> ListenError {
-    ListenError { kind: Kind::Input, message }
+    ListenError {
+        kind: Kind::Input,
+        message,
+    }
 }
 
 fn unusable(setting: &str, path: &Path, reason: impl Display) -> ListenError {
-    invalid(format!("{setting} {} cannot be used: {reason}", path.display()))
+    invalid(format!(
+        "{setting} {} cannot be used: {reason}",
+        path.display()
+    ))
 }
 
 /// Returns the token in a file.
@@ -106,18 +122,42 @@ pub fn read_token(path: &Path) -> Result<String, ListenError> {
 }
 
 /// Returns the TLS configuration and the server's own certificate.
-#[allow(deprecated, reason = "newer versions of rustls prefer aws-lc, but Maniac links only ring")]
-fn read_identity(cert: &Path, key: &Path) -> Result<(Arc<ServerConfig>, CertificateDer<'static>), ListenError> {
-    let chain = CertificateDer::pem_file_iter(cert).and_then(Iterator::collect::<Result<Vec<_>, _>>);
+#[allow(
+    deprecated,
+    reason = "newer versions of rustls prefer aws-lc, but Maniac links only ring"
+)]
+fn read_identity(
+    cert: &Path,
+    key: &Path,
+) -> Result<(Arc<ServerConfig>, CertificateDer<'static>), ListenError> {
+    let chain =
+        CertificateDer::pem_file_iter(cert).and_then(Iterator::collect::<Result<Vec<_>, _>>);
     let chain = chain.map_err(|error| unusable("tls_cert", cert, error))?;
-    let own =
-        chain.first().cloned().ok_or_else(|| unusable("tls_cert", cert, "it has no certificate in PEM format"))?;
-    let private = PrivateKeyDer::from_pem_file(key).map_err(|error| unusable("tls_key", key, error))?;
-    #[expect(deprecated, reason = "the provider with post-quantum key exchange would add a second C library")]
-    let config = ServerConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
-        .with_safe_default_protocol_versions()
-        .and_then(|builder| builder.with_no_client_auth().with_single_cert(chain, private))
-        .map_err(|error| unusable("tls_key", key, format!("it must be the key of {}: {error}", cert.display())))?;
+    let own = chain
+        .first()
+        .cloned()
+        .ok_or_else(|| unusable("tls_cert", cert, "it has no certificate in PEM format"))?;
+    let private =
+        PrivateKeyDer::from_pem_file(key).map_err(|error| unusable("tls_key", key, error))?;
+    #[expect(
+        deprecated,
+        reason = "the provider with post-quantum key exchange would add a second C library"
+    )]
+    let config =
+        ServerConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
+            .with_safe_default_protocol_versions()
+            .and_then(|builder| {
+                builder
+                    .with_no_client_auth()
+                    .with_single_cert(chain, private)
+            })
+            .map_err(|error| {
+                unusable(
+                    "tls_key",
+                    key,
+                    format!("it must be the key of {}: {error}", cert.display()),
+                )
+            })?;
     Ok((Arc::new(config), own))
 }
 
@@ -133,17 +173,47 @@ mod tests {
             fs::write(&path, text).unwrap();
             Some(path)
         };
-        let on = |address: &str| ListenOptions { address: Some(address.into()), ..ListenOptions::default() };
+        let on = |address: &str| ListenOptions {
+            address: Some(address.into()),
+            ..ListenOptions::default()
+        };
         for (options, reason) in [
             (on("0.0.0.0"), "give token_file, tls_cert and tls_key"),
             (on("db.example"), "must be an IP address"),
-            (ListenOptions { token_file: file("0123456789abcdef"), ..on("0.0.0.0") }, "other machines can reach"),
-            (ListenOptions { token_file: file("0123456789abcde"), ..on("localhost") }, "at least 16"),
-            (ListenOptions { tls_cert: file("cert"), ..on("localhost") }, "given together"),
-            (ListenOptions { tls_key: file("key"), ..on("localhost") }, "given together"),
+            (
+                ListenOptions {
+                    token_file: file("0123456789abcdef"),
+                    ..on("0.0.0.0")
+                },
+                "other machines can reach",
+            ),
+            (
+                ListenOptions {
+                    token_file: file("0123456789abcde"),
+                    ..on("localhost")
+                },
+                "at least 16",
+            ),
+            (
+                ListenOptions {
+                    tls_cert: file("cert"),
+                    ..on("localhost")
+                },
+                "given together",
+            ),
+            (
+                ListenOptions {
+                    tls_key: file("key"),
+                    ..on("localhost")
+                },
+                "given together",
+            ),
         ] {
             let error = options.validate().expect_err(reason);
-            assert!(error.kind == Kind::Input && error.message.contains(reason), "{options:?}: {error:?}");
+            assert!(
+                error.kind == Kind::Input && error.message.contains(reason),
+                "{options:?}: {error:?}"
+            );
         }
     }
 }

@@ -55,16 +55,32 @@ impl Server {
         options: &ListenOptions,
         handler: impl Fn(&Request) -> Response + Send + Sync + 'static,
     ) -> Result<Server, ListenError> {
-        let Endpoint { address, access, tls } = options.endpoint()?;
+        let Endpoint {
+            address,
+            access,
+            tls,
+        } = options.endpoint()?;
         let handlers = Arc::new(Semaphore::new(MAX_CONCURRENT_HANDLERS));
-        let service = Service { access, tls: tls.map(TlsAcceptor::from), handler: Box::new(handler), handlers };
-        std::net::TcpListener::bind(address).and_then(|listener| Server::spawn(listener, service)).map_err(|error| {
-            let (kind, advice) = match error.kind() {
-                io::ErrorKind::AddrInUse => (Kind::Exists, ". Choose another port, or 0 for any free one"),
-                _ => (Kind::Unavailable, ""),
-            };
-            ListenError { kind, message: format!("cannot listen on {address}: {error}{advice}") }
-        })
+        let service = Service {
+            access,
+            tls: tls.map(TlsAcceptor::from),
+            handler: Box::new(handler),
+            handlers,
+        };
+        std::net::TcpListener::bind(address)
+            .and_then(|listener| Server::spawn(listener, service))
+            .map_err(|error| {
+                let (kind, advice) = match error.kind() {
+                    io::ErrorKind::AddrInUse => {
+                        (Kind::Exists, ". Choose another port, or 0 for any free one")
+                    }
+                    _ => (Kind::Unavailable, ""),
+                };
+                ListenError {
+                    kind,
+                    message: format!("cannot listen on {address}: {error}{advice}"),
+                }
+            })
     }
 
     /// Returns the scheme, address and port, such as `http://127.0.0.1:9464`.
@@ -73,12 +89,23 @@ impl Server {
     }
 
     fn spawn(listener: std::net::TcpListener, service: Service) -> io::Result<Server> {
-        let url = format!("{}://{}", if service.tls.is_some() { "https" } else { "http" }, listener.local_addr()?);
+        let url = format!(
+            "{}://{}",
+            if service.tls.is_some() {
+                "https"
+            } else {
+                "http"
+            },
+            listener.local_addr()?
+        );
         listener.set_nonblocking(true)?;
         #[expect(clippy::disallowed_methods, reason = "its threads report panics")]
         let mut runtime = tokio::runtime::Builder::new_current_thread();
-        let runtime =
-            runtime.thread_name("maniac-http").on_thread_start(threads::report_panics).enable_all().build()?;
+        let runtime = runtime
+            .thread_name("maniac-http")
+            .on_thread_start(threads::report_panics)
+            .enable_all()
+            .build()?;
         let listener = {
             let _context = runtime.enter();
             TcpListener::from_std(listener)?
@@ -90,7 +117,10 @@ impl Server {
             let _ = runtime.block_on(stopped);
             runtime.shutdown_background();
         })?;
-        Ok(Server { url, running: Some((stop, thread)) })
+        Ok(Server {
+            url,
+            running: Some((stop, thread)),
+        })
     }
 }
 
@@ -125,7 +155,9 @@ async fn accept(listener: TcpListener, service: Arc<Service>) {
 impl Service {
     async fn connect(self: Arc<Self>, stream: TcpStream) {
         let _ = stream.set_nodelay(true);
-        let Some(tls) = &self.tls else { return self.serve(stream).await };
+        let Some(tls) = &self.tls else {
+            return self.serve(stream).await;
+        };
         if let Ok(Ok(stream)) = tokio::time::timeout(READ_TIMEOUT, tls.accept(stream)).await {
             self.serve(stream).await;
         }
@@ -137,9 +169,15 @@ impl Service {
             async move { Ok::<_, Infallible>(service.respond(request).await.into_http()) }
         });
         let mut builder = http1::Builder::new();
-        builder.timer(TokioTimer::new()).header_read_timeout(READ_TIMEOUT).max_buf_size(MAX_HEADER_BYTES);
+        builder
+            .timer(TokioTimer::new())
+            .header_read_timeout(READ_TIMEOUT)
+            .max_buf_size(MAX_HEADER_BYTES);
         // An error concerns only this client, which hyper has answered where that is possible.
-        let _ = builder.half_close(true).serve_connection(TokioIo::new(stream), service).await;
+        let _ = builder
+            .half_close(true)
+            .serve_connection(TokioIo::new(stream), service)
+            .await;
     }
 
     async fn respond(self: Arc<Self>, request: http::Request<Incoming>) -> Response {
@@ -151,8 +189,14 @@ impl Service {
         let handling = tokio::task::spawn_blocking(move || {
             let _permit = permit;
             let response = (self.handler)(&request);
-            if self.access.token.is_some() && !request.is_authenticated { response.without_body() } else { response }
+            if self.access.token.is_some() && !request.is_authenticated {
+                response.without_body()
+            } else {
+                response
+            }
         });
-        handling.await.unwrap_or_else(|_| Response::text(500, "The request has failed because of a bug in Maniac."))
+        handling.await.unwrap_or_else(|_| {
+            Response::text(500, "The request has failed because of a bug in Maniac.")
+        })
     }
 }

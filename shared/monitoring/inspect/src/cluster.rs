@@ -27,7 +27,8 @@ pub const CLUSTER: Relation = Relation {
 /// `Cluster` if the process that runs the node does not respond in time.
 pub fn cluster(store: &Store) -> Result<Rows, StoreError> {
     let (head, now_ms, nodes) = (store.head(), store.now_ms(), maniac_cluster::nodes(store)?);
-    let number = |number: Option<u64>| number.map_or(Field::Null, |number| Field::Integer(number as i64));
+    let number =
+        |number: Option<u64>| number.map_or(Field::Null, |number| Field::Integer(number as i64));
     let rows = nodes.into_iter().map(move |node| {
         Ok(vec![
             number(Some(node.id)),
@@ -38,7 +39,9 @@ pub fn cluster(store: &Store) -> Result<Rows, StoreError> {
             number(node.version),
             number(node.version.map(|version| head.0.saturating_sub(version))),
             number(node.silent_ms),
-            node.certificate_expiry.map_or(Field::Null, |seconds| Field::Integer(seconds as i64 * 1000 - now_ms)),
+            node.certificate_expiry.map_or(Field::Null, |seconds| {
+                Field::Integer(seconds as i64 * 1000 - now_ms)
+            }),
             node.problem.map_or(Field::Null, Field::Text),
         ])
     });

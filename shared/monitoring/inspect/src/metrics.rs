@@ -24,7 +24,11 @@ pub fn metrics(observation: &Observation) -> Rows {
             Field::text(sample.name),
             Field::Text(Value::from_iter(sample.labels.iter().cloned()).to_string()),
             Field::Real(sample.value),
-            Field::text(if sample.is_counter() { "counter" } else { "gauge" }),
+            Field::text(if sample.is_counter() {
+                "counter"
+            } else {
+                "gauge"
+            }),
             Field::text(sample.description),
         ])
     }))

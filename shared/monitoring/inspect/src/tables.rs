@@ -21,41 +21,100 @@ pub struct StoreTables {
 impl StoreTables {
     /// Returns the tables of an open store.
     pub fn new(store: Arc<Store>) -> StoreTables {
-        StoreTables { location: store.path().display().to_string(), store }
+        StoreTables {
+            location: store.path().display().to_string(),
+            store,
+        }
     }
 
     /// Returns the tables of a cached replica, which users know by the URL of its origin.
     pub fn of_replica(store: Arc<Store>, url: &str) -> StoreTables {
-        StoreTables { store, location: url.to_owned() }
+        StoreTables {
+            store,
+            location: url.to_owned(),
+        }
     }
 
     fn open(&self, query: &Query<'_>) -> Result<(Relation, Rows), Failure> {
         let (store, main) = (&self.store, BranchId::MAIN);
-        let id = |name| store.refs().branch(name).map(|branch| branch.id).map_err(failure);
+        let id = |name| {
+            store
+                .refs()
+                .branch(name)
+                .map(|branch| branch.id)
+                .map_err(failure)
+        };
         let (relation, rows) = match *query {
-            Query::Store => {
-                (relations::STORE, relations::store(store, main, store.branch_head(main).map_err(failure)?))
-            }
-            Query::Capture => {
-                (CAPTURE, Ok(maniac_follow::capture(store).map_err(|error| Failure::new(error.kind(), error))?))
-            }
+            Query::Store => (
+                relations::STORE,
+                relations::store(store, main, store.branch_head(main).map_err(failure)?),
+            ),
+            Query::Capture => (
+                CAPTURE,
+                Ok(maniac_follow::capture(store)
+                    .map_err(|error| Failure::new(error.kind(), error))?),
+            ),
             Query::Remote => (relations::REMOTE, relations::remote(store)),
             Query::Cluster => (CLUSTER, cluster(store).map_err(HistoryError::from)),
             Query::Migrations => (relations::MIGRATIONS, relations::migrations(store)),
             Query::Branches => (relations::BRANCHES, relations::branches(store)),
-            Query::Log { branch, after, up_to } => {
+            Query::Log {
+                branch,
+                after,
+                up_to,
+            } => {
                 let range = [after, up_to].map(|version| Some(Version(version as u64)));
-                (relations::LOG, relations::log(store, id(branch)?, LogOf { within: range.into(), ..LogOf::default() }))
+                (
+                    relations::LOG,
+                    relations::log(
+                        store,
+                        id(branch)?,
+                        LogOf {
+                            within: range.into(),
+                            ..LogOf::default()
+                        },
+                    ),
+                )
             }
-            Query::RowHistory { branch, table, key, after, limit } => {
+            Query::RowHistory {
+                branch,
+                table,
+                key,
+                after,
+                limit,
+            } => {
                 let (_, head) = store.newest_snapshot(id(branch)?).map_err(failure)?;
-                let rows = relations::row_history(&head, table.to_owned(), key.to_owned(), Version(after as u64));
-                (relations::ROW_HISTORY, rows.map(|rows| -> Rows { Box::new(rows.take(limit as usize)) }))
+                let rows = relations::row_history(
+                    &head,
+                    table.to_owned(),
+                    key.to_owned(),
+                    Version(after as u64),
+                );
+                (
+                    relations::ROW_HISTORY,
+                    rows.map(|rows| -> Rows { Box::new(rows.take(limit as usize)) }),
+                )
             }
-            Query::Changes { branch, version, limit } => {
-                let [from, to] = [version - 1, version].map(|version| Some(Point::Version(version)));
-                let rows = relations::changes(store, id(branch)?, ChangesOf { from, to, ..ChangesOf::default() });
-                (relations::CHANGES, rows.map(|rows| -> Rows { Box::new(rows.take(limit as usize)) }))
+            Query::Changes {
+                branch,
+                version,
+                limit,
+            } => {
+                let [from, to] =
+                    [version - 1, version].map(|version| Some(Point::Version(version)));
+                let rows = relations::changes(
+                    store,
+                    id(branch)?,
+                    ChangesOf {
+                        from,
+                        to,
+                        ..ChangesOf::default()
+                    },
+                );
+                (
+                    relations::CHANGES,
+                    rows.map(|rows| -> Rows { Box::new(rows.take(limit as usize)) }),
+                )
             }
         };
         Ok((relation, rows.map_err(failure)?))
@@ -73,11 +132,19 @@ impl StoreReader for StoreTables {
 
     fn rows(&self, query: &Query<'_>) -> Result<Vec<Value>, Failure> {
         if !self.store.is_in_place() {
-            return Err(Failure::new(Kind::NotFound, "the store was deleted, moved or replaced after it was opened"));
+            return Err(Failure::new(
+                Kind::NotFound,
+                "the store was deleted, moved or replaced after it was opened",
+            ));
         }
         let (relation, rows) = self.open(query)?;
         let names = || relation.columns.iter().map(|(name, _)| *name);
-        rows.map(|row| Ok(names().zip(row.map_err(failure)?.into_iter().map(json)).collect())).collect()
+        rows.map(|row| {
+            Ok(names()
+                .zip(row.map_err(failure)?.into_iter().map(json))
+                .collect())
+        })
+        .collect()
     }
 }
 

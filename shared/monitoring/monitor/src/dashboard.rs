@@ -22,13 +22,41 @@ const MAX_LISTED: usize = 50;
 
 /// The path, the media type and the content of the page's files.
 const ASSETS: [(&str, &str, &str); 7] = [
-    ("", "text/html; charset=utf-8", include_str!("../assets/index.html")),
-    ("dashboard.css", "text/css; charset=utf-8", include_str!("../assets/dashboard.css")),
-    ("dashboard.js", "text/javascript; charset=utf-8", include_str!("../assets/dashboard.js")),
-    ("elements.js", "text/javascript; charset=utf-8", include_str!("../assets/elements.js")),
-    ("sections.js", "text/javascript; charset=utf-8", include_str!("../assets/sections.js")),
-    ("timeline.js", "text/javascript; charset=utf-8", include_str!("../assets/timeline.js")),
-    ("icon.svg", "image/svg+xml", include_str!("../assets/icon.svg")),
+    (
+        "",
+        "text/html; charset=utf-8",
+        include_str!("../assets/index.html"),
+    ),
+    (
+        "dashboard.css",
+        "text/css; charset=utf-8",
+        include_str!("../assets/dashboard.css"),
+    ),
+    (
+        "dashboard.js",
+        "text/javascript; charset=utf-8",
+        include_str!("../assets/dashboard.js"),
+    ),
+    (
+        "elements.js",
+        "text/javascript; charset=utf-8",
+        include_str!("../assets/elements.js"),
+    ),
+    (
+        "sections.js",
+        "text/javascript; charset=utf-8",
+        include_str!("../assets/sections.js"),
+    ),
+    (
+        "timeline.js",
+        "text/javascript; charset=utf-8",
+        include_str!("../assets/timeline.js"),
+    ),
+    (
+        "icon.svg",
+        "image/svg+xml",
+        include_str!("../assets/icon.svg"),
+    ),
 ];
 
 /// The columns that a request without a token receives. Messages and scripts are not among them,
@@ -48,7 +76,15 @@ const MIRROR_COLUMNS: &[&str] = &[
 ];
 const TIMELINE_COLUMNS: &[&str] = &["version", "time", "kind", "estimated", "operations"];
 const PUBLISHER_COLUMNS: &[&str] = &["publisher", "version", "lag_ms", "events", "error_kind"];
-const MIGRATION_COLUMNS: &[&str] = &["name", "branch", "state", "percent", "lag_versions", "lag_ms", "cutover_version"];
+const MIGRATION_COLUMNS: &[&str] = &[
+    "name",
+    "branch",
+    "state",
+    "percent",
+    "lag_versions",
+    "lag_ms",
+    "cutover_version",
+];
 
 /// The handler of a monitoring server.
 pub struct Dashboard {
@@ -63,7 +99,10 @@ impl Dashboard {
     /// Fails if a thread cannot be started.
     pub fn start(observer: impl Observer) -> io::Result<Dashboard> {
         let observer: Arc<dyn Observer> = Arc::new(observer);
-        Ok(Dashboard { lag: LagHistory::start(observer.clone())?, observer })
+        Ok(Dashboard {
+            lag: LagHistory::start(observer.clone())?,
+            observer,
+        })
     }
 
     /// Answers one request. `docs/guides/monitoring.md` lists the paths.
@@ -72,23 +111,33 @@ impl Dashboard {
             ["metrics"] => return self.metrics(),
             ["healthz"] => return self.health(),
             ["api", "overview"] => Ok(self.overview(request)),
-            ["api", "store"] => self.store(request).map(|store| details(&*store, request.is_authenticated)),
-            ["api", "versions"] => self.store(request).and_then(|store| versions::recent(&*store, branch(request))),
+            ["api", "store"] => self
+                .store(request)
+                .map(|store| details(&*store, request.is_authenticated)),
+            ["api", "versions"] => self
+                .store(request)
+                .and_then(|store| versions::recent(&*store, branch(request))),
             ["api", "timeline"] => self.timeline(request),
             ["api", "row"] if request.is_authenticated => self.row_history(request),
             ["api", "changes"] if request.is_authenticated => self.changes(request),
-            ["api", "changes" | "row"] => return Response::text(403, "Row values are shown only with a token_file."),
+            ["api", "changes" | "row"] => {
+                return Response::text(403, "Row values are shown only with a token_file.");
+            }
             ref path => {
                 return match ASSETS.iter().find(|(name, ..)| *name == path.join("/")) {
                     Some((_, media_type, content)) => Response::new(200, media_type, *content),
-                    None => Response::text(404, "This server has the paths /, /metrics and /healthz."),
+                    None => {
+                        Response::text(404, "This server has the paths /, /metrics and /healthz.")
+                    }
                 };
             }
         };
         match result {
             Ok(value) => Response::json(200, &value),
             Err(Failure { kind, message }) if kind == "input" => Response::text(400, &message),
-            Err(Failure { kind, message }) => Response::text(if kind == "not found" { 404 } else { 503 }, &message),
+            Err(Failure { kind, message }) => {
+                Response::text(if kind == "not found" { 404 } else { 503 }, &message)
+            }
         }
     }
 
@@ -101,8 +150,12 @@ impl Dashboard {
 
     fn health(&self) -> Response {
         let problems = problems(&Observation::without_storage(&*self.observer));
-        let lines =
-            problems.iter().map(|problem| format!("{} {}: {}", problem.component, problem.subject, problem.summary));
+        let lines = problems.iter().map(|problem| {
+            format!(
+                "{} {}: {}",
+                problem.component, problem.subject, problem.summary
+            )
+        });
         match problems.is_empty() {
             true => Response::text(200, "ok"),
             false => Response::text(503, &lines.collect::<Vec<_>>().join("\n")),
@@ -124,7 +177,10 @@ impl Dashboard {
         let mut mirrors: Vec<&Value> = observation.mirrors.iter().collect();
         // Lag counts in whole seconds, so that healthy mirrors keep their order.
         mirrors.sort_by_cached_key(|row| {
-            (mirror_problems(row).is_empty(), Reverse(row["lag_ms"].as_u64().map(|ms| ms / 1000)))
+            (
+                mirror_problems(row).is_empty(),
+                Reverse(row["lag_ms"].as_u64().map(|ms| ms / 1000)),
+            )
         });
         let mirrors = mirrors.into_iter().take(MAX_LISTED).map(|row| {
             let mut visible = project(row, MIRROR_COLUMNS);
@@ -148,14 +204,26 @@ impl Dashboard {
     /// Returns the store that a request names, which must be one of the observer's.
     fn store(&self, request: &Request) -> Result<Box<dyn StoreReader>, Failure> {
         let location = request.parameter("store").unwrap_or_default();
-        let store = self.observer.stores().into_iter().find(|store| store.location() == location);
-        store.ok_or_else(|| Failure::new(Kind::NotFound, format!("this process has no store '{location}'")))
+        let store = self
+            .observer
+            .stores()
+            .into_iter()
+            .find(|store| store.location() == location);
+        store.ok_or_else(|| {
+            Failure::new(
+                Kind::NotFound,
+                format!("this process has no store '{location}'"),
+            )
+        })
     }
 
     fn timeline(&self, request: &Request) -> Result<Value, Failure> {
         let (after, up_to) = (integer(request, "after", 0)?, integer(request, "up_to", 0)?);
         let rows = versions::range(&*self.store(request)?, branch(request), after, up_to)?;
-        Ok(rows.iter().map(|row| project(row, TIMELINE_COLUMNS)).collect())
+        Ok(rows
+            .iter()
+            .map(|row| project(row, TIMELINE_COLUMNS))
+            .collect())
     }
 
     fn changes(&self, request: &Request) -> Result<Value, Failure> {
@@ -170,8 +238,16 @@ impl Dashboard {
 }
 
 fn integer(request: &Request, name: &str, min: i64) -> Result<i64, Failure> {
-    let number = request.parameter(name).and_then(|text| text.parse().ok()).filter(|number| *number >= min);
-    number.ok_or_else(|| Failure::new(Kind::Input, format!("{name} must be an integer of at least {min}")))
+    let number = request
+        .parameter(name)
+        .and_then(|text| text.parse().ok())
+        .filter(|number| *number >= min);
+    number.ok_or_else(|| {
+        Failure::new(
+            Kind::Input,
+            format!("{name} must be an integer of at least {min}"),
+        )
+    })
 }
 
 fn branch(request: &Request) -> &str {
@@ -180,7 +256,14 @@ fn branch(request: &Request) -> &str {
 
 /// Describes a store. What cannot be read is empty, and `error` has the first reason.
 fn details(reader: &dyn StoreReader, shows_values: bool) -> Value {
-    let StoreStatus { store, capture, remote, cluster, mut failure, .. } = StoreStatus::read(reader);
+    let StoreStatus {
+        store,
+        capture,
+        remote,
+        cluster,
+        mut failure,
+        ..
+    } = StoreStatus::read(reader);
     let [branches, mut migrations] = [Query::Branches, Query::Migrations].map(|query| {
         reader.rows(&query).unwrap_or_else(|error| {
             failure.get_or_insert(error);
@@ -206,5 +289,8 @@ fn details(reader: &dyn StoreReader, shows_values: bool) -> Value {
 }
 
 fn project(row: &Value, columns: &[&str]) -> Value {
-    columns.iter().map(|column| (*column, row[column].clone())).collect()
+    columns
+        .iter()
+        .map(|column| (*column, row[column].clone()))
+        .collect()
 }

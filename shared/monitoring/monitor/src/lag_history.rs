@@ -36,12 +36,19 @@ impl LagHistory {
                 }
             }
         })?;
-        Ok(LagHistory { series, _stop: stop })
+        Ok(LagHistory {
+            series,
+            _stop: stop,
+        })
     }
 
     /// Returns a mirror's samples in milliseconds, oldest first.
     pub fn of(&self, mirror: &str) -> Vec<u32> {
-        self.series.lock().get(mirror).map(|samples| samples.iter().copied().collect()).unwrap_or_default()
+        self.series
+            .lock()
+            .get(mirror)
+            .map(|samples| samples.iter().copied().collect())
+            .unwrap_or_default()
     }
 }
 
@@ -56,7 +63,13 @@ fn record(observer: &dyn Observer, series: &Mutex<Series>) {
         if samples.len() == MAX_SAMPLES {
             samples.pop_front();
         }
-        samples.push_back(status["lag_ms"].as_u64().unwrap_or(0).try_into().unwrap_or(u32::MAX));
+        samples.push_back(
+            status["lag_ms"]
+                .as_u64()
+                .unwrap_or(0)
+                .try_into()
+                .unwrap_or(u32::MAX),
+        );
         series.insert(name.to_owned(), samples);
     }
 }

@@ -113,51 +113,109 @@ fn seconds(ms: &Value) -> Option<f64> {
 }
 
 fn unix_time(time: &Value) -> Option<f64> {
-    Some(time.as_str()?.parse::<jiff::Timestamp>().ok()?.as_millisecond() as f64 / 1000.0)
+    Some(
+        time.as_str()?
+            .parse::<jiff::Timestamp>()
+            .ok()?
+            .as_millisecond() as f64
+            / 1000.0,
+    )
 }
 
 fn is_up(status: &StoreStatus, component: &str) -> Option<f64> {
-    flag(store_problems(status).iter().all(|problem| problem.component != component))
+    flag(
+        store_problems(status)
+            .iter()
+            .all(|problem| problem.component != component),
+    )
 }
 
 type Labels = Vec<(&'static str, String)>;
 
 /// Returns all samples. Those of one metric are adjacent.
-pub fn samples(Observation { mirrors, publishers, verifications, storage, stores }: &Observation) -> Vec<Sample> {
+pub fn samples(
+    Observation {
+        mirrors,
+        publishers,
+        verifications,
+        storage,
+        stores,
+    }: &Observation,
+) -> Vec<Sample> {
     let label = |name, row: &Value| (name, text(&row[name]).to_owned());
     let store = |status: &StoreStatus| ("store", status.location.clone());
     let nodes = stores.iter().flat_map(|status| {
-        status.cluster.iter().map(move |node| (vec![store(status), ("node", node["node"].to_string())], node))
+        status.cluster.iter().map(move |node| {
+            (
+                vec![store(status), ("node", node["node"].to_string())],
+                node,
+            )
+        })
     });
-    let mut samples = evaluate(MIRROR, mirrors.iter().map(|row| (vec![label("mirror", row)], row)));
-    samples.extend(evaluate(PUBLISHER, publishers.iter().map(|row| (vec![label("publisher", row)], row))));
-    samples.extend(evaluate(VERIFICATION, verifications.iter().map(|row| (Vec::new(), row))));
-    samples.extend(evaluate(STORAGE, storage.iter().map(|row| (vec![label("database", row)], row))));
-    samples.extend(evaluate(STORE, stores.iter().map(|status| (vec![store(status)], status))));
+    let mut samples = evaluate(
+        MIRROR,
+        mirrors.iter().map(|row| (vec![label("mirror", row)], row)),
+    );
+    samples.extend(evaluate(
+        PUBLISHER,
+        publishers
+            .iter()
+            .map(|row| (vec![label("publisher", row)], row)),
+    ));
+    samples.extend(evaluate(
+        VERIFICATION,
+        verifications.iter().map(|row| (Vec::new(), row)),
+    ));
+    samples.extend(evaluate(
+        STORAGE,
+        storage
+            .iter()
+            .map(|row| (vec![label("database", row)], row)),
+    ));
+    samples.extend(evaluate(
+        STORE,
+        stores.iter().map(|status| (vec![store(status)], status)),
+    ));
     samples.extend(evaluate(NODE, nodes));
     samples
 }
 
-fn evaluate<'a, T: 'a>(definitions: &[Definition<T>], subjects: impl Iterator<Item = (Labels, &'a T)>) -> Vec<Sample> {
+fn evaluate<'a, T: 'a>(
+    definitions: &[Definition<T>],
+    subjects: impl Iterator<Item = (Labels, &'a T)>,
+) -> Vec<Sample> {
     let subjects: Vec<_> = subjects.collect();
-    let samples = definitions.iter().flat_map(|&(name, description, value_of)| {
-        subjects.iter().filter_map(move |(labels, subject)| {
-            Some(Sample { name, description, value: value_of(subject)?, labels: labels.clone() })
-        })
-    });
+    let samples = definitions
+        .iter()
+        .flat_map(|&(name, description, value_of)| {
+            subjects.iter().filter_map(move |(labels, subject)| {
+                Some(Sample {
+                    name,
+                    description,
+                    value: value_of(subject)?,
+                    labels: labels.clone(),
+                })
+            })
+        });
     samples.collect()
 }
 
 /// Returns the samples in the text format of version 0.0.4.
 pub fn encode(samples: &[Sample]) -> prometheus::Result<String> {
-    let families = samples.chunk_by(|one, other| one.name == other.name).map(|samples| {
-        let mut family = MetricFamily::default();
-        family.set_name(samples[0].name.to_owned());
-        family.set_help(samples[0].description.to_owned());
-        family.set_field_type(if samples[0].is_counter() { MetricType::COUNTER } else { MetricType::GAUGE });
-        family.set_metric(samples.iter().map(metric).collect());
-        family
-    });
+    let families = samples
+        .chunk_by(|one, other| one.name == other.name)
+        .map(|samples| {
+            let mut family = MetricFamily::default();
+            family.set_name(samples[0].name.to_owned());
+            family.set_help(samples[0].description.to_owned());
+            family.set_field_type(if samples[0].is_counter() {
+                MetricType::COUNTER
+            } else {
+                MetricType::GAUGE
+            });
+            family.set_metric(samples.iter().map(metric).collect());
+            family
+        });
     TextEncoder::new().encode_to_string(&families.collect::<Vec<_>>())
 }
 

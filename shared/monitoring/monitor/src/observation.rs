@@ -18,7 +18,10 @@ pub struct Failure {
 impl Failure {
     /// Returns a failure of this kind.
     pub fn new(kind: Kind, message: impl ToString) -> Failure {
-        Failure { kind: kind.codes().name.to_owned(), message: message.to_string() }
+        Failure {
+            kind: kind.codes().name.to_owned(),
+            message: message.to_string(),
+        }
     }
 }
 
@@ -137,15 +140,26 @@ impl StoreStatus {
                 Vec::new()
             })
         };
-        let [store, capture, remote] =
-            [Query::Store, Query::Capture, Query::Remote].map(|query| rows(query).pop().unwrap_or_default());
+        let [store, capture, remote] = [Query::Store, Query::Capture, Query::Remote]
+            .map(|query| rows(query).pop().unwrap_or_default());
         let cluster = rows(Query::Cluster);
-        StoreStatus { location: reader.location(), store, capture, remote, cluster, is_node: reader.is_node(), failure }
+        StoreStatus {
+            location: reader.location(),
+            store,
+            capture,
+            remote,
+            cluster,
+            is_node: reader.is_node(),
+            failure,
+        }
     }
 
     /// Returns a message for each member that this node cannot reach.
     pub fn unreachable_nodes(&self) -> impl Iterator<Item = &str> {
-        self.cluster.iter().filter(|node| node["is_local"] != 1).filter_map(|node| node["problem"].as_str())
+        self.cluster
+            .iter()
+            .filter(|node| node["is_local"] != 1)
+            .filter_map(|node| node["problem"].as_str())
     }
 
     /// Returns this node's row of `maniac_cluster`.
@@ -158,11 +172,17 @@ impl StoreStatus {
     /// not prove that.
     pub(crate) fn has_leader(&self) -> Option<bool> {
         let is_local = |node: &Value| node["is_local"] == 1;
-        let is_live =
-            |node: &&Value| is_local(node) || node["last_contact_ms"].as_u64().is_some_and(|ms| ms < MAX_SILENCE_MS);
+        let is_live = |node: &&Value| {
+            is_local(node)
+                || node["last_contact_ms"]
+                    .as_u64()
+                    .is_some_and(|ms| ms < MAX_SILENCE_MS)
+        };
         let voters = || self.cluster.iter().filter(|node| node["role"] != "learner");
         let has_leader = match voters().find(|node| node["role"] == "leader") {
-            Some(leader) if is_local(leader) => 2 * voters().filter(is_live).count() > voters().count(),
+            Some(leader) if is_local(leader) => {
+                2 * voters().filter(is_live).count() > voters().count()
+            }
             Some(leader) => is_live(&leader) && self.cluster.iter().any(is_local),
             None => false,
         };
@@ -188,12 +208,19 @@ pub struct Observation {
 impl Observation {
     /// Reads the state of all mirrors and stores.
     pub fn read(observer: &dyn Observer) -> Observation {
-        Observation { storage: observer.storage(), ..Observation::without_storage(observer) }
+        Observation {
+            storage: observer.storage(),
+            ..Observation::without_storage(observer)
+        }
     }
 
     /// Omits the sizes of the targets, because a lake's catalog may be slow to answer.
     pub(crate) fn without_storage(observer: &dyn Observer) -> Observation {
-        let stores = observer.stores().iter().map(|reader| StoreStatus::read(&**reader)).collect();
+        let stores = observer
+            .stores()
+            .iter()
+            .map(|reader| StoreStatus::read(&**reader))
+            .collect();
         Observation {
             mirrors: observer.mirrors(),
             publishers: observer.publishers(),

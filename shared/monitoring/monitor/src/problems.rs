@@ -26,14 +26,28 @@ pub struct Problem {
 pub fn problems(observation: &Observation) -> Vec<Problem> {
     let mirrors = observation.mirrors.iter().flat_map(mirror_problems);
     // The process may have no store that reports the panic.
-    let is_unreported = |panic: &&str| observation.stores.iter().all(|status| status.store["thread_error"] != *panic);
+    let is_unreported = |panic: &&str| {
+        observation
+            .stores
+            .iter()
+            .all(|status| status.store["thread_error"] != *panic)
+    };
     let panic = threads::first_panic().filter(is_unreported).map(|panic| {
         let (subject, advice) = (std::process::id().to_string(), advice_for("internal"));
-        Problem { subject, component: "process", summary: panic.to_owned(), detail: None, advice }
+        Problem {
+            subject,
+            component: "process",
+            summary: panic.to_owned(),
+            detail: None,
+            advice,
+        }
     });
     let publishers = observation.publishers.iter().filter_map(publisher_problem);
-    let verifications =
-        observation.verifications.iter().filter_map(|row| row["last_error"].as_str()).map(|error| Problem {
+    let verifications = observation
+        .verifications
+        .iter()
+        .filter_map(|row| row["last_error"].as_str())
+        .map(|error| Problem {
             subject: "verify".to_owned(),
             component: "backup",
             summary: "the last verification has failed: see the service's log".to_owned(),
@@ -60,33 +74,58 @@ pub fn mirror_problems(status: &Value) -> Vec<Problem> {
     };
     if status["state"] == "Down" {
         let summary = "the mirror's DuckDB is starting, has failed, or does not answer".to_owned();
-        return vec![problem(summary, "last_error", "See the log of `maniac serve`, which restarts it.".to_owned())];
-    }
-    let failed = ["Error", "Detached"].contains(&text(&status["state"])).then(|| {
-        let kind = status["error_kind"].as_str().unwrap_or("internal");
-        let cause = match kind {
-            "input" => "Correct the row, mapping, file or setting that the message names.".to_owned(),
-            "stale" => "Another process has taken over the mirror: detach it here.".to_owned(),
-            kind => advice_for(kind),
-        };
-        let next = if status["retry_at"].is_null() { "Then call maniac_resume." } else { "The mirror keeps retrying." };
-        problem(
-            format!("the mirror has failed with an error of the kind '{kind}': see maniac_status()"),
+        return vec![problem(
+            summary,
             "last_error",
-            format!("{cause} {next}"),
-        )
-    });
+            "See the log of `maniac serve`, which restarts it.".to_owned(),
+        )];
+    }
+    let failed = ["Error", "Detached"]
+        .contains(&text(&status["state"]))
+        .then(|| {
+            let kind = status["error_kind"].as_str().unwrap_or("internal");
+            let cause = match kind {
+                "input" => {
+                    "Correct the row, mapping, file or setting that the message names.".to_owned()
+                }
+                "stale" => "Another process has taken over the mirror: detach it here.".to_owned(),
+                kind => advice_for(kind),
+            };
+            let next = if status["retry_at"].is_null() {
+                "Then call maniac_resume."
+            } else {
+                "The mirror keeps retrying."
+            };
+            problem(
+                format!(
+                    "the mirror has failed with an error of the kind '{kind}': see maniac_status()"
+                ),
+                "last_error",
+                format!("{cause} {next}"),
+            )
+        });
     let parts = [
-        ("stopped_tables", "tables", "Correct their mappings with maniac_map."),
-        ("stopped_views", "materialized views", "Correct or drop them with maniac_view or maniac_view_drop."),
+        (
+            "stopped_tables",
+            "tables",
+            "Correct their mappings with maniac_map.",
+        ),
+        (
+            "stopped_views",
+            "materialized views",
+            "Correct or drop them with maniac_view or maniac_view_drop.",
+        ),
     ];
-    let stopped = parts.into_iter().filter(|(column, ..)| !status[column].is_null()).map(|(column, what, advice)| {
-        problem(
-            format!("some of the mirror's {what} are no longer updated: see maniac_status()"),
-            column,
-            advice.to_owned(),
-        )
-    });
+    let stopped = parts
+        .into_iter()
+        .filter(|(column, ..)| !status[column].is_null())
+        .map(|(column, what, advice)| {
+            problem(
+                format!("some of the mirror's {what} are no longer updated: see maniac_status()"),
+                column,
+                advice.to_owned(),
+            )
+        });
     failed.into_iter().chain(stopped).collect()
 }
 
@@ -95,7 +134,9 @@ fn publisher_problem(row: &Value) -> Option<Problem> {
     Some(Problem {
         subject: text(&row["publisher"]).to_owned(),
         component: "publisher",
-        summary: format!("no events are sent, because of an error of the kind '{kind}': see the service's log"),
+        summary: format!(
+            "no events are sent, because of an error of the kind '{kind}': see the service's log"
+        ),
         detail: row["last_error"].as_str().map(str::to_owned),
         advice: advice_for(kind),
     })
@@ -106,31 +147,67 @@ fn publisher_problem(row: &Value) -> Option<Problem> {
 pub fn store_problems(status: &StoreStatus) -> Vec<Problem> {
     let mut problems = Vec::new();
     let mut add = |component, summary: &str, advice: &str| {
-        let (subject, summary, advice) = (status.location.clone(), summary.to_owned(), advice.to_owned());
-        problems.push(Problem { subject, component, summary, detail: None, advice });
+        let (subject, summary, advice) = (
+            status.location.clone(),
+            summary.to_owned(),
+            advice.to_owned(),
+        );
+        problems.push(Problem {
+            subject,
+            component,
+            summary,
+            detail: None,
+            advice,
+        });
     };
     if let Some(failure) = &status.failure {
         add("store", &failure.message, &advice_for(&failure.kind));
     }
     if let Some(error) = status.store["checkpoint_error"].as_str() {
-        add("store", error, "Checkpoints fail, so the log grows. Check the disk, then call maniac_checkpoint.");
+        add(
+            "store",
+            error,
+            "Checkpoints fail, so the log grows. Check the disk, then call maniac_checkpoint.",
+        );
     }
     if let Some(error) = status.store["thread_error"].as_str() {
         add("store", error, &advice_for("internal"));
     }
     if let Some(error) = status.remote["last_error"].as_str() {
-        add("backup", error, "Check the bucket, its credentials and the network, then call maniac_wait_remote.");
+        add(
+            "backup",
+            error,
+            "Check the bucket, its credentials and the network, then call maniac_wait_remote.",
+        );
     } else if is_stalled(&status.remote) {
         let advice = "Resume or restart the process that uploads, and check its bandwidth.";
-        add("backup", "a commit is ten minutes overdue in the bucket, although no upload has failed", advice);
+        add(
+            "backup",
+            "a commit is ten minutes overdue in the bucket, although no upload has failed",
+            advice,
+        );
     }
     let file = text(&status.capture["file"]);
     match text(&status.capture["state"]) {
-        "error" => add("capture", text(&status.capture["last_error"]), "Correct the cause. The capture retries."),
-        "paused" => add("capture", text(&status.capture["last_error"]), "Free disk space. The capture resumes."),
-        "stopped" => add("capture", &format!("no process is following {file}"), "Run `maniac follow` on the file."),
+        "error" => add(
+            "capture",
+            text(&status.capture["last_error"]),
+            "Correct the cause. The capture retries.",
+        ),
+        "paused" => add(
+            "capture",
+            text(&status.capture["last_error"]),
+            "Free disk space. The capture resumes.",
+        ),
+        "stopped" => add(
+            "capture",
+            &format!("no process is following {file}"),
+            "Run `maniac follow` on the file.",
+        ),
         "waiting" => {
-            let summary = format!("a large commit of {file} waits for the process that holds the checkpoint lock");
+            let summary = format!(
+                "a large commit of {file} waits for the process that holds the checkpoint lock"
+            );
             add(
                 "capture",
                 &summary,
@@ -139,23 +216,45 @@ pub fn store_problems(status: &StoreStatus) -> Vec<Problem> {
         }
         "unresponsive" => {
             let summary = format!("the process that follows {file} is suspended or blocked");
-            add("capture", &summary, "Resume or restart that process, and check its disk.");
+            add(
+                "capture",
+                &summary,
+                "Resume or restart that process, and check its disk.",
+            );
         }
         _ => {}
     }
     if let Some(corruption) = status.capture["corruption"].as_str() {
-        add("capture", corruption, "Restore or repair the file, and then remove the tag of its last sound version.");
+        add(
+            "capture",
+            corruption,
+            "Restore or repair the file, and then remove the tag of its last sound version.",
+        );
     }
     if status.has_leader() == Some(false) {
         let summary = match status.local_node().is_some() {
             true => "this node is not in contact with a leader that has a quorum",
-            false => "this node does not run, or is not a member of its cluster: a new one needs a quorum to admit it",
+            false => {
+                "this node does not run, or is not a member of its cluster: a new one needs a quorum to admit it"
+            }
         };
-        let summary = Vec::from_iter([summary].into_iter().chain(status.unreachable_nodes())).join("; ");
-        add("cluster", &summary, "Start a majority of the nodes, and check their network and maniac_cluster.");
+        let summary =
+            Vec::from_iter([summary].into_iter().chain(status.unreachable_nodes())).join("; ");
+        add(
+            "cluster",
+            &summary,
+            "Start a majority of the nodes, and check their network and maniac_cluster.",
+        );
     }
-    if let Some(problem) = status.local_node().and_then(|node| node["problem"].as_str()) {
-        add("cluster", problem, "Send requests to the other nodes meanwhile.");
+    if let Some(problem) = status
+        .local_node()
+        .and_then(|node| node["problem"].as_str())
+    {
+        add(
+            "cluster",
+            problem,
+            "Send requests to the other nodes meanwhile.",
+        );
     }
     problems
 }
@@ -164,12 +263,16 @@ pub fn store_problems(status: &StoreStatus) -> Vec<Problem> {
 /// The interval is unknown until the first upload has ended, which may take hours.
 fn is_stalled(remote: &Value) -> bool {
     let [lag, interval] = ["lag_ms", "upload_interval_ms"].map(|column| remote[column].as_u64());
-    lag.zip(interval).is_some_and(|(lag, interval)| lag.saturating_sub(interval) > MAX_OVERDUE_MS)
+    lag.zip(interval)
+        .is_some_and(|(lag, interval)| lag.saturating_sub(interval) > MAX_OVERDUE_MS)
 }
 
 /// Returns the advice of `docs/reference/errors.md` as a sentence.
 fn advice_for(kind: &str) -> String {
-    let advice = CODES.iter().find(|codes| codes.name == kind).map_or("see docs/reference/errors.md", |codes| codes.what_to_do);
+    let advice = CODES
+        .iter()
+        .find(|codes| codes.name == kind)
+        .map_or("see docs/reference/errors.md", |codes| codes.what_to_do);
     format!("{}{}.", advice[..1].to_uppercase(), &advice[1..])
 }
 
@@ -188,20 +291,31 @@ mod tests {
         }
 
         fn rows(&self, query: &Query<'_>) -> Result<Vec<Value>, Failure> {
-            Ok(matches!(query, Query::Remote).then(|| self.0.clone()).into_iter().collect())
+            Ok(matches!(query, Query::Remote)
+                .then(|| self.0.clone())
+                .into_iter()
+                .collect())
         }
     }
 
     #[test]
     fn a_panic_in_the_background_is_one_problem_with_or_without_a_store() {
         let components = |stores| -> Vec<_> {
-            problems(&Observation { stores, ..Observation::default() })
-                .iter()
-                .map(|problem| problem.component)
-                .collect()
+            problems(&Observation {
+                stores,
+                ..Observation::default()
+            })
+            .iter()
+            .map(|problem| problem.component)
+            .collect()
         };
         assert!(components(vec![]).is_empty());
-        assert!(threads::spawn("faulty", || panic!("injected")).unwrap().join().is_err());
+        assert!(
+            threads::spawn("faulty", || panic!("injected"))
+                .unwrap()
+                .join()
+                .is_err()
+        );
         assert_eq!(components(vec![]), ["process"]);
         let mut status = StoreStatus::read(&Bucket(Value::Null));
         status.store = json!({"thread_error": threads::first_panic()});
@@ -211,11 +325,20 @@ mod tests {
     #[test]
     fn an_overdue_backup_is_a_problem_without_an_error() {
         let hour = 3_600_000;
-        for (lag, interval, expected) in
-            [(601_000, Some(1000), 0), (601_001, Some(1000), 1), (hour, Some(hour), 0), (hour, None, 0)]
-        {
-            let status = StoreStatus::read(&Bucket(json!({"lag_ms": lag, "upload_interval_ms": interval})));
-            assert_eq!(store_problems(&status).len(), expected, "{lag} ms of {interval:?}");
+        for (lag, interval, expected) in [
+            (601_000, Some(1000), 0),
+            (601_001, Some(1000), 1),
+            (hour, Some(hour), 0),
+            (hour, None, 0),
+        ] {
+            let status = StoreStatus::read(&Bucket(
+                json!({"lag_ms": lag, "upload_interval_ms": interval}),
+            ));
+            assert_eq!(
+                store_problems(&status).len(),
+                expected,
+                "{lag} ms of {interval:?}"
+            );
         }
     }
 }

@@ -18,22 +18,40 @@ fn local_start(store: &dyn StoreReader) -> Result<i64, Failure> {
     if store.rows(&Query::Remote)?.is_empty() {
         return Ok(0);
     }
-    let oldest = store.rows(&Query::Store)?.first().and_then(|row| row["oldest_version"].as_i64());
+    let oldest = store
+        .rows(&Query::Store)?
+        .first()
+        .and_then(|row| row["oldest_version"].as_i64());
     // A range of the log also checks the entry before it.
-    Ok(oldest.filter(|oldest| *oldest > 0).map_or(0, |oldest| oldest + 1))
+    Ok(oldest
+        .filter(|oldest| *oldest > 0)
+        .map_or(0, |oldest| oldest + 1))
 }
 
 /// Returns the last rows of `maniac_log`, newest first.
 pub fn recent(store: &dyn StoreReader, branch: &str) -> Result<Value, Failure> {
     let branches = store.rows(&Query::Branches)?;
-    let head = branches.iter().find(|row| row["name"] == branch).and_then(|row| row["head_version"].as_i64());
-    let head = head.ok_or_else(|| Failure::new(Kind::NotFound, format!("the store has no branch {branch}")))?;
+    let head = branches
+        .iter()
+        .find(|row| row["name"] == branch)
+        .and_then(|row| row["head_version"].as_i64());
+    let head = head
+        .ok_or_else(|| Failure::new(Kind::NotFound, format!("the store has no branch {branch}")))?;
     // Other branches have versions in between, so ever longer ranges are read backwards.
     let (mut versions, mut up_to, mut span) = (Vec::new(), head, MAX_VERSIONS as i64);
     let start = (head - MAX_SPAN).max(local_start(store)?);
     while versions.len() < MAX_VERSIONS && up_to > start {
         let after = (up_to - span).max(start);
-        versions.extend(store.rows(&Query::Log { branch, after, up_to })?.into_iter().rev());
+        versions.extend(
+            store
+                .rows(&Query::Log {
+                    branch,
+                    after,
+                    up_to,
+                })?
+                .into_iter()
+                .rev(),
+        );
         (up_to, span) = (after, span * 2);
     }
     versions.truncate(MAX_VERSIONS);
@@ -41,29 +59,62 @@ pub fn recent(store: &dyn StoreReader, branch: &str) -> Result<Value, Failure> {
 }
 
 /// Returns the rows of `maniac_log` after `after`, up to and including `up_to`.
-pub fn range(store: &dyn StoreReader, branch: &str, after: i64, up_to: i64) -> Result<Vec<Value>, Failure> {
+pub fn range(
+    store: &dyn StoreReader,
+    branch: &str,
+    after: i64,
+    up_to: i64,
+) -> Result<Vec<Value>, Failure> {
     if up_to - after > MAX_TIMELINE_SPAN {
-        return Err(Failure::new(Kind::Input, format!("ask for at most {MAX_TIMELINE_SPAN} versions")));
+        return Err(Failure::new(
+            Kind::Input,
+            format!("ask for at most {MAX_TIMELINE_SPAN} versions"),
+        ));
     }
-    store.rows(&Query::Log { branch, after: after.max(local_start(store)?), up_to })
+    store.rows(&Query::Log {
+        branch,
+        after: after.max(local_start(store)?),
+        up_to,
+    })
 }
 
 /// Returns the first rows of `maniac_changes` for a version, and whether it has more.
 pub fn changes(store: &dyn StoreReader, branch: &str, version: i64) -> Result<Value, Failure> {
-    store.rows(&Query::Changes { branch, version, limit: MAX_CHANGES + 1 }).map(excerpt)
+    store
+        .rows(&Query::Changes {
+            branch,
+            version,
+            limit: MAX_CHANGES + 1,
+        })
+        .map(excerpt)
 }
 
 /// Returns the first rows of `maniac_row_history`, and whether it has more.
-pub fn row_history(store: &dyn StoreReader, branch: &str, table: &str, key: &str) -> Result<Value, Failure> {
+pub fn row_history(
+    store: &dyn StoreReader,
+    branch: &str,
+    table: &str,
+    key: &str,
+) -> Result<Value, Failure> {
     store
-        .rows(&Query::RowHistory { branch, table, key, after: local_start(store)?, limit: MAX_CHANGES + 1 })
+        .rows(&Query::RowHistory {
+            branch,
+            table,
+            key,
+            after: local_start(store)?,
+            limit: MAX_CHANGES + 1,
+        })
         .map(excerpt)
 }
 
 fn excerpt(mut rows: Vec<Value>) -> Value {
     let has_more = rows.len() > MAX_CHANGES as usize;
     rows.truncate(MAX_CHANGES as usize);
-    for value in rows.iter_mut().filter_map(Value::as_object_mut).flat_map(|row| row.values_mut()) {
+    for value in rows
+        .iter_mut()
+        .filter_map(Value::as_object_mut)
+        .flat_map(|row| row.values_mut())
+    {
         if let Value::String(text) = value
             && text.len() > MAX_VALUE_BYTES
         {

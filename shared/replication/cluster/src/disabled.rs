@@ -7,8 +7,9 @@ use maniac_store::{KeyChoice, Store, StoreError};
 type Result<T> = std::result::Result<T, StoreError>;
 
 fn refuse<T>(what: &str) -> Result<T> {
-    let reason =
-        format!("{what} needs the Cargo feature `raft`, which this build of Maniac lacks: use a default build");
+    let reason = format!(
+        "{what} needs the Cargo feature `raft`, which this build of Maniac lacks: use a default build"
+    );
     Err(StoreError::BadNode { reason })
 }
 
@@ -62,7 +63,14 @@ pub fn is_node(store: &Store) -> bool {
 
 /// Refuses readers of a node too, because they could not confirm that they see the latest commit.
 pub fn check_supported(store: &Store) -> Result<()> {
-    if is_node(store) { refuse(&format!("{} is a node of a cluster, and", store.path().display())) } else { Ok(()) }
+    if is_node(store) {
+        refuse(&format!(
+            "{} is a node of a cluster, and",
+            store.path().display()
+        ))
+    } else {
+        Ok(())
+    }
 }
 
 /// Without a cluster attached, a node's store refuses every commit.

@@ -9,13 +9,26 @@ use maniac_store::{OpenOptions, Store};
 
 #[test]
 fn without_raft_a_node_is_never_written_as_a_local_store() {
-    let (directory, options) = (tempfile::tempdir().unwrap(), OpenOptions { create: true, ..OpenOptions::default() });
+    let (directory, options) = (
+        tempfile::tempdir().unwrap(),
+        OpenOptions {
+            create: true,
+            ..OpenOptions::default()
+        },
+    );
     let store = Store::open(&directory.path().join("s.maniac"), options).unwrap();
     disabled::check_supported(&store).unwrap();
     disabled::attach(&store);
     assert!(disabled::Location::parse("s.maniac").unwrap().is_none());
 
-    store.log().replica().save_state(&ReplicaState { joins: true, ..ReplicaState::default() }).unwrap();
+    store
+        .log()
+        .replica()
+        .save_state(&ReplicaState {
+            joins: true,
+            ..ReplicaState::default()
+        })
+        .unwrap();
     std::fs::write(store.path().join("NODE"), "{}").unwrap();
     for error in [
         store.refs().create_branch("dev", "main", None).err(),
@@ -23,6 +36,11 @@ fn without_raft_a_node_is_never_written_as_a_local_store() {
         disabled::Config::parse("{}").err(),
         disabled::Location::parse("maniac://localhost:1").err(),
     ] {
-        assert!(error.as_ref().is_some_and(|error| error.to_string().contains("feature `raft`")), "{error:?}");
+        assert!(
+            error
+                .as_ref()
+                .is_some_and(|error| error.to_string().contains("feature `raft`")),
+            "{error:?}"
+        );
     }
 }

@@ -43,11 +43,21 @@ pub fn first_difference(
     let (mut confirmations, mut deadline) = (0, None);
     while confirmations < CONFIRMATIONS && !suspects.as_ref().is_some_and(BTreeMap::is_empty) {
         capture.catch_up(TIMEOUT, &mut |_, _| progress(0, 0))?;
-        let (database, (_, head)) = (DatabaseFile::open(file)?, store.newest_snapshot(BranchId::MAIN)?);
-        let Some(format) = database.header()? else { return Ok(None) };
-        let (skipped, was_written) = (skipped_pages(file, &head)?, is_being_written(&database, &format)?);
+        let (database, (_, head)) = (
+            DatabaseFile::open(file)?,
+            store.newest_snapshot(BranchId::MAIN)?,
+        );
+        let Some(format) = database.header()? else {
+            return Ok(None);
+        };
+        let (skipped, was_written) = (
+            skipped_pages(file, &head)?,
+            is_being_written(&database, &format)?,
+        );
         let (mut page, mut differing) = (vec![0; format.page_size], BTreeMap::new());
-        let is_open = |no: &u32| suspects.as_ref().is_none_or(|pages| pages.contains_key(no)) && !skipped.contains(no);
+        let is_open = |no: &u32| {
+            suspects.as_ref().is_none_or(|pages| pages.contains_key(no)) && !skipped.contains(no)
+        };
         for no in (2..=head.page_count()).filter(is_open) {
             if no % 256 == 0 && !progress(format.offset(no), format.offset(head.page_count())) {
                 return Err(FollowError::Interrupted);
@@ -73,21 +83,33 @@ pub fn first_difference(
 
 /// Returns true if the file may hold pages that are not committed.
 fn is_being_written(database: &DatabaseFile, format: &DatabaseHeader) -> Result<bool> {
-    let journal =
-        AppFile::open(&database.file.path, Role::Journal)?.map(|journal| journal.read_array(0)).transpose()?;
-    Ok(journal.flatten() == Some(MAGIC) || !format.is_wal && database.lock()? == Some(LockMode::Exclusive))
+    let journal = AppFile::open(&database.file.path, Role::Journal)?
+        .map(|journal| journal.read_array(0))
+        .transpose()?;
+    Ok(journal.flatten() == Some(MAGIC)
+        || !format.is_wal && database.lock()? == Some(LockMode::Exclusive))
 }
 
 /// Returns the pages of the WAL, and the free pages, which a rollback does not restore.
 fn skipped_pages(file: &Path, head: &Snapshot) -> Result<BTreeSet<u32>> {
-    let wal = AppFile::open(file, Role::Wal)?.map(|file| WalFile { file, page_size: head.page_size() }.page_numbers());
+    let wal = AppFile::open(file, Role::Wal)?.map(|file| {
+        WalFile {
+            file,
+            page_size: head.page_size(),
+        }
+        .page_numbers()
+    });
     let (mut pages, mut trunks) = (wal.transpose()?.unwrap_or_default(), BTreeSet::new());
     let read = |no| head.page(PageNo(no)).map_err(ConnectionError::from);
     let header = (head.page_count() > 0).then(|| read(1)).transpose()?;
-    let mut trunk = header.and_then(|page| DatabaseHeader::parse(&page).ok()).map_or(0, |header| header.first_trunk);
+    let mut trunk = header
+        .and_then(|page| DatabaseHeader::parse(&page).ok())
+        .map_or(0, |header| header.first_trunk);
     while trunk != 0 && trunks.insert(trunk) {
         let page = read(trunk)?;
-        let Some((next, leaves)) = parse_trunk(&page, head.page_count()) else { break };
+        let Some((next, leaves)) = parse_trunk(&page, head.page_count()) else {
+            break;
+        };
         pages.extend(leaves);
         trunk = next;
     }

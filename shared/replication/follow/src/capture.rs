@@ -31,7 +31,10 @@ pub fn is_plain_file(path: &Path) -> bool {
 
 /// Returns the default store of a file: `app.db.maniac` beside `app.db`, after resolving links.
 pub fn default_store(file: &Path) -> PathBuf {
-    with_suffix(&Os.resolve(file).unwrap_or_else(|_| file.to_owned()), ".maniac")
+    with_suffix(
+        &Os.resolve(file).unwrap_or_else(|_| file.to_owned()),
+        ".maniac",
+    )
 }
 
 /// Opens or creates the store for a file. Users who cannot read the file cannot enter a new store.
@@ -39,19 +42,35 @@ pub fn default_store(file: &Path) -> PathBuf {
 /// # Errors
 /// `Refused` if the file is not an SQLite database, in which case nothing is created. `Io` or
 /// `Store` if the store cannot be created or opened.
-pub fn open_store(file: &Path, directory: &Path, key: &KeyChoice) -> Result<Arc<Store>, FollowError> {
+pub fn open_store(
+    file: &Path,
+    directory: &Path,
+    key: &KeyChoice,
+) -> Result<Arc<Store>, FollowError> {
     check_format(file)?;
     access_for_copy(file, directory)
         .and_then(|access| Os.create_directory_for(directory, access))
         .map_err(FollowError::io(directory, "create the store"))?;
-    Ok(Store::open_with(directory, OpenOptions { create: true, ..maniac_remote::open_options() }, key)?)
+    Ok(Store::open_with(
+        directory,
+        OpenOptions {
+            create: true,
+            ..maniac_remote::open_options()
+        },
+        key,
+    )?)
 }
 
 fn check_in_place(store: &Store) -> Result<(), FollowError> {
     if !store.is_in_place() {
-        let message =
-            format!("{} was moved, replaced or deleted while it was open: open it again", store.path().display());
-        return Err(FollowError::Reported { kind: Kind::NotFound, message });
+        let message = format!(
+            "{} was moved, replaced or deleted while it was open: open it again",
+            store.path().display()
+        );
+        return Err(FollowError::Reported {
+            kind: Kind::NotFound,
+            message,
+        });
     }
     Ok(())
 }
@@ -59,7 +78,10 @@ fn check_in_place(store: &Store) -> Result<(), FollowError> {
 fn check_format(file: &Path) -> Result<(), FollowError> {
     let path = Os.resolve(file).map_err(FollowError::io(file, "find"))?;
     if !is_plain_file(&path) {
-        return Err(FollowError::refused(file, "it is a directory, and not an SQLite file"));
+        return Err(FollowError::refused(
+            file,
+            "it is a directory, and not an SQLite file",
+        ));
     }
     match DatabaseFile::open(&path).and_then(|database| database.header()) {
         Ok(_) | Err(FollowError::Busy { .. }) => Ok(()),
@@ -82,12 +104,20 @@ impl FileCapture {
     ///
     /// # Errors
     /// `Refused` if the file or the store is unsuitable, and `Io` or `Store` on an I/O error.
-    pub fn start(store: &Arc<Store>, file: &Path, replaces: bool) -> Result<FileCapture, FollowError> {
+    pub fn start(
+        store: &Arc<Store>,
+        file: &Path,
+        replaces: bool,
+    ) -> Result<FileCapture, FollowError> {
         let (location, status) = FileCapture::prepare(store, file, replaces)?;
         let path = location.path.clone();
         let heartbeat = Heartbeat::new(status.clone());
-        let worker = register(Arc::downgrade(&heartbeat) as Weak<dyn PeriodicCheck>)
-            .and_then(|()| Scheduled::start(|waker| Worker::new(store.clone(), location, status, heartbeat, waker)));
+        let worker =
+            register(Arc::downgrade(&heartbeat) as Weak<dyn PeriodicCheck>).and_then(|()| {
+                Scheduled::start(|waker| {
+                    Worker::new(store.clone(), location, status, heartbeat, waker)
+                })
+            });
         Ok(FileCapture {
             store: store.clone(),
             path,
@@ -104,21 +134,40 @@ impl FileCapture {
         if let Ok(Some(header)) = DatabaseFile::open(&path).and_then(|database| database.header()) {
             status.set_wal(header.is_wal)?;
         }
-        let access = Os.stat(&path).map_err(FollowError::io(file, "find"))?.access;
+        let access = Os
+            .stat(&path)
+            .map_err(FollowError::io(file, "find"))?
+            .access;
         Ok(store.permissions().restrict_to(&path, access)?)
     }
 
-    fn prepare(store: &Arc<Store>, file: &Path, replaces: bool) -> Result<(Location, Arc<StatusFile>), FollowError> {
+    fn prepare(
+        store: &Arc<Store>,
+        file: &Path,
+        replaces: bool,
+    ) -> Result<(Location, Arc<StatusFile>), FollowError> {
         check_format(file)?;
         check_in_place(store)?;
-        let (location, status) = (Location::of(file)?, Arc::new(StatusFile::open(store, Open::Create)?));
+        let (location, status) = (
+            Location::of(file)?,
+            Arc::new(StatusFile::open(store, Open::Create)?),
+        );
         let (path, is_running) = (location.path.clone(), is_running(store)?);
-        let refuse = |reason: &str| Err(FollowError::refused(file, format!("{} {reason}", store.path().display())));
+        let refuse = |reason: &str| {
+            Err(FollowError::refused(
+                file,
+                format!("{} {reason}", store.path().display()),
+            ))
+        };
         let advice = "Choose another store, or replace its content: maniac follow --replace";
         match store.followed_file().path()? {
             Some(other) if location.is_same_file(&other, &status)? => {}
-            _ if store.is_replica() => return refuse("belongs to a cluster or a bucket. Choose another store"),
-            Some(other) if is_running => return refuse(&format!("is following another file, {}", other.display())),
+            _ if store.is_replica() => {
+                return refuse("belongs to a cluster or a bucket. Choose another store");
+            }
+            Some(other) if is_running => {
+                return refuse(&format!("is following another file, {}", other.display()));
+            }
             _ if replaces => {}
             // The file has been restored, or moved or copied together with its store.
             Some(other) if other == path || default_store(&path) == store.path() => {}
@@ -146,13 +195,21 @@ impl FileCapture {
     /// # Errors
     /// `Reported` if the file cannot be followed at present, `Timeout` after `timeout` without
     /// progress, and `Interrupted` if `on_progress` returns false. The capture keeps trying.
-    pub fn catch_up(&self, timeout: Duration, on_progress: OnProgress<'_>) -> Result<(), FollowError> {
+    pub fn catch_up(
+        &self,
+        timeout: Duration,
+        on_progress: OnProgress<'_>,
+    ) -> Result<(), FollowError> {
         let has_capture = || {
             self.worker.wake(true);
             Ok(self.is_alive())
         };
         self.store.check_process()?;
-        if wait(&self.store, timeout, on_progress, &has_capture)? { Ok(()) } else { self.check() }
+        if wait(&self.store, timeout, on_progress, &has_capture)? {
+            Ok(())
+        } else {
+            self.check()
+        }
     }
 
     /// Returns the capture's current error, without waiting.
@@ -162,9 +219,15 @@ impl FileCapture {
     pub fn check(&self) -> Result<(), FollowError> {
         if !self.is_alive() {
             check_in_place(&self.store)?;
-            return Err(FollowError::refused(&self.path, "its store was deleted, or has stopped following it"));
+            return Err(FollowError::refused(
+                &self.path,
+                "its store was deleted, or has stopped following it",
+            ));
         }
-        StatusFile::open(&self.store, Open::Read)?.read()?.error.map_or(Ok(()), Err)
+        StatusFile::open(&self.store, Open::Read)?
+            .read()?
+            .error
+            .map_or(Ok(()), Err)
     }
 }
 
@@ -198,14 +261,24 @@ pub fn catch_up(store: &Arc<Store>, timeout: Duration) -> Result<(), FollowError
 /// `Refused` while a capture runs, and `Store` on an I/O error.
 pub fn unfollow(store: &Store) -> Result<(), FollowError> {
     let Some(_lock) = TaskLock::take(&**store.disk(), store.path(), Task::FollowFile)? else {
-        let message = format!("another connection is following a file into {}: stop it first", store.path().display());
-        return Err(FollowError::Reported { kind: Kind::Busy, message });
+        let message = format!(
+            "another connection is following a file into {}: stop it first",
+            store.path().display()
+        );
+        return Err(FollowError::Reported {
+            kind: Kind::Busy,
+            message,
+        });
     };
     Ok(store.followed_file().set_path(None)?)
 }
 
 pub(crate) fn is_running(store: &Store) -> Result<bool, FollowError> {
-    Ok(TaskLock::is_taken(&**store.disk(), store.path(), Task::FollowFile)?)
+    Ok(TaskLock::is_taken(
+        &**store.disk(),
+        store.path(),
+        Task::FollowFile,
+    )?)
 }
 
 /// Returns false if `has_capture` does so before the capture has answered.
@@ -219,7 +292,9 @@ fn wait(
     let request = file.request(store)?;
     let (mut earlier, mut progressed_at) = (file.read()?, Instant::now());
     while has_capture()? {
-        store.wait_until(Some(WAIT_INTERVAL), || file.read().map_or(true, |status| status.answer >= request))?;
+        store.wait_until(Some(WAIT_INTERVAL), || {
+            file.read().map_or(true, |status| status.answer >= request)
+        })?;
         let status = file.read()?;
         let (phase, bytes) = status.phase();
         if status.answer >= request {
@@ -229,7 +304,9 @@ fn wait(
         } else if status.has_advanced_since(&earlier) {
             (earlier, progressed_at) = (status, Instant::now());
         } else if progressed_at.elapsed() >= timeout {
-            return Err(FollowError::Timeout { store: store.path().to_owned() });
+            return Err(FollowError::Timeout {
+                store: store.path().to_owned(),
+            });
         }
     }
     Ok(false)

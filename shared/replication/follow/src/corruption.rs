@@ -31,7 +31,10 @@ const PAUSE_FACTOR: u32 = 100;
 enum Condition {
     Unknown,
     Sound(Structure),
-    Corrupt { checked: Option<Version>, next_check: Instant },
+    Corrupt {
+        checked: Option<Version>,
+        next_check: Instant,
+    },
 }
 
 /// Checks each version of one recorder.
@@ -45,7 +48,10 @@ impl CorruptionMonitor {
         // An earlier capture may have been killed during a check.
         status.set_checked(0, 0)?;
         let condition = match read_reason(store)? {
-            Some(_) => Condition::Corrupt { checked: None, next_check: Instant::now() },
+            Some(_) => Condition::Corrupt {
+                checked: None,
+                next_check: Instant::now(),
+            },
             None => Condition::Unknown,
         };
         Ok(CorruptionMonitor { condition, status })
@@ -60,7 +66,11 @@ impl CorruptionMonitor {
 
     /// Returns the structure of the head, if that is sound.
     pub fn structure(&self) -> Option<&Structure> {
-        if let Condition::Sound(structure) = &self.condition { Some(structure) } else { None }
+        if let Condition::Sound(structure) = &self.condition {
+            Some(structure)
+        } else {
+            None
+        }
     }
 
     pub fn is_corrupt(&self) -> bool {
@@ -70,10 +80,18 @@ impl CorruptionMonitor {
     /// Checks a transaction that is about to be committed with `page_count` pages. The tag and the
     /// report precede the commit, so that neither a crash nor pruning can come between them.
     pub fn check(&mut self, transaction: &Transaction, page_count: u32) -> Result<()> {
-        let (base, pages) = (transaction.base(), Resized { transaction, page_count });
+        let (base, pages) = (
+            transaction.base(),
+            Resized {
+                transaction,
+                page_count,
+            },
+        );
         let is_settled = match &mut self.condition {
             Condition::Unknown => false,
-            Condition::Sound(structure) => structure.advance(base, &pages, transaction.written().into_iter()).is_ok(),
+            Condition::Sound(structure) => structure
+                .advance(base, &pages, transaction.written().into_iter())
+                .is_ok(),
             Condition::Corrupt { .. } => true,
         };
         if is_settled {
@@ -93,7 +111,10 @@ impl CorruptionMonitor {
                 }
                 write_reason(base.store(), Some(&reason))?;
                 tracing::error!(store = %base.store().path().display(), reason, "the followed file is corrupt");
-                Condition::Corrupt { checked: None, next_check: Instant::now() }
+                Condition::Corrupt {
+                    checked: None,
+                    next_check: Instant::now(),
+                }
             }
         };
         base.release();
@@ -102,16 +123,25 @@ impl CorruptionMonitor {
 
     /// Checks the head again if it was corrupt, has changed, and the pause has passed.
     pub fn look_for_repair(&mut self, head: &Snapshot) -> Result<()> {
-        let Condition::Corrupt { checked, next_check } = self.condition else { return Ok(()) };
+        let Condition::Corrupt {
+            checked,
+            next_check,
+        } = self.condition
+        else {
+            return Ok(());
+        };
         let start = Instant::now();
         if checked == Some(head.version()) || start < next_check {
             return Ok(());
         }
         self.condition = match check_all(head, &self.status)? {
-            Ok(structure) => write_reason(head.store(), None).map(|()| Condition::Sound(structure))?,
-            Err(_) => {
-                Condition::Corrupt { checked: Some(head.version()), next_check: start + start.elapsed() * PAUSE_FACTOR }
+            Ok(structure) => {
+                write_reason(head.store(), None).map(|()| Condition::Sound(structure))?
             }
+            Err(_) => Condition::Corrupt {
+                checked: Some(head.version()),
+                next_check: start + start.elapsed() * PAUSE_FACTOR,
+            },
         };
         head.release();
         Ok(())
@@ -120,7 +150,11 @@ impl CorruptionMonitor {
 
 /// Returns a message if `file` is corrupt, or if a user has yet to decide about its corruption.
 pub fn describe(store: &Arc<Store>, file: &Path) -> Result<Option<String>> {
-    let tags = store.refs().tags()?.into_iter().filter(|tag| tag.name == tag_name(tag.version));
+    let tags = store
+        .refs()
+        .tags()?
+        .into_iter()
+        .filter(|tag| tag.name == tag_name(tag.version));
     let advice = tags.max_by_key(|tag| tag.version).map(|tag| {
         format!(
             "The tag {0} keeps the last sound version: get it with `maniac export --at {0}`, and release it with \
@@ -135,7 +169,9 @@ pub fn describe(store: &Arc<Store>, file: &Path) -> Result<Option<String>> {
             "{file} is corrupt ({reason}), and no tag keeps a sound version. Restore it, or repair it with .recover in \
              sqlite3"
         )),
-        (None, advice) => advice.map(|advice| format!("{file} was corrupt, and may have lost rows. {advice}")),
+        (None, advice) => {
+            advice.map(|advice| format!("{file} was corrupt, and may have lost rows. {advice}"))
+        }
     })
 }
 
@@ -144,15 +180,26 @@ fn tag_name(version: Version) -> String {
 }
 
 fn keep(head: &Snapshot) -> Result<()> {
-    match head.store().refs().create_tag(&tag_name(head.version()), BranchId::MAIN, None) {
+    match head
+        .store()
+        .refs()
+        .create_tag(&tag_name(head.version()), BranchId::MAIN, None)
+    {
         Ok(_) | Err(StoreError::TagExists { .. }) => Ok(()),
         Err(error) => Err(error.into()),
     }
 }
 
 /// The inner error describes corruption. A page that the store cannot supply is the outer one.
-fn check_all(pages: &dyn PageSource, status: &StatusFile) -> Result<std::result::Result<Structure, String>> {
-    let checked = Structure::read(&Counted { pages, status, bytes: AtomicU64::new(0) });
+fn check_all(
+    pages: &dyn PageSource,
+    status: &StatusFile,
+) -> Result<std::result::Result<Structure, String>> {
+    let checked = Structure::read(&Counted {
+        pages,
+        status,
+        bytes: AtomicU64::new(0),
+    });
     status.set_checked(0, 0)?;
     match checked {
         Err(FormatError::Page(error)) => Err(ConnectionError::from(error).into()),
@@ -200,7 +247,9 @@ impl PageSource for Counted<'_> {
         let done = self.bytes.fetch_add(size, Relaxed) + size;
         if done.is_multiple_of(CHUNK_BYTES as u64) {
             // The write at the end of the check reports a lasting error.
-            let _ = self.status.set_checked(done, size * u64::from(self.page_count()));
+            let _ = self
+                .status
+                .set_checked(done, size * u64::from(self.page_count()));
         }
         self.pages.page(no)
     }

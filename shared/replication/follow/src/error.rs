@@ -9,14 +9,21 @@ use maniac_store::{LogError, StoreError};
 
 /// A failure to follow a file. [`FollowError::kind`] classifies it.
 #[derive(Debug, thiserror::Error)]
-#[allow(missing_docs, reason = "the messages describe the variants and their fields")]
+#[allow(
+    missing_docs,
+    reason = "the messages describe the variants and their fields"
+)]
 pub enum FollowError {
     #[error(transparent)]
     Store(#[from] StoreError),
     #[error(transparent)]
     Commit(#[from] ConnectionError),
     #[error("cannot {action} {}: {source}", path.display())]
-    Io { path: PathBuf, action: &'static str, source: io::Error },
+    Io {
+        path: PathBuf,
+        action: &'static str,
+        source: io::Error,
+    },
     /// The file or the store is unsuitable.
     #[error("{} cannot be followed: {reason}", path.display())]
     Refused { path: PathBuf, reason: String },
@@ -58,10 +65,17 @@ impl FollowError {
     }
 
     pub(crate) fn io(path: &Path, action: &'static str) -> impl FnOnce(io::Error) -> FollowError {
-        move |source| FollowError::Io { path: path.to_owned(), action, source }
+        move |source| FollowError::Io {
+            path: path.to_owned(),
+            action,
+            source,
+        }
     }
 
     pub(crate) fn refused(path: &Path, reason: impl Into<String>) -> FollowError {
-        FollowError::Refused { path: path.to_owned(), reason: reason.into() }
+        FollowError::Refused {
+            path: path.to_owned(),
+            reason: reason.into(),
+        }
     }
 }

@@ -33,7 +33,8 @@ impl FileFingerprint {
             Some(index) => index.other_lock(WRITE_LOCK..WRITE_LOCK + 1).ok()?,
             None => None,
         };
-        (writer.is_none() && !stats.iter().flatten().any(is_recent)).then_some(FileFingerprint { paths, stats })
+        (writer.is_none() && !stats.iter().flatten().any(is_recent))
+            .then_some(FileFingerprint { paths, stats })
     }
 
     /// Returns true if neither file has changed. It costs two system calls.
@@ -44,5 +45,7 @@ impl FileFingerprint {
 
 /// An empty file counts as missing, because a connection that only reads creates an empty WAL.
 fn stats(paths: &[PathBuf; 2]) -> [Option<Stat>; 2] {
-    paths.each_ref().map(|path| Os.stat(path).ok().filter(|stat| stat.length > 0))
+    paths
+        .each_ref()
+        .map(|path| Os.stat(path).ok().filter(|stat| stat.length > 0))
 }

@@ -20,7 +20,10 @@ pub struct Heartbeat {
 
 impl Heartbeat {
     pub fn new(status: Arc<StatusFile>) -> Arc<Heartbeat> {
-        Arc::new(Heartbeat { status, step: Mutex::new(None) })
+        Arc::new(Heartbeat {
+            status,
+            step: Mutex::new(None),
+        })
     }
 
     /// Watches the calling thread until `step` returns.

@@ -21,7 +21,12 @@ pub struct Location {
 
 impl Location {
     pub fn of(file: &Path) -> Result<Location> {
-        let location = Os.resolve(file).and_then(|path| Ok(Location { path, named: std::path::absolute(file)? }));
+        let location = Os.resolve(file).and_then(|path| {
+            Ok(Location {
+                path,
+                named: std::path::absolute(file)?,
+            })
+        });
         location.map_err(FollowError::io(file, "find"))
     }
 
@@ -31,12 +36,14 @@ impl Location {
 
     /// Returns true if this is the file that was saved with the path `followed`.
     pub fn is_same_file(&self, followed: &Path, status: &StatusFile) -> Result<bool> {
-        Ok(followed.file_name() == self.path.file_name() && Some(status.read()?.directory) == self.directory())
+        Ok(followed.file_name() == self.path.file_name()
+            && Some(status.read()?.directory) == self.directory())
     }
 
     /// Makes this the store's followed file.
     pub fn save(&self, store: &Store, status: &StatusFile) -> Result<()> {
-        self.directory().map_or(Ok(()), |directory| status.set_directory(directory))?;
+        self.directory()
+            .map_or(Ok(()), |directory| status.set_directory(directory))?;
         if store.followed_file().path()?.as_ref() != Some(&self.path) {
             store.followed_file().set_path(Some(&self.path))?;
         }
@@ -48,7 +55,8 @@ impl Location {
         match (self.named != self.path).then(|| Os.resolve(&self.named)) {
             Some(Ok(other)) if other != self.path => {
                 let (other, path) = (other.display(), self.path.display());
-                let reason = format!("it now leads to {other} instead of {path}. Start following it again");
+                let reason =
+                    format!("it now leads to {other} instead of {path}. Start following it again");
                 Err(FollowError::refused(&self.named, reason))
             }
             _ => Ok(()),
@@ -59,7 +67,10 @@ impl Location {
 /// Returns a warning if the file system of `file` may hide the application's locks and writes.
 /// The file need not exist yet.
 pub fn file_system_warning(file: &Path) -> Option<String> {
-    let name = file.ancestors().take(2).find_map(|path| nonlocal_file_system(path).ok())??;
+    let name = file
+        .ancestors()
+        .take(2)
+        .find_map(|path| nonlocal_file_system(path).ok())??;
     Some(format!(
         "{} is on {name}. Unless the application uses this same mount, its locks and writes may not be visible, and \
          versions may be stale or corrupt. Follow the file where the application opens it",

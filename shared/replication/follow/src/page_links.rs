@@ -3,7 +3,9 @@
 //! No SQL is parsed: only the root page is taken from a row of `sqlite_schema`.
 
 use maniac_base::PageNo;
-use maniac_sqlite_format::{Cell, Database, FieldReader, FormatError, PageKind, TreePage, full_payload};
+use maniac_sqlite_format::{
+    Cell, Database, FieldReader, FormatError, PageKind, TreePage, full_payload,
+};
 
 /// The position of `rootpage` in a row of `sqlite_schema`.
 const ROOT_PAGE_FIELD: usize = 3;
@@ -44,13 +46,22 @@ fn read(
     let trunk = |no: PageNo| (no.0 != 0).then_some((no, Role::FreeTrunk));
     match role {
         Role::FreeLeaf | Role::Overflow(0) => Ok(Vec::new()),
-        Role::Overflow(rest) => Ok(vec![(number(&db.page(no, no, 0)?.as_chunks().0[0]), Role::Overflow(rest - 1))]),
+        Role::Overflow(rest) => Ok(vec![(
+            number(&db.page(no, no, 0)?.as_chunks().0[0]),
+            Role::Overflow(rest - 1),
+        )]),
         Role::FreeTrunk => {
             let page = db.page(no, no, 0)?;
             let words = page[..db.header().usable].as_chunks().0;
             let leaves = words[2..].get(..u32::from_be_bytes(words[1]) as usize);
-            let leaves = leaves.ok_or_else(|| FormatError::malformed(no, 4, "a freelist page has too many entries"))?;
-            Ok(leaves.iter().map(|leaf| (number(leaf), Role::FreeLeaf)).chain(trunk(number(&words[0]))).collect())
+            let leaves = leaves.ok_or_else(|| {
+                FormatError::malformed(no, 4, "a freelist page has too many entries")
+            })?;
+            Ok(leaves
+                .iter()
+                .map(|leaf| (number(leaf), Role::FreeLeaf))
+                .chain(trunk(number(&words[0])))
+                .collect())
         }
         Role::Schema | Role::Root | Role::Table | Role::Index => {
             let mut links = tree_links(db, &db.tree_page(no, no, 0)?, role, check)?;
@@ -70,9 +81,18 @@ fn tree_links(
         (Role::Schema, true) => Role::Schema,
         (Role::Root | Role::Table, true) => Role::Table,
         (Role::Root | Role::Index, false) => Role::Index,
-        _ => return Err(FormatError::malformed(page.no(), 0, "the page belongs to another kind of b-tree")),
+        _ => {
+            return Err(FormatError::malformed(
+                page.no(),
+                0,
+                "the page belongs to another kind of b-tree",
+            ));
+        }
     };
-    let mut links = page.children().map(|child| Ok((child?, child_role))).collect::<Result<Vec<_>, FormatError>>()?;
+    let mut links = page
+        .children()
+        .map(|child| Ok((child?, child_role)))
+        .collect::<Result<Vec<_>, FormatError>>()?;
     if page.kind() == PageKind::InteriorTable {
         return Ok(links);
     }
@@ -88,7 +108,11 @@ fn tree_links(
             None => check(cell.local).map_err(malformed)?,
         }
         if role == Role::Schema {
-            links.extend(root_page(&full_payload(db, &cell)?).map_err(malformed)?.map(|root| (root, Role::Root)));
+            links.extend(
+                root_page(&full_payload(db, &cell)?)
+                    .map_err(malformed)?
+                    .map(|root| (root, Role::Root)),
+            );
         }
     }
     Ok(links)
@@ -109,6 +133,8 @@ fn root_page(payload: &[u8]) -> Result<Option<PageNo>, &'static str> {
     for _ in 0..ROOT_PAGE_FIELD {
         fields.next_field()?;
     }
-    let root = fields.next_field()?.and_then(|(serial, bytes)| u32::try_from(serial.integer(bytes)?).ok());
+    let root = fields
+        .next_field()?
+        .and_then(|(serial, bytes)| u32::try_from(serial.integer(bytes)?).ok());
     Ok(root.filter(|root| *root != 0).map(PageNo))
 }

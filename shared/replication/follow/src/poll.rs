@@ -34,5 +34,9 @@ impl<E: Into<FollowError>> From<E> for Stop {
 
 /// Returns a gap unless `condition` holds.
 pub fn require(condition: bool, reason: &'static str) -> Attempt<()> {
-    if condition { Ok(()) } else { Err(Stop::Gap(reason)) }
+    if condition {
+        Ok(())
+    } else {
+        Err(Stop::Gap(reason))
+    }
 }

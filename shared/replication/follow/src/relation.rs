@@ -35,17 +35,26 @@ pub const CAPTURE: Relation = Relation {
 /// # Errors
 /// `Io` or `Store` if the store's files cannot be read.
 pub fn capture(store: &Arc<Store>) -> Result<Rows, FollowError> {
-    let Some(file) = store.followed_file().path()? else { return Ok(Box::new(std::iter::empty())) };
+    let Some(file) = store.followed_file().path()? else {
+        return Ok(Box::new(std::iter::empty()));
+    };
     let status = StatusFile::open(store, Open::Read)?.read()?;
     let corruption = corruption::describe(store, &file)?;
     let state = match &status.error {
         _ if !is_running(store)? => "stopped",
         Some(error) if error.kind() == Kind::Full => "paused",
         Some(_) => "error",
-        None if store.disk().monotonic_ns().saturating_sub(status.heartbeat_ns) > HEARTBEAT_TIMEOUT_NS => {
+        None if store
+            .disk()
+            .monotonic_ns()
+            .saturating_sub(status.heartbeat_ns)
+            > HEARTBEAT_TIMEOUT_NS =>
+        {
             "unresponsive"
         }
-        None if TaskLock::is_taken(&**store.disk(), store.path(), Task::AwaitCheckpoint)? => "waiting",
+        None if TaskLock::is_taken(&**store.disk(), store.path(), Task::AwaitCheckpoint)? => {
+            "waiting"
+        }
         None if status.progress.0 < status.progress.1 => "comparing",
         None if corruption.is_some() => "corrupt",
         None => "following",

@@ -40,7 +40,11 @@ impl Timing {
     /// Returns true if the next step has become earlier.
     fn schedule(&mut self, time: Instant) -> bool {
         let is_earlier = self.next_step.is_none_or(|next| time < next);
-        self.next_step = if is_earlier { Some(time) } else { self.next_step };
+        self.next_step = if is_earlier {
+            Some(time)
+        } else {
+            self.next_step
+        };
         is_earlier
     }
 }
@@ -56,9 +60,20 @@ impl<J: Job> Scheduled<J> {
     pub fn start(job: impl FnOnce(Waker) -> J) -> io::Result<Arc<Scheduled<J>>> {
         let scheduled = Arc::new_cyclic(|weak: &Weak<Scheduled<J>>| {
             let weak = weak.clone();
-            let job = job(Arc::new(move |is_urgent| weak.upgrade().iter().for_each(|job| job.wake(is_urgent))));
-            let timing = Timing { next_step: None, last_step: Instant::now(), has_thread: false, is_alive: true };
-            Scheduled { job: Mutex::new(Some(job)), timing: Mutex::new(timing), rescheduled: Condvar::default() }
+            let job = job(Arc::new(move |is_urgent| {
+                weak.upgrade().iter().for_each(|job| job.wake(is_urgent))
+            }));
+            let timing = Timing {
+                next_step: None,
+                last_step: Instant::now(),
+                has_thread: false,
+                is_alive: true,
+            };
+            Scheduled {
+                job: Mutex::new(Some(job)),
+                timing: Mutex::new(timing),
+                rescheduled: Condvar::default(),
+            }
         });
         register(Arc::downgrade(&scheduled) as Weak<dyn PeriodicCheck>)?;
         scheduled.wake(true);
@@ -71,7 +86,12 @@ impl<J: Job> Scheduled<J> {
 
     pub fn wake(self: &Arc<Self>, is_urgent: bool) {
         let mut timing = self.timing.lock();
-        let time = timing.last_step + if is_urgent { Duration::ZERO } else { MIN_POLL_INTERVAL };
+        let time = timing.last_step
+            + if is_urgent {
+                Duration::ZERO
+            } else {
+                MIN_POLL_INTERVAL
+            };
         if timing.schedule(time) {
             self.rescheduled.notify_all();
         }
@@ -95,14 +115,21 @@ impl<J: Job> Scheduled<J> {
         let mut timing = self.timing.lock();
         while let Some(time) = timing.next_step.filter(|_| timing.is_alive) {
             if Instant::now() < time {
-                self.rescheduled.wait_for(&mut timing, time.saturating_duration_since(Instant::now()));
+                self.rescheduled
+                    .wait_for(&mut timing, time.saturating_duration_since(Instant::now()));
                 continue;
             }
             timing.next_step = None;
             let next = MutexGuard::unlocked(&mut timing, || self.step());
             // A file event during the step must not end the pause after it.
             let (now, is_urgent) = (Instant::now(), timing.next_step == Some(timing.last_step));
-            timing.next_step = timing.next_step.map(|time| if is_urgent { time } else { now + MIN_POLL_INTERVAL });
+            timing.next_step = timing.next_step.map(|time| {
+                if is_urgent {
+                    time
+                } else {
+                    now + MIN_POLL_INTERVAL
+                }
+            });
             timing.last_step = now;
             match next {
                 Next::After(pause) => _ = timing.schedule(now + pause),
@@ -116,7 +143,8 @@ impl<J: Job> Scheduled<J> {
     /// A job that ends or panics is dropped, which releases its locks.
     fn step(&self) -> Next {
         let mut job = self.job.lock();
-        let next = threads::catch(|| job.as_mut().map_or(Next::Never, J::step)).unwrap_or(Next::Never);
+        let next =
+            threads::catch(|| job.as_mut().map_or(Next::Never, J::step)).unwrap_or(Next::Never);
         job.take_if(|_| matches!(next, Next::Never));
         next
     }
@@ -129,8 +157,16 @@ pub trait PeriodicCheck: Send + Sync {
 
 impl<J: Job> PeriodicCheck for Scheduled<J> {
     fn check(self: Arc<Self>) {
-        let Timing { has_thread, next_step, .. } = *self.timing.lock();
-        let has_work = || self.job.try_lock().is_some_and(|mut job| job.as_mut().is_some_and(J::has_work));
+        let Timing {
+            has_thread,
+            next_step,
+            ..
+        } = *self.timing.lock();
+        let has_work = || {
+            self.job
+                .try_lock()
+                .is_some_and(|mut job| job.as_mut().is_some_and(J::has_work))
+        };
         if !has_thread && (next_step.is_some() || threads::catch(has_work).unwrap_or(true)) {
             self.wake(true);
         }
@@ -149,7 +185,10 @@ static JOBS: ProcessLocal<Mutex<Jobs>> = ProcessLocal::new(Mutex::default);
 pub fn register(job: Weak<dyn PeriodicCheck>) -> io::Result<()> {
     let mut all = JOBS.lock();
     if !all.has_timer_thread {
-        Os.spawn("maniac-poll", Box::new(threads::restarting(check_idle_jobs)))?;
+        Os.spawn(
+            "maniac-poll",
+            Box::new(threads::restarting(check_idle_jobs)),
+        )?;
         all.has_timer_thread = true;
     }
     all.jobs.push(job);
@@ -166,6 +205,8 @@ fn check_idle_jobs() {
         }
         let jobs = all.jobs.clone();
         drop(all);
-        jobs.iter().filter_map(Weak::upgrade).for_each(PeriodicCheck::check);
+        jobs.iter()
+            .filter_map(Weak::upgrade)
+            .for_each(PeriodicCheck::check);
     }
 }

@@ -20,7 +20,8 @@ use crate::rollback::journal_file::MAGIC;
 use crate::rollback::reader::RollbackReader;
 use crate::wal::reader::WalReader;
 
-const EMPTIED: &str = "it is empty. Its store keeps the last content, which `maniac export` restores";
+const EMPTIED: &str =
+    "it is empty. Its store keeps the last content, which `maniac export` restores";
 
 enum Reader {
     /// The file and the branch have no pages yet.
@@ -49,7 +50,9 @@ impl Reader {
     /// The last poll must have been current. The result holds unless the file has been written
     /// since that poll began.
     fn common_pages(&self, recorder: &Recorder) -> Result<Option<CommonPages>> {
-        let stored_pages = self.file().map_or(Ok(0), |(database, format)| database.stored_pages(format.page_size))?;
+        let stored_pages = self.file().map_or(Ok(0), |(database, format)| {
+            database.stored_pages(format.page_size)
+        })?;
         let last = stored_pages.min(recorder.head().page_count());
         match self {
             Reader::Empty => Ok(None),
@@ -82,7 +85,12 @@ impl Session {
         let (file_bytes, page_size) = (database.file.stat()?.length, store.page_size() as usize);
         let Some(header) = database.header()? else {
             return match store.newest_snapshot(BranchId::MAIN)?.1.page_count() {
-                0 => Ok(Session { reader: Reader::Empty, verifier: None, page_size: 0, file_bytes }),
+                0 => Ok(Session {
+                    reader: Reader::Empty,
+                    verifier: None,
+                    page_size: 0,
+                    file_bytes,
+                }),
                 _ => Err(database.busy(EMPTIED)),
             };
         };
@@ -96,13 +104,26 @@ impl Session {
         }
         let verifier = baseline.is_some().then(Verifier::new);
         // SQLite first rolls back a journal, and then uses an existing WAL whatever the header says.
-        let journal = AppFile::open(path, Role::Journal)?.map(|journal| journal.read_array(0)).transpose()?;
-        let has_wal = Os.stat(&Role::Wal.path(path)).is_ok_and(|wal| wal.length > 0);
+        let journal = AppFile::open(path, Role::Journal)?
+            .map(|journal| journal.read_array(0))
+            .transpose()?;
+        let has_wal = Os
+            .stat(&Role::Wal.path(path))
+            .is_ok_and(|wal| wal.length > 0);
         let reader = match has_wal || header.is_wal && journal.flatten() != Some(MAGIC) {
-            true => Reader::Wal(Box::new(WalReader::new(database, header, file_bytes, baseline))),
-            false => Reader::Rollback(Box::new(RollbackReader::new(database, header, recorded, baseline))),
+            true => Reader::Wal(Box::new(WalReader::new(
+                database, header, file_bytes, baseline,
+            ))),
+            false => Reader::Rollback(Box::new(RollbackReader::new(
+                database, header, recorded, baseline,
+            ))),
         };
-        Ok(Session { reader, verifier, page_size: header.page_size as u64, file_bytes })
+        Ok(Session {
+            reader,
+            verifier,
+            page_size: header.page_size as u64,
+            file_bytes,
+        })
     }
 
     pub fn is_wal(&self) -> bool {
@@ -121,12 +142,20 @@ impl Session {
 
     /// Returns the number of polls after which the queued transactions will have been recorded.
     pub fn backlog(&self) -> usize {
-        if let Reader::Wal(reader) = &self.reader { reader.backlog() } else { 0 }
+        if let Reader::Wal(reader) = &self.reader {
+            reader.backlog()
+        } else {
+            0
+        }
     }
 
     /// Returns true if something has changed that raises no file event.
     pub fn has_work(&self) -> Result<bool> {
-        if let Reader::Wal(reader) = &self.reader { reader.has_work() } else { Ok(false) }
+        if let Reader::Wal(reader) = &self.reader {
+            reader.has_work()
+        } else {
+            Ok(false)
+        }
     }
 
     /// Returns the time until the background comparison continues, or `None` if none is needed.
@@ -136,7 +165,9 @@ impl Session {
 
     /// Returns a baseline if the file still has `stat`, which was read before a current poll.
     pub fn baseline(&self, stat: Stat, recorder: &Recorder) -> Result<Option<Baseline>> {
-        let Some(((database, _), pages)) = self.reader.file().zip(self.reader.common_pages(recorder)?) else {
+        let Some(((database, _), pages)) =
+            self.reader.file().zip(self.reader.common_pages(recorder)?)
+        else {
             return Ok(None);
         };
         let (stamp, now) = FileStamp::read(database)?;
@@ -146,8 +177,12 @@ impl Session {
     pub fn poll(&mut self, events: &mut FileEvents, recorder: &mut Recorder) -> Attempt<Poll> {
         let poll = self.poll_reader(events, recorder)?;
         self.verifier.take_if(|_| !self.reader.is_resumed());
-        if let Some(verifier) = self.verifier.as_mut().filter(|verifier| poll == Poll::Current && verifier.is_due())
-            && let Some((file, common)) = self.reader.file().zip(self.reader.common_pages(recorder)?)
+        if let Some(verifier) = self
+            .verifier
+            .as_mut()
+            .filter(|verifier| poll == Poll::Current && verifier.is_due())
+            && let Some((file, common)) =
+                self.reader.file().zip(self.reader.common_pages(recorder)?)
             && verifier.step(file, &common, recorder)?
         {
             self.verifier = None;
@@ -162,7 +197,10 @@ impl Session {
             Reader::Empty => {
                 events.refresh();
                 while let Some(event) = events.pop() {
-                    require(!matches!(event, Event::Lost | Event::Written(Role::Database)), "it keeps being emptied")?;
+                    require(
+                        !matches!(event, Event::Lost | Event::Written(Role::Database)),
+                        "it keeps being emptied",
+                    )?;
                 }
                 Ok(Poll::Current)
             }
@@ -171,6 +209,10 @@ impl Session {
 
     /// Returns the header by which the next session recognizes a single transaction.
     pub fn close(self) -> Option<DatabaseHeader> {
-        if let Reader::Rollback(reader) = self.reader { reader.into_recorded() } else { None }
+        if let Reader::Rollback(reader) = self.reader {
+            reader.into_recorded()
+        } else {
+            None
+        }
     }
 }

@@ -70,7 +70,8 @@ impl Status {
     }
 
     pub fn has_advanced_since(&self, earlier: &Status) -> bool {
-        (self.progress, self.checked, self.last_work) != (earlier.progress, earlier.checked, earlier.last_work)
+        (self.progress, self.checked, self.last_work)
+            != (earlier.progress, earlier.checked, earlier.last_work)
     }
 }
 
@@ -82,14 +83,20 @@ pub struct StatusFile {
 impl StatusFile {
     pub fn open(store: &Store, how: Open) -> Result<StatusFile> {
         let path = store.path().join(NAME);
-        let file = store.disk().open(&path, how).map_err(FollowError::io(&path, "open"))?;
+        let file = store
+            .disk()
+            .open(&path, how)
+            .map_err(FollowError::io(&path, "open"))?;
         Ok(StatusFile { path, file })
     }
 
     /// Asks the capture to catch up, and returns the number that its answer must reach. Closing
     /// the handle of the lock raises the file event that wakes the capture.
     pub fn request(&self, store: &Store) -> Result<u64> {
-        let locks = store.disk().locks(&self.path).map_err(FollowError::io(&self.path, "open"))?;
+        let locks = store
+            .disk()
+            .locks(&self.path)
+            .map_err(FollowError::io(&self.path, "open"))?;
         locks.lock(0).map_err(FollowError::io(&self.path, "lock"))?;
         let request = self.last_request()? + 1;
         self.write(&request.to_le_bytes(), at::REQUEST)?;
@@ -107,12 +114,18 @@ impl StatusFile {
     }
 
     pub fn set_progress(&self, done: u64, total: u64) -> Result<()> {
-        self.write([done.to_le_bytes(), total.to_le_bytes()].as_flattened(), at::COMPARED_BYTES)
+        self.write(
+            [done.to_le_bytes(), total.to_le_bytes()].as_flattened(),
+            at::COMPARED_BYTES,
+        )
     }
 
     /// A total of 0 ends the check.
     pub fn set_checked(&self, done: u64, total: u64) -> Result<()> {
-        self.write([done.to_le_bytes(), total.to_le_bytes()].as_flattened(), at::CHECKED_BYTES)
+        self.write(
+            [done.to_le_bytes(), total.to_le_bytes()].as_flattened(),
+            at::CHECKED_BYTES,
+        )
     }
 
     pub fn heartbeat(&self) -> Result<()> {
@@ -121,7 +134,8 @@ impl StatusFile {
 
     /// Writes a heartbeat that also restarts the timeouts of waiting callers.
     pub fn record_work(&self) -> Result<()> {
-        self.write(&Os.now_ms().to_le_bytes(), at::LAST_WORK).and_then(|()| self.heartbeat())
+        self.write(&Os.now_ms().to_le_bytes(), at::LAST_WORK)
+            .and_then(|()| self.heartbeat())
     }
 
     pub fn set_wal(&self, is_wal: bool) -> Result<()> {
@@ -129,7 +143,10 @@ impl StatusFile {
     }
 
     pub fn set_directory(&self, (device, inode): (u64, u64)) -> Result<()> {
-        self.write([device.to_le_bytes(), inode.to_le_bytes()].as_flattened(), at::DIRECTORY)
+        self.write(
+            [device.to_le_bytes(), inode.to_le_bytes()].as_flattened(),
+            at::DIRECTORY,
+        )
     }
 
     /// Sets the error. An empty message clears it.
@@ -140,8 +157,12 @@ impl StatusFile {
 
     pub fn read(&self) -> Result<Status> {
         let bytes: [u8; MAX_BYTES] = self.read_at(0)?;
-        let number = |at: usize| u64::from_le_bytes(*bytes[at..].first_chunk().expect("eight bytes"));
-        let error = bytes[at::ERROR..].split(|byte| *byte == 0).next().filter(|error| !error.is_empty());
+        let number =
+            |at: usize| u64::from_le_bytes(*bytes[at..].first_chunk().expect("eight bytes"));
+        let error = bytes[at::ERROR..]
+            .split(|byte| *byte == 0)
+            .next()
+            .filter(|error| !error.is_empty());
         Ok(Status {
             answer: number(at::ANSWER),
             progress: (number(at::COMPARED_BYTES), number(at::TOTAL_BYTES)),
@@ -151,8 +172,12 @@ impl StatusFile {
             is_wal: bytes[at::IS_WAL] == 1,
             directory: (number(at::DIRECTORY), number(at::DIRECTORY + 8)),
             error: error.map(String::from_utf8_lossy).map(|error| {
-                let (kind, message) = Kind::split_label(&error).unwrap_or((Kind::Unavailable, &error));
-                FollowError::Reported { kind, message: message.to_owned() }
+                let (kind, message) =
+                    Kind::split_label(&error).unwrap_or((Kind::Unavailable, &error));
+                FollowError::Reported {
+                    kind,
+                    message: message.to_owned(),
+                }
             }),
         })
     }
@@ -160,11 +185,15 @@ impl StatusFile {
     /// Bytes after the end of the file are zero.
     fn read_at<const N: usize>(&self, at: usize) -> Result<[u8; N]> {
         let mut bytes = [0; N];
-        self.file.read_at(&mut bytes, at as u64).map_err(FollowError::io(&self.path, "read"))?;
+        self.file
+            .read_at(&mut bytes, at as u64)
+            .map_err(FollowError::io(&self.path, "read"))?;
         Ok(bytes)
     }
 
     fn write(&self, bytes: &[u8], at: usize) -> Result<()> {
-        self.file.write_all_at(bytes, at as u64).map_err(FollowError::io(&self.path, "write"))
+        self.file
+            .write_all_at(bytes, at as u64)
+            .map_err(FollowError::io(&self.path, "write"))
     }
 }

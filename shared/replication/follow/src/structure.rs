@@ -18,7 +18,14 @@ const LOOSE: PageNo = PageNo(u32::MAX);
 /// The offset of the number of free pages in the header.
 const FREELIST_COUNT_OFFSET: usize = 36;
 /// The roles in the order of their stored numbers, from 1. Higher numbers are overflow pages.
-const ROLES: [Role; 6] = [Role::Schema, Role::Root, Role::Table, Role::Index, Role::FreeTrunk, Role::FreeLeaf];
+const ROLES: [Role; 6] = [
+    Role::Schema,
+    Role::Root,
+    Role::Table,
+    Role::Index,
+    Role::FreeTrunk,
+    Role::FreeLeaf,
+];
 const FIRST_OVERFLOW: u64 = ROLES.len() as u64 + 1;
 
 type Result<T> = std::result::Result<T, FormatError>;
@@ -64,14 +71,22 @@ impl Structure {
         written: impl Iterator<Item = PageNo>,
     ) -> Result<()> {
         let databases = Database::open(old)?.zip(Database::open(new)?);
-        let Some((old, new)) = databases.filter(|(old, new)| old.header().usable == new.header().usable) else {
+        let Some((old, new)) =
+            databases.filter(|(old, new)| old.header().usable == new.header().usable)
+        else {
             return Structure::read(new).map(|structure| *self = structure);
         };
         self.loosen(FIRST, NO_PARENT);
-        for no in written.chain((new.page_count()..old.page_count()).map(|before| PageNo(before + 1))) {
-            let Some(Node { role, .. }) = self.node(no) else { continue };
+        for no in
+            written.chain((new.page_count()..old.page_count()).map(|before| PageNo(before + 1)))
+        {
+            let Some(Node { role, .. }) = self.node(no) else {
+                continue;
+            };
             // A page that is invalid in its old role may have been freed or reused.
-            if no.0 > new.page_count() || checked_links(&new, (no, role)).ok() != Some(links(&old, (no, role))?) {
+            if no.0 > new.page_count()
+                || checked_links(&new, (no, role)).ok() != Some(links(&old, (no, role))?)
+            {
                 self.open_path(&old, no)?;
             }
         }
@@ -80,10 +95,20 @@ impl Structure {
 
     /// Writes each run of pages that have the same role and parent. docs/format.md has the layout.
     pub fn encode(&self, page_count: u32, mut write: impl FnMut(u64)) {
-        for run in self.nodes.get(1..=page_count as usize).unwrap_or_default().chunk_by(PartialEq::eq) {
+        for run in self
+            .nodes
+            .get(1..=page_count as usize)
+            .unwrap_or_default()
+            .chunk_by(PartialEq::eq)
+        {
             let role = run[0].map_or(0, |node| match node.role {
                 Role::Overflow(rest) => FIRST_OVERFLOW + u64::from(rest),
-                role => 1 + ROLES.iter().position(|other| *other == role).expect("all roles are listed") as u64,
+                role => {
+                    1 + ROLES
+                        .iter()
+                        .position(|other| *other == role)
+                        .expect("all roles are listed") as u64
+                }
             });
             write(role << 1 | u64::from(run.len() > 1));
             if run.len() > 1 {
@@ -95,18 +120,28 @@ impl Structure {
 
     /// Reverses [`Structure::encode`]. Returns `None` if a number is missing or too large.
     pub fn decode(page_count: u32, mut read: impl FnMut() -> Option<u64>) -> Option<Structure> {
-        let mut structure = Structure { nodes: vec![None; page_count as usize + 1], ..Structure::default() };
+        let mut structure = Structure {
+            nodes: vec![None; page_count as usize + 1],
+            ..Structure::default()
+        };
         let mut rest = &mut structure.nodes[1..];
         while !rest.is_empty() {
             let tag = read()?;
-            let length = if tag & 1 == 0 { 1 } else { u32::try_from(read()?).ok()? };
+            let length = if tag & 1 == 0 {
+                1
+            } else {
+                u32::try_from(read()?).ok()?
+            };
             let run = rest.split_off_mut(..length as usize)?;
             let role = match tag >> 1 {
                 0 => continue,
                 number @ 1..FIRST_OVERFLOW => ROLES[number as usize - 1],
                 number => Role::Overflow((number - FIRST_OVERFLOW).try_into().ok()?),
             };
-            let node = Node { parent: PageNo(read()?.try_into().ok()?), role };
+            let node = Node {
+                parent: PageNo(read()?.try_into().ok()?),
+                role,
+            };
             run.fill(Some(node));
             structure.free_pages += if node.is_on_freelist() { length } else { 0 };
         }
@@ -115,7 +150,8 @@ impl Structure {
 
     /// Returns true for a leaf of the freelist, whose content is irrelevant.
     pub fn is_free(&self, no: PageNo) -> bool {
-        self.node(no).is_some_and(|node| node.role == Role::FreeLeaf)
+        self.node(no)
+            .is_some_and(|node| node.role == Role::FreeLeaf)
     }
 
     fn node(&self, no: PageNo) -> Option<Node> {
@@ -130,7 +166,13 @@ impl Structure {
 
     fn loosen(&mut self, no: PageNo, parent: PageNo) {
         if let Some(node) = self.node(no).filter(|node| node.parent == parent) {
-            self.set(no, Some(Node { parent: LOOSE, ..node }));
+            self.set(
+                no,
+                Some(Node {
+                    parent: LOOSE,
+                    ..node
+                }),
+            );
             self.loose.push(no);
         }
     }
@@ -141,30 +183,43 @@ impl Structure {
         let (mut path, mut next) = (Vec::new(), no);
         while next != LOOSE {
             let node = self.node(next).filter(|_| path.len() < self.nodes.len());
-            let node = node.ok_or_else(|| FormatError::malformed(no, 0, "the page is used twice"))?;
+            let node =
+                node.ok_or_else(|| FormatError::malformed(no, 0, "the page is used twice"))?;
             path.push((next, node.role));
             next = node.parent;
         }
         for (no, role) in path {
             self.set(no, None);
-            links(old, (no, role))?.into_iter().for_each(|(child, _)| self.loosen(child, no));
+            links(old, (no, role))?
+                .into_iter()
+                .for_each(|(child, _)| self.loosen(child, no));
         }
         Ok(())
     }
 
     /// Adopts or checks all pages that `new` uses, and forgets those that stay loose.
     fn walk(&mut self, old: &Database<'_>, new: &Database<'_>) -> Result<()> {
-        self.nodes.resize(self.nodes.len().max(new.page_count() as usize + 1), None);
+        self.nodes
+            .resize(self.nodes.len().max(new.page_count() as usize + 1), None);
         let mut pending: Vec<(PageNo, Link)> = vec![(NO_PARENT, (FIRST, Role::Schema))];
         while let Some((parent, (no, role))) = pending.pop() {
             if no.0 == 0 || no.0 > new.page_count() {
-                return Err(FormatError::malformed(parent, 0, "refers to a page outside the database"));
+                return Err(FormatError::malformed(
+                    parent,
+                    0,
+                    "refers to a page outside the database",
+                ));
             }
             let known = self.node(no);
             if known.is_none_or(|node| (node.parent, node.role) != (LOOSE, role)) {
                 known.map_or(Ok(()), |_| self.open_path(old, no))?;
                 // In reverse, so that a b-tree is read in key order.
-                pending.extend(checked_links(new, (no, role))?.into_iter().rev().map(|link| (no, link)));
+                pending.extend(
+                    checked_links(new, (no, role))?
+                        .into_iter()
+                        .rev()
+                        .map(|link| (no, link)),
+                );
             }
             self.set(no, Some(Node { parent, role }));
         }
@@ -175,7 +230,11 @@ impl Structure {
         }
         match self.free_pages == new.header().freelist_count {
             true => Ok(()),
-            false => Err(FormatError::malformed(FIRST, FREELIST_COUNT_OFFSET, "the freelist has another length")),
+            false => Err(FormatError::malformed(
+                FIRST,
+                FREELIST_COUNT_OFFSET,
+                "the freelist has another length",
+            )),
         }
     }
 }

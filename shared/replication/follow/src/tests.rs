@@ -38,18 +38,49 @@ fn a_wal_ends_at_its_last_valid_commit() {
     let cases: [(&str, Edit, u32, bool); 8] = [
         ("intact", |_| (), 4, false),
         ("empty", Vec::clear, 0, false),
-        ("a wrong checksum of the header", |wal| wal[24] ^= 1, 0, false),
-        ("an open transaction", |wal| wal.truncate(frame(2)), 0, false),
-        ("a frame of an earlier generation", |wal| wal[frame(3) + 8] ^= 1, 2, false),
-        ("a frame without a salt", |wal| wal[frame(3) + 8..][..8].fill(0), 2, true),
+        (
+            "a wrong checksum of the header",
+            |wal| wal[24] ^= 1,
+            0,
+            false,
+        ),
+        (
+            "an open transaction",
+            |wal| wal.truncate(frame(2)),
+            0,
+            false,
+        ),
+        (
+            "a frame of an earlier generation",
+            |wal| wal[frame(3) + 8] ^= 1,
+            2,
+            false,
+        ),
+        (
+            "a frame without a salt",
+            |wal| wal[frame(3) + 8..][..8].fill(0),
+            2,
+            true,
+        ),
         ("a changed page", |wal| wal[frame(4) + 100] ^= 1, 3, true),
         ("a torn frame", |wal| wal.truncate(frame(4) + 100), 3, true),
     ];
     for (name, edit, frames, has_invalid_commit) in cases {
-        let wal = WalFile { file: open(Role::Wal, edited(WAL, edit)), page_size: PAGE };
+        let wal = WalFile {
+            file: open(Role::Wal, edited(WAL, edit)),
+            page_size: PAGE,
+        };
         let found = wal.recover(End::default()).unwrap();
-        assert_eq!((found.end.frames, found.has_invalid_commit), (frames, has_invalid_commit), "{name}");
-        assert_eq!(wal.count_commits(found.end).unwrap(), Some(frames.saturating_sub(1)), "{name}");
+        assert_eq!(
+            (found.end.frames, found.has_invalid_commit),
+            (frames, has_invalid_commit),
+            "{name}"
+        );
+        assert_eq!(
+            wal.count_commits(found.end).unwrap(),
+            Some(frames.saturating_sub(1)),
+            "{name}"
+        );
     }
 }
 
@@ -59,14 +90,26 @@ fn a_journal_has_the_pages_of_its_valid_records() {
         ("intact", |_| (), Some(&[2])),
         ("truncated by a commit", Vec::clear, Some(&[])),
         ("not synced", |journal| journal[..12].fill(0), Some(&[])),
-        ("a wrong checksum", |journal| *journal.last_mut().unwrap() ^= 1, Some(&[])),
-        ("fewer records than its count", |journal| journal[8..12].copy_from_slice(&[0, 0, 0, 2]), None),
+        (
+            "a wrong checksum",
+            |journal| *journal.last_mut().unwrap() ^= 1,
+            Some(&[]),
+        ),
+        (
+            "fewer records than its count",
+            |journal| journal[8..12].copy_from_slice(&[0, 0, 0, 2]),
+            None,
+        ),
         ("another page size", |journal| journal[26] = 4, None),
     ];
     for (name, edit, pages) in cases {
         let mut journal = JournalFile::new(open(Role::Journal, edited(JOURNAL, edit)), PAGE);
         let is_valid = journal.refresh().unwrap();
-        assert_eq!(is_valid.then(|| Vec::from_iter(journal.pages())).as_deref(), pages, "{name}");
+        assert_eq!(
+            is_valid.then(|| Vec::from_iter(journal.pages())).as_deref(),
+            pages,
+            "{name}"
+        );
     }
 }
 
@@ -74,7 +117,10 @@ fn a_journal_has_the_pages_of_its_valid_records() {
 fn a_header_is_read_or_refused_with_a_reason() {
     let cases: [(Edit, &str); 6] = [
         (|_| (), "512 Some(2)"),
-        (|page| page[16..18].copy_from_slice(&[0, 1]), "65536 Some(2)"),
+        (
+            |page| page[16..18].copy_from_slice(&[0, 1]),
+            "65536 Some(2)",
+        ),
         (|page| page[95] ^= 1, "512 None"),
         (|page| page[0] = 0, "not an SQLite database"),
         (|page| page[19] = 3, "wal2"),
@@ -82,7 +128,9 @@ fn a_header_is_read_or_refused_with_a_reason() {
     ];
     for (edit, expected) in cases {
         let found = DatabaseHeader::parse(&edited(&WAL[frame(1) + 24..], edit));
-        let found = found.map_or_else(str::to_owned, |header| format!("{} {:?}", header.page_size, header.page_count));
+        let found = found.map_or_else(str::to_owned, |header| {
+            format!("{} {:?}", header.page_size, header.page_count)
+        });
         assert!(found.contains(expected), "{found}");
     }
 }

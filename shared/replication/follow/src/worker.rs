@@ -74,7 +74,8 @@ impl Reporter {
     }
 
     fn stale_time(&self) -> Duration {
-        self.stale_since.map_or(Duration::ZERO, |since| since.elapsed())
+        self.stale_since
+            .map_or(Duration::ZERO, |since| since.elapsed())
     }
 }
 
@@ -101,26 +102,38 @@ pub struct Worker {
 
 impl Job for Worker {
     fn step(&mut self) -> Next {
-        self.heartbeat.clone().during(|| self.try_step()).unwrap_or_else(|error| {
-            tracing::warn!(%error, "cannot update the capture's state");
-            self.close_session();
-            Next::After(RETRY_DELAY)
-        })
+        self.heartbeat
+            .clone()
+            .during(|| self.try_step())
+            .unwrap_or_else(|error| {
+                tracing::warn!(%error, "cannot update the capture's state");
+                self.close_session();
+                Next::After(RETRY_DELAY)
+            })
     }
 
     fn has_work(&mut self) -> bool {
         let mut is_idle = || -> Result<bool> {
             if self.session.is_none() {
-                return Ok(
-                    self.is_wanted()? && TaskLock::is_taken(&**self.store.disk(), self.store.path(), Task::FollowFile)?
-                );
+                return Ok(self.is_wanted()?
+                    && TaskLock::is_taken(
+                        &**self.store.disk(),
+                        self.store.path(),
+                        Task::FollowFile,
+                    )?);
             }
             let stat = self.events.database_stat();
             let is_checked = self.check_store()? && self.check_file().is_ok();
-            let is_unchanged = is_checked && self.events.is_empty() && self.events.database_stat() == stat;
+            let is_unchanged =
+                is_checked && self.events.is_empty() && self.events.database_stat() == stat;
             let is_due = self.reporter.status.last_request()? != self.reporter.answered
-                || self.recorder.as_ref().is_some_and(Recorder::is_maintenance_due);
-            Ok(is_unchanged && !is_due && !self.session.as_ref().map_or(Ok(true), Session::has_work)?)
+                || self
+                    .recorder
+                    .as_ref()
+                    .is_some_and(Recorder::is_maintenance_due);
+            Ok(is_unchanged
+                && !is_due
+                && !self.session.as_ref().map_or(Ok(true), Session::has_work)?)
         };
         !is_idle().unwrap_or(false)
     }
@@ -141,7 +154,14 @@ impl Worker {
             heartbeat,
             events: FileEvents::new(&location.path, &status.path, waker),
             location,
-            reporter: Reporter { status, answered: 0, attempted: 0, pending: None, stale_since: None, message: None },
+            reporter: Reporter {
+                status,
+                answered: 0,
+                attempted: 0,
+                pending: None,
+                stale_since: None,
+                message: None,
+            },
             session: None,
             recorder: None,
             recorded: None,
@@ -171,16 +191,24 @@ impl Worker {
         if self.session.is_none() {
             self.reporter.attempted = request;
         }
-        let busy = |worker: &Worker, reason| FollowError::Busy { path: worker.location.path.clone(), reason };
+        let busy = |worker: &Worker, reason| FollowError::Busy {
+            path: worker.location.path.clone(),
+            reason,
+        };
         match self.poll(is_check_due || is_awaited) {
-            Ok(Poll::Unproven(reason)) if self.backlog() == 0 => self.report(&busy(self, reason), request),
+            Ok(Poll::Unproven(reason)) if self.backlog() == 0 => {
+                self.report(&busy(self, reason), request)
+            }
             Ok(poll) => self.serve(poll, request),
             Err(Stop::Gap(reason)) => {
                 tracing::info!(file = %self.location.path.display(), reason, "the file must be compared again");
                 self.close_session();
                 self.reporter.status.set_progress(0, 1)?;
                 // A request fails only after a comparison of its own.
-                self.report(&busy(self, reason), self.reporter.attempted.max(self.reporter.answered))
+                self.report(
+                    &busy(self, reason),
+                    self.reporter.attempted.max(self.reporter.answered),
+                )
             }
             Err(Stop::Error(error)) => {
                 self.close_session();
@@ -203,13 +231,23 @@ impl Worker {
             }
             return Ok(Next::After(Duration::ZERO));
         }
-        Ok(if self.events.idle_time() < IDLE_TIMEOUT { Next::After(STANDBY_INTERVAL) } else { Next::Idle })
+        Ok(if self.events.idle_time() < IDLE_TIMEOUT {
+            Next::After(STANDBY_INTERVAL)
+        } else {
+            Next::Idle
+        })
     }
 
     /// Returns false if the store was deleted, or no longer names the file.
     fn is_wanted(&self) -> Result<bool> {
-        match self.store.followed_file().path()?.filter(|_| self.store.is_in_place()) {
-            Some(path) => Ok(path == self.location.path || self.location.is_same_file(&path, &self.reporter.status)?),
+        match self
+            .store
+            .followed_file()
+            .path()?
+            .filter(|_| self.store.is_in_place())
+        {
+            Some(path) => Ok(path == self.location.path
+                || self.location.is_same_file(&path, &self.reporter.status)?),
             None => Ok(false),
         }
     }
@@ -230,7 +268,9 @@ impl Worker {
         if self.events.is_empty() {
             self.events.verify();
         }
-        self.location.check_link().and_then(|()| check_writers(&self.location.path))
+        self.location
+            .check_link()
+            .and_then(|()| check_writers(&self.location.path))
     }
 
     /// Returns the time until a new session may begin.
@@ -242,9 +282,18 @@ impl Worker {
         let stale_time = self.reporter.stale_time();
         // A program that overwrites the file in place takes no lock, so its pause is the only sign.
         let is_written = self.events.ends_with_write() && stale_time < RETRY_DELAY;
-        let quiet = if is_written { CLOCK_TICK.saturating_sub(self.events.idle_time()) } else { Duration::ZERO };
-        let pause = if is_awaited { Duration::ZERO } else { self.comparison_time * PAUSE_FACTOR };
-        Some(pause.saturating_sub(self.compared_at.elapsed()).max(quiet)).filter(|delay| !delay.is_zero())
+        let quiet = if is_written {
+            CLOCK_TICK.saturating_sub(self.events.idle_time())
+        } else {
+            Duration::ZERO
+        };
+        let pause = if is_awaited {
+            Duration::ZERO
+        } else {
+            self.comparison_time * PAUSE_FACTOR
+        };
+        Some(pause.saturating_sub(self.compared_at.elapsed()).max(quiet))
+            .filter(|delay| !delay.is_zero())
     }
 
     fn poll(&mut self, checks_file: bool) -> Attempt<Poll> {
@@ -274,8 +323,12 @@ impl Worker {
                 recorder
             }
         };
-        let session =
-            self.session.insert(Session::open(&self.store, &mut self.events, self.recorded.take(), baseline)?);
+        let session = self.session.insert(Session::open(
+            &self.store,
+            &mut self.events,
+            self.recorded.take(),
+            baseline,
+        )?);
         status.set_wal(session.is_wal())?;
         status.set_progress(0, session.file_bytes)?;
         recorder.begin_comparison(session.file_bytes)
@@ -289,7 +342,12 @@ impl Worker {
             && let Some(baseline) = session.baseline(stat, recorder)?
         {
             self.is_baseline_due = false;
-            self.resume_file.save(recorder.head(), &baseline, structure, session.verification_delay().is_none())?;
+            self.resume_file.save(
+                recorder.head(),
+                &baseline,
+                structure,
+                session.verification_delay().is_none(),
+            )?;
         }
         Ok(())
     }
@@ -301,24 +359,40 @@ impl Worker {
         } else if checks_file {
             self.check_file()?;
         }
-        let (session, recorder) = self.session.as_mut().zip(self.recorder.as_mut()).expect("both have been opened");
-        if let Some(stat) = self.events.database_stat().filter(|_| is_new || checks_file) {
+        let (session, recorder) = self
+            .session
+            .as_mut()
+            .zip(self.recorder.as_mut())
+            .expect("both have been opened");
+        if let Some(stat) = self
+            .events
+            .database_stat()
+            .filter(|_| is_new || checks_file)
+        {
             recorder.set_access(&self.location.path, stat.access)?;
         }
         recorder.maintain()?;
         let (start, was_comparing) = (Instant::now(), session.compared_bytes().is_some());
-        let stat = self.events.stable_database_stat().filter(|stat| self.is_baseline_due && FileStamp::is_useful(stat));
+        let stat = self
+            .events
+            .stable_database_stat()
+            .filter(|stat| self.is_baseline_due && FileStamp::is_useful(stat));
         let poll = session.poll(&mut self.events, recorder);
         match session.compared_bytes() {
             Some(bytes) => {
                 if !matches!(poll, Ok(Poll::Unproven(_))) {
-                    (self.comparison_time, self.compared_at) = (self.comparison_time + start.elapsed(), Instant::now());
+                    (self.comparison_time, self.compared_at) =
+                        (self.comparison_time + start.elapsed(), Instant::now());
                 }
-                self.reporter.status.set_progress(bytes, session.file_bytes.max(bytes + 1))?;
+                self.reporter
+                    .status
+                    .set_progress(bytes, session.file_bytes.max(bytes + 1))?;
             }
             None if was_comparing => {
                 self.reporter.stale_since = None;
-                self.reporter.status.set_progress(session.file_bytes, session.file_bytes)?;
+                self.reporter
+                    .status
+                    .set_progress(session.file_bytes, session.file_bytes)?;
             }
             None => {}
         }
@@ -344,11 +418,15 @@ impl Worker {
     /// Answers a request once its transactions are recorded.
     fn serve(&mut self, poll: Poll, request: u64) -> Result<Next> {
         let (backlog, reporter) = (self.backlog(), &mut self.reporter);
-        reporter.pending = reporter.pending.map(|(request, polls)| (request, polls - 1));
+        reporter.pending = reporter
+            .pending
+            .map(|(request, polls)| (request, polls - 1));
         if poll == Poll::Current {
             reporter.stale_since = None;
             reporter.set_error(String::new())?;
-            reporter.pending = reporter.pending.or((request != reporter.answered).then_some((request, backlog)));
+            reporter.pending = reporter
+                .pending
+                .or((request != reporter.answered).then_some((request, backlog)));
         }
         if let Some((request, 0)) = reporter.pending {
             reporter.answer(&self.store, request)?;
@@ -359,26 +437,40 @@ impl Worker {
         let idle_time = self.events.idle_time();
         let interval = (idle_time / IDLE_TIME_PER_INTERVAL).max(MIN_POLL_INTERVAL);
         let next = match poll {
-            _ if poll != Poll::Current || backlog > 0 || request != reporter.answered => Next::After(Duration::ZERO),
+            _ if poll != Poll::Current || backlog > 0 || request != reporter.answered => {
+                Next::After(Duration::ZERO)
+            }
             _ if self.events.is_polled() => Next::After(interval.min(MAX_POLL_INTERVAL)),
             _ if idle_time >= IDLE_TIMEOUT || !self.events.has_changed() => Next::Idle,
             _ if self.session.as_ref().is_some_and(Session::is_wal) => Next::After(interval),
             _ => Next::After(CHECK_INTERVAL),
         };
-        Ok(match (next, self.session.as_ref().and_then(Session::verification_delay)) {
-            (Next::After(pause), Some(delay)) => Next::After(pause.min(delay)),
-            (_, Some(delay)) => Next::After(delay),
-            (next, None) => next,
-        })
+        Ok(
+            match (
+                next,
+                self.session.as_ref().and_then(Session::verification_delay),
+            ) {
+                (Next::After(pause), Some(delay)) => Next::After(pause.min(delay)),
+                (_, Some(delay)) => Next::After(delay),
+                (next, None) => next,
+            },
+        )
     }
 
     /// Reports an error, unless it is likely to pass.
     fn report(&mut self, error: &FollowError, request: u64) -> Result<Next> {
-        let (is_busy, reporter) = (matches!(error, FollowError::Busy { .. }), &mut self.reporter);
-        let stale_time = reporter.stale_since.get_or_insert_with(Instant::now).elapsed();
+        let (is_busy, reporter) = (
+            matches!(error, FollowError::Busy { .. }),
+            &mut self.reporter,
+        );
+        let stale_time = reporter
+            .stale_since
+            .get_or_insert_with(Instant::now)
+            .elapsed();
         // A long comparison may meet a writer's lock briefly, and continues afterwards.
-        let is_progressing =
-            self.session.is_some() && !self.comparison_time.is_zero() && self.compared_at.elapsed() < RETRY_DELAY;
+        let is_progressing = self.session.is_some()
+            && !self.comparison_time.is_zero()
+            && self.compared_at.elapsed() < RETRY_DELAY;
         if !is_busy || stale_time >= STALE_TIMEOUT && !is_progressing {
             if reporter.set_error(error.kind().label(error))? {
                 tracing::error!(file = %self.location.path.display(), kind = ?error.kind(), "the file cannot be followed; see maniac_capture");
@@ -386,11 +478,15 @@ impl Worker {
             reporter.answer(&self.store, request)?;
         }
         if !is_busy {
-            (self.comparison_time, self.compared_at) =
-                (self.comparison_time.max(RETRY_DELAY / PAUSE_FACTOR), Instant::now());
+            (self.comparison_time, self.compared_at) = (
+                self.comparison_time.max(RETRY_DELAY / PAUSE_FACTOR),
+                Instant::now(),
+            );
         }
         let interval = stale_time.min(self.events.idle_time()) / IDLE_TIME_PER_INTERVAL;
-        Ok(Next::After(interval.clamp(MIN_POLL_INTERVAL, CHECK_INTERVAL)))
+        Ok(Next::After(
+            interval.clamp(MIN_POLL_INTERVAL, CHECK_INTERVAL),
+        ))
     }
 
     /// Records the last transactions, releases the application's files, and uploads what is left.
@@ -398,7 +494,9 @@ impl Worker {
         if self.lock.is_none() {
             return;
         }
-        self.heartbeat.clone().during(|| self.record_last_transactions());
+        self.heartbeat
+            .clone()
+            .during(|| self.record_last_transactions());
         self.close_session();
         self.recorder = None;
         // The rest may take long, and no caller must wait for an answer meanwhile.
@@ -410,7 +508,11 @@ impl Worker {
     }
 
     fn record_last_transactions(&mut self) {
-        if let Some(stat) = Os.stat(&self.location.path).ok().filter(FileStamp::is_useful) {
+        if let Some(stat) = Os
+            .stat(&self.location.path)
+            .ok()
+            .filter(FileStamp::is_useful)
+        {
             Os.sleep(time_to_next_tick(&stat, Os.now_ms()));
             self.is_baseline_due = true;
         }

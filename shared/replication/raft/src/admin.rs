@@ -17,7 +17,9 @@ use tonic::{Code, Status};
 use crate::config::{Config, cluster_error, misconfigured};
 use crate::membership::Address;
 use crate::runtime::wait;
-use crate::transport::{ChangeKind, ChangeRequest, Leasing, MemberState, NO_LEADER, PEER_TIMEOUT, Proposer, Raft};
+use crate::transport::{
+    ChangeKind, ChangeRequest, Leasing, MemberState, NO_LEADER, PEER_TIMEOUT, Proposer, Raft,
+};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// The time limit of a membership change. It is long because a new node must copy the whole store.
@@ -49,7 +51,10 @@ fn poll_until(deadline: Instant, is_done: impl Fn() -> bool) -> bool {
 
 /// Returns true if the node has responded to the leader after `since`.
 fn has_responded(node: &MemberState, since: Instant) -> bool {
-    node.is_here || node.silent_ms.is_some_and(|ms| u128::from(ms) < since.elapsed().as_millis())
+    node.is_here
+        || node
+            .silent_ms
+            .is_some_and(|ms| u128::from(ms) < since.elapsed().as_millis())
 }
 
 /// Waits for the outcome of a change, which continues if the wait is cancelled.
@@ -64,27 +69,42 @@ pub fn await_change(
     loop {
         return Err(match outcome.recv_timeout(POLL_INTERVAL) {
             Ok(Ok(())) => return Ok(()),
-            Ok(Err(status)) if status.code() == Code::InvalidArgument => misconfigured(status.message()),
+            Ok(Err(status)) if status.code() == Code::InvalidArgument => {
+                misconfigured(status.message())
+            }
             Ok(Err(status)) => cluster_error(status.message()),
             Err(RecvTimeoutError::Disconnected) => cluster_error("the node has stopped"),
-            Err(RecvTimeoutError::Timeout) if should_continue() && Instant::now() < deadline => continue,
-            Err(RecvTimeoutError::Timeout) => {
-                cluster_error("no majority has confirmed the change yet: check maniac_cluster for the outcome")
+            Err(RecvTimeoutError::Timeout) if should_continue() && Instant::now() < deadline => {
+                continue;
             }
+            Err(RecvTimeoutError::Timeout) => cluster_error(
+                "no majority has confirmed the change yet: check maniac_cluster for the outcome",
+            ),
         });
     }
 }
 
 impl Admin {
     /// Applies a change on the leader, which may be another node.
-    pub fn submit(&self, change: &ChangeRequest, should_continue: ShouldContinue<'_>) -> Result<(), StoreError> {
-        poll_until(Instant::now() + self.config.timeout(), || self.leader().is_some());
-        let (leader, address) = self.proposer.leader().ok_or_else(|| cluster_error(NO_LEADER))?;
+    pub fn submit(
+        &self,
+        change: &ChangeRequest,
+        should_continue: ShouldContinue<'_>,
+    ) -> Result<(), StoreError> {
+        poll_until(Instant::now() + self.config.timeout(), || {
+            self.leader().is_some()
+        });
+        let (leader, address) = self
+            .proposer
+            .leader()
+            .ok_or_else(|| cluster_error(NO_LEADER))?;
         if leader == self.config.id {
             return self.apply(change, should_continue);
         }
         let (peers, change) = (self.proposer.peers.clone(), change.clone());
-        await_change(&self.handle, should_continue, async move { peers.at(leader, &address)?.change(change).await })
+        await_change(&self.handle, should_continue, async move {
+            peers.at(leader, &address)?.change(change).await
+        })
     }
 
     /// If this node leads, transfers the leadership to the healthy voter that answers first.
@@ -92,15 +112,28 @@ impl Admin {
         if !self.proposer.leads() {
             return;
         }
-        let followers = self.nodes().into_iter().filter(|node| node.role == "follower");
-        let answers = FuturesUnordered::from_iter(followers.map(|MemberState { id, address, .. }| {
-            let peers = self.proposer.peers.clone();
-            async move {
-                let view = peers.at(id, &address).ok()?.nodes(PEER_TIMEOUT).await.ok()?;
-                view.iter().any(|node| node.is_here && node.problem.is_none()).then_some(id)
-            }
-        }));
-        if let Ok(Some(to)) = wait(&self.handle, async move { answers.filter_map(ready).next().await }) {
+        let followers = self
+            .nodes()
+            .into_iter()
+            .filter(|node| node.role == "follower");
+        let answers =
+            FuturesUnordered::from_iter(followers.map(|MemberState { id, address, .. }| {
+                let peers = self.proposer.peers.clone();
+                async move {
+                    let view = peers
+                        .at(id, &address)
+                        .ok()?
+                        .nodes(PEER_TIMEOUT)
+                        .await
+                        .ok()?;
+                    view.iter()
+                        .any(|node| node.is_here && node.problem.is_none())
+                        .then_some(id)
+                }
+            }));
+        if let Ok(Some(to)) = wait(&self.handle, async move {
+            answers.filter_map(ready).next().await
+        }) {
             let deadline = Instant::now() + 2 * self.config.timeout();
             if let Err(error) = self.transfer_leader(to, &|| Instant::now() < deadline) {
                 tracing::warn!(%error, "the transfer is not confirmed");
@@ -118,18 +151,32 @@ impl Admin {
 
     fn check_leads(&self) -> Result<(), StoreError> {
         // A node that has just started is about to be elected.
-        poll_until(Instant::now() + self.config.timeout(), || self.leader().is_some());
+        poll_until(Instant::now() + self.config.timeout(), || {
+            self.leader().is_some()
+        });
         match self.leader() {
             Some(leader) if leader == self.config.id => Ok(()),
-            Some(leader) => Err(cluster_error(format!("node {leader} leads the cluster now: try again"))),
+            Some(leader) => Err(cluster_error(format!(
+                "node {leader} leads the cluster now: try again"
+            ))),
             None => Err(cluster_error(NO_LEADER)),
         }
     }
 
     /// Returns the voters as they will be after any membership change in progress.
     fn voters(&self) -> BTreeSet<u64> {
-        let members = self.proposer.raft.metrics().borrow_watched().membership_config.clone();
-        members.get_joint_config().last().cloned().unwrap_or_default()
+        let members = self
+            .proposer
+            .raft
+            .metrics()
+            .borrow_watched()
+            .membership_config
+            .clone();
+        members
+            .get_joint_config()
+            .last()
+            .cloned()
+            .unwrap_or_default()
     }
 
     /// Fails unless a majority of `voters` responds. A new membership takes effect as soon as it is
@@ -138,11 +185,19 @@ impl Admin {
         self.check_leads()?;
         let started = Instant::now();
         let silent = || {
-            let nodes = self.nodes().into_iter().filter(|node| voters.contains(&node.id));
-            nodes.filter(|node| !has_responded(node, started)).map(|node| node.id.to_string()).collect::<Vec<_>>()
+            let nodes = self
+                .nodes()
+                .into_iter()
+                .filter(|node| voters.contains(&node.id));
+            nodes
+                .filter(|node| !has_responded(node, started))
+                .map(|node| node.id.to_string())
+                .collect::<Vec<_>>()
         };
         if voters.is_empty()
-            || poll_until(started + self.config.timeout().max(PEER_TIMEOUT), || silent().len() * 2 < voters.len())
+            || poll_until(started + self.config.timeout().max(PEER_TIMEOUT), || {
+                silent().len() * 2 < voters.len()
+            })
         {
             return Ok(());
         }
@@ -161,15 +216,28 @@ impl Admin {
         self.check_leads()?;
         let (proposer, change) = (self.proposer.clone(), change(self.proposer.raft.clone()));
         await_change(&self.handle, should_continue, async move {
-            let _paused = proposer.proposals.pause().await.ok_or_else(|| Status::unavailable(NO_LEADER))?;
-            change.await.map(drop).map_err(|error| Status::unavailable(error.to_string()))
+            let _paused = proposer
+                .proposals
+                .pause()
+                .await
+                .ok_or_else(|| Status::unavailable(NO_LEADER))?;
+            change
+                .await
+                .map(drop)
+                .map_err(|error| Status::unavailable(error.to_string()))
         })
     }
 
     /// Changes the membership or the leader. Fails unless this node leads.
-    pub fn apply(&self, change: &ChangeRequest, should_continue: ShouldContinue<'_>) -> Result<(), StoreError> {
+    pub fn apply(
+        &self,
+        change: &ChangeRequest,
+        should_continue: ShouldContinue<'_>,
+    ) -> Result<(), StoreError> {
         let ChangeRequest { node, address, .. } = change;
-        match ChangeKind::try_from(change.kind).map_err(|_| misconfigured("the node does not know this change"))? {
+        match ChangeKind::try_from(change.kind)
+            .map_err(|_| misconfigured("the node does not know this change"))?
+        {
             ChangeKind::AddVoter => self.add(*node, address, false, should_continue),
             ChangeKind::AddLearner => self.add(*node, address, true, should_continue),
             ChangeKind::Admit => self.admit(*node, address, should_continue),
@@ -182,21 +250,43 @@ impl Admin {
     /// Checks that node `id` of this cluster responds at `address`.
     fn probe(&self, id: u64, address: &str) -> Result<(), StoreError> {
         let (peers, at) = (self.proposer.peers.clone(), address.to_owned());
-        wait(&self.handle, async move { peers.at(id, &at)?.identity(PEER_TIMEOUT).await.map(drop) })?
-            .map_err(|status| cluster_error(format!("node {id} can't be reached at {address}: {}", status.message())))
+        wait(&self.handle, async move {
+            peers.at(id, &at)?.identity(PEER_TIMEOUT).await.map(drop)
+        })?
+        .map_err(|status| {
+            cluster_error(format!(
+                "node {id} can't be reached at {address}: {}",
+                status.message()
+            ))
+        })
     }
 
     /// Makes a new node a voter, in place of those that had its address before.
-    fn admit(&self, id: u64, address: &str, should_continue: ShouldContinue<'_>) -> Result<(), StoreError> {
+    fn admit(
+        &self,
+        id: u64,
+        address: &str,
+        should_continue: ShouldContinue<'_>,
+    ) -> Result<(), StoreError> {
         self.check_leads()?;
         if self.voters().contains(&id) {
-            let promotion = self.proposer.raft.metrics().borrow_watched().membership_config.log_id().next_index();
+            let promotion = self
+                .proposer
+                .raft
+                .metrics()
+                .borrow_watched()
+                .membership_config
+                .log_id()
+                .next_index();
             return (self.proposer.store.head().0 >= promotion)
                 .then_some(())
                 .ok_or_else(|| cluster_error("the promotion is not committed yet"));
         }
         // The probe comes second, so that it proves that these nodes are gone.
-        let predecessors = self.nodes().into_iter().filter(|node| node.address == address && node.id != id);
+        let predecessors = self
+            .nodes()
+            .into_iter()
+            .filter(|node| node.address == address && node.id != id);
         self.probe(id, address)?;
         for node in predecessors {
             self.remove(node.id, should_continue)?;
@@ -218,33 +308,58 @@ impl Admin {
         should_continue: ShouldContinue<'_>,
     ) -> Result<(), StoreError> {
         let (address, head) = (Address(address.to_owned()), self.proposer.store.head());
-        if let Some(known) = self.nodes().iter().find(|node| node.id == id && node.address != address.0) {
+        if let Some(known) = self
+            .nodes()
+            .iter()
+            .find(|node| node.id == id && node.address != address.0)
+        {
             let registered = &known.address;
-            return Err(misconfigured(format!("node {id} is at {registered}: to move it, remove it and add it again")));
+            return Err(misconfigured(format!(
+                "node {id} is at {registered}: to move it, remove it and add it again"
+            )));
         }
         self.check_leads()?;
         self.probe(id, &address.0)?;
         self.update_own_address(should_continue)?;
-        self.change(should_continue, |raft| async move { raft.add_learner(id, address, false).await })?;
-        let has_caught_up = || !self.nodes().iter().any(|node| node.id == id && node.version < Some(head.0));
+        self.change(should_continue, |raft| async move {
+            raft.add_learner(id, address, false).await
+        })?;
+        let has_caught_up = || {
+            !self
+                .nodes()
+                .iter()
+                .any(|node| node.id == id && node.version < Some(head.0))
+        };
         poll_until(Instant::now() + MEMBERSHIP_TIMEOUT, || {
             has_caught_up() || !should_continue() || !self.proposer.leads()
         });
         if !has_caught_up() {
-            return Err(cluster_error(format!("node {id} has not caught up yet; promote it when it has")));
+            return Err(cluster_error(format!(
+                "node {id} has not caught up yet; promote it when it has"
+            )));
         }
-        if learner { Ok(()) } else { self.promote(id, should_continue) }
+        if learner {
+            Ok(())
+        } else {
+            self.promote(id, should_continue)
+        }
     }
 
     /// Updates this node's address in the membership if it is the only member. A single node can be
     /// restarted at another address without that being noticed.
     fn update_own_address(&self, should_continue: ShouldContinue<'_>) -> Result<(), StoreError> {
-        if self.nodes().iter().any(|node| !node.is_here || node.address == self.config.address()) {
+        if self
+            .nodes()
+            .iter()
+            .any(|node| !node.is_here || node.address == self.config.address())
+        {
             return Ok(());
         }
         let moved = BTreeMap::from([(self.config.id, Address(self.config.address()))]);
         let change = ChangeMembers::SetNodes(moved);
-        self.change(should_continue, |raft| async move { raft.change_membership(change, true).await })
+        self.change(should_continue, |raft| async move {
+            raft.change_membership(change, true).await
+        })
     }
 
     /// Promotes a learner to a voter.
@@ -257,7 +372,9 @@ impl Admin {
             self.check_quorum(&self.voters().into_iter().chain([id]).collect())?;
         }
         let change = ChangeMembers::AddVoterIds([id].into());
-        self.change(should_continue, |raft| async move { raft.change_membership(change, true).await })
+        self.change(should_continue, |raft| async move {
+            raft.change_membership(change, true).await
+        })
     }
 
     /// Removes a voter or a learner from the cluster.
@@ -267,13 +384,19 @@ impl Admin {
     fn remove(&self, id: u64, should_continue: ShouldContinue<'_>) -> Result<(), StoreError> {
         let mut voters = self.voters();
         if !self.nodes().iter().any(|node| node.id == id) {
-            return Err(misconfigured(format!("the cluster has no node {id}: see maniac_cluster")));
+            return Err(misconfigured(format!(
+                "the cluster has no node {id}: see maniac_cluster"
+            )));
         }
         let change = match voters.remove(&id) {
-            true => self.check_quorum(&voters).map(|()| ChangeMembers::RemoveVoters([id].into()))?,
+            true => self
+                .check_quorum(&voters)
+                .map(|()| ChangeMembers::RemoveVoters([id].into()))?,
             false => ChangeMembers::RemoveNodes([id].into()),
         };
-        self.change(should_continue, |raft| async move { raft.change_membership(change, false).await })
+        self.change(should_continue, |raft| async move {
+            raft.change_membership(change, false).await
+        })
     }
 
     /// Transfers leadership to node `to` and waits until it is elected.
@@ -281,9 +404,15 @@ impl Admin {
     /// # Errors
     /// `BadNode` if it is not a voter. `Cluster` if this node is not the leader, or the other is
     /// unreachable, lagging or not elected in time. In the last case it may still be elected.
-    fn transfer_leader(&self, to: u64, should_continue: ShouldContinue<'_>) -> Result<(), StoreError> {
+    fn transfer_leader(
+        &self,
+        to: u64,
+        should_continue: ShouldContinue<'_>,
+    ) -> Result<(), StoreError> {
         if !self.voters().contains(&to) {
-            return Err(misconfigured(format!("node {to} is not a voter: see maniac_cluster")));
+            return Err(misconfigured(format!(
+                "node {to} is not a voter: see maniac_cluster"
+            )));
         }
         // After a transfer to itself, openraft would refuse entries until another node is elected.
         if to == self.config.id {
@@ -291,20 +420,30 @@ impl Admin {
         }
         self.check_leads()?;
         let (started, head) = (Instant::now(), Some(self.proposer.store.head().0));
-        let is_ready = |node: &MemberState| node.id == to && has_responded(node, started) && node.version >= head;
-        if !poll_until(started + self.config.timeout().max(PEER_TIMEOUT), || self.nodes().iter().any(is_ready)) {
-            return Err(cluster_error(format!("node {to} does not answer, or is far behind: see maniac_cluster")));
+        let is_ready = |node: &MemberState| {
+            node.id == to && has_responded(node, started) && node.version >= head
+        };
+        if !poll_until(started + self.config.timeout().max(PEER_TIMEOUT), || {
+            self.nodes().iter().any(is_ready)
+        }) {
+            return Err(cluster_error(format!(
+                "node {to} does not answer, or is far behind: see maniac_cluster"
+            )));
         }
         tracing::info!(node = self.config.id, to, "transferring leadership");
         // A transaction that is open during the election could conflict with one that starts after it.
         let leasing = self.leasing.clone();
         let _leases = wait(&self.handle, async move { leasing.drain().await })?;
-        self.change(should_continue, |raft| async move { raft.trigger().transfer_leader(to).await })?;
-        match poll_until(Instant::now() + self.config.timeout(), || self.leader() == Some(to)) {
+        self.change(should_continue, |raft| async move {
+            raft.trigger().transfer_leader(to).await
+        })?;
+        match poll_until(Instant::now() + self.config.timeout(), || {
+            self.leader() == Some(to)
+        }) {
             true => Ok(()),
-            false => {
-                Err(cluster_error(format!("node {to} has not been elected yet: check maniac_cluster for the outcome")))
-            }
+            false => Err(cluster_error(format!(
+                "node {to} has not been elected yet: check maniac_cluster for the outcome"
+            ))),
         }
     }
 }

@@ -30,6 +30,13 @@ pub async fn seek_admission(store: Arc<Store>, config: Config, peers: Peers) {
 }
 
 async fn ask(config: &Config, peers: &Peers, address: &str) -> Result<(), Status> {
-    let request = ChangeRequest { kind: ChangeKind::Admit.into(), node: config.id, address: config.address() };
-    peers.at(identify(address, peers.tls.as_ref()).await?.node, address)?.change(request).await
+    let request = ChangeRequest {
+        kind: ChangeKind::Admit.into(),
+        node: config.id,
+        address: config.address(),
+    };
+    peers
+        .at(identify(address, peers.tls.as_ref()).await?.node, address)?
+        .change(request)
+        .await
 }

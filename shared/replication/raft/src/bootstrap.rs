@@ -47,21 +47,30 @@ pub fn discover(
     should_continue: &dyn Fn() -> bool,
 ) -> Result<Decision<Identified>, StoreError> {
     let (runtime, tls) = (new_runtime(1)?, config.tls()?);
-    let own =
-        Candidate { key_id: store.log().master_key_id()?, ..candidate(config, store.last_written() > Version(0)) };
-    let status = Status::with_details(Code::Unavailable, "this node waits for its cluster", own.encode_to_vec().into());
-    let listener = wait(runtime.handle(), Listener::bind(config.listen, tls.clone()))??;
-    drop(
-        runtime
-            .spawn(listener.serve(tower::service_fn(move |_| ready(Ok::<_, Infallible>(status.clone().into_http()))))),
+    let own = Candidate {
+        key_id: store.log().master_key_id()?,
+        ..candidate(config, store.last_written() > Version(0))
+    };
+    let status = Status::with_details(
+        Code::Unavailable,
+        "this node waits for its cluster",
+        own.encode_to_vec().into(),
     );
+    let listener = wait(runtime.handle(), Listener::bind(config.listen, tls.clone()))??;
+    drop(runtime.spawn(listener.serve(tower::service_fn(move |_| {
+        ready(Ok::<_, Infallible>(status.clone().into_http()))
+    }))));
     let deadline = Instant::now() + config.timeout();
     let decision = loop {
-        let others = config.members.iter().filter(|(name, _)| Some(*name) != config.name.as_ref());
-        let questions = others.map(|(name, address)| ask(name.clone(), address.clone(), tls.clone()));
+        let others = config
+            .members
+            .iter()
+            .filter(|(name, _)| Some(*name) != config.name.as_ref());
+        let questions =
+            others.map(|(name, address)| ask(name.clone(), address.clone(), tls.clone()));
         let answers = wait(runtime.handle(), join_all(questions))?;
-        let decision =
-            decide(config, &own, answers, |found| (found.store, found.cluster)).and_then(|decision| match decision {
+        let decision = decide(config, &own, answers, |found| (found.store, found.cluster))
+            .and_then(|decision| match decision {
                 Decision::Found(_) => check_bucket(config, should_continue).map(|()| decision),
                 Decision::Join(_) => Ok(decision),
             });
@@ -76,7 +85,11 @@ pub fn discover(
 }
 
 fn candidate(config: &Config, has_data: bool) -> Candidate {
-    let members = config.members.iter().map(|(name, address)| format!("{name}={address}")).collect();
+    let members = config
+        .members
+        .iter()
+        .map(|(name, address)| format!("{name}={address}"))
+        .collect();
     Candidate {
         node: config.id,
         name: config.name.clone().unwrap_or_default(),
@@ -91,7 +104,11 @@ async fn ask(name: String, address: String, tls: Option<Arc<Tls>>) -> (String, A
     let answer = identify(&address, tls.as_ref()).await.map_or_else(
         |status| match Candidate::decode(status.details()) {
             Ok(candidate) if !candidate.members.is_empty() => Answer::Candidate(candidate),
-            _ => Answer::Silent(format!("{address}, {}: {}", tls_hint(tls.as_deref()), status.message())),
+            _ => Answer::Silent(format!(
+                "{address}, {}: {}",
+                tls_hint(tls.as_deref()),
+                status.message()
+            )),
         },
         Answer::Member,
     );
@@ -106,7 +123,10 @@ fn decide<C, K: PartialEq>(
     key: impl Fn(&C) -> K,
 ) -> Result<Decision<C>, String> {
     let (mut clusters, mut obstacles, mut voters) = (Vec::new(), Vec::new(), BTreeMap::new());
-    for (name, answer) in answers.into_iter().chain([(own.name.clone(), Answer::Candidate(own.clone()))]) {
+    for (name, answer) in answers
+        .into_iter()
+        .chain([(own.name.clone(), Answer::Candidate(own.clone()))])
+    {
         match answer {
             Answer::Member(cluster) => clusters.push((name, cluster)),
             Answer::Silent(reason) => obstacles.push(format!("member {name} does not answer at {reason}")),
@@ -127,10 +147,13 @@ fn decide<C, K: PartialEq>(
         }
     }
     if let Some((name, cluster)) = clusters.pop() {
-        return match clusters.iter().find(|(_, other)| key(other) != key(&cluster)) {
-            Some((other, _)) => {
-                Err(format!("members {other} and {name} belong to different clusters: stop the obsolete one"))
-            }
+        return match clusters
+            .iter()
+            .find(|(_, other)| key(other) != key(&cluster))
+        {
+            Some((other, _)) => Err(format!(
+                "members {other} and {name} belong to different clusters: stop the obsolete one"
+            )),
             None if own.has_data => Err(format!(
                 "member {name} belongs to a cluster, and this store has data from outside it: move the store away, and restart the service"
             )),
@@ -139,19 +162,24 @@ fn decide<C, K: PartialEq>(
     }
     match own.seed.as_ref().or(config.members.keys().next()) {
         _ if !obstacles.is_empty() => Err(obstacles.join("; ")),
-        Some(founder) if *founder != own.name => Err(format!("member {founder} has yet to found it: see its status")),
+        Some(founder) if *founder != own.name => Err(format!(
+            "member {founder} has yet to found it: see its status"
+        )),
         _ => Ok(Decision::Found(voters)),
     }
 }
 
 /// A backup in the bucket may be all that is left of an earlier cluster.
 fn check_bucket(config: &Config, should_continue: &dyn Fn() -> bool) -> Result<(), String> {
-    let Some((url, options)) = &config.bucket else { return Ok(()) };
+    let Some((url, options)) = &config.bucket else {
+        return Ok(());
+    };
     let bucket = Bucket::open(url, options).map_err(|error| error.to_string())?;
     match maniac_remote::has_backup(&bucket, should_continue).map_err(|error| error.to_string())? {
-        true => {
-            Err(format!("{} is not empty: restore it as the `seed`, and give the cluster a new prefix", bucket.url()))
-        }
+        true => Err(format!(
+            "{} is not empty: restore it as the `seed`, and give the cluster a new prefix",
+            bucket.url()
+        )),
         false => Ok(()),
     }
 }
@@ -180,23 +208,39 @@ mod tests {
         ] {
             let members = r#"{"a": "127.0.0.1:1", "b": "127.0.0.1:2", "c": "127.0.0.1:3"}"#;
             let config = |name| {
-                Config::parse(&format!(r#"{{"name": "{name}", "members": {members}, "seed": {seed}}}"#)).unwrap()
+                Config::parse(&format!(
+                    r#"{{"name": "{name}", "members": {members}, "seed": {seed}}}"#
+                ))
+                .unwrap()
             };
             let answer = |(name, state): (char, char)| {
                 let candidate = candidate(&config(name), state == 'd');
                 let answer = match state {
                     '-' => Answer::Silent(String::new()),
                     'e' | 'd' => Answer::Candidate(candidate),
-                    'x' => Answer::Candidate(Candidate { seed: Some(name.into()), ..candidate }),
-                    'k' => Answer::Candidate(Candidate { key_id: Some(name.into()), ..candidate }),
+                    'x' => Answer::Candidate(Candidate {
+                        seed: Some(name.into()),
+                        ..candidate
+                    }),
+                    'k' => Answer::Candidate(Candidate {
+                        key_id: Some(name.into()),
+                        ..candidate
+                    }),
                     cluster => Answer::Member(cluster),
                 };
                 (name.to_string(), answer)
             };
             let answers = ('a'..).zip(states.chars()).skip(1).map(answer).collect();
-            let decision =
-                decide(&config('a'), &candidate(&config('a'), states.starts_with('d')), answers, char::clone);
-            assert!(format!("{decision:?}").contains(expected), "{states}: {decision:?}");
+            let decision = decide(
+                &config('a'),
+                &candidate(&config('a'), states.starts_with('d')),
+                answers,
+                char::clone,
+            );
+            assert!(
+                format!("{decision:?}").contains(expected),
+                "{states}: {decision:?}"
+            );
         }
     }
 }

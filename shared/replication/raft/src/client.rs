@@ -22,7 +22,9 @@ use crate::member::{failure, running};
 use crate::node_file::{NodeFile, check_in_place};
 use crate::progress::Progress;
 use crate::runtime::{BackgroundRuntime, wait};
-use crate::transport::{ChangeKind, ChangeRequest, CommitError, MemberState, Peer, Stage, transfer_time, unavailable};
+use crate::transport::{
+    ChangeKind, ChangeRequest, CommitError, MemberState, Peer, Stage, transfer_time, unavailable,
+};
 
 const RETRY_DELAY: Duration = Duration::from_millis(20);
 
@@ -42,10 +44,14 @@ pub fn nodes(store: &Store) -> Result<Vec<MemberState>, StoreError> {
         return Ok(member.proposer.nodes());
     }
     if let Some(reason) = failure(store) {
-        return Err(cluster_error(format!("the node has failed, and keeps restarting: {reason}")));
+        return Err(cluster_error(format!(
+            "the node has failed, and keeps restarting: {reason}"
+        )));
     }
     NodeFile::check_startable(store)?;
-    let Ok(NodeFile { socket, config, .. }) = NodeFile::current(store) else { return Ok(Vec::new()) };
+    let Ok(NodeFile { socket, config, .. }) = NodeFile::current(store) else {
+        return Ok(Vec::new());
+    };
     let (runtime, id) = (BackgroundRuntime::start(1)?, store.id());
     let ask = async move {
         match Peer::on_socket(&socket, id, config.id).await {
@@ -54,8 +60,12 @@ pub fn nodes(store: &Store) -> Result<Vec<MemberState>, StoreError> {
             Err(_) => Ok(Vec::new()),
         }
     };
-    wait(runtime.handle(), ask)?
-        .map_err(|status| cluster_error(format!("the process that runs the node: {}", status.message())))
+    wait(runtime.handle(), ask)?.map_err(|status| {
+        cluster_error(format!(
+            "the process that runs the node: {}",
+            status.message()
+        ))
+    })
 }
 
 /// Returns true if the store is a node of a cluster, whether or not a process runs it.
@@ -74,16 +84,29 @@ pub fn change(
     (kind, node, address): (ChangeKind, u64, &str),
     should_continue: ShouldContinue<'_>,
 ) -> Result<(), StoreError> {
-    let change = ChangeRequest { kind: kind.into(), node, address: address.to_owned() };
+    let change = ChangeRequest {
+        kind: kind.into(),
+        node,
+        address: address.to_owned(),
+    };
     if let Some(member) = running(store) {
         return member.admin.submit(&change, should_continue);
     }
-    let stopped = || cluster_error(format!("no process runs {} as a node of a cluster", store.path().display()));
+    let stopped = || {
+        cluster_error(format!(
+            "no process runs {} as a node of a cluster",
+            store.path().display()
+        ))
+    };
     let NodeFile { socket, config, .. } = NodeFile::current(store).map_err(|_| stopped())?;
     let (runtime, id) = (BackgroundRuntime::start(1)?, store.id());
-    let peer = wait(runtime.handle(), async move { Peer::on_socket(&socket, id, config.id).await })?;
+    let peer = wait(runtime.handle(), async move {
+        Peer::on_socket(&socket, id, config.id).await
+    })?;
     let peer = peer.map_err(|_| stopped())?;
-    await_change(runtime.handle(), should_continue, async move { peer.change(change).await })
+    await_change(runtime.handle(), should_continue, async move {
+        peer.change(change).await
+    })
 }
 
 #[derive(Default)]
@@ -95,7 +118,10 @@ struct Client {
 
 /// Returns the commit timeout.
 fn timeout(store: &Store) -> Duration {
-    running(store).map_or_else(|| NodeFile::timeout(store), |member| member.admin.config.timeout())
+    running(store).map_or_else(
+        || NodeFile::timeout(store),
+        |member| member.admin.config.timeout(),
+    )
 }
 
 #[derive(Default)]
@@ -128,10 +154,15 @@ impl Cluster for Client {
                 Err(failure) => {
                     // Once an attempt is in doubt, the commit stays in doubt even if later attempts
                     // are rejected.
-                    (is_in_doubt, durability) = (is_in_doubt || failure.is_in_doubt, Durability::Full);
+                    (is_in_doubt, durability) =
+                        (is_in_doubt || failure.is_in_doubt, Durability::Full);
                     if failure.is_final || left() < 2 * RETRY_DELAY {
                         tracing::warn!(is_in_doubt, reason = failure.reason, "commit failed");
-                        return Err(CommitError { is_in_doubt, ..failure }.into());
+                        return Err(CommitError {
+                            is_in_doubt,
+                            ..failure
+                        }
+                        .into());
                     }
                     tracing::debug!(is_in_doubt, reason = failure.reason, "retrying commit");
                 }
@@ -140,23 +171,30 @@ impl Cluster for Client {
                 match store.cluster_node().base_state(&entry, truncations) {
                     BaseState::InDoubt => (),
                     BaseState::Committed => entry = entry.in_term(Term(0))?,
-                    BaseState::Lost if !is_in_doubt => return Err(store.lost(entry.header().base).into()),
+                    BaseState::Lost if !is_in_doubt => {
+                        return Err(store.lost(entry.header().base).into());
+                    }
                     // Another node may still have the entry and its base, and become leader. If it
                     // commits them, they are at or before its head.
                     BaseState::Lost => match self.leader_head(store, left()) {
                         Ok(head) => break head,
                         Err(error) if left() < RETRY_DELAY => {
-                            return Err(StoreError::InDoubt { reason: error.to_string() });
+                            return Err(StoreError::InDoubt {
+                                reason: error.to_string(),
+                            });
                         }
-                        Err(error) => tracing::debug!(%error, "cannot resolve an in-doubt commit; retrying"),
+                        Err(error) => {
+                            tracing::debug!(%error, "cannot resolve an in-doubt commit; retrying")
+                        }
                     },
                 }
             }
             std::thread::sleep(RETRY_DELAY);
         };
         if !store.wait_until(Some(left().max(RETRY_DELAY)), || store.head() >= version)? {
-            let reason =
-                format!("the outcome is decided as of version {version}, which this node has not received yet");
+            let reason = format!(
+                "the outcome is decided as of version {version}, which this node has not received yet"
+            );
             return Err(StoreError::InDoubt { reason });
         }
         Ok(Acknowledged::Committed(version))
@@ -189,9 +227,16 @@ impl Cluster for Client {
             }
             // Wait for a leader. Without leases, writers on several nodes would all start from the
             // same version after an election and conflict.
-            let left = timeout(store).saturating_sub(waited).max(busy_timeout).saturating_sub(started.elapsed());
+            let left = timeout(store)
+                .saturating_sub(waited)
+                .max(busy_timeout)
+                .saturating_sub(started.elapsed());
             match CommitError::from(status) {
-                CommitError { is_final: true, reason, .. } => return Err(CommitError::rejected(reason).into()),
+                CommitError {
+                    is_final: true,
+                    reason,
+                    ..
+                } => return Err(CommitError::rejected(reason).into()),
                 _ if !left.is_zero() => std::thread::sleep(left.min(RETRY_DELAY)),
                 CommitError { reason, .. } => return Err(StoreError::NoLeader { reason }),
             }
@@ -207,7 +252,11 @@ impl Cluster for Client {
     }
 
     fn read_within(&self, store: &Arc<Store>, age: Duration) -> Result<(), StoreError> {
-        if self.fresh_as_of.lock().is_some_and(|fresh_as_of| fresh_as_of.elapsed() < age) {
+        if self
+            .fresh_as_of
+            .lock()
+            .is_some_and(|fresh_as_of| fresh_as_of.elapsed() < age)
+        {
             return Ok(());
         }
         let timeout = timeout(store);
@@ -220,7 +269,9 @@ impl Cluster for Client {
                 if is_visible {
                     Ok(())
                 } else {
-                    Err(cluster_error(format!("this node has not received version {head} yet")))
+                    Err(cluster_error(format!(
+                        "this node has not received version {head} yet"
+                    )))
                 }
             });
             match caught_up {
@@ -258,7 +309,11 @@ impl Client {
         let (entry, (reporter, progress)) = (entry.clone(), Progress::new());
         drop(runtime.spawn(async move {
             let notify = |stage, version| {
-                if stage == Stage::Acknowledged { reporter.acknowledged(version) } else { reporter.written(version) }
+                if stage == Stage::Acknowledged {
+                    reporter.acknowledged(version)
+                } else {
+                    reporter.written(version)
+                }
             };
             reporter.decided(peer.commit(&entry, durability, within, notify).await);
         }));
@@ -273,7 +328,12 @@ impl Client {
         busy_timeout: Duration,
     ) -> Result<Option<Lease>, Status> {
         let (runtime, peer) = self.connect(store).map_err(unavailable)?;
-        let ask = async move { Ok(peer.lease(branch, None, busy_timeout).await?.map(|grant| grant.lease)) };
+        let ask = async move {
+            Ok(peer
+                .lease(branch, None, busy_timeout)
+                .await?
+                .map(|grant| grant.lease))
+        };
         wait(&runtime, ask).map_err(unavailable)?
     }
 
@@ -283,13 +343,21 @@ impl Client {
             return member.leader_head(within);
         }
         let (runtime, peer) = self.connect(store)?;
-        let response = wait(&runtime, async move { peer.leader_head(true, within).await })?;
-        response.map(|head| Version(head.version)).map_err(|status| cluster_error(status.message()))
+        let response = wait(
+            &runtime,
+            async move { peer.leader_head(true, within).await },
+        )?;
+        response
+            .map(|head| Version(head.version))
+            .map_err(|status| cluster_error(status.message()))
     }
 
     /// Returns a connection to the process that runs the node. After an error, nothing was sent.
     fn connect(&self, store: &Store) -> Result<(Handle, Peer), StoreError> {
-        let Socket { runtime, connection } = &mut *self.socket.lock();
+        let Socket {
+            runtime,
+            connection,
+        } = &mut *self.socket.lock();
         let runtime = match runtime {
             Some(runtime) => runtime.handle(),
             None => runtime.insert(BackgroundRuntime::start(1)?).handle(),
@@ -299,7 +367,10 @@ impl Client {
         }
         check_in_place(store)?;
         let (NodeFile { socket, config, .. }, id) = (NodeFile::current(store)?, store.id());
-        let peer = wait(runtime, async move { Peer::on_socket(&socket, id, config.id).await })?.map_err(|status| {
+        let peer = wait(runtime, async move {
+            Peer::on_socket(&socket, id, config.id).await
+        })?
+        .map_err(|status| {
             cluster_error(format!(
                 "no process runs this node ({}): start its service, or see its log",
                 status.message()

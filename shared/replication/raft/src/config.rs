@@ -74,7 +74,9 @@ impl TryFrom<String> for Millis {
     type Error = String;
 
     fn try_from(text: String) -> Result<Millis, String> {
-        Ok(Millis(duration::parse_option("a timeout", &text, Duration::ZERO)?.as_millis() as u64))
+        Ok(Millis(
+            duration::parse_option("a timeout", &text, Duration::ZERO)?.as_millis() as u64,
+        ))
     }
 }
 
@@ -104,24 +106,37 @@ impl From<Bytes> for String {
 }
 
 pub fn cluster_error(reason: impl ToString) -> StoreError {
-    StoreError::Cluster { reason: reason.to_string() }
+    StoreError::Cluster {
+        reason: reason.to_string(),
+    }
 }
 
 pub fn misconfigured(reason: impl ToString) -> StoreError {
-    StoreError::BadNode { reason: reason.to_string() }
+    StoreError::BadNode {
+        reason: reason.to_string(),
+    }
 }
 
 /// Returns true if `address` is a loopback address.
 pub fn is_local(address: &str) -> bool {
-    let host = address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']']);
+    let host = address
+        .rsplit_once(':')
+        .map_or(address, |(host, _)| host)
+        .trim_matches(['[', ']']);
     host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback())
 }
 
 /// Checks `members`, and derives the settings that it replaces. The id is chosen at the start.
 fn expand_members(settings: &mut Map<String, Value>) -> Result<(), String> {
-    let given = |names: &[&'static str]| names.iter().copied().find(|name| settings.contains_key(*name));
+    let given = |names: &[&'static str]| {
+        names
+            .iter()
+            .copied()
+            .find(|name| settings.contains_key(*name))
+    };
     let Some(members) = settings.get("members") else {
-        return given(&["name", "seed"]).map_or(Ok(()), |name| Err(format!("`{name}` needs `members`")));
+        return given(&["name", "seed"])
+            .map_or(Ok(()), |name| Err(format!("`{name}` needs `members`")));
     };
     if let Some(name) = given(&["id", "join", "advertise"]) {
         return Err(format!("`members` replaces `{name}`: remove that setting"));
@@ -130,13 +145,24 @@ fn expand_members(settings: &mut Map<String, Value>) -> Result<(), String> {
         .map_err(|error| format!("`members` must map names to addresses: {error}"))?;
     let port = |address: &str| address.rsplit_once(':')?.1.parse::<u16>().ok();
     let mut seen = BTreeSet::new();
-    if let Some((name, address)) = members.iter().find(|(_, address)| port(address).is_none() || !seen.insert(*address))
+    if let Some((name, address)) = members
+        .iter()
+        .find(|(_, address)| port(address).is_none() || !seen.insert(*address))
     {
-        return Err(format!("member {name} needs an address of its own, as host:port; got {address:?}"));
+        return Err(format!(
+            "member {name} needs an address of its own, as host:port; got {address:?}"
+        ));
     }
     let address_of = |setting: &str| {
-        let address = settings.get(setting).and_then(|name| members.get(name.as_str()?));
-        address.ok_or_else(|| format!("`{setting}` must be one of the `members`: {:?}", members.keys()))
+        let address = settings
+            .get(setting)
+            .and_then(|name| members.get(name.as_str()?));
+        address.ok_or_else(|| {
+            format!(
+                "`{setting}` must be one of the `members`: {:?}",
+                members.keys()
+            )
+        })
     };
     if settings.get("seed").is_some_and(|seed| !seed.is_null()) {
         address_of("seed")?;
@@ -145,11 +171,22 @@ fn expand_members(settings: &mut Map<String, Value>) -> Result<(), String> {
     let listen = match is_local(address) {
         true => address.replace("localhost", "127.0.0.1"),
         false => {
-            format!("{}:{}", if address.starts_with('[') { "[::]" } else { "0.0.0.0" }, port(address).unwrap_or(0))
+            format!(
+                "{}:{}",
+                if address.starts_with('[') {
+                    "[::]"
+                } else {
+                    "0.0.0.0"
+                },
+                port(address).unwrap_or(0)
+            )
         }
     };
     settings.entry("listen").or_insert(listen.into());
-    settings.extend([("id".into(), 0.into()), ("advertise".into(), address.clone().into())]);
+    settings.extend([
+        ("id".into(), 0.into()),
+        ("advertise".into(), address.clone().into()),
+    ]);
     Ok(())
 }
 
@@ -159,12 +196,23 @@ impl Config {
     /// # Errors
     /// `BadNode` if an option is unknown or invalid, or a non-loopback address is used without TLS.
     pub fn parse(text: &str) -> Result<Config, StoreError> {
-        let invalid = |error| misconfigured(format!("a cluster can't start with these settings: {error}"));
+        let invalid = |error| {
+            misconfigured(format!(
+                "a cluster can't start with these settings: {error}"
+            ))
+        };
         let mut settings = serde_json::from_str(text).map_err(invalid)?;
         expand_members(&mut settings).map_err(misconfigured)?;
         let mut config: Config = serde_json::from_value(settings.into()).map_err(invalid)?;
         // The files are read again later, when the working directory may have changed.
-        for file in [&mut config.tls_cert, &mut config.tls_key, &mut config.tls_ca].into_iter().flatten() {
+        for file in [
+            &mut config.tls_cert,
+            &mut config.tls_key,
+            &mut config.tls_ca,
+        ]
+        .into_iter()
+        .flatten()
+        {
             *file = std::path::absolute(&*file).map_err(misconfigured)?;
         }
         if config.listen.ip().is_unspecified() && config.advertise.is_none() {
@@ -182,9 +230,16 @@ impl Config {
         if config.timeout().is_zero() {
             return Err(misconfigured("timeout must be at least 1 ms"));
         }
-        let addresses = [Some(config.address()), Some(config.listen.to_string()), config.join.clone()];
-        let remote =
-            addresses.into_iter().flatten().chain(config.members.values().cloned()).find(|address| !is_local(address));
+        let addresses = [
+            Some(config.address()),
+            Some(config.listen.to_string()),
+            config.join.clone(),
+        ];
+        let remote = addresses
+            .into_iter()
+            .flatten()
+            .chain(config.members.values().cloned())
+            .find(|address| !is_local(address));
         match remote {
             Some(address) if config.tls_cert.is_none() => Err(misconfigured(format!(
                 "{address} is not on this machine: nodes need a certificate to connect over TLS; \
@@ -201,7 +256,9 @@ impl Config {
     pub fn check_files(&self) -> Result<(), StoreError> {
         self.tls()?
             .and_then(|tls| tls.defect())
-            .map_or(Ok(()), |defect| Err(misconfigured(format!("other nodes would refuse {defect}"))))
+            .map_or(Ok(()), |defect| {
+                Err(misconfigured(format!("other nodes would refuse {defect}")))
+            })
     }
 
     pub(crate) fn to_json(&self) -> Result<String, StoreError> {
@@ -210,15 +267,26 @@ impl Config {
 
     /// Compares two configurations, ignoring what matters only on the first start.
     pub(crate) fn is_same_node(&self, other: &Config) -> bool {
-        Config { join: None, bucket: None, ..self.clone() } == Config { join: None, bucket: None, ..other.clone() }
+        Config {
+            join: None,
+            bucket: None,
+            ..self.clone()
+        } == Config {
+            join: None,
+            bucket: None,
+            ..other.clone()
+        }
     }
 
     pub(crate) fn address(&self) -> String {
-        self.advertise.clone().unwrap_or_else(|| self.listen.to_string())
+        self.advertise
+            .clone()
+            .unwrap_or_else(|| self.listen.to_string())
     }
 
     pub(crate) fn timeout(&self) -> Duration {
-        self.timeout.map_or(TIMEOUT, |Millis(ms)| Duration::from_millis(ms))
+        self.timeout
+            .map_or(TIMEOUT, |Millis(ms)| Duration::from_millis(ms))
     }
 
     pub(crate) fn election_ms(&self) -> u64 {
@@ -226,14 +294,17 @@ impl Config {
     }
 
     pub(crate) fn catch_up_bytes(&self) -> u64 {
-        self.catch_up_size.map_or(CATCH_UP_BYTES, |Bytes(bytes)| bytes)
+        self.catch_up_size
+            .map_or(CATCH_UP_BYTES, |Bytes(bytes)| bytes)
     }
 
     /// Loads the TLS files, if any are configured.
     pub(crate) fn tls(&self) -> Result<Option<Arc<Tls>>, StoreError> {
         Tls::open(
             [&self.tls_cert, &self.tls_key, &self.tls_ca],
-            self.advertise.as_deref().filter(|_| !self.members.is_empty()),
+            self.advertise
+                .as_deref()
+                .filter(|_| !self.members.is_empty()),
         )
     }
 }
@@ -244,10 +315,17 @@ mod tests {
 
     #[test]
     fn a_stored_configuration_keeps_its_values() {
-        let parse = |options: &str| Config::parse(&format!(r#"{{"id": 1, "listen": "127.0.0.1:1", {options}}}"#));
+        let parse = |options: &str| {
+            Config::parse(&format!(
+                r#"{{"id": 1, "listen": "127.0.0.1:1", {options}}}"#
+            ))
+        };
         let options = r#""timeout": "1m", "election_timeout": "1.5s", "catch_up_size": "2 GB", "tls_key": "/k""#;
         let config = parse(options).unwrap();
         assert_eq!(Config::parse(&config.to_json().unwrap()).unwrap(), config);
-        assert_eq!((config.timeout().as_secs(), config.catch_up_bytes()), (60, 2_000_000_000));
+        assert_eq!(
+            (config.timeout().as_secs(), config.catch_up_bytes()),
+            (60, 2_000_000_000)
+        );
     }
 }

@@ -22,8 +22,14 @@ pub async fn seek_reelection<R: AsyncRuntime>(
     node: &Node,
     raft: &Raft<TypeConfig<R>, StateMachine<R>>,
 ) -> Result<(), Fatal<TypeConfig<R>>> {
-    match node.state().vote.filter(|_| node.store.corruption_marker().read().is_none()) {
-        Some(vote) if vote.elected && vote.node == *raft.node_id() => raft.trigger().elect(false).await,
+    match node
+        .state()
+        .vote
+        .filter(|_| node.store.corruption_marker().read().is_none())
+    {
+        Some(vote) if vote.elected && vote.node == *raft.node_id() => {
+            raft.trigger().elect(false).await
+        }
         _ => Ok(()),
     }
 }
@@ -39,7 +45,10 @@ pub async fn vote<R: AsyncRuntime>(
 ) -> Result<VoteResponse<TypeConfig<R>>, RaftError<TypeConfig<R>>> {
     let current = raft.metrics().borrow_watched().vote.leader_id;
     if current.voted_for == request.vote.leader_id.voted_for {
-        request.leadership_transfer_from = Some(openraft::Vote::new_committed(current.term, current.voted_for));
+        request.leadership_transfer_from = Some(openraft::Vote::new_committed(
+            current.term,
+            current.voted_for,
+        ));
     }
     raft.vote(request).await
 }
@@ -52,11 +61,17 @@ pub async fn log_state_changes<R: AsyncRuntime>(raft: &Raft<TypeConfig<R>, State
     loop {
         let current = metrics.borrow_watched().clone();
         let (node, members) = (current.id, current.membership_config);
-        let election @ (role, term, leader) = (current.state, current.vote.leader_id.term, current.current_leader);
+        let election @ (role, term, leader) = (
+            current.state,
+            current.vote.leader_id.term,
+            current.current_leader,
+        );
         if last_election.replace(election) != Some(election) {
             match leader {
                 Some(leader) => tracing::info!(node, ?role, term, leader, "leader elected"),
-                None if role == ServerState::Candidate => tracing::info!(node, term, "election started"),
+                None if role == ServerState::Candidate => {
+                    tracing::info!(node, term, "election started")
+                }
                 None => tracing::info!(node, ?role, term, "no leader is known"),
             }
         }

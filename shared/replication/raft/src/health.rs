@@ -44,7 +44,11 @@ impl Report {
 
 impl Health {
     pub fn new(store: Arc<Store>) -> Health {
-        Health { store, overdue: Mutex::default(), report: Mutex::default() }
+        Health {
+            store,
+            overdue: Mutex::default(),
+            report: Mutex::default(),
+        }
     }
 
     pub fn record_lag(&self, term: u64, version: Version) {

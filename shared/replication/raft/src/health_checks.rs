@@ -43,25 +43,43 @@ async fn leader_version(proposer: &Proposer) -> Option<Version> {
         return Some(proposer.store.head());
     }
     let (leader, address) = proposer.leader()?;
-    let view = proposer.peers.at(leader, &address).ok()?.nodes(PEER_TIMEOUT).await.ok()?;
-    view.iter().find(|node| node.is_here && node.role == "leader")?.version.map(Version)
+    let view = proposer
+        .peers
+        .at(leader, &address)
+        .ok()?
+        .nodes(PEER_TIMEOUT)
+        .await
+        .ok()?;
+    view.iter()
+        .find(|node| node.is_here && node.role == "leader")?
+        .version
+        .map(Version)
 }
 
 /// Reports an invalid certificate, and the corruption that any process has found in the store. A
 /// leader with either transfers its leadership.
 pub async fn check_defects(admin: Arc<Admin>) {
-    let Proposer { store, peers, health, .. } = &*admin.proposer;
+    let Proposer {
+        store,
+        peers,
+        health,
+        ..
+    } = &*admin.proposer;
     let (mut verified, tls) = (None, peers.tls.as_deref());
     loop {
         let corruption = store.corruption_marker().read();
-        if std::mem::replace(&mut verified, corruption.clone()) != corruption && corruption.is_some() {
+        if std::mem::replace(&mut verified, corruption.clone()) != corruption
+            && corruption.is_some()
+        {
             let store = store.clone();
             // The error may have been transient, or the files may have been repaired since.
             drop(spawn_blocking(move || store.fsck().check()));
         }
         let advice = "Stop the node, delete its store, and let it join again";
-        let corruption = corruption.map(|reason| format!("this node's copy is corrupt: {reason}. {advice}"));
-        let defect = corruption.or_else(|| Some(format!("other nodes refuse {}: renew it", tls?.defect()?)));
+        let corruption =
+            corruption.map(|reason| format!("this node's copy is corrupt: {reason}. {advice}"));
+        let defect =
+            corruption.or_else(|| Some(format!("other nodes refuse {}: renew it", tls?.defect()?)));
         let must_resign = defect.is_some() && admin.proposer.leads();
         health.report.lock().certificate_expiry = tls.and_then(|tls| tls.current().expiry());
         health.report.lock().defect = defect;

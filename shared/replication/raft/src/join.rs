@@ -18,7 +18,11 @@ const RETRY_DELAY: Duration = Duration::from_millis(20);
 /// `Cluster` if it does not respond, and `BadNode` if this node's id is taken.
 pub fn query_cluster(config: &Config, address: &str) -> Result<Identified, StoreError> {
     let (runtime, tls) = (BackgroundRuntime::start(1)?, config.tls()?);
-    let (join, tls_hint, within) = (address.to_owned(), tls_hint(tls.as_deref()), config.timeout());
+    let (join, tls_hint, within) = (
+        address.to_owned(),
+        tls_hint(tls.as_deref()),
+        config.timeout(),
+    );
     let found = wait(runtime.handle(), async move {
         let found = identify(&join, tls.as_ref()).await?;
         let deadline = Instant::now() + within;
@@ -31,8 +35,12 @@ pub fn query_cluster(config: &Config, address: &str) -> Result<Identified, Store
             tokio::time::sleep(RETRY_DELAY).await;
         }
     });
-    let (nodes, found) = found?
-        .map_err(|status| cluster_error(format!("{address} does not answer, {tls_hint}: {}", status.message())))?;
+    let (nodes, found) = found?.map_err(|status| {
+        cluster_error(format!(
+            "{address} does not answer, {tls_hint}: {}",
+            status.message()
+        ))
+    })?;
     // A node outside the cluster cannot know which ids are taken.
     if !nodes.iter().any(|node| node.is_here) {
         return Err(misconfigured(format!(

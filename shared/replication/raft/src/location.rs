@@ -42,8 +42,10 @@ impl Location {
             ))
         };
         let url = SourceName::parse(text).map_err(invalid)?;
-        let mut location =
-            Location { addresses: url.location.split(',').map(str::to_owned).collect(), ..Location::default() };
+        let mut location = Location {
+            addresses: url.location.split(',').map(str::to_owned).collect(),
+            ..Location::default()
+        };
         for (name, value) in url.settings {
             let option = match name.as_str() {
                 "tls_cert" => &mut location.tls_cert,
@@ -54,8 +56,11 @@ impl Location {
             };
             *option = Some(value.into());
         }
-        let has_port =
-            |address: &&String| address.rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok());
+        let has_port = |address: &&String| {
+            address
+                .rsplit_once(':')
+                .is_some_and(|(_, port)| port.parse::<u16>().is_ok())
+        };
         if let Some(address) = location.addresses.iter().find(|address| !has_port(address)) {
             return Err(invalid(format!("\"{address}\" has no port")));
         }
@@ -77,10 +82,13 @@ impl Location {
     pub(crate) fn cache(&self, disk: &dyn Disk) -> Result<PathBuf, StoreError> {
         let directory = self.cache_dir.clone().or_else(cache_directory);
         let directory = directory.ok_or_else(|| {
-            cluster_error("no cache directory is configured for the read replica: add ?cache_dir=directory")
+            cluster_error(
+                "no cache directory is configured for the read replica: add ?cache_dir=directory",
+            )
         })?;
-        disk.create_directories(&directory)
-            .map_err(|error| cluster_error(format!("cannot create {}: {error}", directory.display())))?;
+        disk.create_directories(&directory).map_err(|error| {
+            cluster_error(format!("cannot create {}: {error}", directory.display()))
+        })?;
         Ok(directory)
     }
 }
@@ -92,14 +100,18 @@ mod tests {
     #[test]
     fn urls_are_distinguished_from_paths() {
         assert_eq!(Location::parse("data/shop.maniac").unwrap(), None);
-        let location = Location::parse("maniac://127.0.0.1:1,[::1]:2/dev/x?cache_dir=/tmp/c").unwrap().unwrap();
+        let location = Location::parse("maniac://127.0.0.1:1,[::1]:2/dev/x?cache_dir=/tmp/c")
+            .unwrap()
+            .unwrap();
         assert_eq!(location.addresses, ["127.0.0.1:1", "[::1]:2"]);
         assert_eq!(location.cache_dir, Some("/tmp/c".into()));
     }
 
     #[test]
     fn the_values_are_percent_decoded() {
-        let location = Location::parse("maniac://localhost:1/a%3Fb?tls_key=/x%20%26+100%").unwrap().unwrap();
+        let location = Location::parse("maniac://localhost:1/a%3Fb?tls_key=/x%20%26+100%")
+            .unwrap()
+            .unwrap();
         assert_eq!(location.tls_key, Some("/x &+100%".into()));
     }
 
@@ -109,7 +121,10 @@ mod tests {
             ("maniac://", "\"\" has no port"),
             ("maniac://localhost:1/%ff", "%ff does not decode"),
             ("maniac://localhost/main", "\"localhost\" has no port"),
-            ("maniac://db.example:5001/main", "db.example:5001 is not on this machine"),
+            (
+                "maniac://db.example:5001/main",
+                "db.example:5001 is not on this machine",
+            ),
             ("maniac://localhost:1/main?tls=no", "no setting tls"),
         ] {
             let error = Location::parse(text).unwrap_err().to_string();

@@ -36,8 +36,8 @@ use crate::storage::state_machine::{StateMachine, referenced_version};
 use crate::storage::worker::WorkerThread;
 use crate::transport::socket;
 use crate::transport::{
-    BatchPacer, ChangeKind, ChangeRequest, CommitError, Leasing, Listener, Network, Peers, Proposer, Raft,
-    Reachability, Service, replicate_bucket_setting, unavailable,
+    BatchPacer, ChangeKind, ChangeRequest, CommitError, Leasing, Listener, Network, Peers,
+    Proposer, Raft, Reachability, Service, replicate_bucket_setting, unavailable,
 };
 
 /// The node's runtime has one thread: a commit passes through a dozen tasks, and waking another
@@ -85,29 +85,53 @@ struct Standby {
 
 /// Returns the reason why this process cannot run the node. A full disk could not record it.
 pub fn failure(store: &Store) -> Option<String> {
-    STANDBYS.lock().iter().find(|other| std::ptr::eq(other.store.as_ptr(), store))?.failure.clone()
+    STANDBYS
+        .lock()
+        .iter()
+        .find(|other| std::ptr::eq(other.store.as_ptr(), store))?
+        .failure
+        .clone()
 }
 
 /// Returns the store's node if this process runs it.
 pub fn running(store: &Store) -> Option<Arc<Member>> {
-    RUNNING.lock().iter().find(|member| std::ptr::eq(&*member.proposer.store, store)).cloned()
+    RUNNING
+        .lock()
+        .iter()
+        .find(|member| std::ptr::eq(&*member.proposer.store, store))
+        .cloned()
 }
 
 /// Returns true if this process runs the store's node, or stands by to run it.
 pub fn is_started(store: &Store) -> bool {
-    STANDBYS.lock().iter().any(|other| std::ptr::eq(other.store.as_ptr(), store)) || running(store).is_some()
+    STANDBYS
+        .lock()
+        .iter()
+        .any(|other| std::ptr::eq(other.store.as_ptr(), store))
+        || running(store).is_some()
 }
 
 /// Applies a change that another process has requested. That of another node is not forwarded again.
 fn apply_change(store: &Store, change: &ChangeRequest, forwards: bool) -> Result<(), StoreError> {
-    let admin = running(store).ok_or_else(|| cluster_error("the node is stopping"))?.admin.clone();
+    let admin = running(store)
+        .ok_or_else(|| cluster_error("the node is stopping"))?
+        .admin
+        .clone();
     let is_running = || running(store).is_some_and(|member| Arc::ptr_eq(&member.admin, &admin));
-    if forwards { admin.submit(change, &is_running) } else { admin.apply(change, &is_running) }
+    if forwards {
+        admin.submit(change, &is_running)
+    } else {
+        admin.apply(change, &is_running)
+    }
 }
 
 /// Transfers the leadership on a blocking thread of the current runtime.
 fn transfer_in_background(store: Arc<Store>, to: u64) {
-    let change = ChangeRequest { kind: ChangeKind::TransferLeader.into(), node: to, address: String::new() };
+    let change = ChangeRequest {
+        kind: ChangeKind::TransferLeader.into(),
+        node: to,
+        address: String::new(),
+    };
     drop(tokio::task::spawn_blocking(move || {
         apply_change(&store, &change, false)
             .inspect_err(|error| tracing::warn!(%error, "the transfer is not confirmed"))
@@ -115,43 +139,76 @@ fn transfer_in_background(store: Arc<Store>, to: u64) {
 }
 
 /// Runs the node as soon as no other process does, unless it is stopped or the store is closed.
-pub fn stand_by(store: &Arc<Store>, config: &Config, failure: Option<String>) -> Result<(), StoreError> {
+pub fn stand_by(
+    store: &Arc<Store>,
+    config: &Config,
+    failure: Option<String>,
+) -> Result<(), StoreError> {
     let (weak, config, mut has_failed) = (Arc::downgrade(store), config.clone(), failure.is_some());
-    STANDBYS.lock().push(Standby { store: weak.clone(), failure });
+    STANDBYS.lock().push(Standby {
+        store: weak.clone(),
+        failure,
+    });
     let take_over = move |store: Arc<Store>| {
         let is_wanted = || NodeFile::current(&store).is_ok();
-        let lock = if is_wanted() { store.cluster_node().try_lock()? } else { None };
+        let lock = if is_wanted() {
+            store.cluster_node().try_lock()?
+        } else {
+            None
+        };
         // The node may have been stopped just before the lock was released.
-        let Some(lock) = lock.filter(|_| is_wanted()) else { return Ok(false) };
+        let Some(lock) = lock.filter(|_| is_wanted()) else {
+            return Ok(false);
+        };
         check_in_place(&store)?;
         run(&store, &config, lock, Origin::Existing).map(|()| true)
     };
     let poll = move || {
         loop {
-            std::thread::sleep(if has_failed { RESTART_DELAY } else { STANDBY_INTERVAL });
+            std::thread::sleep(if has_failed {
+                RESTART_DELAY
+            } else {
+                STANDBY_INTERVAL
+            });
             let mut standbys = STANDBYS.lock();
-            let Some(index) = standbys.iter().position(|other| other.store.ptr_eq(&weak)) else { return };
+            let Some(index) = standbys.iter().position(|other| other.store.ptr_eq(&weak)) else {
+                return;
+            };
             match weak.upgrade().map(&take_over) {
                 None | Some(Ok(true)) => return drop(standbys.remove(index)),
-                Some(outcome) => standbys[index].failure = outcome.err().map(|error| error.to_string()),
+                Some(outcome) => {
+                    standbys[index].failure = outcome.err().map(|error| error.to_string())
+                }
             }
             has_failed = standbys[index].failure.is_some();
         }
     };
-    threads::spawn("maniac-standby", poll).map(drop).map_err(cluster_error)
+    threads::spawn("maniac-standby", poll)
+        .map(drop)
+        .map_err(cluster_error)
 }
 
 /// Assembles the node on a new runtime.
-pub fn run(store: &Arc<Store>, config: &Config, lock: TaskLock, origin: Origin) -> Result<(), StoreError> {
+pub fn run(
+    store: &Arc<Store>,
+    config: &Config,
+    lock: TaskLock,
+    origin: Origin,
+) -> Result<(), StoreError> {
     let (tls, runtime) = (config.tls()?, new_runtime(THREADS)?);
     let (id, listen) = (config.id, config.listen);
     // Bind first, so that the store does not become a node if the address is in use.
     let port = wait(runtime.handle(), Listener::bind(listen, tls.clone()))??;
-    let node =
-        Node::open(store.clone(), Arc::new(WorkerThread::new().map_err(cluster_error)?)).map_err(cluster_error)?;
+    let node = Node::open(
+        store.clone(),
+        Arc::new(WorkerThread::new().map_err(cluster_error)?),
+    )
+    .map_err(cluster_error)?;
     // Under another id, the store would impersonate a node whose vote and entries it lacks.
     if let Some(own) = NodeFile::id(store).filter(|own| *own != id && !node.is_new()) {
-        return Err(misconfigured(format!("this store is node {own}, not {id}: start it with \"id\": {own}")));
+        return Err(misconfigured(format!(
+            "this store is node {own}, not {id}: start it with \"id\": {own}"
+        )));
     }
     match &origin {
         Origin::Existing => (),
@@ -173,15 +230,32 @@ pub fn run(store: &Arc<Store>, config: &Config, lock: TaskLock, origin: Origin) 
     };
     let settings = Arc::new(settings.validate().map_err(cluster_error)?);
     let pace = Arc::new(BatchPacer::default());
-    let reachability = Arc::new(Reachability::new(Duration::from_millis(settings.election_timeout_max)));
-    let network =
-        Network { reachability: reachability.clone(), node: node.clone(), peers: peers.clone(), pace: pace.clone() };
+    let reachability = Arc::new(Reachability::new(Duration::from_millis(
+        settings.election_timeout_max,
+    )));
+    let network = Network {
+        reachability: reachability.clone(),
+        node: node.clone(),
+        peers: peers.clone(),
+        pace: pace.clone(),
+    };
     let begin = async move {
-        let (log, machine) = (LogStore::new(node.clone())?, StateMachine::new(node.clone()));
+        let (log, machine) = (
+            LogStore::new(node.clone())?,
+            StateMachine::new(node.clone()),
+        );
         let (listener, socket) = socket::listen(&**node.log().disk(), node.store.path())?;
-        let raft = Raft::new(id, settings, network, log, machine).await.map_err(io::Error::other)?;
-        seek_reelection(&node, &raft).await.map_err(io::Error::other)?;
-        drop(tokio::spawn(replicate_bucket_setting(raft.clone(), node.store.clone(), peers.clone())));
+        let raft = Raft::new(id, settings, network, log, machine)
+            .await
+            .map_err(io::Error::other)?;
+        seek_reelection(&node, &raft)
+            .await
+            .map_err(io::Error::other)?;
+        drop(tokio::spawn(replicate_bucket_setting(
+            raft.clone(),
+            node.store.clone(),
+            peers.clone(),
+        )));
         let proposer = Arc::new(Proposer::new(id, node, raft.clone(), peers, reachability));
         let leasing = Arc::new(Leasing::new(proposer.clone()));
         let service = Service::new(proposer.clone(), leasing.clone(), pace, apply_change);
@@ -191,25 +265,45 @@ pub fn run(store: &Arc<Store>, config: &Config, lock: TaskLock, origin: Origin) 
         {
             raft.initialize(voters).await.map_err(io::Error::other)?;
         }
-        let log_failure = |error: &tonic::transport::Error| tracing::error!(%error, "gRPC server failed");
+        let log_failure =
+            |error: &tonic::transport::Error| tracing::error!(%error, "gRPC server failed");
         drop(tokio::spawn(port.serve(service.clone())));
-        let local = Server::builder().serve_with_incoming(service.local(), socket::incoming(listener));
+        let local =
+            Server::builder().serve_with_incoming(service.local(), socket::incoming(listener));
         drop(tokio::spawn(local.inspect_err(log_failure)));
         Ok::<_, io::Error>((raft, proposer, leasing, socket))
     };
-    let begun = wait(runtime.handle(), begin)?.map_err(|error| cluster_error(format!("{listen}: {error}")));
+    let begun =
+        wait(runtime.handle(), begin)?.map_err(|error| cluster_error(format!("{listen}: {error}")));
     let (raft, proposer, leasing, socket) = begun?;
     NodeFile::new(store, config.clone(), socket)?.write(store)?;
     let handle = runtime.handle().clone();
-    let admin = Arc::new(Admin { config: config.clone(), proposer: proposer.clone(), leasing, handle: handle.clone() });
+    let admin = Arc::new(Admin {
+        config: config.clone(),
+        proposer: proposer.clone(),
+        leasing,
+        handle: handle.clone(),
+    });
     drop(runtime.spawn(check_lag(proposer.clone())));
     drop(runtime.spawn(check_defects(admin.clone())));
-    drop(runtime.spawn(seek_admission(store.clone(), config.clone(), proposer.peers.clone())));
-    let member =
-        Arc::new(Member { admin, proposer: proposer.clone(), runtime: Mutex::new(Some(runtime)), _lock: lock });
+    drop(runtime.spawn(seek_admission(
+        store.clone(),
+        config.clone(),
+        proposer.peers.clone(),
+    )));
+    let member = Arc::new(Member {
+        admin,
+        proposer: proposer.clone(),
+        runtime: Mutex::new(Some(runtime)),
+        _lock: lock,
+    });
     RUNNING.lock().push(member.clone());
     tracing::info!(node = id, %listen, store = %store.path().display(), "node started");
-    drop(handle.spawn(run_maintenance(raft.clone(), proposer.node.clone(), config.catch_up_bytes())));
+    drop(handle.spawn(run_maintenance(
+        raft.clone(),
+        proposer.node.clone(),
+        config.catch_up_bytes(),
+    )));
     let store = store.clone();
     drop(handle.spawn(proposer.probe_links(move |to| transfer_in_background(store.clone(), to))));
     drop(handle.spawn(restart_on_failure(raft, Arc::downgrade(&member))));
@@ -223,8 +317,12 @@ pub fn run(store: &Arc<Store>, config: &Config, lock: TaskLock, origin: Origin) 
 /// # Errors
 /// Fails if the node file cannot be written. The node then keeps running.
 pub fn stop(store: &Store, expects_restart: bool) -> Result<bool, StoreError> {
-    STANDBYS.lock().retain(|other| !std::ptr::eq(other.store.as_ptr(), store));
-    let Some(member) = running(store) else { return Ok(false) };
+    STANDBYS
+        .lock()
+        .retain(|other| !std::ptr::eq(other.store.as_ptr(), store));
+    let Some(member) = running(store) else {
+        return Ok(false);
+    };
     if !expects_restart {
         NodeFile::stop(store)?;
     }
@@ -246,7 +344,9 @@ async fn restart_on_failure(raft: Raft, member: Weak<Member>) {
         .map_or("it has stopped".into(), |error| error.to_string());
     // Use a separate thread, because the node's runtime is about to shut down.
     let restart = move || {
-        let Some(member) = member.upgrade() else { return };
+        let Some(member) = member.upgrade() else {
+            return;
+        };
         let (store, config) = (member.proposer.store.clone(), member.admin.config.clone());
         if member.shut_down() {
             tracing::error!(node = config.id, error, "node failed; restarting");
@@ -264,11 +364,20 @@ async fn restart_on_failure(raft: Raft, member: Weak<Member>) {
 impl Member {
     /// Shuts the node down. Returns false if that has already happened.
     fn shut_down(self: &Arc<Self>) -> bool {
-        if RUNNING.lock().extract_if(.., |other| Arc::ptr_eq(other, self)).next().is_none() {
+        if RUNNING
+            .lock()
+            .extract_if(.., |other| Arc::ptr_eq(other, self))
+            .next()
+            .is_none()
+        {
             return false;
         }
         let raft = self.proposer.raft.clone();
-        let clean = wait(&self.admin.handle, async move { raft.shutdown().await.is_ok() }).unwrap_or(false);
+        let clean = wait(
+            &self.admin.handle,
+            async move { raft.shutdown().await.is_ok() },
+        )
+        .unwrap_or(false);
         tracing::info!(node = self.admin.config.id, clean, "node stopped");
         if let Some(runtime) = self.runtime.lock().take() {
             runtime.shutdown_timeout(SHUTDOWN_TIMEOUT);
@@ -287,12 +396,18 @@ impl Member {
     ) -> Result<Acknowledged, CommitError> {
         let (reporter, progress) = Progress::new();
         let (watcher, listener) = (reporter.clone(), reporter.clone());
-        let registration =
-            self.proposer.node.appender.watchers.register(entry, move |version| watcher.written(version));
+        let registration = self
+            .proposer
+            .node
+            .appender
+            .watchers
+            .register(entry, move |version| watcher.written(version));
         let notify = Box::new(move |outcome| match outcome {
             Outcome::Acknowledged(version) => listener.acknowledged(version),
             Outcome::Committed(version) => listener.decided(Ok(version)),
-            Outcome::Withdrawn => listener.decided(Err(CommitError::rejected("another node leads the cluster now"))),
+            Outcome::Withdrawn => listener.decided(Err(CommitError::rejected(
+                "another node leads the cluster now",
+            ))),
             Outcome::InDoubt => listener.decided(Err(CommitError::in_doubt(LEADERSHIP_LOST))),
         });
         // A new branch or tag takes the slow path, which checks that every node has its version.
@@ -301,10 +416,18 @@ impl Member {
         if notify.is_some_and(|notify| self.proposer.proposals.write(entry, durability, notify)) {
             return progress.follow(within, written);
         }
-        let (proposer, leasing, entry) = (self.proposer.clone(), self.admin.leasing.clone(), entry.clone());
+        let (proposer, leasing, entry) = (
+            self.proposer.clone(),
+            self.admin.leasing.clone(),
+            entry.clone(),
+        );
         drop(self.admin.handle.spawn(async move {
             let (_registration, branch) = (registration, entry.header().branch);
-            let outcome = proposer.commit(entry, durability, within, |version| reporter.acknowledged(version)).await;
+            let outcome = proposer
+                .commit(entry, durability, within, |version| {
+                    reporter.acknowledged(version)
+                })
+                .await;
             reporter.decided(outcome.inspect_err(|_| leasing.evict(branch)));
         }));
         progress.follow(Duration::MAX, written)
@@ -316,14 +439,20 @@ impl Member {
             return Ok(Some(lease));
         }
         let leasing = self.admin.leasing.clone();
-        wait(&self.admin.handle, async move { leasing.acquire(branch, timeout).await }).map_err(unavailable)?
+        wait(&self.admin.handle, async move {
+            leasing.acquire(branch, timeout).await
+        })
+        .map_err(unavailable)?
     }
 
     /// Returns the leader's committed version, confirmed by a quorum.
     pub fn leader_head(&self, within: Duration) -> Result<Version, StoreError> {
         let proposer = self.proposer.clone();
         let ask = async move { tokio::time::timeout(within, proposer.leader_head(true)).await };
-        let response = wait(&self.admin.handle, ask)?.map_err(|_| cluster_error("the request timed out"))?;
-        response.map(|head| Version(head.version)).map_err(|status| cluster_error(status.message()))
+        let response =
+            wait(&self.admin.handle, ask)?.map_err(|_| cluster_error("the request timed out"))?;
+        response
+            .map(|head| Version(head.version))
+            .map_err(|status| cluster_error(status.message()))
     }
 }

@@ -38,14 +38,17 @@ pub fn encode(members: &Members) -> Vec<u8> {
 
 /// Builds an entry without pages for Raft's own use. It inherits the previous entry's commit time.
 pub fn entry(kind: EntryKind, note: &[u8]) -> EntryCopy {
-    Draft::of_note(kind, Cow::Borrowed(note)).copy(0).expect("encoding an entry without pages cannot fail")
+    Draft::of_note(kind, Cow::Borrowed(note))
+        .copy(0)
+        .expect("encoding an entry without pages cannot fail")
 }
 
 /// Returns `None` if the bytes are not a valid membership.
 pub fn decode(mut bytes: &[u8]) -> Option<Members> {
     let mut sets = Vec::new();
     for _ in 0..u32::from_le_bytes(take(&mut bytes)?) {
-        let ids = (0..u32::from_le_bytes(take(&mut bytes)?)).map(|_| take(&mut bytes).map(u64::from_le_bytes));
+        let ids = (0..u32::from_le_bytes(take(&mut bytes)?))
+            .map(|_| take(&mut bytes).map(u64::from_le_bytes));
         sets.push(ids.collect::<Option<BTreeSet<_>>>()?);
     }
     let mut nodes = BTreeMap::new();
@@ -57,7 +60,9 @@ pub fn decode(mut bytes: &[u8]) -> Option<Members> {
         bytes = rest;
     }
     // Every voter must have an address.
-    Membership::new(sets, nodes).ok().filter(|_| bytes.is_empty())
+    Membership::new(sets, nodes)
+        .ok()
+        .filter(|_| bytes.is_empty())
 }
 
 fn take<const N: usize>(bytes: &mut &[u8]) -> Option<[u8; N]> {
@@ -78,13 +83,16 @@ mod tests {
             (vec![[1, 2].into(), [2, u64::MAX].into()], &[1, 2, u64::MAX]),
         ];
         for (sets, ids) in members {
-            let nodes: BTreeMap<u64, Address> =
-                ids.iter().map(|id| (*id, Address(format!("node-{id}:5001")))).collect();
+            let nodes: BTreeMap<u64, Address> = ids
+                .iter()
+                .map(|id| (*id, Address(format!("node-{id}:5001"))))
+                .collect();
             let members = Membership::new(sets, nodes).unwrap();
             let bytes = encode(&members);
             assert_eq!(decode(&bytes), Some(members));
             // Truncated input and trailing bytes are rejected.
-            (0..bytes.len()).for_each(|length| assert_eq!(decode(&bytes[..length]), None, "{length} bytes"));
+            (0..bytes.len())
+                .for_each(|length| assert_eq!(decode(&bytes[..length]), None, "{length} bytes"));
             assert_eq!(decode(&[&bytes[..], &[0]].concat()), None);
         }
         assert_eq!(decode(&[0xFF; 64]), None);

@@ -39,26 +39,42 @@ impl Node {
     pub fn open(store: Arc<Store>, worker: Arc<dyn Worker>) -> io::Result<Arc<Node>> {
         let log = store.log();
         // Taking the append lock repairs a torn tail, which Raft must not see.
-        log.with_appends_blocked(|| Ok::<_, LogError>(())).map_err(io::Error::other)?;
+        log.with_appends_blocked(|| Ok::<_, LogError>(()))
+            .map_err(io::Error::other)?;
         // Raft assumes that existing entries are durable, but a crashed process may not have
         // synced.
-        log.durable_to(log.head().written(), log.truncations()).map_err(io::Error::other)?;
+        log.durable_to(log.head().written(), log.truncations())
+            .map_err(io::Error::other)?;
         let state = match log.replica().state().map_err(io::Error::other)? {
             Some(state) => state,
             None => {
                 let version = store.refresh().map_err(io::Error::other)?;
-                let purged = (version > Version(0)).then_some(LogPoint { term: Term(0), version });
-                let state = ReplicaState { purged, ..ReplicaState::default() };
+                let purged = (version > Version(0)).then_some(LogPoint {
+                    term: Term(0),
+                    version,
+                });
+                let state = ReplicaState {
+                    purged,
+                    ..ReplicaState::default()
+                };
                 log.replica().save_state(&state).map_err(io::Error::other)?;
                 state
             }
         };
-        if let Some(purged) = state.purged.filter(|purged| purged.version > log.head().written()) {
-            log.replica().reset_after(purged.version).map_err(io::Error::other)?;
+        if let Some(purged) = state
+            .purged
+            .filter(|purged| purged.version > log.head().written())
+        {
+            log.replica()
+                .reset_after(purged.version)
+                .map_err(io::Error::other)?;
         }
         let node = Node {
             store: store.clone(),
-            appender: LeaderAppender::new(store.clone(), state.vote.map_or(Term(0), |vote| vote.term)),
+            appender: LeaderAppender::new(
+                store.clone(),
+                state.vote.map_or(Term(0), |vote| vote.term),
+            ),
             worker,
             state: Mutex::new(state),
             checkpoint: Mutex::default(),
@@ -77,7 +93,14 @@ impl Node {
 
     /// Returns true if the node has neither a vote nor a membership.
     pub(crate) fn is_new(&self) -> bool {
-        matches!(self.state(), ReplicaState { membership: None, vote: None, .. })
+        matches!(
+            self.state(),
+            ReplicaState {
+                membership: None,
+                vote: None,
+                ..
+            }
+        )
     }
 
     /// Records that this node is waiting to be added to a cluster, so that it does not create one.
@@ -96,9 +119,14 @@ impl Node {
             let cluster = self.store.disk().random()? as u32;
             self.update_state_blocking(|state| state.cluster = cluster)?;
         }
-        let (Some(point), None) = (state.purged, &state.membership) else { return Ok(()) };
-        let members = Membership::new(vec![voters.keys().copied().collect()], voters).map_err(io::Error::other)?;
-        self.update_state_blocking(|state| state.membership = Some((point, membership::encode(&members))))
+        let (Some(point), None) = (state.purged, &state.membership) else {
+            return Ok(());
+        };
+        let members = Membership::new(vec![voters.keys().copied().collect()], voters)
+            .map_err(io::Error::other)?;
+        self.update_state_blocking(|state| {
+            state.membership = Some((point, membership::encode(&members)))
+        })
     }
 
     /// Returns true if a later entry may refer to history that a snapshot at this version lacks.
@@ -116,22 +144,39 @@ impl Node {
 
     /// Returns the last entry that is no longer available to Raft.
     pub(crate) fn purged(&self) -> Result<Option<LogPoint>, LogError> {
-        Ok([self.state().purged, self.adopted()?].into_iter().flatten().max_by_key(|point| point.version))
+        Ok([self.state().purged, self.adopted()?]
+            .into_iter()
+            .flatten()
+            .max_by_key(|point| point.version))
     }
 
     /// Returns the last entry of the installed snapshot, if the log starts exactly there.
     fn adopted(&self) -> Result<Option<LogPoint>, LogError> {
         // Check the state first, because `Log::start` lists the directory.
-        let Some(adopted) = self.state.lock().adopted.as_ref().map(|adopted| adopted.last) else { return Ok(None) };
+        let Some(adopted) = self
+            .state
+            .lock()
+            .adopted
+            .as_ref()
+            .map(|adopted| adopted.last)
+        else {
+            return Ok(None);
+        };
         Ok((adopted.version == self.log().start()?).then_some(adopted))
     }
 
     /// Updates the persistent state. The change is durable when this returns.
-    pub(crate) fn update_state_blocking(&self, change: impl FnOnce(&mut ReplicaState)) -> io::Result<()> {
+    pub(crate) fn update_state_blocking(
+        &self,
+        change: impl FnOnce(&mut ReplicaState),
+    ) -> io::Result<()> {
         let mut state = self.state.lock();
         let mut changed = state.clone();
         change(&mut changed);
-        self.log().replica().save_state(&changed).map_err(io::Error::other)?;
+        self.log()
+            .replica()
+            .save_state(&changed)
+            .map_err(io::Error::other)?;
         *state = changed;
         Ok(())
     }
@@ -150,14 +195,25 @@ impl Node {
 pub fn base_config() -> openraft::Config {
     // Followers receive entries before the leader has synced them. After a power failure the leader
     // may lack those entries, so it must not resume its term.
-    let safe = openraft::Config { enable_leader_restore: Some(false), ..openraft::Config::default() };
-    openraft::Config { enable_pre_vote: Some(true), broadcast_submitted_on_append: Some(true), ..safe }
+    let safe = openraft::Config {
+        enable_leader_restore: Some(false),
+        ..openraft::Config::default()
+    };
+    openraft::Config {
+        enable_pre_vote: Some(true),
+        broadcast_submitted_on_append: Some(true),
+        ..safe
+    }
 }
 
 /// Adopts the membership of an installed snapshot, unless the node has a newer one.
 pub(crate) fn apply_snapshot_membership(state: &mut ReplicaState) {
-    let adopted = state.adopted.as_ref().and_then(|adopted| adopted.membership.clone());
-    let version = |membership: &Option<MembershipAt>| membership.as_ref().map(|(point, _)| point.version);
+    let adopted = state
+        .adopted
+        .as_ref()
+        .and_then(|adopted| adopted.membership.clone());
+    let version =
+        |membership: &Option<MembershipAt>| membership.as_ref().map(|(point, _)| point.version);
     if version(&adopted) > version(&state.membership) {
         state.membership = adopted;
     }

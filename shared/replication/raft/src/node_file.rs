@@ -36,14 +36,19 @@ fn path_of(store: &Store) -> PathBuf {
 }
 
 fn directory(store: &Store) -> Result<(u64, u64), StoreError> {
-    let stat = store.disk().stat(store.path()).map_err(LogError::io(store.path(), "look at"))?;
+    let stat = store
+        .disk()
+        .stat(store.path())
+        .map_err(LogError::io(store.path(), "look at"))?;
     Ok(stat.identity)
 }
 
 pub fn check_in_place(store: &Store) -> Result<(), StoreError> {
     match store.is_in_place() {
         true => Ok(()),
-        false => Err(cluster_error("this store has been replaced by another one: open it again")),
+        false => Err(cluster_error(
+            "this store has been replaced by another one: open it again",
+        )),
     }
 }
 
@@ -71,7 +76,8 @@ impl NodeFile {
 
     /// Reads the file if it was written in this directory.
     fn read(store: &Store) -> Option<NodeFile> {
-        NodeFile::written(store).filter(|settings| directory(store).is_ok_and(|own| own.1 == settings.directory.1))
+        NodeFile::written(store)
+            .filter(|settings| directory(store).is_ok_and(|own| own.1 == settings.directory.1))
     }
 
     /// Returns the node id under which the store last ran.
@@ -85,10 +91,22 @@ impl NodeFile {
     }
 
     /// Saves the id of a node that has no cluster yet. `None` keeps the last reason.
-    pub fn set_waiting(store: &Store, config: &Config, reason: Option<String>) -> Result<(), StoreError> {
+    pub fn set_waiting(
+        store: &Store,
+        config: &Config,
+        reason: Option<String>,
+    ) -> Result<(), StoreError> {
         let first = || "this node is looking for the other members of its cluster".into();
-        let waiting = Some(reason.or_else(|| NodeFile::read(store)?.waiting).unwrap_or_else(first));
-        NodeFile { waiting, ..NodeFile::new(store, config.clone(), PathBuf::new())? }.write(store)
+        let waiting = Some(
+            reason
+                .or_else(|| NodeFile::read(store)?.waiting)
+                .unwrap_or_else(first),
+        );
+        NodeFile {
+            waiting,
+            ..NodeFile::new(store, config.clone(), PathBuf::new())?
+        }
+        .write(store)
     }
 
     pub fn refusal(store: &Store) -> Option<String> {
@@ -96,14 +114,24 @@ impl NodeFile {
     }
 
     pub fn refuse(store: &Store, config: &Config, reason: &str) -> Result<(), StoreError> {
-        NodeFile { refusal: Some(reason.into()), ..NodeFile::new(store, config.clone(), PathBuf::new())? }.write(store)
+        NodeFile {
+            refusal: Some(reason.into()),
+            ..NodeFile::new(store, config.clone(), PathBuf::new())?
+        }
+        .write(store)
     }
 
     /// Fails if the node was refused, or is waiting for its cluster.
     pub fn check_startable(store: &Store) -> Result<(), StoreError> {
-        let Some(NodeFile { refusal, waiting, .. }) = NodeFile::written(store) else { return Ok(()) };
+        let Some(NodeFile {
+            refusal, waiting, ..
+        }) = NodeFile::written(store)
+        else {
+            return Ok(());
+        };
         // A seed whose service has ended is an ordinary store.
-        let is_started = || TaskLock::is_taken(&**store.disk(), store.path(), Task::Node).unwrap_or(false);
+        let is_started =
+            || TaskLock::is_taken(&**store.disk(), store.path(), Task::Node).unwrap_or(false);
         refusal
             .or(waiting.filter(|_| store.is_replica() || is_started()))
             .map_or(Ok(()), |reason| Err(cluster_error(reason)))
@@ -112,20 +140,32 @@ impl NodeFile {
     /// Reads the file of a node that was started since the last boot and has not been stopped.
     pub fn current(store: &Store) -> Result<NodeFile, StoreError> {
         let settings = NodeFile::read(store);
-        let is_current = |settings: &NodeFile| !settings.stopped && settings.boot == store.disk().boot();
+        let is_current =
+            |settings: &NodeFile| !settings.stopped && settings.boot == store.disk().boot();
         match settings {
-            Some(NodeFile { refusal: Some(reason), .. } | NodeFile { waiting: Some(reason), .. }) => {
-                Err(cluster_error(reason))
-            }
+            Some(
+                NodeFile {
+                    refusal: Some(reason),
+                    ..
+                }
+                | NodeFile {
+                    waiting: Some(reason),
+                    ..
+                },
+            ) => Err(cluster_error(reason)),
             Some(settings) if is_current(&settings) => Ok(settings),
-            Some(NodeFile { config, .. }) if !config.members.is_empty() => {
-                Err(cluster_error("no process runs this node: start its service"))
-            }
+            Some(NodeFile { config, .. }) if !config.members.is_empty() => Err(cluster_error(
+                "no process runs this node: start its service",
+            )),
             Some(NodeFile { config, .. }) => {
                 let config = config.to_json()?.replace('\'', "''");
-                Err(cluster_error(format!("no process runs this node: run SELECT maniac_cluster_start('{config}')")))
+                Err(cluster_error(format!(
+                    "no process runs this node: run SELECT maniac_cluster_start('{config}')"
+                )))
             }
-            None => Err(cluster_error("no process runs this node: run maniac_cluster_start with its settings")),
+            None => Err(cluster_error(
+                "no process runs this node: run maniac_cluster_start with its settings",
+            )),
         }
     }
 
@@ -137,12 +177,22 @@ impl NodeFile {
     pub fn write(&self, store: &Store) -> Result<(), StoreError> {
         let (disk, path) = (store.disk(), path_of(store));
         let bytes = serde_json::to_vec(self).map_err(cluster_error)?;
-        let written = replace_whole(&**disk, &path, |file| file.write_all_at(&bytes, 0).and_then(|()| file.sync_all()));
-        Ok(written.and_then(|()| disk.sync_directory(store.path())).map_err(LogError::io(&path, "write"))?)
+        let written = replace_whole(&**disk, &path, |file| {
+            file.write_all_at(&bytes, 0).and_then(|()| file.sync_all())
+        });
+        Ok(written
+            .and_then(|()| disk.sync_directory(store.path()))
+            .map_err(LogError::io(&path, "write"))?)
     }
 
     /// Marks the node as stopped, so that no standby takes over.
     pub fn stop(store: &Store) -> Result<(), StoreError> {
-        NodeFile::read(store).map_or(Ok(()), |settings| NodeFile { stopped: true, ..settings }.write(store))
+        NodeFile::read(store).map_or(Ok(()), |settings| {
+            NodeFile {
+                stopped: true,
+                ..settings
+            }
+            .write(store)
+        })
     }
 }

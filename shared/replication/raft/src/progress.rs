@@ -44,15 +44,24 @@ impl Progress {
 
     /// Waits for the final outcome or an early acknowledgement. `written` is called for each
     /// version that the entry gets, and must return true for that version to be acknowledged early.
-    pub fn follow(self, within: Duration, written: OnWritten<'_>) -> Result<Acknowledged, CommitError> {
+    pub fn follow(
+        self,
+        within: Duration,
+        written: OnWritten<'_>,
+    ) -> Result<Acknowledged, CommitError> {
         let (started, mut effective, mut acknowledged) = (Instant::now(), None, None);
         loop {
-            match self.0.recv_timeout(within.saturating_sub(started.elapsed())) {
+            match self
+                .0
+                .recv_timeout(within.saturating_sub(started.elapsed()))
+            {
                 Ok(Event::Written(version)) => effective = written(version).then_some(version),
                 Ok(Event::Acknowledged(version)) => acknowledged = Some(version),
                 Ok(Event::Decided(outcome)) => return outcome.map(Acknowledged::Committed),
                 Err(RecvTimeoutError::Timeout) => return Err(CommitError::in_doubt(NO_QUORUM)),
-                Err(RecvTimeoutError::Disconnected) => return Err(CommitError::in_doubt("the node has stopped")),
+                Err(RecvTimeoutError::Disconnected) => {
+                    return Err(CommitError::in_doubt("the node has stopped"));
+                }
             }
             if let Some(version) = acknowledged.filter(|_| acknowledged == effective) {
                 return Ok(Acknowledged::Pending(version));

@@ -31,23 +31,32 @@ pub async fn run_maintenance(raft: Raft, node: Arc<Node>, catch_up_bytes: u64) {
         let purged = Version(metrics.purged.next_index());
         let (store, mut others, mut needs_snapshot) = (node.store.clone(), Vec::new(), false);
         for (id, matched) in metrics.replication.iter().flatten() {
-            let heard = metrics.heartbeat.as_ref().and_then(|heard| heard.get(id)?.as_ref());
+            let heard = metrics
+                .heartbeat
+                .as_ref()
+                .and_then(|heard| heard.get(id)?.as_ref());
             let replicated = Version(matched.next_index());
             needs_snapshot |= replicated < purged;
             // A live follower that is receiving a snapshot will need the entries after it.
-            others.push(if heard.is_some_and(|heard| heard.elapsed() < PEER_TIMEOUT) {
-                replicated.max(purged)
-            } else {
-                replicated
-            });
+            others.push(
+                if heard.is_some_and(|heard| heard.elapsed() < PEER_TIMEOUT) {
+                    replicated.max(purged)
+                } else {
+                    replicated
+                },
+            );
         }
         let find = move || {
             purgeable(&store, purged, &others, catch_up_bytes)
                 .inspect_err(|error| tracing::warn!(%error, "log maintenance failed; retrying"))
         };
-        let Ok(Ok(purgeable)) = spawn_blocking(find).await else { continue };
+        let Ok(Ok(purgeable)) = spawn_blocking(find).await else {
+            continue;
+        };
         let done = match () {
-            () if needs_snapshot && node.is_outdated(metrics.snapshot.next_index()) => raft.trigger().snapshot().await,
+            () if needs_snapshot && node.is_outdated(metrics.snapshot.next_index()) => {
+                raft.trigger().snapshot().await
+            }
             () if purgeable <= purged => Ok(()),
             () if metrics.snapshot.next_index() <= purged.0 => raft.trigger().snapshot().await,
             // openraft never purges past its snapshot.
@@ -72,8 +81,17 @@ fn purgeable(
         return Ok(purgeable);
     }
     let (mut bytes, mut oldest_retained) = (0, purgeable);
-    for first in store.log().list()?.into_iter().rev().filter(|first| *first <= purgeable) {
-        bytes += store.disk().stat(&segment_path(store.path(), first)).map_or(0, |stat| stat.length);
+    for first in store
+        .log()
+        .list()?
+        .into_iter()
+        .rev()
+        .filter(|first| *first <= purgeable)
+    {
+        bytes += store
+            .disk()
+            .stat(&segment_path(store.path(), first))
+            .map_or(0, |stat| stat.length);
         if bytes > catch_up_bytes {
             break;
         }

@@ -20,7 +20,8 @@ use maniac_base::{BranchId, Version};
 use maniac_disk::os::Os;
 use maniac_log::{Durability, EntryCopy, LogPoint, ReplicaState, StoreId, TruncationCount};
 use maniac_store::{
-    Acknowledged, Cluster, IncomingCheckpoint, KeyChoice, Lease, OnWritten, Store, StoreError, TaskLock,
+    Acknowledged, Cluster, IncomingCheckpoint, KeyChoice, Lease, OnWritten, Store, StoreError,
+    TaskLock,
 };
 use parking_lot::Mutex;
 use tokio::task::spawn_blocking;
@@ -58,11 +59,19 @@ const SILENT: &str = "no node is sending data";
 /// # Errors
 /// `Cluster` if no node responds or the replica cannot catch up. Also fails if the TLS files or the
 /// local store cannot be opened.
-pub fn open_read_replica(location: &Location, key: &KeyChoice, with_history: bool) -> Result<Arc<Store>, StoreError> {
+pub fn open_read_replica(
+    location: &Location,
+    key: &KeyChoice,
+    with_history: bool,
+) -> Result<Arc<Store>, StoreError> {
     let runtime = BackgroundRuntime::start(2)?;
     let tls = location.tls()?;
     let tls_hint = tls_hint(tls.as_deref());
-    let endpoints: Vec<Endpoint> = location.addresses.iter().map(|address| (address.clone(), tls.clone())).collect();
+    let endpoints: Vec<Endpoint> = location
+        .addresses
+        .iter()
+        .map(|address| (address.clone(), tls.clone()))
+        .collect();
     let nodes = Arc::new(Upstreams {
         endpoints: Mutex::new(endpoints.clone()),
         cluster: OnceLock::new(),
@@ -74,23 +83,39 @@ pub fn open_read_replica(location: &Location, key: &KeyChoice, with_history: boo
     let asked = nodes.clone();
     let node = wait(runtime.handle(), async move { asked.connect().await })?.map_err(|status| {
         let addresses = location.addresses.join(", ");
-        cluster_error(format!("no node of the cluster answers at {addresses}, {tls_hint}: {}", status.message()))
+        cluster_error(format!(
+            "no node of the cluster answers at {addresses}, {tls_hint}: {}",
+            status.message()
+        ))
     })?;
     // A cluster created from a backup has the same store id, so the name includes the cluster id.
     let (id, cluster) = node.ids;
     // A replica is private, so users who share the directory each have their own.
     let user = maniac_disk::os::process_access().user;
-    let path = location.cache(&Os)?.join(format!("{:032x}-{cluster:08x}-{user}.maniac", id.0));
+    let path = location
+        .cache(&Os)?
+        .join(format!("{:032x}-{cluster:08x}-{user}.maniac", id.0));
     let deep = path.with_extension("history.maniac");
     let with_history = with_history || Store::is_at(&deep);
     let path = if with_history { deep } else { path };
     let store = Store::open_copy(&path, id, node.key_file.as_deref(), key)?;
     if !store.is_replica() {
-        store.log().replica().save_state(&ReplicaState { joins: true, ..ReplicaState::default() })?;
+        store.log().replica().save_state(&ReplicaState {
+            joins: true,
+            ..ReplicaState::default()
+        })?;
     }
     let replica: &dyn Any = store.cluster_or_init(|| {
-        drop(runtime.handle().spawn(replicate(Arc::downgrade(&store), nodes.clone(), with_history)));
-        drop(runtime.handle().spawn(monitor(Arc::downgrade(&store), nodes.clone())));
+        drop(runtime.handle().spawn(replicate(
+            Arc::downgrade(&store),
+            nodes.clone(),
+            with_history,
+        )));
+        drop(
+            runtime
+                .handle()
+                .spawn(monitor(Arc::downgrade(&store), nodes.clone())),
+        );
         Box::new(ReadReplica { runtime, nodes })
     });
     if let Some(ReadReplica { nodes, .. }) = replica.downcast_ref() {
@@ -117,14 +142,23 @@ impl Cluster for ReadReplica {
         _: Durability,
         _: OnWritten<'_>,
     ) -> Result<Acknowledged, StoreError> {
-        Err(cluster_error(format!("{} is a read replica: write to one of the cluster's nodes", store.path().display())))
+        Err(cluster_error(format!(
+            "{} is a read replica: write to one of the cluster's nodes",
+            store.path().display()
+        )))
     }
 
     fn timeout(&self, _: &Store) -> Duration {
         TIMEOUT
     }
 
-    fn lease(&self, _: &Arc<Store>, _: BranchId, _: Duration, _: Duration) -> Result<Option<Lease>, StoreError> {
+    fn lease(
+        &self,
+        _: &Arc<Store>,
+        _: BranchId,
+        _: Duration,
+        _: Duration,
+    ) -> Result<Option<Lease>, StoreError> {
         Ok(Some(Box::new(())))
     }
 
@@ -135,16 +169,23 @@ impl Cluster for ReadReplica {
     fn read_within(&self, store: &Arc<Store>, _: Duration) -> Result<(), StoreError> {
         let nodes = self.nodes.clone();
         let (started, had) = (Instant::now(), store.head());
-        let head = wait(self.runtime.handle(), async move { nodes.leader_head(started + TIMEOUT).await })?;
+        let head = wait(self.runtime.handle(), async move {
+            nodes.leader_head(started + TIMEOUT).await
+        })?;
         let head = head.map_err(|status| cluster_error(no_leader_reason(&status)))?;
         if had > head {
             return Err(stalled_error(store, AHEAD));
         }
         while !store.wait_until(Some(RETRY_DELAY), || store.head() >= head)? {
             let (last_contact, failure) = self.nodes.last_contact.lock().clone();
-            let is_final = failure.as_ref().is_some_and(|status| status.code() == Code::FailedPrecondition);
+            let is_final = failure
+                .as_ref()
+                .is_some_and(|status| status.code() == Code::FailedPrecondition);
             if is_final || last_contact.max(started).elapsed() > TIMEOUT {
-                return Err(stalled_error(store, failure.as_ref().map_or(SILENT, Status::message)));
+                return Err(stalled_error(
+                    store,
+                    failure.as_ref().map_or(SILENT, Status::message),
+                ));
             }
         }
         *self.nodes.stalled.lock() = None;
@@ -168,7 +209,10 @@ fn stalled_error(store: &Store, reason: &str) -> StoreError {
 }
 
 fn no_leader_reason(failure: &Status) -> String {
-    format!("no node can confirm the latest commit: {}", failure.message())
+    format!(
+        "no node can confirm the latest commit: {}",
+        failure.message()
+    )
 }
 
 /// A node's address and the TLS configuration for it.
@@ -216,8 +260,19 @@ impl Upstreams {
                         "{address} is a node of another cluster now, as after a restore: detach the mirrors, and attach them again"
                     ));
                 }
-                Ok(Identified { store, cluster, key_file, peer, .. }) => {
-                    let node = Upstream { address: address.clone(), ids: (store, cluster), key_file, peer };
+                Ok(Identified {
+                    store,
+                    cluster,
+                    key_file,
+                    peer,
+                    ..
+                }) => {
+                    let node = Upstream {
+                        address: address.clone(),
+                        ids: (store, cluster),
+                        key_file,
+                        peer,
+                    };
                     *self.current.lock() = Some(node.clone());
                     return Ok(node);
                 }
@@ -229,7 +284,9 @@ impl Upstreams {
 
     /// Stops using `node`, so that the next request goes to another one.
     fn disconnect(&self, node: &Upstream) {
-        self.current.lock().take_if(|open| open.address == node.address);
+        self.current
+            .lock()
+            .take_if(|open| open.address == node.address);
     }
 
     /// Returns the leader's committed version, confirmed by a quorum. Retries until the deadline.
@@ -259,27 +316,43 @@ async fn monitor(store: Weak<Store>, nodes: Arc<Upstreams>) {
     loop {
         sleep(IDLE_INTERVAL).await;
         let open = store.clone();
-        let Ok(Some(progress)) = spawn_blocking(move || open.upgrade().map(|store| progress(&store))).await else {
+        let Ok(Some(progress)) =
+            spawn_blocking(move || open.upgrade().map(|store| progress(&store))).await
+        else {
             return;
         };
         let asked = Instant::now();
         let reason = match seen.replace(progress) == Some(progress) {
             false => None,
-            true => match nodes.leader_head(asked).await.map(|head| progress.0.cmp(&head)) {
+            true => match nodes
+                .leader_head(asked)
+                .await
+                .map(|head| progress.0.cmp(&head))
+            {
                 Ok(Ordering::Equal) => None,
-                Ok(Ordering::Less) => {
-                    Some(nodes.last_contact.lock().1.as_ref().map_or(SILENT, Status::message).to_owned())
-                }
+                Ok(Ordering::Less) => Some(
+                    nodes
+                        .last_contact
+                        .lock()
+                        .1
+                        .as_ref()
+                        .map_or(SILENT, Status::message)
+                        .to_owned(),
+                ),
                 Ok(Ordering::Greater) => Some(AHEAD.to_owned()),
                 Err(status) => Some(no_leader_reason(&status)),
             },
         };
         let mut stalled = nodes.stalled.lock();
-        if let Some(reason) = reason.as_ref().filter(|reason| logged.insert(reason.to_string())) {
+        if let Some(reason) = reason
+            .as_ref()
+            .filter(|reason| logged.insert(reason.to_string()))
+        {
             tracing::error!(version = %progress.0, reason, "read replica is stalled");
         }
         logged.retain(|_| reason.is_some());
-        *stalled = reason.map(|reason| (stalled.as_ref().map_or(asked, |(since, _)| *since), reason));
+        *stalled =
+            reason.map(|reason| (stalled.as_ref().map_or(asked, |(since, _)| *since), reason));
     }
 }
 
@@ -293,8 +366,13 @@ async fn replicate(store: Weak<Store>, nodes: Arc<Upstreams>, with_history: bool
     let mut seen = None;
     loop {
         let open = store.clone();
-        let begin = move || open.upgrade().map(|store| (ReplicaWriter::begin(&store, with_history), progress(&store)));
-        let Ok(Some((writer, progress))) = spawn_blocking(begin).await else { return };
+        let begin = move || {
+            open.upgrade()
+                .map(|store| (ReplicaWriter::begin(&store, with_history), progress(&store)))
+        };
+        let Ok(Some((writer, progress))) = spawn_blocking(begin).await else {
+            return;
+        };
         let failure = match writer {
             // Release the lock after each failure: another process may know a working node.
             Ok(Some((writer, _lock))) => follow(&store, &nodes, writer).await.err(),
@@ -302,27 +380,48 @@ async fn replicate(store: Weak<Store>, nodes: Arc<Upstreams>, with_history: bool
                 if seen.replace(progress) != Some(progress) {
                     *nodes.last_contact.lock() = (Instant::now(), None);
                 }
-                let silent =
-                    "the process that updates it makes no progress: stop that process, or use another cache_dir";
-                nodes.last_contact.lock().1.get_or_insert_with(|| Status::unavailable(silent));
+                let silent = "the process that updates it makes no progress: stop that process, or use another cache_dir";
+                nodes
+                    .last_contact
+                    .lock()
+                    .1
+                    .get_or_insert_with(|| Status::unavailable(silent));
                 None
             }
             Err(error) => Some(unavailable(error)),
         };
         if let Some(status) = &failure {
-            tracing::debug!(error = status.message(), "read replica cannot follow the cluster; retrying");
+            tracing::debug!(
+                error = status.message(),
+                "read replica cannot follow the cluster; retrying"
+            );
             nodes.last_contact.lock().1 = failure;
         }
         sleep(RETRY_DELAY).await;
     }
 }
 
-async fn follow(store: &Weak<Store>, nodes: &Upstreams, writer: ReplicaWriter) -> Result<(), Status> {
+async fn follow(
+    store: &Weak<Store>,
+    nodes: &Upstreams,
+    writer: ReplicaWriter,
+) -> Result<(), Status> {
     let (node, saved) = (nodes.connect().await?, writer.saved);
-    tracing::debug!(address = node.address, version = writer.since.version, "read replica follows a node");
+    tracing::debug!(
+        address = node.address,
+        version = writer.since.version,
+        "read replica follows a node"
+    );
     let mut followed = follow_one(store, nodes, &node.peer, writer).await;
-    if followed.as_ref().is_err_and(|status| status.code() == MISSING_HISTORY) {
-        let from_scratch = ReplicaWriter { since: FollowRequest::default(), incoming: None, saved };
+    if followed
+        .as_ref()
+        .is_err_and(|status| status.code() == MISSING_HISTORY)
+    {
+        let from_scratch = ReplicaWriter {
+            since: FollowRequest::default(),
+            incoming: None,
+            saved,
+        };
         followed = follow_one(store, nodes, &node.peer, from_scratch).await;
     }
     nodes.disconnect(&node);
@@ -343,10 +442,16 @@ async fn follow_one(
             // A partitioned node sends nothing and cannot reach the leader. A removed node can
             // still reach the leader, but its version stops advancing.
             let head = peer.leader_head(false, REQUEST_TIMEOUT).await?.version;
-            let own =
-                peer.nodes(REQUEST_TIMEOUT).await?.into_iter().find(|node| node.is_here).and_then(|node| node.version);
+            let own = peer
+                .nodes(REQUEST_TIMEOUT)
+                .await?
+                .into_iter()
+                .find(|node| node.is_here)
+                .and_then(|node| node.version);
             if own.unwrap_or(0) < committed_before {
-                return Err(Status::unavailable("the node is not receiving committed entries"));
+                return Err(Status::unavailable(
+                    "the node is not receiving committed entries",
+                ));
             }
             committed_before = head;
             if writer.since.version == 0 && !has_received {
@@ -385,17 +490,41 @@ struct ReplicaWriter {
 
 impl ReplicaWriter {
     /// Takes the node lock. Returns `None` if another process holds it.
-    fn begin(store: &Arc<Store>, with_history: bool) -> Result<Option<(ReplicaWriter, TaskLock)>, StoreError> {
-        let Some(lock) = store.cluster_node().try_lock()? else { return Ok(None) };
+    fn begin(
+        store: &Arc<Store>,
+        with_history: bool,
+    ) -> Result<Option<(ReplicaWriter, TaskLock)>, StoreError> {
+        let Some(lock) = store.cluster_node().try_lock()? else {
+            return Ok(None);
+        };
         let log = store.log();
         // Entries that a crashed process wrote but did not publish are committed too.
         log.with_appends_blocked(|| Ok::<_, StoreError>(()))?;
         log.replica().publish_committed(log.head().written());
         let version = store.refresh()?;
-        let time_ms = if version > Version(0) { store.last_time_ms() } else { 0 };
-        let since = FollowRequest { version: version.0, time_ms, with_history };
-        let saved = log.replica().state()?.and_then(|state| state.purged).map_or(Version(0), |purged| purged.version);
-        Ok(Some((ReplicaWriter { since, incoming: None, saved }, lock)))
+        let time_ms = if version > Version(0) {
+            store.last_time_ms()
+        } else {
+            0
+        };
+        let since = FollowRequest {
+            version: version.0,
+            time_ms,
+            with_history,
+        };
+        let saved = log
+            .replica()
+            .state()?
+            .and_then(|state| state.purged)
+            .map_or(Version(0), |purged| purged.version);
+        Ok(Some((
+            ReplicaWriter {
+                since,
+                incoming: None,
+                saved,
+            },
+            lock,
+        )))
     }
 
     fn apply(&mut self, store: &Arc<Store>, message: FeedMessage) -> Result<(), Status> {
@@ -403,9 +532,16 @@ impl ReplicaWriter {
         if let Some(piece) = message.piece.take() {
             let incoming = match &mut self.incoming {
                 Some(incoming) => incoming,
-                none => none.insert(store.replication_target().begin_receive().map_err(unavailable)?),
+                none => none.insert(
+                    store
+                        .replication_target()
+                        .begin_receive()
+                        .map_err(unavailable)?,
+                ),
             };
-            incoming.write(piece.pack, &piece.bytes).map_err(unavailable)?;
+            incoming
+                .write(piece.pack, &piece.bytes)
+                .map_err(unavailable)?;
         }
         if let Some(last) = message.checkpoint()? {
             if last.version < store.head() {
@@ -416,23 +552,45 @@ impl ReplicaWriter {
                     .finish()
                     .and_then(|image| store.replication_target().install(&image))
                     .map_err(unavailable)?,
-                None => store.log().replica().reset_after(last.version).map_err(unavailable)?,
+                None => store
+                    .log()
+                    .replica()
+                    .reset_after(last.version)
+                    .map_err(unavailable)?,
             }
             self.save_position(store, last)?;
             tracing::info!(version = %last.version, "read replica installed a checkpoint");
         }
         let (before, entries) = message.into_entries()?;
         if let Some((term, _)) = entries.last() {
-            for (branch, at) in entries.iter().filter_map(|(_, entry)| referenced_version(entry)) {
+            for (branch, at) in entries
+                .iter()
+                .filter_map(|(_, entry)| referenced_version(entry))
+            {
                 if at <= before && !store.refs().has_version(branch, at).map_err(unavailable)? {
-                    return Err(Status::new(MISSING_HISTORY, format!("the read replica does not have version {at}")));
+                    return Err(Status::new(
+                        MISSING_HISTORY,
+                        format!("the read replica does not have version {at}"),
+                    ));
                 }
             }
-            let written = store.log().replica().append_copies(before, &entries, 0).map_err(unavailable)?;
+            let written = store
+                .log()
+                .replica()
+                .append_copies(before, &entries, 0)
+                .map_err(unavailable)?;
             store.log().replica().publish_committed(written.end.version);
             store.replication_target().catch_up().map_err(unavailable)?;
-            if written.end.version.0 >= self.saved.0 + SAVE_INTERVAL || written.end.segment > self.saved.next() {
-                self.save_position(store, LogPoint { term: *term, version: written.end.version })?;
+            if written.end.version.0 >= self.saved.0 + SAVE_INTERVAL
+                || written.end.segment > self.saved.next()
+            {
+                self.save_position(
+                    store,
+                    LogPoint {
+                        term: *term,
+                        version: written.end.version,
+                    },
+                )?;
             }
         }
         Ok(())
@@ -441,8 +599,16 @@ impl ReplicaWriter {
     /// Marks the log as purged up to `last`. A replica serves no other node, so only the store's
     /// retention keeps entries.
     fn save_position(&mut self, store: &Store, last: LogPoint) -> Result<(), Status> {
-        let state = ReplicaState { purged: Some(last), joins: true, ..ReplicaState::default() };
-        store.log().replica().save_state(&state).map_err(unavailable)?;
+        let state = ReplicaState {
+            purged: Some(last),
+            joins: true,
+            ..ReplicaState::default()
+        };
+        store
+            .log()
+            .replica()
+            .save_state(&state)
+            .map_err(unavailable)?;
         self.saved = last.version;
         Ok(())
     }

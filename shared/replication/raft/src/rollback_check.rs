@@ -27,14 +27,20 @@ pub fn check_not_rolled_back(store: &Store, config: &Config) -> Result<(), Store
     if NodeFile::id(store) != Some(config.id) {
         return Ok(());
     }
-    let Some(ReplicaState { membership: Some((_, members)), vote: Some(vote), cluster, .. }) =
-        store.log().replica().state()?
+    let Some(ReplicaState {
+        membership: Some((_, members)),
+        vote: Some(vote),
+        cluster,
+        ..
+    }) = store.log().replica().state()?
     else {
         return Ok(());
     };
     let (id, written) = (config.id, store.last_written());
     let peers = Peers::new(store.id(), cluster, id, config.tls()?);
-    let Some(members) = membership::decode(&members) else { return Ok(()) };
+    let Some(members) = membership::decode(&members) else {
+        return Ok(());
+    };
     let others: Vec<_> = members
         .nodes()
         .filter(|(other, _)| **other != id)
@@ -45,14 +51,31 @@ pub fn check_not_rolled_back(store: &Store, config: &Config) -> Result<(), Store
         async move { peers.at(other, &address)?.nodes(TIMEOUT).await }
     });
     let responses = wait(BackgroundRuntime::start(1)?.handle(), join_all(requests))?;
-    for status in responses.iter().filter_map(|response| response.as_ref().err()) {
-        tracing::debug!(error = status.message(), "rollback check skips an unreachable member");
+    for status in responses
+        .iter()
+        .filter_map(|response| response.as_ref().err())
+    {
+        tracing::debug!(
+            error = status.message(),
+            "rollback check skips an unreachable member"
+        );
     }
     // A later leader may have replaced what this node acknowledged in an earlier term.
-    let own = responses.into_iter().flatten().flatten().filter(|node| node.id == id && node.term >= vote.term.0);
-    let Some(version) = own.filter_map(|node| node.version).find(|version| *version > written.0) else { return Ok(()) };
+    let own = responses
+        .into_iter()
+        .flatten()
+        .flatten()
+        .filter(|node| node.id == id && node.term >= vote.term.0);
+    let Some(version) = own
+        .filter_map(|node| node.version)
+        .find(|version| *version > written.0)
+    else {
+        return Ok(());
+    };
     let advice = match config.members.is_empty() {
-        true => format!("Start an empty store with a new \"id\" and \"join\", and remove node {id}"),
+        true => {
+            format!("Start an empty store with a new \"id\" and \"join\", and remove node {id}")
+        }
         false => "Delete it and restart the service, which then joins as a new node".into(),
     };
     let reason = format!(

@@ -21,28 +21,43 @@ impl BackgroundRuntime {
     }
 
     pub fn handle(&self) -> &Handle {
-        self.0.as_ref().expect("the runtime is taken only on drop").handle()
+        self.0
+            .as_ref()
+            .expect("the runtime is taken only on drop")
+            .handle()
     }
 }
 
 impl Drop for BackgroundRuntime {
     fn drop(&mut self) {
-        self.0.take().into_iter().for_each(Runtime::shutdown_background);
+        self.0
+            .take()
+            .into_iter()
+            .for_each(Runtime::shutdown_background);
     }
 }
 
 /// Runs a future on a runtime and blocks until it finishes. Unlike `Handle::block_on`, this also
 /// works on a thread of the host's own runtime.
-pub fn wait<T: Send + 'static>(on: &Handle, future: impl Future<Output = T> + Send + 'static) -> Result<T, StoreError> {
+pub fn wait<T: Send + 'static>(
+    on: &Handle,
+    future: impl Future<Output = T> + Send + 'static,
+) -> Result<T, StoreError> {
     let (sender, outcome) = mpsc::sync_channel(1);
     drop(on.spawn(async move {
         // The caller is blocked on the receiver, so the send cannot fail.
         let _ = sender.send(future.await);
     }));
-    outcome.recv().map_err(|_| cluster_error("the node has stopped"))
+    outcome
+        .recv()
+        .map_err(|_| cluster_error("the node has stopped"))
 }
 
 /// Runs `work`. If it processes many bytes, the runtime's other tasks move to another thread.
 pub fn blocking_if_large<T>(bytes: usize, work: impl FnOnce() -> T) -> T {
-    if bytes > 8 << 20 { tokio::task::block_in_place(work) } else { work() }
+    if bytes > 8 << 20 {
+        tokio::task::block_in_place(work)
+    } else {
+        work()
+    }
 }

@@ -32,7 +32,9 @@ pub fn create(store: &Arc<Store>, config: &Config) -> Result<u64, StoreError> {
     }
     if store.log().replica().state()?.is_some() {
         let path = store.path().display();
-        return Err(misconfigured(format!("{path} is a node already: run it with maniac_cluster_start")));
+        return Err(misconfigured(format!(
+            "{path} is a node already: run it with maniac_cluster_start"
+        )));
     }
     run_or_stand_by(store, config, &|| true)
 }
@@ -47,7 +49,11 @@ pub fn create(store: &Arc<Store>, config: &Config) -> Result<u64, StoreError> {
 /// `BadNode` if the store is not a node and the configuration has neither `join` nor `members`.
 /// `AwaitingMembers` if it can neither found nor join its cluster yet. `Cluster` if the address is
 /// in use, or the node is running with a different configuration.
-pub fn start(store: &Arc<Store>, config: &Config, should_continue: ShouldContinue<'_>) -> Result<u64, StoreError> {
+pub fn start(
+    store: &Arc<Store>,
+    config: &Config,
+    should_continue: ShouldContinue<'_>,
+) -> Result<u64, StoreError> {
     if store.log().replica().state()?.is_none() {
         if config.join.is_none() && config.members.is_empty() {
             return Err(misconfigured(format!(
@@ -72,11 +78,17 @@ fn run_or_stand_by(
         let lock = store.cluster_node().try_lock()?;
         // A process that has just taken the lock has not written the node file yet.
         let settings = NodeFile::current(store).ok();
-        let replacement = if lock.is_some() || settings.is_some() { store.replacement()? } else { None };
+        let replacement = if lock.is_some() || settings.is_some() {
+            store.replacement()?
+        } else {
+            None
+        };
         let store = replacement.unwrap_or_else(|| store.clone());
         let config = with_id(&store, config)?;
         match (lock, settings) {
-            (Some(lock), _) => return enter(store, &config, lock, should_continue).map(|()| config.id),
+            (Some(lock), _) => {
+                return enter(store, &config, lock, should_continue).map(|()| config.id);
+            }
             (None, Some(settings)) if settings.config.is_same_node(&config) => {
                 check_in_place(&store)?;
                 if !is_started(&store) {
@@ -87,10 +99,14 @@ fn run_or_stand_by(
             _ if Instant::now() < deadline => std::thread::sleep(POLL_INTERVAL),
             (None, Some(NodeFile { config, .. })) => {
                 let other = config.to_json()?;
-                return Err(cluster_error(format!("a process runs this node already, with other settings: {other}")));
+                return Err(cluster_error(format!(
+                    "a process runs this node already, with other settings: {other}"
+                )));
             }
             (None, None) => {
-                return Err(cluster_error("another process is about to start or to stop this node: try again"));
+                return Err(cluster_error(
+                    "another process is about to start or to stop this node: try again",
+                ));
             }
         }
     }
@@ -103,7 +119,10 @@ fn with_id(store: &Store, config: &Config) -> Result<Config, StoreError> {
         _ if config.members.is_empty() => config.id,
         Some(last) if last.address() == config.address() => last.id,
         last if has_cluster(store)? => {
-            let (last, address) = (last.map_or("an unknown address".into(), |last| last.address()), config.address());
+            let (last, address) = (
+                last.map_or("an unknown address".into(), |last| last.address()),
+                config.address(),
+            );
             return Err(misconfigured(format!(
                 "{path} belongs to the member at {last}, not at {address}: correct `name`. To change the address, \
                  run `maniac cluster remove` for the old node, and start with an empty store"
@@ -111,16 +130,21 @@ fn with_id(store: &Store, config: &Config) -> Result<Config, StoreError> {
         }
         _ => {
             RANDOM_IDS.start
-                + store.disk().random().map_err(cluster_error)? as u64 % (RANDOM_IDS.end - RANDOM_IDS.start)
+                + store.disk().random().map_err(cluster_error)? as u64
+                    % (RANDOM_IDS.end - RANDOM_IDS.start)
         }
     };
-    Ok(Config { id, ..config.clone() })
+    Ok(Config {
+        id,
+        ..config.clone()
+    })
 }
 
 /// Returns true if the store has founded a cluster, or has chosen one to join.
 fn has_cluster(store: &Store) -> Result<bool, StoreError> {
     Ok(store.log().replica().state()?.is_some_and(|state| {
-        let has_entries = store.last_written() > state.purged.map_or(Version(0), |purged| purged.version);
+        let has_entries =
+            store.last_written() > state.purged.map_or(Version(0), |purged| purged.version);
         state.joins || state.vote.is_some() || state.membership.is_some() || has_entries
     }))
 }
@@ -135,7 +159,11 @@ fn enter(
     check_in_place(&store)?;
     attach(&store);
     if has_cluster(&store)? {
-        let is_outside = store.log().replica().state()?.is_some_and(|state| state.joins && state.membership.is_none());
+        let is_outside = store
+            .log()
+            .replica()
+            .state()?
+            .is_some_and(|state| state.joins && state.membership.is_none());
         if is_outside && config.join.is_none() && config.members.is_empty() {
             return Err(cluster_error(
                 "this node has not been added to its cluster yet: start it with \"join\" again, and call maniac_cluster_add",
@@ -146,7 +174,9 @@ fn enter(
     }
     let decision = match &config.join {
         Some(address) => Decision::Join(query_cluster(config, address)?),
-        None if config.members.is_empty() => Decision::Found([(config.id, Address(config.address()))].into()),
+        None if config.members.is_empty() => {
+            Decision::Found([(config.id, Address(config.address()))].into())
+        }
         None => {
             NodeFile::set_waiting(&store, config, None)?;
             discover(&store, config, should_continue).or_else(|error| {
@@ -159,7 +189,9 @@ fn enter(
         Decision::Found(voters) => prepare_to_found(&store).map(|()| Origin::Found(voters))?,
         Decision::Join(found) => {
             if found.store != store.id() || store.last_written() > Version(0) {
-                store = store.replication_target().take_identity(found.store, found.key_file.as_deref())?;
+                store = store
+                    .replication_target()
+                    .take_identity(found.store, found.key_file.as_deref())?;
                 attach(&store);
             }
             Origin::Join(found.cluster)
@@ -174,7 +206,9 @@ fn prepare_to_found(store: &Arc<Store>) -> Result<(), StoreError> {
     }
     if let Some(file) = store.followed_file().path()? {
         let file = file.display();
-        return Err(misconfigured(format!("a cluster cannot follow {file}: call maniac_follow(NULL) first")));
+        return Err(misconfigured(format!(
+            "a cluster cannot follow {file}: call maniac_follow(NULL) first"
+        )));
     }
     // History from before the cluster reaches other nodes as a checkpoint, which requires pages.
     if store.refresh()? > Version(0) && store.page_size() == 0 {

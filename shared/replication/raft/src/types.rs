@@ -34,7 +34,8 @@ impl RaftPayload for Payload {
 
     fn blank() -> Payload {
         // openraft starts every payload from a blank one, so build it only once.
-        static BLANK: ProcessLocal<EntryCopy> = ProcessLocal::new(|| membership::entry(EntryKind::Blank, &[]));
+        static BLANK: ProcessLocal<EntryCopy> =
+            ProcessLocal::new(|| membership::entry(EntryKind::Blank, &[]));
         Payload(BLANK.clone())
     }
 
@@ -43,12 +44,17 @@ impl RaftPayload for Payload {
     }
 
     fn with_membership(self, members: Members) -> Payload {
-        Payload(membership::entry(EntryKind::Membership, &membership::encode(&members)))
+        Payload(membership::entry(
+            EntryKind::Membership,
+            &membership::encode(&members),
+        ))
     }
 
     fn get_membership(&self) -> Option<Members> {
         let is_one = self.0.header().kind == Some(EntryKind::Membership);
-        is_one.then(|| membership::decode(self.0.note()).expect("membership entries are validated on receipt"))
+        is_one.then(|| {
+            membership::decode(self.0.note()).expect("membership entries are validated on receipt")
+        })
     }
 }
 

@@ -4,13 +4,17 @@ use std::io;
 use std::sync::Arc;
 
 use futures_util::{Stream, StreamExt, stream};
-use maniac_raft::{LogStore, Node, SnapshotBuilder, SnapshotData, StateMachine, TypeConfig, WorkerThread};
+use maniac_raft::{
+    LogStore, Node, SnapshotBuilder, SnapshotData, StateMachine, TypeConfig, WorkerThread,
+};
 use maniac_store::{OpenOptions, Store};
 use openraft::entry::RaftEntry;
 use openraft::storage::{EntryResponder, IOFlushed, RaftLogStorage, RaftStateMachine};
 use openraft::testing::log::{StoreBuilder, Suite};
 use openraft::type_config::TypeConfigExt;
-use openraft::type_config::alias::{EntryOf, LogIdOf, SnapshotMetaOf, SnapshotOf, StoredMembershipOf};
+use openraft::type_config::alias::{
+    EntryOf, LogIdOf, SnapshotMetaOf, SnapshotOf, StoredMembershipOf,
+};
 use openraft::{OptionalSend, StorageError};
 use openraft_rt_tokio::TokioRuntime;
 
@@ -29,7 +33,9 @@ impl AppendingMachine {
         let last = self.log.get_log_state().await?.last_log_id;
         let id = entry.log_id();
         let first = last.map_or(id.index, |last| last.index + 1);
-        let blank = |index| EntryOf::<Config>::new_blank(LogIdOf::<Config>::new(*id.committed_leader_id(), index));
+        let blank = |index| {
+            EntryOf::<Config>::new_blank(LogIdOf::<Config>::new(*id.committed_leader_id(), index))
+        };
         let entries: Vec<_> = (first..id.index).map(blank).chain([entry]).collect();
         let (sender, flushed) = Config::oneshot();
         self.log.append(entries, IOFlushed::signal(sender)).await?;
@@ -41,7 +47,9 @@ impl RaftStateMachine<Config> for AppendingMachine {
     type SnapshotData = SnapshotData;
     type SnapshotBuilder = SnapshotBuilder<TokioRuntime>;
 
-    async fn applied_state(&mut self) -> io::Result<(Option<LogIdOf<Config>>, StoredMembershipOf<Config>)> {
+    async fn applied_state(
+        &mut self,
+    ) -> io::Result<(Option<LogIdOf<Config>>, StoredMembershipOf<Config>)> {
         self.machine.applied_state().await
     }
 
@@ -62,11 +70,17 @@ impl RaftStateMachine<Config> for AppendingMachine {
         self.machine.get_snapshot_builder().await
     }
 
-    async fn install_snapshot(&mut self, meta: &SnapshotMetaOf<Config>, data: SnapshotData) -> io::Result<()> {
+    async fn install_snapshot(
+        &mut self,
+        meta: &SnapshotMetaOf<Config>,
+        data: SnapshotData,
+    ) -> io::Result<()> {
         self.machine.install_snapshot(meta, data).await
     }
 
-    async fn get_current_snapshot(&mut self) -> io::Result<Option<SnapshotOf<Config, SnapshotData>>> {
+    async fn get_current_snapshot(
+        &mut self,
+    ) -> io::Result<Option<SnapshotOf<Config, SnapshotData>>> {
         self.machine.get_current_snapshot().await
     }
 }
@@ -74,18 +88,33 @@ impl RaftStateMachine<Config> for AppendingMachine {
 struct InDirectories;
 
 fn node(path: &std::path::Path) -> Arc<Node> {
-    let store = Store::open(path, OpenOptions { create: true, ..OpenOptions::default() }).unwrap();
+    let store = Store::open(
+        path,
+        OpenOptions {
+            create: true,
+            ..OpenOptions::default()
+        },
+    )
+    .unwrap();
     Node::open(store, Arc::new(WorkerThread::new().unwrap())).unwrap()
 }
 
-impl StoreBuilder<Config, LogStore<TokioRuntime>, AppendingMachine, tempfile::TempDir> for InDirectories {
+impl StoreBuilder<Config, LogStore<TokioRuntime>, AppendingMachine, tempfile::TempDir>
+    for InDirectories
+{
     async fn build(
         &self,
-    ) -> Result<(tempfile::TempDir, LogStore<TokioRuntime>, AppendingMachine), StorageError<Config>> {
+    ) -> Result<(tempfile::TempDir, LogStore<TokioRuntime>, AppendingMachine), StorageError<Config>>
+    {
         let dir = tempfile::tempdir().unwrap();
-        let (one, other) = (node(&dir.path().join("log")), node(&dir.path().join("machine")));
-        let machine =
-            AppendingMachine { log: LogStore::new(other.clone()).unwrap(), machine: StateMachine::new(other) };
+        let (one, other) = (
+            node(&dir.path().join("log")),
+            node(&dir.path().join("machine")),
+        );
+        let machine = AppendingMachine {
+            log: LogStore::new(other.clone()).unwrap(),
+            machine: StateMachine::new(other),
+        };
         Ok((dir, LogStore::new(one).unwrap(), machine))
     }
 }

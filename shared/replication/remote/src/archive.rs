@@ -31,7 +31,11 @@ pub fn use_archive(store: &Store) {
     store.set_archive(|request, receive| {
         read(request, receive).map_err(|error| StoreError::Archive {
             oldest: request.oldest.0,
-            kind: if error.kind() == Kind::Interrupted && !is_interrupted() { Kind::Unavailable } else { error.kind() },
+            kind: if error.kind() == Kind::Interrupted && !is_interrupted() {
+                Kind::Unavailable
+            } else {
+                error.kind()
+            },
             reason: error.to_string(),
         })
     });
@@ -57,9 +61,15 @@ fn read(request: &ArchiveRequest<'_>, receive: Receiver<'_>) -> Result<(), Remot
         return Ok(receive(Archived::StartsAt(oldest, oldest_ms))?);
     };
     let should_continue = || !is_interrupted() && !bucket.is_silent_for(TIMEOUT);
-    let state = BucketState::read(&bucket, &should_continue)?.filter(|state| precedes(state, request));
-    let Some(mut state) = state else { return Ok(receive(Archived::StartsAt(oldest, oldest_ms))?) };
-    let is_whole = state.log().next().is_some_and(|piece| piece.segment == Version(1));
+    let state =
+        BucketState::read(&bucket, &should_continue)?.filter(|state| precedes(state, request));
+    let Some(mut state) = state else {
+        return Ok(receive(Archived::StartsAt(oldest, oldest_ms))?);
+    };
+    let is_whole = state
+        .log()
+        .next()
+        .is_some_and(|piece| piece.segment == Version(1));
     let checkpoints = &mut state.index.checkpoints;
     checkpoints.retain(|at| at.version < oldest);
     let fits = |at: &StoredCheckpoint| match request.wanted {
@@ -68,15 +78,28 @@ fn read(request: &ArchiveRequest<'_>, receive: Receiver<'_>) -> Result<(), Remot
         VersionRef::Tag(_) => false,
     };
     let later = checkpoints.split_off(checkpoints.iter().rposition(fits).map_or(0, |n| n + 1));
-    let (end, end_ms) = later.first().map_or((oldest, oldest_ms), |at| (at.version, at.time_ms));
+    let (end, end_ms) = later
+        .first()
+        .map_or((oldest, oldest_ms), |at| (at.version, at.time_ms));
     if checkpoints.is_empty() && !is_whole {
         return Ok(receive(Archived::StartsAt(end, end_ms))?);
     }
     with_scratch(&bucket, log.path(), &mut |path| {
         let key = log.keys().map(|keys| keys.choice().find()).transpose();
-        let key = key.map_err(|reason| StoreError::BadKey { path: log.path().to_owned(), reason })?.flatten();
-        download_span(&bucket, &state, path, end, key.as_ref(), &|_, _| should_continue())?;
-        let span = Log::open(restored_disk(bucket.clone(), false), path.to_owned(), key.as_ref());
+        let key = key
+            .map_err(|reason| StoreError::BadKey {
+                path: log.path().to_owned(),
+                reason,
+            })?
+            .flatten();
+        download_span(&bucket, &state, path, end, key.as_ref(), &|_, _| {
+            should_continue()
+        })?;
+        let span = Log::open(
+            restored_disk(bucket.clone(), false),
+            path.to_owned(),
+            key.as_ref(),
+        );
         Ok(receive(Archived::Span(Arc::new(span?)))?)
     })
 }
@@ -84,21 +107,36 @@ fn read(request: &ArchiveRequest<'_>, receive: Receiver<'_>) -> Result<(), Remot
 /// Returns the bucket from which a store was restored. The store must stay usable without it.
 fn reachable_source(store: &Path) -> Option<Arc<Bucket>> {
     let reach = |bucket: Arc<Bucket>| {
-        BucketState::read(&bucket, &|| !is_interrupted() && !bucket.is_silent_for(TIMEOUT)).and(Ok(bucket))
+        BucketState::read(&bucket, &|| {
+            !is_interrupted() && !bucket.is_silent_for(TIMEOUT)
+        })
+        .and(Ok(bucket))
     };
     let reached = origin::source(store).transpose()?.and_then(reach);
-    reached.inspect_err(|error| tracing::error!(%error, "cannot read the history from before the restore")).ok()
+    reached
+        .inspect_err(
+            |error| tracing::error!(%error, "cannot read the history from before the restore"),
+        )
+        .ok()
 }
 
 /// Returns true if the bucket's history leads to the store's oldest checkpoint. Another writer may
 /// have replaced it with one that has the same version numbers.
 fn precedes(state: &BucketState, request: &ArchiveRequest<'_>) -> bool {
     let writer = state.root.writer;
-    let is_own = request.remote.as_ref().is_some_and(|remote| WriterId(remote.writer).matches(writer))
+    let is_own = request
+        .remote
+        .as_ref()
+        .is_some_and(|remote| WriterId(remote.writer).matches(writer))
         || request.log.is_replica() && is_node(writer);
     state.root.store == request.log.id().0
         && state.root.end.version >= request.oldest.0
-        && (is_own || state.index.checkpoints.iter().any(|at| (at.version, at.time_ms) == request.oldest))
+        && (is_own
+            || state
+                .index
+                .checkpoints
+                .iter()
+                .any(|at| (at.version, at.time_ms) == request.oldest))
 }
 
 /// Calls `run` with an empty private directory, and removes that. Open files stay readable.
@@ -109,8 +147,10 @@ fn with_scratch(
 ) -> Result<(), RemoteError> {
     let disk = bucket.disk();
     let locked = |path: PathBuf| lock(disk, &path).map(|lock| (path, lock));
-    let (path, _lock) = locked(scratch_in(store)).or_else(|_| locked(scratch_beside(&replica_path(bucket, "")?)))?;
+    let (path, _lock) = locked(scratch_in(store))
+        .or_else(|_| locked(scratch_beside(&replica_path(bucket, "")?)))?;
     files::remove_directory(disk, &path)?;
-    disk.create_directory_for(&path, process_access().private()).map_err(io(&path, "create the directory"))?;
+    disk.create_directory_for(&path, process_access().private())
+        .map_err(io(&path, "create the directory"))?;
     run(&path).and(files::remove_directory(disk, &path))
 }

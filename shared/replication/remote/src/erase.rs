@@ -31,15 +31,20 @@ pub fn erase(
     should_continue: ShouldContinue<'_>,
 ) -> Result<(ErasurePlan, Vec<String>), RemoteError> {
     let mut plan = store.eraser(first).plan()?;
-    let bucket = store.upload_state().remote()?.as_ref().map(bucket_in_use).transpose()?;
+    let bucket = store
+        .upload_state()
+        .remote()?
+        .as_ref()
+        .map(bucket_in_use)
+        .transpose()?;
     if !dry_run {
         // Open snapshots of a partly restored store would lose their pages.
         fetch_rest(store.path(), &|_, _| should_continue())?;
         plan = match bucket {
             None => store.eraser(first).erase(should_continue)?,
-            Some(_) => {
-                with_uploader(store, should_continue, |uploader| erase_both(store, uploader, first, should_continue))?
-            }
+            Some(_) => with_uploader(store, should_continue, |uploader| {
+                erase_both(store, uploader, first, should_continue)
+            })?,
         };
         store.upload_state().clear_rebase_directory();
         remove_cache(&scratch_in(store.path()))?;
@@ -48,7 +53,9 @@ pub fn erase(
             remove_cache(&replica).and(remove_cache(&scratch_beside(&replica)))?;
         }
     }
-    let Some(bucket) = bucket else { return Ok((plan, Vec::new())) };
+    let Some(bucket) = bucket else {
+        return Ok((plan, Vec::new()));
+    };
     Ok((plan, histories::folders(&bucket, should_continue)?))
 }
 
@@ -61,24 +68,46 @@ fn erase_both(
     let (bucket, uploads) = (uploader.bucket().clone(), store.upload_state());
     // If this process is killed, uploads continue after the segment that the erasure splits.
     let end = store.log().end_segment(0)?;
-    store.log().publish_up_to(end.version, store.truncations())?;
+    store
+        .log()
+        .publish_up_to(end.version, store.truncations())?;
     uploader.flush(store, Version(0), should_continue)?;
     // Objects that appear later may belong to another writer.
     let objects = bucket.list(should_continue)?;
     // The store becomes the only source of the kept versions, so it must prune none of them. This
     // also invalidates the roots that other processes have cached.
-    uploads.set_progress(&UploadProgress { version: Version(0), ..uploads.progress()? })?;
+    uploads.set_progress(&UploadProgress {
+        version: Version(0),
+        ..uploads.progress()?
+    })?;
     let plan = store.eraser(first).erase(should_continue)?;
     uploader.start_generation(store, should_continue)?;
     let state = uploader.read_owned(should_continue)?;
-    let (LogPosition { version, segment, offset }, time_ms) = (state.root.end, state.root.time_ms);
-    uploads.set_progress(&UploadProgress { version, segment, offset, time_ms, ..uploads.progress()? })?;
+    let (
+        LogPosition {
+            version,
+            segment,
+            offset,
+        },
+        time_ms,
+    ) = (state.root.end, state.root.time_ms);
+    uploads.set_progress(&UploadProgress {
+        version,
+        segment,
+        offset,
+        time_ms,
+        ..uploads.progress()?
+    })?;
     let referenced = state.referenced();
-    let old = objects.iter().filter(|object| is_collectable(&object.name) && !referenced.contains(&object.name));
+    let old = objects
+        .iter()
+        .filter(|object| is_collectable(&object.name) && !referenced.contains(&object.name));
     for object in old.chain(histories::expired(&objects, plan.time_ms)) {
         bucket.delete(&object.name, should_continue)?;
     }
-    bucket.folder().map_or(Ok(()), |folder| folder.remove_unfinished())?;
+    bucket
+        .folder()
+        .map_or(Ok(()), |folder| folder.remove_unfinished())?;
     Ok(plan)
 }
 

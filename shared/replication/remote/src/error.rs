@@ -22,12 +22,20 @@ pub enum RemoteError {
     BadOptions { url: String, reason: String },
     /// The server rejected a request, or did not answer. `object` is set if a download has failed.
     #[error("{url}: {action} failed: {reason}")]
-    Storage { url: String, action: String, reason: String, kind: Kind, object: Option<String> },
+    Storage {
+        url: String,
+        action: String,
+        reason: String,
+        kind: Kind,
+        object: Option<String>,
+    },
     /// The bucket has no root under the prefix.
     #[error("{url} has no store: check the bucket and the prefix")]
     Empty { url: String },
     /// The prefix has no store that can be restored, but is not empty either.
-    #[error("{url} has no store, but has other objects such as {object}: check the prefix, or choose an empty one")]
+    #[error(
+        "{url} has no store, but has other objects such as {object}: check the prefix, or choose an empty one"
+    )]
     NotEmpty { url: String, object: String },
     /// The prefix has a store, but something that its newest version needs is missing, or the
     /// restore cannot write to its target.
@@ -42,13 +50,19 @@ pub enum RemoteError {
          history to check. Restore from the prefix, or replace its history with `maniac backup --replace` or \
          maniac_remote(url, options, 'replace')"
     )]
-    Diverged { url: String, remote_version: Version },
+    Diverged {
+        url: String,
+        remote_version: Version,
+    },
     /// Another copy of the store has become the bucket's writer.
     #[error(
         "another copy of this store has taken over {url} (at version {remote_version}), so uploads from this copy have stopped; \
          maniac_remote('{url}') takes it back if this copy has all of the bucket's commits"
     )]
-    Fenced { url: String, remote_version: Version },
+    Fenced {
+        url: String,
+        remote_version: Version,
+    },
     /// A service with another copy of the store holds the lease.
     #[error("{holder} holds the lease of {url}: stop that instance, or choose another prefix")]
     Leased { url: String, holder: String },
@@ -57,25 +71,50 @@ pub enum RemoteError {
     ConcurrentUpload { url: String },
     /// An object is missing or corrupt.
     #[error("{url}/{object} is corrupt: {reason}")]
-    Corrupt { url: String, object: String, reason: String },
+    Corrupt {
+        url: String,
+        object: String,
+        reason: String,
+    },
     /// An upload has found a file of the store itself corrupt or unreadable.
     #[error("the local store cannot be uploaded: {reason}")]
     CorruptStore { reason: String },
     /// Objects are lost, but an older version can still be restored.
     #[error("{cause}. Version {newest_intact} is the newest restorable version: restore that one")]
-    Incomplete { cause: Box<RemoteError>, newest_intact: Version },
+    Incomplete {
+        cause: Box<RemoteError>,
+        newest_intact: Version,
+    },
     /// The bucket needs another version of Maniac.
-    #[error("{url} has format {found}, and this Maniac reads format {supported}: use the version that wrote it")]
-    OtherFormat { url: String, found: u32, supported: u32 },
+    #[error(
+        "{url} has format {found}, and this Maniac reads format {supported}: use the version that wrote it"
+    )]
+    OtherFormat {
+        url: String,
+        found: u32,
+        supported: u32,
+    },
     /// The bucket does not cover the requested version or time.
-    #[error("{url} has nothing at {asked}: its history spans from version {oldest} to version {newest}")]
-    OutOfRange { url: String, asked: String, oldest: Version, newest: Version },
+    #[error(
+        "{url} has nothing at {asked}: its history spans from version {oldest} to version {newest}"
+    )]
+    OutOfRange {
+        url: String,
+        asked: String,
+        oldest: Version,
+        newest: Version,
+    },
     /// Uploads cannot proceed. The reason may have been recorded by another process.
     #[error("{reason}")]
     Refused { reason: String },
     /// A version did not reach the bucket in time. It may still be uploaded later.
     #[error("{url} has versions up to {remote_version}, but not version {wanted}: {reason}")]
-    NotUploaded { url: String, remote_version: Version, wanted: Version, reason: String },
+    NotUploaded {
+        url: String,
+        remote_version: Version,
+        wanted: Version,
+        reason: String,
+    },
     /// The caller cancelled the operation.
     #[error("{what} was interrupted")]
     Interrupted { what: &'static str },
@@ -85,15 +124,30 @@ pub enum RemoteError {
 }
 
 impl RemoteError {
-    pub(crate) fn storage(url: &str, action: &str, kind: Kind, reason: impl ToString) -> RemoteError {
-        RemoteError::Storage { url: url.into(), action: action.into(), reason: reason.to_string(), kind, object: None }
+    pub(crate) fn storage(
+        url: &str,
+        action: &str,
+        kind: Kind,
+        reason: impl ToString,
+    ) -> RemoteError {
+        RemoteError::Storage {
+            url: url.into(),
+            action: action.into(),
+            reason: reason.to_string(),
+            kind,
+            object: None,
+        }
     }
 
     /// Returns true if the error reports the named object as missing or corrupt.
     pub(crate) fn is_loss_of(&self, name: &str) -> bool {
         match self {
             RemoteError::Corrupt { object, .. } => object == name,
-            RemoteError::Storage { object: Some(object), kind: Kind::NotFound | Kind::Corrupt, .. } => object == name,
+            RemoteError::Storage {
+                object: Some(object),
+                kind: Kind::NotFound | Kind::Corrupt,
+                ..
+            } => object == name,
             _ => false,
         }
     }
@@ -102,9 +156,15 @@ impl RemoteError {
     pub(crate) fn is_local_loss(&self) -> bool {
         const EIO: i32 = 5;
         match self {
-            RemoteError::Store(StoreError::Log(LogError::Io { source, action: "open" | "read", .. })) => {
-                matches!(source.kind(), ErrorKind::NotFound | ErrorKind::UnexpectedEof)
-                    || source.raw_os_error() == Some(EIO)
+            RemoteError::Store(StoreError::Log(LogError::Io {
+                source,
+                action: "open" | "read",
+                ..
+            })) => {
+                matches!(
+                    source.kind(),
+                    ErrorKind::NotFound | ErrorKind::UnexpectedEof
+                ) || source.raw_os_error() == Some(EIO)
             }
             RemoteError::Store(StoreError::Log(LogError::NotAStore { .. })) => true,
             RemoteError::Store(error) => error.kind() == Kind::Corrupt,
@@ -114,7 +174,8 @@ impl RemoteError {
 
     /// Returns true if the operating system has refused a local path.
     fn is_inaccessible_path(&self) -> bool {
-        let cause = std::error::Error::source(self).and_then(|cause| cause.downcast_ref::<std::io::Error>());
+        let cause = std::error::Error::source(self)
+            .and_then(|cause| cause.downcast_ref::<std::io::Error>());
         cause.is_some_and(|cause| cause.kind() != ErrorKind::NotFound)
     }
 
@@ -127,14 +188,14 @@ impl RemoteError {
             RemoteError::Unrestorable(cause) if cause.is_inaccessible_path() => Kind::Unavailable,
             RemoteError::Unrestorable(_) => Kind::Corrupt,
             RemoteError::Empty { .. } | RemoteError::OutOfRange { .. } => Kind::NotFound,
-            RemoteError::Corrupt { .. } | RemoteError::CorruptStore { .. } | RemoteError::Incomplete { .. } => {
-                Kind::Corrupt
-            }
+            RemoteError::Corrupt { .. }
+            | RemoteError::CorruptStore { .. }
+            | RemoteError::Incomplete { .. } => Kind::Corrupt,
             RemoteError::OtherFormat { .. } => Kind::NewerFormat,
             RemoteError::Interrupted { .. } => Kind::Interrupted,
-            RemoteError::ConcurrentUpload { .. } | RemoteError::Leased { .. } | RemoteError::NotUploaded { .. } => {
-                Kind::Busy
-            }
+            RemoteError::ConcurrentUpload { .. }
+            | RemoteError::Leased { .. }
+            | RemoteError::NotUploaded { .. } => Kind::Busy,
             RemoteError::BadUrl { .. }
             | RemoteError::BadOptions { .. }
             | RemoteError::AnotherStore { .. }
@@ -155,7 +216,14 @@ impl From<LogError> for RemoteError {
 /// Returns a function that adds the path and the action to an I/O error.
 pub fn io(path: &Path, action: &'static str) -> impl FnOnce(std::io::Error) -> RemoteError + use<> {
     let path = path.to_owned();
-    move |source| StoreError::from(LogError::Io { path, action, source }).into()
+    move |source| {
+        StoreError::from(LogError::Io {
+            path,
+            action,
+            source,
+        })
+        .into()
+    }
 }
 
 /// The codes with which servers say that the bucket itself does not exist.
@@ -166,21 +234,45 @@ const REMEDIES: [(&[&str], &str); 9] = [
     (NO_BUCKET, "Create the bucket, or correct its name"),
     (&["RequestTimeTooSkewed"], "Correct this machine's clock"),
     (&["ExpiredToken"], "Renew the credentials"),
-    (&["InvalidAccessKeyId", "SignatureDoesNotMatch", "401 Unauthorized"], "Correct the credentials"),
-    (&["AuthorizationHeaderMalformed", "incorrectly configured region"], "Set the bucket's region"),
-    (&["403 Forbidden"], "Allow these credentials to read, write and list the prefix"),
+    (
+        &[
+            "InvalidAccessKeyId",
+            "SignatureDoesNotMatch",
+            "401 Unauthorized",
+        ],
+        "Correct the credentials",
+    ),
+    (
+        &[
+            "AuthorizationHeaderMalformed",
+            "incorrectly configured region",
+        ],
+        "Set the bucket's region",
+    ),
+    (
+        &["403 Forbidden"],
+        "Allow these credentials to read, write and list the prefix",
+    ),
     (
         &["peer certificate"],
         "Check the server's name, and install its CA or name that in AWS_CA_BUNDLE or SSL_CERT_FILE",
     ),
-    (&["//169.254.169.254/"], "Set credentials, because this machine has no role"),
-    (&["error sending request"], "Check the endpoint, the server and the network"),
+    (
+        &["//169.254.169.254/"],
+        "Set credentials, because this machine has no role",
+    ),
+    (
+        &["error sending request"],
+        "Check the endpoint, the server and the network",
+    ),
 ];
 
 /// Returns true if the bucket itself does not exist, which servers report like a missing object.
 pub fn lacks_bucket(error: &object_store::Error) -> bool {
     let text = error.to_string();
-    NO_BUCKET.iter().any(|code| text.contains(&format!("<Code>{code}<")))
+    NO_BUCKET
+        .iter()
+        .any(|code| text.contains(&format!("<Code>{code}<")))
 }
 
 /// The message for the HTTP status 501.
@@ -189,19 +281,31 @@ pub const NOT_IMPLEMENTED: &str = "501 Not Implemented";
 /// Returns true if the server does not implement a request, so that a retry cannot succeed.
 pub fn is_unsupported(error: &object_store::Error) -> bool {
     let text = error.to_string();
-    let signs = [NOT_IMPLEMENTED, "<Code>NotImplemented<", "405 Method Not Allowed", "non-partial response"];
+    let signs = [
+        NOT_IMPLEMENTED,
+        "<Code>NotImplemented<",
+        "405 Method Not Allowed",
+        "non-partial response",
+    ];
     signs.iter().any(|sign| text.contains(sign))
 }
 
 /// Returns the cause of a failed request and its remedy, without passwords, signatures and tokens.
 pub fn reason(error: &object_store::Error) -> String {
     let mut text = error.to_string();
-    let cause = std::iter::successors(std::error::Error::source(error), |error| error.source()).last();
-    if let Some(cause) = cause.map(ToString::to_string).filter(|cause| !text.contains(cause)) {
+    let cause =
+        std::iter::successors(std::error::Error::source(error), |error| error.source()).last();
+    if let Some(cause) = cause
+        .map(ToString::to_string)
+        .filter(|cause| !text.contains(cause))
+    {
         text = format!("{text}: {cause}");
     }
     let text = maniac_base::redact(&without_secrets(&text));
-    match REMEDIES.iter().find(|(signs, _)| signs.iter().any(|sign| text.contains(sign))) {
+    match REMEDIES
+        .iter()
+        .find(|(signs, _)| signs.iter().any(|sign| text.contains(sign)))
+    {
         Some((_, remedy)) => format!("{}. {remedy}", text.trim_end_matches(['.', ':'])),
         None => text,
     }
@@ -216,14 +320,35 @@ pub fn public_url(url: &str) -> String {
 
 fn without_secrets(text: &str) -> String {
     // Only `Code` and `Message` are kept: other elements echo tokens and signed headers.
-    let (words, answer) = text.split_at(text.find("<?xml").or(text.find("<Error")).unwrap_or(text.len()));
-    let element = |name: &str| Some(answer.split_once(&format!("<{name}>"))?.1.split_once('<')?.0);
-    let said = [element("Code"), element("Message")].into_iter().flatten().collect::<Vec<_>>().join(": ");
+    let (words, answer) = text.split_at(
+        text.find("<?xml")
+            .or(text.find("<Error"))
+            .unwrap_or(text.len()),
+    );
+    let element = |name: &str| {
+        Some(
+            answer
+                .split_once(&format!("<{name}>"))?
+                .1
+                .split_once('<')?
+                .0,
+        )
+    };
+    let said = [element("Code"), element("Message")]
+        .into_iter()
+        .flatten()
+        .collect::<Vec<_>>()
+        .join(": ");
     let word = |word: &str| match word.contains("://") {
         true => public_url(word),
         false => word.split('?').next().unwrap_or_default().to_owned(),
     };
-    words.split_whitespace().chain(said.split_whitespace()).map(word).collect::<Vec<_>>().join(" ")
+    words
+        .split_whitespace()
+        .chain(said.split_whitespace())
+        .map(word)
+        .collect::<Vec<_>>()
+        .join(" ")
 }
 
 #[cfg(test)]
@@ -235,8 +360,7 @@ mod tests {
         let text = "Error performing PUT http://me:hunter2@host/b/root?sig=hunter2 in 2ms - 400 Bad Request: \
                     <?xml version=\"1.0\"?>\n<Error><Code>ExpiredToken</Code><Message>It has expired.</Message>\
                     <Token-0>hunter2</Token-0></Error>";
-        let expected =
-            "Error performing PUT http://host/b/root in 2ms - 400 Bad Request: ExpiredToken: It has expired.";
+        let expected = "Error performing PUT http://host/b/root in 2ms - 400 Bad Request: ExpiredToken: It has expired.";
         assert_eq!(without_secrets(text), expected);
     }
 }

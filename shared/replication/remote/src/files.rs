@@ -19,12 +19,18 @@ pub fn host_disk() -> Arc<dyn Disk> {
 }
 
 pub fn create_directories(disk: &dyn Disk, path: &Path) -> Result<(), RemoteError> {
-    disk.create_directories(path).map_err(io(path, "create the directory"))
+    disk.create_directories(path)
+        .map_err(io(path, "create the directory"))
 }
 
 /// Returns the full paths of a directory's entries.
 pub fn list(disk: &dyn Disk, directory: &Path) -> Result<Vec<PathBuf>, RemoteError> {
-    Ok(disk.list(directory).map_err(io(directory, "list"))?.iter().map(|name| directory.join(name)).collect())
+    Ok(disk
+        .list(directory)
+        .map_err(io(directory, "list"))?
+        .iter()
+        .map(|name| directory.join(name))
+        .collect())
 }
 
 /// Removes a file if it exists.
@@ -48,13 +54,17 @@ pub fn read_text(disk: &dyn Disk, path: &Path) -> std::io::Result<String> {
 
 /// Overwrites a file in place, without fsync.
 pub fn write(disk: &dyn Disk, path: &Path, bytes: &[u8]) -> Result<(), RemoteError> {
-    disk.open(path, Open::Replace).and_then(|file| file.write_all_at(bytes, 0)).map_err(io(path, "write"))
+    disk.open(path, Open::Replace)
+        .and_then(|file| file.write_all_at(bytes, 0))
+        .map_err(io(path, "write"))
 }
 
 /// Overwrites a file in place, and syncs its contents.
 pub fn write_synced(disk: &dyn Disk, path: &Path, bytes: &[u8]) -> Result<(), RemoteError> {
     let file = disk.open(path, Open::Replace).map_err(io(path, "write"))?;
-    file.write_all_at(bytes, 0).and_then(|()| file.sync_all()).map_err(io(path, "write"))
+    file.write_all_at(bytes, 0)
+        .and_then(|()| file.sync_all())
+        .map_err(io(path, "write"))
 }
 
 pub fn ignore_missing(result: std::io::Result<()>) -> std::io::Result<()> {
@@ -65,7 +75,10 @@ pub fn ignore_missing(result: std::io::Result<()>) -> std::io::Result<()> {
 }
 
 /// Returns the checksum of the first `length` bytes that `read` supplies by offset.
-pub fn checksum_of<E>(length: u64, read: impl Fn(u64, &mut [u8]) -> Result<(), E>) -> Result<u64, E> {
+pub fn checksum_of<E>(
+    length: u64,
+    read: impl Fn(u64, &mut [u8]) -> Result<(), E>,
+) -> Result<u64, E> {
     let mut sum = Checksum::default();
     let mut buffer = vec![0; READ_BYTES.min(length as usize)];
     for at in (0..length).step_by(READ_BYTES) {

@@ -12,7 +12,9 @@ use std::sync::atomic::Ordering::SeqCst;
 use maniac_base::{BranchId, PageNo, PageSource, Version, checksum};
 use maniac_disk::sim::{Chances, Last, Sim, World, each_seed};
 use maniac_disk::{Disk, Open};
-use maniac_store::{Commit, Durability, Limits, OpenOptions, Payload, Store, StoreError, Transaction, VersionRef};
+use maniac_store::{
+    Commit, Durability, Limits, OpenOptions, Payload, Store, StoreError, Transaction, VersionRef,
+};
 use tracing::span;
 
 use crate::RemoteError;
@@ -35,7 +37,9 @@ const BRANCHING: Version = Version(13);
 
 /// Returns the incompressible page that a version writes.
 fn page(version: u64) -> Vec<u8> {
-    (0..64).flat_map(|word| checksum(&(version << 8 | word).to_le_bytes()).to_le_bytes()).collect()
+    (0..64)
+        .flat_map(|word| checksum(&(version << 8 | word).to_le_bytes()).to_le_bytes())
+        .collect()
 }
 
 fn page_number(version: u64) -> PageNo {
@@ -45,11 +49,24 @@ fn page_number(version: u64) -> PageNo {
 fn commit(store: &Arc<Store>, version: Version) {
     let mut lock = store.write_lock(BranchId::MAIN).unwrap();
     lock.acquire().unwrap();
-    let mut transaction = Transaction::new(store.appender().snapshot_to_write(BranchId::MAIN).unwrap());
-    transaction.write(page_number(version.0), &page(version.0)).unwrap();
+    let mut transaction =
+        Transaction::new(store.appender().snapshot_to_write(BranchId::MAIN).unwrap());
+    transaction
+        .write(page_number(version.0), &page(version.0))
+        .unwrap();
     let (changed, payload) = (transaction.changed().unwrap(), Payload::default());
-    let commit = Commit { transaction: &transaction, lock: &lock, changed: &changed, payload: &payload };
-    assert_eq!(store.commit(&[commit], Durability::Normal, &mut |_, _| ()).unwrap()[0], version);
+    let commit = Commit {
+        transaction: &transaction,
+        lock: &lock,
+        changed: &changed,
+        payload: &payload,
+    };
+    assert_eq!(
+        store
+            .commit(&[commit], Durability::Normal, &mut |_, _| ())
+            .unwrap()[0],
+        version
+    );
 }
 
 fn assert_pages(store: &Arc<Store>, branch: &str, version: Version) {
@@ -57,8 +74,13 @@ fn assert_pages(store: &Arc<Store>, branch: &str, version: Version) {
     let snapshot = store.snapshot(branch.id, branch.head).unwrap();
     assert_eq!(u64::from(snapshot.page_count()), version.0.min(PAGES));
     for number in (1..=snapshot.page_count()).map(PageNo) {
-        let writer = (1..=version.0).rfind(|writer| *writer != BRANCHING.0 && page_number(*writer) == number);
-        assert_eq!(snapshot.page(number).unwrap(), page(writer.unwrap()), "{number:?} at {version}");
+        let writer = (1..=version.0)
+            .rfind(|writer| *writer != BRANCHING.0 && page_number(*writer) == number);
+        assert_eq!(
+            snapshot.page(number).unwrap(),
+            page(writer.unwrap()),
+            "{number:?} at {version}"
+        );
     }
 }
 
@@ -72,7 +94,11 @@ struct Machine {
 impl Machine {
     fn new(seed: u64, url: &str) -> Machine {
         let world = World::new(seed);
-        Machine { disk: Sim::process(&world, 0), world, url: url.to_owned() }
+        Machine {
+            disk: Sim::process(&world, 0),
+            world,
+            url: url.to_owned(),
+        }
     }
 
     fn bucket(&self) -> Bucket {
@@ -82,15 +108,22 @@ impl Machine {
     /// Runs `work` without a fault, and returns the number of its disk calls.
     fn count_calls(&self, work: impl FnOnce(&Machine) + Send) -> u64 {
         let before = self.world.calls();
-        self.world.run(Chances::default(), vec![Box::new(|_| work(self))]);
+        self.world
+            .run(Chances::default(), vec![Box::new(|_| work(self))]);
         self.world.calls() - before
     }
 
     /// Runs `work` and crashes at one of its first `calls` disk calls, or right after it.
     fn crash(&self, calls: u64, work: impl FnOnce() + Send) {
-        let last = if self.world.below(4) == 0 { Last::OfProcess } else { Last::OfMachine };
-        let chances =
-            Chances { last_call: Some((1 + self.world.below(calls + calls / 8), last)), ..Chances::default() };
+        let last = if self.world.below(4) == 0 {
+            Last::OfProcess
+        } else {
+            Last::OfMachine
+        };
+        let chances = Chances {
+            last_call: Some((1 + self.world.below(calls + calls / 8), last)),
+            ..Chances::default()
+        };
         let process = |_| {
             work();
             loop {
@@ -101,8 +134,16 @@ impl Machine {
     }
 
     fn source(&self) -> Arc<Store> {
-        let limits = Limits { segment_bytes: 2_000, transaction_bytes: 1, ..Limits::default() };
-        let options = OpenOptions { create: true, limits, ..OpenOptions::default() };
+        let limits = Limits {
+            segment_bytes: 2_000,
+            transaction_bytes: 1,
+            ..Limits::default()
+        };
+        let options = OpenOptions {
+            create: true,
+            limits,
+            ..OpenOptions::default()
+        };
         Store::open_on(self.disk.clone(), Path::new(SOURCE), options).unwrap()
     }
 
@@ -121,8 +162,14 @@ impl Machine {
             match store.head().next() {
                 version if version > LAST => return,
                 // A killed process may have written this entry without making it visible.
-                BRANCHING => match store.refs().create_branch("old", "main", Some(VersionRef::Version(Version(2)))) {
-                    Ok(_) | Err(StoreError::BranchExists { .. }) => assert_eq!(store.refresh().unwrap(), BRANCHING),
+                BRANCHING => match store.refs().create_branch(
+                    "old",
+                    "main",
+                    Some(VersionRef::Version(Version(2))),
+                ) {
+                    Ok(_) | Err(StoreError::BranchExists { .. }) => {
+                        assert_eq!(store.refresh().unwrap(), BRANCHING)
+                    }
                     Err(error) => panic!("{error}"),
                 },
                 version => commit(&store, version),
@@ -138,7 +185,14 @@ impl Machine {
 
     fn restore(&self, at: Option<Version>, fetch: FetchMode) -> Result<Version, RemoteError> {
         let at = at.map(VersionRef::Version);
-        restore_from(&Arc::new(self.bucket()), Path::new(TARGET), at.as_ref(), fetch, false, &|_, _| true)
+        restore_from(
+            &Arc::new(self.bucket()),
+            Path::new(TARGET),
+            at.as_ref(),
+            fetch,
+            false,
+            &|_, _| true,
+        )
     }
 
     fn has_target(&self) -> bool {
@@ -161,8 +215,15 @@ fn assert_restored(disk: Arc<dyn Disk>, version: Version) {
 fn restorable_version(url: &str) -> Version {
     let machine = Machine::new(0, url);
     match machine.restore(None, FetchMode::Now) {
-        Err(RemoteError::Empty { .. } | RemoteError::OutOfRange { newest: Version(0), .. }) => Version(0),
-        restored => restored.inspect(|version| assert_restored(machine.disk, *version)).unwrap(),
+        Err(
+            RemoteError::Empty { .. }
+            | RemoteError::OutOfRange {
+                newest: Version(0), ..
+            },
+        ) => Version(0),
+        restored => restored
+            .inspect(|version| assert_restored(machine.disk, *version))
+            .unwrap(),
     }
 }
 
@@ -170,14 +231,23 @@ fn restorable_version(url: &str) -> Version {
 fn fill_bucket(url: &str) -> u64 {
     let machine = Machine::new(0, url);
     let calls = machine.count_calls(|machine| machine.run_workload(&mut Version(0)));
-    let index = BucketState::read(&machine.bucket(), &|| true).unwrap().unwrap().index;
-    assert!(index.checkpoints.len() > 1 && index.pieces.len() > 1, "the workload must cover both kinds of object");
+    let index = BucketState::read(&machine.bucket(), &|| true)
+        .unwrap()
+        .unwrap()
+        .index;
+    assert!(
+        index.checkpoints.len() > 1 && index.pieces.len() > 1,
+        "the workload must cover both kinds of object"
+    );
     calls
 }
 
 /// Asserts that the seeds reached `count` distinct outcomes, unless only a few were replayed.
 fn assert_outcomes(outcomes: &[u64], count: usize) {
-    assert!(outcomes.len() < 100 || BTreeSet::from_iter(outcomes).len() >= count, "{outcomes:?}");
+    assert!(
+        outcomes.len() < 100 || BTreeSet::from_iter(outcomes).len() >= count,
+        "{outcomes:?}"
+    );
 }
 
 #[test]
@@ -190,10 +260,16 @@ fn a_crashed_upload_leaves_a_prefix_and_resumes() {
         for calls in [calls, calls / 4] {
             machine.crash(calls, || machine.run_workload(&mut acknowledged));
             let version = restorable_version(&machine.url);
-            assert!(version >= acknowledged.max(uploaded), "the bucket went back to {version}");
+            assert!(
+                version >= acknowledged.max(uploaded),
+                "the bucket went back to {version}"
+            );
             uploaded = version;
         }
-        assert!(uploaded <= machine.source().head(), "the bucket has commits that the store lost");
+        assert!(
+            uploaded <= machine.source().head(),
+            "the bucket has commits that the store lost"
+        );
         machine.count_calls(|machine| machine.run_workload(&mut acknowledged));
         assert_eq!(restorable_version(&machine.url), LAST);
         uploaded.0
@@ -210,8 +286,13 @@ fn compact(machine: &Machine) -> usize {
     while uploader.has_compaction_due(&store) {
         uploader.compact(&store, end.version, &|| true).unwrap();
     }
-    let state = BucketState::read(&machine.bucket(), &|| true).unwrap().unwrap();
-    state.pieces().filter(|stored| stored.compressed_bytes.is_some()).count()
+    let state = BucketState::read(&machine.bucket(), &|| true)
+        .unwrap()
+        .unwrap();
+    state
+        .pieces()
+        .filter(|stored| stored.compressed_bytes.is_some())
+        .count()
 }
 
 #[test]
@@ -231,30 +312,45 @@ fn a_crashed_compaction_keeps_every_version() {
         assert_eq!(restorable_version(&machine.url), LAST);
         machine.count_calls(|machine| assert_eq!(compact(machine), segments));
         let (other, version) = (Machine::new(seed, &machine.url), Version(1 + seed % LAST.0));
-        assert_eq!(other.restore(Some(version), FetchMode::Now).unwrap(), version);
+        assert_eq!(
+            other.restore(Some(version), FetchMode::Now).unwrap(),
+            version
+        );
         assert_restored(other.disk, version);
         compacted.is_some().into()
     });
-    assert!(outcomes.len() < 20 || outcomes.contains(&0), "no compaction was interrupted");
+    assert!(
+        outcomes.len() < 20 || outcomes.contains(&0),
+        "no compaction was interrupted"
+    );
 }
 
 #[test]
 fn a_crashed_restore_is_complete_or_absent() {
     let url = "memory:///restore";
     fill_bucket(url);
-    let calls = Machine::new(0, url).count_calls(|machine| _ = machine.restore(None, FetchMode::Now).unwrap());
+    let calls = Machine::new(0, url)
+        .count_calls(|machine| _ = machine.restore(None, FetchMode::Now).unwrap());
     let outcomes = each_seed("restore", 200, |seed| {
         let machine = Machine::new(seed, url);
         let pick = || Version(1 + machine.world.below(2 * LAST.0)).min(LAST);
         let (mut version, mut is_acknowledged) = (pick(), false);
         // A crash on a download thread reaches the caller as an error.
-        machine.crash(calls, || is_acknowledged = machine.restore(Some(version), FetchMode::Now).is_ok());
+        machine.crash(calls, || {
+            is_acknowledged = machine.restore(Some(version), FetchMode::Now).is_ok()
+        });
         let is_complete = machine.has_target();
-        assert!(is_complete || !is_acknowledged, "a finished restore was lost");
+        assert!(
+            is_complete || !is_acknowledged,
+            "a finished restore was lost"
+        );
         if !is_complete {
             // The retry reuses the staging directory, possibly for another version.
             version = pick();
-            assert_eq!(machine.restore(Some(version), FetchMode::Now).unwrap(), version);
+            assert_eq!(
+                machine.restore(Some(version), FetchMode::Now).unwrap(),
+                version
+            );
         }
         assert_restored(machine.disk, version);
         is_complete.into()
@@ -312,7 +408,10 @@ impl tracing::Subscriber for PanickingLog {
         metadata.is_event() && *metadata.level() == tracing::Level::INFO
     }
     fn event(&self, _: &tracing::Event<'_>) {
-        assert!(std::thread::current().name() != Some("maniac-upload") || !PANICS.load(SeqCst), "injected");
+        assert!(
+            std::thread::current().name() != Some("maniac-upload") || !PANICS.load(SeqCst),
+            "injected"
+        );
     }
     fn new_span(&self, _: &span::Attributes<'_>) -> span::Id {
         unreachable!("spans are disabled")
@@ -327,16 +426,40 @@ impl tracing::Subscriber for PanickingLog {
 #[test]
 fn an_upload_that_panics_is_reported_and_starts_again() {
     tracing::subscriber::set_global_default(PanickingLog).unwrap();
-    let (directory, options) = (tempfile::tempdir().unwrap(), OpenOptions { create: true, ..OpenOptions::default() });
-    let store = Store::open_on(files::host_disk(), &directory.path().join("s.maniac"), options).unwrap();
+    let (directory, options) = (
+        tempfile::tempdir().unwrap(),
+        OpenOptions {
+            create: true,
+            ..OpenOptions::default()
+        },
+    );
+    let store = Store::open_on(
+        files::host_disk(),
+        &directory.path().join("s.maniac"),
+        options,
+    )
+    .unwrap();
     commit(&store, Version(1));
-    crate::connect(&store, &format!("file://{}/bucket", directory.path().display()), "", false, &|| true).unwrap();
-    let (error, timeout) = (|| store.upload_state().progress().unwrap().error, std::time::Duration::from_secs(60));
+    crate::connect(
+        &store,
+        &format!("file://{}/bucket", directory.path().display()),
+        "",
+        false,
+        &|| true,
+    )
+    .unwrap();
+    let (error, timeout) = (
+        || store.upload_state().progress().unwrap().error,
+        std::time::Duration::from_secs(60),
+    );
     assert!(crate::wait(&store, Version(1), timeout, &|| error().is_none()).is_err());
     assert!(error().unwrap().contains("\"maniac-upload\" has panicked"));
     assert!(store.status().unwrap().thread_error.is_some());
     PANICS.store(false, SeqCst);
-    assert_eq!(crate::wait(&store, Version(1), timeout, &|| true).unwrap(), Version(1));
+    assert_eq!(
+        crate::wait(&store, Version(1), timeout, &|| true).unwrap(),
+        Version(1)
+    );
     assert_eq!(error(), None);
 }
 
@@ -344,11 +467,19 @@ fn an_upload_that_panics_is_reported_and_starts_again() {
 fn commit_bulk(store: &Arc<Store>, count: u64) -> Version {
     let mut lock = store.write_lock(BranchId::MAIN).unwrap();
     lock.acquire().unwrap();
-    let mut transaction = Transaction::new(store.appender().snapshot_to_write(BranchId::MAIN).unwrap());
+    let mut transaction =
+        Transaction::new(store.appender().snapshot_to_write(BranchId::MAIN).unwrap());
     (1..=PAGES).for_each(|no| transaction.write(page_number(no), &page(count)).unwrap());
     let (changed, payload) = (transaction.changed().unwrap(), Payload::default());
-    let commit = Commit { transaction: &transaction, lock: &lock, changed: &changed, payload: &payload };
-    store.commit(&[commit], Durability::Normal, &mut |_, _| ()).unwrap()[0]
+    let commit = Commit {
+        transaction: &transaction,
+        lock: &lock,
+        changed: &changed,
+        payload: &payload,
+    };
+    store
+        .commit(&[commit], Durability::Normal, &mut |_, _| ())
+        .unwrap()[0]
 }
 
 /// Restores a version, and returns the count of `commit_bulk` that a branch has.
@@ -357,8 +488,12 @@ fn restored_count(url: &str, at: Option<Version>, branch: &str) -> Result<u64, R
     machine.restore(at, FetchMode::Now)?;
     let store = Store::open_on(machine.disk, Path::new(TARGET), OpenOptions::default()).unwrap();
     assert_eq!(store.fsck().check().unwrap(), []);
-    let (_, snapshot) = store.newest_snapshot(store.refs().branch(branch).unwrap().id).unwrap();
-    let has = |count: &u64| (1..=snapshot.page_count()).all(|no| snapshot.page(PageNo(no)).unwrap() == page(*count));
+    let (_, snapshot) = store
+        .newest_snapshot(store.refs().branch(branch).unwrap().id)
+        .unwrap();
+    let has = |count: &u64| {
+        (1..=snapshot.page_count()).all(|no| snapshot.page(PageNo(no)).unwrap() == page(*count))
+    };
     Ok((0..9).find(has).expect("the pages are those of one commit"))
 }
 
@@ -381,7 +516,12 @@ fn bulk_transactions_are_published_with_their_packs() {
         let (machine, mut uploaded) = (Machine::new(seed, &format!("memory:///bulk-{seed}")), 0);
         machine.crash(calls, || workload(&machine, &mut Vec::new(), &mut uploaded));
         let count = match restored_count(&machine.url, None, "main") {
-            Err(RemoteError::Empty { .. } | RemoteError::OutOfRange { newest: Version(0), .. }) => 0,
+            Err(
+                RemoteError::Empty { .. }
+                | RemoteError::OutOfRange {
+                    newest: Version(0), ..
+                },
+            ) => 0,
             count => count.unwrap(),
         };
         assert!(count >= uploaded);
@@ -391,19 +531,41 @@ fn bulk_transactions_are_published_with_their_packs() {
 
     // The version of this branch needs an old checkpoint, and those of all later bulk transactions.
     let store = first.source();
-    store.refs().create_branch("old", "main", Some(VersionRef::Version(versions[0]))).unwrap();
+    store
+        .refs()
+        .create_branch("old", "main", Some(VersionRef::Version(versions[0])))
+        .unwrap();
     let branching = store.head();
-    store.refs().create_tag("later", BranchId::MAIN, None).unwrap();
+    store
+        .refs()
+        .create_tag("later", BranchId::MAIN, None)
+        .unwrap();
     finish_on(&first.disk, &store).unwrap();
-    assert_eq!(restored_count(&first.url, Some(branching), "old").unwrap(), 1);
+    assert_eq!(
+        restored_count(&first.url, Some(branching), "old").unwrap(),
+        1
+    );
     for (version, count) in versions.iter().zip(1..) {
-        assert_eq!(restored_count(&first.url, Some(*version), "main").unwrap(), count);
+        assert_eq!(
+            restored_count(&first.url, Some(*version), "main").unwrap(),
+            count
+        );
     }
 
     // The log cannot replace a lost bulk checkpoint.
-    let checkpoints = BucketState::read(&first.bucket(), &|| true).unwrap().unwrap().index.checkpoints;
-    let lost = checkpoints.iter().rfind(|at| at.version < versions[3]).unwrap();
+    let checkpoints = BucketState::read(&first.bucket(), &|| true)
+        .unwrap()
+        .unwrap()
+        .index
+        .checkpoints;
+    let lost = checkpoints
+        .iter()
+        .rfind(|at| at.version < versions[3])
+        .unwrap();
     first.bucket().delete(&lost.name(), &|| true).unwrap();
     let error = restored_count(&first.url, Some(versions[3]), "main").unwrap_err();
-    assert!(matches!(error, RemoteError::Incomplete { newest_intact, .. } if newest_intact == lost.version), "{error}");
+    assert!(
+        matches!(error, RemoteError::Incomplete { newest_intact, .. } if newest_intact == lost.version),
+        "{error}"
+    );
 }

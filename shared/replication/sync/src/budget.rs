@@ -23,7 +23,11 @@ impl Budget {
     pub fn load(store: &Arc<Store>) -> Budget {
         let bytes = read_whole(&**store.disk(), &store.path().join(NAME), 64).unwrap_or_default();
         let saved = serde_json::from_slice(&bytes).unwrap_or_default();
-        Budget { store: store.clone(), saved, state: Cell::new(saved) }
+        Budget {
+            store: store.clone(),
+            saved,
+            state: Cell::new(saved),
+        }
     }
 
     pub fn is_spent(&self, position: Position) -> bool {
@@ -41,18 +45,29 @@ impl Budget {
 
     /// Accounts for a commit or snapshot of `bytes`, which follows a state of `old_page_count` pages.
     pub fn spend(&self, header: &Header, old_page_count: u32, bytes: u64) {
-        let truncated = u64::from(old_page_count.saturating_sub(header.page_count)) * u64::from(header.page_size);
+        let truncated = u64::from(old_page_count.saturating_sub(header.page_count))
+            * u64::from(header.page_size);
         // A commit adds its size to a clone's cost, and may erase as much data.
-        let rest = self.after(header.parent_id).saturating_sub(bytes + 2 * (bytes + truncated));
-        self.set(header.position, if header.parent_id == 0 { bytes } else { rest });
+        let rest = self
+            .after(header.parent_id)
+            .saturating_sub(bytes + 2 * (bytes + truncated));
+        self.set(
+            header.position,
+            if header.parent_id == 0 { bytes } else { rest },
+        );
     }
 }
 
 impl Drop for Budget {
     fn drop(&mut self) {
-        let (text, path) = (format!("{:?}", self.state.get()), self.store.path().join(NAME));
+        let (text, path) = (
+            format!("{:?}", self.state.get()),
+            self.store.path().join(NAME),
+        );
         if self.state.get() != self.saved
-            && let Err(error) = replace_whole(&**self.store.disk(), &path, |file| file.write_all_at(text.as_bytes(), 0))
+            && let Err(error) = replace_whole(&**self.store.disk(), &path, |file| {
+                file.write_all_at(text.as_bytes(), 0)
+            })
         {
             tracing::warn!(path = %path.display(), %error, "cannot save the estimate of a clone's cost");
         }

@@ -33,16 +33,24 @@ pub fn clone(
     should_continue: ShouldContinue<'_>,
     progress: Progress<'_>,
 ) -> Result<Version> {
-    let path = &std::path::absolute(path.components().as_path()).map_err(SyncError::io(path, "resolve"))?;
+    let path = &std::path::absolute(path.components().as_path())
+        .map_err(SyncError::io(path, "resolve"))?;
     let exists = || SyncError::Exists { path: path.clone() };
     if path.exists() {
         return Err(exists());
     }
     let Some(first) = read_header(&location, &commit_name(1), should_continue)? else {
-        return Err(match maniac_remote::has_backup(&location.bucket, should_continue)? {
-            true => SyncError::mismatch(location.url(), "has a backup, and not an origin: use maniac_restore"),
-            false => SyncError::Empty { url: location.url().to_owned() },
-        });
+        return Err(
+            match maniac_remote::has_backup(&location.bucket, should_continue)? {
+                true => SyncError::mismatch(
+                    location.url(),
+                    "has a backup, and not an origin: use maniac_restore",
+                ),
+                false => SyncError::Empty {
+                    url: location.url().to_owned(),
+                },
+            },
+        );
     };
     let key = location.key(&KeyChoice::Ambient)?;
     check_key(location.url(), &first, key.as_ref().map(|given| &given.key))?;
@@ -56,7 +64,14 @@ pub fn clone(
     }
     Os.create_directory_for(&unfinished, location.bucket.access_for_copy(path))
         .map_err(SyncError::io(&unfinished, "create"))?;
-    let filled = fill(process, location, &unfinished, key.as_ref(), should_continue, progress);
+    let filled = fill(
+        process,
+        location,
+        &unfinished,
+        key.as_ref(),
+        should_continue,
+        progress,
+    );
     let version = filled.inspect_err(|_| drop(std::fs::remove_dir_all(&unfinished)))?;
     Os.rename(&unfinished, path)
         .and_then(|()| Os.sync_directory(path.parent().unwrap_or(path)))
@@ -73,12 +88,22 @@ fn fill(
     progress: Progress<'_>,
 ) -> Result<Version> {
     // No background work may outlive the directory's name.
-    let options = OpenOptions { create: true, limits: maniac_store::Limits::NEVER, ..OpenOptions::default() };
-    let store = Store::open_with(path, options, key.map_or(&KeyChoice::None, |given| &given.choice))?;
+    let options = OpenOptions {
+        create: true,
+        limits: maniac_store::Limits::NEVER,
+        ..OpenOptions::default()
+    };
+    let store = Store::open_with(
+        path,
+        options,
+        key.map_or(&KeyChoice::None, |given| &given.choice),
+    )?;
     let origin = Origin::open(process, &store, location, should_continue, progress)?;
     origin.start_tracking(true)?;
     origin.fetch_snapshot()?;
     let tracking = origin.fetch()?;
-    Ok(BranchWriter::lock(process, &store, BranchId::MAIN, Duration::ZERO, &|| false)?
-        .fast_forward(&tracking.snapshot)?)
+    Ok(
+        BranchWriter::lock(process, &store, BranchId::MAIN, Duration::ZERO, &|| false)?
+            .fast_forward(&tracking.snapshot)?,
+    )
 }

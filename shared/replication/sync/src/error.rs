@@ -20,7 +20,9 @@ pub enum SyncError {
     #[error(transparent)]
     Remote(#[from] RemoteError),
     /// The store is not a clone.
-    #[error("{path} has no origin: publish it with maniac_push('s3://bucket/prefix'), or use maniac_clone")]
+    #[error(
+        "{path} has no origin: publish it with maniac_push('s3://bucket/prefix'), or use maniac_clone"
+    )]
     NoOrigin { path: PathBuf },
     /// Another clone has pushed since the last pull.
     #[error("{url} has changes that this clone lacks: pull first")]
@@ -29,7 +31,9 @@ pub enum SyncError {
     #[error("{url} {reason}")]
     Mismatch { url: String, reason: String },
     /// The origin has no commit.
-    #[error("nothing has been pushed to {url}: check the URL, or publish a store there with maniac_push")]
+    #[error(
+        "nothing has been pushed to {url}: check the URL, or publish a store there with maniac_push"
+    )]
     Empty { url: String },
     /// The destination of a clone exists, or is being created.
     #[error("{path} exists already: choose another path, or remove it first")]
@@ -50,12 +54,25 @@ impl SyncError {
     }
 
     pub(crate) fn mismatch(url: &str, reason: impl Into<String>) -> SyncError {
-        SyncError::Mismatch { url: url.to_owned(), reason: reason.into() }
+        SyncError::Mismatch {
+            url: url.to_owned(),
+            reason: reason.into(),
+        }
     }
 
-    pub(crate) fn io(path: &Path, action: &'static str) -> impl FnOnce(std::io::Error) -> SyncError + use<> {
+    pub(crate) fn io(
+        path: &Path,
+        action: &'static str,
+    ) -> impl FnOnce(std::io::Error) -> SyncError + use<> {
         let path = path.to_owned();
-        move |source| LogError::Io { path, action, source }.into()
+        move |source| {
+            LogError::Io {
+                path,
+                action,
+                source,
+            }
+            .into()
+        }
     }
 }
 

@@ -42,7 +42,14 @@ impl Position {
     /// those of its parent plus one if and only if it is an upgrade.
     pub fn next(self, id: u64, is_upgrade: bool) -> Position {
         let marked = id & !0xffff | self.id.wrapping_add(1) & 0xffff;
-        Position { sequence: self.sequence + 1, id: if is_upgrade { marked } else { id ^ u64::from(id == marked) } }
+        Position {
+            sequence: self.sequence + 1,
+            id: if is_upgrade {
+                marked
+            } else {
+                id ^ u64::from(id == marked)
+            },
+        }
     }
 }
 
@@ -69,11 +76,30 @@ impl Header {
     }
 
     fn encode(&self) -> Vec<u8> {
-        let mut out = [if self.is_snapshot { *SNAPSHOT_MAGIC } else { *MAGIC }, FORMAT.to_le_bytes()].concat();
+        let mut out = [
+            if self.is_snapshot {
+                *SNAPSHOT_MAGIC
+            } else {
+                *MAGIC
+            },
+            FORMAT.to_le_bytes(),
+        ]
+        .concat();
         out.extend(
-            [self.position.sequence, self.position.id, self.parent_id, self.key_id].map(u64::to_le_bytes).concat(),
+            [
+                self.position.sequence,
+                self.position.id,
+                self.parent_id,
+                self.key_id,
+            ]
+            .map(u64::to_le_bytes)
+            .concat(),
         );
-        out.extend([self.page_size, self.page_count, self.part].map(u32::to_le_bytes).concat());
+        out.extend(
+            [self.page_size, self.page_count, self.part]
+                .map(u32::to_le_bytes)
+                .concat(),
+        );
         out
     }
 
@@ -83,15 +109,22 @@ impl Header {
             .first_chunk::<HEADER>()
             .filter(|bytes| bytes.starts_with(MAGIC) || bytes.starts_with(SNAPSHOT_MAGIC));
         let bytes = bytes.ok_or(DecodeError::Corrupt("it does not start with a header"))?;
-        let u32_at = |at: usize| u32::from_le_bytes(bytes[at..at + 4].try_into().expect("four bytes"));
-        let u64_at = |at: usize| u64::from_le_bytes(bytes[at..at + 8].try_into().expect("eight bytes"));
+        let u32_at =
+            |at: usize| u32::from_le_bytes(bytes[at..at + 4].try_into().expect("four bytes"));
+        let u64_at =
+            |at: usize| u64::from_le_bytes(bytes[at..at + 8].try_into().expect("eight bytes"));
         let page_size = u32_at(40);
         if u32_at(4) > FORMAT {
             return Err(DecodeError::OtherFormat(u32_at(4), FORMAT));
-        } else if !page_size.is_power_of_two() || !(512..=MAX_PAGE_SIZE).contains(&(page_size as usize)) {
+        } else if !page_size.is_power_of_two()
+            || !(512..=MAX_PAGE_SIZE).contains(&(page_size as usize))
+        {
             return Err(DecodeError::Corrupt("its page size is invalid"));
         }
-        let position = Position { sequence: u64_at(8), id: u64_at(16) };
+        let position = Position {
+            sequence: u64_at(8),
+            id: u64_at(16),
+        };
         Ok(Header {
             is_snapshot: bytes.starts_with(SNAPSHOT_MAGIC),
             position,
@@ -105,7 +138,9 @@ impl Header {
 
     /// Decodes the header of a whole object, and verifies its checksum.
     pub fn verify(object: &[u8]) -> Result<Header, DecodeError> {
-        Header::decode(strip_checksum(object).ok_or(DecodeError::Corrupt("it does not match its checksum"))?)
+        Header::decode(
+            strip_checksum(object).ok_or(DecodeError::Corrupt("it does not match its checksum"))?,
+        )
     }
 }
 
@@ -128,15 +163,21 @@ impl Pages {
     }
 
     pub fn iter(&self, page_size: u32) -> impl Iterator<Item = PageChange<'_>> {
-        self.0.chunks_exact(PAGE_PREFIX + page_size as usize).map(PageChange)
+        self.0
+            .chunks_exact(PAGE_PREFIX + page_size as usize)
+            .map(PageChange)
     }
 
     pub fn encode(&self, header: &Header, key: Option<(&MasterKey, Nonce)>) -> Vec<u8> {
         let mut body = Vec::with_capacity(zstd_safe::compress_bound(self.0.len()));
-        zstd_safe::compress(&mut body, &self.0, ZSTD_LEVEL).expect("the buffer has the maximum size");
+        zstd_safe::compress(&mut body, &self.0, ZSTD_LEVEL)
+            .expect("the buffer has the maximum size");
         let mut object = header.encode();
         if let Some((key, nonce)) = key {
-            let tag = key.shared_key().cipher(Purpose::Sync, &nonce).encrypt(nonce, &object, &mut body);
+            let tag = key
+                .shared_key()
+                .cipher(Purpose::Sync, &nonce)
+                .encrypt(nonce, &object, &mut body);
             object.extend(nonce);
             body.extend(tag);
         }
@@ -149,9 +190,14 @@ impl Pages {
         let (header, body) = object[..object.len() - CHECKSUM].split_at(HEADER);
         let decrypt = |key: &MasterKey| {
             let (nonce, encrypted) = body.split_first_chunk::<NONCE>()?;
-            key.shared_key().cipher(Purpose::Sync, nonce).decrypt(*nonce, header, encrypted).ok()
+            key.shared_key()
+                .cipher(Purpose::Sync, nonce)
+                .decrypt(*nonce, header, encrypted)
+                .ok()
         };
-        let decrypted = key.map(|key| decrypt(key).ok_or(DecodeError::Corrupt("it has been altered"))).transpose()?;
+        let decrypted = key
+            .map(|key| decrypt(key).ok_or(DecodeError::Corrupt("it has been altered")))
+            .transpose()?;
         let mut pages = Vec::with_capacity(PART_BYTES + PAGE_PREFIX + MAX_PAGE_SIZE);
         zstd_safe::decompress(&mut pages, decrypted.as_deref().unwrap_or(body))
             .map_err(|_| DecodeError::Corrupt("it cannot be decompressed"))?;
@@ -163,7 +209,9 @@ pub struct PageChange<'p>(&'p [u8]);
 
 impl PageChange<'_> {
     pub fn page_no(&self) -> PageNo {
-        PageNo(u32::from_le_bytes(*self.0.first_chunk().expect("a page has a prefix")))
+        PageNo(u32::from_le_bytes(
+            *self.0.first_chunk().expect("a page has a prefix"),
+        ))
     }
 
     /// Returns the new page, or `None` if `old` is not the page that the change was made from.
@@ -175,5 +223,7 @@ impl PageChange<'_> {
 }
 
 fn xor(page: &mut [u8], other: &[u8]) {
-    page.iter_mut().zip(other).for_each(|(byte, other)| *byte ^= other);
+    page.iter_mut()
+        .zip(other)
+        .for_each(|(byte, other)| *byte ^= other);
 }

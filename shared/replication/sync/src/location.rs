@@ -32,7 +32,8 @@ impl Location {
     /// # Errors
     /// `Remote` if the URL or an option is invalid.
     pub fn new(url: &str, options: &str) -> Result<Location> {
-        let absolute = |path: &str| std::path::absolute(path).map_err(SyncError::io(path.as_ref(), "resolve"));
+        let absolute =
+            |path: &str| std::path::absolute(path).map_err(SyncError::io(path.as_ref(), "resolve"));
         let url = match url.contains("://") {
             true => url.to_owned(),
             false => maniac_remote::folder_url(&absolute(url)?),
@@ -40,15 +41,24 @@ impl Location {
         // The bucket reports options that are not an object.
         let mut object: Option<Map<String, Value>> = serde_json::from_str(options).ok();
         let keyfile = match object.as_mut().and_then(|object| object.remove(KEYFILE)) {
-            Some(Value::String(path)) if matches!(KeyChoice::of_parameter(Some(&path)), KeyChoice::File(_)) => {
+            Some(Value::String(path))
+                if matches!(KeyChoice::of_parameter(Some(&path)), KeyChoice::File(_)) =>
+            {
                 Some(absolute(&path)?.to_string_lossy().into_owned())
             }
             Some(_) => {
-                return Err(RemoteError::BadOptions { url, reason: "keyfile must be the path of a file".into() }.into());
+                return Err(RemoteError::BadOptions {
+                    url,
+                    reason: "keyfile must be the path of a file".into(),
+                }
+                .into());
             }
             None => None,
         };
-        let options = object.map_or_else(|| options.to_owned(), |object| Value::Object(object).to_string());
+        let options = object.map_or_else(
+            || options.to_owned(),
+            |object| Value::Object(object).to_string(),
+        );
         let bucket = Bucket::open(&url, &options)?;
         bucket.require_conditions("an origin")?;
         if !options.is_empty() {
@@ -65,17 +75,23 @@ impl Location {
         let path = store.path().join(NAME);
         let setting = match read_whole(&**store.disk(), &path, MAX_BYTES) {
             Err(error) if error.kind() == NotFound => {
-                return Err(SyncError::NoOrigin { path: store.path().to_owned() });
+                return Err(SyncError::NoOrigin {
+                    path: store.path().to_owned(),
+                });
             }
             bytes => bytes.and_then(|bytes| Ok(serde_json::from_slice::<Value>(&bytes)?)),
         };
         let setting = setting.map_err(SyncError::io(&path, "read"))?;
-        let [url, options, keyfile] = ["url", "options", KEYFILE].map(|name| setting[name].as_str());
+        let [url, options, keyfile] =
+            ["url", "options", KEYFILE].map(|name| setting[name].as_str());
         let url = url.unwrap_or_default();
         let given = GIVEN_OPTIONS.get().remove(url);
         let bucket = Bucket::open(url, given.as_deref().or(options).unwrap_or_default())?;
         bucket.require_conditions("an origin")?;
-        Ok(Location { bucket, keyfile: keyfile.map(str::to_owned) })
+        Ok(Location {
+            bucket,
+            keyfile: keyfile.map(str::to_owned),
+        })
     }
 
     /// Returns the URL.
@@ -87,7 +103,8 @@ impl Location {
         let setting = json!({"url": self.url(), "options": self.bucket.public_options(), KEYFILE: self.keyfile});
         let (disk, path) = (&**store.disk(), store.path().join(NAME));
         replace_whole(disk, &path, |file| {
-            file.write_all_at(setting.to_string().as_bytes(), 0).and_then(|()| file.sync_data())
+            file.write_all_at(setting.to_string().as_bytes(), 0)
+                .and_then(|()| file.sync_data())
         })
         .and_then(|()| disk.sync_directory(store.path()))
         .map_err(SyncError::io(&path, "write"))
@@ -95,8 +112,12 @@ impl Location {
 
     /// Returns the key in `keyfile`, or else that of `default`.
     pub(crate) fn key(&self, default: &KeyChoice) -> Result<Option<GivenKey>> {
-        let choice =
-            self.keyfile.as_deref().map_or_else(|| default.clone(), |path| KeyChoice::of_parameter(Some(path)));
-        choice.find().map_err(|reason| SyncError::mismatch(self.url(), format!("needs a key, but {reason}")))
+        let choice = self.keyfile.as_deref().map_or_else(
+            || default.clone(),
+            |path| KeyChoice::of_parameter(Some(path)),
+        );
+        choice
+            .find()
+            .map_err(|reason| SyncError::mismatch(self.url(), format!("needs a key, but {reason}")))
     }
 }

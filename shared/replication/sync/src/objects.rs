@@ -30,15 +30,32 @@ impl Objects<'_> {
     pub fn header(&self, content: &Snapshot, position: Position, parent_id: u64) -> Header {
         let (page_size, page_count) = (content.page_size() as u32, content.page_count());
         let key_id = self.key.as_ref().map_or(0, |key| key.id().0);
-        Header { is_snapshot: false, position, parent_id, key_id, page_size, page_count, part: 0 }
+        Header {
+            is_snapshot: false,
+            position,
+            parent_id,
+            key_id,
+            page_size,
+            page_count,
+            part: 0,
+        }
     }
 
     /// Uploads all but the last part of the difference from `base`, and returns that one. Its
     /// header is left in `header`.
-    pub fn upload_parts(&self, base: Option<&Snapshot>, content: &Snapshot, header: &mut Header) -> Result<Vec<u8>> {
+    pub fn upload_parts(
+        &self,
+        base: Option<&Snapshot>,
+        content: &Snapshot,
+        header: &mut Header,
+    ) -> Result<Vec<u8>> {
         let last = self.encode(base, content, header, &mut |header, object| {
             self.count(&object);
-            Ok(self.location.bucket.put(&header.part_name(header.part), object, self.should_continue)?)
+            Ok(self.location.bucket.put(
+                &header.part_name(header.part),
+                object,
+                self.should_continue,
+            )?)
         })?;
         self.count(&last);
         Ok(last)
@@ -52,7 +69,10 @@ impl Objects<'_> {
             if (self.should_continue)() {
                 Ok(())
             } else {
-                Err(RemoteError::Interrupted { what: "compacting the origin" }.into())
+                Err(RemoteError::Interrupted {
+                    what: "compacting the origin",
+                }
+                .into())
             }
         })?;
         Ok((bytes + last.len()) as u64)
@@ -67,7 +87,11 @@ impl Objects<'_> {
     ) -> Result<Vec<u8>> {
         let encode = |header: &Header, pages: Pages| -> Result<Vec<u8>> {
             let store = content.store();
-            let nonce = fresh_nonce(random(store)?, store.disk().monotonic_ns(), &label(header.position));
+            let nonce = fresh_nonce(
+                random(store)?,
+                store.disk().monotonic_ns(),
+                &label(header.position),
+            );
             Ok(pages.encode(header, self.key.as_ref().map(|key| (key, nonce))))
         };
         let all = || Ok((1..=content.page_count()).map(PageNo).collect());
@@ -89,31 +113,56 @@ impl Objects<'_> {
     }
 
     /// Applies the object `name`, which has `header`, and its earlier parts to `base`.
-    pub fn download(&self, base: &Snapshot, name: &str, object: &[u8], header: &Header) -> Result<Transaction> {
+    pub fn download(
+        &self,
+        base: &Snapshot,
+        name: &str,
+        object: &[u8],
+        header: &Header,
+    ) -> Result<Transaction> {
         let mut transaction = Transaction::new(base.clone());
         for part in 0..header.part {
             let name = header.part_name(part);
             let object = self.location.bucket.get(&name, self.should_continue)?;
-            let (object, _) = object.ok_or_else(|| self.location.bucket.corrupt(&name, "it is missing"))?;
-            self.write_pages(&mut transaction, &name, &object, &Header { part, ..*header })?;
-            (self.progress)(u64::from(part + 1) * PART_BYTES as u64, u64::from(header.part + 1) * PART_BYTES as u64);
+            let (object, _) =
+                object.ok_or_else(|| self.location.bucket.corrupt(&name, "it is missing"))?;
+            self.write_pages(
+                &mut transaction,
+                &name,
+                &object,
+                &Header { part, ..*header },
+            )?;
+            (self.progress)(
+                u64::from(part + 1) * PART_BYTES as u64,
+                u64::from(header.part + 1) * PART_BYTES as u64,
+            );
         }
         self.write_pages(&mut transaction, name, object, header)?;
         transaction.truncate(header.page_count);
         Ok(transaction)
     }
 
-    fn write_pages(&self, transaction: &mut Transaction, name: &str, object: &[u8], expected: &Header) -> Result<()> {
+    fn write_pages(
+        &self,
+        transaction: &mut Transaction,
+        name: &str,
+        object: &[u8],
+        expected: &Header,
+    ) -> Result<()> {
         let bucket = &self.location.bucket;
         let failed = |why| bucket.unreadable(name, why);
         if Header::verify(object).map_err(failed)? != *expected {
             return Err(bucket.corrupt(name, "it belongs to another commit").into());
         }
         let base = transaction.base().clone();
-        for change in Pages::decode(object, self.key.as_ref()).map_err(failed)?.iter(expected.page_size) {
+        for change in Pages::decode(object, self.key.as_ref())
+            .map_err(failed)?
+            .iter(expected.page_size)
+        {
             let page = change.apply(&base_page(Some(&base), change.page_no())?);
             let page = page.filter(|_| (1..=expected.page_count).contains(&change.page_no().0));
-            let page = page.ok_or_else(|| bucket.corrupt(name, "a page does not fit the tracking branch"))?;
+            let page = page
+                .ok_or_else(|| bucket.corrupt(name, "a page does not fit the tracking branch"))?;
             transaction.write(change.page_no(), &page)?;
         }
         self.count(object);
@@ -130,21 +179,36 @@ impl Objects<'_> {
 }
 
 pub fn random(store: &Store) -> Result<u128> {
-    store.disk().random().map_err(SyncError::io(store.path(), "find a random number for"))
+    store
+        .disk()
+        .random()
+        .map_err(SyncError::io(store.path(), "find a random number for"))
 }
 
 /// Returns the page that a change is made from. Page 1 has none, because each clone has its own
 /// counters there.
 fn base_page(base: Option<&Snapshot>, no: PageNo) -> Result<Cow<'_, [u8]>> {
     let base = base.filter(|base| (2..=base.page_count()).contains(&no.0));
-    Ok(base.map(|base| base.page(no)).transpose()?.unwrap_or_default())
+    Ok(base
+        .map(|base| base.page(no))
+        .transpose()?
+        .unwrap_or_default())
 }
 
 /// Returns the header of an object, or `None` if the origin does not have it.
-pub fn read_header(location: &Location, name: &str, should_continue: ShouldContinue<'_>) -> Result<Option<Header>> {
-    match location.bucket.get_range(name, 0..HEADER as u64, should_continue) {
+pub fn read_header(
+    location: &Location,
+    name: &str,
+    should_continue: ShouldContinue<'_>,
+) -> Result<Option<Header>> {
+    match location
+        .bucket
+        .get_range(name, 0..HEADER as u64, should_continue)
+    {
         Err(error) if error.kind() == Kind::NotFound => Ok(None),
-        bytes => Ok(Some(Header::decode(&bytes?).map_err(|why| location.bucket.unreadable(name, why))?)),
+        bytes => Ok(Some(
+            Header::decode(&bytes?).map_err(|why| location.bucket.unreadable(name, why))?,
+        )),
     }
 }
 
@@ -153,7 +217,10 @@ pub fn check_key(url: &str, header: &Header, key: Option<&MasterKey>) -> Result<
         (needed, given) if needed == given.map_or(0, |id| id.0) => return Ok(()),
         (0, _) => "is not encrypted, so it cannot be used with a key".to_owned(),
         (needed, _) => {
-            format!(r#"is encrypted with key {}: name that key with the option {{"keyfile": "PATH"}}"#, KeyId(needed))
+            format!(
+                r#"is encrypted with key {}: name that key with the option {{"keyfile": "PATH"}}"#,
+                KeyId(needed)
+            )
         }
     };
     Err(SyncError::mismatch(url, reason))

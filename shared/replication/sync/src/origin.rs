@@ -58,18 +58,29 @@ impl<'a> Origin<'a> {
         should_continue: ShouldContinue<'a>,
         progress: Progress<'a>,
     ) -> Result<Origin<'a>> {
-        let key =
-            location.key(store.log().keys().map_or(&KeyChoice::None, |keys| keys.choice()))?.map(|given| given.key);
+        let key = location
+            .key(
+                store
+                    .log()
+                    .keys()
+                    .map_or(&KeyChoice::None, |keys| keys.choice()),
+            )?
+            .map(|given| given.key);
         if key.is_some() != store.is_encrypted() {
-            let reason =
-                "must be encrypted if and only if the store is: an encrypted store needs its key, as for opening it";
+            let reason = "must be encrypted if and only if the store is: an encrypted store needs its key, as for opening it";
             return Err(SyncError::mismatch(location.url(), reason));
         }
         let _lock = TaskLock::wait(store.log(), Task::Sync, should_continue)?;
         Ok(Origin {
             process,
             store: store.clone(),
-            objects: Objects { location, key, should_continue, progress, bytes: Cell::new(0) },
+            objects: Objects {
+                location,
+                key,
+                should_continue,
+                progress,
+                bytes: Cell::new(0),
+            },
             budget: Budget::load(store),
             should_continue,
             fetched: Cell::new(0),
@@ -79,7 +90,10 @@ impl<'a> Origin<'a> {
 
     /// Returns what has been transferred so far.
     pub fn transfer(&self) -> Transfer {
-        Transfer { commits: self.fetched.get(), bytes: self.objects.bytes.get() }
+        Transfer {
+            commits: self.fetched.get(),
+            bytes: self.objects.bytes.get(),
+        }
     }
 
     /// Makes the location the store's origin. It must be empty, or have the commits that the store
@@ -108,7 +122,9 @@ impl<'a> Origin<'a> {
         self.objects.location.save(&self.store)?;
         if creates_branch {
             let main = self.store.refs().branch_by_id(BranchId::MAIN)?;
-            self.store.refs().create_branch(TRACKING_BRANCH, &main.name, None)?;
+            self.store
+                .refs()
+                .create_branch(TRACKING_BRANCH, &main.name, None)?;
         }
         Ok(())
     }
@@ -135,11 +151,17 @@ impl<'a> Origin<'a> {
     }
 
     fn check_key(&self, header: &Header) -> Result<()> {
-        check_key(self.objects.location.url(), header, self.objects.key.as_ref())
+        check_key(
+            self.objects.location.url(),
+            header,
+            self.objects.key.as_ref(),
+        )
     }
 
     fn tracking(&self) -> Result<Tracking> {
-        Tracking::read(&self.store)?.ok_or_else(|| SyncError::NoOrigin { path: self.store.path().to_owned() })
+        Tracking::read(&self.store)?.ok_or_else(|| SyncError::NoOrigin {
+            path: self.store.path().to_owned(),
+        })
     }
 
     /// Adds the origin's new commits to the tracking branch, one version each, and returns its
@@ -154,7 +176,9 @@ impl<'a> Origin<'a> {
         }
         let mut batch = 1;
         loop {
-            let names = (1..=batch).map(|n| commit_name(position.sequence + n)).collect();
+            let names = (1..=batch)
+                .map(|n| commit_name(position.sequence + n))
+                .collect();
             let end = position.sequence + batch;
             for object in self
                 .objects
@@ -187,25 +211,33 @@ impl<'a> Origin<'a> {
 
     fn apply(&self, parent: Position, object: &[u8]) -> Result<Position> {
         let name = commit_name(parent.sequence + 1);
-        let header = Header::verify(object).map_err(|why| self.objects.location.bucket.unreadable(&name, why))?;
+        let header = Header::verify(object)
+            .map_err(|why| self.objects.location.bucket.unreadable(&name, why))?;
         if (header.position.sequence, header.parent_id) != (parent.sequence + 1, parent.id) {
             return Err(self.unrelated());
         }
         self.check_key(&header)?;
         if let Some(pushed) = self.pushed_snapshot(header.position)? {
-            return self.record_push(header.position, &pushed).map(|()| header.position);
+            return self
+                .record_push(header.position, &pushed)
+                .map(|()| header.position);
         }
         let writer = self.writer(header.position)?;
         if parent.sequence == 0 && writer.head().page_count() > 0 {
             return Err(self.unrelated());
         }
         if header.position.id >> 32 == self.id_prefix() && !self.has_commits_of_copy()? {
-            self.store.refs().create_tag(COPY_TAG, writer.head().branch(), None)?;
+            self.store
+                .refs()
+                .create_tag(COPY_TAG, writer.head().branch(), None)?;
         }
         let (page_count, before) = (writer.head().page_count(), self.objects.bytes.get());
-        let transaction = self.objects.download(writer.head(), &name, object, &header)?;
+        let transaction = self
+            .objects
+            .download(writer.head(), &name, object, &header)?;
         writer.commit(transaction, Durability::Normal)?;
-        self.budget.spend(&header, page_count, self.objects.bytes.get() - before);
+        self.budget
+            .spend(&header, page_count, self.objects.bytes.get() - before);
         self.fetched.update(|commits| commits + 1);
         Ok(header.position)
     }
@@ -218,27 +250,44 @@ impl<'a> Origin<'a> {
     /// `PullFirst`, or an error of [`Origin::fetch`]. After `Remote`, the commit may exist; the
     /// next fetch recognizes it.
     pub fn push(&self, tracking: &Tracking, main: &Snapshot, is_upgrade: bool) -> Result<()> {
-        let position =
-            tracking.position.next(self.id_prefix() << 32 | u64::from(random(&self.store)? as u32), is_upgrade);
-        self.store.refs().create_tag(&tag_name(position), main.branch(), Some(VersionRef::Version(main.version())))?;
+        let position = tracking.position.next(
+            self.id_prefix() << 32 | u64::from(random(&self.store)? as u32),
+            is_upgrade,
+        );
+        self.store.refs().create_tag(
+            &tag_name(position),
+            main.branch(),
+            Some(VersionRef::Version(main.version())),
+        )?;
         let (bucket, before) = (&self.objects.location.bucket, self.objects.bytes.get());
         let mut header = self.objects.header(main, position, tracking.position.id);
         let base = (tracking.commits() > 0).then_some(&tracking.snapshot);
         let object = self.objects.upload_parts(base, main, &mut header)?;
-        if bucket.swap(&commit_name(position.sequence), &ObjectVersion::ABSENT, object, self.should_continue)?.is_some()
+        if bucket
+            .swap(
+                &commit_name(position.sequence),
+                &ObjectVersion::ABSENT,
+                object,
+                self.should_continue,
+            )?
+            .is_some()
         {
             self.record_push(position, main)?;
             self.remove_tags(position)?;
-            self.budget.spend(&header, tracking.snapshot.page_count(), self.objects.bytes.get() - before);
+            self.budget.spend(
+                &header,
+                tracking.snapshot.page_count(),
+                self.objects.bytes.get() - before,
+            );
             return self.compact();
         }
         // The client repeats a request whose response was lost, so the commit may be this one.
         self.fetch()?;
         match self.objects.read_header(&commit_name(position.sequence))? {
             Some(winner) if winner.position == position => return self.compact(),
-            Some(_) => {
-                (0..header.part).try_for_each(|part| bucket.delete(&header.part_name(part), self.should_continue))?
-            }
+            Some(_) => (0..header.part).try_for_each(|part| {
+                bucket.delete(&header.part_name(part), self.should_continue)
+            })?,
             // The server has refused two concurrent writes, and this one may still arrive.
             None => {}
         }
@@ -252,7 +301,9 @@ impl<'a> Origin<'a> {
             match Snapshots(&self.objects).compact(&tracking) {
                 Ok(bytes) => self.budget.set(tracking.position, bytes),
                 Err(_) if !(self.should_continue)() => {}
-                Err(error) => tracing::error!(%error, "cannot compact the origin; the next push tries again"),
+                Err(error) => {
+                    tracing::error!(%error, "cannot compact the origin; the next push tries again")
+                }
             }
         }
         Ok(())
@@ -269,7 +320,12 @@ impl<'a> Origin<'a> {
     /// # Errors
     /// `Local` if the store cannot be read.
     pub fn has_commits_of_copy(&self) -> Result<bool> {
-        Ok(self.store.refs().tags()?.iter().any(|tag| tag.name == COPY_TAG))
+        Ok(self
+            .store
+            .refs()
+            .tags()?
+            .iter()
+            .any(|tag| tag.name == COPY_TAG))
     }
 
     /// Records that all fetched commits have been merged.
@@ -277,13 +333,24 @@ impl<'a> Origin<'a> {
     /// # Errors
     /// `Local` if the store cannot be written.
     pub fn finish_pull(&self) -> Result<()> {
-        Ok(if self.has_commits_of_copy()? { self.store.refs().drop_tag(COPY_TAG) } else { Ok(()) }?)
+        Ok(if self.has_commits_of_copy()? {
+            self.store.refs().drop_tag(COPY_TAG)
+        } else {
+            Ok(())
+        }?)
     }
 
     /// Returns the version of `main` from which this store has made a commit, if it has.
     fn pushed_snapshot(&self, position: Position) -> Result<Option<Snapshot>> {
-        let tag = self.store.refs().tags()?.into_iter().find(|tag| tag.name == tag_name(position));
-        Ok(tag.map(|tag| self.store.snapshot(tag.branch, tag.version)).transpose()?)
+        let tag = self
+            .store
+            .refs()
+            .tags()?
+            .into_iter()
+            .find(|tag| tag.name == tag_name(position));
+        Ok(tag
+            .map(|tag| self.store.snapshot(tag.branch, tag.version))
+            .transpose()?)
     }
 
     /// Advances the tracking branch by a merge, so that a pull does not apply the changes again.
@@ -294,7 +361,10 @@ impl<'a> Origin<'a> {
     /// Removes the tags of the pushes that can no longer succeed, or have been recorded.
     fn remove_tags(&self, position: Position) -> Result<()> {
         for tag in self.store.refs().tags()? {
-            let sequence = tag.name.strip_prefix(PUSH_TAG).and_then(|rest| rest.split_once('-')?.0.parse::<u64>().ok());
+            let sequence = tag
+                .name
+                .strip_prefix(PUSH_TAG)
+                .and_then(|rest| rest.split_once('-')?.0.parse::<u64>().ok());
             if sequence.is_some_and(|sequence| sequence <= position.sequence) {
                 self.store.refs().drop_tag(&tag.name)?;
             }
@@ -303,8 +373,16 @@ impl<'a> Origin<'a> {
     }
 
     fn writer(&self, position: Position) -> Result<BranchWriter> {
-        let (branch, stop) = (self.store.refs().branch(TRACKING_BRANCH)?.id, || !(self.should_continue)());
-        let mut writer = BranchWriter::lock(self.process, &self.store, branch, Duration::from_secs(60), &stop)?;
+        let (branch, stop) = (self.store.refs().branch(TRACKING_BRANCH)?.id, || {
+            !(self.should_continue)()
+        });
+        let mut writer = BranchWriter::lock(
+            self.process,
+            &self.store,
+            branch,
+            Duration::from_secs(60),
+            &stop,
+        )?;
         writer.set_label(label(position));
         Ok(writer)
     }
@@ -319,7 +397,9 @@ impl<'a> Origin<'a> {
 
     /// Returns the error for a push that lacks changes of the origin.
     pub fn pull_first(&self) -> SyncError {
-        SyncError::PullFirst { url: self.objects.location.url().to_owned() }
+        SyncError::PullFirst {
+            url: self.objects.location.url().to_owned(),
+        }
     }
 }
 

@@ -27,17 +27,35 @@ fn number(object: &ListedObject, folder: &str) -> Option<u64> {
 impl Snapshots<'_> {
     /// Returns the header of a snapshot's last object, if that is intact and belongs to this history.
     fn verify(&self, object: &[u8]) -> Result<Option<Header>> {
-        let Some(header) = Header::verify(object).ok().filter(|header| header.is_snapshot) else { return Ok(None) };
+        let Some(header) = Header::verify(object)
+            .ok()
+            .filter(|header| header.is_snapshot)
+        else {
+            return Ok(None);
+        };
         let commit = self.0.read_header(&commit_name(header.position.sequence))?;
-        Ok(commit.is_some_and(|commit| commit.position == header.position).then_some(header))
+        Ok(commit
+            .is_some_and(|commit| commit.position == header.position)
+            .then_some(header))
     }
 
     /// Downloads the snapshot into an empty database. Returns `None` if there is no usable one.
     pub fn download(&self, empty: &Snapshot) -> Result<Option<(Header, Transaction)>> {
         let mut failed = None;
-        while let Some((object, _)) = self.0.location.bucket.get(SNAPSHOT, self.0.should_continue)? {
-            let Some(header) = self.verify(&object)?.filter(|header| failed != Some(*header)) else {
-                tracing::warn!(url = self.0.location.url(), "the origin's snapshot is corrupt; fetching all commits");
+        while let Some((object, _)) = self
+            .0
+            .location
+            .bucket
+            .get(SNAPSHOT, self.0.should_continue)?
+        {
+            let Some(header) = self
+                .verify(&object)?
+                .filter(|header| failed != Some(*header))
+            else {
+                tracing::warn!(
+                    url = self.0.location.url(),
+                    "the origin's snapshot is corrupt; fetching all commits"
+                );
                 break;
             };
             self.0.bytes.set(0);
@@ -52,10 +70,19 @@ impl Snapshots<'_> {
 
     /// Returns the sequence number of the snapshot, or 0, and the version of its last object.
     fn current(&self) -> Result<(u64, ObjectVersion)> {
-        let Some((object, version)) = self.0.location.bucket.get(SNAPSHOT, self.0.should_continue)? else {
+        let Some((object, version)) = self
+            .0
+            .location
+            .bucket
+            .get(SNAPSHOT, self.0.should_continue)?
+        else {
             return Ok((0, ObjectVersion::ABSENT));
         };
-        Ok((self.verify(&object)?.map_or(0, |header| header.position.sequence), version))
+        Ok((
+            self.verify(&object)?
+                .map_or(0, |header| header.position.sequence),
+            version,
+        ))
     }
 
     /// Makes the tracking branch the snapshot if a clone costs too much. Returns the new budget.
@@ -64,23 +91,33 @@ impl Snapshots<'_> {
         let (mut sequence, mut version) = self.current()?;
         // The names of commits sort first, so this omits only those that the snapshot includes.
         let listed = bucket.list_after(Some(&commit_name(sequence)), should_continue)?;
-        let mut header = Header { is_snapshot: true, ..self.0.header(&tracking.snapshot, tracking.position, 0) };
-        let (data, mut cost) = (self.0.measure(&tracking.snapshot, header)?, self.cost(&listed, sequence)?);
+        let mut header = Header {
+            is_snapshot: true,
+            ..self.0.header(&tracking.snapshot, tracking.position, 0)
+        };
+        let (data, mut cost) = (
+            self.0.measure(&tracking.snapshot, header)?,
+            self.cost(&listed, sequence)?,
+        );
         if 100 * cost > MAX_COST_PERCENT * data && sequence < tracking.commits() {
             let last = self.0.upload_parts(None, &tracking.snapshot, &mut header)?;
             // A snapshot never replaces a newer one, whose writer may have deleted these parts.
             while sequence < tracking.commits() {
-                (sequence, version) = match bucket.swap(SNAPSHOT, &version, last.clone(), should_continue)? {
-                    Some(written) => (tracking.commits(), written),
-                    None => match self.current()? {
-                        (_, unchanged) if unchanged == version => return Ok(0),
-                        changed => changed,
-                    },
-                };
+                (sequence, version) =
+                    match bucket.swap(SNAPSHOT, &version, last.clone(), should_continue)? {
+                        Some(written) => (tracking.commits(), written),
+                        None => match self.current()? {
+                            (_, unchanged) if unchanged == version => return Ok(0),
+                            changed => changed,
+                        },
+                    };
             }
             cost = data;
         }
-        for part in listed.iter().filter(|object| number(object, "snapshots/").is_some_and(|of| of < sequence)) {
+        for part in listed
+            .iter()
+            .filter(|object| number(object, "snapshots/").is_some_and(|of| of < sequence))
+        {
             bucket.delete(&part.name, should_continue)?;
         }
         Ok((2 * data).saturating_sub(cost))
@@ -92,10 +129,18 @@ impl Snapshots<'_> {
         for object in listed {
             let id = number(object, "parts/");
             if let Some(id) = id.filter(|id| !sequences.contains_key(id)) {
-                sequences.insert(id, self.0.read_header(&object.name)?.map(|header| header.position.sequence));
+                sequences.insert(
+                    id,
+                    self.0
+                        .read_header(&object.name)?
+                        .map(|header| header.position.sequence),
+                );
             }
             let commit = id.map_or(number(object, "commits/"), |id| sequences[&id]);
-            if commit > Some(start) || object.name == SNAPSHOT || number(object, "snapshots/") == Some(start) {
+            if commit > Some(start)
+                || object.name == SNAPSHOT
+                || number(object, "snapshots/") == Some(start)
+            {
                 bytes += object.bytes;
             }
         }

@@ -23,7 +23,10 @@ struct World {
 
 impl World {
     fn new() -> World {
-        let world = World { process: Process::new(|_| ()), folder: TempDir::new().unwrap() };
+        let world = World {
+            process: Process::new(|_| ()),
+            folder: TempDir::new().unwrap(),
+        };
         world.run("a write, a adopt, a push, b clone").unwrap();
         world
     }
@@ -33,16 +36,38 @@ impl World {
     }
 
     fn store(&self, name: &str) -> Arc<Store> {
-        Store::open(&self.path(name), OpenOptions { create: true, ..OpenOptions::default() }).unwrap()
+        Store::open(
+            &self.path(name),
+            OpenOptions {
+                create: true,
+                ..OpenOptions::default()
+            },
+        )
+        .unwrap()
     }
 
     /// Runs steps such as "a write, a push", and stops at the first error.
     fn run(&self, steps: &str) -> Result<()> {
         for (name, action) in steps.split(", ").map(|step| step.split_once(' ').unwrap()) {
             let location = || Location::new(self.path("origin").to_str().unwrap(), "");
-            let origin = || Origin::open(&self.process, &self.store(name), location()?, &|| true, &|_, _| ());
-            let writer =
-                || BranchWriter::lock(&self.process, &self.store(name), BranchId::MAIN, Duration::ZERO, &|| false);
+            let origin = || {
+                Origin::open(
+                    &self.process,
+                    &self.store(name),
+                    location()?,
+                    &|| true,
+                    &|_, _| (),
+                )
+            };
+            let writer = || {
+                BranchWriter::lock(
+                    &self.process,
+                    &self.store(name),
+                    BranchId::MAIN,
+                    Duration::ZERO,
+                    &|| false,
+                )
+            };
             match action {
                 "write" => write(writer()?, name)?,
                 "adopt" => origin()?.adopt()?,
@@ -58,7 +83,15 @@ impl World {
                 }
                 "fetch" => _ = origin()?.fetch()?,
                 "pull" => _ = writer()?.fast_forward(&origin()?.fetch()?.snapshot)?,
-                "clone" => _ = clone(&self.process, location()?, &self.path(name), &|| true, &|_, _| ())?,
+                "clone" => {
+                    _ = clone(
+                        &self.process,
+                        location()?,
+                        &self.path(name),
+                        &|| true,
+                        &|_, _| (),
+                    )?
+                }
                 "remove" => std::fs::remove_dir_all(self.path(name)).unwrap(),
                 other => panic!("unknown step {other}"),
             }
@@ -75,7 +108,10 @@ fn write(writer: BranchWriter, name: &str) -> Result<()> {
     first[100..107].copy_from_slice(&[13, 0, 0, 0, 0, 2, 0]);
     let mut transaction = Transaction::new(writer.head().clone());
     transaction.write(PageNo(1), &first)?;
-    transaction.write(PageNo(writer.head().page_count().max(1) + 1), name.repeat(PAGE_SIZE).as_bytes())?;
+    transaction.write(
+        PageNo(writer.head().page_count().max(1) + 1),
+        name.repeat(PAGE_SIZE).as_bytes(),
+    )?;
     Ok(writer.commit(transaction, Durability::Off).map(drop)?)
 }
 
@@ -89,17 +125,34 @@ fn a_clone_knows_what_to_pull_and_to_push() {
         ("a write, a push", (1, "a", false, false)),
         ("a write, a push, b push", (2, "aa", true, false)),
         ("a write, a push, b write, b fetch", (2, "aa", true, true)),
-        ("a write, a push, a write, a push, a write, a push, b pull", (4, "aaaa", false, false)),
-        ("b write, b push, a pull, a write, a push, b adopt, b fetch", (3, "aba", true, false)),
+        (
+            "a write, a push, a write, a push, a write, a push, b pull",
+            (4, "aaaa", false, false),
+        ),
+        (
+            "b write, b push, a pull, a write, a push, b adopt, b fetch",
+            (3, "aba", true, false),
+        ),
     ] {
         let world = World::new();
         world.run(steps).expect(steps);
         let store = world.store("b");
         let tracking = Tracking::read(&store).unwrap().unwrap();
-        let sides = tracking.divergence(&store.newest_snapshot(BranchId::MAIN).unwrap().1).unwrap();
+        let sides = tracking
+            .divergence(&store.newest_snapshot(BranchId::MAIN).unwrap().1)
+            .unwrap();
         let author = |no| char::from(tracking.snapshot.page(PageNo(no)).unwrap()[0]);
         let pages: String = (2..=tracking.snapshot.page_count()).map(author).collect();
-        assert_eq!((tracking.commits(), &*pages, sides.has_incoming, sides.has_outgoing), expected, "{steps}");
+        assert_eq!(
+            (
+                tracking.commits(),
+                &*pages,
+                sides.has_incoming,
+                sides.has_outgoing
+            ),
+            expected,
+            "{steps}"
+        );
     }
 }
 
@@ -112,8 +165,16 @@ fn histories_are_never_mixed() {
         ("c write", "c clone", "exists already"),
         ("origin remove", "c clone", "nothing has been pushed"),
         ("origin remove", "b fetch", "lacks commit 1"),
-        ("origin remove, c write, c adopt, c push", "b fetch", "lacks commit 1"),
-        ("origin remove, c write, c adopt, d write, d adopt, c push", "d push", "history of another database"),
+        (
+            "origin remove, c write, c adopt, c push",
+            "b fetch",
+            "lacks commit 1",
+        ),
+        (
+            "origin remove, c write, c adopt, d write, d adopt, c push",
+            "d push",
+            "history of another database",
+        ),
     ] {
         let world = World::new();
         world.run(steps).expect(steps);
@@ -149,7 +210,13 @@ fn an_altered_commit_is_not_fetched() {
         std::fs::write(&path, object).unwrap();
         let message = world.run("b fetch").expect_err(expected).to_string();
         assert!(message.contains(expected), "{offset}: {message}");
-        assert_eq!(Tracking::read(&world.store("b")).unwrap().unwrap().commits(), 1);
+        assert_eq!(
+            Tracking::read(&world.store("b"))
+                .unwrap()
+                .unwrap()
+                .commits(),
+            1
+        );
     }
     std::fs::write(&path, original).unwrap();
     world.run("b pull").unwrap();

@@ -39,8 +39,15 @@ impl Tracking {
             branch => branch?,
         };
         let (_, snapshot) = store.newest_snapshot(branch.id)?;
-        let label = if branch.commits == 0 { Label::default() } else { label_of(&snapshot)? };
-        Ok(Some(Tracking { snapshot, position: position(label) }))
+        let label = if branch.commits == 0 {
+            Label::default()
+        } else {
+            label_of(&snapshot)?
+        };
+        Ok(Some(Tracking {
+            snapshot,
+            position: position(label),
+        }))
     }
 
     /// Returns the number of the origin's commits that the branch includes.
@@ -55,7 +62,10 @@ impl Tracking {
     pub fn divergence(&self, main: &Snapshot) -> Result<Divergence> {
         debug_assert_eq!(main.branch(), BranchId::MAIN);
         if self.commits() == 0 {
-            return Ok(Divergence { has_incoming: false, has_outgoing: main.page_count() > 0 });
+            return Ok(Divergence {
+                has_incoming: false,
+                has_outgoing: main.page_count() > 0,
+            });
         }
         let base = main.merge_bases(&self.snapshot)?.newest;
         Ok(Divergence {
@@ -77,7 +87,10 @@ pub fn is_upgrade(parent: &Snapshot, commit: &Snapshot) -> Result<bool> {
 
 fn position(label: Label) -> Position {
     let label = u128::from_le_bytes(label);
-    Position { sequence: label as u64, id: (label >> 64) as u64 }
+    Position {
+        sequence: label as u64,
+        id: (label >> 64) as u64,
+    }
 }
 
 pub(crate) fn label(position: Position) -> Label {

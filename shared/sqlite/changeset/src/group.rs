@@ -63,10 +63,15 @@ impl Group {
     }
 
     fn table(&mut self, header: &TableHeader<'_>) -> Result<usize, ChangesetError> {
-        let known = self.tables.iter().position(|table| table.name.eq_ignore_ascii_case(header.name));
+        let known = self
+            .tables
+            .iter()
+            .position(|table| table.name.eq_ignore_ascii_case(header.name));
         if let Some(i) = known {
             if self.tables[i].key != header.key {
-                return Err(ChangesetError::ShapeChanged { table: header.name.to_string() });
+                return Err(ChangesetError::ShapeChanged {
+                    table: header.name.to_string(),
+                });
             }
             return Ok(i);
         }
@@ -87,9 +92,17 @@ impl Group {
             if table.entries.iter().all(Option::is_none) {
                 continue;
             }
-            writer.table(&TableHeader { name: &table.name, key: &table.key });
+            writer.table(&TableHeader {
+                name: &table.name,
+                key: &table.key,
+            });
             for op in [Op::Delete, Op::Update, Op::Insert] {
-                for entry in table.entries.iter().flatten().filter(|entry| entry.op == op) {
+                for entry in table
+                    .entries
+                    .iter()
+                    .flatten()
+                    .filter(|entry| entry.op == op)
+                {
                     writer.raw(entry.op, entry.indirect, &[&entry.old, &entry.new]);
                 }
             }
@@ -100,8 +113,15 @@ impl Group {
 
 impl TableGroup {
     fn add(&mut self, header: &TableHeader<'_>, change: &Change<'_>) {
-        let bytes = |record: Option<Record<'_>>| record.map_or_else(Vec::new, |record| record.bytes().to_vec());
-        let fresh = Entry { op: change.op, indirect: change.indirect, old: bytes(change.old), new: bytes(change.new) };
+        let bytes = |record: Option<Record<'_>>| {
+            record.map_or_else(Vec::new, |record| record.bytes().to_vec())
+        };
+        let fresh = Entry {
+            op: change.op,
+            indirect: change.indirect,
+            old: bytes(change.old),
+            new: bytes(change.new),
+        };
         let key = change.key(header);
         match self.by_key.get(&key) {
             None => {
@@ -125,12 +145,22 @@ impl Entry {
         match (self.op, next.op) {
             (Op::Insert, Op::Update) => {
                 let new = overlay(columns, &self.new, &next.new);
-                Some(Entry { op: Op::Insert, indirect, old: Vec::new(), new })
+                Some(Entry {
+                    op: Op::Insert,
+                    indirect,
+                    old: Vec::new(),
+                    new,
+                })
             }
             (Op::Insert, Op::Delete) => None,
             (Op::Update, Op::Delete) => {
                 let old = overlay(columns, &next.old, &self.old);
-                Some(Entry { op: Op::Delete, indirect, old, new: Vec::new() })
+                Some(Entry {
+                    op: Op::Delete,
+                    indirect,
+                    old,
+                    new: Vec::new(),
+                })
             }
             (Op::Update, Op::Update) => {
                 let old = overlay(columns, &next.old, &self.old);
@@ -144,7 +174,9 @@ impl Entry {
 }
 
 fn fields(columns: usize, bytes: &[u8]) -> impl Iterator<Item = Field<'_>> {
-    Record::parse(bytes, columns).unwrap_or(Record::EMPTY).fields()
+    Record::parse(bytes, columns)
+        .unwrap_or(Record::EMPTY)
+        .fields()
 }
 
 /// Returns the record `below`, with each field replaced that is defined in `above`.
@@ -155,7 +187,12 @@ fn overlay(columns: usize, below: &[u8], above: &[u8]) -> Vec<u8> {
 }
 
 fn update(header: &TableHeader<'_>, indirect: bool, old: &[u8], new: &[u8]) -> Option<Entry> {
-    let mut entry = Entry { op: Op::Update, indirect, old: Vec::new(), new: Vec::new() };
+    let mut entry = Entry {
+        op: Op::Update,
+        indirect,
+        old: Vec::new(),
+        new: Vec::new(),
+    };
     let mut changed = false;
     let pairs = fields(header.columns(), old).zip(fields(header.columns(), new));
     for (i, (old, new)) in pairs.enumerate() {
@@ -163,8 +200,16 @@ fn update(header: &TableHeader<'_>, indirect: bool, old: &[u8], new: &[u8]) -> O
         let is_key = header.is_key(i);
         changed |= differs && !is_key;
         let undefined = Field::UNDEFINED;
-        entry.old.extend_from_slice(if differs || is_key { old.bytes() } else { undefined.bytes() });
-        entry.new.extend_from_slice(if differs && !is_key { new.bytes() } else { undefined.bytes() });
+        entry.old.extend_from_slice(if differs || is_key {
+            old.bytes()
+        } else {
+            undefined.bytes()
+        });
+        entry.new.extend_from_slice(if differs && !is_key {
+            new.bytes()
+        } else {
+            undefined.bytes()
+        });
     }
     changed.then_some(entry)
 }

@@ -23,7 +23,10 @@ pub fn invert(changeset: &[u8]) -> Result<Vec<u8>, ChangesetError> {
                 writer.raw(Op::Update, change.indirect, &[&old, &new]);
             }
             (op, old, new, _) => {
-                let records = [old, new].into_iter().flatten().map(|record| record.bytes());
+                let records = [old, new]
+                    .into_iter()
+                    .flatten()
+                    .map(|record| record.bytes());
                 writer.raw(op.inverse(), change.indirect, &records.collect::<Vec<_>>());
             }
         }
@@ -39,7 +42,11 @@ fn swap<'c>(
 ) -> (Vec<u8>, Vec<u8>) {
     let mut swapped = (Vec::new(), Vec::new());
     for (i, (old, new)) in old.zip(new).enumerate() {
-        let (first, second) = if header.is_key(i) { (old, new) } else { (new, old) };
+        let (first, second) = if header.is_key(i) {
+            (old, new)
+        } else {
+            (new, old)
+        };
         swapped.0.extend_from_slice(first.bytes());
         swapped.1.extend_from_slice(second.bytes());
     }

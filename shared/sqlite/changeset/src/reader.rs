@@ -55,7 +55,11 @@ pub struct Reader<'c> {
 impl<'c> Reader<'c> {
     /// Creates a reader at the start of `bytes`.
     pub fn new(bytes: &'c [u8]) -> Reader<'c> {
-        Reader { bytes, at: 0, table: None }
+        Reader {
+            bytes,
+            at: 0,
+            table: None,
+        }
     }
 
     /// Resumes at byte offset `at`, in the table whose header is at offset `header`. This serves
@@ -63,7 +67,11 @@ impl<'c> Reader<'c> {
     ///
     /// # Errors
     /// [`ChangesetError::Malformed`] if there is no valid table header at `header`.
-    pub fn resume(bytes: &'c [u8], header: Option<usize>, at: usize) -> Result<Reader<'c>, ChangesetError> {
+    pub fn resume(
+        bytes: &'c [u8],
+        header: Option<usize>,
+        at: usize,
+    ) -> Result<Reader<'c>, ChangesetError> {
         let mut reader = Reader::new(bytes);
         if let Some(header) = header {
             reader.at = header;
@@ -89,7 +97,9 @@ impl<'c> Reader<'c> {
 
     fn read(&mut self) -> Result<Option<Item<'c>>, ChangesetError> {
         let start = self.at;
-        let Some(&first) = self.bytes.get(start) else { return Ok(None) };
+        let Some(&first) = self.bytes.get(start) else {
+            return Ok(None);
+        };
         if first == b'T' {
             let header = self.header()?;
             self.table = Some(header);
@@ -98,8 +108,12 @@ impl<'c> Reader<'c> {
         if first == b'P' {
             return self.error(start, "a patchset, which lacks the old values of rows");
         }
-        let Some(op) = Op::from_byte(first) else { return self.error(start, "neither a table nor a change") };
-        let Some(table) = self.table else { return self.error(start, "a change before any table") };
+        let Some(op) = Op::from_byte(first) else {
+            return self.error(start, "neither a table nor a change");
+        };
+        let Some(table) = self.table else {
+            return self.error(start, "a change before any table");
+        };
         let indirect = match self.bytes.get(start + 1) {
             Some(0) => false,
             Some(1) => true,
@@ -107,19 +121,34 @@ impl<'c> Reader<'c> {
             None => return self.error(start, "a change is truncated"),
         };
         self.at = start + 2;
-        let old = if op == Op::Insert { None } else { Some(self.record(&table, op)?) };
-        let new = if op == Op::Delete { None } else { Some(self.record(&table, op)?) };
+        let old = if op == Op::Insert {
+            None
+        } else {
+            Some(self.record(&table, op)?)
+        };
+        let new = if op == Op::Delete {
+            None
+        } else {
+            Some(self.record(&table, op)?)
+        };
         if let (Some(old), Some(new)) = (old, new) {
             let mut pairs = old.fields().zip(new.fields()).enumerate();
-            if pairs.any(
-                |(i, (old, new))| {
-                    if table.is_key(i) { !old.is_defined() } else { old.is_defined() != new.is_defined() }
-                },
-            ) {
+            if pairs.any(|(i, (old, new))| {
+                if table.is_key(i) {
+                    !old.is_defined()
+                } else {
+                    old.is_defined() != new.is_defined()
+                }
+            }) {
                 return self.error(start, "an update's two records don't match");
             }
         }
-        Ok(Some(Item::Change(Change { op, indirect, old, new })))
+        Ok(Some(Item::Change(Change {
+            op,
+            indirect,
+            old,
+            new,
+        })))
     }
 
     fn header(&mut self) -> Result<TableHeader<'c>, ChangesetError> {
@@ -129,8 +158,12 @@ impl<'c> Reader<'c> {
             return self.error(start, "a table header is truncated");
         };
         let key_start = start + 1 + n;
-        let columns = usize::try_from(columns).ok().filter(|&columns| columns <= bytes.len() - key_start);
-        let Some(columns) = columns else { return self.error(start, "a table header is truncated") };
+        let columns = usize::try_from(columns)
+            .ok()
+            .filter(|&columns| columns <= bytes.len() - key_start);
+        let Some(columns) = columns else {
+            return self.error(start, "a table header is truncated");
+        };
         let name_start = key_start + columns;
         let Some(len) = bytes[name_start..].iter().position(|&byte| byte == 0) else {
             return self.error(name_start, "a table's name is truncated");

@@ -97,7 +97,11 @@ pub(crate) fn field_len(bytes: &[u8]) -> Result<usize, &'static str> {
         Some(_) => return Err("a value has an unknown type"),
         None => return Err("a record is truncated"),
     };
-    if len > bytes.len() { Err("a value is truncated") } else { Ok(len) }
+    if len > bytes.len() {
+        Err("a value is truncated")
+    } else {
+        Ok(len)
+    }
 }
 
 /// A record whose fields have been validated.
@@ -118,7 +122,9 @@ impl<'c> Record<'c> {
         for _ in 0..columns {
             at += field_len(&bytes[at..]).map_err(|what| (at, what))?;
         }
-        Ok(Record { bytes: &bytes[..at] })
+        Ok(Record {
+            bytes: &bytes[..at],
+        })
     }
 
     /// Returns the encoded record.

@@ -28,8 +28,14 @@ impl<'c> Target<'c> {
     /// Interprets the name in a table header.
     pub fn of(header: &TableHeader<'c>) -> Target<'c> {
         match header.name.strip_prefix(NULL_KEY_PREFIX) {
-            Some(table) => Target { table, null_key: true },
-            None => Target { table: header.name, null_key: false },
+            Some(table) => Target {
+                table,
+                null_key: true,
+            },
+            None => Target {
+                table: header.name,
+                null_key: false,
+            },
         }
     }
 }

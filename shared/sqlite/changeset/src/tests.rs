@@ -4,7 +4,10 @@ use maniac_base::Value;
 
 use crate::*;
 
-const HEADER: TableHeader<'static> = TableHeader { name: "t", key: &[1, 0, 0] };
+const HEADER: TableHeader<'static> = TableHeader {
+    name: "t",
+    key: &[1, 0, 0],
+};
 
 fn row(key: i64, text: &str, real: f64) -> Vec<u8> {
     let mut out = Vec::new();
@@ -36,7 +39,9 @@ fn update(old: &[u8], new: &[u8]) -> Vec<u8> {
 
 fn net(changesets: &[Vec<u8>]) -> Vec<u8> {
     let mut group = Group::new();
-    changesets.iter().for_each(|changeset| group.add(changeset).unwrap());
+    changesets
+        .iter()
+        .for_each(|changeset| group.add(changeset).unwrap());
     group.finish()
 }
 
@@ -45,26 +50,50 @@ fn net(changesets: &[Vec<u8>]) -> Vec<u8> {
 fn layout() {
     let bytes = changeset(|writer| {
         writer.insert(&[Value::Integer(1), Value::text("ab"), Value::Null]);
-        writer.delete(&[Value::Real(1.0), Value::Blob(Cow::Borrowed(&[7])), Value::Null]);
+        writer.delete(&[
+            Value::Real(1.0),
+            Value::Blob(Cow::Borrowed(&[7])),
+            Value::Null,
+        ]);
     });
     let mut expected = b"T\x03\x01\x00\x00t\0".to_vec();
     expected.extend(b"\x12\x00\x01\0\0\0\0\0\0\0\x01\x03\x02ab\x05");
     expected.extend(b"\x09\x00\x02\x3f\xf0\0\0\0\0\0\0\x04\x01\x07\x05");
     assert_eq!(bytes, expected);
     let bytes = update(&row(1, "a", 0.0), &row(1, "b", 0.0));
-    assert_eq!(bytes[7..], *b"\x17\x00\x01\0\0\0\0\0\0\0\x01\x03\x01a\x00\x00\x03\x01b\x00");
+    assert_eq!(
+        bytes[7..],
+        *b"\x17\x00\x01\0\0\0\0\0\0\0\x01\x03\x01a\x00\x00\x03\x01b\x00"
+    );
 }
 
 #[test]
 fn changes_round_trip() {
-    let bytes = [insert(&row(1, "a", 0.5)), update(&row(2, "a", 1.0), &row(2, "b", 1.0))].concat();
+    let bytes = [
+        insert(&row(1, "a", 0.5)),
+        update(&row(2, "a", 1.0), &row(2, "b", 1.0)),
+    ]
+    .concat();
     let items: Vec<_> = Reader::new(&bytes).map(Result::unwrap).collect();
-    let [Item::Table(first), Item::Change(insert), Item::Table(_), Item::Change(update)] = items[..] else {
+    let [
+        Item::Table(first),
+        Item::Change(insert),
+        Item::Table(_),
+        Item::Change(update),
+    ] = items[..]
+    else {
         panic!("{items:?}")
     };
     assert_eq!(first, HEADER);
     let values: Vec<_> = insert.new.unwrap().values().collect();
-    assert_eq!(values, [Some(Value::Integer(1)), Some(Value::text("a")), Some(Value::Real(0.5))]);
+    assert_eq!(
+        values,
+        [
+            Some(Value::Integer(1)),
+            Some(Value::text("a")),
+            Some(Value::Real(0.5))
+        ]
+    );
     assert_eq!(insert.old, None);
     let old: Vec<_> = update.old.unwrap().values().collect();
     let new: Vec<_> = update.new.unwrap().values().collect();
@@ -99,7 +128,11 @@ fn pairs_of_changes_combine_as_documented() {
     assert_eq!(net(&[update(&a, &b), delete(&b)]), delete(&a));
     assert_eq!(net(&[delete(&a), insert(&b)]), update(&a, &b));
     assert_eq!(net(&[delete(&a), insert(&a)]), []);
-    assert_eq!(net(&[insert(&a), insert(&b)]), insert(&a), "what can't follow is dropped");
+    assert_eq!(
+        net(&[insert(&a), insert(&b)]),
+        insert(&a),
+        "what can't follow is dropped"
+    );
     assert_eq!(net(&[insert(&a), delete(&a), insert(&b)]), insert(&b));
 }
 
@@ -108,7 +141,10 @@ fn a_table_that_changed_its_columns_cannot_be_joined() {
     let mut group = Group::new();
     group.add(&insert(&row(1, "a", 0.0))).unwrap();
     let mut writer = Writer::new();
-    writer.table(&TableHeader { name: "T", key: &[1, 0] });
+    writer.table(&TableHeader {
+        name: "T",
+        key: &[1, 0],
+    });
     let error = group.add(&writer.take()).unwrap_err();
     assert_eq!(error, ChangesetError::ShapeChanged { table: "T".into() });
 }
@@ -124,7 +160,11 @@ fn inverting_twice_changes_nothing() {
 
 #[test]
 fn truncated_or_corrupt_input_never_panics() {
-    let bytes = [insert(&row(1, "abc", 0.5)), update(&row(2, "a", 1.0), &row(2, "b", 1.0))].concat();
+    let bytes = [
+        insert(&row(1, "abc", 0.5)),
+        update(&row(2, "a", 1.0), &row(2, "b", 1.0)),
+    ]
+    .concat();
     let boundaries: Vec<usize> = {
         let mut reader = Reader::new(&bytes);
         let mut offsets = vec![0];
@@ -150,7 +190,22 @@ fn truncated_or_corrupt_input_never_panics() {
 #[test]
 fn rows_with_null_in_their_key_name_their_table() {
     let name = format!("{NULL_KEY_PREFIX}orders");
-    let header = TableHeader { name: &name, key: &[1, 0] };
-    assert_eq!(Target::of(&header), Target { table: "orders", null_key: true });
-    assert_eq!(Target::of(&HEADER), Target { table: "t", null_key: false });
+    let header = TableHeader {
+        name: &name,
+        key: &[1, 0],
+    };
+    assert_eq!(
+        Target::of(&header),
+        Target {
+            table: "orders",
+            null_key: true
+        }
+    );
+    assert_eq!(
+        Target::of(&HEADER),
+        Target {
+            table: "t",
+            null_key: false
+        }
+    );
 }

@@ -44,13 +44,15 @@ impl Writer {
     /// Appends an insert, given the values of all columns.
     pub fn insert(&mut self, new: &[Value<'_>]) {
         self.start(Op::Insert, false);
-        new.iter().for_each(|value| push_value(&mut self.out, value));
+        new.iter()
+            .for_each(|value| push_value(&mut self.out, value));
     }
 
     /// Appends a delete, given the values of all columns.
     pub fn delete(&mut self, old: &[Value<'_>]) {
         self.start(Op::Delete, false);
-        old.iter().for_each(|value| push_value(&mut self.out, value));
+        old.iter()
+            .for_each(|value| push_value(&mut self.out, value));
     }
 
     /// Appends an insert or a delete of an already encoded record.
@@ -69,7 +71,11 @@ impl Writer {
         for (i, (old, new)) in old.fields().zip(new.fields()).enumerate() {
             changed |= old != new && !header.is_key(i);
             let keep = old != new || header.is_key(i);
-            self.out.extend_from_slice(if keep { old.bytes() } else { Field::UNDEFINED.bytes() });
+            self.out.extend_from_slice(if keep {
+                old.bytes()
+            } else {
+                Field::UNDEFINED.bytes()
+            });
         }
         if !changed {
             self.out.truncate(start);
@@ -77,7 +83,11 @@ impl Writer {
         }
         for (i, (old, new)) in old.fields().zip(new.fields()).enumerate() {
             let keep = old != new && !header.is_key(i);
-            self.out.extend_from_slice(if keep { new.bytes() } else { Field::UNDEFINED.bytes() });
+            self.out.extend_from_slice(if keep {
+                new.bytes()
+            } else {
+                Field::UNDEFINED.bytes()
+            });
         }
         true
     }
@@ -92,6 +102,8 @@ impl Writer {
 
     pub(crate) fn raw(&mut self, op: Op, indirect: bool, records: &[&[u8]]) {
         self.start(op, indirect);
-        records.iter().for_each(|record| self.out.extend_from_slice(record));
+        records
+            .iter()
+            .for_each(|record| self.out.extend_from_slice(record));
     }
 }

@@ -40,11 +40,19 @@ impl BranchWriter {
         timeout: Duration,
         stop: &dyn Fn() -> bool,
     ) -> Result<BranchWriter, ConnectionError> {
-        let target = Target { branch, at: None, read_only: false };
+        let target = Target {
+            branch,
+            at: None,
+            read_only: false,
+        };
         let mut database = Database::open(process, Arc::new(StoreCommitter), store.clone(), target);
         database.begin(timeout, stop)?;
         let head = store.snapshot(branch, database.version()?)?;
-        Ok(BranchWriter { database, head, label: Label::default() })
+        Ok(BranchWriter {
+            database,
+            head,
+            label: Label::default(),
+        })
     }
 
     /// Returns the head of the branch.
@@ -67,7 +75,12 @@ impl BranchWriter {
         transaction.write(FIRST, &self.first_page(source)?)?;
         transaction.truncate(source.page_count());
         let merged = Some((source.branch(), source.version()));
-        let payload = Payload { derived: true, merged, fast_forward: true, ..Payload::default() };
+        let payload = Payload {
+            derived: true,
+            merged,
+            fast_forward: true,
+            ..Payload::default()
+        };
         self.append(&transaction, &[FIRST], &payload, Durability::Full)
     }
 
@@ -92,10 +105,22 @@ impl BranchWriter {
     ///
     /// # Errors
     /// Fails as [`Store::commit`] does.
-    pub fn commit(self, mut transaction: Transaction, durability: Durability) -> Result<Version, ConnectionError> {
+    pub fn commit(
+        self,
+        mut transaction: Transaction,
+        durability: Durability,
+    ) -> Result<Version, ConnectionError> {
         transaction.write(FIRST, &self.first_page(&transaction)?)?;
         let changed = transaction.changed()?;
-        self.append(&transaction, &changed, &Payload { derived: true, ..Payload::default() }, durability)
+        self.append(
+            &transaction,
+            &changed,
+            &Payload {
+                derived: true,
+                ..Payload::default()
+            },
+            durability,
+        )
     }
 
     /// Returns page 1 of `content` with the branch's counters and the label.
@@ -106,7 +131,8 @@ impl BranchWriter {
             page_one::copy_counters(&self.head.page(FIRST)?, &mut first);
             let is_same = page_one::has_same_schema(content, &self.head);
             // A merge takes a step of one as proof that a single statement has changed the schema.
-            cookie = cookie.max(page_one::cookie_of(&first).wrapping_add(if is_same { 0 } else { 2 }));
+            cookie =
+                cookie.max(page_one::cookie_of(&first).wrapping_add(if is_same { 0 } else { 2 }));
         }
         page_one::stamp(&mut first, content.page_count(), cookie);
         file_attributes::set_label(&mut first, self.label);
@@ -120,9 +146,28 @@ impl BranchWriter {
         payload: &Payload,
         durability: Durability,
     ) -> Result<Version, ConnectionError> {
-        let (store, lock) = (self.head.store(), self.database.state.reserved_lock().ok_or(ConnectionError::Broken)?);
-        let durability = if store.is_replica() { Durability::Full } else { durability };
-        Ok(store.commit(&[Commit { transaction, lock, changed, payload }], durability, &mut |_, _| ())?[0])
+        let (store, lock) = (
+            self.head.store(),
+            self.database
+                .state
+                .reserved_lock()
+                .ok_or(ConnectionError::Broken)?,
+        );
+        let durability = if store.is_replica() {
+            Durability::Full
+        } else {
+            durability
+        };
+        Ok(store.commit(
+            &[Commit {
+                transaction,
+                lock,
+                changed,
+                payload,
+            }],
+            durability,
+            &mut |_, _| (),
+        )?[0])
     }
 }
 
@@ -137,7 +182,11 @@ impl Drop for BranchWriter {
 /// # Errors
 /// `Page` if page 1 cannot be read.
 pub fn label_of(snapshot: &Snapshot) -> Result<Label, ConnectionError> {
-    Ok(if snapshot.page_count() > 0 { file_attributes::label(&snapshot.page(FIRST)?) } else { Label::default() })
+    Ok(if snapshot.page_count() > 0 {
+        file_attributes::label(&snapshot.page(FIRST)?)
+    } else {
+        Label::default()
+    })
 }
 
 /// Returns true if two snapshots of a store are equal, apart from the header's counters and label.

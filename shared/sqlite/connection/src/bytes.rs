@@ -16,7 +16,11 @@ pub fn read(pages: &dyn PageSource, out: &mut [u8], offset: u64) -> Result<bool,
     let mut done = 0;
     while done < out.len() {
         let at = offset + done as u64;
-        let page = if size == 0 { u64::MAX } else { at / size as u64 + 1 };
+        let page = if size == 0 {
+            u64::MAX
+        } else {
+            at / size as u64 + 1
+        };
         if page > u64::from(count) {
             out[done..].fill(0);
             return Ok(false);

@@ -20,8 +20,14 @@ impl Captures {
     /// Returns the capture for a new connection to a branch.
     pub fn of(&self, branch: BranchId) -> Arc<Capture> {
         let mut captures = self.0.lock();
-        let known = captures.iter().position(|(known, _)| *known == branch).map(|index| captures.remove(index).1);
-        let mut unused = captures.iter().filter(|(_, capture)| Arc::strong_count(capture) == 1).count();
+        let known = captures
+            .iter()
+            .position(|(known, _)| *known == branch)
+            .map(|index| captures.remove(index).1);
+        let mut unused = captures
+            .iter()
+            .filter(|(_, capture)| Arc::strong_count(capture) == 1)
+            .count();
         captures.retain(|(_, capture)| {
             let is_evicted = unused > MAX_UNUSED && Arc::strong_count(capture) == 1;
             unused -= usize::from(is_evicted);
@@ -34,7 +40,10 @@ impl Captures {
 
     /// Returns true if a connection to the store is open.
     pub fn is_in_use(&self) -> bool {
-        self.0.lock().iter().any(|(_, capture)| Arc::strong_count(capture) > 1)
+        self.0
+            .lock()
+            .iter()
+            .any(|(_, capture)| Arc::strong_count(capture) > 1)
     }
 }
 
@@ -67,35 +76,65 @@ impl Capture {
         warn: fn(&str),
     ) -> Result<Captured, ConnectionError> {
         let base = transaction.base();
-        let cached = self.0.lock().take().filter(|cached| !base.store().is_lost(cached.version, cached.truncations));
+        let cached = self
+            .0
+            .lock()
+            .take()
+            .filter(|cached| !base.store().is_lost(cached.version, cached.truncations));
         if Transaction::is_large(changed) {
-            let payload = Payload { derived: true, ..Payload::default() };
-            return Ok(Captured { payload, follow: None });
+            let payload = Payload {
+                derived: true,
+                ..Payload::default()
+            };
+            return Ok(Captured {
+                payload,
+                follow: None,
+            });
         }
         let captured = tracker_at(base, cached).and_then(|mut tracker| {
-            tracker.capture(&transaction.before(), transaction, changed, hints).map(|captured| (tracker, captured))
+            tracker
+                .capture(&transaction.before(), transaction, changed, hints)
+                .map(|captured| (tracker, captured))
         });
         let (tracker, (captured, references)) = match captured {
             Ok(captured) => captured,
             // SQLite commits content that it cannot read, such as a malformed schema, so a store
             // does too. Readers of the entry attempt the decoding again.
             Err(error) if error.is_invalid_content() => {
-                warn(&format!("it cannot be determined which rows a transaction changed: {error}"));
-                let payload = Payload { derived: true, ..Payload::default() };
-                return Ok(Captured { payload, follow: None });
+                warn(&format!(
+                    "it cannot be determined which rows a transaction changed: {error}"
+                ));
+                let payload = Payload {
+                    derived: true,
+                    ..Payload::default()
+                };
+                return Ok(Captured {
+                    payload,
+                    follow: None,
+                });
             }
             Err(error) => return Err(ConnectionError::Unreadable(error)),
         };
         let payload = match references {
-            Some(references) if references.row_bytes() <= MAX_CHANGES as u64 => {
-                Payload { changeset: references.into_bytes(), derived: true, ..Payload::default() }
-            }
-            None if captured.changeset.len() <= MAX_CHANGES => {
-                Payload { schema: captured.schema, changeset: captured.changeset, ..Payload::default() }
-            }
-            _ => Payload { derived: true, ..Payload::default() },
+            Some(references) if references.row_bytes() <= MAX_CHANGES as u64 => Payload {
+                changeset: references.into_bytes(),
+                derived: true,
+                ..Payload::default()
+            },
+            None if captured.changeset.len() <= MAX_CHANGES => Payload {
+                schema: captured.schema,
+                changeset: captured.changeset,
+                ..Payload::default()
+            },
+            _ => Payload {
+                derived: true,
+                ..Payload::default()
+            },
         };
-        Ok(Captured { payload, follow: Some((tracker, captured.update)) })
+        Ok(Captured {
+            payload,
+            follow: Some((tracker, captured.update)),
+        })
     }
 
     /// Advances the cached tracker to a version that has been logged.
@@ -107,7 +146,11 @@ impl Capture {
     ) {
         if let Some((mut tracker, update)) = follow {
             tracker.advance(update);
-            *self.0.lock() = Some(CachedTracker { version, truncations, tracker });
+            *self.0.lock() = Some(CachedTracker {
+                version,
+                truncations,
+                tracker,
+            });
         }
     }
 }
@@ -118,8 +161,16 @@ const MAX_CHANGES: usize = 64 << 20;
 
 /// Returns a tracker for `base`: the cached one, advanced over the commits of other processes, or a
 /// new one.
-fn tracker_at(base: &Snapshot, cached: Option<CachedTracker>) -> Result<Box<CommitTracker>, DiffError> {
-    if let Some(CachedTracker { version, mut tracker, .. }) = cached {
+fn tracker_at(
+    base: &Snapshot,
+    cached: Option<CachedTracker>,
+) -> Result<Box<CommitTracker>, DiffError> {
+    if let Some(CachedTracker {
+        version,
+        mut tracker,
+        ..
+    }) = cached
+    {
         if version == base.version() {
             return Ok(tracker);
         }

@@ -65,30 +65,69 @@ impl Database {
             Ok(None) => return (writing.undone(), Ok(())),
             Err(error) => return (State::Writing(writing), Err(error)),
         };
-        let Writing { transaction, lock, write_state } = writing;
+        let Writing {
+            transaction,
+            lock,
+            write_state,
+        } = writing;
         let snapshot = transaction.base().clone();
         let (capture, committer) = (self.capture.clone(), self.committer.clone());
         // A cluster may lose an uncommitted entry, and SQLite would keep using its cached schema.
-        let is_at_risk = self.store().is_replica() && schema_cookie(&transaction) != schema_cookie(&snapshot);
-        let durability = if is_at_risk { Durability::Full } else { self.durability };
-        let member = Member { transaction, lock, changed, captured, capture, durability, committer, version: None };
+        let is_at_risk =
+            self.store().is_replica() && schema_cookie(&transaction) != schema_cookie(&snapshot);
+        let durability = if is_at_risk {
+            Durability::Full
+        } else {
+            self.durability
+        };
+        let member = Member {
+            transaction,
+            lock,
+            changed,
+            captured,
+            capture,
+            durability,
+            committer,
+            version: None,
+        };
         // In exclusive locking mode this may be a rollback. A rollback has no second phase, so it
         // must not wait for other databases.
         let may_be_rollback = write_state.committed && group.is_none() && changes_nothing(&member);
-        let joining = if may_be_rollback { Joining::Alone(member) } else { self.join(member, &write_state, group) };
+        let joining = if may_be_rollback {
+            Joining::Alone(member)
+        } else {
+            self.join(member, &write_state, group)
+        };
         match joining {
             Joining::Alone(mut member) => match commit_together(&mut [&mut member]) {
                 Ok(()) => finish(member, write_state, &mut self.view),
                 Err(error) => {
-                    let Member { transaction, lock, .. } = member;
-                    (State::Writing(Writing { transaction, lock, write_state }), Err(error))
+                    let Member {
+                        transaction, lock, ..
+                    } = member;
+                    (
+                        State::Writing(Writing {
+                            transaction,
+                            lock,
+                            write_state,
+                        }),
+                        Err(error),
+                    )
                 }
             },
-            Joining::Waits(member) => (State::Joined(Joined::new(member, snapshot, write_state)), Ok(())),
+            Joining::Waits(member) => (
+                State::Joined(Joined::new(member, snapshot, write_state)),
+                Ok(()),
+            ),
             Joining::Last(member, all) => {
-                let outcome =
-                    write_state.registration.as_ref().map_or(Ok(()), |registration| registration.commit(&all));
-                (State::Joined(Joined::new(member, snapshot, write_state)), outcome)
+                let outcome = write_state
+                    .registration
+                    .as_ref()
+                    .map_or(Ok(()), |registration| registration.commit(&all));
+                (
+                    State::Joined(Joined::new(member, snapshot, write_state)),
+                    outcome,
+                )
             }
         }
     }
@@ -108,12 +147,21 @@ impl Database {
     }
 
     /// Returns the changed pages and rows, or `None` if the transaction was rolled back.
-    fn prepare(&mut self, writing: &mut Writing) -> Result<Option<(Vec<PageNo>, Captured)>, ConnectionError> {
-        let Writing { transaction, write_state, .. } = writing;
+    fn prepare(
+        &mut self,
+        writing: &mut Writing,
+    ) -> Result<Option<(Vec<PageNo>, Captured)>, ConnectionError> {
+        let Writing {
+            transaction,
+            write_state,
+            ..
+        } = writing;
         // SQLite truncates a file only after the commit, so its rollback assumes that the pages
         // after the new end still exist.
-        if let Some(before) =
-            write_state.shortened.as_ref().filter(|before| before.page_count() == transaction.page_count())
+        if let Some(before) = write_state
+            .shortened
+            .as_ref()
+            .filter(|before| before.page_count() == transaction.page_count())
         {
             for no in (transaction.base().page_count() + 1..=before.page_count()).map(PageNo) {
                 transaction.write(no, &before.page(no)?)?;
@@ -124,19 +172,34 @@ impl Database {
         }
         page_one::fit_to_header(transaction)?;
         let changed = transaction.changed()?;
-        let rolled_back = changed.first() != Some(&PageNo(1)) && transaction.base().page_count() > 0;
+        let rolled_back =
+            changed.first() != Some(&PageNo(1)) && transaction.base().page_count() > 0;
         if rolled_back || transaction.is_empty() {
             return Ok(None);
         }
-        let mut captured = self.capture.decode(transaction, &changed, &mut self.hints, self.process.warn)?;
+        let mut captured =
+            self.capture
+                .decode(transaction, &changed, &mut self.hints, self.process.warn)?;
         captured.payload.merged = self.merged;
         Ok(Some((changed, captured)))
     }
 }
 
 /// Returns true if rows, schema and settings are unchanged, although pages differ.
-fn changes_nothing(Member { transaction, captured, .. }: &Member) -> bool {
-    let Payload { schema, changeset, derived, merged, .. } = &captured.payload;
+fn changes_nothing(
+    Member {
+        transaction,
+        captured,
+        ..
+    }: &Member,
+) -> bool {
+    let Payload {
+        schema,
+        changeset,
+        derived,
+        merged,
+        ..
+    } = &captured.payload;
     schema.is_empty()
         && changeset.is_empty()
         && !derived

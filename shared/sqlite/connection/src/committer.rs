@@ -42,7 +42,13 @@ impl Committer for StoreCommitter {
         durability: Durability,
         written: &mut dyn FnMut(&[Version], TruncationCount),
     ) -> Result<Vec<Version>, ConnectionError> {
-        let Some(first) = commits.first() else { return Ok(Vec::new()) };
-        Ok(first.transaction.base().store().commit(commits, durability, written)?)
+        let Some(first) = commits.first() else {
+            return Ok(Vec::new());
+        };
+        Ok(first
+            .transaction
+            .base()
+            .store()
+            .commit(commits, durability, written)?)
     }
 }

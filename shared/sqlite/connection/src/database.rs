@@ -59,8 +59,17 @@ pub struct Target {
 
 impl Database {
     /// Opens a database. All databases of one store in a process must use the same committer.
-    pub fn open(process: &Arc<Process>, committer: Arc<dyn Committer>, store: Arc<Store>, target: Target) -> Database {
-        let Target { branch, at, read_only } = target;
+    pub fn open(
+        process: &Arc<Process>,
+        committer: Arc<dyn Committer>,
+        store: Arc<Store>,
+        target: Target,
+    ) -> Database {
+        let Target {
+            branch,
+            at,
+            read_only,
+        } = target;
         Database {
             capture: store.attachment::<Captures>().of(branch),
             read_only: read_only || at.is_some() || !store.is_writable(),
@@ -137,7 +146,11 @@ impl Database {
     ///
     /// # Errors
     /// `Busy` and `Stale` leave the lower locks held. To wait for other writers, use `begin`.
-    pub fn lock(&mut self, level: Level, connection: Option<ConnectionId>) -> Result<(), ConnectionError> {
+    pub fn lock(
+        &mut self,
+        level: Level,
+        connection: Option<ConnectionId>,
+    ) -> Result<(), ConnectionError> {
         self.store().check_process()?;
         if level >= Level::Shared && self.level() == Level::Unlocked {
             self.reread |= self.view.was_truncated();
@@ -156,9 +169,12 @@ impl Database {
         }
         if let Some(write_state) = self.state.write_state() {
             write_state.level = write_state.level.max(level);
-            if let (Level::Exclusive, Some(connection), None) = (level, connection, &write_state.registration) {
+            if let (Level::Exclusive, Some(connection), None) =
+                (level, connection, &write_state.registration)
+            {
                 let (writers, journalled) = (self.process.writers.clone(), self.journalled.clone());
-                write_state.registration = Some(WriterRegistration::new(writers, connection, journalled));
+                write_state.registration =
+                    Some(WriterRegistration::new(writers, connection, journalled));
             }
         }
         Ok(())
@@ -181,7 +197,11 @@ impl Database {
     ///
     /// # Errors
     /// Returns `Busy` or `Stale` if `timeout` passes or `stop` returns true first.
-    pub fn begin(&mut self, timeout: Duration, stop: &dyn Fn() -> bool) -> Result<(), ConnectionError> {
+    pub fn begin(
+        &mut self,
+        timeout: Duration,
+        stop: &dyn Fn() -> bool,
+    ) -> Result<(), ConnectionError> {
         let mut left = timeout;
         loop {
             let refused = match self.lock(Level::Reserved, None) {
@@ -189,7 +209,9 @@ impl Database {
                 outcome => return outcome,
             };
             match self.unlock() {
-                Some(turn) if !left.is_zero() && !stop() => left = left.saturating_sub(turn.wait(left, stop)),
+                Some(turn) if !left.is_zero() && !stop() => {
+                    left = left.saturating_sub(turn.wait(left, stop))
+                }
                 _ => return Err(refused),
             }
         }
@@ -216,7 +238,9 @@ impl Database {
             Some(pages) => bytes::read(pages, out, offset),
             None => bytes::read(&self.view.newest()?, out, offset),
         };
-        let whole = whole.map_err(ConnectionError::from).inspect_err(|error| self.view.note_failure(error))?;
+        let whole = whole
+            .map_err(ConnectionError::from)
+            .inspect_err(|error| self.view.note_failure(error))?;
         if whole
             && !self.read_only
             && let Some(size) = self.state.pages()?.map(PageSource::page_size)
@@ -229,7 +253,10 @@ impl Database {
                 verified.keep(no, out);
             }
         }
-        if offset == page_one::CHANGE_COUNTER as u64 && out.len() == 16 && mem::take(&mut self.reread) {
+        if offset == page_one::CHANGE_COUNTER as u64
+            && out.len() == 16
+            && mem::take(&mut self.reread)
+        {
             // SQLite validates its cache against the change counter, so an altered value
             // invalidates the cache.
             out[0] ^= 0x80;
@@ -246,7 +273,8 @@ impl Database {
         if !offset.is_multiple_of(bytes.len() as u64) {
             return Err(ConnectionError::PartOfPage);
         }
-        let page = u32::try_from(offset / bytes.len() as u64 + 1).map_err(|_| ConnectionError::TooManyPages)?;
+        let page = u32::try_from(offset / bytes.len() as u64 + 1)
+            .map_err(|_| ConnectionError::TooManyPages)?;
         if page == 1 {
             page_one::check_page_size(bytes)?;
             if let Some(bytes) = page_one::without_wal(bytes) {

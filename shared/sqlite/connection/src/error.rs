@@ -8,7 +8,10 @@ use maniac_store::StoreError;
 
 /// A failure of a connection. [`ConnectionError::kind`] tells the host how to react.
 #[derive(Debug, thiserror::Error)]
-#[allow(missing_docs, reason = "the messages describe the variants and their fields")]
+#[allow(
+    missing_docs,
+    reason = "the messages describe the variants and their fields"
+)]
 pub enum ConnectionError {
     /// The store failed.
     #[error(transparent)]
@@ -20,7 +23,9 @@ pub enum ConnectionError {
     #[error("another connection is writing to the branch")]
     Busy,
     /// The snapshot is outdated. The caller should roll back and retry the transaction.
-    #[error("the snapshot at version {base} is no longer the head, {head}: roll back and run the transaction again")]
+    #[error(
+        "the snapshot at version {base} is no longer the head, {head}: roll back and run the transaction again"
+    )]
     Stale { base: Version, head: Version },
     /// Another connection committed while this one was in exclusive locking mode.
     #[error(
@@ -29,7 +34,10 @@ pub enum ConnectionError {
     )]
     StaleExclusive { base: Version, head: Version },
     #[error("the transaction is committed in {}, but failed in another attached store: {cause}", committed.display())]
-    PartialCommit { committed: PathBuf, cause: Box<ConnectionError> },
+    PartialCommit {
+        committed: PathBuf,
+        cause: Box<ConnectionError>,
+    },
     #[error("cannot write to a read-only snapshot")]
     ReadOnly,
     #[error(
@@ -50,7 +58,9 @@ pub enum ConnectionError {
     #[error("the rows of a transaction cannot be read: {0}")]
     Unreadable(DiffError),
     /// An earlier call panicked. The transaction is not committed and must be rolled back.
-    #[error("a call has panicked in the middle of a transaction, which has to be rolled back; this is a bug in Maniac")]
+    #[error(
+        "a call has panicked in the middle of a transaction, which has to be rolled back; this is a bug in Maniac"
+    )]
     Broken,
 }
 

@@ -48,7 +48,10 @@ pub fn export(
             page_checksum::update(page);
         }
         if chunk.len() >= CHUNK_BYTES || no == snapshot.page_count() {
-            target.file().write_bulk_at(&chunk, written).map_err(StoreError::io(path, "write"))?;
+            target
+                .file()
+                .write_bulk_at(&chunk, written)
+                .map_err(StoreError::io(path, "write"))?;
             written += chunk.len() as u64;
             chunk.clear();
             if !should_continue(written, total) {
@@ -58,7 +61,9 @@ pub fn export(
             }
         }
     }
-    target.finish(access_for(snapshot, path)?).map_err(StoreError::io(path, "finish"))?;
+    target
+        .finish(access_for(snapshot, path)?)
+        .map_err(StoreError::io(path, "finish"))?;
     Ok(total)
 }
 
@@ -67,13 +72,27 @@ fn access_for(snapshot: &Snapshot, path: &Path) -> Result<Access, ConnectionErro
     let store = snapshot.store();
     let (_, main) = store.newest_snapshot(BranchId::MAIN)?;
     // An intact version can be exported even if the newest one is corrupt.
-    let first = (main.page_count() > 0).then(|| main.page(PageNo(1)).ok()).flatten();
-    Ok(match first.filter(|page| page_one::is_plain(page)).and_then(|page| file_attributes::access(&page)) {
-        Some((access, blocked)) => match store.followed_file().path()?.filter(|file| store.disk().stat(file).is_ok()) {
-            Some(file) => limit_by_directories(access, &file, path),
-            // The mode must exclude the users whom only the original directories have excluded.
-            None => Access { mode: access.mode & !(blocked & !blocked_bits(access, path)), ..access },
+    let first = (main.page_count() > 0)
+        .then(|| main.page(PageNo(1)).ok())
+        .flatten();
+    Ok(
+        match first
+            .filter(|page| page_one::is_plain(page))
+            .and_then(|page| file_attributes::access(&page))
+        {
+            Some((access, blocked)) => match store
+                .followed_file()
+                .path()?
+                .filter(|file| store.disk().stat(file).is_ok())
+            {
+                Some(file) => limit_by_directories(access, &file, path),
+                // The mode must exclude the users whom only the original directories have excluded.
+                None => Access {
+                    mode: access.mode & !(blocked & !blocked_bits(access, path)),
+                    ..access
+                },
+            },
+            None => store.permissions().access()?.private(),
         },
-        None => store.permissions().access()?.private(),
-    })
+    )
 }

@@ -24,14 +24,28 @@ const HAS_WAL: u8 = 2;
 /// Returns the file's access and its blocked bits, unless another writer than the capture has
 /// committed this version.
 pub fn access(page: &[u8]) -> Option<(Access, u32)> {
-    let [user, group, mode, counter] = [0, 4, 8, 12].map(|offset| u32_at(page, LABEL.start + offset));
+    let [user, group, mode, counter] =
+        [0, 4, 8, 12].map(|offset| u32_at(page, LABEL.start + offset));
     let is_valid = page[FLAGS] & HAS_ACCESS != 0 && counter == u32_at(page, CHANGE_COUNTER);
-    is_valid.then_some((Access { user, group, mode: mode & 0o777 }, mode >> 16))
+    is_valid.then_some((
+        Access {
+            user,
+            group,
+            mode: mode & 0o777,
+        },
+        mode >> 16,
+    ))
 }
 
 /// Records the file's access in a page that has its final change counter.
 pub fn set_access(page: &mut [u8], (Access { user, group, mode }, blocked): (Access, u32)) {
-    let fields = [user, group, blocked << 16 | mode, u32_at(page, CHANGE_COUNTER)].map(u32::to_be_bytes);
+    let fields = [
+        user,
+        group,
+        blocked << 16 | mode,
+        u32_at(page, CHANGE_COUNTER),
+    ]
+    .map(u32::to_be_bytes);
     page[LABEL].copy_from_slice(fields.as_flattened());
     page[FLAGS] |= HAS_ACCESS;
 }
@@ -46,7 +60,11 @@ pub fn set_wal(page: &mut [u8], has_wal: bool) {
 
 /// Returns the label of a tracking branch, or zeroes.
 pub fn label(page: &[u8]) -> [u8; 16] {
-    if page[FLAGS] & HAS_ACCESS == 0 { page[LABEL].try_into().expect("16 bytes") } else { [0; 16] }
+    if page[FLAGS] & HAS_ACCESS == 0 {
+        page[LABEL].try_into().expect("16 bytes")
+    } else {
+        [0; 16]
+    }
 }
 
 pub fn set_label(page: &mut [u8], label: [u8; 16]) {

@@ -69,16 +69,26 @@ impl Groups {
 pub(crate) fn commit_all(members: &[SharedMember]) -> Result<(), ConnectionError> {
     let mut members: Vec<_> = members.iter().map(|member| member.lock()).collect();
     // A database that rolled back has removed its member.
-    let mut left: Vec<&mut Member> = members.iter_mut().filter_map(|member| member.as_mut()).collect();
+    let mut left: Vec<&mut Member> = members
+        .iter_mut()
+        .filter_map(|member| member.as_mut())
+        .collect();
     // Cluster stores commit first, because they can still report a write conflict.
     left.sort_by_key(|member| !member.transaction.base().store().is_replica());
     let mut committed = None;
-    while let Some(store) = left.first().map(|member| member.transaction.base().store().clone()) {
-        let (mut ours, others): (Vec<_>, Vec<_>) =
-            left.into_iter().partition(|member| Arc::ptr_eq(member.transaction.base().store(), &store));
+    while let Some(store) = left
+        .first()
+        .map(|member| member.transaction.base().store().clone())
+    {
+        let (mut ours, others): (Vec<_>, Vec<_>) = left
+            .into_iter()
+            .partition(|member| Arc::ptr_eq(member.transaction.base().store(), &store));
         commit_together(&mut ours).map_err(|error| match committed.take() {
             // After a partial commit, the error must not invite a retry.
-            Some(committed) if error.is_busy() => ConnectionError::PartialCommit { committed, cause: Box::new(error) },
+            Some(committed) if error.is_busy() => ConnectionError::PartialCommit {
+                committed,
+                cause: Box::new(error),
+            },
             _ => error,
         })?;
         committed = Some(store.path().to_owned());
@@ -89,9 +99,13 @@ pub(crate) fn commit_all(members: &[SharedMember]) -> Result<(), ConnectionError
 
 /// Atomically commits transactions on branches of one store.
 pub(crate) fn commit_together(members: &mut [&mut Member]) -> Result<(), ConnectionError> {
-    let Some(committer) = members.first().map(|member| member.committer.clone()) else { return Ok(()) };
-    let mut trackers: SmallVec<[_; 1]> =
-        members.iter_mut().map(|member| (member.capture.clone(), member.captured.follow.take())).collect();
+    let Some(committer) = members.first().map(|member| member.committer.clone()) else {
+        return Ok(());
+    };
+    let mut trackers: SmallVec<[_; 1]> = members
+        .iter_mut()
+        .map(|member| (member.capture.clone(), member.captured.follow.take()))
+        .collect();
     let commits: SmallVec<[_; 1]> = members
         .iter()
         .map(|member| Commit {
@@ -101,14 +115,27 @@ pub(crate) fn commit_together(members: &mut [&mut Member]) -> Result<(), Connect
             payload: &member.captured.payload,
         })
         .collect();
-    let strictest = |a: Durability, b: Durability| if a == Durability::Full || b == Durability::Off { a } else { b };
-    let durability = members.iter().map(|member| member.durability).reduce(strictest).unwrap_or_default();
+    let strictest = |a: Durability, b: Durability| {
+        if a == Durability::Full || b == Durability::Off {
+            a
+        } else {
+            b
+        }
+    };
+    let durability = members
+        .iter()
+        .map(|member| member.durability)
+        .reduce(strictest)
+        .unwrap_or_default();
     let versions = committer.commit(&commits, durability, &mut |versions, truncations| {
         for ((capture, tracker), version) in trackers.iter_mut().zip(versions) {
             capture.follow(tracker.take(), *version, truncations);
         }
     })?;
     drop(commits);
-    members.iter_mut().zip(versions).for_each(|(member, version)| member.version = Some(version));
+    members
+        .iter_mut()
+        .zip(versions)
+        .for_each(|(member, version)| member.version = Some(version));
     Ok(())
 }

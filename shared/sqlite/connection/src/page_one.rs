@@ -34,7 +34,9 @@ pub fn u32_at(page: &[u8], at: usize) -> u32 {
 pub fn is_plain(page: &[u8]) -> bool {
     // The root of `sqlite_schema` follows the header. Its cell pointers must fit in the page.
     let parse = |header: Header| TreePage::parse(PageNo(1), page.into(), header.usable);
-    Header::read(page).and_then(parse).is_ok_and(|root| root.kind().is_table())
+    Header::read(page)
+        .and_then(parse)
+        .is_ok_and(|root| root.kind().is_table())
 }
 
 /// Checks that a database is empty, or has a header that can be parsed.
@@ -42,25 +44,33 @@ pub fn is_plain(page: &[u8]) -> bool {
 /// # Errors
 /// `OpaqueHeader`, or an error of reading page 1.
 pub fn check_is_plain(pages: &dyn PageSource) -> Result<(), ConnectionError> {
-    if pages.page_count() == 0 { Ok(()) } else { editable(pages).map(drop) }
+    if pages.page_count() == 0 {
+        Ok(())
+    } else {
+        editable(pages).map(drop)
+    }
 }
 
 /// Returns a copy of page 1 that may be edited.
 pub fn editable(pages: &dyn PageSource) -> Result<Vec<u8>, ConnectionError> {
-    Some(pages.page(PageNo(1))?.into_owned()).filter(|page| is_plain(page)).ok_or(ConnectionError::OpaqueHeader)
+    Some(pages.page(PageNo(1))?.into_owned())
+        .filter(|page| is_plain(page))
+        .ok_or(ConnectionError::OpaqueHeader)
 }
 
 /// Returns the schema cookie, or `None` if page 1 is missing or unreadable.
 pub fn schema_cookie(pages: &dyn PageSource) -> Option<[u8; 4]> {
     let mut cookie = [0; 4];
-    (pages.page_count() > 0 && pages.read(PageNo(1), SCHEMA_COOKIE, &mut cookie).is_ok()).then_some(cookie)
+    (pages.page_count() > 0 && pages.read(PageNo(1), SCHEMA_COOKIE, &mut cookie).is_ok())
+        .then_some(cookie)
 }
 
 /// Returns the header fields from the schema cookie through the application id, or `None` if page 1
 /// is missing or unreadable.
 pub fn settings(pages: &dyn PageSource) -> Option<[u8; 32]> {
     let mut settings = [0; 32];
-    (pages.page_count() > 0 && pages.read(PageNo(1), SCHEMA_COOKIE, &mut settings).is_ok()).then_some(settings)
+    (pages.page_count() > 0 && pages.read(PageNo(1), SCHEMA_COOKIE, &mut settings).is_ok())
+        .then_some(settings)
 }
 
 /// Rejects a page 1 whose header declares another page size than its length. VACUUM and the backup
@@ -72,7 +82,11 @@ pub fn check_page_size(page: &[u8]) -> Result<(), StoreError> {
         _ => return Ok(()),
     };
     let store = page.len() as u32;
-    if asked == store { Ok(()) } else { Err(StoreError::PageSize { store, asked }) }
+    if asked == store {
+        Ok(())
+    } else {
+        Err(StoreError::PageSize { store, asked })
+    }
 }
 
 /// Truncates the database to the page count in its header. SQLite truncates only after the commit,
@@ -83,9 +97,15 @@ pub fn fit_to_header(transaction: &mut Transaction) -> Result<(), ConnectionErro
     }
     let (valid, pages) = {
         let page = transaction.page(PageNo(1))?;
-        (u32_at(&page, CHANGE_COUNTER) == u32_at(&page, VALID_FOR), u32_at(&page, PAGE_COUNT))
+        (
+            u32_at(&page, CHANGE_COUNTER) == u32_at(&page, VALID_FOR),
+            u32_at(&page, PAGE_COUNT),
+        )
     };
-    if valid && (1..transaction.page_count()).contains(&pages) && is_plain(&transaction.page(PageNo(1))?) {
+    if valid
+        && (1..transaction.page_count()).contains(&pages)
+        && is_plain(&transaction.page(PageNo(1))?)
+    {
         transaction.truncate(pages);
     }
     Ok(())
@@ -94,7 +114,9 @@ pub fn fit_to_header(transaction: &mut Transaction) -> Result<(), ConnectionErro
 /// Increments the change counter. In exclusive locking mode SQLite increments it only once, because
 /// it assumes that there are no other readers. A store allows other readers.
 pub fn count_change(transaction: &mut Transaction) -> Result<(), ConnectionError> {
-    let counter = u32_at(&transaction.base().page(PageNo(1))?, CHANGE_COUNTER).wrapping_add(1).to_be_bytes();
+    let counter = u32_at(&transaction.base().page(PageNo(1))?, CHANGE_COUNTER)
+        .wrapping_add(1)
+        .to_be_bytes();
     let mut page = editable(transaction)?;
     page[CHANGE_COUNTER..][..4].copy_from_slice(&counter);
     page[VALID_FOR..][..4].copy_from_slice(&counter);
@@ -108,7 +130,11 @@ pub fn cookie_of(page: &[u8]) -> u32 {
 
 /// Copies the fields that [`stamp`] sets, and the number of the SQLite release that wrote them.
 pub fn copy_counters(from: &[u8], to: &mut [u8]) {
-    for field in [CHANGE_COUNTER..PAGE_COUNT + 4, SCHEMA_COOKIE..SCHEMA_COOKIE + 4, VALID_FOR..VALID_FOR + 8] {
+    for field in [
+        CHANGE_COUNTER..PAGE_COUNT + 4,
+        SCHEMA_COOKIE..SCHEMA_COOKIE + 4,
+        VALID_FOR..VALID_FOR + 8,
+    ] {
         to[field.clone()].copy_from_slice(&from[field]);
     }
 }
@@ -117,9 +143,12 @@ pub fn copy_counters(from: &[u8], to: &mut [u8]) {
 /// counter, and sets the page count and the schema cookie.
 pub fn stamp(page: &mut [u8], page_count: u32, cookie: u32) {
     let counter = u32_at(page, CHANGE_COUNTER).wrapping_add(1);
-    for (at, value) in
-        [(CHANGE_COUNTER, counter), (PAGE_COUNT, page_count), (SCHEMA_COOKIE, cookie), (VALID_FOR, counter)]
-    {
+    for (at, value) in [
+        (CHANGE_COUNTER, counter),
+        (PAGE_COUNT, page_count),
+        (SCHEMA_COOKIE, cookie),
+        (VALID_FOR, counter),
+    ] {
         page[at..at + 4].copy_from_slice(&value.to_be_bytes());
     }
 }

@@ -44,7 +44,8 @@ impl PageWriter {
     pub fn new(store: &Arc<Store>) -> Result<PageWriter, ConnectionError> {
         let mut lock = store.write_lock(BranchId::MAIN)?;
         lock.acquire()?;
-        let transaction = Transaction::in_background(store.appender().snapshot_to_write(BranchId::MAIN)?);
+        let transaction =
+            Transaction::in_background(store.appender().snapshot_to_write(BranchId::MAIN)?);
         let capture = store.attachment::<Captures>().of(BranchId::MAIN);
         Ok(PageWriter {
             lock,
@@ -71,8 +72,16 @@ impl PageWriter {
         if self.access.replace(recorded) == Some(recorded) {
             return Ok(());
         }
-        self.transaction.base().store().permissions().restrict_to(file, access)?;
-        if self.is_committed { self.commit_marked(false) } else { Ok(()) }
+        self.transaction
+            .base()
+            .store()
+            .permissions()
+            .restrict_to(file, access)?;
+        if self.is_committed {
+            self.commit_marked(false)
+        } else {
+            Ok(())
+        }
     }
 
     /// Replaces a page in the pending transaction.
@@ -92,7 +101,10 @@ impl PageWriter {
         if base.page_count() > 0 && base.page_size() == page.len() {
             let previous = base.page(no)?;
             page_one::copy_counters(&previous, &mut page);
-            for field in [file_attributes::BYTES, page.len() - self.checksum_bytes..page.len()] {
+            for field in [
+                file_attributes::BYTES,
+                page.len() - self.checksum_bytes..page.len(),
+            ] {
                 page[field.clone()].copy_from_slice(&previous[field]);
             }
         }
@@ -106,9 +118,14 @@ impl PageWriter {
     /// As for `write`, and `Page` if the current page cannot be read.
     pub fn write_if_changed(&mut self, no: PageNo, page: &[u8]) -> Result<(), ConnectionError> {
         let content = &page[..page.len() - self.checksum_bytes];
-        let is_same =
-            no.0 > 1 && no.0 <= self.transaction.page_count() && self.transaction.page(no)?.starts_with(content);
-        if is_same { Ok(()) } else { self.write(no, page) }
+        let is_same = no.0 > 1
+            && no.0 <= self.transaction.page_count()
+            && self.transaction.page(no)?.starts_with(content);
+        if is_same {
+            Ok(())
+        } else {
+            self.write(no, page)
+        }
     }
 
     /// Commits one transaction of the source, after which the database has `page_count` pages.
@@ -126,14 +143,21 @@ impl PageWriter {
     ///
     /// # Errors
     /// Fails as [`Store::commit`] does.
-    pub fn commit_comparison(&mut self, page_count: u32, is_resync: bool) -> Result<(), ConnectionError> {
+    pub fn commit_comparison(
+        &mut self,
+        page_count: u32,
+        is_resync: bool,
+    ) -> Result<(), ConnectionError> {
         self.transaction.truncate(page_count);
         let base = self.transaction.base();
         let Some(cookie) = page_one::schema_cookie(base).map(u32::from_be_bytes) else {
             return self.commit_marked(false);
         };
-        let is_same = self.transaction.is_undone()? || page_one::has_same_schema(base, &self.transaction);
-        self.cookie_offset = cookie.wrapping_add(u32::from(!is_same)).saturating_sub(self.source_cookie);
+        let is_same =
+            self.transaction.is_undone()? || page_one::has_same_schema(base, &self.transaction);
+        self.cookie_offset = cookie
+            .wrapping_add(u32::from(!is_same))
+            .saturating_sub(self.source_cookie);
         base.release();
         self.commit_marked(is_resync)
     }
@@ -148,13 +172,21 @@ impl PageWriter {
     /// # Errors
     /// `Store` if the branch cannot be read.
     pub fn rollback(&mut self) -> Result<(), ConnectionError> {
-        let snapshot = self.transaction.base().store().appender().snapshot_to_write(BranchId::MAIN)?;
+        let snapshot = self
+            .transaction
+            .base()
+            .store()
+            .appender()
+            .snapshot_to_write(BranchId::MAIN)?;
         self.transaction = Transaction::in_background(snapshot);
         Ok(())
     }
 
     fn commit_marked(&mut self, is_resync: bool) -> Result<(), ConnectionError> {
-        let (transaction, cookie) = (&mut self.transaction, self.source_cookie.wrapping_add(self.cookie_offset));
+        let (transaction, cookie) = (
+            &mut self.transaction,
+            self.source_cookie.wrapping_add(self.cookie_offset),
+        );
         let mut first = page_one::editable(transaction)?;
         self.is_committed = true;
         if page_one::cookie_of(&first) == cookie
@@ -169,14 +201,31 @@ impl PageWriter {
         }
         transaction.write(PageNo(1), &first)?;
         let changed = transaction.changed()?;
-        let Captured { mut payload, mut follow } =
-            self.capture.decode(transaction, &changed, &mut PageHints::default(), warn)?;
+        let Captured {
+            mut payload,
+            mut follow,
+        } = self
+            .capture
+            .decode(transaction, &changed, &mut PageHints::default(), warn)?;
         payload.is_resync = is_resync;
-        let _claim = transaction.base().store().space_guard().admit_commit(transaction, &mut payload)?;
-        let commit = Commit { transaction, lock: &self.lock, changed: &changed, payload: &payload };
-        transaction.base().store().commit(&[commit], Durability::Normal, &mut |versions, truncations| {
-            self.capture.follow(follow.take(), versions[0], truncations);
-        })?;
+        let _claim = transaction
+            .base()
+            .store()
+            .space_guard()
+            .admit_commit(transaction, &mut payload)?;
+        let commit = Commit {
+            transaction,
+            lock: &self.lock,
+            changed: &changed,
+            payload: &payload,
+        };
+        transaction.base().store().commit(
+            &[commit],
+            Durability::Normal,
+            &mut |versions, truncations| {
+                self.capture.follow(follow.take(), versions[0], truncations);
+            },
+        )?;
         self.rollback()
     }
 }

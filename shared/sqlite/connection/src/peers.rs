@@ -58,34 +58,60 @@ pub(crate) enum Joining {
 
 impl WriterRegistration {
     /// Registers a database that has taken EXCLUSIVE.
-    pub fn new(writers: Arc<Writers>, connection: ConnectionId, journalled: Journalled) -> WriterRegistration {
-        let writer = Writer { journalled: journalled.clone(), member: None };
+    pub fn new(
+        writers: Arc<Writers>,
+        connection: ConnectionId,
+        journalled: Journalled,
+    ) -> WriterRegistration {
+        let writer = Writer {
+            journalled: journalled.clone(),
+            member: None,
+        };
         writers.0.lock().entry(connection).or_default().push(writer);
-        WriterRegistration { writers, connection, journalled }
+        WriterRegistration {
+            writers,
+            connection,
+            journalled,
+        }
     }
 
     /// Adds a synced member. `elsewhere` is true if another VFS owns the super-journal.
     pub fn join(&self, member: Member, elsewhere: bool) -> Joining {
         let mut all = self.writers.0.lock();
-        let Some(writers) = all.get_mut(&self.connection) else { return Joining::Alone(member) };
+        let Some(writers) = all.get_mut(&self.connection) else {
+            return Joining::Alone(member);
+        };
         // Without journals, it is unknown until the second phase which writers have changes. If
         // another VFS owns the super-journal, the last sync is the last call that can fail the
         // commit.
         let guess = !elsewhere && !self.journalled.load(Ordering::Relaxed);
         let others = || writers.iter().filter(|writer| !self.is(writer));
-        let to_come =
-            others().any(|writer| writer.member.is_none() && (guess || writer.journalled.load(Ordering::Relaxed)));
+        let to_come = others().any(|writer| {
+            writer.member.is_none() && (guess || writer.journalled.load(Ordering::Relaxed))
+        });
         if !to_come && others().all(|writer| writer.member.is_none()) {
             return Joining::Alone(member);
         }
         let shared = Arc::new(Mutex::new(Some(member)));
-        writers.iter_mut().filter(|writer| self.is(writer)).for_each(|writer| writer.member = Some(shared.clone()));
-        if to_come { Joining::Waits(shared) } else { Joining::Last(shared, synced(writers)) }
+        writers
+            .iter_mut()
+            .filter(|writer| self.is(writer))
+            .for_each(|writer| writer.member = Some(shared.clone()));
+        if to_come {
+            Joining::Waits(shared)
+        } else {
+            Joining::Last(shared, synced(writers))
+        }
     }
 
     /// Commits all that are synced.
     pub fn commit_synced(&self) -> Result<(), ConnectionError> {
-        let ready = self.writers.0.lock().get(&self.connection).map_or_else(Vec::new, |all| synced(all));
+        let ready = self
+            .writers
+            .0
+            .lock()
+            .get(&self.connection)
+            .map_or_else(Vec::new, |all| synced(all));
         self.commit(&ready)
     }
 
@@ -101,7 +127,10 @@ impl WriterRegistration {
     /// Withdraws the database from a multi-database commit.
     pub fn leave(&self) {
         if let Some(writers) = self.writers.0.lock().get_mut(&self.connection) {
-            writers.iter_mut().filter(|writer| self.is(writer)).for_each(|writer| writer.member = None);
+            writers
+                .iter_mut()
+                .filter(|writer| self.is(writer))
+                .for_each(|writer| writer.member = None);
         }
     }
 
@@ -111,7 +140,10 @@ impl WriterRegistration {
 }
 
 fn synced(writers: &[Writer]) -> Vec<SharedMember> {
-    writers.iter().filter_map(|writer| writer.member.clone()).collect()
+    writers
+        .iter()
+        .filter_map(|writer| writer.member.clone())
+        .collect()
 }
 
 impl Drop for WriterRegistration {

@@ -20,7 +20,11 @@ pub struct Process {
 impl Process {
     /// Creates the state. `warn` writes to the host's log.
     pub fn new(warn: fn(&str)) -> Arc<Process> {
-        Arc::new(Process { groups: Groups::default(), writers: Arc::default(), warn })
+        Arc::new(Process {
+            groups: Groups::default(),
+            writers: Arc::default(),
+            warn,
+        })
     }
 
     /// Opens a commit group, named after SQLite's super-journal.

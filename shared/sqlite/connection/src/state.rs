@@ -124,12 +124,20 @@ impl State {
 
     /// Returns the write lock of a transaction that has not written yet.
     pub fn reserved_lock(&self) -> Option<&WriteLock> {
-        if let State::Reserved(reserved) = self { Some(&reserved.lock) } else { None }
+        if let State::Reserved(reserved) = self {
+            Some(&reserved.lock)
+        } else {
+            None
+        }
     }
 
     /// Returns the place for the pages that a writer reads before its first write.
     pub fn verified_pages(&mut self) -> Option<&mut VerifiedPages> {
-        if let State::Reserved(reserved) = self { Some(&mut reserved.write_state.verified) } else { None }
+        if let State::Reserved(reserved) = self {
+            Some(&mut reserved.write_state.verified)
+        } else {
+            None
+        }
     }
 
     /// Returns the pages that reads see, or `None` if no snapshot is pinned.
@@ -155,10 +163,15 @@ impl State {
     /// Waits until the pinned version is visible to all readers. A writer may build on a version
     /// that is not yet synced or replicated, but must not report results from it.
     pub fn await_published(&self, timeout: Duration) -> Result<(), ConnectionError> {
-        match self.snapshot().and_then(|snapshot| Some((snapshot, snapshot.truncations()?))) {
-            Some((snapshot, truncations)) => {
-                Ok(snapshot.store().appender().publish_within(timeout, snapshot.version(), truncations)?)
-            }
+        match self
+            .snapshot()
+            .and_then(|snapshot| Some((snapshot, snapshot.truncations()?)))
+        {
+            Some((snapshot, truncations)) => Ok(snapshot.store().appender().publish_within(
+                timeout,
+                snapshot.version(),
+                truncations,
+            )?),
             None => Ok(()),
         }
     }
@@ -166,7 +179,11 @@ impl State {
     /// Like `await_published`, but does not wait for this connection's own last commit, which was
     /// already acknowledged.
     pub fn await_reads_published(&self, timeout: Duration) -> Result<(), ConnectionError> {
-        if self.snapshot().is_some_and(Snapshot::is_acknowledged) { Ok(()) } else { self.await_published(timeout) }
+        if self.snapshot().is_some_and(Snapshot::is_acknowledged) {
+            Ok(())
+        } else {
+            self.await_published(timeout)
+        }
     }
 
     /// From no lock to SHARED.
@@ -176,18 +193,39 @@ impl State {
             State::Broken => return (self, Err(ConnectionError::Broken)),
             other => return (other, Ok(())),
         };
-        let started = view.store().is_replica().then(|| view.store().disk().monotonic_ns());
+        let started = view
+            .store()
+            .is_replica()
+            .then(|| view.store().disk().monotonic_ns());
         let pinned = pin(&mut lock, view);
-        let waited = Duration::from_nanos(started.map_or(0, |started| view.store().disk().monotonic_ns() - started));
+        let waited = Duration::from_nanos(
+            started.map_or(0, |started| view.store().disk().monotonic_ns() - started),
+        );
         match pinned {
-            Ok(snapshot) => (State::Reading(Reading { snapshot, lock, refused: false, waited }), Ok(())),
+            Ok(snapshot) => (
+                State::Reading(Reading {
+                    snapshot,
+                    lock,
+                    refused: false,
+                    waited,
+                }),
+                Ok(()),
+            ),
             Err(error) => (State::Unlocked(lock), Err(error)),
         }
     }
 
     /// Moves from SHARED to RESERVED, if the snapshot is still the head of the branch.
     pub fn reserve(self) -> Step {
-        let State::Reading(Reading { snapshot, mut lock, waited, .. }) = self else { return (self, Ok(())) };
+        let State::Reading(Reading {
+            snapshot,
+            mut lock,
+            waited,
+            ..
+        }) = self
+        else {
+            return (self, Ok(()));
+        };
         match reserve(&snapshot, &mut lock, waited) {
             Ok(lock) => {
                 let write_state = WriteState {
@@ -197,11 +235,26 @@ impl State {
                     shortened: None,
                     verified: VerifiedPages::default(),
                 };
-                (State::Reserved(Reserved { snapshot, lock, write_state }), Ok(()))
+                (
+                    State::Reserved(Reserved {
+                        snapshot,
+                        lock,
+                        write_state,
+                    }),
+                    Ok(()),
+                )
             }
             Err(error) => {
                 let refused = error.is_busy();
-                (State::Reading(Reading { snapshot, lock, refused, waited }), Err(error))
+                (
+                    State::Reading(Reading {
+                        snapshot,
+                        lock,
+                        refused,
+                        waited,
+                    }),
+                    Err(error),
+                )
             }
         }
     }
@@ -209,9 +262,18 @@ impl State {
     /// Starts a write transaction at RESERVED, abandoning any unfinished multi-database commit.
     pub fn begin(self) -> State {
         match self.withdraw() {
-            State::Reserved(Reserved { snapshot, lock, mut write_state }) => {
-                let transaction = Transaction::after_reading(snapshot, std::mem::take(&mut write_state.verified));
-                State::Writing(Writing { transaction, lock, write_state })
+            State::Reserved(Reserved {
+                snapshot,
+                lock,
+                mut write_state,
+            }) => {
+                let transaction =
+                    Transaction::after_reading(snapshot, std::mem::take(&mut write_state.verified));
+                State::Writing(Writing {
+                    transaction,
+                    lock,
+                    write_state,
+                })
             }
             other => other,
         }
@@ -228,15 +290,27 @@ impl State {
     /// Downgrades to SHARED: discards uncommitted writes and releases the write lock.
     pub fn stop_writing(self) -> State {
         let (snapshot, mut lock, refused) = match self.withdraw() {
-            State::Reading(Reading { snapshot, lock, refused, .. }) => (snapshot, lock, refused),
+            State::Reading(Reading {
+                snapshot,
+                lock,
+                refused,
+                ..
+            }) => (snapshot, lock, refused),
             State::Reserved(Reserved { snapshot, lock, .. }) => (snapshot, Some(lock), false),
-            State::Writing(Writing { transaction, lock, .. }) => (transaction.base().clone(), Some(lock), false),
+            State::Writing(Writing {
+                transaction, lock, ..
+            }) => (transaction.base().clone(), Some(lock), false),
             other => return other,
         };
         if let Some(lock) = &mut lock {
             lock.release();
         }
-        let state = State::Reading(Reading { snapshot, lock, refused, waited: Duration::ZERO });
+        let state = State::Reading(Reading {
+            snapshot,
+            lock,
+            refused,
+            waited: Duration::ZERO,
+        });
         // A failure is harmless, because nothing was committed on top of the lost version.
         let _ = state.await_reads_published(ROLLBACK_TIMEOUT);
         state
@@ -247,7 +321,10 @@ impl State {
     pub fn unlock(self) -> (State, Option<Arc<QueueTicket>>) {
         match self.stop_writing() {
             State::Reading(Reading { lock, refused, .. }) => {
-                let turn = lock.as_ref().filter(|_| refused).map(|lock| lock.ticket().clone());
+                let turn = lock
+                    .as_ref()
+                    .filter(|_| refused)
+                    .map(|lock| lock.ticket().clone());
                 (State::Unlocked(lock), turn)
             }
             State::Broken => (State::Unlocked(None), None),
@@ -266,8 +343,15 @@ fn pin(lock: &mut Option<WriteLock>, view: &mut View) -> Result<Snapshot, Connec
     {
         // The transaction may be read-only, so errors are reported only when it requests the write
         // lock.
-        if lock.extend_to_cluster(LeaseAttempt::InsteadOfSleep(left)).unwrap_or(false) {
-            let snapshot = view.store().appender().snapshot_to_write(view.branch()).inspect_err(|_| lock.release())?;
+        if lock
+            .extend_to_cluster(LeaseAttempt::InsteadOfSleep(left))
+            .unwrap_or(false)
+        {
+            let snapshot = view
+                .store()
+                .appender()
+                .snapshot_to_write(view.branch())
+                .inspect_err(|_| lock.release())?;
             if has_committed_schema(&snapshot, view, left) {
                 return Ok(snapshot);
             }
@@ -280,14 +364,24 @@ fn pin(lock: &mut Option<WriteLock>, view: &mut View) -> Result<Snapshot, Connec
 /// Waits until the snapshot's schema is committed, and returns true if it is. SQLite caches a
 /// schema by its cookie, and another schema could reuse the cookie of a lost one.
 fn has_committed_schema(snapshot: &Snapshot, view: &mut View, timeout: Duration) -> bool {
-    let Some(truncations) = snapshot.truncations() else { return true };
+    let Some(truncations) = snapshot.truncations() else {
+        return true;
+    };
     let committed = view.newest().ok().and_then(|newest| schema_cookie(&newest));
     committed.is_some() && committed == schema_cookie(snapshot)
-        || snapshot.store().appender().publish_within(timeout, snapshot.version(), truncations).is_ok()
+        || snapshot
+            .store()
+            .appender()
+            .publish_within(timeout, snapshot.version(), truncations)
+            .is_ok()
 }
 
 /// Takes the branch's lock, unless the snapshot is no longer its head.
-fn reserve(snapshot: &Snapshot, kept: &mut Option<WriteLock>, waited: Duration) -> Result<WriteLock, ConnectionError> {
+fn reserve(
+    snapshot: &Snapshot,
+    kept: &mut Option<WriteLock>,
+    waited: Duration,
+) -> Result<WriteLock, ConnectionError> {
     let (store, branch) = (snapshot.store(), snapshot.branch());
     let mut lock = match kept.take() {
         Some(lock) => lock,
@@ -300,9 +394,14 @@ fn reserve(snapshot: &Snapshot, kept: &mut Option<WriteLock>, waited: Duration) 
         if !lock.try_acquire()? || !lock.extend_to_cluster(LeaseAttempt::AfterSnapshot(waited))? {
             return Err(ConnectionError::Busy);
         }
-        let Some(head) = store.appender().conflicting_head(snapshot)? else { return Ok(()) };
+        let Some(head) = store.appender().conflicting_head(snapshot)? else {
+            return Ok(());
+        };
         lock.release_stale();
-        Err(ConnectionError::Stale { base: snapshot.version(), head })
+        Err(ConnectionError::Stale {
+            base: snapshot.version(),
+            head,
+        })
     })();
     match taken {
         Ok(()) => Ok(lock),
@@ -333,14 +432,26 @@ impl Writing {
 
     /// Returns to RESERVED after a rollback or an empty transaction.
     pub fn undone(self) -> State {
-        let Writing { transaction, lock, write_state } = self;
-        State::Reserved(Reserved { snapshot: transaction.base().clone(), lock, write_state })
+        let Writing {
+            transaction,
+            lock,
+            write_state,
+        } = self;
+        State::Reserved(Reserved {
+            snapshot: transaction.base().clone(),
+            lock,
+            write_state,
+        })
     }
 }
 
 impl Joined {
     pub fn new(member: SharedMember, snapshot: Snapshot, write_state: WriteState) -> Joined {
-        Joined { snapshot, member, write_state }
+        Joined {
+            snapshot,
+            member,
+            write_state,
+        }
     }
 
     /// Removes this database's member from the multi-database commit. No other code removes it.
@@ -355,7 +466,11 @@ impl Joined {
     /// Completes a multi-database commit. All changed databases are synced by now, so members that
     /// still wait for an unchanged writer are committed here.
     pub fn finish(self, view: &mut View) -> Step {
-        let waits = self.member.lock().as_ref().is_some_and(|member| member.version.is_none());
+        let waits = self
+            .member
+            .lock()
+            .as_ref()
+            .is_some_and(|member| member.version.is_none());
         if let (true, Some(registration)) = (waits, &self.write_state.registration)
             && let Err(error) = registration.commit_synced()
         {
@@ -370,7 +485,11 @@ impl Joined {
     fn withdraw(self) -> State {
         let snapshot = self.snapshot.clone();
         match self.leave() {
-            Some((Member { lock, .. }, write_state)) => State::Reserved(Reserved { snapshot, lock, write_state }),
+            Some((Member { lock, .. }, write_state)) => State::Reserved(Reserved {
+                snapshot,
+                lock,
+                write_state,
+            }),
             None => State::Broken,
         }
     }
@@ -378,11 +497,17 @@ impl Joined {
 
 /// Moves the connection to the committed version, or back to its base if nothing was committed.
 pub(crate) fn finish(member: Member, mut write_state: WriteState, view: &mut View) -> Step {
-    let Member { transaction, lock, version, .. } = member;
+    let Member {
+        transaction,
+        lock,
+        version,
+        ..
+    } = member;
     let committed = version.map(|version| {
         write_state.committed = true;
         let base = transaction.base();
-        write_state.shortened = (transaction.page_count() < base.page_count()).then(|| base.clone());
+        write_state.shortened =
+            (transaction.page_count() < base.page_count()).then(|| base.clone());
         match lock.take_unconfirmed() {
             Some(held) => view.held(version, held, &lock),
             None => view.committed(version, &lock),
@@ -393,5 +518,12 @@ pub(crate) fn finish(member: Member, mut write_state: WriteState, view: &mut Vie
         Some(Err(error)) => (transaction.base().clone(), Err(error)),
         None => (transaction.base().clone(), Ok(())),
     };
-    (State::Reserved(Reserved { snapshot, lock, write_state }), outcome)
+    (
+        State::Reserved(Reserved {
+            snapshot,
+            lock,
+            write_state,
+        }),
+        outcome,
+    )
 }

@@ -76,7 +76,9 @@ impl View {
     /// Waits until this node satisfies the staleness bound.
     pub fn catch_up(&self) -> Result<(), ConnectionError> {
         match self.max_staleness {
-            Some(age) if self.fixed.is_none() => Ok(self.store.replication_target().read_within(age)?),
+            Some(age) if self.fixed.is_none() => {
+                Ok(self.store.replication_target().read_within(age)?)
+            }
             _ => Ok(()),
         }
     }
@@ -88,8 +90,9 @@ impl View {
         if self.fixed.is_none() {
             self.store.appender().publish_abandoned(self.branch)?;
             if let Some(newest) = self.store.cluster_node().pending_version(self.branch)? {
-                let is_it =
-                    |own: &&Snapshot| own.truncations() == Some(self.store.truncations()) && own.version() == newest;
+                let is_it = |own: &&Snapshot| {
+                    own.truncations() == Some(self.store.truncations()) && own.version() == newest
+                };
                 if let Some(own) = self.held.as_ref().filter(is_it) {
                     return Ok(own.clone());
                 }
@@ -103,10 +106,16 @@ impl View {
     /// Fails if the branch follows a plain file. A capture begins with a commit, so the setting is
     /// not read again while this connection has made the newest one.
     pub fn check_not_followed(&self) -> Result<(), ConnectionError> {
-        if self.branch != BranchId::MAIN || self.last_commit == Some(self.store.head()) || self.store.is_replica() {
+        if self.branch != BranchId::MAIN
+            || self.last_commit == Some(self.store.head())
+            || self.store.is_replica()
+        {
             return Ok(());
         }
-        self.store.followed_file().path()?.map_or(Ok(()), |file| Err(ConnectionError::Followed { file }))
+        self.store
+            .followed_file()
+            .path()?
+            .map_or(Ok(()), |file| Err(ConnectionError::Followed { file }))
     }
 
     /// Records that a page could not be read.
@@ -116,9 +125,16 @@ impl View {
     }
 
     /// Returns and caches the snapshot of a version that this connection has just committed.
-    pub fn committed(&mut self, version: Version, lock: &WriteLock) -> Result<Snapshot, ConnectionError> {
+    pub fn committed(
+        &mut self,
+        version: Version,
+        lock: &WriteLock,
+    ) -> Result<Snapshot, ConnectionError> {
         (self.recent, self.last_commit) = (None, Some(version));
-        let snapshot = match (self.store.local_snapshot(self.branch, version), lock.take_handover_snapshot()) {
+        let snapshot = match (
+            self.store.local_snapshot(self.branch, version),
+            lock.take_handover_snapshot(),
+        ) {
             // This happens if other writers have advanced the branch and the store retains no
             // history.
             (Err(_), Some(snapshot)) => return Ok(snapshot),
@@ -137,13 +153,17 @@ impl View {
     ) -> Result<Snapshot, ConnectionError> {
         let own = match self.store.head() >= version {
             true => self.committed(version, lock),
-            false => lock
-                .take_handover_snapshot()
-                .map_or_else(|| Ok(self.store.appender().snapshot_to_write(self.branch)?), Ok),
+            false => lock.take_handover_snapshot().map_or_else(
+                || Ok(self.store.appender().snapshot_to_write(self.branch)?),
+                Ok,
+            ),
         };
         // This check comes last, because another entry may reuse the version number at any time.
         if self.store.is_lost(version, held.truncations) {
-            return Err(held.id.in_doubt("another node leads the cluster now").into());
+            return Err(held
+                .id
+                .in_doubt("another node leads the cluster now")
+                .into());
         }
         let own = own.map_err(|error| held.id.in_doubt(&error.to_string()))?;
         own.acknowledge();

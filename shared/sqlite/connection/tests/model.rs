@@ -8,14 +8,24 @@ use std::path::Path;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 
-use crate::common::{Tables, changes_of, counter, difference, first_page, read_table, tables_of, write_table};
+use crate::common::{
+    Tables, changes_of, counter, difference, first_page, read_table, tables_of, write_table,
+};
 use maniac_base::{BranchId, Version};
-use maniac_connection::{ConnectionError, ConnectionId, Database, Level, Process, StoreCommitter, Target};
+use maniac_connection::{
+    ConnectionError, ConnectionId, Database, Level, Process, StoreCommitter, Target,
+};
 use maniac_disk::sim::{Chances, Sim, World, each_seed_with_faults};
 use maniac_store::{Durability, EntryKind, LogError, OpenOptions, Store, StoreError};
 
 /// The connections: in which process, and with which branches open.
-const CONNECTIONS: [(usize, &[usize]); 5] = [(0, &[0, 1]), (0, &[0, 1, 2]), (0, &[2]), (1, &[0]), (1, &[1, 2, 0])];
+const CONNECTIONS: [(usize, &[usize]); 5] = [
+    (0, &[0, 1]),
+    (0, &[0, 1, 2]),
+    (0, &[2]),
+    (1, &[0]),
+    (1, &[1, 2, 0]),
+];
 const BRANCHES: usize = 3;
 
 /// What a version holds.
@@ -54,7 +64,10 @@ struct Model<'w> {
 }
 
 fn by_disk(error: &ConnectionError) -> bool {
-    matches!(error, ConnectionError::Store(StoreError::Log(LogError::Io { .. } | LogError::Lost { .. })))
+    matches!(
+        error,
+        ConnectionError::Store(StoreError::Log(LogError::Io { .. } | LogError::Lost { .. }))
+    )
 }
 
 impl<'w> Model<'w> {
@@ -63,16 +76,29 @@ impl<'w> Model<'w> {
             Store::open_on(
                 Sim::process(world, 0),
                 Path::new("/s.maniac"),
-                OpenOptions { create: true, ..OpenOptions::default() },
+                OpenOptions {
+                    create: true,
+                    ..OpenOptions::default()
+                },
             )
         };
         let stores = [open().unwrap(), open().unwrap()];
         let processes = [Process::new(|_| ()), Process::new(|_| ())];
         let main = stores[0].refs().branch("main").unwrap().id;
-        let target = |branch| Target { branch, at: None, read_only: false };
-        let mut first = Database::open(&processes[0], Arc::new(StoreCommitter), stores[0].clone(), target(main));
+        let target = |branch| Target {
+            branch,
+            at: None,
+            read_only: false,
+        };
+        let mut first = Database::open(
+            &processes[0],
+            Arc::new(StoreCommitter),
+            stores[0].clone(),
+            target(main),
+        );
         first.lock(Level::Reserved, None).unwrap();
-        (0..crate::common::TABLES).for_each(|n| write_table(&mut first, n, &Default::default()).unwrap());
+        (0..crate::common::TABLES)
+            .for_each(|n| write_table(&mut first, n, &Default::default()).unwrap());
         first.write(&first_page(0), 0).unwrap();
         first.commit(None).unwrap();
         let head = first.version().unwrap();
@@ -90,17 +116,44 @@ impl<'w> Model<'w> {
         for (connection, (process, opened)) in CONNECTIONS.iter().enumerate() {
             for branch in *opened {
                 let (process, store) = (&processes[*process], stores[*process].clone());
-                let mut database = Database::open(process, Arc::new(StoreCommitter), store, target(branches[*branch]));
-                let durability = [Durability::Full, Durability::Normal, Durability::Off][world.below(3) as usize];
+                let mut database = Database::open(
+                    process,
+                    Arc::new(StoreCommitter),
+                    store,
+                    target(branches[*branch]),
+                );
+                let durability = [Durability::Full, Durability::Normal, Durability::Off]
+                    [world.below(3) as usize];
                 database.set_durability(durability);
                 let (level, base, written) = (Level::Unlocked, head, None);
                 let (branch, committed, joined) = (*branch, false, false);
-                handles.push(Handle { database, connection, branch, level, base, written, committed, joined });
+                handles.push(Handle {
+                    database,
+                    connection,
+                    branch,
+                    level,
+                    base,
+                    written,
+                    committed,
+                    joined,
+                });
             }
         }
-        let contents = (0..BRANCHES).map(|branch| ((branch, head), Content::default())).collect();
+        let contents = (0..BRANCHES)
+            .map(|branch| ((branch, head), Content::default()))
+            .collect();
         let (heads, writers) = (vec![head; BRANCHES], [None; BRANCHES]);
-        Model { world, stores, processes, branches, heads, writers, contents, handles, commits: 0 }
+        Model {
+            world,
+            stores,
+            processes,
+            branches,
+            heads,
+            writers,
+            contents,
+            handles,
+            commits: 0,
+        }
     }
 
     fn below(&self, bound: usize) -> usize {
@@ -147,7 +200,11 @@ impl<'w> Model<'w> {
     }
 
     fn write(&mut self, n: usize) {
-        let (table, key, value) = (self.below(crate::common::TABLES), self.below(12) as i64, self.below(1000) as i64);
+        let (table, key, value) = (
+            self.below(crate::common::TABLES),
+            self.below(12) as i64,
+            self.below(1000) as i64,
+        );
         let content = &self.contents[&(self.handles[n].branch, self.handles[n].base)];
         let handle = &mut self.handles[n];
         let before = match &handle.written {
@@ -171,13 +228,22 @@ impl<'w> Model<'w> {
     /// A connection commits all that it has written, as SQLite does.
     fn commit(&mut self, connection: usize) {
         let ours: Vec<usize> = (0..self.handles.len())
-            .filter(|n| self.handles[*n].connection == connection && self.handles[*n].written.is_some())
+            .filter(|n| {
+                self.handles[*n].connection == connection && self.handles[*n].written.is_some()
+            })
             .collect();
         let process = self.processes[CONNECTIONS[connection].0].clone();
         let group = (ours.len() > 1 && self.below(2) == 0).then_some(&b"group"[..]);
         let journalled = self.below(2) == 0;
-        for handle in self.handles.iter_mut().filter(|handle| handle.connection == connection) {
-            handle.database.journalled().store(journalled && handle.written.is_some(), Ordering::Relaxed);
+        for handle in self
+            .handles
+            .iter_mut()
+            .filter(|handle| handle.connection == connection)
+        {
+            handle
+                .database
+                .journalled()
+                .store(journalled && handle.written.is_some(), Ordering::Relaxed);
         }
         if let Some(name) = group {
             process.open_group(name);
@@ -187,9 +253,15 @@ impl<'w> Model<'w> {
             let base = &self.contents[&(handle.branch, handle.base)];
             // In exclusive locking mode SQLite counts only the first change.
             if !handle.committed || self.world.below(2) == 0 {
-                handle.database.write(&first_page(base.counter + 1), 0).unwrap();
+                handle
+                    .database
+                    .write(&first_page(base.counter + 1), 0)
+                    .unwrap();
             }
-            handle.database.lock(Level::Exclusive, Some(ConnectionId(connection))).unwrap();
+            handle
+                .database
+                .lock(Level::Exclusive, Some(ConnectionId(connection)))
+                .unwrap();
             handle.level = Level::Exclusive;
         }
         let mut outcome = Ok(());
@@ -206,7 +278,9 @@ impl<'w> Model<'w> {
             self.roll_back(left);
         }
         if let (Ok(()), Some(name)) = (&outcome, group) {
-            ours.iter().filter(|n| Some(**n) != left).for_each(|n| self.check(*n));
+            ours.iter()
+                .filter(|n| Some(**n) != left)
+                .for_each(|n| self.check(*n));
             outcome = process.commit_group(name);
         }
         for n in &ours {
@@ -215,7 +289,10 @@ impl<'w> Model<'w> {
             }
         }
         match outcome {
-            Ok(()) => ours.iter().filter(|n| Some(**n) != left).for_each(|n| self.has_committed(*n)),
+            Ok(()) => ours
+                .iter()
+                .filter(|n| Some(**n) != left)
+                .for_each(|n| self.has_committed(*n)),
             Err(error) => {
                 assert!(by_disk(&error), "{error}");
                 ours.iter().for_each(|n| self.roll_back(*n));
@@ -226,16 +303,31 @@ impl<'w> Model<'w> {
     fn has_committed(&mut self, n: usize) {
         let handle = &mut self.handles[n];
         handle.joined = false;
-        let Some(tables) = handle.written.take() else { return };
+        let Some(tables) = handle.written.take() else {
+            return;
+        };
         let before = &self.contents[&(handle.branch, handle.base)];
-        let content = Content { tables, counter: counter(&mut handle.database).unwrap() };
+        let content = Content {
+            tables,
+            counter: counter(&mut handle.database).unwrap(),
+        };
         if content == *before {
             return assert!(handle.committed, "the host has counted");
         }
         assert_eq!(content.counter, before.counter + 1);
         let version = handle.database.version().unwrap();
-        assert!(self.heads.iter().all(|head| *head != version), "{version} is new");
-        assert_eq!(self.stores[0].refs().branch_by_id(self.branches[handle.branch]).unwrap().head, version);
+        assert!(
+            self.heads.iter().all(|head| *head != version),
+            "{version} is new"
+        );
+        assert_eq!(
+            self.stores[0]
+                .refs()
+                .branch_by_id(self.branches[handle.branch])
+                .unwrap()
+                .head,
+            version
+        );
         (handle.base, handle.committed, self.heads[handle.branch]) = (version, true, version);
         self.contents.insert((handle.branch, version), content);
         self.commits += 1;
@@ -255,7 +347,10 @@ impl<'w> Model<'w> {
         handle.database.write(&first_page(base.counter), 0).unwrap();
         if !handle.committed && self.world.below(4) == 0 {
             // A page that is not in use may keep anything.
-            handle.database.write(&[7; crate::common::PAGE], 5 * crate::common::PAGE as u64).unwrap();
+            handle
+                .database
+                .write(&[7; crate::common::PAGE], 5 * crate::common::PAGE as u64)
+                .unwrap();
         }
         handle.database.commit(None).unwrap();
     }
@@ -265,7 +360,12 @@ impl<'w> Model<'w> {
         handle.database.stop_writing();
         if handle.level >= Level::Reserved {
             self.writers[handle.branch] = None;
-            (handle.level, handle.written, handle.committed, handle.joined) = (Level::Shared, None, false, false);
+            (
+                handle.level,
+                handle.written,
+                handle.committed,
+                handle.joined,
+            ) = (Level::Shared, None, false, false);
         }
     }
 
@@ -280,14 +380,22 @@ impl<'w> Model<'w> {
     fn check(&mut self, n: usize) {
         let handle = &mut self.handles[n];
         assert_eq!(handle.database.level(), handle.level);
-        let version = if handle.level == Level::Unlocked { self.heads[handle.branch] } else { handle.base };
+        let version = if handle.level == Level::Unlocked {
+            self.heads[handle.branch]
+        } else {
+            handle.base
+        };
         let content = &self.contents[&(handle.branch, version)];
         let tables = match &handle.written {
             Some(tables) if !handle.joined => tables,
             _ => &content.tables,
         };
         for (n, rows) in tables.iter().enumerate() {
-            assert_eq!(read_table(&mut handle.database, n).unwrap(), *rows, "t{n} at {version}");
+            assert_eq!(
+                read_table(&mut handle.database, n).unwrap(),
+                *rows,
+                "t{n} at {version}"
+            );
         }
         assert_eq!(handle.database.version().unwrap(), version);
     }
@@ -296,14 +404,32 @@ impl<'w> Model<'w> {
     fn check_log(&self) {
         for (n, branch) in self.branches.iter().enumerate() {
             let mut before = Tables::default();
-            for entry in self.stores[1].entries(*branch, Version(0)).unwrap().map(Result::unwrap) {
+            for entry in self.stores[1]
+                .entries(*branch, Version(0))
+                .unwrap()
+                .map(Result::unwrap)
+            {
                 if entry.kind != EntryKind::Transaction {
                     continue;
                 }
                 let tables = tables_of(&self.stores[1].snapshot(*branch, entry.version).unwrap());
-                assert_eq!(tables, self.contents[&(n, entry.version)].tables, "version {}", entry.version);
-                assert!(!entry.derived && entry.unreadable.is_empty(), "version {}", entry.version);
-                assert_eq!(changes_of(&entry.changeset), difference(&before, &tables), "version {}", entry.version);
+                assert_eq!(
+                    tables,
+                    self.contents[&(n, entry.version)].tables,
+                    "version {}",
+                    entry.version
+                );
+                assert!(
+                    !entry.derived && entry.unreadable.is_empty(),
+                    "version {}",
+                    entry.version
+                );
+                assert_eq!(
+                    changes_of(&entry.changeset),
+                    difference(&before, &tables),
+                    "version {}",
+                    entry.version
+                );
                 before = tables;
             }
             assert_eq!(before, self.contents[&(n, self.heads[n])].tables);
@@ -327,7 +453,13 @@ fn case(seed: u64) -> u64 {
         model.check_log();
         *counted.lock().unwrap() = model.commits;
     });
-    world.run(Chances { sync_fails, ..Chances::default() }, vec![run]);
+    world.run(
+        Chances {
+            sync_fails,
+            ..Chances::default()
+        },
+        vec![run],
+    );
     commits.into_inner().unwrap()
 }
 

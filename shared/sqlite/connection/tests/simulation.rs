@@ -13,10 +13,13 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use crate::common::{
-    PAGE, Tables, changes_of, count_change, difference, first_page, read_table, tables_of, write_table,
+    PAGE, Tables, changes_of, count_change, difference, first_page, read_table, tables_of,
+    write_table,
 };
 use maniac_base::{BranchId, Version};
-use maniac_connection::{ConnectionError, ConnectionId, Database, Level, Process, StoreCommitter, Target};
+use maniac_connection::{
+    ConnectionError, ConnectionId, Database, Level, Process, StoreCommitter, Target,
+};
 use maniac_disk::sim::{Chances, Sim, World, each_seed_with_faults};
 use maniac_store::{Durability, EntryKind, LogError, OpenOptions, Store, StoreError};
 
@@ -43,7 +46,8 @@ struct Ledger {
 impl Ledger {
     fn begin(&mut self, branches: &[BranchId]) -> i64 {
         self.last += 1;
-        self.transactions.insert(self.last, (branches.to_vec(), Outcome::Nothing));
+        self.transactions
+            .insert(self.last, (branches.to_vec(), Outcome::Nothing));
         self.last
     }
 
@@ -53,12 +57,24 @@ impl Ledger {
 }
 
 fn open_store(world: &Arc<World>, process: usize) -> Result<Arc<Store>, StoreError> {
-    let options = OpenOptions { create: true, ..OpenOptions::default() };
-    Store::open_on(Sim::process(world, process), Path::new("/s.maniac"), options)
+    let options = OpenOptions {
+        create: true,
+        ..OpenOptions::default()
+    };
+    Store::open_on(
+        Sim::process(world, process),
+        Path::new("/s.maniac"),
+        options,
+    )
 }
 
 fn by_disk(error: &ConnectionError) -> bool {
-    let disk = |error: &StoreError| matches!(error, StoreError::Log(LogError::Io { .. } | LogError::Lost { .. }));
+    let disk = |error: &StoreError| {
+        matches!(
+            error,
+            StoreError::Log(LogError::Io { .. } | LogError::Lost { .. })
+        )
+    };
     match error {
         ConnectionError::Store(error) => disk(error),
         // A page of a version that the disk has lost.
@@ -144,23 +160,40 @@ impl Writer<'_> {
         if let Some(name) = group {
             self.process.commit_group(name)?;
         }
-        self.databases.iter_mut().try_for_each(Database::finish_commit)?;
+        self.databases
+            .iter_mut()
+            .try_for_each(Database::finish_commit)?;
         Ok(true)
     }
 
     fn unlock(&mut self) {
-        self.databases.iter_mut().for_each(|database| drop(database.unlock()));
+        self.databases
+            .iter_mut()
+            .for_each(|database| drop(database.unlock()));
     }
 }
 
 /// A process that commits some transactions, and ends when the disk fails it.
-fn write(world: &Arc<World>, process: usize, ledger: &Mutex<Ledger>, syncs_fail: bool) -> Result<(), ConnectionError> {
+fn write(
+    world: &Arc<World>,
+    process: usize,
+    ledger: &Mutex<Ledger>,
+    syncs_fail: bool,
+) -> Result<(), ConnectionError> {
     let store = open_store(world, process)?;
     let shared = Process::new(|_| ());
     for _ in 0..2 + world.below(4) {
-        let mut branches: Vec<_> = store.refs().branches()?.iter().map(|branch| branch.id).collect();
+        let mut branches: Vec<_> = store
+            .refs()
+            .branches()?
+            .iter()
+            .map(|branch| branch.id)
+            .collect();
         if branches.len() < 3 && world.below(3) == 0 {
-            match store.refs().create_branch(&format!("b{}", world.below(1000)), "main", None) {
+            match store
+                .refs()
+                .create_branch(&format!("b{}", world.below(1000)), "main", None)
+            {
                 Err(StoreError::BranchExists { .. }) | Ok(_) => continue,
                 Err(error) => return Err(error.into()),
             }
@@ -168,15 +201,30 @@ fn write(world: &Arc<World>, process: usize, ledger: &Mutex<Ledger>, syncs_fail:
         if branches.len() == 1 || world.below(3) > 0 {
             branches = vec![branches[world.below(branches.len() as u64) as usize]];
         }
-        let durability = if world.below(4) == 0 { Durability::Off } else { Durability::Full };
+        let durability = if world.below(4) == 0 {
+            Durability::Off
+        } else {
+            Durability::Full
+        };
         let open = |branch: BranchId| {
-            let target = Target { branch, at: None, read_only: false };
-            let mut database = Database::open(&shared, Arc::new(StoreCommitter), store.clone(), target);
+            let target = Target {
+                branch,
+                at: None,
+                read_only: false,
+            };
+            let mut database =
+                Database::open(&shared, Arc::new(StoreCommitter), store.clone(), target);
             database.set_durability(durability);
             database
         };
         let databases = branches.into_iter().map(open).collect();
-        let mut writer = Writer { world, process: shared.clone(), databases, durability, syncs_fail };
+        let mut writer = Writer {
+            world,
+            process: shared.clone(),
+            databases,
+            durability,
+            syncs_fail,
+        };
         for _ in 0..1 + world.below(4) {
             if let Err(error) = writer.write(ledger) {
                 writer.unlock();
@@ -204,7 +252,10 @@ fn look(writer: &mut Writer<'_>) -> Result<(), ConnectionError> {
         let (one, other) = (read_table(database, 0)?, read_table(database, 1)?);
         assert_eq!(one, other, "version {version}");
         database.unlock();
-        assert!(database.version()? >= version, "the head went back from {version}");
+        assert!(
+            database.version()? >= version,
+            "the head went back from {version}"
+        );
     }
     Ok(())
 }
@@ -219,7 +270,11 @@ fn check(world: &Arc<World>, ledger: &mut Ledger, stopped: bool) {
     let mut found: HashMap<i64, Vec<BranchId>> = HashMap::new();
     for branch in store.refs().branches().unwrap() {
         let mut before = Tables::default();
-        for entry in store.entries(branch.id, Version(0)).unwrap().map(Result::unwrap) {
+        for entry in store
+            .entries(branch.id, Version(0))
+            .unwrap()
+            .map(Result::unwrap)
+        {
             if entry.kind != EntryKind::Transaction {
                 continue;
             }
@@ -230,7 +285,10 @@ fn check(world: &Arc<World>, ledger: &mut Ledger, stopped: bool) {
             let changes = difference(&before, &tables);
             assert_eq!(changes_of(&entry.changeset), changes, "version {version}");
             let count = |tables: &Tables| tables[2].get(&COUNT).copied().unwrap_or(0);
-            assert_eq!(count(&tables), count(&before) + i64::from(!changes.is_empty()));
+            assert_eq!(
+                count(&tables),
+                count(&before) + i64::from(!changes.is_empty())
+            );
             if let Some((_, _, _, Some(id))) = changes.iter().find(|(table, ..)| table == "t0")
                 && entry.branch == branch.id
             {
@@ -242,7 +300,10 @@ fn check(world: &Arc<World>, ledger: &mut Ledger, stopped: bool) {
     for (id, (branches, reported)) in &mut ledger.transactions {
         let there = found.get_mut(id).is_some_and(|found| {
             found.sort_unstable_by_key(|branch| branch.0);
-            assert_eq!(found, branches, "transaction {id} is on some of its branches");
+            assert_eq!(
+                found, branches,
+                "transaction {id} is on some of its branches"
+            );
             true
         });
         match reported {
@@ -268,11 +329,25 @@ fn check(world: &Arc<World>, ledger: &mut Ledger, stopped: bool) {
 fn set_up(world: &Arc<World>) {
     let run = Box::new(|process| {
         let store = open_store(world, process).unwrap();
-        let target = Target { branch: store.refs().branch("main").unwrap().id, at: None, read_only: false };
-        let mut database = Database::open(&Process::new(|_| ()), Arc::new(StoreCommitter), store, target);
+        let target = Target {
+            branch: store.refs().branch("main").unwrap().id,
+            at: None,
+            read_only: false,
+        };
+        let mut database = Database::open(
+            &Process::new(|_| ()),
+            Arc::new(StoreCommitter),
+            store,
+            target,
+        );
         database.lock(Level::Reserved, None).unwrap();
         for n in 0..crate::common::TABLES {
-            database.write(&crate::common::table_page(&crate::common::Rows::new()), ((1 + n) * PAGE) as u64).unwrap();
+            database
+                .write(
+                    &crate::common::table_page(&crate::common::Rows::new()),
+                    ((1 + n) * PAGE) as u64,
+                )
+                .unwrap();
         }
         database.write(&first_page(1), 0).unwrap();
         database.commit(None).unwrap();
@@ -306,7 +381,11 @@ fn case(seed: u64) -> u64 {
         ledger = shared.into_inner().unwrap();
         check(&world, &mut ledger, ended.stopped);
     }
-    ledger.transactions.values().filter(|(_, reported)| matches!(reported, Outcome::Committed(_))).count() as u64
+    ledger
+        .transactions
+        .values()
+        .filter(|(_, reported)| matches!(reported, Outcome::Committed(_)))
+        .count() as u64
 }
 
 #[test]

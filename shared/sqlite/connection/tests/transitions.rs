@@ -7,9 +7,13 @@ use std::time::Duration;
 
 use crate::common::{Rows, count_change, counter, first_page, read_table, table_page, write_table};
 use maniac_base::Version;
-use maniac_connection::{Committer, ConnectionError, ConnectionId, Database, Level, Process, StoreCommitter, Target};
+use maniac_connection::{
+    Committer, ConnectionError, ConnectionId, Database, Level, Process, StoreCommitter, Target,
+};
 use maniac_disk::sim::{Chances, Sim, World};
-use maniac_store::{Commit, Durability, OpenOptions, Retention, Store, StoreError, TruncationCount};
+use maniac_store::{
+    Commit, Durability, OpenOptions, Retention, Store, StoreError, TruncationCount,
+};
 
 /// A process with a store open.
 struct Host {
@@ -22,14 +26,24 @@ impl Host {
         let store = Store::open_on(
             Sim::process(world, 0),
             Path::new("/s.maniac"),
-            OpenOptions { create: true, ..OpenOptions::default() },
+            OpenOptions {
+                create: true,
+                ..OpenOptions::default()
+            },
         );
-        Host { process: Process::new(|_| ()), store: store.unwrap() }
+        Host {
+            process: Process::new(|_| ()),
+            store: store.unwrap(),
+        }
     }
 
     fn open_with(&self, branch: &str, committer: Arc<dyn Committer>) -> Database {
         let branch = self.store.refs().branch(branch).unwrap().id;
-        let target = Target { branch, at: None, read_only: false };
+        let target = Target {
+            branch,
+            at: None,
+            read_only: false,
+        };
         Database::open(&self.process, committer, self.store.clone(), target)
     }
 
@@ -53,7 +67,8 @@ impl Host {
     fn filled(self) -> Host {
         let mut database = self.open("main");
         database.lock(Level::Reserved, None).unwrap();
-        (0..crate::common::TABLES).for_each(|n| write_table(&mut database, n, &Rows::new()).unwrap());
+        (0..crate::common::TABLES)
+            .for_each(|n| write_table(&mut database, n, &Rows::new()).unwrap());
         database.write(&first_page(1), 0).unwrap();
         database.commit(None).unwrap();
         database.unlock();
@@ -85,10 +100,17 @@ fn a_reader_sees_one_version_until_it_unlocks() {
     begin(&mut writer);
     change(&mut writer, 7);
     writer.commit(None).unwrap();
-    assert_eq!((reader.level(), reader.version().unwrap()), (Level::Shared, before));
+    assert_eq!(
+        (reader.level(), reader.version().unwrap()),
+        (Level::Shared, before)
+    );
     assert_eq!(read_table(&mut reader, 0).unwrap(), Rows::new());
     assert!(reader.unlock().is_none(), "it has not asked to write");
-    assert_eq!(reader.version().unwrap(), before.next(), "unlocked, it sees the newest");
+    assert_eq!(
+        reader.version().unwrap(),
+        before.next(),
+        "unlocked, it sees the newest"
+    );
     reader.lock(Level::Shared, None).unwrap();
     assert_eq!(read_table(&mut reader, 0).unwrap(), rows(7));
 }
@@ -98,11 +120,19 @@ fn a_second_writer_is_queued() {
     let host = Host::with_database();
     let (mut first, mut second) = (host.open("main"), host.open("main"));
     begin(&mut first);
-    assert!(matches!(second.lock(Level::Reserved, None), Err(ConnectionError::Busy)));
+    assert!(matches!(
+        second.lock(Level::Reserved, None),
+        Err(ConnectionError::Busy)
+    ));
     assert_eq!(second.level(), Level::Shared, "what it had it has");
     assert!(second.unlock().is_some());
     assert!(second.unlock().is_none(), "the turn is given once");
-    assert!(second.begin(Duration::ZERO, &|| false).unwrap_err().is_busy());
+    assert!(
+        second
+            .begin(Duration::ZERO, &|| false)
+            .unwrap_err()
+            .is_busy()
+    );
     first.unlock();
     second.begin(Duration::ZERO, &|| false).unwrap();
     assert_eq!(second.level(), Level::Reserved);
@@ -119,7 +149,10 @@ fn a_snapshot_that_is_not_the_head_cannot_be_written_on() {
     writer.commit(None).unwrap();
     writer.unlock();
     let error = late.lock(Level::Reserved, None).unwrap_err();
-    assert!(matches!(error, ConnectionError::Stale { base: b, head } if b == base && head == base.next()), "{error}");
+    assert!(
+        matches!(error, ConnectionError::Stale { base: b, head } if b == base && head == base.next()),
+        "{error}"
+    );
     assert_eq!(late.version().unwrap(), base);
     assert!(late.unlock().is_some());
     begin(&mut late);
@@ -133,20 +166,44 @@ fn a_write_needs_the_write_lock() {
     let mut database = host.open("main");
     for level in [Level::Unlocked, Level::Shared] {
         database.lock(level, None).unwrap();
-        assert!(matches!(database.write(&page, 512), Err(ConnectionError::ReadOnly)), "{level:?}");
-        assert!(matches!(database.truncate(512), Err(ConnectionError::ReadOnly)), "{level:?}");
+        assert!(
+            matches!(database.write(&page, 512), Err(ConnectionError::ReadOnly)),
+            "{level:?}"
+        );
+        assert!(
+            matches!(database.truncate(512), Err(ConnectionError::ReadOnly)),
+            "{level:?}"
+        );
     }
     begin(&mut database);
-    assert!(matches!(database.write(&page, 100), Err(ConnectionError::PartOfPage)));
-    assert!(matches!(database.write(&page, 512 << 32), Err(ConnectionError::TooManyPages)));
+    assert!(matches!(
+        database.write(&page, 100),
+        Err(ConnectionError::PartOfPage)
+    ));
+    assert!(matches!(
+        database.write(&page, 512 << 32),
+        Err(ConnectionError::TooManyPages)
+    ));
     database.unlock();
     let branch = host.store.refs().branch("main").unwrap().id;
     for (at, read_only) in [(Some(host.head("main")), false), (None, true)] {
-        let target = Target { branch, at, read_only };
-        let mut reader = Database::open(&host.process, Arc::new(StoreCommitter), host.store.clone(), target);
+        let target = Target {
+            branch,
+            at,
+            read_only,
+        };
+        let mut reader = Database::open(
+            &host.process,
+            Arc::new(StoreCommitter),
+            host.store.clone(),
+            target,
+        );
         assert!(reader.is_read_only());
         reader.lock(Level::Reserved, None).unwrap();
-        assert!(matches!(reader.write(&page, 512), Err(ConnectionError::ReadOnly)));
+        assert!(matches!(
+            reader.write(&page, 512),
+            Err(ConnectionError::ReadOnly)
+        ));
     }
 }
 
@@ -160,8 +217,15 @@ fn later_readers_see_a_commit() {
     change(&mut database, 3);
     assert_eq!(host.head("main"), base);
     database.commit(None).unwrap();
-    assert_eq!((host.head("main"), database.version().unwrap()), (base.next(), base.next()));
-    assert_eq!(database.level(), Level::Exclusive, "the host still has its lock");
+    assert_eq!(
+        (host.head("main"), database.version().unwrap()),
+        (base.next(), base.next())
+    );
+    assert_eq!(
+        database.level(),
+        Level::Exclusive,
+        "the host still has its lock"
+    );
     database.finish_commit().unwrap();
     database.commit(None).unwrap();
     assert_eq!(host.head("main"), base.next(), "nothing was written since");
@@ -199,13 +263,20 @@ fn a_rollback_leaves_no_version() {
     let first = first_page(counter(&mut database).unwrap());
     begin(&mut database);
     change(&mut database, 5);
-    assert_eq!(read_table(&mut database, 0).unwrap(), rows(5), "a writer sees what it has written");
+    assert_eq!(
+        read_table(&mut database, 0).unwrap(),
+        rows(5),
+        "a writer sees what it has written"
+    );
     // SQLite puts back what it has a copy of. A page that was free may keep anything.
     database.write(&first, 0).unwrap();
     write_table(&mut database, 0, &Rows::new()).unwrap();
     database.write(&[9; 512], 4 * 512).unwrap();
     database.commit(None).unwrap();
-    assert_eq!((host.head("main"), database.level()), (base, Level::Reserved));
+    assert_eq!(
+        (host.head("main"), database.level()),
+        (base, Level::Reserved)
+    );
     assert_eq!(database.size().unwrap(), 4 * 512);
     change(&mut database, 6);
     database.commit(None).unwrap();
@@ -217,7 +288,9 @@ fn unlocking_discards_uncommitted_writes() {
     let host = Host::with_database();
     let (mut database, mut other) = (host.open("main"), host.open("main"));
     let base = host.head("main");
-    for stop in [Database::stop_writing, |database: &mut Database| drop(database.unlock())] {
+    for stop in [Database::stop_writing, |database: &mut Database| {
+        drop(database.unlock())
+    }] {
         begin(&mut database);
         change(&mut database, 5);
         stop(&mut database);
@@ -266,7 +339,11 @@ fn wal_flags_are_cleared_and_the_cache_is_invalidated() {
         database.read(&mut bytes, 24).unwrap();
         u32::from_be_bytes(bytes[..4].try_into().unwrap())
     };
-    assert_eq!((look(), look()), (9 ^ 0x8000_0000, 9), "told once that its cache doesn't hold");
+    assert_eq!(
+        (look(), look()),
+        (9 ^ 0x8000_0000, 9),
+        "told once that its cache doesn't hold"
+    );
 }
 
 /// Fails as the test specifies.
@@ -284,24 +361,39 @@ impl Committer for Fails {
 }
 
 fn stale() -> ConnectionError {
-    StoreError::Stale { branch: "main".into(), base: Version(1), head: Version(2) }.into()
+    StoreError::Stale {
+        branch: "main".into(),
+        base: Version(1),
+        head: Version(2),
+    }
+    .into()
 }
 
 fn unavailable() -> ConnectionError {
-    StoreError::InDoubt { reason: "no leader".into() }.into()
+    StoreError::InDoubt {
+        reason: "no leader".into(),
+    }
+    .into()
 }
 
 #[test]
 fn a_commit_that_is_refused_can_be_rolled_back_and_run_again() {
     let host = Host::with_database();
     let base = host.head("main");
-    for (n, (fails, busy)) in [(stale as fn() -> _, true), (unavailable, false)].into_iter().enumerate() {
+    for (n, (fails, busy)) in [(stale as fn() -> _, true), (unavailable, false)]
+        .into_iter()
+        .enumerate()
+    {
         let mut database = host.open_with("main", Arc::new(Fails(fails)));
         begin(&mut database);
         change(&mut database, 4);
         assert_eq!(database.commit(None).unwrap_err().is_busy(), busy);
         assert_eq!(database.level(), Level::Reserved);
-        assert_eq!(read_table(&mut database, 0).unwrap(), rows(4), "the transaction is still there");
+        assert_eq!(
+            read_table(&mut database, 0).unwrap(),
+            rows(4),
+            "the transaction is still there"
+        );
         write_table(&mut database, 0, &Rows::new()).unwrap();
         database.write(&first_page(1), 0).unwrap();
         database.commit(None).unwrap();
@@ -312,9 +404,17 @@ fn a_commit_that_is_refused_can_be_rolled_back_and_run_again() {
     begin(&mut database);
     change(&mut database, 4);
     database.commit(None).unwrap();
-    let entry =
-        host.store.entries(host.store.refs().branch("main").unwrap().id, base).unwrap().next().unwrap().unwrap();
-    assert_eq!(crate::common::changes_of(&entry.changeset), [("t0".to_owned(), 1, None, Some(4))]);
+    let entry = host
+        .store
+        .entries(host.store.refs().branch("main").unwrap().id, base)
+        .unwrap()
+        .next()
+        .unwrap()
+        .unwrap();
+    assert_eq!(
+        crate::common::changes_of(&entry.changeset),
+        [("t0".to_owned(), 1, None, Some(4))]
+    );
 }
 
 #[test]
@@ -326,7 +426,8 @@ fn calls_fail_after_a_panic_until_unlock() {
     change(&mut database, 4);
     let panicked = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| database.commit(None)));
     assert!(panicked.is_err());
-    let broken = |outcome: Result<(), ConnectionError>| matches!(outcome, Err(ConnectionError::Broken));
+    let broken =
+        |outcome: Result<(), ConnectionError>| matches!(outcome, Err(ConnectionError::Broken));
     assert!(broken(database.commit(None)));
     assert!(broken(database.finish_commit()));
     assert!(broken(database.write(&[0; 512], 0)));
@@ -349,25 +450,35 @@ fn two(host: &Host, journalled: [bool; 2]) -> [Database; 2] {
 fn two_with(host: &Host, journalled: [bool; 2], committer: Arc<dyn Committer>) -> [Database; 2] {
     let mut both = ["main", "dev"].map(|branch| host.open_with(branch, committer.clone()));
     for (n, database) in both.iter_mut().enumerate() {
-        database.journalled().store(journalled[n], Ordering::Relaxed);
+        database
+            .journalled()
+            .store(journalled[n], Ordering::Relaxed);
         begin(database);
         change(database, 20 + n as i64);
     }
     for database in &mut both {
-        database.lock(Level::Exclusive, Some(ConnectionId(1))).unwrap();
+        database
+            .lock(Level::Exclusive, Some(ConnectionId(1)))
+            .unwrap();
     }
     both
 }
 
 fn with_branch() -> Host {
     let host = Host::with_database();
-    host.store.refs().create_branch("dev", "main", None).unwrap();
+    host.store
+        .refs()
+        .create_branch("dev", "main", None)
+        .unwrap();
     host
 }
 
 /// Both are versions of one commit, and continue from there.
 fn check_two(host: &Host, both: &mut [Database; 2], base: Version) {
-    assert_eq!([host.head("main"), host.head("dev")], [base.next(), base.next().next()]);
+    assert_eq!(
+        [host.head("main"), host.head("dev")],
+        [base.next(), base.next().next()]
+    );
     for (n, database) in both.iter_mut().enumerate() {
         database.finish_commit().unwrap();
         assert_eq!(database.level(), Level::Exclusive);
@@ -387,7 +498,11 @@ fn a_named_group_commits_when_it_is_told_to() {
     for database in &mut both {
         database.commit(Some(b"all")).unwrap();
         assert_eq!(host.store.head(), base);
-        assert_eq!(read_table(database, 0).unwrap(), Rows::new(), "between the sync and the commit");
+        assert_eq!(
+            read_table(database, 0).unwrap(),
+            Rows::new(),
+            "between the sync and the commit"
+        );
     }
     host.process.commit_group(b"another").unwrap();
     assert_eq!(host.store.head(), base);
@@ -401,7 +516,8 @@ fn one_that_rolls_back_has_left_its_group() {
     let base = host.store.head();
     let mut both = two(&host, [true, true]);
     host.process.open_group(b"all");
-    both.iter_mut().for_each(|database| database.commit(Some(b"all")).unwrap());
+    both.iter_mut()
+        .for_each(|database| database.commit(Some(b"all")).unwrap());
     write_table(&mut both[0], 0, &Rows::new()).unwrap();
     both[0].commit(None).unwrap();
     host.process.commit_group(b"all").unwrap();
@@ -444,7 +560,9 @@ fn a_writer_that_changed_nothing_is_not_waited_for_in_the_end() {
     let mut both = two(&host, [false, false]);
     // Rolled back to where it began, so that it has nothing to sync.
     both[1].stop_writing();
-    both[1].lock(Level::Exclusive, Some(ConnectionId(1))).unwrap();
+    both[1]
+        .lock(Level::Exclusive, Some(ConnectionId(1)))
+        .unwrap();
     both[0].commit(None).unwrap();
     assert_eq!(host.store.head(), base, "it might still come");
     both[1].commit(None).unwrap();
@@ -464,7 +582,10 @@ fn a_failed_group_commit_commits_no_member() {
     let base = host.store.head();
     let mut both = two_with(&host, [true, true], Arc::new(Fails(unavailable)));
     both[0].commit(None).unwrap();
-    assert!(matches!(both[1].commit(None), Err(ConnectionError::Store(StoreError::InDoubt { .. }))));
+    assert!(matches!(
+        both[1].commit(None),
+        Err(ConnectionError::Store(StoreError::InDoubt { .. }))
+    ));
     // The host rolls both back, and neither is taken up by what comes next.
     for database in &mut both {
         write_table(database, 0, &Rows::new()).unwrap();
@@ -473,7 +594,9 @@ fn a_failed_group_commit_commits_no_member() {
     }
     assert_eq!(host.store.head(), base);
     let mut other = two(&host, [true, true]);
-    other.iter_mut().for_each(|database| database.commit(None).unwrap());
+    other
+        .iter_mut()
+        .for_each(|database| database.commit(None).unwrap());
     check_two(&host, &mut other, base);
 }
 
@@ -485,10 +608,19 @@ fn a_lock_that_was_passed_on_is_reacquired() {
     let host = Host::with_database_on(&world);
     let base = host.head("main");
     let open = |process: usize| {
-        let store = Store::open_on(Sim::process(&world, process), Path::new("/s.maniac"), OpenOptions::default());
-        Host { process: Process::new(|_| ()), store: store.unwrap() }.open("main")
+        let store = Store::open_on(
+            Sim::process(&world, process),
+            Path::new("/s.maniac"),
+            OpenOptions::default(),
+        );
+        Host {
+            process: Process::new(|_| ()),
+            store: store.unwrap(),
+        }
+        .open("main")
     };
-    let sleep = |process: usize, ms: u64| Sim::process(&world, process).sleep(Duration::from_millis(ms));
+    let sleep =
+        |process: usize, ms: u64| Sim::process(&world, process).sleep(Duration::from_millis(ms));
     let keeps = Box::new(|process: usize| {
         let mut database = open(process);
         begin(&mut database);
@@ -501,9 +633,16 @@ fn a_lock_that_was_passed_on_is_reacquired() {
         change(&mut database, 3);
         let error = database.commit(None).unwrap_err();
         let head = base.next().next();
-        let overtaken = ConnectionError::StaleExclusive { base: base.next(), head };
+        let overtaken = ConnectionError::StaleExclusive {
+            base: base.next(),
+            head,
+        };
         assert_eq!(error.to_string(), overtaken.to_string());
-        assert_eq!(read_table(&mut database, 0).unwrap(), rows(3), "it can be rolled back");
+        assert_eq!(
+            read_table(&mut database, 0).unwrap(),
+            rows(3),
+            "it can be rolled back"
+        );
         write_table(&mut database, 0, &rows(1)).unwrap();
         database.write(&first_page(2), 0).unwrap();
         database.commit(None).unwrap();
@@ -543,7 +682,12 @@ impl Committer for Remembers {
 #[test]
 fn a_commit_of_several_is_as_durable_as_the_strictest_of_them() {
     use Durability::{Full, Normal, Off};
-    for (asked, expected) in [([Off, Full], Full), ([Normal, Off], Normal), ([Off, Off], Off), ([Full, Normal], Full)] {
+    for (asked, expected) in [
+        ([Off, Full], Full),
+        ([Normal, Off], Normal),
+        ([Off, Off], Off),
+        ([Full, Normal], Full),
+    ] {
         let host = with_branch();
         let committer = Arc::new(Remembers::default());
         let mut both = two_with(&host, [true, true], committer.clone());
@@ -598,8 +742,15 @@ fn a_commit_notes_what_it_merges() {
     begin(&mut main);
     change(&mut main, 2);
     main.commit(None).unwrap();
-    let snapshot = |database: &mut Database| host.store.snapshot(database.branch(), host.store.head()).unwrap();
-    let ancestor = snapshot(&mut main).merge_bases(&snapshot(&mut dev)).unwrap().newest;
+    let snapshot = |database: &mut Database| {
+        host.store
+            .snapshot(database.branch(), host.store.head())
+            .unwrap()
+    };
+    let ancestor = snapshot(&mut main)
+        .merge_bases(&snapshot(&mut dev))
+        .unwrap()
+        .newest;
     assert_eq!((ancestor.branch(), ancestor.version()), merged);
 }
 
@@ -608,13 +759,20 @@ fn a_truncation_invalidates_the_page_cache() {
     let world = World::new(1);
     let host = Host::with_database_on(&world);
     let base = host.head("main");
-    let always = Chances { sync_fails: 1_000_000, ..Chances::default() };
+    let always = Chances {
+        sync_fails: 1_000_000,
+        ..Chances::default()
+    };
     let run = Box::new(|_: usize| {
         let mut database = host.open("main");
         begin(&mut database);
         change(&mut database, 1);
         database.commit(None).unwrap_err();
-        assert_eq!(read_table(&mut database, 0).unwrap(), rows(1), "it can be rolled back");
+        assert_eq!(
+            read_table(&mut database, 0).unwrap(),
+            rows(1),
+            "it can be rolled back"
+        );
         database.unlock();
         database.lock(Level::Shared, None).unwrap();
         assert_eq!(database.version().unwrap(), base);
@@ -636,20 +794,40 @@ fn a_writer_builds_on_the_commit_of_a_crashed_writer() {
         let world = World::new(seed);
         let base = Host::with_database_on(&world).head("main");
         let dies = Box::new(|process: usize| {
-            let store = Store::open_on(Sim::process(&world, process), Path::new("/s.maniac"), OpenOptions::default());
-            let host = Host { process: Process::new(|_| ()), store: store.unwrap() };
+            let store = Store::open_on(
+                Sim::process(&world, process),
+                Path::new("/s.maniac"),
+                OpenOptions::default(),
+            );
+            let host = Host {
+                process: Process::new(|_| ()),
+                store: store.unwrap(),
+            };
             let mut database = host.open("main");
             begin(&mut database);
             change(&mut database, 1);
             database.commit(None).unwrap();
         });
-        world.run(Chances { kill: 40_000, ..Chances::default() }, vec![dies]);
+        world.run(
+            Chances {
+                kill: 40_000,
+                ..Chances::default()
+            },
+            vec![dies],
+        );
         let host = Host::on(&world);
         let visible = host.store.head();
         let mut database = host.open("main");
         database.begin(Duration::ZERO, &|| false).unwrap();
         let found = read_table(&mut database, 0).unwrap();
-        assert_eq!(found, if database.version().unwrap() == base { Rows::new() } else { rows(1) });
+        assert_eq!(
+            found,
+            if database.version().unwrap() == base {
+                Rows::new()
+            } else {
+                rows(1)
+            }
+        );
         left_behind += u32::from(database.version().unwrap() > visible);
         change(&mut database, 2);
         database.commit(None).unwrap();
@@ -674,11 +852,24 @@ impl Committer for Lingers {
 }
 
 #[test]
-#[allow(clippy::disallowed_methods, reason = "two threads meet, on the machine itself")]
+#[allow(
+    clippy::disallowed_methods,
+    reason = "two threads meet, on the machine itself"
+)]
 fn a_commit_counts_though_its_version_is_forgotten_before_it_returns() {
     let directory = tempfile::tempdir().unwrap();
-    let store = Store::open(&directory.path().join("s.maniac"), OpenOptions { create: true, ..OpenOptions::default() });
-    let host = Host { process: Process::new(|_| ()), store: store.unwrap() }.filled();
+    let store = Store::open(
+        &directory.path().join("s.maniac"),
+        OpenOptions {
+            create: true,
+            ..OpenOptions::default()
+        },
+    );
+    let host = Host {
+        process: Process::new(|_| ()),
+        store: store.unwrap(),
+    }
+    .filled();
     let (tell, told) = mpsc::channel();
     let mut slow = host.open_with("main", Arc::new(Lingers(Mutex::new(told))));
     begin(&mut slow);
@@ -704,5 +895,9 @@ fn a_commit_counts_though_its_version_is_forgotten_before_it_returns() {
         }
         slow.commit(None).unwrap();
     });
-    assert_eq!(read_table(&mut slow, 0).unwrap(), rows(1), "a query that is under way goes on with that version");
+    assert_eq!(
+        read_table(&mut slow, 0).unwrap(),
+        rows(1),
+        "a query that is under way goes on with that version"
+    );
 }

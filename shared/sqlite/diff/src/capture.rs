@@ -63,7 +63,10 @@ pub(crate) struct Options<'a> {
 
 impl<'a> Options<'a> {
     fn visiting(visitor: TableVisitor<'a>) -> Self {
-        Options { filter: Some(visitor), ..Options::default() }
+        Options {
+            filter: Some(visitor),
+            ..Options::default()
+        }
     }
 }
 
@@ -75,7 +78,12 @@ impl Tracker {
     /// # Errors
     /// [`DiffError::Old`] or [`DiffError::New`] if a snapshot cannot be read or is corrupt.
     /// [`DiffError::OutOfSync`] if `old` does not have the tracker's page count.
-    pub fn capture(&self, old: &dyn PageSource, new: &dyn PageSource, dirty: &[PageNo]) -> Result<Captured, DiffError> {
+    pub fn capture(
+        &self,
+        old: &dyn PageSource,
+        new: &dyn PageSource,
+        dirty: &[PageNo],
+    ) -> Result<Captured, DiffError> {
         self.capture_for(old, new, dirty, Options::default())
     }
 
@@ -90,7 +98,12 @@ impl Tracker {
         dirty: &[PageNo],
         filter: TableFilter<'_>,
     ) -> Result<Captured, DiffError> {
-        self.capture_for(old, new, dirty, Options::visiting(&mut |pages| Ok(filter(pages.table, pages.extent()?))))
+        self.capture_for(
+            old,
+            new,
+            dirty,
+            Options::visiting(&mut |pages| Ok(filter(pages.table, pages.extent()?))),
+        )
     }
 
     /// Compares like [`Tracker::capture`], but keeps only the positions of changed rows. Returns
@@ -107,12 +120,18 @@ impl Tracker {
     ) -> Result<(Vec<u8>, RowList), DiffError> {
         let mut rows = RowList::default();
         let visitor: TableVisitor<'_> = &mut |pages| {
-            if filter.as_mut().map_or(Ok(true), |filter| pages.extent().map(|extent| filter(pages.table, extent)))? {
+            if filter.as_mut().map_or(Ok(true), |filter| {
+                pages.extent().map(|extent| filter(pages.table, extent))
+            })? {
                 rows.add(pages)?;
             }
             Ok(false)
         };
-        Ok((self.capture_for(old, new, dirty, Options::visiting(visitor))?.schema, rows))
+        Ok((
+            self.capture_for(old, new, dirty, Options::visiting(visitor))?
+                .schema,
+            rows,
+        ))
     }
 
     /// Estimates the changed rows of each table from the interior pages and a sample of the leaves.
@@ -137,8 +156,14 @@ impl Tracker {
             Ok(false)
         };
         // Finding the owners of the other pages would read every changed leaf.
-        let is_known = |page: &PageNo| self.map.parent(*page).is_some() || self.schema_chains.owner(*page).is_some();
-        let dirty: Vec<_> = dirty.iter().copied().filter(|page| page.0 > self.page_count() || is_known(page)).collect();
+        let is_known = |page: &PageNo| {
+            self.map.parent(*page).is_some() || self.schema_chains.owner(*page).is_some()
+        };
+        let dirty: Vec<_> = dirty
+            .iter()
+            .copied()
+            .filter(|page| page.0 > self.page_count() || is_known(page))
+            .collect();
         self.capture_for(old, new, &dirty, Options::visiting(visitor))?;
         Ok(counts)
     }
@@ -148,15 +173,24 @@ impl Tracker {
         old: &dyn PageSource,
         new: &dyn PageSource,
         dirty: &[PageNo],
-        Options { filter, newer, mut references, hints }: Options<'_>,
+        Options {
+            filter,
+            newer,
+            mut references,
+            hints,
+        }: Options<'_>,
     ) -> Result<Captured, DiffError> {
         if old.page_count() != self.page_count() {
-            return Err(DiffError::OutOfSync { expected: self.page_count(), found: old.page_count() });
+            return Err(DiffError::OutOfSync {
+                expected: self.page_count(),
+                found: old.page_count(),
+            });
         }
         let old_db = self.header.map(|header| Database::known(old, header));
         if filter.is_none()
             && let Some(old_db) = &old_db
-            && let Some(captured) = leaves::capture(self, old_db, new, dirty, references.as_deref_mut())?
+            && let Some(captured) =
+                leaves::capture(self, old_db, new, dirty, references.as_deref_mut())?
         {
             return Ok(captured);
         }
@@ -165,10 +199,21 @@ impl Tracker {
             && same_geometry(old_db, new_db)
         {
             let touched = Touched::new(&self.map, dirty);
-            let chains = Chains { dirty: touched.dirty().collect(), ..Chains::default() };
+            let chains = Chains {
+                dirty: touched.dirty().collect(),
+                ..Chains::default()
+            };
             let newer = newer.map(|newer| newer.schema.clone());
-            return Capture { tracker: self, old: old_db, new: new_db, newer, touched, hints, chains }
-                .run(filter, references);
+            return Capture {
+                tracker: self,
+                old: old_db,
+                new: new_db,
+                newer,
+                touched,
+                hints,
+                chains,
+            }
+            .run(filter, references);
         }
         if self.is_partial {
             return Err(DiffError::BeyondPart);
@@ -190,7 +235,11 @@ impl Tracker {
                 Ok(())
             },
         )?;
-        Ok(Captured { changeset, schema, update: TrackerUpdate(Update::Rebuilt(tracker)) })
+        Ok(Captured {
+            changeset,
+            schema,
+            update: TrackerUpdate(Update::Rebuilt(tracker)),
+        })
     }
 }
 
@@ -235,7 +284,11 @@ impl Capture<'_, '_> {
         let step = match self.newer.take() {
             Some(newer) => self.tracker.schema.step_to(&newer),
             None if schema.is_empty() => SchemaStep::default(),
-            None => self.tracker.schema.step(self.new, &changed_rows(&schema)).map_err(DiffError::New)?,
+            None => self
+                .tracker
+                .schema
+                .step(self.new, &changed_rows(&schema))
+                .map_err(DiffError::New)?,
         };
         let mut trees = self.trees(&step.changes)?;
         let (old_chains, owners) = self.explain(unknown, &schema_tree, &trees)?;
@@ -247,18 +300,45 @@ impl Capture<'_, '_> {
         }
         let schema_chains = self.chains_of([&schema_tree])?;
         let chains = if old_chains.is_some() || self.tracker.overflow.is_some() {
-            self.chains_of(trees.iter().filter(|tree| tree.tracked).map(|tree| &tree.diff))?
+            self.chains_of(
+                trees
+                    .iter()
+                    .filter(|tree| tree.tracked)
+                    .map(|tree| &tree.diff),
+            )?
         } else {
             OverflowMap::default()
         };
 
-        let (mut changeset, mut references) = (Vec::new(), references.filter(|_| schema.is_empty()));
+        let (mut changeset, mut references) =
+            (Vec::new(), references.filter(|_| schema.is_empty()));
         for tree in &trees {
-            let Some((table, shape)) = &tree.rows else { continue };
-            let (old, new) = (Side { db: Some(self.old), root: tree.old }, Side { db: Some(self.new), root: tree.new });
-            let pages = TablePages { table, shape, old, new, diff: &tree.diff, chains: &self.chains };
+            let Some((table, shape)) = &tree.rows else {
+                continue;
+            };
+            let (old, new) = (
+                Side {
+                    db: Some(self.old),
+                    root: tree.old,
+                },
+                Side {
+                    db: Some(self.new),
+                    root: tree.new,
+                },
+            );
+            let pages = TablePages {
+                table,
+                shape,
+                old,
+                new,
+                diff: &tree.diff,
+                chains: &self.chains,
+            };
             if filter.as_mut().map_or(Ok(true), |filter| filter(&pages))? {
-                pages.differ().with_references(references.as_deref_mut()).run(&tree.diff, &mut changeset)?;
+                pages
+                    .differ()
+                    .with_references(references.as_deref_mut())
+                    .run(&tree.diff, &mut changeset)?;
             }
         }
         let mut delta = schema_delta;
@@ -275,7 +355,11 @@ impl Capture<'_, '_> {
             chains,
             schema_chains,
         };
-        Ok(Captured { changeset, schema, update: TrackerUpdate(Update::Step(Box::new(step))) })
+        Ok(Captured {
+            changeset,
+            schema,
+            update: TrackerUpdate(Update::Step(Box::new(step))),
+        })
     }
 
     /// Returns the dirty pages that belonged to no b-tree and may have been overflow pages.
@@ -291,8 +375,14 @@ impl Capture<'_, '_> {
     }
 
     /// Compares `sqlite_schema` itself.
-    fn schema_change(&mut self, unknown: &FxHashSet<PageNo>) -> Result<(Vec<u8>, MapDelta, TreeDiff), DiffError> {
-        let owners: Vec<PageNo> = unknown.iter().filter_map(|&page| self.tracker.schema_chains.owner(page)).collect();
+    fn schema_change(
+        &mut self,
+        unknown: &FxHashSet<PageNo>,
+    ) -> Result<(Vec<u8>, MapDelta, TreeDiff), DiffError> {
+        let owners: Vec<PageNo> = unknown
+            .iter()
+            .filter_map(|&page| self.tracker.schema_chains.owner(page))
+            .collect();
         for &leaf in &owners {
             self.touched.add(&self.tracker.map, leaf);
         }
@@ -300,20 +390,38 @@ impl Capture<'_, '_> {
         let root = Some(PageNo(1));
         let tree = self.differ(false).run(root, root, &mut delta)?;
         // Page 1 is always dirty because of its header, but the rest of it rarely changes.
-        let page_1 = [Segment { page: PageNo(1), cell: None }];
-        if owners.is_empty() && tree.old == page_1 && tree.new == page_1 && same_schema_page(self.old, self.new)? {
+        let page_1 = [Segment {
+            page: PageNo(1),
+            cell: None,
+        }];
+        if owners.is_empty()
+            && tree.old == page_1
+            && tree.new == page_1
+            && same_schema_page(self.old, self.new)?
+        {
             return Ok((Vec::new(), delta, TreeDiff::default()));
         }
         let shape = TableShape::of_schema(Some(self.old), Some(self.new));
         let (dirty, untouched) = (self.chains.dirty.clone(), self.chains.untouched);
-        let chains = Chains { unexplained: unknown.clone(), dirty, all: false, untouched };
+        let chains = Chains {
+            unexplained: unknown.clone(),
+            dirty,
+            all: false,
+            untouched,
+        };
         let mut schema = Vec::new();
         RowDiffer::new(&shape, Some(self.old), Some(self.new), &chains).run(&tree, &mut schema)?;
         Ok((schema, delta, tree))
     }
 
     fn differ(&self, all: bool) -> TreeDiffer<'_, '_> {
-        TreeDiffer { map: &self.tracker.map, touched: &self.touched, old: Some(self.old), new: Some(self.new), all }
+        TreeDiffer {
+            map: &self.tracker.map,
+            touched: &self.touched,
+            old: Some(self.old),
+            new: Some(self.new),
+            all,
+        }
     }
 
     /// Compares the b-trees that the transaction may have changed.
@@ -321,7 +429,10 @@ impl Capture<'_, '_> {
         let mut trees = self.plan(changes);
         for tree in &mut trees {
             // If a schema change alters how stored rows decode, clean pages must be compared too.
-            let all = tree.rows.as_ref().is_some_and(|(_, shape)| tree.old.is_some() && !shape.raw_comparable);
+            let all = tree
+                .rows
+                .as_ref()
+                .is_some_and(|(_, shape)| tree.old.is_some() && !shape.raw_comparable);
             tree.diff = self.differ(all).run(tree.old, tree.new, &mut tree.delta)?;
         }
         Ok(trees)
@@ -341,13 +452,23 @@ impl Capture<'_, '_> {
         let pairs = match_changes(&changes.tables);
         let roots_of = |row: fn(&Changed<SchemaRow>) -> &Option<Arc<SchemaRow>>,
                         table: fn(&TableMatch) -> &Option<Arc<Table>>| {
-            let rows = changes.rows.iter().flat_map(row).map(|row| PageNo(row.root));
+            let rows = changes
+                .rows
+                .iter()
+                .flat_map(row)
+                .map(|row| PageNo(row.root));
             let tables = pairs.iter().flat_map(table).map(|table| table.root);
-            rows.chain(tables).filter(|root| root.0 != 0).collect::<FxHashSet<PageNo>>()
+            rows.chain(tables)
+                .filter(|root| root.0 != 0)
+                .collect::<FxHashSet<PageNo>>()
         };
         let mut old_roots = roots_of(|row| &row.old, |pair| &pair.old);
         let mut new_roots = roots_of(|row| &row.new, |pair| &pair.new);
-        let touched = self.touched.roots().iter().filter(|root| root.0 != 1 && !old_roots.contains(root));
+        let touched = self
+            .touched
+            .roots()
+            .iter()
+            .filter(|root| root.0 != 1 && !old_roots.contains(root));
         let mut trees: Vec<Tree> = touched
             .map(|root| {
                 let rows = older.by_root.get(root).cloned();
@@ -356,9 +477,20 @@ impl Capture<'_, '_> {
             })
             .collect();
         for pair in &pairs {
-            let old = pair.old.as_ref().filter(|table| table.is_tracked()).map(|table| table.root);
+            let old = pair
+                .old
+                .as_ref()
+                .filter(|table| table.is_tracked())
+                .map(|table| table.root);
             let new = pair.new.as_ref().filter(|table| table.is_tracked());
-            let shape = |table: &Table| TableShape::new(pair, table, older.selection, (Some(self.old), Some(self.new)));
+            let shape = |table: &Table| {
+                TableShape::new(
+                    pair,
+                    table,
+                    older.selection,
+                    (Some(self.old), Some(self.new)),
+                )
+            };
             let rows = new.map(|table| (table.clone(), Arc::new(shape(table))));
             let new = new.map(|table| table.root);
             old.iter().for_each(|root| _ = old_roots.remove(root));
@@ -371,7 +503,11 @@ impl Capture<'_, '_> {
             let new = new_roots.remove(root).then_some(*root);
             trees.push(tree(Some(*root), new, None, false));
         }
-        trees.extend(new_roots.into_iter().map(|root| tree(None, Some(root), None, false)));
+        trees.extend(
+            new_roots
+                .into_iter()
+                .map(|root| tree(None, Some(root), None, false)),
+        );
         // The changeset lists tables in schema order.
         trees.sort_by_key(|tree| tree.rows.as_ref().map(|(table, _)| table.schema_rowid));
         trees
@@ -393,7 +529,9 @@ impl Capture<'_, '_> {
         let chains = &mut self.chains;
         let segments = || std::iter::once(schema_tree).chain(trees.iter().map(|tree| &tree.diff));
         for diff in segments() {
-            chains.explain_by_cells(self.new, &diff.new, true, &mut unknown).map_err(DiffError::New)?;
+            chains
+                .explain_by_cells(self.new, &diff.new, true, &mut unknown)
+                .map_err(DiffError::New)?;
         }
         let mut owners = Vec::new();
         if let Some(hints) = &mut self.hints {
@@ -401,8 +539,9 @@ impl Capture<'_, '_> {
             explain_by_freelist(self.new, &mut unknown, |trunk| self.touched.is_dirty(trunk))
                 .map_err(DiffError::New)?;
             while let Some(&page) = unknown.iter().next()
-                && let Some((owner, chain)) =
-                    hints.find_owner(&self.tracker.map, self.old, page).map_err(DiffError::Old)?
+                && let Some((owner, chain)) = hints
+                    .find_owner(&self.tracker.map, self.old, page)
+                    .map_err(DiffError::Old)?
             {
                 owners.push(owner);
                 chains.dirty.insert(chain[0]);
@@ -412,7 +551,9 @@ impl Capture<'_, '_> {
         explain_by_freelist(self.new, &mut unknown, |_| true).map_err(DiffError::New)?;
         let unexplained = unknown.clone();
         for diff in segments() {
-            chains.explain_by_cells(self.new, &diff.new, false, &mut unknown).map_err(DiffError::New)?;
+            chains
+                .explain_by_cells(self.new, &diff.new, false, &mut unknown)
+                .map_err(DiffError::New)?;
         }
         self.chains.unexplained = unexplained;
         if !unknown.is_empty() && !self.tracker.map.is_complete() {
@@ -428,15 +569,25 @@ impl Capture<'_, '_> {
                 return Err(DiffError::BeyondPart);
             }
             if self.tracker.overflow.is_none() && old_chains.is_none() {
-                old_chains = Some(map_chains(self.old, self.tracker.schema.roots()).map_err(DiffError::Old)?);
+                old_chains = Some(
+                    map_chains(self.old, self.tracker.schema.roots()).map_err(DiffError::Old)?,
+                );
             }
-            owners.extend(old_chains.as_ref().or(self.tracker.overflow.as_ref()).and_then(|map| map.owner(page)));
+            owners.extend(
+                old_chains
+                    .as_ref()
+                    .or(self.tracker.overflow.as_ref())
+                    .and_then(|map| map.owner(page)),
+            );
         }
         Ok((old_chains, owners))
     }
 
     /// Maps the overflow chains of the cells that the transaction may have written.
-    fn chains_of<'t>(&self, diffs: impl IntoIterator<Item = &'t TreeDiff>) -> Result<OverflowMap, DiffError> {
+    fn chains_of<'t>(
+        &self,
+        diffs: impl IntoIterator<Item = &'t TreeDiff>,
+    ) -> Result<OverflowMap, DiffError> {
         let mut chains = OverflowMap::default();
         for diff in diffs {
             let mut cells = Cells::new(Some(self.new), &diff.new).map_err(DiffError::New)?;

@@ -27,18 +27,27 @@ struct Run {
 impl CellList {
     pub fn push(&mut self, CellId { page, index }: CellId) {
         if let Some(run) = self.0.back_mut().filter(|run| run.page == page)
-            && let Some(bit) = index.checked_sub(run.first).and_then(|n| 1_u16.checked_shl(n.into()))
+            && let Some(bit) = index
+                .checked_sub(run.first)
+                .and_then(|n| 1_u16.checked_shl(n.into()))
             && bit > run.cells
         {
             run.cells |= bit;
         } else {
-            self.0.push_back(Run { page, first: index, cells: 1 });
+            self.0.push_back(Run {
+                page,
+                first: index,
+                cells: 1,
+            });
         }
     }
 
     pub fn pop(&mut self) -> Option<CellId> {
         let run = self.0.front_mut()?;
-        let id = CellId { page: run.page, index: run.first + run.cells.trailing_zeros() as u16 };
+        let id = CellId {
+            page: run.page,
+            index: run.first + run.cells.trailing_zeros() as u16,
+        };
         run.cells &= run.cells - 1;
         if run.cells == 0 {
             self.0.pop_front();
@@ -51,7 +60,10 @@ impl CellList {
     }
 
     pub fn count(&self) -> u64 {
-        self.0.iter().map(|run| u64::from(run.cells.count_ones())).sum()
+        self.0
+            .iter()
+            .map(|run| u64::from(run.cells.count_ones()))
+            .sum()
     }
 }
 
@@ -70,17 +82,23 @@ impl<'a, 's> CellReader<'a, 's> {
         self.page(PageNo(id.page))?.cell(id.index.into())
     }
 
-    pub fn cell_at(&mut self, position: Option<(PageNo, usize)>) -> Result<Option<Cell<'_>>, FormatError> {
-        let Some((no, offset)) = position else { return Ok(None) };
+    pub fn cell_at(
+        &mut self,
+        position: Option<(PageNo, usize)>,
+    ) -> Result<Option<Cell<'_>>, FormatError> {
+        let Some((no, offset)) = position else {
+            return Ok(None);
+        };
         self.page(no)?.cell_at(offset).map(Some)
     }
 
     fn page(&mut self, no: PageNo) -> Result<&TreePage<'s>, FormatError> {
         let page = match self.page.take().filter(|page| page.no() == no) {
             Some(page) => page,
-            None => {
-                self.db.ok_or_else(|| FormatError::malformed(no, 0, "the database is empty"))?.tree_page(no, no, 0)?
-            }
+            None => self
+                .db
+                .ok_or_else(|| FormatError::malformed(no, 0, "the database is empty"))?
+                .tree_page(no, no, 0)?,
         };
         Ok(self.page.insert(page))
     }

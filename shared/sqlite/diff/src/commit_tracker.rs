@@ -42,11 +42,16 @@ impl CommitTracker {
     ) -> Result<(Captured, Option<RowReferences>), DiffError> {
         let db = self.0.header.map(|header| Database::known(old, header));
         if let Some(db) = &db {
-            self.map_dirty_pages(db, dirty, hints).map_err(DiffError::Old)?;
+            self.map_dirty_pages(db, dirty, hints)
+                .map_err(DiffError::Old)?;
         }
         loop {
             let mut references = RowReferences::default();
-            let options = Options { references: Some(&mut references), hints: Some(hints), ..Options::default() };
+            let options = Options {
+                references: Some(&mut references),
+                hints: Some(hints),
+                ..Options::default()
+            };
             match (self.0.capture_for(old, new, dirty, options), &db) {
                 (Err(DiffError::BeyondPart), Some(db)) if !self.0.map.is_complete() => {
                     if !hints.expand(&mut self.0.map, db).map_err(DiffError::Old)? {
@@ -54,7 +59,13 @@ impl CommitTracker {
                     }
                 }
                 (captured, _) if references.has_overflow() => {
-                    return Ok((Captured { changeset: Vec::new(), ..captured? }, Some(references)));
+                    return Ok((
+                        Captured {
+                            changeset: Vec::new(),
+                            ..captured?
+                        },
+                        Some(references),
+                    ));
                 }
                 (captured, _) => return Ok((captured?, None)),
             }
@@ -62,23 +73,34 @@ impl CommitTracker {
     }
 
     /// Ensures that each dirty page is in the map, or provably belonged to no b-tree.
-    fn map_dirty_pages(&mut self, db: &Database<'_>, dirty: &[PageNo], hints: &PageHints) -> Result<(), FormatError> {
+    fn map_dirty_pages(
+        &mut self,
+        db: &Database<'_>,
+        dirty: &[PageNo],
+        hints: &PageHints,
+    ) -> Result<(), FormatError> {
         let map = &mut self.0.map;
-        let is_unmapped = |map: &PageMap, page: PageNo| page.0 <= map.page_count() && map.parent(page).is_none();
+        let is_unmapped =
+            |map: &PageMap, page: PageNo| page.0 <= map.page_count() && map.parent(page).is_none();
         if map.is_complete() || !dirty.iter().any(|page| is_unmapped(map, *page)) {
             return Ok(());
         }
         hints.expand(map, db)?;
         let mut unexplained = FxHashSet::default();
         for &page in dirty {
-            let may_have_content = is_unmapped(map, page) && !db.is_ptrmap(page) && page != db.lock_page();
+            let may_have_content =
+                is_unmapped(map, page) && !db.is_ptrmap(page) && page != db.lock_page();
             if may_have_content && PageKind::from_byte(db.page(page, page, 0)?[0]).is_some() {
                 unexplained.insert(page);
             }
         }
         // A free page keeps its content. SQLite allocates from the start of the freelist.
         explain_by_freelist(db, &mut unexplained, |_| true)?;
-        if unexplained.is_empty() { Ok(()) } else { self.map_all_pages(db) }
+        if unexplained.is_empty() {
+            Ok(())
+        } else {
+            self.map_all_pages(db)
+        }
     }
 
     fn map_all_pages(&mut self, db: &Database<'_>) -> Result<(), FormatError> {
@@ -96,11 +118,17 @@ impl CommitTracker {
     ///
     /// # Errors
     /// See [`CommitTracker::new`]. The tracker must be discarded after an error.
-    pub fn catch_up(&mut self, old: &dyn PageSource, new: &dyn PageSource, dirty: &[PageNo]) -> Result<(), DiffError> {
+    pub fn catch_up(
+        &mut self,
+        old: &dyn PageSource,
+        new: &dyn PageSource,
+        dirty: &[PageNo],
+    ) -> Result<(), DiffError> {
         let tracker = &mut self.0;
         let is_in_schema = |page: &PageNo| {
             page.0 > 1
-                && (tracker.map.root_of(*page) == Some(PageNo(1)) || tracker.schema_chains.owner(*page).is_some())
+                && (tracker.map.root_of(*page) == Some(PageNo(1))
+                    || tracker.schema_chains.owner(*page).is_some())
         };
         if let Some(old) = tracker.header.map(|header| Database::known(old, header))
             && let Some(new) = Database::open(new).map_err(DiffError::New)?
@@ -109,7 +137,10 @@ impl CommitTracker {
             && same_schema_page(&old, &new)?
         {
             (tracker.header, tracker.overflow) = (Some(*new.header()), None);
-            return tracker.map.invalidate(&old, dirty, new.page_count()).map_err(DiffError::Old);
+            return tracker
+                .map
+                .invalidate(&old, dirty, new.page_count())
+                .map_err(DiffError::Old);
         }
         *self = CommitTracker::new(new)?;
         Ok(())

@@ -14,11 +14,19 @@ pub(crate) struct RowEncoder<'a> {
 
 impl<'a> RowEncoder<'a> {
     pub fn new(layout: &'a RowLayout, rowid_first: bool) -> RowEncoder<'a> {
-        RowEncoder { layout, rowid_first }
+        RowEncoder {
+            layout,
+            rowid_first,
+        }
     }
 
     /// Appends a row to `out`.
-    pub fn encode(&self, rowid: i64, payload: &[u8], out: &mut Vec<u8>) -> Result<(), &'static str> {
+    pub fn encode(
+        &self,
+        rowid: i64,
+        payload: &[u8],
+        out: &mut Vec<u8>,
+    ) -> Result<(), &'static str> {
         if self.rowid_first {
             push_value(out, &Value::Integer(rowid));
         }
@@ -27,7 +35,11 @@ impl<'a> RowEncoder<'a> {
         for source in &self.layout.sources {
             match source {
                 FieldSource::Rowid => push_value(out, &Value::Integer(rowid)),
-                FieldSource::Field { index, real, default } => {
+                FieldSource::Field {
+                    index,
+                    real,
+                    default,
+                } => {
                     if *index < next {
                         // Only the key of a WITHOUT ROWID table is stored out of column order.
                         fields = FieldReader::new(payload)?;
@@ -39,7 +51,9 @@ impl<'a> RowEncoder<'a> {
                         next += 1;
                     }
                     match field {
-                        Some((serial, bytes)) => push_field(out, serial, bytes, self.layout.encoding, *real),
+                        Some((serial, bytes)) => {
+                            push_field(out, serial, bytes, self.layout.encoding, *real)
+                        }
                         None => push_value(out, default),
                     }
                     next += 1;

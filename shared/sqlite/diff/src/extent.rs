@@ -42,7 +42,8 @@ impl Sample {
     /// Scales a count of sampled rows up to all rows in `segments` segments.
     fn extrapolate(self, segments: usize, share: u64) -> u64 {
         let scaled = u128::from(self.rows) * segments as u128 * u128::from(share);
-        u64::try_from(scaled / u128::from((self.segments * self.sampled).max(1))).unwrap_or(u64::MAX)
+        u64::try_from(scaled / u128::from((self.segments * self.sampled).max(1)))
+            .unwrap_or(u64::MAX)
     }
 
     fn row_bytes(self) -> u64 {
@@ -54,8 +55,10 @@ impl TablePages<'_, '_> {
     /// Estimates the size of the changes.
     pub fn extent(&self) -> Result<Extent, DiffError> {
         let (&TablePages { old, new, diff, .. }, by_rowid) = (self, !self.table.without_rowid);
-        let before = take_sample(old, new, (&diff.old, &diff.new), by_rowid, CELLS).map_err(DiffError::Old)?;
-        let after = take_sample(new, old, (&diff.new, &diff.old), by_rowid, CELLS).map_err(DiffError::New)?;
+        let before = take_sample(old, new, (&diff.old, &diff.new), by_rowid, CELLS)
+            .map_err(DiffError::Old)?;
+        let after = take_sample(new, old, (&diff.new, &diff.old), by_rowid, CELLS)
+            .map_err(DiffError::New)?;
         let deleted = before.extrapolate(diff.old.len(), before.missing);
         let inserted = after.extrapolate(diff.new.len(), after.missing);
         let rows = match by_rowid {
@@ -63,7 +66,10 @@ impl TablePages<'_, '_> {
             // An update appears as one deleted and one inserted row.
             false => deleted.max(inserted),
         };
-        Ok(Extent { rows, bytes: rows * (before.row_bytes() + after.row_bytes()) })
+        Ok(Extent {
+            rows,
+            bytes: rows * (before.row_bytes() + after.row_bytes()),
+        })
     }
 
     /// Estimates the changes by operation. It samples whole pages, so that it finds changes of
@@ -71,25 +77,47 @@ impl TablePages<'_, '_> {
     pub fn estimate(&self) -> Result<RowCounts, DiffError> {
         let (&TablePages { old, new, diff, .. }, by_rowid) = (self, !self.table.without_rowid);
         // Leaves alternate with single interior cells, so a regular sample could miss all of them.
-        let leaves = |all: &[Segment]| all.iter().filter(|segment| segment.cell.is_none()).copied().collect::<Vec<_>>();
+        let leaves = |all: &[Segment]| {
+            all.iter()
+                .filter(|segment| segment.cell.is_none())
+                .copied()
+                .collect::<Vec<_>>()
+        };
         let (from, to) = (leaves(&diff.old), leaves(&diff.new));
-        let before = take_sample(old, new, (&from, &to), by_rowid, usize::MAX).map_err(DiffError::Old)?;
-        let after = take_sample(new, old, (&to, &from), by_rowid, usize::MAX).map_err(DiffError::New)?;
+        let before =
+            take_sample(old, new, (&from, &to), by_rowid, usize::MAX).map_err(DiffError::Old)?;
+        let after =
+            take_sample(new, old, (&to, &from), by_rowid, usize::MAX).map_err(DiffError::New)?;
         let inserts = after.extrapolate(to.len(), after.missing);
         let updates = after.extrapolate(to.len(), after.differing);
         let deletes = before.extrapolate(from.len(), before.missing);
         // With a key other than the rowid, an update can look like a delete and an insert. A
         // difference of less than a tenth between those is the error of the samples.
-        let moved = if self.shape.by_rowid { 0 } else { inserts.min(deletes) };
-        let net = |rows: u64| if rows - moved > moved / 10 { rows - moved } else { 0 };
-        Ok(RowCounts { inserts: net(inserts), updates: updates + moved, deletes: net(deletes) })
+        let moved = if self.shape.by_rowid {
+            0
+        } else {
+            inserts.min(deletes)
+        };
+        let net = |rows: u64| {
+            if rows - moved > moved / 10 {
+                rows - moved
+            } else {
+                0
+            }
+        };
+        Ok(RowCounts {
+            inserts: net(inserts),
+            updates: updates + moved,
+            deletes: net(deletes),
+        })
     }
 
     /// Returns true if comparing the rows costs little more than sampling them.
     pub fn is_small(&self) -> Result<bool, DiffError> {
         const MAX_SEGMENTS: usize = 256;
         const MAX_BYTES: u64 = 1 << 20;
-        Ok(self.diff.old.len() + self.diff.new.len() <= MAX_SEGMENTS && self.extent()?.bytes <= MAX_BYTES)
+        Ok(self.diff.old.len() + self.diff.new.len() <= MAX_SEGMENTS
+            && self.extent()?.bytes <= MAX_BYTES)
     }
 }
 
@@ -103,7 +131,11 @@ fn take_sample(
     let mut sample = Sample::default();
     let Some(db) = side.db else { return Ok(sample) };
     // A freed page may keep its content, so only pages of the other tree are searched.
-    let pages: FxHashSet<PageNo> = others.iter().filter(|_| !by_rowid).map(|segment| segment.page).collect();
+    let pages: FxHashSet<PageNo> = others
+        .iter()
+        .filter(|_| !by_rowid)
+        .map(|segment| segment.page)
+        .collect();
     let count = segments.len().min(SEGMENTS);
     for n in 0..count {
         let segment = segments[n * segments.len() / count];
@@ -114,8 +146,14 @@ fn take_sample(
         };
         sample.segments += 1;
         sample.rows += cells.len() as u64;
-        let known = pages.get(&segment.page).map(|page| records_of(other, *page)).unwrap_or_default();
-        for cell in cells.clone().step_by(cells.len().div_ceil(max_cells).max(1)) {
+        let known = pages
+            .get(&segment.page)
+            .map(|page| records_of(other, *page))
+            .unwrap_or_default();
+        for cell in cells
+            .clone()
+            .step_by(cells.len().div_ceil(max_cells).max(1))
+        {
             let cell = page.cell(cell)?;
             sample.sampled += 1;
             sample.bytes += cell.len as u64;
@@ -134,17 +172,24 @@ fn take_sample(
 /// Returns whether the other snapshot has an identical row, or `None` if it lacks the rowid. Rows
 /// with overflow pages count as different, to avoid reading those pages.
 fn find(other: Side<'_, '_>, cell: &Cell<'_>) -> Result<Option<bool>, FormatError> {
-    let (Some(db), Some(root)) = (other.db, other.root) else { return Ok(None) };
-    let Some((page, index)) = db.seek(root, cell.rowid)? else { return Ok(None) };
+    let (Some(db), Some(root)) = (other.db, other.root) else {
+        return Ok(None);
+    };
+    let Some((page, index)) = db.seek(root, cell.rowid)? else {
+        return Ok(None);
+    };
     let found = page.cell(index)?;
-    Ok(Some(cell.overflow.is_none() && found.overflow.is_none() && found.local == cell.local))
+    Ok(Some(
+        cell.overflow.is_none() && found.overflow.is_none() && found.local == cell.local,
+    ))
 }
 
 /// Returns the local payloads on a page of the other snapshot.
 fn records_of(other: Side<'_, '_>, page: PageNo) -> FxHashSet<Vec<u8>> {
     let page = other.db.and_then(|db| db.tree_page(page, page, 0).ok());
     let cells = |page: maniac_sqlite_format::TreePage<'_>| {
-        let cells = (0..page.cell_count()).filter_map(|cell| page.cell(cell).ok().map(|cell| cell.local.to_vec()));
+        let cells = (0..page.cell_count())
+            .filter_map(|cell| page.cell(cell).ok().map(|cell| cell.local.to_vec()));
         cells.collect()
     };
     page.map(cells).unwrap_or_default()

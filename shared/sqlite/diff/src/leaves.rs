@@ -48,12 +48,23 @@ pub(crate) fn capture(
             DirtyPage::Unsupported => return Ok(None),
         }
     } else {
-        let Some(leaves) = leaves(tracker, old, new, pages)? else { return Ok(None) };
+        let Some(leaves) = leaves(tracker, old, new, pages)? else {
+            return Ok(None);
+        };
         for leaves in leaves.chunk_by(|a, b| a.table.0.root == b.table.0.root) {
-            compare(leaves, (old, new), &mut changeset, references.as_deref_mut())?;
+            compare(
+                leaves,
+                (old, new),
+                &mut changeset,
+                references.as_deref_mut(),
+            )?;
         }
     }
-    Ok(Some(Captured { changeset, schema: Vec::new(), update: TrackerUpdate(Update::InPlace) }))
+    Ok(Some(Captured {
+        changeset,
+        schema: Vec::new(),
+        update: TrackerUpdate(Update::InPlace),
+    }))
 }
 
 /// The header fields that every transaction updates and that affect no row or page.
@@ -65,11 +76,15 @@ fn same_first_page(old: &Database<'_>, new: &dyn PageSource) -> Result<bool, Dif
     let [change_counter, version_valid_for] = COUNTERS;
     let end = new.changed_bytes(first).end;
     let before = old.page(first, first, 0).map_err(DiffError::Old)?;
-    let after = new.page(first).map_err(|error| DiffError::New(error.into()))?;
+    let after = new
+        .page(first)
+        .map_err(|error| DiffError::New(error.into()))?;
     Ok(before.len() == after.len()
         && before[..change_counter.start] == after[..change_counter.start]
-        && before[change_counter.end..version_valid_for.start] == after[change_counter.end..version_valid_for.start]
-        && (end <= version_valid_for.end || before[version_valid_for.end..end] == after[version_valid_for.end..end]))
+        && before[change_counter.end..version_valid_for.start]
+            == after[change_counter.end..version_valid_for.start]
+        && (end <= version_valid_for.end
+            || before[version_valid_for.end..end] == after[version_valid_for.end..end]))
 }
 
 /// The classification of a dirty page.
@@ -81,17 +96,29 @@ enum DirtyPage<'t, 's> {
     Unsupported,
 }
 
-fn leaf<'t, 's>(tracker: &'t Tracker, old: &Database<'s>, new: &Database<'s>, page: PageNo) -> DirtyPage<'t, 's> {
-    let Some(root) = tracker.map.root_of(page).filter(|root| root.0 != 1) else { return DirtyPage::Unsupported };
+fn leaf<'t, 's>(
+    tracker: &'t Tracker,
+    old: &Database<'s>,
+    new: &Database<'s>,
+    page: PageNo,
+) -> DirtyPage<'t, 's> {
+    let Some(root) = tracker.map.root_of(page).filter(|root| root.0 != 1) else {
+        return DirtyPage::Unsupported;
+    };
     // The general path reports malformed pages.
-    let (Ok(before), Ok(after)) = (old.tree_page(page, page, 0), new.tree_page(page, page, 0)) else {
+    let (Ok(before), Ok(after)) = (old.tree_page(page, page, 0), new.tree_page(page, page, 0))
+    else {
         return DirtyPage::Unsupported;
     };
     if !before.kind().is_leaf() || before.kind() != after.kind() {
         return DirtyPage::Unsupported;
     }
     match tracker.schema.by_root.get(&root) {
-        Some(table) => DirtyPage::Leaf(Leaf { table, before, after }),
+        Some(table) => DirtyPage::Leaf(Leaf {
+            table,
+            before,
+            after,
+        }),
         None => DirtyPage::Untracked,
     }
 }
@@ -120,11 +147,23 @@ fn leaves<'t, 's>(
         }
     }
     let first_rowid = |leaf: &Leaf<'_, '_>| -> Result<i64, FormatError> {
-        Ok(if leaf.after.cell_count() == 0 { 0 } else { leaf.after.cell(0)?.rowid })
+        Ok(if leaf.after.cell_count() == 0 {
+            0
+        } else {
+            leaf.after.cell(0)?.rowid
+        })
     };
     if leaves.len() > 1 {
-        leaves.iter().try_for_each(|leaf| first_rowid(leaf).map(drop)).map_err(DiffError::New)?;
-        leaves.sort_by_cached_key(|leaf| (leaf.table.0.schema_rowid, first_rowid(leaf).unwrap_or_default()));
+        leaves
+            .iter()
+            .try_for_each(|leaf| first_rowid(leaf).map(drop))
+            .map_err(DiffError::New)?;
+        leaves.sort_by_cached_key(|leaf| {
+            (
+                leaf.table.0.schema_rowid,
+                first_rowid(leaf).unwrap_or_default(),
+            )
+        });
     }
     Ok(Some(leaves))
 }
@@ -136,8 +175,12 @@ fn compare(
     changeset: &mut Vec<u8>,
     references: Option<&mut RowReferences>,
 ) -> Result<(), DiffError> {
-    let chains = Chains { untouched: true, ..Chains::default() };
-    let mut differ = RowDiffer::new(&leaves[0].table.1, Some(old), Some(new), &chains).with_references(references);
+    let chains = Chains {
+        untouched: true,
+        ..Chains::default()
+    };
+    let mut differ = RowDiffer::new(&leaves[0].table.1, Some(old), Some(new), &chains)
+        .with_references(references);
     for Leaf { before, after, .. } in leaves {
         differ.compare_leaf(before, after, new.source().changed_bytes(after.no()).end)?;
     }

@@ -30,7 +30,11 @@ pub(crate) struct Output<'a> {
 impl<'a> Output<'a> {
     pub fn new(name: Cow<'a, str>, key: Cow<'a, [u8]>) -> Output<'a> {
         let mut inserts = Vec::with_capacity(INITIAL_CAPACITY);
-        TableHeader { name: &name, key: &key }.write(&mut inserts);
+        TableHeader {
+            name: &name,
+            key: &key,
+        }
+        .write(&mut inserts);
         Output {
             name,
             key,
@@ -45,7 +49,11 @@ impl<'a> Output<'a> {
 
     /// Starts a change. Returns the buffer to append its record to, and the change's offset.
     pub fn start(&mut self, op: Op) -> (&mut Vec<u8>, usize) {
-        let buffer = if op == Op::Delete { &mut self.deletes } else { &mut self.inserts };
+        let buffer = if op == Op::Delete {
+            &mut self.deletes
+        } else {
+            &mut self.inserts
+        };
         let start = buffer.len();
         buffer.extend([op as u8, 0]);
         (buffer, start)
@@ -53,7 +61,11 @@ impl<'a> Output<'a> {
 
     /// Removes the change that begins at `start` and returns its record.
     pub fn pop(&mut self, op: Op, start: usize) -> Vec<u8> {
-        let buffer = if op == Op::Delete { &mut self.deletes } else { &mut self.inserts };
+        let buffer = if op == Op::Delete {
+            &mut self.deletes
+        } else {
+            &mut self.inserts
+        };
         let record = buffer[start + PREFIX..].to_vec();
         buffer.truncate(start);
         record
@@ -73,8 +85,14 @@ impl<'a> Output<'a> {
 
     /// Adds an update, given the complete old and new records.
     pub fn update(&mut self, old: &[u8], new: &[u8]) {
-        let header = TableHeader { name: &self.name, key: &self.key };
-        let (Ok(old), Ok(new)) = (Record::parse(old, self.key.len()), Record::parse(new, self.key.len())) else {
+        let header = TableHeader {
+            name: &self.name,
+            key: &self.key,
+        };
+        let (Ok(old), Ok(new)) = (
+            Record::parse(old, self.key.len()),
+            Record::parse(new, self.key.len()),
+        ) else {
             debug_assert!(false, "records are written by this crate");
             return;
         };
@@ -87,10 +105,15 @@ impl<'a> Output<'a> {
         self.pair();
         let updates = self.updates.take();
         let (header, inserts) = self.inserts.split_at(self.header_len);
-        match (self.deletes.is_empty() && updates.is_empty(), inserts.is_empty()) {
+        match (
+            self.deletes.is_empty() && updates.is_empty(),
+            inserts.is_empty(),
+        ) {
             (true, true) => {}
             (true, false) if changeset.is_empty() => *changeset = self.inserts,
-            _ => [header, &self.deletes, &updates, inserts].iter().for_each(|part| changeset.extend_from_slice(part)),
+            _ => [header, &self.deletes, &updates, inserts]
+                .iter()
+                .for_each(|part| changeset.extend_from_slice(part)),
         }
     }
 
@@ -116,14 +139,22 @@ impl<'a> Output<'a> {
         }
         let mut deleted: Vec<Span> = by_key.into_values().collect();
         deleted.sort_unstable_by_key(|span| span.start);
-        self.deletes = deleted.into_iter().flat_map(|span| &old_rows[span]).copied().collect();
+        self.deletes = deleted
+            .into_iter()
+            .flat_map(|span| &old_rows[span])
+            .copied()
+            .collect();
         self.inserts = inserts;
     }
 
     fn key_of(&self, row: &[u8]) -> Vec<u8> {
         let mut key = Vec::new();
         if let Ok(record) = Record::parse(&row[PREFIX..], self.key.len()) {
-            for (field, _) in record.fields().zip(self.key.iter()).filter(|(_, position)| **position != 0) {
+            for (field, _) in record
+                .fields()
+                .zip(self.key.iter())
+                .filter(|(_, position)| **position != 0)
+            {
                 key.extend_from_slice(field.bytes());
             }
         }

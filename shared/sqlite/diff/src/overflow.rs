@@ -35,7 +35,9 @@ impl OverflowMap {
     }
 
     pub fn add(&mut self, db: &Database<'_>, cell: &Cell<'_>) -> Result<(), FormatError> {
-        let Some(head) = cell.overflow else { return Ok(()) };
+        let Some(head) = cell.overflow else {
+            return Ok(());
+        };
         for page in chain(db, cell)? {
             self.heads.insert(page, head);
         }
@@ -50,8 +52,14 @@ impl OverflowMap {
 
     /// Returns true if this map contains every entry of `exact`.
     pub fn covers(&self, exact: &OverflowMap) -> bool {
-        exact.heads.iter().all(|(page, head)| self.heads.get(page) == Some(head))
-            && exact.owners.iter().all(|(head, owner)| self.owners.get(head) == Some(owner))
+        exact
+            .heads
+            .iter()
+            .all(|(page, head)| self.heads.get(page) == Some(head))
+            && exact
+                .owners
+                .iter()
+                .all(|(head, owner)| self.owners.get(head) == Some(owner))
     }
 }
 
@@ -70,14 +78,18 @@ pub(crate) struct Chains {
 impl Chains {
     /// Returns true if the overflow chain of an unchanged cell may contain a dirty page.
     pub fn may_differ(&self, db: &Database<'_>, cell: &Cell<'_>) -> Result<bool, FormatError> {
-        let Some(head) = cell.overflow else { return Ok(false) };
+        let Some(head) = cell.overflow else {
+            return Ok(false);
+        };
         if self.all || self.dirty.contains(&head) {
             return Ok(true);
         }
         if self.unexplained.is_empty() {
             return Ok(false);
         }
-        Ok(chain(db, cell)?.iter().any(|page| self.unexplained.contains(page)))
+        Ok(chain(db, cell)?
+            .iter()
+            .any(|page| self.unexplained.contains(page)))
     }
 
     /// Removes from `left` the overflow pages of the cells in `segments`. Only chains whose first
@@ -92,7 +104,10 @@ impl Chains {
         let mut cells = Cells::new(Some(db), segments)?;
         while !left.is_empty() {
             let Some(cell) = cells.current()? else { break };
-            if cell.overflow.is_some_and(|head| self.dirty.contains(&head) == rewritten) {
+            if cell
+                .overflow
+                .is_some_and(|head| self.dirty.contains(&head) == rewritten)
+            {
                 for page in chain(db, &cell)? {
                     left.remove(&page);
                 }
@@ -117,14 +132,29 @@ pub(crate) fn explain_by_freelist(
     while next.0 != 0 && !left.is_empty() && is_wanted(next) {
         trunks += 1;
         if trunks > header.freelist_count {
-            return Err(FormatError::malformed(from.0, from.1, "the freelist is longer than the header says"));
+            return Err(FormatError::malformed(
+                from.0,
+                from.1,
+                "the freelist is longer than the header says",
+            ));
         }
         let page = db.page(next, from.0, from.1)?;
-        let word = |i: usize| u32::from_be_bytes([page[4 * i], page[4 * i + 1], page[4 * i + 2], page[4 * i + 3]]);
+        let word = |i: usize| {
+            u32::from_be_bytes([
+                page[4 * i],
+                page[4 * i + 1],
+                page[4 * i + 2],
+                page[4 * i + 3],
+            ])
+        };
         left.remove(&next);
         let count = word(1) as usize;
         if count > header.usable / 4 - 2 {
-            return Err(FormatError::malformed(next, 4, "more free pages than the page has room for"));
+            return Err(FormatError::malformed(
+                next,
+                4,
+                "more free pages than the page has room for",
+            ));
         }
         for i in 0..count {
             left.remove(&PageNo(word(2 + i)));
@@ -136,19 +166,34 @@ pub(crate) fn explain_by_freelist(
 }
 
 /// Follows the pointer maps to the b-tree page that owns an overflow page.
-pub(crate) fn owner_by_ptrmap(db: &Database<'_>, page: PageNo) -> Result<Option<PageNo>, FormatError> {
+pub(crate) fn owner_by_ptrmap(
+    db: &Database<'_>,
+    page: PageNo,
+) -> Result<Option<PageNo>, FormatError> {
     let mut page = page;
     for _ in 0..db.page_count() {
         match db.ptrmap_entry(page)? {
             (PtrmapKind::OverflowHead, owner) => return Ok(Some(owner)),
             (PtrmapKind::OverflowNext, before) => {
-                if before.0 < 3 || before.0 > db.page_count() || db.is_ptrmap(before) || before == db.lock_page() {
-                    return Err(FormatError::malformed(page, 0, "its pointer map entry names no overflow page"));
+                if before.0 < 3
+                    || before.0 > db.page_count()
+                    || db.is_ptrmap(before)
+                    || before == db.lock_page()
+                {
+                    return Err(FormatError::malformed(
+                        page,
+                        0,
+                        "its pointer map entry names no overflow page",
+                    ));
                 }
                 page = before;
             }
             _ => return Ok(None),
         }
     }
-    Err(FormatError::malformed(page, 0, "the pointer maps contain a cycle"))
+    Err(FormatError::malformed(
+        page,
+        0,
+        "the pointer maps contain a cycle",
+    ))
 }

@@ -43,7 +43,9 @@ impl PageHints {
 
     /// Records a page that SQLite has written.
     pub fn record_write(&mut self, no: PageNo, page: &[u8]) {
-        let Some(start) = page.first_chunk::<4>().filter(|_| no != PageNo(1)) else { return };
+        let Some(start) = page.first_chunk::<4>().filter(|_| no != PageNo(1)) else {
+            return;
+        };
         let Some(kind) = PageKind::from_byte(start[0]) else {
             return insert_bounded(&mut self.previous, PageNo(u32::from_be_bytes(*start)), no);
         };
@@ -62,7 +64,9 @@ impl PageHints {
     pub(crate) fn expand(&self, map: &mut PageMap, db: &Database<'_>) -> Result<bool, FormatError> {
         let mut has_grown = false;
         // Each pass reaches at least one level further down.
-        while self.interior.iter().try_fold(false, |grew, page| map.expand(db, *page).map(|is_new| grew | is_new))? {
+        while self.interior.iter().try_fold(false, |grew, page| {
+            map.expand(db, *page).map(|is_new| grew | is_new)
+        })? {
             has_grown = true;
         }
         Ok(has_grown)
@@ -78,7 +82,9 @@ impl PageHints {
         // Stale links can lead beyond the first page, or into a cycle.
         let mut heads = FxHashSet::default();
         let path = std::iter::successors(Some(page), |page| self.previous.get(page).copied());
-        let owners = path.take_while(|page| heads.insert(*page)).filter_map(|head| self.owners.get(&head).copied());
+        let owners = path
+            .take_while(|page| heads.insert(*page))
+            .filter_map(|head| self.owners.get(&head).copied());
         let mut known: Vec<PageNo> = owners.collect();
         while let Some(owner) = known.pop().or_else(|| self.unsearched.pop_back()) {
             if map.parent(owner).is_none() {

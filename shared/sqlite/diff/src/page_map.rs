@@ -48,25 +48,36 @@ impl PageMap {
 
     /// Maps `sqlite_schema`, and only the roots of the other b-trees.
     pub fn of_roots(db: &Database<'_>, schema: &Schema) -> Result<PageMap, FormatError> {
-        let mut map = PageMap { is_incomplete: true, ..PageMap::empty(db) };
+        let mut map = PageMap {
+            is_incomplete: true,
+            ..PageMap::empty(db)
+        };
         map.add(db, PageNo(1)).map_err(|(error, _)| error)?;
         schema.roots().try_for_each(|root| map.insert(root, root))?;
         Ok(map)
     }
 
     pub fn empty(db: &Database<'_>) -> PageMap {
-        PageMap { parents: vec![NONE; db.page_count() as usize + 1], ..PageMap::default() }
+        PageMap {
+            parents: vec![NONE; db.page_count() as usize + 1],
+            ..PageMap::default()
+        }
     }
 
     /// Adds the pages of a b-tree. After an error the map contains some of them. If the tree
     /// overlaps another one, the error includes that tree's root.
-    pub fn add(&mut self, db: &Database<'_>, root: PageNo) -> Result<(), (FormatError, Option<PageNo>)> {
+    pub fn add(
+        &mut self,
+        db: &Database<'_>,
+        root: PageNo,
+    ) -> Result<(), (FormatError, Option<PageNo>)> {
         let (mut overlaps, mut last_parent) = (None, None);
         let added = tree_pages(db, root, |page, parent| {
             if last_parent.replace(parent) != Some(parent) {
                 self.expanded.insert(parent);
             }
-            self.insert(page, parent).inspect_err(|_| overlaps = self.root_of(page).filter(|other| *other != root))
+            self.insert(page, parent)
+                .inspect_err(|_| overlaps = self.root_of(page).filter(|other| *other != root))
         });
         added.map_err(|error| (error, overlaps))
     }
@@ -74,10 +85,20 @@ impl PageMap {
     /// Adds a page, whose number cannot be trusted. A root is its own parent.
     #[inline]
     fn insert(&mut self, page: PageNo, parent: PageNo) -> Result<(), FormatError> {
-        let beyond = || FormatError::malformed(parent, 0, "a tree's page lies beyond the end of the database");
+        let beyond = || {
+            FormatError::malformed(
+                parent,
+                0,
+                "a tree's page lies beyond the end of the database",
+            )
+        };
         let slot = self.parents.get_mut(page.0 as usize).ok_or_else(beyond)?;
         if *slot != NONE {
-            return Err(FormatError::malformed(parent, 0, "two pages refer to the same page"));
+            return Err(FormatError::malformed(
+                parent,
+                0,
+                "two pages refer to the same page",
+            ));
         }
         *slot = if page == parent { ROOT } else { parent.0 };
         Ok(())
@@ -87,7 +108,9 @@ impl PageMap {
     pub fn expand(&mut self, db: &Database<'_>, page: PageNo) -> Result<bool, FormatError> {
         let is_new = self.parent(page).is_some() && self.expanded.insert(page);
         if is_new {
-            db.tree_page(page, page, 0)?.children().try_for_each(|child| self.insert(child?, page))?;
+            db.tree_page(page, page, 0)?
+                .children()
+                .try_for_each(|child| self.insert(child?, page))?;
         }
         Ok(is_new)
     }
@@ -95,8 +118,18 @@ impl PageMap {
     /// Forgets the descendants that the `dirty` pages have in `old`. The other entries stay valid,
     /// because a page leaves its b-tree only through a change of one of its ancestors. The schema
     /// must be unchanged.
-    pub fn invalidate(&mut self, old: &Database<'_>, dirty: &[PageNo], page_count: u32) -> Result<(), FormatError> {
-        let mut stale = Vec::from_iter(dirty.iter().copied().filter(|page| page.0 > 1 && self.expanded.remove(page)));
+    pub fn invalidate(
+        &mut self,
+        old: &Database<'_>,
+        dirty: &[PageNo],
+        page_count: u32,
+    ) -> Result<(), FormatError> {
+        let mut stale = Vec::from_iter(
+            dirty
+                .iter()
+                .copied()
+                .filter(|page| page.0 > 1 && self.expanded.remove(page)),
+        );
         while let Some(page) = stale.pop() {
             for child in old.tree_page(page, page, 0)?.children() {
                 let child = child?;
@@ -127,10 +160,21 @@ impl PageMap {
 
     /// Returns true if this map has exactly the roots and the children of its expanded pages.
     pub fn agrees_with(&self, complete: &PageMap) -> bool {
-        let expected =
-            |&parent: &u32| if parent == ROOT || self.expanded.contains(&PageNo(parent)) { parent } else { NONE };
-        self.parents.iter().copied().eq(complete.parents.iter().map(expected))
-            && self.expanded.iter().all(|page| self.parent(*page).is_some())
+        let expected = |&parent: &u32| {
+            if parent == ROOT || self.expanded.contains(&PageNo(parent)) {
+                parent
+            } else {
+                NONE
+            }
+        };
+        self.parents
+            .iter()
+            .copied()
+            .eq(complete.parents.iter().map(expected))
+            && self
+                .expanded
+                .iter()
+                .all(|page| self.parent(*page).is_some())
             && (self.is_incomplete || self.parents == complete.parents)
     }
 

@@ -8,7 +8,8 @@ use std::sync::Arc;
 
 use maniac_base::{PageNo, PageSource};
 use maniac_sqlite_format::{
-    Database, FormatError, InvalidSchemaRow, RecordFields, Schema, Selection, Table, TreeWalk, full_payload,
+    Database, FormatError, InvalidSchemaRow, RecordFields, Schema, Selection, Table, TreeWalk,
+    full_payload,
 };
 use rustc_hash::{FxHashMap, FxHashSet};
 
@@ -84,17 +85,25 @@ impl Readable {
     ///
     /// # Errors
     /// Fails if a page cannot be fetched.
-    pub fn check_table(&self, source: &dyn PageSource, table: &Table) -> Result<Option<UnreadableTable>, DiffError> {
+    pub fn check_table(
+        &self,
+        source: &dyn PageSource,
+        table: &Table,
+    ) -> Result<Option<UnreadableTable>, DiffError> {
         if !table.is_tracked() {
             return Ok(None);
         }
         let read = || -> Result<(), FormatError> {
-            let Some(db) = Database::open(source)? else { return Ok(()) };
+            let Some(db) = Database::open(source)? else {
+                return Ok(());
+            };
             let mut walk = TreeWalk::new(&db, table.root)?;
             let mut fields = RecordFields::default();
             while let Some(cell) = walk.next()? {
                 let payload = full_payload(&db, &cell)?;
-                fields.parse(&payload).map_err(|what| FormatError::malformed(cell.page, cell.offset, what))?;
+                fields
+                    .parse(&payload)
+                    .map_err(|what| FormatError::malformed(cell.page, cell.offset, what))?;
             }
             Ok(())
         };
@@ -102,7 +111,11 @@ impl Readable {
             Ok(()) => Ok(None),
             Err(error) if error.is_invalid_content() => {
                 let (rowid, name) = (table.schema_rowid, table.name.clone());
-                Ok(Some(UnreadableTable { rowid, name, reason: error.reason() }))
+                Ok(Some(UnreadableTable {
+                    rowid,
+                    name,
+                    reason: error.reason(),
+                }))
             }
             Err(error) => Err(error),
         }
@@ -124,9 +137,17 @@ impl Readable {
             // Unchanged tables must share their `Arc`, so that only changed tables are matched.
             let mut schema = newer.schema().clone();
             schema.share(self.schema());
-            tracker.schema = self.tracker.schema.with(schema, &db).map_err(DiffError::New)?.into();
+            tracker.schema = self
+                .tracker
+                .schema
+                .with(schema, &db)
+                .map_err(DiffError::New)?
+                .into();
         }
-        let options = Options { newer: Some(&tracker), ..Options::default() };
+        let options = Options {
+            newer: Some(&tracker),
+            ..Options::default()
+        };
         let captured = self.tracker.capture_for(old, new, dirty, options)?;
         Ok((captured.schema, captured.changeset))
     }
@@ -145,11 +166,22 @@ impl Readable {
         let new = Database::open(new).map_err(DiffError::New)?;
         let mut changeset = Vec::new();
         for pair in match_tables(older.schema(), self.schema()) {
-            let Some(found) = pair.new.as_ref().filter(|found| found.is_tracked() && found.name == table.name) else {
+            let Some(found) = pair
+                .new
+                .as_ref()
+                .filter(|found| found.is_tracked() && found.name == table.name)
+            else {
                 continue;
             };
             let selection = self.tracker.schema.selection;
-            rows_of_pair(&pair, found, selection, (old.as_ref(), new.as_ref()), &mut None, &mut changeset)?;
+            rows_of_pair(
+                &pair,
+                found,
+                selection,
+                (old.as_ref(), new.as_ref()),
+                &mut None,
+                &mut changeset,
+            )?;
         }
         Ok(changeset)
     }
@@ -158,7 +190,10 @@ impl Readable {
     ///
     /// # Errors
     /// [`DiffError::Old`] or [`DiffError::New`] if a snapshot cannot be read or is corrupt.
-    pub fn schema_between(old: &dyn PageSource, new: &dyn PageSource) -> Result<Vec<u8>, DiffError> {
+    pub fn schema_between(
+        old: &dyn PageSource,
+        new: &dyn PageSource,
+    ) -> Result<Vec<u8>, DiffError> {
         let old = Database::open(old).map_err(DiffError::Old)?;
         let new = Database::open(new).map_err(DiffError::New)?;
         schema_rows(old.as_ref(), new.as_ref())
@@ -175,7 +210,11 @@ struct Excluded {
 impl Excluded {
     fn table(&mut self, rowid: i64, name: &str, reason: String) {
         if self.rowids.insert(rowid) {
-            self.unreadable.push(UnreadableTable { rowid, name: name.to_owned(), reason });
+            self.unreadable.push(UnreadableTable {
+                rowid,
+                name: name.to_owned(),
+                reason,
+            });
         }
     }
 
@@ -195,7 +234,10 @@ fn read(
     excluded: &[UnreadableTable],
 ) -> Result<Readable, FormatError> {
     let Some(db) = Database::open(source)? else {
-        return Ok(Readable { tracker: Tracker::empty(selection), unreadable: Vec::new() });
+        return Ok(Readable {
+            tracker: Tracker::empty(selection),
+            unreadable: Vec::new(),
+        });
     };
     let (mut schema, rows) = Schema::read_valid(&db)?;
     let owners = owners(&schema, &rows);
@@ -204,19 +246,35 @@ fn read(
         out.table(row.rowid, &row.name, row.reason);
     }
     for table in excluded {
-        if schema.tables.iter().any(|known| known.schema_rowid == table.rowid) {
+        if schema
+            .tables
+            .iter()
+            .any(|known| known.schema_rowid == table.rowid)
+        {
             out.table(table.rowid, &table.name, table.reason.clone());
         }
     }
     for (owner, other) in shared_roots(&owners) {
         let Owner { name, root, .. } = owner;
-        out.owner(owner, format!("table {name}: it shares root page {root} with {}", other.name));
+        out.owner(
+            owner,
+            format!(
+                "table {name}: it shares root page {root} with {}",
+                other.name
+            ),
+        );
     }
     if which == Trees::Tables {
-        owners.iter().filter(|owner| !owner.is_table).for_each(|owner| _ = out.rowids.insert(owner.rowid));
+        owners
+            .iter()
+            .filter(|owner| !owner.is_table)
+            .for_each(|owner| _ = out.rowids.insert(owner.rowid));
     }
     let map = loop {
-        let readable: Vec<&Owner> = owners.iter().filter(|owner| !out.rowids.contains(&owner.rowid)).collect();
+        let readable: Vec<&Owner> = owners
+            .iter()
+            .filter(|owner| !out.rowids.contains(&owner.rowid))
+            .collect();
         match trees(&db, &schema, &readable) {
             Ok(map) => break map,
             Err((None, error, _)) => return Err(error),
@@ -230,26 +288,48 @@ fn read(
         }
     };
     schema.rows.retain(|row| !out.rowids.contains(&row.rowid));
-    schema.tables.retain(|table| !out.rowids.contains(&table.schema_rowid));
+    schema
+        .tables
+        .retain(|table| !out.rowids.contains(&table.schema_rowid));
     out.unreadable.sort_by_key(|table| table.rowid);
     let schema = TrackedSchema::none(selection).with(schema, &db)?;
     let schema_chains = map_chains(&db, [PageNo(1)])?;
     let (schema, header) = (schema.into(), Some(*db.header()));
-    let tracker = Tracker { map, schema, schema_chains, overflow: None, header, is_partial: false };
-    Ok(Readable { tracker, unreadable: out.unreadable })
+    let tracker = Tracker {
+        map,
+        schema,
+        schema_chains,
+        overflow: None,
+        header,
+        is_partial: false,
+    };
+    Ok(Readable {
+        tracker,
+        unreadable: out.unreadable,
+    })
 }
 
 /// The first invalid b-tree, its error, and the root of the b-tree that it overlaps, if any.
 type TreeError<'o> = (Option<&'o Owner>, FormatError, Option<PageNo>);
 
 /// Maps the pages of `sqlite_schema` and of the given b-trees.
-fn trees<'o>(db: &Database<'_>, schema: &Schema, readable: &[&'o Owner]) -> Result<PageMap, TreeError<'o>> {
-    let tables: FxHashMap<i64, &Arc<Table>> =
-        schema.tables.iter().filter(|table| table.is_tracked()).map(|table| (table.schema_rowid, table)).collect();
+fn trees<'o>(
+    db: &Database<'_>,
+    schema: &Schema,
+    readable: &[&'o Owner],
+) -> Result<PageMap, TreeError<'o>> {
+    let tables: FxHashMap<i64, &Arc<Table>> = schema
+        .tables
+        .iter()
+        .filter(|table| table.is_tracked())
+        .map(|table| (table.schema_rowid, table))
+        .collect();
     let mut map = PageMap::empty(db);
-    map.add(db, PageNo(1)).map_err(|(error, _)| (None, error, None))?;
+    map.add(db, PageNo(1))
+        .map_err(|(error, _)| (None, error, None))?;
     for &owner in readable {
-        map.add(db, owner.root).map_err(|(error, overlaps)| (Some(owner), error, overlaps))?;
+        map.add(db, owner.root)
+            .map_err(|(error, overlaps)| (Some(owner), error, overlaps))?;
         if let Some(table) = tables.get(&owner.rowid) {
             check_root(db, table).map_err(|error| (Some(owner), error, None))?;
         }
@@ -259,10 +339,21 @@ fn trees<'o>(db: &Database<'_>, schema: &Schema, readable: &[&'o Owner]) -> Resu
 
 /// Returns all schema rows that have a root page, including invalid rows.
 fn owners(schema: &Schema, unreadable: &[InvalidSchemaRow]) -> Vec<Owner> {
-    let rows = schema.rows.iter().map(|row| (row.rowid, &row.name, row.kind == "table", row.root));
-    let others = unreadable.iter().map(|row| (row.rowid, &row.name, row.is_table, row.root));
+    let rows = schema
+        .rows
+        .iter()
+        .map(|row| (row.rowid, &row.name, row.kind == "table", row.root));
+    let others = unreadable
+        .iter()
+        .map(|row| (row.rowid, &row.name, row.is_table, row.root));
     let owner = |(rowid, name, is_table, root): (i64, &String, bool, u32)| {
-        Some(Owner { rowid, name: name.clone(), is_table, root: PageNo(root) }).filter(|_| root != 0)
+        Some(Owner {
+            rowid,
+            name: name.clone(),
+            is_table,
+            root: PageNo(root),
+        })
+        .filter(|_| root != 0)
     };
     let mut owners: Vec<Owner> = rows.chain(others).filter_map(owner).collect();
     owners.sort_by_key(|owner| owner.rowid);
@@ -277,7 +368,9 @@ fn shared_roots(owners: &[Owner]) -> Vec<(&Owner, &Owner)> {
     }
     let mut found = Vec::new();
     for owner in owners {
-        let other = by_root[&owner.root].iter().find(|other| other.rowid != owner.rowid);
+        let other = by_root[&owner.root]
+            .iter()
+            .find(|other| other.rowid != owner.rowid);
         found.extend(other.map(|other| (owner, *other)));
     }
     found

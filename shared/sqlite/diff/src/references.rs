@@ -48,7 +48,9 @@ impl RowReferences {
             self.bytes.extend_from_slice(table.as_bytes());
         }
         for cell in [old, new] {
-            let position = cell.map_or(0, |cell| u64::from(cell.page.0) << OFFSET_BITS | cell.offset as u64);
+            let position = cell.map_or(0, |cell| {
+                u64::from(cell.page.0) << OFFSET_BITS | cell.offset as u64
+            });
             write_varint(&mut self.bytes, position);
             self.row_bytes += cell.map_or(0, |cell| cell.len as u64);
             self.has_overflow |= cell.is_some_and(|cell| cell.overflow.is_some());
@@ -76,7 +78,13 @@ pub(crate) struct TableReferences<'r> {
 pub(crate) fn decode(mut bytes: &[u8]) -> Result<Vec<TableReferences<'_>>, DiffError> {
     let mut tables = Vec::new();
     while !bytes.is_empty() {
-        let malformed = || DiffError::New(FormatError::malformed(PageNo(1), 0, "the row references are malformed"));
+        let malformed = || {
+            DiffError::New(FormatError::malformed(
+                PageNo(1),
+                0,
+                "the row references are malformed",
+            ))
+        };
         tables.push(decode_table(&mut bytes).ok_or_else(malformed)?);
     }
     Ok(tables)
@@ -111,5 +119,8 @@ fn take_varint(bytes: &mut &[u8]) -> Option<u64> {
 /// # Errors
 /// [`DiffError::New`] if the references are malformed.
 pub fn referenced_tables(references: &[u8]) -> Result<Vec<&str>, DiffError> {
-    Ok(decode(references)?.into_iter().map(|table| table.name).collect())
+    Ok(decode(references)?
+        .into_iter()
+        .map(|table| table.name)
+        .collect())
 }

@@ -19,7 +19,11 @@ use crate::tracked_schema::tracked;
 /// # Errors
 /// [`DiffError::Old`] or [`DiffError::New`] if a snapshot cannot be read or is corrupt, or if the
 /// references do not match it.
-pub fn resolve_references(old: &dyn PageSource, new: &dyn PageSource, references: &[u8]) -> Result<Vec<u8>, DiffError> {
+pub fn resolve_references(
+    old: &dyn PageSource,
+    new: &dyn PageSource,
+    references: &[u8],
+) -> Result<Vec<u8>, DiffError> {
     resolve_filtered(old, new, references, &mut |_, _| true)
 }
 
@@ -70,16 +74,37 @@ fn each_table(
     references: &[u8],
     mut visit: impl FnMut(ReferencedRows<'_, '_>) -> Result<(), DiffError>,
 ) -> Result<(), DiffError> {
-    let open = |source| Database::open(source)?.ok_or(FormatError::malformed(PageNo(1), 0, "the database is empty"));
-    let (old, new) = (&open(old).map_err(DiffError::Old)?, &open(new).map_err(DiffError::New)?);
+    let open = |source| {
+        Database::open(source)?.ok_or(FormatError::malformed(
+            PageNo(1),
+            0,
+            "the database is empty",
+        ))
+    };
+    let (old, new) = (
+        &open(old).map_err(DiffError::Old)?,
+        &open(new).map_err(DiffError::New)?,
+    );
     let tables = decode(references)?;
-    let schema = Schema::read_part(new, &[], tables.iter().map(|table| table.name)).map_err(DiffError::New)?;
+    let schema = Schema::read_part(new, &[], tables.iter().map(|table| table.name))
+        .map_err(DiffError::New)?;
     for table in tables {
-        let missing = || FormatError::Schema { table: table.name.to_owned(), reason: "it does not exist".into() };
+        let missing = || FormatError::Schema {
+            table: table.name.to_owned(),
+            reason: "it does not exist".into(),
+        };
         let (found, positions) = (schema.table(table.name).ok_or_else(missing), table.rows);
-        let (table, shape) =
-            &found.and_then(|found| tracked(found, new, Selection::Changeset)).map_err(DiffError::New)?;
-        visit(ReferencedRows { table, shape, old, new, positions, chains: Chains::default() })?;
+        let (table, shape) = &found
+            .and_then(|found| tracked(found, new, Selection::Changeset))
+            .map_err(DiffError::New)?;
+        visit(ReferencedRows {
+            table,
+            shape,
+            old,
+            new,
+            positions,
+            chains: Chains::default(),
+        })?;
     }
     Ok(())
 }
@@ -103,10 +128,15 @@ impl<'s> ReferencedRows<'_, 's> {
         &self,
         mut visit: impl FnMut(Option<&Cell<'_>>, Option<&Cell<'_>>) -> Result<(), DiffError>,
     ) -> Result<(), DiffError> {
-        let (mut before, mut after) = (CellReader::new(Some(self.old)), CellReader::new(Some(self.new)));
+        let (mut before, mut after) = (
+            CellReader::new(Some(self.old)),
+            CellReader::new(Some(self.new)),
+        );
         for &[from, to] in &self.positions {
-            let (from, to) =
-                (before.cell_at(from).map_err(DiffError::Old)?, after.cell_at(to).map_err(DiffError::New)?);
+            let (from, to) = (
+                before.cell_at(from).map_err(DiffError::Old)?,
+                after.cell_at(to).map_err(DiffError::New)?,
+            );
             visit(from.as_ref(), to.as_ref())?;
         }
         Ok(())
@@ -115,10 +145,17 @@ impl<'s> ReferencedRows<'_, 's> {
     fn extent(&self) -> Result<Extent, DiffError> {
         let mut bytes = 0;
         self.each(|old, new| {
-            bytes += old.iter().chain(&new).map(|cell| cell.len as u64).sum::<u64>();
+            bytes += old
+                .iter()
+                .chain(&new)
+                .map(|cell| cell.len as u64)
+                .sum::<u64>();
             Ok(())
         })?;
-        Ok(Extent { rows: self.positions.len() as u64, bytes })
+        Ok(Extent {
+            rows: self.positions.len() as u64,
+            bytes,
+        })
     }
 
     fn count(&self) -> Result<RowCounts, DiffError> {
@@ -150,20 +187,33 @@ impl<'s> ReferencedRows<'_, 's> {
 
     /// Compares the overflow pages of two equally long payloads, up to their first difference.
     fn overflow_differs(&self, old: &Cell<'_>, new: &Cell<'_>) -> Result<bool, DiffError> {
-        let (Some(mut from), Some(mut to)) = (old.overflow, new.overflow) else { return Ok(false) };
+        let (Some(mut from), Some(mut to)) = (old.overflow, new.overflow) else {
+            return Ok(false);
+        };
         let (len, capacity) = (new.len - new.local.len(), self.new.header().usable - 4);
         if len / capacity > self.new.page_count() as usize {
-            let error = FormatError::malformed(new.page, new.offset, "a payload is larger than the database");
+            let error = FormatError::malformed(
+                new.page,
+                new.offset,
+                "a payload is larger than the database",
+            );
             return Err(DiffError::New(error));
         }
         for done in (0..len).step_by(capacity) {
-            let before = self.old.page(from, old.page, old.offset).map_err(DiffError::Old)?;
-            let after = self.new.page(to, new.page, new.offset).map_err(DiffError::New)?;
+            let before = self
+                .old
+                .page(from, old.page, old.offset)
+                .map_err(DiffError::Old)?;
+            let after = self
+                .new
+                .page(to, new.page, new.offset)
+                .map_err(DiffError::New)?;
             let end = 4 + capacity.min(len - done);
             if before.get(4..end) != after.get(4..end) {
                 return Ok(true);
             }
-            [from, to] = [before, after].map(|page| PageNo(u32::from_be_bytes([page[0], page[1], page[2], page[3]])));
+            [from, to] = [before, after]
+                .map(|page| PageNo(u32::from_be_bytes([page[0], page[1], page[2], page[3]])));
         }
         Ok(false)
     }

@@ -9,7 +9,9 @@ use std::cmp::Ordering;
 
 use maniac_base::Value;
 use maniac_changeset::{NULL_KEY_PREFIX, Op, Record, TableHeader, push_value};
-use maniac_sqlite_format::{Cell, Database, FieldSource, FormatError, KeyForm, KeyOrder, RecordFields, RowLayout};
+use maniac_sqlite_format::{
+    Cell, Database, FieldSource, FormatError, KeyForm, KeyOrder, RecordFields, RowLayout,
+};
 use maniac_sqlite_format::{Selection, Table, TreePage, full_payload};
 
 use crate::DiffError;
@@ -49,9 +51,13 @@ impl TableShape {
         selection: Selection,
         (old, new): (Option<&Database<'_>>, Option<&Database<'_>>),
     ) -> TableShape {
-        let encoding = |db: Option<&Database<'_>>| db.map(|db| db.header().encoding).unwrap_or_default();
+        let encoding =
+            |db: Option<&Database<'_>>| db.map(|db| db.header().encoding).unwrap_or_default();
         let new_layout = RowLayout::new(table, encoding(new), selection);
-        let mut old_layout = RowLayout { encoding: encoding(old), sources: Vec::new() };
+        let mut old_layout = RowLayout {
+            encoding: encoding(old),
+            sources: Vec::new(),
+        };
         for (i, column) in table.selected_columns(selection) {
             old_layout.sources.push(match (&pair.old, pair.columns[i]) {
                 (Some(before), Some(old)) => RowLayout::source(before, old),
@@ -60,17 +66,32 @@ impl TableShape {
         }
         let stored = pair.old.as_ref().map_or(0, |before| before.stored.len());
         let raw_comparable = old_layout.encoding == new_layout.encoding
-            && old_layout.sources.iter().zip(&new_layout.sources).all(|sources| match sources {
-                (FieldSource::Constant(value), FieldSource::Field { index, default, .. }) => {
-                    *index >= stored && value == default
-                }
-                (old, new) => old == new,
-            });
-        let key_form =
-            if selection == Selection::ByRowid && !table.without_rowid { KeyForm::Rowid } else { table.key_form() };
+            && old_layout
+                .sources
+                .iter()
+                .zip(&new_layout.sources)
+                .all(|sources| match sources {
+                    (FieldSource::Constant(value), FieldSource::Field { index, default, .. }) => {
+                        *index >= stored && value == default
+                    }
+                    (old, new) => old == new,
+                });
+        let key_form = if selection == Selection::ByRowid && !table.without_rowid {
+            KeyForm::Rowid
+        } else {
+            table.key_form()
+        };
         let rowid_first = key_form == KeyForm::Rowid;
-        let mut key: Vec<u8> = table.selected_columns(selection).map(|(i, _)| table.key_position(i)).collect();
-        let is_key = key.iter().enumerate().filter(|(_, position)| **position != 0).map(|(i, _)| i).collect();
+        let mut key: Vec<u8> = table
+            .selected_columns(selection)
+            .map(|(i, _)| table.key_position(i))
+            .collect();
+        let is_key = key
+            .iter()
+            .enumerate()
+            .filter(|(_, position)| **position != 0)
+            .map(|(i, _)| i)
+            .collect();
         if rowid_first {
             key.fill(0);
             key.insert(0, 1);
@@ -82,8 +103,14 @@ impl TableShape {
             new: new_layout,
             by_rowid: rowid_first || table.rowid_alias.is_some(),
             rowid_first,
-            nullable_key: if key_form == (KeyForm::Declared { nullable: true }) { is_key } else { Vec::new() },
-            order: table.without_rowid.then(|| KeyOrder::new(table, encoding(new), true)),
+            nullable_key: if key_form == (KeyForm::Declared { nullable: true }) {
+                is_key
+            } else {
+                Vec::new()
+            },
+            order: table
+                .without_rowid
+                .then(|| KeyOrder::new(table, encoding(new), true)),
             raw_comparable,
         }
     }
@@ -92,7 +119,13 @@ impl TableShape {
     pub fn of_schema(old: Option<&Database<'_>>, new: Option<&Database<'_>>) -> TableShape {
         let layout = |db: Option<&Database<'_>>| RowLayout {
             encoding: db.map(|db| db.header().encoding).unwrap_or_default(),
-            sources: (0..5).map(|index| FieldSource::Field { index, real: false, default: Value::Null }).collect(),
+            sources: (0..5)
+                .map(|index| FieldSource::Field {
+                    index,
+                    real: false,
+                    default: Value::Null,
+                })
+                .collect(),
         };
         TableShape {
             name: "sqlite_schema".into(),
@@ -108,7 +141,10 @@ impl TableShape {
     }
 
     pub fn header(&self) -> TableHeader<'_> {
-        TableHeader { name: &self.name, key: &self.key }
+        TableHeader {
+            name: &self.name,
+            key: &self.key,
+        }
     }
 
     /// Returns true if a field of the new records is a column of the changeset, outside its key.
@@ -120,8 +156,13 @@ impl TableShape {
 
     /// Returns the key fields of an encoded changeset record.
     pub fn key_of<'r>(&self, record: &'r [u8]) -> impl Iterator<Item = &'r [u8]> {
-        let fields = Record::parse(record, self.key.len()).into_iter().flat_map(|record| record.fields());
-        fields.zip(&self.key).filter(|(_, position)| **position != 0).map(|(field, _)| field.bytes())
+        let fields = Record::parse(record, self.key.len())
+            .into_iter()
+            .flat_map(|record| record.fields());
+        fields
+            .zip(&self.key)
+            .filter(|(_, position)| **position != 0)
+            .map(|(field, _)| field.bytes())
     }
 
     /// Returns true if the key of an encoded changeset record contains NULL.
@@ -129,8 +170,13 @@ impl TableShape {
         if self.nullable_key.is_empty() {
             return false;
         }
-        let Ok(record) = Record::parse(record, self.key.len()) else { return false };
-        record.fields().enumerate().any(|(column, field)| field.is_null() && self.nullable_key.contains(&column))
+        let Ok(record) = Record::parse(record, self.key.len()) else {
+            return false;
+        };
+        record
+            .fields()
+            .enumerate()
+            .any(|(column, field)| field.is_null() && self.nullable_key.contains(&column))
     }
 }
 
@@ -207,7 +253,12 @@ impl<'a, 's> RowDiffer<'a, 's> {
     pub fn walk(
         &mut self,
         diff: &TreeDiff,
-        mut visit: impl FnMut(&mut Self, Option<&Cell<'_>>, Option<&Cell<'_>>, [CellId; 2]) -> Result<(), DiffError>,
+        mut visit: impl FnMut(
+            &mut Self,
+            Option<&Cell<'_>>,
+            Option<&Cell<'_>>,
+            [CellId; 2],
+        ) -> Result<(), DiffError>,
     ) -> Result<(), DiffError> {
         let mut old = Cells::new(self.old_db, &diff.old).map_err(DiffError::Old)?;
         let mut new = Cells::new(self.new_db, &diff.new).map_err(DiffError::New)?;
@@ -215,7 +266,10 @@ impl<'a, 's> RowDiffer<'a, 's> {
             old.skip_same(&mut new).map_err(DiffError::New)?;
         }
         loop {
-            let (before, after) = (old.current().map_err(DiffError::Old)?, new.current().map_err(DiffError::New)?);
+            let (before, after) = (
+                old.current().map_err(DiffError::Old)?,
+                new.current().map_err(DiffError::New)?,
+            );
             let (before, after) = (before.as_ref(), after.as_ref());
             let step = self.step(before, after)?;
             if step == Step::Done {
@@ -223,7 +277,12 @@ impl<'a, 's> RowDiffer<'a, 's> {
             }
             if step != Step::Skip {
                 let ids = [old.id(), new.id()];
-                visit(self, before.filter(|_| step.advances_old()), after.filter(|_| step.advances_new()), ids)?;
+                visit(
+                    self,
+                    before.filter(|_| step.advances_old()),
+                    after.filter(|_| step.advances_new()),
+                    ids,
+                )?;
             }
             if step.advances_old() {
                 old.advance().map_err(DiffError::Old)?;
@@ -254,12 +313,22 @@ impl<'a, 's> RowDiffer<'a, 's> {
         changed_end: usize,
     ) -> Result<(), DiffError> {
         let may_skip = self.shape.raw_comparable && self.chains.untouched;
-        let (front, back) = if may_skip { same_cells(old, new, changed_end) } else { (0, 0) };
+        let (front, back) = if may_skip {
+            same_cells(old, new, changed_end)
+        } else {
+            (0, 0)
+        };
         let (mut at_old, mut at_new) = (front, front);
         let (end_old, end_new) = (old.cell_count() - back, new.cell_count() - back);
         loop {
-            let before = (at_old < end_old).then(|| old.cell(at_old)).transpose().map_err(DiffError::Old)?;
-            let after = (at_new < end_new).then(|| new.cell(at_new)).transpose().map_err(DiffError::New)?;
+            let before = (at_old < end_old)
+                .then(|| old.cell(at_old))
+                .transpose()
+                .map_err(DiffError::Old)?;
+            let after = (at_new < end_new)
+                .then(|| new.cell(at_new))
+                .transpose()
+                .map_err(DiffError::New)?;
             let step = self.compare(before.as_ref(), after.as_ref())?;
             if step == Step::Done {
                 return Ok(());
@@ -271,16 +340,27 @@ impl<'a, 's> RowDiffer<'a, 's> {
 
     /// Records the difference between the two current rows and returns which cursor advances.
     #[inline]
-    fn compare(&mut self, before: Option<&Cell<'_>>, after: Option<&Cell<'_>>) -> Result<Step, DiffError> {
+    fn compare(
+        &mut self,
+        before: Option<&Cell<'_>>,
+        after: Option<&Cell<'_>>,
+    ) -> Result<Step, DiffError> {
         let step = self.step(before, after)?;
         if matches!(step, Step::Old | Step::New | Step::Both) {
-            self.record(before.filter(|_| step.advances_old()), after.filter(|_| step.advances_new()))?;
+            self.record(
+                before.filter(|_| step.advances_old()),
+                after.filter(|_| step.advances_new()),
+            )?;
         }
         Ok(step)
     }
 
     /// Records a deleted row, an inserted row, or two rows with the same b-tree key.
-    pub fn record(&mut self, old: Option<&Cell<'_>>, new: Option<&Cell<'_>>) -> Result<(), DiffError> {
+    pub fn record(
+        &mut self,
+        old: Option<&Cell<'_>>,
+        new: Option<&Cell<'_>>,
+    ) -> Result<(), DiffError> {
         if let Some(references) = &mut self.references {
             references.add(&self.shape.name, old, new);
             if references.has_overflow() {
@@ -322,7 +402,9 @@ impl<'a, 's> RowDiffer<'a, 's> {
             && self.shape.raw_comparable;
         if same_cell {
             let differs = match self.new_db {
-                Some(db) if new.overflow.is_some() => self.chains.may_differ(db, new).map_err(DiffError::New)?,
+                Some(db) if new.overflow.is_some() => {
+                    self.chains.may_differ(db, new).map_err(DiffError::New)?
+                }
                 _ => false,
             };
             return Ok(if differs { Step::Both } else { Step::Skip });
@@ -330,8 +412,10 @@ impl<'a, 's> RowDiffer<'a, 's> {
         let order = match &self.shape.order {
             None => old.rowid.cmp(&new.rowid),
             Some(order) => {
-                let before = payload(self.old_db, old, &mut self.fields.0).map_err(DiffError::Old)?;
-                let after = payload(self.new_db, new, &mut self.fields.1).map_err(DiffError::New)?;
+                let before =
+                    payload(self.old_db, old, &mut self.fields.0).map_err(DiffError::Old)?;
+                let after =
+                    payload(self.new_db, new, &mut self.fields.1).map_err(DiffError::New)?;
                 order.compare((&before, &self.fields.0), (&after, &self.fields.1))
             }
         };
@@ -344,8 +428,18 @@ impl<'a, 's> RowDiffer<'a, 's> {
 
     /// Records a row as a delete or an insert. It may later be paired into an update.
     fn put(&mut self, op: Op, cell: &Cell<'_>) -> Result<(), DiffError> {
-        let (db, encoder) = if op == Op::Delete { (self.old_db, self.old) } else { (self.new_db, self.new) };
-        let error = |error| if op == Op::Delete { DiffError::Old(error) } else { DiffError::New(error) };
+        let (db, encoder) = if op == Op::Delete {
+            (self.old_db, self.old)
+        } else {
+            (self.new_db, self.new)
+        };
+        let error = |error| {
+            if op == Op::Delete {
+                DiffError::Old(error)
+            } else {
+                DiffError::New(error)
+            }
+        };
         let (buffer, start) = self.rows.start(op);
         let record = buffer.len();
         encode(db, encoder, cell, buffer).map_err(error)?;
@@ -357,7 +451,10 @@ impl<'a, 's> RowDiffer<'a, 's> {
         let null_rows = self.null_rows.get_or_insert_with(|| {
             let mut key = vec![0; self.shape.key.len() + 1];
             key[0] = 1;
-            Output::new(format!("{NULL_KEY_PREFIX}{}", self.shape.name).into(), key.into())
+            Output::new(
+                format!("{NULL_KEY_PREFIX}{}", self.shape.name).into(),
+                key.into(),
+            )
         });
         let (buffer, start) = null_rows.start(op);
         push_value(buffer, &Value::Integer(cell.rowid));
@@ -394,7 +491,9 @@ fn payload<'p>(
         Some(db) => full_payload(db, cell)?,
         None => Cow::Borrowed(cell.local),
     };
-    fields.parse(&payload).map_err(|what| FormatError::malformed(cell.page, cell.offset, what))?;
+    fields
+        .parse(&payload)
+        .map_err(|what| FormatError::malformed(cell.page, cell.offset, what))?;
     Ok(payload)
 }
 
@@ -408,5 +507,7 @@ fn encode(
         Some(db) if cell.overflow.is_some() => full_payload(db, cell)?,
         _ => Cow::Borrowed(cell.local),
     };
-    encoder.encode(cell.rowid, &payload, out).map_err(|what| FormatError::malformed(cell.page, cell.offset, what))
+    encoder
+        .encode(cell.rowid, &payload, out)
+        .map_err(|what| FormatError::malformed(cell.page, cell.offset, what))
 }

@@ -37,18 +37,22 @@ impl RowList {
             table = TableList::scan(pages, &mut keys)?;
             table.deleted = keys.without_moved(table.deleted);
         }
-        self.tables.extend((table.count().total() > 0).then_some(table));
+        self.tables
+            .extend((table.count().total() > 0).then_some(table));
         Ok(())
     }
 
     /// Returns the name of each changed table and the numbers of its remaining rows.
     pub fn counts(&self) -> impl Iterator<Item = (&str, RowCounts)> {
-        self.tables.iter().map(|table| (table.shape.header().name, table.count()))
+        self.tables
+            .iter()
+            .map(|table| (table.shape.header().name, table.count()))
     }
 
     /// Keeps only the tables whose names `is_wanted` accepts.
     pub fn retain(&mut self, mut is_wanted: impl FnMut(&str) -> bool) {
-        self.tables.retain(|table| is_wanted(table.shape.header().name));
+        self.tables
+            .retain(|table| is_wanted(table.shape.header().name));
     }
 
     /// Removes the next rows, and returns them as a changeset, or `None` if no row is left. The
@@ -56,9 +60,18 @@ impl RowList {
     ///
     /// # Errors
     /// Fails if a page cannot be read. The list must then be discarded.
-    pub fn next_piece(&mut self, old: &dyn PageSource, new: &dyn PageSource) -> Result<Option<Vec<u8>>, DiffError> {
-        let Some(table) = self.tables.front_mut() else { return Ok(None) };
-        let (old, new) = (Database::open(old).map_err(DiffError::Old)?, Database::open(new).map_err(DiffError::New)?);
+    pub fn next_piece(
+        &mut self,
+        old: &dyn PageSource,
+        new: &dyn PageSource,
+    ) -> Result<Option<Vec<u8>>, DiffError> {
+        let Some(table) = self.tables.front_mut() else {
+            return Ok(None);
+        };
+        let (old, new) = (
+            Database::open(old).map_err(DiffError::Old)?,
+            Database::open(new).map_err(DiffError::New)?,
+        );
         let mut piece = table.encode(old.as_ref(), new.as_ref())?;
         if piece.len() < RowList::PIECE_BYTES {
             piece.append(&mut table.null_keys);
@@ -83,7 +96,11 @@ struct TableList {
 impl TableList {
     /// Compares the rows. A new row is an update if `keys` has its key.
     fn scan(pages: &TablePages<'_, '_>, keys: &mut DeletedKeys) -> Result<TableList, DiffError> {
-        let (shape, mut differ, mut old_cells) = (pages.shape.clone(), pages.differ(), CellReader::new(pages.old.db));
+        let (shape, mut differ, mut old_cells) = (
+            pages.shape.clone(),
+            pages.differ(),
+            CellReader::new(pages.old.db),
+        );
         let [mut deleted, mut from, mut to, mut inserted] = <[CellList; 4]>::default();
         let (mut before, mut after, mut null_keys) = (Vec::new(), Vec::new(), Vec::new());
         differ.walk(pages.diff, |differ, mut old, mut new, [old_id, new_id]| {
@@ -94,7 +111,8 @@ impl TableList {
             }
             differ.record(old.take_if(|_| shape.has_null_key(&before)), None)?;
             differ.record(None, new.take_if(|_| shape.has_null_key(&after)))?;
-            let has_same_key = |before: &[u8]| shape.by_rowid || shape.key_of(before).eq(shape.key_of(&after));
+            let has_same_key =
+                |before: &[u8]| shape.by_rowid || shape.key_of(before).eq(shape.key_of(&after));
             let mut origin = old.map(|_| old_id);
             if let Some(id) = origin.take_if(|_| new.is_none() || !has_same_key(&before)) {
                 deleted.push(id);
@@ -119,36 +137,59 @@ impl TableList {
             Ok(())
         })?;
         differ.finish(&mut null_keys);
-        Ok(TableList { shape, deleted, updated: [from, to], inserted, null_keys })
+        Ok(TableList {
+            shape,
+            deleted,
+            updated: [from, to],
+            inserted,
+            null_keys,
+        })
     }
 
     fn count(&self) -> RowCounts {
-        RowCounts { inserts: self.inserted.count(), updates: self.updated[0].count(), deletes: self.deleted.count() }
-            .with(&self.null_keys)
+        RowCounts {
+            inserts: self.inserted.count(),
+            updates: self.updated[0].count(),
+            deletes: self.deleted.count(),
+        }
+        .with(&self.null_keys)
     }
 
     /// Removes and encodes rows until a piece is full: deletes, then updates, then inserts.
-    fn encode(&mut self, old: Option<&Database<'_>>, new: Option<&Database<'_>>) -> Result<Vec<u8>, DiffError> {
+    fn encode(
+        &mut self,
+        old: Option<&Database<'_>>,
+        new: Option<&Database<'_>>,
+    ) -> Result<Vec<u8>, DiffError> {
         let (chains, header) = (Chains::default(), self.shape.header());
         let differ = RowDiffer::new(&self.shape, old, new, &chains);
         let (mut old, mut new) = (CellReader::new(old), CellReader::new(new));
         let (mut writer, mut before, mut after) = (Writer::new(), Vec::new(), Vec::new());
         while writer.len() < RowList::PIECE_BYTES {
             let (from, to) = match self.deleted.pop() {
-                None => (self.updated[0].pop(), self.updated[1].pop().or_else(|| self.inserted.pop())),
+                None => (
+                    self.updated[0].pop(),
+                    self.updated[1].pop().or_else(|| self.inserted.pop()),
+                ),
                 deleted => (deleted, None),
             };
             if writer.is_empty() && from.or(to).is_some() {
                 writer.table(&header);
             }
-            from.map_or(Ok(()), |id| differ.encode_old(&old.cell(id).map_err(DiffError::Old)?, &mut before))?;
-            to.map_or(Ok(()), |id| differ.encode_new(&new.cell(id).map_err(DiffError::New)?, &mut after))?;
+            from.map_or(Ok(()), |id| {
+                differ.encode_old(&old.cell(id).map_err(DiffError::Old)?, &mut before)
+            })?;
+            to.map_or(Ok(()), |id| {
+                differ.encode_new(&new.cell(id).map_err(DiffError::New)?, &mut after)
+            })?;
             match (from, to) {
                 (None, None) => break,
                 (Some(_), None) => writer.whole_row(Op::Delete, &before),
                 (None, Some(_)) => writer.whole_row(Op::Insert, &after),
                 (Some(_), Some(_)) => {
-                    let parsed = |record| Record::parse(record, header.columns()).expect("an encoded record");
+                    let parsed = |record| {
+                        Record::parse(record, header.columns()).expect("an encoded record")
+                    };
                     writer.update(&header, parsed(&before), parsed(&after));
                 }
             }
@@ -175,11 +216,16 @@ fn key_hash(shape: &TableShape, record: &[u8]) -> u32 {
 
 impl DeletedKeys {
     fn read(pages: &TablePages<'_, '_>, mut deleted: CellList) -> Result<DeletedKeys, DiffError> {
-        let (differ, mut cells, mut record) = (pages.differ(), CellReader::new(pages.old.db), Vec::new());
+        let (differ, mut cells, mut record) =
+            (pages.differ(), CellReader::new(pages.old.db), Vec::new());
         let mut keys = Vec::with_capacity(deleted.count() as usize);
         while let Some(id) = deleted.pop() {
             differ.encode_old(&cells.cell(id).map_err(DiffError::Old)?, &mut record)?;
-            keys.push(DeletedKey { hash: key_hash(pages.shape, &record), id, has_moved: false });
+            keys.push(DeletedKey {
+                hash: key_hash(pages.shape, &record),
+                id,
+                has_moved: false,
+            });
         }
         keys.sort_unstable_by_key(|key| key.hash);
         Ok(DeletedKeys(keys))
@@ -198,7 +244,10 @@ impl DeletedKeys {
         }
         let hash = key_hash(shape, record);
         let first = self.0.partition_point(|key| key.hash < hash);
-        for key in self.0[first..].iter_mut().take_while(|key| key.hash == hash) {
+        for key in self.0[first..]
+            .iter_mut()
+            .take_while(|key| key.hash == hash)
+        {
             if !key.has_moved && is_it(key.id)? {
                 key.has_moved = true;
                 return Ok(Some(key.id));

@@ -38,18 +38,26 @@ pub fn match_tables(old: &Schema, new: &Schema) -> Vec<TableMatch> {
 /// Matches like [`match_tables`], but skips tables whose `Arc` both schemas share (see
 /// [`Schema::with_changes`]).
 pub fn match_changed(old: &Schema, new: &Schema) -> Vec<TableMatch> {
-    match_changes(&differing(&old.tables, &new.tables, |table| table.schema_rowid))
+    match_changes(&differing(&old.tables, &new.tables, |table| {
+        table.schema_rowid
+    }))
 }
 
 /// Matches the tables that are known to have changed.
 pub(crate) fn match_changes(tables: &[Changed<Table>]) -> Vec<TableMatch> {
-    let side = |side: fn(&Changed<Table>) -> &Option<Arc<Table>>| tables.iter().flat_map(side).cloned().collect();
+    let side = |side: fn(&Changed<Table>) -> &Option<Arc<Table>>| {
+        tables.iter().flat_map(side).cloned().collect()
+    };
     let (old, new): (Vec<_>, Vec<_>) = (side(|table| &table.old), side(|table| &table.new));
     match_lists(&old, &new)
 }
 
 /// Returns the elements that two lists do not share by pointer. Both must be sorted by rowid.
-pub(crate) fn differing<T>(old: &[Arc<T>], new: &[Arc<T>], rowid_of: fn(&T) -> i64) -> Vec<Changed<T>> {
+pub(crate) fn differing<T>(
+    old: &[Arc<T>],
+    new: &[Arc<T>],
+    rowid_of: fn(&T) -> i64,
+) -> Vec<Changed<T>> {
     let mut changed = Vec::new();
     let (mut olds, mut news) = (old.iter().peekable(), new.iter().peekable());
     loop {
@@ -60,7 +68,12 @@ pub(crate) fn differing<T>(old: &[Arc<T>], new: &[Arc<T>], rowid_of: fn(&T) -> i
                 news.next();
                 continue;
             }
-            (old, new) => old.iter().chain(new.iter()).map(|one| rowid_of(one)).min().unwrap_or_default(),
+            (old, new) => old
+                .iter()
+                .chain(new.iter())
+                .map(|one| rowid_of(one))
+                .min()
+                .unwrap_or_default(),
         };
         let old = olds.next_if(|old| rowid_of(old) == rowid).cloned();
         let new = news.next_if(|new| rowid_of(new) == rowid).cloned();
@@ -79,11 +92,19 @@ fn match_lists(olds: &[Arc<Table>], news: &[Arc<Table>]) -> Vec<TableMatch> {
             Some((i, columns)) => (Some(olds[i].clone()), columns),
             None => (None, vec![None; table.columns.len()]),
         };
-        matches.push(TableMatch { old, new: Some(table.clone()), columns });
+        matches.push(TableMatch {
+            old,
+            new: Some(table.clone()),
+            columns,
+        });
     }
     for (table, taken) in olds.iter().zip(taken) {
         if !taken {
-            matches.push(TableMatch { old: Some(table.clone()), new: None, columns: Vec::new() });
+            matches.push(TableMatch {
+                old: Some(table.clone()),
+                new: None,
+                columns: Vec::new(),
+            });
         }
     }
     matches
@@ -101,8 +122,12 @@ impl<'s> Names<'s> {
         let numbered = || tables.iter().enumerate();
         Names {
             tables,
-            by_name: numbered().map(|(i, table)| (table.name.to_ascii_lowercase(), i)).collect(),
-            by_rowid: numbered().map(|(i, table)| (table.schema_rowid, i)).collect(),
+            by_name: numbered()
+                .map(|(i, table)| (table.name.to_ascii_lowercase(), i))
+                .collect(),
+            by_rowid: numbered()
+                .map(|(i, table)| (table.schema_rowid, i))
+                .collect(),
         }
     }
 
@@ -133,7 +158,9 @@ fn match_columns(old: &Table, new: &Table) -> Vec<Option<usize>> {
     // columns were renamed.
     let before = |after: &Column| {
         let same = |before: &Column| before.name.eq_ignore_ascii_case(&after.name);
-        old.columns.iter().position(|column| same(column) && is_generated(column) == is_generated(after))
+        old.columns
+            .iter()
+            .position(|column| same(column) && is_generated(column) == is_generated(after))
     };
     let mut columns: Vec<Option<usize>> = new.columns.iter().map(before).collect();
     // Unmatched columns between the same matched neighbours are taken as renamed.
@@ -164,7 +191,11 @@ fn same_row_identity(old: &Table, new: &Table, columns: &[Option<usize>]) -> boo
         && old.without_rowid == new.without_rowid
         && keyed(old) == keyed(new)
         && old.key.len() == new.key.len()
-        && new.key.iter().zip(&old.key).all(|(after, before)| columns[after.column] == Some(before.column))
+        && new
+            .key
+            .iter()
+            .zip(&old.key)
+            .all(|(after, before)| columns[after.column] == Some(before.column))
         && new.rowid_alias.map(|column| columns[column]) == old.rowid_alias.map(Some)
 }
 
@@ -178,7 +209,14 @@ mod tests {
         let row = |&(rowid, sql): &(i64, &str)| {
             let name = sql.split(['(', ' ']).nth(2).unwrap_or_default().to_string();
             let root = rowid as u32 + 1;
-            SchemaRow { rowid, kind: "table".into(), table_name: name.clone(), name, root, sql: Some(sql.into()) }
+            SchemaRow {
+                rowid,
+                kind: "table".into(),
+                table_name: name.clone(),
+                name,
+                root,
+                sql: Some(sql.into()),
+            }
         };
         Schema::from_rows(tables.iter().map(row).collect(), Encoding::Utf8).unwrap()
     }
@@ -189,22 +227,42 @@ mod tests {
     fn matched(old: &[(i64, &str)], new: &[(i64, &str)]) -> Vec<Matched> {
         let name = |table: &Option<Arc<Table>>| table.as_ref().map(|table| table.name.clone());
         let matches = match_tables(&schema(old), &schema(new));
-        matches.iter().map(|pair| (name(&pair.old), name(&pair.new), pair.columns.clone())).collect()
+        matches
+            .iter()
+            .map(|pair| (name(&pair.old), name(&pair.new), pair.columns.clone()))
+            .collect()
     }
 
     fn columns(old: &str, new: &str) -> Vec<Option<usize>> {
-        let [(Some(_), Some(_), columns)] = &matched(&[(1, old)], &[(1, new)])[..] else { panic!("{old} {new}") };
+        let [(Some(_), Some(_), columns)] = &matched(&[(1, old)], &[(1, new)])[..] else {
+            panic!("{old} {new}")
+        };
         columns.clone()
     }
 
     #[test]
     fn tables_match_by_name_or_schema_rowid() {
         let name = |name: &str| Some(name.to_string());
-        let old = [(1, "CREATE TABLE a(x INTEGER PRIMARY KEY, y)"), (2, "CREATE TABLE b(x, y)")];
-        let new = [(1, "CREATE TABLE c(x INTEGER PRIMARY KEY, y)"), (5, "CREATE TABLE B(x, y)")];
+        let old = [
+            (1, "CREATE TABLE a(x INTEGER PRIMARY KEY, y)"),
+            (2, "CREATE TABLE b(x, y)"),
+        ];
+        let new = [
+            (1, "CREATE TABLE c(x INTEGER PRIMARY KEY, y)"),
+            (5, "CREATE TABLE B(x, y)"),
+        ];
         let both = vec![Some(0), Some(1)];
-        assert_eq!(matched(&old, &new), [(name("a"), name("c"), both.clone()), (name("b"), name("B"), both)]);
-        let unlike = [(1, "CREATE TABLE c(p INTEGER PRIMARY KEY, q INT, r INT, s INT)")];
+        assert_eq!(
+            matched(&old, &new),
+            [
+                (name("a"), name("c"), both.clone()),
+                (name("b"), name("B"), both)
+            ]
+        );
+        let unlike = [(
+            1,
+            "CREATE TABLE c(p INTEGER PRIMARY KEY, q INT, r INT, s INT)",
+        )];
         let expected = [(None, name("c"), vec![None; 4]), (name("a"), None, vec![])];
         assert_eq!(matched(&old[..1], &unlike), expected);
     }
@@ -217,18 +275,36 @@ mod tests {
             "CREATE TABLE t(a INTEGER PRIMARY KEY, b) WITHOUT ROWID",
             "CREATE TABLE t(a, b INTEGER PRIMARY KEY)",
         ] {
-            let matches = matched(&[(1, "CREATE TABLE t(a INTEGER PRIMARY KEY, b)")], &[(1, new)]);
+            let matches = matched(
+                &[(1, "CREATE TABLE t(a INTEGER PRIMARY KEY, b)")],
+                &[(1, new)],
+            );
             assert_eq!(matches.len(), 2, "{new}");
         }
     }
 
     #[test]
     fn columns_by_name_then_by_neighbours() {
-        assert_eq!(columns("CREATE TABLE t(a, b, c)", "CREATE TABLE t(c, A)"), [Some(2), Some(0)]);
-        assert_eq!(columns("CREATE TABLE t(a, b)", "CREATE TABLE t(a, z, n)"), [Some(0), Some(1), None]);
-        assert_eq!(columns("CREATE TABLE t(d, a, x)", "CREATE TABLE t(a, y)"), [Some(1), Some(2)]);
-        assert_eq!(columns("CREATE TABLE t(a, b INT)", "CREATE TABLE t(a, z TEXT)"), [Some(0), None]);
-        let swapped = columns("CREATE TABLE t(a INT, b AS (a))", "CREATE TABLE t(b INT, a AS (b))");
+        assert_eq!(
+            columns("CREATE TABLE t(a, b, c)", "CREATE TABLE t(c, A)"),
+            [Some(2), Some(0)]
+        );
+        assert_eq!(
+            columns("CREATE TABLE t(a, b)", "CREATE TABLE t(a, z, n)"),
+            [Some(0), Some(1), None]
+        );
+        assert_eq!(
+            columns("CREATE TABLE t(d, a, x)", "CREATE TABLE t(a, y)"),
+            [Some(1), Some(2)]
+        );
+        assert_eq!(
+            columns("CREATE TABLE t(a, b INT)", "CREATE TABLE t(a, z TEXT)"),
+            [Some(0), None]
+        );
+        let swapped = columns(
+            "CREATE TABLE t(a INT, b AS (a))",
+            "CREATE TABLE t(b INT, a AS (b))",
+        );
         assert_eq!(swapped, [Some(0), Some(1)]);
     }
 }

@@ -19,9 +19,18 @@ pub(crate) struct Cells<'s, 'g> {
 
 impl<'s, 'g> Cells<'s, 'g> {
     /// Starts on the first cell. Without a database there are no segments.
-    pub fn new(db: Option<&Database<'s>>, segments: &'g [Segment]) -> Result<Cells<'s, 'g>, FormatError> {
-        let mut cells =
-            Cells { db: db.copied(), segments: segments.iter(), page: None, is_table: None, cell: 0, end: 0 };
+    pub fn new(
+        db: Option<&Database<'s>>,
+        segments: &'g [Segment],
+    ) -> Result<Cells<'s, 'g>, FormatError> {
+        let mut cells = Cells {
+            db: db.copied(),
+            segments: segments.iter(),
+            page: None,
+            is_table: None,
+            cell: 0,
+            end: 0,
+        };
         cells.load()?;
         Ok(cells)
     }
@@ -35,13 +44,25 @@ impl<'s, 'g> Cells<'s, 'g> {
             };
             // Each cell of an interior page is a separate segment, so the page may already be
             // loaded.
-            if self.page.as_ref().is_none_or(|page| page.no() != segment.page) {
+            if self
+                .page
+                .as_ref()
+                .is_none_or(|page| page.no() != segment.page)
+            {
                 let page = db.tree_page(segment.page, segment.page, 0)?;
                 if segment.cell.is_none() && !page.kind().is_leaf() {
-                    return Err(FormatError::malformed(page.no(), 0, "a b-tree has leaves at several depths"));
+                    return Err(FormatError::malformed(
+                        page.no(),
+                        0,
+                        "a b-tree has leaves at several depths",
+                    ));
                 }
                 if *self.is_table.get_or_insert(page.kind().is_table()) != page.kind().is_table() {
-                    return Err(FormatError::malformed(page.no(), 0, "a b-tree mixes pages of tables and indexes"));
+                    return Err(FormatError::malformed(
+                        page.no(),
+                        0,
+                        "a b-tree mixes pages of tables and indexes",
+                    ));
                 }
                 self.page = Some(page);
             }
@@ -57,26 +78,40 @@ impl<'s, 'g> Cells<'s, 'g> {
     /// Returns the current cell, or `None` at the end.
     #[inline]
     pub fn current(&self) -> Result<Option<Cell<'_>>, FormatError> {
-        self.page.as_ref().map(|page| page.cell(self.cell)).transpose()
+        self.page
+            .as_ref()
+            .map(|page| page.cell(self.cell))
+            .transpose()
     }
 
     /// Identifies the current cell. The result is meaningless at the end.
     #[inline]
     pub fn id(&self) -> CellId {
-        CellId { page: self.page.as_ref().map_or(0, |page| page.no().0), index: self.cell as u16 }
+        CellId {
+            page: self.page.as_ref().map_or(0, |page| page.no().0),
+            index: self.cell as u16,
+        }
     }
 
     #[inline]
     pub fn advance(&mut self) -> Result<(), FormatError> {
         self.cell += 1;
-        if self.cell < self.end { Ok(()) } else { self.load() }
+        if self.cell < self.end {
+            Ok(())
+        } else {
+            self.load()
+        }
     }
 
     /// Skips the unchanged leading and trailing cells, if both cursors are at the start of the same
     /// leaf. `other` is the cursor of the new snapshot.
     pub fn skip_same(&mut self, other: &mut Cells<'_, '_>) -> Result<(), FormatError> {
-        let (Some(old_page), Some(new_page)) = (&self.page, &other.page) else { return Ok(()) };
-        let at_start = |cells: &Cells<'_, '_>, page: &TreePage<'_>| cells.cell == 0 && cells.end == page.cell_count();
+        let (Some(old_page), Some(new_page)) = (&self.page, &other.page) else {
+            return Ok(());
+        };
+        let at_start = |cells: &Cells<'_, '_>, page: &TreePage<'_>| {
+            cells.cell == 0 && cells.end == page.cell_count()
+        };
         if old_page.no() != new_page.no()
             || !old_page.kind().is_leaf()
             || !at_start(self, old_page)
@@ -84,8 +119,9 @@ impl<'s, 'g> Cells<'s, 'g> {
         {
             return Ok(());
         }
-        let changed_end =
-            other.db.as_ref().map_or(new_page.bytes().len(), |db| db.source().changed_bytes(new_page.no()).end);
+        let changed_end = other.db.as_ref().map_or(new_page.bytes().len(), |db| {
+            db.source().changed_bytes(new_page.no()).end
+        });
         let (front, back) = same_cells(old_page, new_page, changed_end);
         self.trim(front, back)?;
         other.trim(front, back)

@@ -39,13 +39,26 @@ type Sink<'f> = &'f mut dyn FnMut(TableDiff<'_>) -> Result<(), DiffError>;
 /// # Errors
 /// [`DiffError::Old`] or [`DiffError::New`] if a snapshot cannot be read or is corrupt. Errors from
 /// `sink` are passed on.
-pub fn diff(old: &dyn PageSource, new: &dyn PageSource, sink: Sink<'_>) -> Result<Vec<u8>, DiffError> {
+pub fn diff(
+    old: &dyn PageSource,
+    new: &dyn PageSource,
+    sink: Sink<'_>,
+) -> Result<Vec<u8>, DiffError> {
     let open = |source| Database::open(source);
-    let (old, new) = (open(old).map_err(DiffError::Old)?, open(new).map_err(DiffError::New)?);
+    let (old, new) = (
+        open(old).map_err(DiffError::Old)?,
+        open(new).map_err(DiffError::New)?,
+    );
     let read = |db: &Option<Database<'_>>| db.as_ref().map(Schema::read_from).transpose();
     let old_schema = read(&old).map_err(DiffError::Old)?.unwrap_or_default();
     let new_schema = read(&new).map_err(DiffError::New)?.unwrap_or_default();
-    diff_all((old.as_ref(), &old_schema), (new.as_ref(), &new_schema), Selection::Changeset, None, sink)
+    diff_all(
+        (old.as_ref(), &old_schema),
+        (new.as_ref(), &new_schema),
+        Selection::Changeset,
+        None,
+        sink,
+    )
 }
 
 /// Returns all rows of one table as a changeset of inserts.
@@ -53,11 +66,24 @@ pub fn diff(old: &dyn PageSource, new: &dyn PageSource, sink: Sink<'_>) -> Resul
 /// # Errors
 /// Fails if a page cannot be read or is malformed.
 pub fn whole_table(source: &dyn PageSource, table: &Arc<Table>) -> Result<Vec<u8>, DiffError> {
-    let Some(db) = Database::open(source).map_err(DiffError::New)? else { return Ok(Vec::new()) };
+    let Some(db) = Database::open(source).map_err(DiffError::New)? else {
+        return Ok(Vec::new());
+    };
     let mut changeset = Vec::new();
     if table.root.0 != 0 {
-        let pair = TableMatch { old: None, new: Some(table.clone()), columns: vec![None; table.columns.len()] };
-        rows_of_pair(&pair, table, Selection::Changeset, (None, Some(&db)), &mut None, &mut changeset)?;
+        let pair = TableMatch {
+            old: None,
+            new: Some(table.clone()),
+            columns: vec![None; table.columns.len()],
+        };
+        rows_of_pair(
+            &pair,
+            table,
+            Selection::Changeset,
+            (None, Some(&db)),
+            &mut None,
+            &mut changeset,
+        )?;
     }
     Ok(changeset)
 }
@@ -66,8 +92,15 @@ pub fn whole_table(source: &dyn PageSource, table: &Arc<Table>) -> Result<Vec<u8
 ///
 /// # Errors
 /// [`DiffError::Old`] or [`DiffError::New`] if a snapshot cannot be read or is corrupt.
-pub fn list_table(old: &dyn PageSource, new: &dyn PageSource, pair: &TableMatch) -> Result<RowList, DiffError> {
-    let (old, new) = (Database::open(old).map_err(DiffError::Old)?, Database::open(new).map_err(DiffError::New)?);
+pub fn list_table(
+    old: &dyn PageSource,
+    new: &dyn PageSource,
+    pair: &TableMatch,
+) -> Result<RowList, DiffError> {
+    let (old, new) = (
+        Database::open(old).map_err(DiffError::Old)?,
+        Database::open(new).map_err(DiffError::New)?,
+    );
     let mut rows = RowList::default();
     if let Some(table) = &pair.new {
         let list: TableVisitor<'_> = &mut |pages| rows.add(pages).map(|()| false);
@@ -93,13 +126,38 @@ pub(crate) fn rows_of_pair(
     changeset: &mut Vec<u8>,
 ) -> Result<(), DiffError> {
     let (map, touched) = (PageMap::default(), Touched::default());
-    let differ = TreeDiffer { map: &map, touched: &touched, old, new, all: true };
-    let chains = Chains { all: true, ..Chains::default() };
+    let differ = TreeDiffer {
+        map: &map,
+        touched: &touched,
+        old,
+        new,
+        all: true,
+    };
+    let chains = Chains {
+        all: true,
+        ..Chains::default()
+    };
     let before = pair.old.as_ref().map(|table| table.root);
     let tree = differ.run(before, Some(table.root), &mut MapDelta::default())?;
     let shape = &Arc::new(TableShape::new(pair, table, selection, (old, new)));
-    let (old, new) = (Side { db: old, root: before }, Side { db: new, root: Some(table.root) });
-    let pages = TablePages { table, shape, old, new, diff: &tree, chains: &chains };
+    let (old, new) = (
+        Side {
+            db: old,
+            root: before,
+        },
+        Side {
+            db: new,
+            root: Some(table.root),
+        },
+    );
+    let pages = TablePages {
+        table,
+        shape,
+        old,
+        new,
+        diff: &tree,
+        chains: &chains,
+    };
     if filter.as_mut().map_or(Ok(true), |filter| filter(&pages))? {
         pages.differ().run(&tree, changeset)?;
     }
@@ -115,9 +173,18 @@ pub(crate) fn diff_all<'s>(
 ) -> Result<Vec<u8>, DiffError> {
     let schema = schema_rows(old, new)?;
     for pair in match_tables(old_schema, new_schema) {
-        let Some(table) = pair.new.as_ref().filter(|table| table.is_tracked()) else { continue };
+        let Some(table) = pair.new.as_ref().filter(|table| table.is_tracked()) else {
+            continue;
+        };
         let mut changeset = Vec::new();
-        rows_of_pair(&pair, table, selection, (old, new), &mut filter, &mut changeset)?;
+        rows_of_pair(
+            &pair,
+            table,
+            selection,
+            (old, new),
+            &mut filter,
+            &mut changeset,
+        )?;
         if !changeset.is_empty() {
             sink(TableDiff { table, changeset })?;
         }
@@ -126,10 +193,22 @@ pub(crate) fn diff_all<'s>(
 }
 
 /// Returns the changeset of `sqlite_schema`.
-pub(crate) fn schema_rows<'s>(old: Option<&Database<'s>>, new: Option<&Database<'s>>) -> Result<Vec<u8>, DiffError> {
+pub(crate) fn schema_rows<'s>(
+    old: Option<&Database<'s>>,
+    new: Option<&Database<'s>>,
+) -> Result<Vec<u8>, DiffError> {
     let (map, touched) = (PageMap::default(), Touched::default());
-    let differ = TreeDiffer { map: &map, touched: &touched, old, new, all: true };
-    let chains = Chains { all: true, ..Chains::default() };
+    let differ = TreeDiffer {
+        map: &map,
+        touched: &touched,
+        old,
+        new,
+        all: true,
+    };
+    let chains = Chains {
+        all: true,
+        ..Chains::default()
+    };
     let root = |db: Option<&Database<'_>>| db.map(|_| maniac_base::PageNo(1));
     let tree = differ.run(root(old), root(new), &mut MapDelta::default())?;
     let mut schema = Vec::new();

@@ -28,7 +28,8 @@ pub(crate) struct TablePages<'a, 's> {
 }
 
 /// Examines a table, and returns true if its rows are to be added to the changeset.
-pub(crate) type TableVisitor<'f> = &'f mut dyn FnMut(&TablePages<'_, '_>) -> Result<bool, DiffError>;
+pub(crate) type TableVisitor<'f> =
+    &'f mut dyn FnMut(&TablePages<'_, '_>) -> Result<bool, DiffError>;
 
 impl<'a, 's> TablePages<'a, 's> {
     pub fn differ(&self) -> RowDiffer<'a, 's> {

@@ -3,7 +3,9 @@
 use std::sync::Arc;
 
 use maniac_base::PageNo;
-use maniac_sqlite_format::{Database, FormatError, Schema, SchemaChanges, SchemaRow, Selection, Table};
+use maniac_sqlite_format::{
+    Database, FormatError, Schema, SchemaChanges, SchemaRow, Selection, Table,
+};
 use rustc_hash::FxHashMap;
 
 use crate::row_diff::TableShape;
@@ -39,7 +41,10 @@ impl SchemaStep {
 
 impl TrackedSchema {
     pub fn none(selection: Selection) -> TrackedSchema {
-        TrackedSchema { selection, ..TrackedSchema::default() }
+        TrackedSchema {
+            selection,
+            ..TrackedSchema::default()
+        }
     }
 
     pub fn read(db: &Database<'_>, selection: Selection) -> Result<TrackedSchema, FormatError> {
@@ -60,42 +65,90 @@ impl TrackedSchema {
         };
         let tables = schema.tables.iter().filter(|table| table.is_tracked());
         let by_root = tables.map(track).collect::<Result<_, _>>()?;
-        Ok(TrackedSchema { schema, by_root, owners, selection: self.selection })
+        Ok(TrackedSchema {
+            schema,
+            by_root,
+            owners,
+            selection: self.selection,
+        })
     }
 
     /// Returns the step to the schema of `db`, which differs only in the given `sqlite_schema`
     /// rows.
     pub fn step(&self, db: &Database<'_>, rowids: &[i64]) -> Result<SchemaStep, FormatError> {
         let changes = self.schema.changes(db, rowids)?;
-        let has_changed = |rowid: &i64| changes.rows.binary_search_by_key(rowid, |row| row.rowid).is_ok();
+        let has_changed = |rowid: &i64| {
+            changes
+                .rows
+                .binary_search_by_key(rowid, |row| row.rowid)
+                .is_ok()
+        };
         let mut owners = FxHashMap::default();
-        for row in changes.rows.iter().filter_map(|row| row.new.as_ref()).filter(|row| row.root != 0) {
-            let unchanged = self.owners.get(&row.root).copied().filter(|other| !has_changed(other));
+        for row in changes
+            .rows
+            .iter()
+            .filter_map(|row| row.new.as_ref())
+            .filter(|row| row.root != 0)
+        {
+            let unchanged = self
+                .owners
+                .get(&row.root)
+                .copied()
+                .filter(|other| !has_changed(other));
             if let Some(other) = owners.insert(row.root, row.rowid).or(unchanged) {
                 return Err(shared_root(row, &self.schema, other));
             }
         }
-        let tables = changes.tables.iter().filter_map(|table| table.new.as_ref()).filter(|table| table.is_tracked());
-        let tracked = tables.map(|table| tracked(table, db, self.selection)).collect::<Result<_, _>>()?;
+        let tables = changes
+            .tables
+            .iter()
+            .filter_map(|table| table.new.as_ref())
+            .filter(|table| table.is_tracked());
+        let tracked = tables
+            .map(|table| tracked(table, db, self.selection))
+            .collect::<Result<_, _>>()?;
         Ok(SchemaStep { changes, tracked })
     }
 
     /// Returns the step to `newer`, which must share the `Arc`s of unchanged objects with `self`.
     pub fn step_to(&self, newer: &TrackedSchema) -> SchemaStep {
         let rows = differing(&self.schema.rows, &newer.schema.rows, |row| row.rowid);
-        let tables = differing(&self.schema.tables, &newer.schema.tables, |table| table.schema_rowid);
-        let roots = tables.iter().filter_map(|table| table.new.as_ref()).map(|table| table.root);
-        let tracked = roots.filter_map(|root| newer.by_root.get(&root).cloned()).collect();
-        SchemaStep { changes: SchemaChanges { rows, tables }, tracked }
+        let tables = differing(&self.schema.tables, &newer.schema.tables, |table| {
+            table.schema_rowid
+        });
+        let roots = tables
+            .iter()
+            .filter_map(|table| table.new.as_ref())
+            .map(|table| table.root);
+        let tracked = roots
+            .filter_map(|root| newer.by_root.get(&root).cloned())
+            .collect();
+        SchemaStep {
+            changes: SchemaChanges { rows, tables },
+            tracked,
+        }
     }
 
     pub fn apply(&mut self, step: SchemaStep) {
         let SchemaStep { changes, tracked } = step;
-        changes.rows.iter().flat_map(|row| &row.old).for_each(|row| _ = self.owners.remove(&row.root));
-        let added = changes.rows.iter().flat_map(|row| &row.new).filter(|row| row.root != 0);
+        changes
+            .rows
+            .iter()
+            .flat_map(|row| &row.old)
+            .for_each(|row| _ = self.owners.remove(&row.root));
+        let added = changes
+            .rows
+            .iter()
+            .flat_map(|row| &row.new)
+            .filter(|row| row.root != 0);
         self.owners.extend(added.map(|row| (row.root, row.rowid)));
-        changes.tables.iter().flat_map(|table| &table.old).for_each(|table| _ = self.by_root.remove(&table.root));
-        self.by_root.extend(tracked.into_iter().map(|tracked| (tracked.0.root, tracked)));
+        changes
+            .tables
+            .iter()
+            .flat_map(|table| &table.old)
+            .for_each(|table| _ = self.by_root.remove(&table.root));
+        self.by_root
+            .extend(tracked.into_iter().map(|tracked| (tracked.0.root, tracked)));
         self.schema.apply(&changes);
     }
 
@@ -106,8 +159,9 @@ impl TrackedSchema {
 
     /// Returns true if this incrementally maintained schema equals a freshly read one.
     pub fn agrees_with(&self, fresh: &TrackedSchema) -> bool {
-        let same =
-            |(root, (table, _)): (&PageNo, &TrackedTable)| fresh.by_root.get(root).is_some_and(|(t, _)| t == table);
+        let same = |(root, (table, _)): (&PageNo, &TrackedTable)| {
+            fresh.by_root.get(root).is_some_and(|(t, _)| t == table)
+        };
         self.schema == fresh.schema
             && self.owners == fresh.owners
             && self.by_root.len() == fresh.by_root.len()
@@ -123,22 +177,47 @@ pub(crate) fn tracked(
 ) -> Result<TrackedTable, FormatError> {
     check_root(db, table)?;
     let columns = (0..table.columns.len()).map(Some).collect();
-    let pair = TableMatch { old: Some(table.clone()), new: Some(table.clone()), columns };
-    Ok((table.clone(), Arc::new(TableShape::new(&pair, table, selection, (Some(db), Some(db))))))
+    let pair = TableMatch {
+        old: Some(table.clone()),
+        new: Some(table.clone()),
+        columns,
+    };
+    Ok((
+        table.clone(),
+        Arc::new(TableShape::new(
+            &pair,
+            table,
+            selection,
+            (Some(db), Some(db)),
+        )),
+    ))
 }
 
 /// Returns the error for two objects with one root page, which `PRAGMA writable_schema` can cause.
 fn shared_root(row: &SchemaRow, schema: &Schema, other: i64) -> FormatError {
-    let other = schema.rows.iter().find(|row| row.rowid == other).map_or("another object", |row| &row.name);
+    let other = schema
+        .rows
+        .iter()
+        .find(|row| row.rowid == other)
+        .map_or("another object", |row| &row.name);
     let reason = format!("it shares root page {} with {other}", row.root);
-    FormatError::Schema { table: row.name.clone(), reason }
+    FormatError::Schema {
+        table: row.name.clone(),
+        reason,
+    }
 }
 
 /// Checks that a table's root page is of the b-tree kind that its definition requires.
 pub(crate) fn check_root(db: &Database<'_>, table: &Table) -> Result<(), FormatError> {
     if db.tree_page(table.root, PageNo(1), 0)?.kind().is_table() == table.without_rowid {
-        let reason = format!("its root page, {}, belongs to the wrong kind of b-tree", table.root);
-        return Err(FormatError::Schema { table: table.name.clone(), reason });
+        let reason = format!(
+            "its root page, {}, belongs to the wrong kind of b-tree",
+            table.root
+        );
+        return Err(FormatError::Schema {
+            table: table.name.clone(),
+            reason,
+        });
     }
     Ok(())
 }

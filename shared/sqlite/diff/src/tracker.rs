@@ -82,13 +82,29 @@ impl Tracker {
     ///
     /// # Errors
     /// See [`Tracker::new`].
-    pub fn with_selection(source: &dyn PageSource, selection: Selection) -> Result<Tracker, DiffError> {
+    pub fn with_selection(
+        source: &dyn PageSource,
+        selection: Selection,
+    ) -> Result<Tracker, DiffError> {
         Tracker::with_map(source, selection, PageMap::build)
     }
 
-    pub(crate) fn with_map(source: &dyn PageSource, selection: Selection, map: MapPages) -> Result<Tracker, DiffError> {
-        let Some(db) = Database::open(source).map_err(DiffError::Old)? else { return Ok(Tracker::empty(selection)) };
-        let build = || Tracker::of(&db, TrackedSchema::read(&db, selection)?, map_chains(&db, [PageNo(1)])?, map);
+    pub(crate) fn with_map(
+        source: &dyn PageSource,
+        selection: Selection,
+        map: MapPages,
+    ) -> Result<Tracker, DiffError> {
+        let Some(db) = Database::open(source).map_err(DiffError::Old)? else {
+            return Ok(Tracker::empty(selection));
+        };
+        let build = || {
+            Tracker::of(
+                &db,
+                TrackedSchema::read(&db, selection)?,
+                map_chains(&db, [PageNo(1)])?,
+                map,
+            )
+        };
         build().map_err(DiffError::Old)
     }
 
@@ -116,17 +132,22 @@ impl Tracker {
         rowids: &[i64],
         tables: impl IntoIterator<Item = &'n str>,
     ) -> Result<Tracker, DiffError> {
-        let Some(db) = Database::open(source).map_err(DiffError::Old)? else { return Err(DiffError::BeyondPart) };
+        let Some(db) = Database::open(source).map_err(DiffError::Old)? else {
+            return Err(DiffError::BeyondPart);
+        };
         let build = || {
-            let schema =
-                TrackedSchema::none(Selection::Changeset).with(Schema::read_part(&db, rowids, tables)?, &db)?;
+            let schema = TrackedSchema::none(Selection::Changeset)
+                .with(Schema::read_part(&db, rowids, tables)?, &db)?;
             let mut schema_chains = OverflowMap::default();
             for &rowid in rowids {
                 if let Some((page, index)) = db.seek(PageNo(1), rowid)? {
                     schema_chains.add(&db, &page.cell(index)?)?;
                 }
             }
-            Ok(Tracker { is_partial: true, ..Tracker::of(&db, schema, schema_chains, PageMap::build)? })
+            Ok(Tracker {
+                is_partial: true,
+                ..Tracker::of(&db, schema, schema_chains, PageMap::build)?
+            })
         };
         build().map_err(DiffError::Old)
     }
@@ -139,7 +160,14 @@ impl Tracker {
     ) -> Result<Tracker, FormatError> {
         let map = map(db, &schema.schema)?;
         let header = Some(*db.header());
-        Ok(Tracker { map, schema: Arc::new(schema), schema_chains, overflow: None, header, is_partial: false })
+        Ok(Tracker {
+            map,
+            schema: Arc::new(schema),
+            schema_chains,
+            overflow: None,
+            header,
+            is_partial: false,
+        })
     }
 
     /// Returns the schema of the current snapshot.
@@ -182,14 +210,20 @@ impl Tracker {
     /// Fails if a page cannot be read or is malformed, or a table definition is invalid.
     pub fn agrees_with(&self, source: &dyn PageSource) -> Result<bool, DiffError> {
         let fresh = Tracker::new(source)?;
-        let same_chains = match (&self.overflow, Database::open(source).map_err(DiffError::Old)?) {
-            (Some(known), Some(db)) => known.covers(&map_chains(&db, fresh.schema.roots()).map_err(DiffError::Old)?),
+        let same_chains = match (
+            &self.overflow,
+            Database::open(source).map_err(DiffError::Old)?,
+        ) {
+            (Some(known), Some(db)) => {
+                known.covers(&map_chains(&db, fresh.schema.roots()).map_err(DiffError::Old)?)
+            }
             _ => true,
         };
         Ok(self.map.agrees_with(&fresh.map)
             && self.schema.agrees_with(&fresh.schema)
             && self.schema_chains.covers(&fresh.schema_chains)
-            && self.header.map(|header| header.auto_vacuum) == fresh.header.map(|header| header.auto_vacuum)
+            && self.header.map(|header| header.auto_vacuum)
+                == fresh.header.map(|header| header.auto_vacuum)
             && same_chains)
     }
 }

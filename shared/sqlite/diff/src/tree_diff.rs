@@ -76,14 +76,20 @@ impl<'s> TreeDiffer<'_, 's> {
             if fresh || self.map.parent(root) != Some(Parent::Root) {
                 walk.delta.set.push((root, Parent::Root));
             }
-            walk.newer(db, root, fresh, 0, None, false).map_err(DiffError::New)?;
+            walk.newer(db, root, fresh, 0, None, false)
+                .map_err(DiffError::New)?;
         }
         if let (Some(root), Some(db)) = (old_root, self.old) {
             walk.visits = 0;
             let retained = old_root == new_root || walk.referenced.contains(&root);
-            walk.older(db, root, retained, 0, false).map_err(DiffError::Old)?;
+            walk.older(db, root, retained, 0, false)
+                .map_err(DiffError::Old)?;
         }
-        if walk.is_beyond_map { Err(DiffError::BeyondPart) } else { Ok(walk.result) }
+        if walk.is_beyond_map {
+            Err(DiffError::BeyondPart)
+        } else {
+            Ok(walk.result)
+        }
     }
 
     fn is_dirty(&self, page: PageNo) -> bool {
@@ -95,7 +101,11 @@ impl<'s> Walk<'_, 's, '_> {
     fn visit(&mut self, db: &Database<'_>, page: PageNo, depth: usize) -> Result<(), FormatError> {
         self.visits += 1;
         if depth >= MAX_DEPTH || self.visits > u64::from(db.page_count()) {
-            return Err(FormatError::malformed(page, 0, "the b-tree contains a cycle"));
+            return Err(FormatError::malformed(
+                page,
+                0,
+                "the b-tree contains a cycle",
+            ));
         }
         Ok(())
     }
@@ -120,27 +130,43 @@ impl<'s> Walk<'_, 's, '_> {
             return Ok(false);
         }
         if leaf {
-            self.result.new.push(Segment { page: no, cell: None });
+            self.result.new.push(Segment {
+                page: no,
+                cell: None,
+            });
             return Ok(true);
         }
         let page = db.tree_page(no, no, 0)?;
         let table = page.kind().is_table();
         if is_table.is_some_and(|expected| expected != table) {
-            return Err(FormatError::malformed(no, 0, "a b-tree mixes pages of tables and indexes"));
+            return Err(FormatError::malformed(
+                no,
+                0,
+                "a b-tree mixes pages of tables and indexes",
+            ));
         }
         if page.kind().is_leaf() {
-            self.result.new.push(Segment { page: no, cell: None });
+            self.result.new.push(Segment {
+                page: no,
+                cell: None,
+            });
             return Ok(true);
         }
         for i in 0..page.child_count() {
             let child = page.child(i)?;
             if !self.referenced.insert(child) {
-                return Err(FormatError::malformed(no, 0, "two pages refer to the same page"));
+                return Err(FormatError::malformed(
+                    no,
+                    0,
+                    "two pages refer to the same page",
+                ));
             }
             let parent = self.differ.map.parent(child);
             let stays = parent == Some(Parent::Page(no));
             let known = (stays && !fresh)
-                || (parent.is_some() && self.differ.map.root_of(child) == self.old_root && self.old_root.is_some());
+                || (parent.is_some()
+                    && self.differ.map.root_of(child) == self.old_root
+                    && self.old_root.is_some());
             if !known || !stays {
                 self.delta.set.push((child, Parent::Page(no)));
             }
@@ -148,7 +174,10 @@ impl<'s> Walk<'_, 's, '_> {
                 leaves = self.newer(db, child, !known, depth + 1, Some(table), leaves)?;
             }
             if !table && i < page.cell_count() {
-                self.result.new.push(Segment { page: no, cell: Some(i as u16) });
+                self.result.new.push(Segment {
+                    page: no,
+                    cell: Some(i as u16),
+                });
             }
         }
         Ok(false)
@@ -175,12 +204,18 @@ impl<'s> Walk<'_, 's, '_> {
             self.delta.removed.push(no);
         }
         if leaf {
-            self.result.old.push(Segment { page: no, cell: None });
+            self.result.old.push(Segment {
+                page: no,
+                cell: None,
+            });
             return Ok(true);
         }
         let page = db.tree_page(no, no, 0)?;
         if page.kind().is_leaf() {
-            self.result.old.push(Segment { page: no, cell: None });
+            self.result.old.push(Segment {
+                page: no,
+                cell: None,
+            });
             return Ok(true);
         }
         if !self.differ.map.is_expanded(no) {
@@ -194,7 +229,10 @@ impl<'s> Walk<'_, 's, '_> {
                 leaves = self.older(db, child, retained, depth + 1, leaves)?;
             }
             if !page.kind().is_table() && i < page.cell_count() {
-                self.result.old.push(Segment { page: no, cell: Some(i as u16) });
+                self.result.old.push(Segment {
+                    page: no,
+                    cell: Some(i as u16),
+                });
             }
         }
         Ok(false)

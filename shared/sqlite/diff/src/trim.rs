@@ -8,7 +8,11 @@ use maniac_sqlite_format::TreePage;
 
 /// Returns the numbers of unchanged leading and trailing cells. The pages are known to be equal
 /// from byte `changed_end` on.
-pub(crate) fn same_cells(old: &TreePage<'_>, new: &TreePage<'_>, changed_end: usize) -> (usize, usize) {
+pub(crate) fn same_cells(
+    old: &TreePage<'_>,
+    new: &TreePage<'_>,
+    changed_end: usize,
+) -> (usize, usize) {
     if old.kind() != new.kind() || old.bytes().len() != new.bytes().len() {
         return (0, 0);
     }
@@ -16,7 +20,10 @@ pub(crate) fn same_cells(old: &TreePage<'_>, new: &TreePage<'_>, changed_end: us
     let tail = common_suffix_start(&old.bytes()[..changed_end], &new.bytes()[..changed_end]);
     // A cell has at least four bytes. An invalid offset is not skipped, so the parser reports it.
     let offset_limit = old.bytes().len() - 3;
-    let (Ok(tail), Ok(width)) = (u16::try_from(tail), u16::try_from(offset_limit.saturating_sub(tail))) else {
+    let (Ok(tail), Ok(width)) = (
+        u16::try_from(tail),
+        u16::try_from(offset_limit.saturating_sub(tail)),
+    ) else {
         return (0, 0);
     };
     let above_tail = |offset: &[u8; 2]| u16::from_be_bytes(*offset).wrapping_sub(tail);
@@ -25,21 +32,39 @@ pub(crate) fn same_cells(old: &TreePage<'_>, new: &TreePage<'_>, changed_end: us
     let mut front = common_prefix_len(old, new);
     // Usually the whole prefix qualifies, which a branch-free maximum confirms.
     if old[..front].iter().map(above_tail).fold(0, u16::max) >= width {
-        front = old[..front].iter().take_while(|offset| is_within(offset)).count();
+        front = old[..front]
+            .iter()
+            .take_while(|offset| is_within(offset))
+            .count();
     }
     let pairs = old[front..].iter().rev().zip(new[front..].iter().rev());
-    let back = pairs.take_while(|(old, new)| old == new && is_within(old)).count();
+    let back = pairs
+        .take_while(|(old, new)| old == new && is_within(old))
+        .count();
     (front, back)
 }
 
 /// Returns the length of the common prefix of two cell pointer arrays.
 fn common_prefix_len(old: &[[u8; 2]], new: &[[u8; 2]]) -> usize {
     const STEP: usize = 4;
-    let word =
-        |offsets: &[[u8; 2]; STEP]| u64::from_ne_bytes(*offsets.as_flattened().first_chunk().expect("eight bytes"));
-    let steps = old.as_chunks::<STEP>().0.iter().zip(new.as_chunks::<STEP>().0);
-    let steps = steps.take_while(|(old, new)| word(old) == word(new)).count() * STEP;
-    steps + old[steps..].iter().zip(&new[steps..]).take_while(|(old, new)| old == new).count()
+    let word = |offsets: &[[u8; 2]; STEP]| {
+        u64::from_ne_bytes(*offsets.as_flattened().first_chunk().expect("eight bytes"))
+    };
+    let steps = old
+        .as_chunks::<STEP>()
+        .0
+        .iter()
+        .zip(new.as_chunks::<STEP>().0);
+    let steps = steps
+        .take_while(|(old, new)| word(old) == word(new))
+        .count()
+        * STEP;
+    steps
+        + old[steps..]
+            .iter()
+            .zip(&new[steps..])
+            .take_while(|(old, new)| old == new)
+            .count()
 }
 
 /// Returns the offset at which the common suffix of two equally long slices starts.

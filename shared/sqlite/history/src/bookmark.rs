@@ -35,7 +35,12 @@ impl Bookmark {
             true => commit_time(store, branch, version)?,
             false => store.recent_commit_time(version),
         };
-        Ok(Bookmark { store: store.id(), branch, version, time_ms })
+        Ok(Bookmark {
+            store: store.id(),
+            branch,
+            version,
+            time_ms,
+        })
     }
 
     /// Finds out whether the history of `store` contains the commit.
@@ -43,25 +48,46 @@ impl Bookmark {
     /// # Errors
     /// `Store` if the branch was dropped, or its log cannot be read.
     pub fn find_in(&self, store: &Arc<Store>) -> Result<Presence, HistoryError> {
-        let Bookmark { branch, version, time_ms, .. } = *self;
+        let Bookmark {
+            branch,
+            version,
+            time_ms,
+            ..
+        } = *self;
         let head = match (store.id() == self.store).then(|| store.branch_head(branch)) {
-            None | Some(Err(StoreError::NoSuchBranch { .. })) => return Ok(Presence::Absent { common: Version(0) }),
+            None | Some(Err(StoreError::NoSuchBranch { .. })) => {
+                return Ok(Presence::Absent { common: Version(0) });
+            }
             Some(head) => head?,
         };
-        let stored = if version > head { None } else { commit_time(store, branch, version)? };
+        let stored = if version > head {
+            None
+        } else {
+            commit_time(store, branch, version)?
+        };
         if version == Version(0) || stored.is_some() && stored == time_ms {
             return Ok(Presence::Present);
         }
         let Some(time_ms) = time_ms else {
-            return Ok(if version > head { Presence::Absent { common: head } } else { Presence::Unknown });
+            return Ok(if version > head {
+                Presence::Absent { common: head }
+            } else {
+                Presence::Unknown
+            });
         };
         // A restored history has nothing between its fork and the time of the abandoned commit.
         let then = store.refs().resolve(branch, VersionRef::Time(time_ms)).ok();
         let common = then.filter(|then| *then < version);
-        let is_confirmed = common.map_or(Ok(None), |common| commit_time(store, branch, common))?.is_some();
+        let is_confirmed = common
+            .map_or(Ok(None), |common| commit_time(store, branch, common))?
+            .is_some();
         Ok(match then {
-            _ if version > head => Presence::Absent { common: common.unwrap_or(head) },
-            _ if stored.is_some() || is_confirmed => Presence::Absent { common: common.unwrap_or(Version(0)) },
+            _ if version > head => Presence::Absent {
+                common: common.unwrap_or(head),
+            },
+            _ if stored.is_some() || is_confirmed => Presence::Absent {
+                common: common.unwrap_or(Version(0)),
+            },
             Some(then) if then >= version => Presence::Present,
             _ => Presence::Unknown,
         })
@@ -73,17 +99,31 @@ impl Bookmark {
 ///
 /// # Errors
 /// `Store` if the branch does not exist, or its log cannot be read.
-pub fn commit_time(store: &Arc<Store>, branch: BranchId, version: Version) -> Result<Option<i64>, HistoryError> {
-    let Some(previous) = version.0.checked_sub(1) else { return Ok(None) };
+pub fn commit_time(
+    store: &Arc<Store>,
+    branch: BranchId,
+    version: Version,
+) -> Result<Option<i64>, HistoryError> {
+    let Some(previous) = version.0.checked_sub(1) else {
+        return Ok(None);
+    };
     // This also serves a replica that starts at the version, and has no entry for it.
     if let Some(time_ms) = store.recent_commit_time(version)
         && store.branch_head(branch)? == version
     {
         return Ok(Some(time_ms));
     }
-    match store.entries(branch, Version(previous))?.transactions().headers().next().transpose() {
+    match store
+        .entries(branch, Version(previous))?
+        .transactions()
+        .headers()
+        .next()
+        .transpose()
+    {
         Err(StoreError::HistoryPruned { .. } | StoreError::BeforeHistory { .. }) => Ok(None),
-        header => Ok(header?.filter(|header| header.version == version).map(|header| header.time_ms)),
+        header => Ok(header?
+            .filter(|header| header.version == version)
+            .map(|header| header.time_ms)),
     }
 }
 
@@ -91,11 +131,18 @@ pub fn commit_time(store: &Arc<Store>, branch: BranchId, version: Version) -> Re
 ///
 /// # Errors
 /// `Renamed` if it has another name, and `Store` if it was dropped.
-pub fn named_head(store: &Arc<Store>, branch: BranchId, name: &str) -> Result<Version, HistoryError> {
+pub fn named_head(
+    store: &Arc<Store>,
+    branch: BranchId,
+    name: &str,
+) -> Result<Version, HistoryError> {
     let branch = store.refs().branch_by_id(branch)?;
     if branch.name == name {
         Ok(branch.head)
     } else {
-        Err(HistoryError::Renamed { was: name.into(), now: branch.name })
+        Err(HistoryError::Renamed {
+            was: name.into(),
+            now: branch.name,
+        })
     }
 }

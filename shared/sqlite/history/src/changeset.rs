@@ -17,7 +17,12 @@ use crate::{HistoryError, Stream};
 ///
 /// # Errors
 /// `Backwards` if `from` is after `to`. `Store` if the range has been pruned or cannot be read.
-pub fn changeset(store: &Arc<Store>, branch: BranchId, from: Version, to: Version) -> Result<Vec<u8>, HistoryError> {
+pub fn changeset(
+    store: &Arc<Store>,
+    branch: BranchId,
+    from: Version,
+    to: Version,
+) -> Result<Vec<u8>, HistoryError> {
     if from > to {
         return Err(HistoryError::Backwards { from, to });
     }
@@ -28,7 +33,12 @@ pub fn changeset(store: &Arc<Store>, branch: BranchId, from: Version, to: Versio
             let (older, newer) = (store.snapshot(branch, from)?, store.snapshot(branch, to)?);
             return whole_difference(&older, &newer);
         }
-        group.add(&entry.changeset).map_err(|source| HistoryError::Changeset { version: entry.version, source })?;
+        group
+            .add(&entry.changeset)
+            .map_err(|source| HistoryError::Changeset {
+                version: entry.version,
+                source,
+            })?;
     }
     Ok(group.finish())
 }

@@ -46,7 +46,14 @@ impl Backlog {
     /// # Errors
     /// `Diff` if the two snapshots cannot be compared.
     pub fn coalesce(self, wanted: CoalesceFilter<'_>) -> Result<Option<Entry>, HistoryError> {
-        let Backlog { bytes, time_ms, before, after, pages, .. } = self;
+        let Backlog {
+            bytes,
+            time_ms,
+            before,
+            after,
+            pages,
+            ..
+        } = self;
         let version = after.version();
         let mut choice = ControlFlow::Continue(true);
         let mut entry = spanning_entry(after.branch(), [before.version(), version], time_ms, pages);
@@ -57,7 +64,11 @@ impl Backlog {
             choice == ControlFlow::Continue(true)
         });
         compared.map_err(|source| HistoryError::Diff { version, source })?;
-        Ok(choice.is_continue().then_some(Entry { bytes, derived: false, ..entry }))
+        Ok(choice.is_continue().then_some(Entry {
+            bytes,
+            derived: false,
+            ..entry
+        }))
     }
 }
 
@@ -70,11 +81,21 @@ impl Stream {
         let mut headers = self.headers(after)?;
         let first = match headers.next() {
             // `catch_up` already returns a pruned range as one transaction.
-            Some(Err(HistoryError::Store(StoreError::HistoryPruned { .. }))) if self.snapshot(after).is_ok() => None,
+            Some(Err(HistoryError::Store(StoreError::HistoryPruned { .. })))
+                if self.snapshot(after).is_ok() =>
+            {
+                None
+            }
             first => first.transpose()?,
         };
         let Some(first) = first else { return Ok(None) };
-        let bytes_of = |header: &Header| if header.derived { header.frame_bytes } else { header.changeset_len };
+        let bytes_of = |header: &Header| {
+            if header.derived {
+                header.frame_bytes
+            } else {
+                header.changeset_len
+            }
+        };
         let (mut last, mut transactions, mut bytes) = (first, 1, bytes_of(&first));
         for header in headers {
             last = header?;
@@ -86,6 +107,14 @@ impl Stream {
         }
         let (before, after) = (self.snapshot(after)?, self.snapshot(last.version)?);
         let pages = before.differing_pages(&after)?;
-        Ok(Some(Backlog { first: first.version, transactions, bytes, time_ms: last.time_ms, before, after, pages }))
+        Ok(Some(Backlog {
+            first: first.version,
+            transactions,
+            bytes,
+            time_ms: last.time_ms,
+            before,
+            after,
+            pages,
+        }))
     }
 }

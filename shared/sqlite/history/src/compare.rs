@@ -15,7 +15,12 @@ pub type EntryFilter<'f> = &'f mut dyn FnMut(Version, &Table, Extent) -> bool;
 
 /// Returns one transaction that stands for all those between two versions. Its changesets have yet
 /// to be derived.
-pub fn spanning_entry(branch: BranchId, [base, version]: [Version; 2], time_ms: i64, pages: Vec<PageNo>) -> Entry {
+pub fn spanning_entry(
+    branch: BranchId,
+    [base, version]: [Version; 2],
+    time_ms: i64,
+    pages: Vec<PageNo>,
+) -> Entry {
     Entry {
         version,
         branch,
@@ -54,9 +59,13 @@ pub fn derive_changesets(
         wanted
     };
     (entry.schema, entry.changeset) = match &entry.references {
-        Some(references) => (Vec::new(), resolve_filtered(before, after, references, filter)?),
+        Some(references) => (
+            Vec::new(),
+            resolve_filtered(before, after, references, filter)?,
+        ),
         None => {
-            let captured = Tracker::new(before)?.capture_filtered(before, after, &entry.pages, filter)?;
+            let captured =
+                Tracker::new(before)?.capture_filtered(before, after, &entry.pages, filter)?;
             (captured.schema, captured.changeset)
         }
     };
@@ -72,7 +81,12 @@ pub fn list_rows(
     pages: &[PageNo],
     wanted: Option<TableFilter<'_>>,
 ) -> Result<(Vec<u8>, RowList), DiffError> {
-    tracker.list_rows(&ScannedSnapshot::new(before), &ScannedSnapshot::new(after), pages, wanted)
+    tracker.list_rows(
+        &ScannedSnapshot::new(before),
+        &ScannedSnapshot::new(after),
+        pages,
+        wanted,
+    )
 }
 
 /// The number of bytes that a scan reads before it releases the mapped memory.
@@ -86,7 +100,10 @@ pub struct ScannedSnapshot<'s> {
 
 impl ScannedSnapshot<'_> {
     pub fn new(snapshot: &Snapshot) -> ScannedSnapshot<'_> {
-        ScannedSnapshot { snapshot, pages_read: AtomicUsize::new(0) }
+        ScannedSnapshot {
+            snapshot,
+            pages_read: AtomicUsize::new(0),
+        }
     }
 }
 

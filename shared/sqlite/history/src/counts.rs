@@ -22,12 +22,21 @@ pub struct Counts {
 }
 
 /// Counts the rows of an entry whose changesets are not logged, and fills in its schema changes.
-pub fn derive_counts(entry: &mut Entry, [before, after]: [&Snapshot; 2]) -> Result<Counts, DiffError> {
+pub fn derive_counts(
+    entry: &mut Entry,
+    [before, after]: [&Snapshot; 2],
+) -> Result<Counts, DiffError> {
     if let Some(tables) = exact_counts(entry, [before, after])? {
-        return Ok(Counts { tables, is_estimate: false });
+        return Ok(Counts {
+            tables,
+            is_estimate: false,
+        });
     }
     let (old, new) = (ScannedSnapshot::new(before), ScannedSnapshot::new(after));
-    Ok(Counts { tables: Tracker::new(before)?.estimate_rows(&old, &new, &entry.pages)?, is_estimate: true })
+    Ok(Counts {
+        tables: Tracker::new(before)?.estimate_rows(&old, &new, &entry.pages)?,
+        is_estimate: true,
+    })
 }
 
 /// Like [`derive_counts`], but returns `None` instead of an estimate.
@@ -52,7 +61,11 @@ pub fn exact_counts(
     };
     let (schema, rows) = list_rows(tracker, [before, after], &entry.pages, Some(is_affordable))?;
     entry.schema = schema;
-    Ok((bytes <= MAX_ROW_BYTES).then(|| rows.counts().map(|(table, rows)| (table.to_owned(), rows)).collect()))
+    Ok((bytes <= MAX_ROW_BYTES).then(|| {
+        rows.counts()
+            .map(|(table, rows)| (table.to_owned(), rows))
+            .collect()
+    }))
 }
 
 /// Counts the changed rows of each table.
@@ -72,5 +85,8 @@ pub fn count_rows(changeset: &[u8]) -> Result<Counts, ChangesetError> {
             Item::Change(change) => tables[at].1.record(change.op),
         }
     }
-    Ok(Counts { tables, is_estimate: false })
+    Ok(Counts {
+        tables,
+        is_estimate: false,
+    })
 }

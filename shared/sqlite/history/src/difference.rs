@@ -25,19 +25,29 @@ use crate::{HistoryError, TableRow};
 ///
 /// # Errors
 /// `Store` or `Diff` if a page cannot be read or is malformed.
-pub fn difference_in_pieces(from: &Snapshot, to: &Snapshot) -> Result<(Vec<u8>, Pieces), HistoryError> {
+pub fn difference_in_pieces(
+    from: &Snapshot,
+    to: &Snapshot,
+) -> Result<(Vec<u8>, Pieces), HistoryError> {
     if let Some((schema, changeset)) = logged(from, to) {
         return Ok((schema, Pieces::Whole(changeset)));
     }
-    let (schema, rows) = compare_pages(from, to, |tracker, pages| list_rows(tracker, [from, to], pages, None))?;
-    Ok((schema, Pieces::Listed(rows, Box::new([from.clone(), to.clone()]))))
+    let (schema, rows) = compare_pages(from, to, |tracker, pages| {
+        list_rows(tracker, [from, to], pages, None)
+    })?;
+    Ok((
+        schema,
+        Pieces::Listed(rows, Box::new([from.clone(), to.clone()])),
+    ))
 }
 
 /// Returns the row changes of [`difference_in_pieces`] as one changeset.
 pub fn whole_difference(from: &Snapshot, to: &Snapshot) -> Result<Vec<u8>, HistoryError> {
     match logged(from, to) {
         Some((_, changeset)) => Ok(changeset),
-        None => Ok(compare_pages(from, to, |tracker, pages| tracker.capture(from, to, pages))?.changeset),
+        None => Ok(
+            compare_pages(from, to, |tracker, pages| tracker.capture(from, to, pages))?.changeset,
+        ),
     }
 }
 
@@ -50,7 +60,12 @@ fn compare_pages<T>(
     let pages = from.differing_pages(to)?;
     let compared = |tracker| compare(tracker, &pages);
     let part = Span::between(from, to).map(|Span { rowids, tables, .. }| {
-        Tracker::of_part(from, &Vec::from_iter(rowids), tables.iter().map(String::as_str)).and_then(compared)
+        Tracker::of_part(
+            from,
+            &Vec::from_iter(rowids),
+            tables.iter().map(String::as_str),
+        )
+        .and_then(compared)
     });
     match part {
         Some(Ok(difference)) => Ok(difference),
@@ -71,8 +86,16 @@ fn logged(from: &Snapshot, to: &Snapshot) -> Option<(Vec<u8>, Vec<u8>)> {
     if from.branch() != branch || from.version() >= version || from.is_draft() || to.is_draft() {
         return None;
     }
-    let entry = to.store().entries(branch, Version(version.0 - 1)).ok()?.up_to(version).next()?.ok()?;
-    let is_all = entry.kind == EntryKind::Transaction && entry.version == version && entry.base <= from.version();
+    let entry = to
+        .store()
+        .entries(branch, Version(version.0 - 1))
+        .ok()?
+        .up_to(version)
+        .next()?
+        .ok()?;
+    let is_all = entry.kind == EntryKind::Transaction
+        && entry.version == version
+        && entry.base <= from.version();
     let changeset = match entry.references {
         Some(references) if is_all => resolve_references(from, to, &references).ok()?,
         None if is_all && !entry.derived => entry.changeset,
@@ -98,17 +121,30 @@ pub fn difference_rows(
     let changeset = |source| HistoryError::Changeset { version, source };
     let schema = Arc::new(part_of(to, of_tables.tables().map_err(changeset)?)?);
     let mut settings = settings(from, to, &schema, &of_schema)?;
-    let of_schema = match Reader::new(&of_schema).next().transpose().map_err(changeset)? {
+    let of_schema = match Reader::new(&of_schema)
+        .next()
+        .transpose()
+        .map_err(changeset)?
+    {
         Some(Item::Table(header)) => {
             let rowids = changed_rows(&of_schema);
-            schema_diff(&header, &schema_rows(from, &rowids)?, &schema_rows(to, &rowids)?)
+            schema_diff(
+                &header,
+                &schema_rows(from, &rowids)?,
+                &schema_rows(to, &rowids)?,
+            )
         }
         _ => Vec::new(),
     };
-    settings.retain(|row| only.as_ref().is_none_or(|only| only.eq_ignore_ascii_case(&row.table)));
+    settings.retain(|row| {
+        only.as_ref()
+            .is_none_or(|only| only.eq_ignore_ascii_case(&row.table))
+    });
     let of_schema = Pieces::Whole(of_schema).rows(version, schema.clone(), only.clone());
     let of_tables = of_tables.rows(version, schema, only);
-    Ok(of_schema.chain(settings.into_iter().map(Ok)).chain(of_tables))
+    Ok(of_schema
+        .chain(settings.into_iter().map(Ok))
+        .chain(of_tables))
 }
 
 /// Returns the changesets of `sqlite_schema` and of the rows, restricted to the tables that are
@@ -129,17 +165,30 @@ pub fn sound_difference(
         };
         compare(Trees::All).or_else(|_| compare(Trees::Tables))
     };
-    changesets().map_err(|source| HistoryError::Diff { version: to.version(), source })
+    changesets().map_err(|source| HistoryError::Diff {
+        version: to.version(),
+        source,
+    })
 }
 
 /// Returns the changes of header fields and counters. `schema` belongs to `to`, and `changes` is
 /// the changeset of `sqlite_schema`.
-fn settings(from: &Snapshot, to: &Snapshot, schema: &Schema, changes: &[u8]) -> Result<Vec<TableRow>, HistoryError> {
+fn settings(
+    from: &Snapshot,
+    to: &Snapshot,
+    schema: &Schema,
+    changes: &[u8],
+) -> Result<Vec<TableRow>, HistoryError> {
     let counters = schema.table(SEQUENCE_TABLE);
     let is_unchanged = match counters {
         Some(table) => !changed_rows(changes).contains(&table.schema_rowid),
-        None => !Reader::new(changes).any(|item| matches!(item, Ok(Item::Change(change)) if change.new.is_none())),
+        None => !Reader::new(changes)
+            .any(|item| matches!(item, Ok(Item::Change(change)) if change.new.is_none())),
     };
-    let before = if is_unchanged { Settings::of(from, counters)? } else { Settings::read(from)? };
+    let before = if is_unchanged {
+        Settings::of(from, counters)?
+    } else {
+        Settings::read(from)?
+    };
     Ok(before.differences(&Settings::of(to, counters)?))
 }

@@ -15,10 +15,16 @@ pub enum HistoryError {
     Store(#[from] StoreError),
     /// A changeset is malformed.
     #[error("version {version}: {source}")]
-    Changeset { version: Version, source: ChangesetError },
+    Changeset {
+        version: Version,
+        source: ChangesetError,
+    },
     /// A schema or a b-tree is unreadable.
     #[error("the schema at version {version} cannot be read: {source}")]
-    Schema { version: Version, source: FormatError },
+    Schema {
+        version: Version,
+        source: FormatError,
+    },
     /// Two snapshots could not be compared.
     #[error("the changes of version {version} cannot be derived: {source}")]
     Diff { version: Version, source: DiffError },
@@ -34,13 +40,23 @@ pub enum HistoryError {
     )]
     BadPoint { asked: String },
     /// Neither of two compared snapshots has this table.
-    #[error("neither version {from} nor version {to} has a table \"{name}\"; maniac_tables lists the tables")]
-    NoSuchTable { name: String, from: Version, to: Version },
+    #[error(
+        "neither version {from} nor version {to} has a table \"{name}\"; maniac_tables lists the tables"
+    )]
+    NoSuchTable {
+        name: String,
+        from: Version,
+        to: Version,
+    },
     /// A snapshot lacks the row that is asked for.
-    #[error("version {version} has no such row in a table \"{table}\"; `maniac log --table --key` finds a deleted row")]
+    #[error(
+        "version {version} has no such row in a table \"{table}\"; `maniac log --table --key` finds a deleted row"
+    )]
     NoSuchRow { table: String, version: Version },
     /// A key does not fit its table.
-    #[error("the key of table \"{table}\" is ({columns}): give a value for each column, as a JSON array or object")]
+    #[error(
+        "the key of table \"{table}\" is ({columns}): give a value for each column, as a JSON array or object"
+    )]
     BadKey { table: String, columns: String },
     /// The conditions of a search are invalid.
     #[error("{0}")]
@@ -58,7 +74,11 @@ pub enum HistoryError {
         "the events stop before a value of {table}.{column} that does not fit the type {declared}. To continue, set \
          on_mismatch (--on-mismatch) to 'text', which sends such values as strings, or to 'null'"
     )]
-    EventMismatch { table: String, column: String, declared: String },
+    EventMismatch {
+        table: String,
+        column: String,
+        declared: String,
+    },
     /// The numbers in a column of dates or times do not show their unit.
     #[error(
         "the events stop because {table}.{column} seems to have both seconds and milliseconds. Set time_unit \
@@ -67,12 +87,22 @@ pub enum HistoryError {
     EventTimeUnit { table: String, column: String },
     /// Change events cannot continue from a consumer's position.
     #[error("the events cannot continue after version {version}, because {reason}. {remedy}")]
-    PositionLost { version: Version, reason: &'static str, remedy: &'static str },
+    PositionLost {
+        version: Version,
+        reason: &'static str,
+        remedy: &'static str,
+    },
     /// Change events have stopped before a version that is not completely readable.
     #[error("the events stop before version {version} until a commit repairs {what}: {reason}")]
-    EventsDeferred { version: Version, what: String, reason: String },
+    EventsDeferred {
+        version: Version,
+        what: String,
+        reason: String,
+    },
     /// The branch that holds a migration's state has no valid record.
-    #[error("the branch {branch} does not hold the state of a migration: drop it with maniac_branch_drop")]
+    #[error(
+        "the branch {branch} does not hold the state of a migration: drop it with maniac_branch_drop"
+    )]
     MigrationRecord { branch: String },
     /// A migration's branch no longer descends from a retained version of its source.
     #[error("its branch was merged, or the version that it builds on is gone")]
@@ -90,7 +120,9 @@ impl HistoryError {
             HistoryError::BadEventOption(_)
             | HistoryError::EventMismatch { .. }
             | HistoryError::EventTimeUnit { .. } => Kind::Input,
-            HistoryError::BadKey { .. } | HistoryError::BadFilter(_) | HistoryError::HiddenRowid { .. } => Kind::Input,
+            HistoryError::BadKey { .. }
+            | HistoryError::BadFilter(_)
+            | HistoryError::HiddenRowid { .. } => Kind::Input,
             HistoryError::NoSuchRow { .. } | HistoryError::PositionLost { .. } => Kind::NotFound,
             HistoryError::Schema { source, .. } => source.kind(),
             HistoryError::Diff { source, .. } => source.kind(),

@@ -38,7 +38,11 @@ impl Gap {
         let names = [&now.name].into_iter().chain(was);
         let name = names.into_iter().find(|name| !name.is_empty()).cloned();
         let table = name.unwrap_or_else(|| format!("row {} of sqlite_schema", now.rowid));
-        Unreadable { was: was.clone().filter(|was| *was != table), table: Some(table), reason: now.reason.clone() }
+        Unreadable {
+            was: was.clone().filter(|was| *was != table),
+            table: Some(table),
+            reason: now.reason.clone(),
+        }
     }
 }
 
@@ -74,12 +78,21 @@ impl GapReader<'_> {
                 (entry.schema, entry.changeset) = changes;
             }
             Err(reason) => {
-                tracing::warn!(version = entry.version.0, "database is unreadable; its changes are deferred");
+                tracing::warn!(
+                    version = entry.version.0,
+                    "database is unreadable; its changes are deferred"
+                );
                 self.gaps.all_unreadable_since.get_or_insert(entry.base);
-                entry.unreadable.push(Unreadable { table: None, was: None, reason });
+                entry.unreadable.push(Unreadable {
+                    table: None,
+                    was: None,
+                    reason,
+                });
             }
         }
-        entry.unreadable.extend(self.gaps.tables.values().map(Gap::report));
+        entry
+            .unreadable
+            .extend(self.gaps.tables.values().map(Gap::report));
         Ok(())
     }
 
@@ -94,7 +107,10 @@ impl GapReader<'_> {
         match Readable::read(&snapshot, Selection::Changeset, trees, left_out) {
             Ok(readable) => Ok(Ok(Side { snapshot, readable })),
             Err(error) if error.is_invalid_content() => Ok(Err(error.reason())),
-            Err(source) => Err(HistoryError::Diff { version: at, source }),
+            Err(source) => Err(HistoryError::Diff {
+                version: at,
+                source,
+            }),
         }
     }
 
@@ -118,7 +134,12 @@ impl GapReader<'_> {
                 self.open(table.clone(), since)?;
             }
         }
-        let left_out: Vec<UnreadableTable> = self.gaps.tables.values().map(|gap| gap.now.clone()).collect();
+        let left_out: Vec<UnreadableTable> = self
+            .gaps
+            .tables
+            .values()
+            .map(|gap| gap.now.clone())
+            .collect();
         Ok(self.side(base, Trees::All, &left_out)?.ok())
     }
 
@@ -135,13 +156,21 @@ impl GapReader<'_> {
 
     /// Returns the newest version up to `version` at which `table` is readable or absent. Without a
     /// table, any partly readable version qualifies. The empty version 0 always does.
-    fn last_readable(&self, version: Version, table: Option<(i64, &str)>) -> Result<Version, HistoryError> {
+    fn last_readable(
+        &self,
+        version: Version,
+        table: Option<(i64, &str)>,
+    ) -> Result<Version, HistoryError> {
         let mut version = version;
         while version > Version(0) {
             if let Ok(side) = self.side(version, Trees::All, &[])? {
                 version = side.snapshot.version();
-                let Some((rowid, name)) = table else { return Ok(version) };
-                let is_it = |other: &&UnreadableTable| other.rowid == rowid || other.name.eq_ignore_ascii_case(name);
+                let Some((rowid, name)) = table else {
+                    return Ok(version);
+                };
+                let is_it = |other: &&UnreadableTable| {
+                    other.rowid == rowid || other.name.eq_ignore_ascii_case(name)
+                };
                 let sound = !side.readable.unreadable().iter().any(|other| is_it(&other));
                 if sound && self.fault(&side, find_table(&side, rowid, name))?.is_none() {
                     return Ok(version);
@@ -152,37 +181,57 @@ impl GapReader<'_> {
         Ok(version)
     }
 
-    fn fault(&self, side: &Side, table: Option<&Arc<Table>>) -> Result<Option<UnreadableTable>, HistoryError> {
+    fn fault(
+        &self,
+        side: &Side,
+        table: Option<&Arc<Table>>,
+    ) -> Result<Option<UnreadableTable>, HistoryError> {
         let Some(table) = table else { return Ok(None) };
         let version = side.snapshot.version();
-        side.readable.check_table(&side.snapshot, table).map_err(|source| HistoryError::Diff { version, source })
+        side.readable
+            .check_table(&side.snapshot, table)
+            .map_err(|source| HistoryError::Diff { version, source })
     }
 
     /// Scans all tables of a snapshot, and opens a gap for each that has unreadable leaves.
     fn scan_leaves(&mut self, side: &Side, since: Option<Version>) -> Result<(), HistoryError> {
         for table in &side.readable.schema().tables {
-            let Some(fault) = self.fault(side, Some(table))? else { continue };
+            let Some(fault) = self.fault(side, Some(table))? else {
+                continue;
+            };
             if self.gaps.tables.contains_key(&fault.rowid) {
                 continue;
             }
             let since = match since {
                 Some(since) => since,
-                None => self.last_readable(side.snapshot.version(), Some((fault.rowid, &fault.name)))?,
+                None => {
+                    self.last_readable(side.snapshot.version(), Some((fault.rowid, &fault.name)))?
+                }
             };
             self.open(fault, since)?;
         }
         Ok(())
     }
 
-    fn changes(&mut self, entry: &mut Entry, before: Option<&Side>, after: Side) -> Result<Changesets, HistoryError> {
+    fn changes(
+        &mut self,
+        entry: &mut Entry,
+        before: Option<&Side>,
+        after: Side,
+    ) -> Result<Changesets, HistoryError> {
         let base = entry.base;
         for table in after.readable.unreadable() {
             match self.gaps.tables.get_mut(&table.rowid) {
                 Some(gap) => gap.now = table.clone(),
-                None => self.open(table.clone(), self.gaps.all_unreadable_since.unwrap_or(base))?,
+                None => self.open(
+                    table.clone(),
+                    self.gaps.all_unreadable_since.unwrap_or(base),
+                )?,
             }
         }
-        let Some(before) = before else { return self.recover_database(entry, after) };
+        let Some(before) = before else {
+            return self.recover_database(entry, after);
+        };
         let mut recovered = self.recovered(&after)?;
         let mut changes = self.captured(entry, before, &after, &recovered, Trees::All)?;
         if changes.is_none() {
@@ -196,10 +245,17 @@ impl GapReader<'_> {
             changes = self.captured(entry, before, &after, &recovered, Trees::Tables)?;
         }
         let Some((schema, mut changeset)) = changes else {
-            tracing::warn!(version = entry.version.0, "pages are inconsistent; their changes are deferred");
+            tracing::warn!(
+                version = entry.version.0,
+                "pages are inconsistent; their changes are deferred"
+            );
             self.gaps.all_unreadable_since = Some(base);
             let reason = "its pages contradict each other".to_owned();
-            entry.unreadable.push(Unreadable { table: None, was: None, reason });
+            entry.unreadable.push(Unreadable {
+                table: None,
+                was: None,
+                reason,
+            });
             return Ok(Changesets::default());
         };
         for (table, gap) in recovered {
@@ -215,18 +271,32 @@ impl GapReader<'_> {
         let mut recovered = Vec::new();
         let rowids: Vec<i64> = self.gaps.tables.keys().copied().collect();
         for rowid in rowids {
-            if after.readable.unreadable().iter().any(|table| table.rowid == rowid) {
+            if after
+                .readable
+                .unreadable()
+                .iter()
+                .any(|table| table.rowid == rowid)
+            {
                 continue;
             }
-            let Some(gap) = self.gaps.tables.get(&rowid) else { continue };
+            let Some(gap) = self.gaps.tables.get(&rowid) else {
+                continue;
+            };
             let name = gap.was.as_ref().unwrap_or(&gap.now.name);
             let table = find_table(after, rowid, name).cloned();
             if let Some(fault) = self.fault(after, table.as_ref())? {
-                self.gaps.tables.entry(rowid).and_modify(|gap| gap.now = fault);
+                self.gaps
+                    .tables
+                    .entry(rowid)
+                    .and_modify(|gap| gap.now = fault);
                 continue;
             }
-            let Some(gap) = self.gaps.tables.remove(&rowid) else { continue };
-            let Some(table) = table.filter(|table| table.is_tracked()) else { continue };
+            let Some(gap) = self.gaps.tables.remove(&rowid) else {
+                continue;
+            };
+            let Some(table) = table.filter(|table| table.is_tracked()) else {
+                continue;
+            };
             let was = gap.was.unwrap_or(gap.now.name);
             let since = self.last_readable(gap.since, Some((rowid, &was)))?;
             recovered.push((table, since));
@@ -244,32 +314,62 @@ impl GapReader<'_> {
         recovered: &[(Arc<Table>, Version)],
         trees: Trees,
     ) -> Result<Option<Changesets>, HistoryError> {
-        let mut left_out: Vec<UnreadableTable> = self.gaps.tables.values().map(|gap| gap.now.clone()).collect();
+        let mut left_out: Vec<UnreadableTable> = self
+            .gaps
+            .tables
+            .values()
+            .map(|gap| gap.now.clone())
+            .collect();
         left_out.extend(recovered.iter().map(|(table, _)| UnreadableTable {
             rowid: table.schema_rowid,
             name: table.name.clone(),
             reason: String::new(),
         }));
         let side = |at| self.side(at, trees, &left_out);
-        let (Ok(old), Ok(new)) = (side(before.snapshot.version())?, side(entry.version)?) else { return Ok(None) };
-        let newer = (&after.snapshot as &dyn maniac_base::PageSource, &new.readable);
-        match old.readable.changes_to(&before.snapshot, newer, &entry.pages) {
+        let (Ok(old), Ok(new)) = (side(before.snapshot.version())?, side(entry.version)?) else {
+            return Ok(None);
+        };
+        let newer = (
+            &after.snapshot as &dyn maniac_base::PageSource,
+            &new.readable,
+        );
+        match old
+            .readable
+            .changes_to(&before.snapshot, newer, &entry.pages)
+        {
             Ok(changes) => Ok(Some(changes)),
             Err(error) if error.is_invalid_content() => Ok(None),
-            Err(source) => Err(HistoryError::Diff { version: entry.version, source }),
+            Err(source) => Err(HistoryError::Diff {
+                version: entry.version,
+                source,
+            }),
         }
     }
 
-    fn rows_since(&self, after: &Side, table: &Table, since: Version) -> Result<Vec<u8>, HistoryError> {
+    fn rows_since(
+        &self,
+        after: &Side,
+        table: &Table,
+        since: Version,
+    ) -> Result<Vec<u8>, HistoryError> {
         let version = after.snapshot.version();
-        let Ok(older) = self.side(since, Trees::All, &[])? else { return Ok(Vec::new()) };
-        let changes = after.readable.rows_since(&after.snapshot, (&older.snapshot, &older.readable), table);
+        let Ok(older) = self.side(since, Trees::All, &[])? else {
+            return Ok(Vec::new());
+        };
+        let changes =
+            after
+                .readable
+                .rows_since(&after.snapshot, (&older.snapshot, &older.readable), table);
         changes.map_err(|source| HistoryError::Diff { version, source })
     }
 
     /// Handles the first readable version after the whole database was unreadable, by comparing
     /// each table with its last readable state.
-    fn recover_database(&mut self, entry: &mut Entry, after: Side) -> Result<Changesets, HistoryError> {
+    fn recover_database(
+        &mut self,
+        entry: &mut Entry,
+        after: Side,
+    ) -> Result<Changesets, HistoryError> {
         let since = self.gaps.all_unreadable_since.take().unwrap_or(entry.base);
         (entry.since, entry.reaches) = (since, since);
         let recovered = self.recovered(&after)?;
@@ -280,7 +380,10 @@ impl GapReader<'_> {
             if self.gaps.tables.contains_key(&rowid) {
                 continue;
             }
-            let known = recovered.iter().find(|(other, _)| other.schema_rowid == rowid).map(|(_, since)| *since);
+            let known = recovered
+                .iter()
+                .find(|(other, _)| other.schema_rowid == rowid)
+                .map(|(_, since)| *since);
             let since = match known {
                 Some(since) => since,
                 None => self.last_readable(since, Some((rowid, name)))?,
@@ -290,7 +393,10 @@ impl GapReader<'_> {
         }
         let older = self.stream.snapshot(since)?;
         let schema = Readable::schema_between(&older, &after.snapshot);
-        let schema = schema.map_err(|source: DiffError| HistoryError::Diff { version: entry.version, source })?;
+        let schema = schema.map_err(|source: DiffError| HistoryError::Diff {
+            version: entry.version,
+            source,
+        })?;
         Ok((schema, changeset))
     }
 }
@@ -299,13 +405,20 @@ impl GapReader<'_> {
 fn find_table<'s>(side: &'s Side, rowid: i64, name: &str) -> Option<&'s Arc<Table>> {
     let tables = &side.readable.schema().tables;
     let by_rowid = tables.iter().find(|table| table.schema_rowid == rowid);
-    by_rowid.or_else(|| tables.iter().find(|table| table.name.eq_ignore_ascii_case(name)))
+    by_rowid.or_else(|| {
+        tables
+            .iter()
+            .find(|table| table.name.eq_ignore_ascii_case(name))
+    })
 }
 
 /// Returns a JSON object with the reason why a table is unreadable, and its former name if any.
 pub fn unreadable_reason(unreadable: &Unreadable) -> String {
     let mut object = JsonObject::default();
     object.add("reason", &Value::text(&unreadable.reason));
-    unreadable.was.iter().for_each(|was| object.add("was", &Value::text(was)));
+    unreadable
+        .was
+        .iter()
+        .for_each(|was| object.add("was", &Value::text(was)));
     object.finish()
 }

@@ -14,14 +14,18 @@ pub fn sql_literal(value: &Value<'_>) -> String {
         Value::Null => "NULL".to_owned(),
         Value::Integer(number) => number.to_string(),
         Value::Real(number) => real(*number),
-        Value::Text(bytes) => str::from_utf8(bytes).map_or_else(|_| format!("CAST({} AS TEXT)", blob(bytes)), text),
+        Value::Text(bytes) => {
+            str::from_utf8(bytes).map_or_else(|_| format!("CAST({} AS TEXT)", blob(bytes)), text)
+        }
         Value::Blob(bytes) => blob(bytes),
     }
 }
 
 fn blob(bytes: &[u8]) -> String {
     let mut out = "x'".to_owned();
-    bytes.iter().for_each(|byte| write!(out, "{byte:02X}").expect("writing to a string does not fail"));
+    bytes
+        .iter()
+        .for_each(|byte| write!(out, "{byte:02X}").expect("writing to a string does not fail"));
     out + "'"
 }
 
@@ -32,16 +36,27 @@ fn real(number: f64) -> String {
     let places = shortest.split_once('.').map(|(_, places)| places);
     if !number.is_finite() {
         return if number > 0.0 { "9e999" } else { "-9e999" }.to_owned();
-    } else if size < 1e11 && places.is_some_and(|places| places.len() <= 4 && !places.contains('e')) {
+    } else if size < 1e11 && places.is_some_and(|places| places.len() <= 4 && !places.contains('e'))
+    {
         return shortest;
     } else if (1e-9..1e18).contains(&size) {
         return format!("{number:.17e}");
     }
-    let (biased, fraction) = ((size.to_bits() >> 52) as i32, size.to_bits() & ((1 << 52) - 1));
+    let (biased, fraction) = (
+        (size.to_bits() >> 52) as i32,
+        size.to_bits() & ((1 << 52) - 1),
+    );
     let (mantissa, exponent) = (fraction | u64::from(biased > 0) << 52, biased.max(1) - 1075);
-    let (operator, bits) = (if exponent < 0 { '/' } else { '*' }, exponent.unsigned_abs() as usize);
+    let (operator, bits) = (
+        if exponent < 0 { '/' } else { '*' },
+        exponent.unsigned_abs() as usize,
+    );
     let steps = format!(" {operator} (1 << 62)").repeat(bits / 62);
-    format!("({:?} * {mantissa}{steps} {operator} (1 << {}))", number.signum(), bits % 62)
+    format!(
+        "({:?} * {mantissa}{steps} {operator} (1 << {}))",
+        number.signum(),
+        bits % 62
+    )
 }
 
 /// Control characters become calls of `char`, because shells and terminals would interpret them.
@@ -51,10 +66,17 @@ fn text(text: &str) -> String {
     let mut operands = Vec::new();
     for part in text.split(is_special) {
         operands.push(quote_literal(part));
-        operands.extend(specials.next().map(|letter| format!("char({})", u32::from(letter))));
+        operands.extend(
+            specials
+                .next()
+                .map(|letter| format!("char({})", u32::from(letter))),
+        );
     }
     while operands.len() > 1 {
-        operands = operands.chunks(MAX_OPERANDS).map(|group| format!("({})", group.join(" || "))).collect();
+        operands = operands
+            .chunks(MAX_OPERANDS)
+            .map(|group| format!("({})", group.join(" || ")))
+            .collect();
     }
     operands.concat()
 }

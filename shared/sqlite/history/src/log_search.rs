@@ -18,7 +18,11 @@ use crate::schemas::{schema_failed, sound_schema_of};
 use crate::{HistoryError, Stream};
 
 /// The operations on rows, with their names in `maniac_log`.
-pub const ROW_OPERATIONS: [(&str, Op); 3] = [("insert", Op::Insert), ("update", Op::Update), ("delete", Op::Delete)];
+pub const ROW_OPERATIONS: [(&str, Op); 3] = [
+    ("insert", Op::Insert),
+    ("update", Op::Update),
+    ("delete", Op::Delete),
+];
 
 /// An entry with what it has changed.
 pub struct Summary {
@@ -49,15 +53,27 @@ impl LogSearch {
     ) -> Result<LogSearch, HistoryError> {
         let names = operations.into_iter().flat_map(|list| list.split(','));
         let operations: Vec<_> = names.map(|name| name.trim().to_ascii_lowercase()).collect();
-        match operations.iter().all(|name| name == "schema" || ROW_OPERATIONS.iter().any(|(known, _)| name == known)) {
-            true => Ok(LogSearch { store: store.clone(), branch, table, operations }),
-            false => Err(HistoryError::BadFilter("an operation must be insert, update, delete or schema")),
+        match operations
+            .iter()
+            .all(|name| name == "schema" || ROW_OPERATIONS.iter().any(|(known, _)| name == known))
+        {
+            true => Ok(LogSearch {
+                store: store.clone(),
+                branch,
+                table,
+                operations,
+            }),
+            false => Err(HistoryError::BadFilter(
+                "an operation must be insert, update, delete or schema",
+            )),
         }
     }
 
     /// Returns the matching entries after `after`, up to and including `up_to`.
     pub fn by_table(self, after: Version, up_to: Version) -> Result<Summaries, HistoryError> {
-        let mut entries = Stream::new(&self.store, self.branch).entries(after)?.up_to(up_to);
+        let mut entries = Stream::new(&self.store, self.branch)
+            .entries(after)?
+            .up_to(up_to);
         let examine = move |counted| {
             let mut summary = self.summary(counted)?;
             if summary.counts.is_estimate && !self.admits(&summary) {
@@ -66,34 +82,64 @@ impl LogSearch {
             Ok(self.admits(&summary).then_some(summary))
         };
         let counted = std::iter::from_fn(move || entries.next_counted());
-        Ok(Box::new(counted.filter_map(move |counted| counted.and_then(&examine).transpose())))
+        Ok(Box::new(counted.filter_map(move |counted| {
+            counted.and_then(&examine).transpose()
+        })))
     }
 
     /// Like `by_table`, for the changes of one row. Other entries are not counted.
-    pub fn by_key(self, key: String, after: Version, up_to: Version) -> Result<Summaries, HistoryError> {
-        let table = self.table.clone().ok_or(HistoryError::BadFilter("a key needs a table"))?;
+    pub fn by_key(
+        self,
+        key: String,
+        after: Version,
+        up_to: Version,
+    ) -> Result<Summaries, HistoryError> {
+        let table = self
+            .table
+            .clone()
+            .ok_or(HistoryError::BadFilter("a key needs a table"))?;
         let mut probe = RowProbe::new(&self.store.newest_snapshot(self.branch)?.1, table, key)?;
-        let stored = self.store.entries(self.branch, after)?.up_to(up_to).transactions();
+        let stored = self
+            .store
+            .entries(self.branch, after)?
+            .up_to(up_to)
+            .transactions();
         let mut examine = move |entry: Entry| {
             if !probe.may_change(&entry) {
                 return Ok(None);
             }
             let [before, after] = self.snapshots(&entry)?;
             match probe.compare(&before, &after).map(|step| step?.change()) {
-                Ok(change) if change.as_ref().is_none_or(|row| !self.has_operation(row.op.name())) => return Ok(None),
+                Ok(change)
+                    if change
+                        .as_ref()
+                        .is_none_or(|row| !self.has_operation(row.op.name())) =>
+                {
+                    return Ok(None);
+                }
                 Err(error) if error.kind() != Kind::Corrupt => return Err(error),
                 _ => {}
             }
-            let mut entries = Stream::new(&self.store, self.branch).entries(Version(entry.version.0 - 1))?;
-            entries.next_counted().map(|counted| self.summary(counted?)).transpose()
+            let mut entries =
+                Stream::new(&self.store, self.branch).entries(Version(entry.version.0 - 1))?;
+            entries
+                .next_counted()
+                .map(|counted| self.summary(counted?))
+                .transpose()
         };
-        Ok(Box::new(
-            stored.filter_map(move |entry| entry.map_err(HistoryError::from).and_then(&mut examine).transpose()),
-        ))
+        Ok(Box::new(stored.filter_map(move |entry| {
+            entry
+                .map_err(HistoryError::from)
+                .and_then(&mut examine)
+                .transpose()
+        })))
     }
 
     fn snapshots(&self, entry: &Entry) -> Result<[Snapshot; 2], HistoryError> {
-        Ok([self.store.snapshot(self.branch, entry.base)?, self.store.snapshot(self.branch, entry.version)?])
+        Ok([
+            self.store.snapshot(self.branch, entry.base)?,
+            self.store.snapshot(self.branch, entry.version)?,
+        ])
     }
 
     fn summary(&self, (entry, counts): (Entry, Counts)) -> Result<Summary, HistoryError> {
@@ -104,44 +150,82 @@ impl LogSearch {
                 objects => objects.map_err(schema_failed(entry.version))?,
             },
         };
-        Ok(Summary { entry, counts, objects })
+        Ok(Summary {
+            entry,
+            counts,
+            objects,
+        })
     }
 
     fn has_table(&self, name: &str) -> bool {
-        self.table.as_ref().is_none_or(|table| table.eq_ignore_ascii_case(name))
+        self.table
+            .as_ref()
+            .is_none_or(|table| table.eq_ignore_ascii_case(name))
     }
 
     fn has_operation(&self, name: &str) -> bool {
-        self.operations.is_empty() || self.operations.iter().any(|known| known.eq_ignore_ascii_case(name))
+        self.operations.is_empty()
+            || self
+                .operations
+                .iter()
+                .any(|known| known.eq_ignore_ascii_case(name))
     }
 
     /// An unreadable table may have had any change.
-    fn admits(&self, Summary { entry, counts, objects }: &Summary) -> bool {
-        let mut tables = counts.tables.iter().filter(|(table, _)| self.has_table(table));
+    fn admits(
+        &self,
+        Summary {
+            entry,
+            counts,
+            objects,
+        }: &Summary,
+    ) -> bool {
+        let mut tables = counts
+            .tables
+            .iter()
+            .filter(|(table, _)| self.has_table(table));
         self.table.is_none() && self.operations.is_empty()
-            || tables
-                .any(|(_, rows)| ROW_OPERATIONS.iter().any(|(name, op)| self.has_operation(name) && rows.of(*op) > 0))
-            || self.has_operation("schema") && objects.iter().any(|object| self.has_table(&object.table))
-            || entry.unreadable.iter().any(|gap| gap.table.as_ref().is_none_or(|table| self.has_table(table)))
+            || tables.any(|(_, rows)| {
+                ROW_OPERATIONS
+                    .iter()
+                    .any(|(name, op)| self.has_operation(name) && rows.of(*op) > 0)
+            })
+            || self.has_operation("schema")
+                && objects.iter().any(|object| self.has_table(&object.table))
+            || entry
+                .unreadable
+                .iter()
+                .any(|gap| gap.table.as_ref().is_none_or(|table| self.has_table(table)))
     }
 
     /// Replaces the estimates of the tables in which the samples may have missed a wanted change.
-    fn count_exactly(&self, Summary { entry, counts, .. }: &mut Summary) -> Result<(), HistoryError> {
+    fn count_exactly(
+        &self,
+        Summary { entry, counts, .. }: &mut Summary,
+    ) -> Result<(), HistoryError> {
         let [before, after] = &self.snapshots(entry)?;
         // A new table has only inserts, which any sample finds.
         let pairs = match_tables(&*sound_schema_of(before)?, &*sound_schema_of(after)?);
-        let mut tables: Vec<_> =
-            pairs.into_iter().filter_map(|pair| Some(pair.old.and(pair.new)?.name.clone())).collect();
+        let mut tables: Vec<_> = pairs
+            .into_iter()
+            .filter_map(|pair| Some(pair.old.and(pair.new)?.name.clone()))
+            .collect();
         tables.retain(|table| self.has_table(table));
         if tables.is_empty() || self.operations == ["schema"] {
             return Ok(());
         }
         let is_wanted: TableFilter<'_> = &mut |table, _| tables.contains(&table.name);
-        let failed = |source: DiffError| HistoryError::Diff { version: entry.version, source };
+        let failed = |source: DiffError| HistoryError::Diff {
+            version: entry.version,
+            source,
+        };
         let tracker = Tracker::new(before).map_err(failed)?;
-        let (_, rows) = list_rows(tracker, [before, after], &entry.pages, Some(is_wanted)).map_err(failed)?;
+        let (_, rows) =
+            list_rows(tracker, [before, after], &entry.pages, Some(is_wanted)).map_err(failed)?;
         counts.tables.retain(|(table, _)| !tables.contains(table));
-        counts.tables.extend(rows.counts().map(|(table, rows)| (table.to_owned(), rows)));
+        counts
+            .tables
+            .extend(rows.counts().map(|(table, rows)| (table.to_owned(), rows)));
         Ok(())
     }
 }

@@ -36,19 +36,28 @@ impl Role {
     /// Returns the name of the migration, if the branch has this role in one.
     pub fn migration_of(self, branch: &str) -> Option<&str> {
         let scoped = branch.strip_prefix(RESERVED_PREFIX)?;
-        scoped.trim_start_matches(|c: char| c.is_ascii_digit() || c == '/').strip_prefix(self.prefix())
+        scoped
+            .trim_start_matches(|c: char| c.is_ascii_digit() || c == '/')
+            .strip_prefix(self.prefix())
     }
 
     /// Returns the name of a migration's branch with this role. It includes the id of the
     /// migrated branch, unless that is `main`.
     fn branch(self, source: BranchId, name: &str) -> String {
-        let scope = if source == BranchId::MAIN { String::new() } else { format!("{}/", source.0) };
+        let scope = if source == BranchId::MAIN {
+            String::new()
+        } else {
+            format!("{}/", source.0)
+        };
         format!("{RESERVED_PREFIX}{scope}{}{name}", self.prefix())
     }
 }
 
 /// The states of a migration, in the order in which it passes through them.
-#[allow(missing_docs, reason = "docs/guides/migrations.md describes the states")]
+#[allow(
+    missing_docs,
+    reason = "docs/guides/migrations.md describes the states"
+)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum State {
     Created,
@@ -104,26 +113,42 @@ pub struct Record {
 impl Record {
     /// Returns the migrations of all branches. Fails with `MigrationRecord` if a record is invalid.
     pub fn all(store: &Arc<Store>) -> Result<Vec<Record>, HistoryError> {
-        store.refs().all_branches()?.iter().filter_map(|branch| Record::of_branch(store, branch).transpose()).collect()
+        store
+            .refs()
+            .all_branches()?
+            .iter()
+            .filter_map(|branch| Record::of_branch(store, branch).transpose())
+            .collect()
     }
 
     /// Returns `None` if `source` has no such migration, or its creation was interrupted. Fails
     /// with `MigrationRecord` if the record is invalid.
-    pub fn read(store: &Arc<Store>, source: BranchId, name: &str) -> Result<Option<Record>, HistoryError> {
+    pub fn read(
+        store: &Arc<Store>,
+        source: BranchId,
+        name: &str,
+    ) -> Result<Option<Record>, HistoryError> {
         let branch = find_branch(store, &Role::State.branch(source, name))?;
         branch.map_or(Ok(None), |branch| Record::of_branch(store, &branch))
     }
 
     fn of_branch(store: &Arc<Store>, branch: &Branch) -> Result<Option<Record>, HistoryError> {
-        let Some(name) = Role::State.migration_of(&branch.name).filter(|_| branch.commits > 0) else {
+        let Some(name) = Role::State
+            .migration_of(&branch.name)
+            .filter(|_| branch.commits > 0)
+        else {
             return Ok(None);
         };
         let snapshot = store.newest_snapshot(branch.id)?.1;
         let mut found = None;
         if let Some(table) = sound_schema_of(&snapshot)?.table("maniac_migration") {
-            each_row(&snapshot, table, &mut |_, values| found = Record::of_row(store, name, &values))?;
+            each_row(&snapshot, table, &mut |_, values| {
+                found = Record::of_row(store, name, &values)
+            })?;
         }
-        let mut record = found.ok_or_else(|| HistoryError::MigrationRecord { branch: branch.name.clone() })?;
+        let mut record = found.ok_or_else(|| HistoryError::MigrationRecord {
+            branch: branch.name.clone(),
+        })?;
         // The process may have ended between the switch and its record.
         if record.state == State::Cutover && record.cutover_version()?.is_some() {
             record.state = State::Completed;
@@ -132,7 +157,19 @@ impl Record {
     }
 
     fn of_row(store: &Arc<Store>, name: &str, values: &[Value<'_>]) -> Option<Record> {
-        let [_, source, script, state, percent, error, foreign_keys, started_ms, warnings, ..] = values else {
+        let [
+            _,
+            source,
+            script,
+            state,
+            percent,
+            error,
+            foreign_keys,
+            started_ms,
+            warnings,
+            ..,
+        ] = values
+        else {
             return None;
         };
         let text = |value: &Value<'_>| value.as_str().map(str::to_owned);
@@ -142,7 +179,10 @@ impl Record {
             name: name.to_owned(),
             source: BranchId(source.as_integer()?.try_into().ok()?),
             script: text(script)?,
-            state: State::NAMES.into_iter().find(|(_, name)| *name == state).map_or(State::Failed, |(state, _)| state),
+            state: State::NAMES
+                .into_iter()
+                .find(|(_, name)| *name == state)
+                .map_or(State::Failed, |(state, _)| state),
             percent: percent.as_integer()?.try_into().ok()?,
             error: text(error),
             foreign_keys: foreign_keys.as_integer() == Some(1),
@@ -158,8 +198,13 @@ impl Record {
 
     /// Returns the content before and after the cutover, if the migration is completed.
     pub fn around_cutover(&self) -> Result<Option<[Snapshot; 2]>, HistoryError> {
-        let Some(after) = self.migrated()?.filter(|_| self.state == State::Completed) else { return Ok(None) };
-        let before = self.store.refs().resolve(self.source, VersionRef::Tag(self.branch(Role::Work)))?;
+        let Some(after) = self.migrated()?.filter(|_| self.state == State::Completed) else {
+            return Ok(None);
+        };
+        let before = self
+            .store
+            .refs()
+            .resolve(self.source, VersionRef::Tag(self.branch(Role::Work)))?;
         Ok(Some([self.store.snapshot(self.source, before)?, after]))
     }
 
@@ -171,7 +216,10 @@ impl Record {
     /// Returns the head of a branch that exists and has commits of its own.
     pub fn head_of(&self, branch: &str) -> Result<Option<Snapshot>, HistoryError> {
         let branch = find_branch(&self.store, branch)?.filter(|branch| branch.commits > 0);
-        Ok(branch.map(|branch| self.store.newest_snapshot(branch.id)).transpose()?.map(|(_, head)| head))
+        Ok(branch
+            .map(|branch| self.store.newest_snapshot(branch.id))
+            .transpose()?
+            .map(|(_, head)| head))
     }
 
     /// Returns the head of the branch that is migrated.
@@ -181,7 +229,9 @@ impl Record {
 
     /// Returns the version at which the source has taken the work branch's content, if it has.
     pub fn cutover_version(&self) -> Result<Option<Version>, HistoryError> {
-        let Some(migrated) = self.migrated()? else { return Ok(None) };
+        let Some(migrated) = self.migrated()? else {
+            return Ok(None);
+        };
         Ok(self.source_head()?.merge_of(&migrated))
     }
 

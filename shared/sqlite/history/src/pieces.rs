@@ -29,9 +29,17 @@ impl Pieces {
 
     /// Returns the names of the changed tables. Fails if the changeset is malformed.
     pub fn tables(&self) -> Result<Vec<&str>, ChangesetError> {
-        let name = |item| if let Item::Table(header) = item { Some(Target::of(&header).table) } else { None };
+        let name = |item| {
+            if let Item::Table(header) = item {
+                Some(Target::of(&header).table)
+            } else {
+                None
+            }
+        };
         match self {
-            Pieces::Whole(changeset) => Reader::new(changeset).filter_map(|item| item.map(name).transpose()).collect(),
+            Pieces::Whole(changeset) => Reader::new(changeset)
+                .filter_map(|item| item.map(name).transpose())
+                .collect(),
             Pieces::Listed(rows, _) => Ok(rows.counts().map(|(table, _)| table).collect()),
         }
     }
@@ -44,9 +52,21 @@ impl Pieces {
     }
 
     /// Decodes the rows of all tables or `only` of one. `schema` belongs to `version`.
-    pub fn rows(mut self, version: Version, schema: Arc<Schema>, only: Option<String>) -> PieceRows {
-        self.narrow(|name| only.as_ref().is_none_or(|only| only.eq_ignore_ascii_case(name)));
-        PieceRows { pieces: self, rows: TableRows::new(Vec::new(), schema, only), version }
+    pub fn rows(
+        mut self,
+        version: Version,
+        schema: Arc<Schema>,
+        only: Option<String>,
+    ) -> PieceRows {
+        self.narrow(|name| {
+            only.as_ref()
+                .is_none_or(|only| only.eq_ignore_ascii_case(name))
+        });
+        PieceRows {
+            pieces: self,
+            rows: TableRows::new(Vec::new(), schema, only),
+            version,
+        }
     }
 }
 
@@ -55,16 +75,23 @@ impl Iterator for Pieces {
 
     fn next(&mut self) -> Option<Self::Item> {
         let (rows, [old, new]) = match self {
-            Pieces::Whole(changeset) => return (!changeset.is_empty()).then(|| Ok(std::mem::take(changeset))),
+            Pieces::Whole(changeset) => {
+                return (!changeset.is_empty()).then(|| Ok(std::mem::take(changeset)));
+            }
             Pieces::Listed(rows, snapshots) => (rows, &**snapshots),
         };
-        let piece = rows.next_piece(&ScannedSnapshot::new(old), &ScannedSnapshot::new(new)).transpose()?;
+        let piece = rows
+            .next_piece(&ScannedSnapshot::new(old), &ScannedSnapshot::new(new))
+            .transpose()?;
         match &piece {
             Ok(piece) if piece.len() < RowList::PIECE_BYTES => {}
             Ok(_) => [old, new].into_iter().for_each(Snapshot::release),
             Err(_) => *rows = RowList::default(),
         }
-        Some(piece.map_err(|source| HistoryError::Diff { version: new.version(), source }))
+        Some(piece.map_err(|source| HistoryError::Diff {
+            version: new.version(),
+            source,
+        }))
     }
 }
 
@@ -81,7 +108,10 @@ impl Iterator for PieceRows {
     fn next(&mut self) -> Option<Self::Item> {
         loop {
             if let Some(row) = self.rows.next() {
-                return Some(row.map_err(|source| HistoryError::Changeset { version: self.version, source }));
+                return Some(row.map_err(|source| HistoryError::Changeset {
+                    version: self.version,
+                    source,
+                }));
             }
             match self.pieces.next()? {
                 Ok(piece) => self.rows.restart(piece),

@@ -31,7 +31,10 @@ impl Stream {
     /// `Store` if the branch does not exist or its log cannot be read.
     pub fn follow(&self, after: Version) -> Result<StreamReader, HistoryError> {
         let reader = self.entries(after)?;
-        Ok(StreamReader { stored: reader.stored.transactions(), ..reader })
+        Ok(StreamReader {
+            stored: reader.stored.transactions(),
+            ..reader
+        })
     }
 
     /// Like [`Stream::follow`], but tolerates pruned history. If `after` itself is still readable,
@@ -41,13 +44,28 @@ impl Stream {
     /// # Errors
     /// See [`Stream::follow`].
     pub fn catch_up(&self, after: Version) -> Result<StreamReader, HistoryError> {
-        Ok(StreamReader { skips_pruned: true, ..self.follow(after)? })
+        Ok(StreamReader {
+            skips_pruned: true,
+            ..self.follow(after)?
+        })
     }
 
     /// Like [`Stream::follow`], but includes the entries that are not transactions.
     pub(crate) fn entries(&self, after: Version) -> Result<StreamReader, HistoryError> {
-        let (stream, stored, gaps) = (self.clone(), self.store.entries(self.branch, after)?, Gaps::default());
-        Ok(StreamReader { stream, stored, position: after, started: false, skips_pruned: false, failed: false, gaps })
+        let (stream, stored, gaps) = (
+            self.clone(),
+            self.store.entries(self.branch, after)?,
+            Gaps::default(),
+        );
+        Ok(StreamReader {
+            stream,
+            stored,
+            position: after,
+            started: false,
+            skips_pruned: false,
+            failed: false,
+            gaps,
+        })
     }
 }
 
@@ -102,8 +120,12 @@ impl StreamReader {
             self.refresh()?;
             next = self.next();
         }
-        let Some(entry) = next.transpose()? else { return Ok(None) };
-        let rows = self.stream.rows(entry.version, entry.changeset.clone(), None);
+        let Some(entry) = next.transpose()? else {
+            return Ok(None);
+        };
+        let rows = self
+            .stream
+            .rows(entry.version, entry.changeset.clone(), None);
         let rows = rows.inspect_err(|_| (self.position, self.failed) = (before, true))?;
         Ok(Some((entry, rows)))
     }
@@ -114,7 +136,11 @@ impl StreamReader {
     /// `Store` if the store can no longer be read.
     pub fn wait(&self, timeout: Option<Duration>) -> Result<bool, HistoryError> {
         let Stream { store, branch, .. } = &self.stream;
-        let has_more = || store.branch_head(*branch).map_or(true, |head| head > self.position);
+        let has_more = || {
+            store
+                .branch_head(*branch)
+                .map_or(true, |head| head > self.position)
+        };
         Ok(store.wait_until(timeout, has_more)?)
     }
 
@@ -123,32 +149,46 @@ impl StreamReader {
     /// # Errors
     /// See [`StreamReader::poll`].
     pub fn next_wanted(&mut self, wanted: EntryFilter<'_>) -> Option<Result<Entry, HistoryError>> {
-        let next =
-            self.next_derived(&mut check_tables, &mut |entry, snapshots| derive_changesets(entry, snapshots, wanted))?;
+        let next = self.next_derived(&mut check_tables, &mut |entry, snapshots| {
+            derive_changesets(entry, snapshots, wanted)
+        })?;
         Some(next.map(|(entry, _)| entry))
     }
 
     /// Returns the next entry, with its row changes in pieces instead of in its changeset.
     pub(crate) fn next_in_pieces(&mut self) -> Option<Result<(Entry, Pieces), HistoryError>> {
-        Some(self.next_derived(&mut check_tables, &mut derive_pieces)?.map(|(mut entry, pieces)| {
-            let pieces = pieces.unwrap_or_else(|| Pieces::Whole(std::mem::take(&mut entry.changeset)));
-            (entry, pieces)
-        }))
+        Some(
+            self.next_derived(&mut check_tables, &mut derive_pieces)?
+                .map(|(mut entry, pieces)| {
+                    let pieces = pieces
+                        .unwrap_or_else(|| Pieces::Whole(std::mem::take(&mut entry.changeset)));
+                    (entry, pieces)
+                }),
+        )
     }
 
     /// Returns the next entry with the numbers of its changed rows. Its changeset may be missing.
     pub(crate) fn next_counted(&mut self) -> Option<Result<(Entry, Counts), HistoryError>> {
-        let next =
-            self.next_derived(&mut |entry, snapshots| exact_counts(entry, snapshots).map(drop), &mut derive_counts)?;
+        let next = self.next_derived(
+            &mut |entry, snapshots| exact_counts(entry, snapshots).map(drop),
+            &mut derive_counts,
+        )?;
         Some(next.and_then(|(entry, counts)| {
             let counts = counts.map_or_else(|| count_rows(&entry.changeset), Ok);
-            let counts = counts.map_err(|source| HistoryError::Changeset { version: entry.version, source })?;
+            let counts = counts.map_err(|source| HistoryError::Changeset {
+                version: entry.version,
+                source,
+            })?;
             Ok((entry, counts))
         }))
     }
 
     /// `check` reads the entry before the start, and `derive` the next one.
-    fn next_derived<T>(&mut self, check: Derive<'_, ()>, derive: Derive<'_, T>) -> Option<Derived<T>> {
+    fn next_derived<T>(
+        &mut self,
+        check: Derive<'_, ()>,
+        derive: Derive<'_, T>,
+    ) -> Option<Derived<T>> {
         if self.failed
             && let Err(error) = self.refresh()
         {
@@ -158,11 +198,13 @@ impl StreamReader {
             Err(StoreError::HistoryPruned { .. })
                 if self.skips_pruned && self.stream.snapshot(self.position).is_ok() =>
             {
-                self.skip_to_head().and_then(|entry| self.derive_changes(entry, derive))
+                self.skip_to_head()
+                    .and_then(|entry| self.derive_changes(entry, derive))
             }
-            entry => entry
-                .map_err(HistoryError::from)
-                .and_then(|entry| self.start(check).and_then(|()| self.derive_changes(entry, derive))),
+            entry => entry.map_err(HistoryError::from).and_then(|entry| {
+                self.start(check)
+                    .and_then(|()| self.derive_changes(entry, derive))
+            }),
         };
         self.failed = result.is_err();
         if let Ok((entry, _)) = &result {
@@ -175,23 +217,41 @@ impl StreamReader {
     /// Skips the search for tables that the previous entry left unreadable, which would compare the
     /// pages of a large transaction again. The caller has read the tables that it needs there.
     pub fn assume_readable(self) -> StreamReader {
-        StreamReader { started: true, ..self }
+        StreamReader {
+            started: true,
+            ..self
+        }
     }
 
     fn skip_to_head(&mut self) -> Result<Entry, HistoryError> {
         let Stream { store, branch, .. } = &self.stream;
         let head = store.refs().branch_by_id(*branch)?.head;
-        let (before, after) = (self.stream.snapshot(self.position)?, self.stream.snapshot(head)?);
-        tracing::info!(from = self.position.0, to = head.0, "history was pruned; catching up by comparing snapshots");
+        let (before, after) = (
+            self.stream.snapshot(self.position)?,
+            self.stream.snapshot(head)?,
+        );
+        tracing::info!(
+            from = self.position.0,
+            to = head.0,
+            "history was pruned; catching up by comparing snapshots"
+        );
         self.stored = self.stored.restart_after(head)?;
         self.started = true;
         let time_ms = crate::commit_time(store, *branch, head)?.unwrap_or(store.last_time_ms());
-        Ok(spanning_entry(*branch, [self.position, head], time_ms, before.differing_pages(&after)?))
+        Ok(spanning_entry(
+            *branch,
+            [self.position, head],
+            time_ms,
+            before.differing_pages(&after)?,
+        ))
     }
 
     /// Ends the iteration at `version`, inclusive, until the next refresh or error.
     pub(crate) fn up_to(self, version: Version) -> StreamReader {
-        StreamReader { stored: self.stored.up_to(version), ..self }
+        StreamReader {
+            stored: self.stored.up_to(version),
+            ..self
+        }
     }
 
     /// Makes newly committed entries available, after the end of the iteration or an error.
@@ -220,7 +280,11 @@ impl StreamReader {
         Ok(())
     }
 
-    fn check_previous(&mut self, before: Version, check: Derive<'_, ()>) -> Result<(), HistoryError> {
+    fn check_previous(
+        &mut self,
+        before: Version,
+        check: Derive<'_, ()>,
+    ) -> Result<(), HistoryError> {
         let entries = self.stream.store.entries(self.stream.branch, before)?;
         let last = entries.local().up_to(self.position).next().transpose()?;
         last.map_or(Ok(()), |last| self.derive_changes(last, check).map(drop))
@@ -237,32 +301,73 @@ impl StreamReader {
         }
         entry.derived = false;
         if self.gaps.is_empty() {
-            let (before, after) = (self.stream.snapshot(entry.base)?, self.stream.snapshot(entry.version)?);
+            let (before, after) = (
+                self.stream.snapshot(entry.base)?,
+                self.stream.snapshot(entry.version)?,
+            );
             match derive(&mut entry, [&before, &after]) {
-                Ok(derived) => return Ok((Entry { references: None, ..entry }, Some(derived))),
+                Ok(derived) => {
+                    return Ok((
+                        Entry {
+                            references: None,
+                            ..entry
+                        },
+                        Some(derived),
+                    ));
+                }
                 Err(error) if error.is_invalid_content() => {}
-                Err(source) => return Err(HistoryError::Diff { version: entry.version, source }),
+                Err(source) => {
+                    return Err(HistoryError::Diff {
+                        version: entry.version,
+                        source,
+                    });
+                }
             }
         }
-        GapReader { stream: &self.stream, gaps: &mut self.gaps }.derive_changes(&mut entry)?;
-        Ok((Entry { references: None, ..entry }, None))
+        GapReader {
+            stream: &self.stream,
+            gaps: &mut self.gaps,
+        }
+        .derive_changes(&mut entry)?;
+        Ok((
+            Entry {
+                references: None,
+                ..entry
+            },
+            None,
+        ))
     }
 }
 
-fn derive_pieces(entry: &mut Entry, snapshots @ [before, after]: [&Snapshot; 2]) -> Result<Pieces, DiffError> {
+fn derive_pieces(
+    entry: &mut Entry,
+    snapshots @ [before, after]: [&Snapshot; 2],
+) -> Result<Pieces, DiffError> {
     if let Some(references) = &entry.references {
         return resolve_references(before, after, references).map(Pieces::Whole);
     }
     let (schema, rows) = list_rows(Tracker::new(before)?, snapshots, &entry.pages, None)?;
     entry.schema = schema;
-    Ok(Pieces::Listed(rows, Box::new(snapshots.map(Snapshot::clone))))
+    Ok(Pieces::Listed(
+        rows,
+        Box::new(snapshots.map(Snapshot::clone)),
+    ))
 }
 
 /// Fails if a changed row is unreadable, unless its table's changes are too large to check.
-fn check_tables(entry: &mut Entry, snapshots @ [before, after]: [&Snapshot; 2]) -> Result<(), DiffError> {
+fn check_tables(
+    entry: &mut Entry,
+    snapshots @ [before, after]: [&Snapshot; 2],
+) -> Result<(), DiffError> {
     let is_small: maniac_diff::TableFilter<'_> = &mut |_, extent| extent.bytes <= MAX_CHECKED_BYTES;
     match &entry.references {
         Some(references) => resolve_filtered(before, after, references, is_small).map(drop),
-        None => list_rows(Tracker::new(before)?, snapshots, &entry.pages, Some(is_small)).map(drop),
+        None => list_rows(
+            Tracker::new(before)?,
+            snapshots,
+            &entry.pages,
+            Some(is_small),
+        )
+        .map(drop),
     }
 }

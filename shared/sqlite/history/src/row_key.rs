@@ -24,42 +24,77 @@ impl RowKey {
     /// `BadKey` unless the text has one value for each column of the key.
     pub fn parse(text: &str, table: &Table) -> Result<RowKey, HistoryError> {
         let json = serde_json::from_str(text).unwrap_or(Json::Null);
-        let null_key = table.key_form() == KeyForm::Declared { nullable: true } && json.get(ROWID_COLUMN).is_some();
-        let declared = table.key_columns().into_iter().map(|index| &table.columns[index]);
+        let null_key = table.key_form() == KeyForm::Declared { nullable: true }
+            && json.get(ROWID_COLUMN).is_some();
+        let declared = table
+            .key_columns()
+            .into_iter()
+            .map(|index| &table.columns[index]);
         let columns: Vec<_> = match null_key || table.key.is_empty() {
             true => vec![(ROWID_COLUMN, Affinity::Integer)],
-            false => declared.map(|column| (column.name.as_str(), column.affinity)).collect(),
+            false => declared
+                .map(|column| (column.name.as_str(), column.affinity))
+                .collect(),
         };
         let values: Option<Vec<_>> = match &json {
             Json::Array(values) => values.iter().map(value).collect(),
             Json::Object(members) if members.len() != columns.len() => None,
             Json::Object(members) => {
-                let member = |name| members.iter().find(|(known, _)| known.eq_ignore_ascii_case(name));
-                columns.iter().map(|(name, _)| value(member(name)?.1)).collect()
+                let member = |name| {
+                    members
+                        .iter()
+                        .find(|(known, _)| known.eq_ignore_ascii_case(name))
+                };
+                columns
+                    .iter()
+                    .map(|(name, _)| value(member(name)?.1))
+                    .collect()
             }
-            Json::Number(_) if columns[0].1 != Affinity::Text => value(&json).map(|value| vec![value]),
+            Json::Number(_) if columns[0].1 != Affinity::Text => {
+                value(&json).map(|value| vec![value])
+            }
             Json::String(quoted) => Some(vec![string(quoted)]),
             _ => Some(vec![string(text)]),
         };
         let Some(values) = values.filter(|values| values.len() == columns.len()) else {
-            let columns = columns.iter().map(|(name, _)| *name).collect::<Vec<_>>().join(", ");
-            return Err(HistoryError::BadKey { table: table.name.clone(), columns });
+            let columns = columns
+                .iter()
+                .map(|(name, _)| *name)
+                .collect::<Vec<_>>()
+                .join(", ");
+            return Err(HistoryError::BadKey {
+                table: table.name.clone(),
+                columns,
+            });
         };
-        let values = values.into_iter().zip(columns).map(|(value, (_, affinity))| affinity.apply(value)).collect();
+        let values = values
+            .into_iter()
+            .zip(columns)
+            .map(|(value, (_, affinity))| affinity.apply(value))
+            .collect();
         Ok(RowKey { values, null_key })
     }
 
     /// Returns true if a change of the key's table concerns this row.
     pub fn matches(&self, header: &TableHeader<'_>, change: &Change<'_>) -> bool {
-        let mut key: Vec<_> = header.key.iter().zip(change.keyed().values()).filter(|(at, _)| **at != 0).collect();
+        let mut key: Vec<_> = header
+            .key
+            .iter()
+            .zip(change.keyed().values())
+            .filter(|(at, _)| **at != 0)
+            .collect();
         key.sort_by_key(|(position, _)| **position);
-        Target::of(header).null_key == self.null_key && key.iter().flat_map(|(_, value)| value).eq(&self.values)
+        Target::of(header).null_key == self.null_key
+            && key.iter().flat_map(|(_, value)| value).eq(&self.values)
     }
 }
 
 fn value(json: &Json) -> Option<Value<'static>> {
     match json {
-        Json::Number(number) => number.as_i64().map(Value::Integer).or_else(|| number.as_f64().map(Value::Real)),
+        Json::Number(number) => number
+            .as_i64()
+            .map(Value::Integer)
+            .or_else(|| number.as_f64().map(Value::Real)),
         Json::String(text) => Some(string(text)),
         _ => match json["text"].as_str() {
             Some(text) => Some(Value::text(text).into_owned()),
@@ -83,6 +118,12 @@ pub(crate) fn spelled_value(text: &str) -> Option<Value<'static>> {
 
 fn blob(literal: &str) -> Option<Vec<u8>> {
     let digit = |byte: &u8| char::from(*byte).to_digit(16);
-    let pairs = literal.strip_prefix("x'")?.strip_suffix('\'')?.as_bytes().chunks(2);
-    pairs.map(|pair| Some((digit(&pair[0])? * 16 + digit(pair.get(1)?)?) as u8)).collect()
+    let pairs = literal
+        .strip_prefix("x'")?
+        .strip_suffix('\'')?
+        .as_bytes()
+        .chunks(2);
+    pairs
+        .map(|pair| Some((digit(&pair[0])? * 16 + digit(pair.get(1)?)?) as u8))
+        .collect()
 }

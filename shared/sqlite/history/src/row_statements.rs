@@ -18,33 +18,72 @@ pub struct RowStatements<'a> {
 }
 
 impl<'a> RowStatements<'a> {
-    pub fn new(to: &'a Snapshot, schema: &'a Schema, table: &'a Table) -> Result<RowStatements<'a>, HistoryError> {
+    pub fn new(
+        to: &'a Snapshot,
+        schema: &'a Schema,
+        table: &'a Table,
+    ) -> Result<RowStatements<'a>, HistoryError> {
         let mut fields = Vec::new();
         if !table.without_rowid {
-            let is_free = |name: &&str| !table.columns.iter().any(|column| column.name.eq_ignore_ascii_case(name));
-            let alias = table.rowid_alias.map(|column| quote_identifier(&table.columns[column].name));
-            let rowid = alias.or_else(|| ["rowid", "_rowid_", "oid"].into_iter().find(is_free).map(str::to_owned));
-            fields.push((rowid.ok_or_else(|| HistoryError::HiddenRowid { table: table.name.clone() })?, false));
+            let is_free = |name: &&str| {
+                !table
+                    .columns
+                    .iter()
+                    .any(|column| column.name.eq_ignore_ascii_case(name))
+            };
+            let alias = table
+                .rowid_alias
+                .map(|column| quote_identifier(&table.columns[column].name));
+            let rowid = alias.or_else(|| {
+                ["rowid", "_rowid_", "oid"]
+                    .into_iter()
+                    .find(is_free)
+                    .map(str::to_owned)
+            });
+            fields.push((
+                rowid.ok_or_else(|| HistoryError::HiddenRowid {
+                    table: table.name.clone(),
+                })?,
+                false,
+            ));
         }
         let unique = names_in_unique_constraints(schema, table);
         let is_unique = |name| unique.iter().any(|known| known.eq_ignore_ascii_case(name));
         fields.extend(
-            table.changeset_columns().map(|(_, column)| (quote_identifier(&column.name), is_unique(&column.name))),
+            table
+                .changeset_columns()
+                .map(|(_, column)| (quote_identifier(&column.name), is_unique(&column.name))),
         );
-        Ok(RowStatements { to, schema, table, fields })
+        Ok(RowStatements {
+            to,
+            schema,
+            table,
+            fields,
+        })
     }
 
-    pub fn statement(&self, header: &TableHeader<'_>, change: &Change<'_>) -> Result<String, HistoryError> {
+    pub fn statement(
+        &self,
+        header: &TableHeader<'_>,
+        change: &Change<'_>,
+    ) -> Result<String, HistoryError> {
         let name = quote_identifier(&self.table.name);
-        let mut key: Vec<_> = defined(change.keyed().values()).filter(|(field, _)| header.is_key(*field)).collect();
+        let mut key: Vec<_> = defined(change.keyed().values())
+            .filter(|(field, _)| header.is_key(*field))
+            .collect();
         key.sort_by_key(|(field, _)| header.key[*field]);
         let Some(new) = change.new else {
-            return Ok(format!("DELETE FROM {name} WHERE {};", self.equations(&key, " AND ")));
+            return Ok(format!(
+                "DELETE FROM {name} WHERE {};",
+                self.equations(&key, " AND ")
+            ));
         };
         if change.old.is_none() {
             return Ok(self.whole_row("INSERT", new.values().flatten()));
         }
-        let changed: Vec<_> = defined(new.values()).filter(|(field, _)| !header.is_key(*field)).collect();
+        let changed: Vec<_> = defined(new.values())
+            .filter(|(field, _)| !header.is_key(*field))
+            .collect();
         if !changed.iter().any(|(field, _)| self.fields[*field].1) {
             return Ok(format!(
                 "UPDATE {name} SET {} WHERE {};",
@@ -53,23 +92,39 @@ impl<'a> RowStatements<'a> {
             ));
         }
         // Rows may exchange unique values. A row that REPLACE removes is replaced later itself.
-        let values = key.into_iter().map(|(_, value)| value.into_owned()).collect();
-        let key = RowKey { values, null_key: !self.table.without_rowid };
-        let missing = || HistoryError::NoSuchRow { table: self.table.name.clone(), version: self.to.version() };
+        let values = key
+            .into_iter()
+            .map(|(_, value)| value.into_owned())
+            .collect();
+        let key = RowKey {
+            values,
+            null_key: !self.table.without_rowid,
+        };
+        let missing = || HistoryError::NoSuchRow {
+            table: self.table.name.clone(),
+            version: self.to.version(),
+        };
         let row = read_row(self.to, self.schema, self.table, &key)?.ok_or_else(missing)?;
         let rowid = key.values.into_iter().filter(|_| key.null_key);
         Ok(self.whole_row("REPLACE", rowid.chain(row.into_iter().flatten())))
     }
 
     fn equations(&self, values: &[(usize, Value<'_>)], separator: &str) -> String {
-        let equations =
-            values.iter().map(|(field, value)| format!("{} = {}", self.fields[*field].0, sql_literal(value)));
+        let equations = values
+            .iter()
+            .map(|(field, value)| format!("{} = {}", self.fields[*field].0, sql_literal(value)));
         equations.collect::<Vec<_>>().join(separator)
     }
 
     fn whole_row<'v>(&self, verb: &str, values: impl Iterator<Item = Value<'v>>) -> String {
-        let fields = self.fields.iter().zip(values).skip(usize::from(self.table.rowid_alias.is_some()));
-        let (names, values): (Vec<_>, Vec<_>) = fields.map(|((name, _), value)| (&**name, sql_literal(&value))).unzip();
+        let fields = self
+            .fields
+            .iter()
+            .zip(values)
+            .skip(usize::from(self.table.rowid_alias.is_some()));
+        let (names, values): (Vec<_>, Vec<_>) = fields
+            .map(|((name, _), value)| (&**name, sql_literal(&value)))
+            .unzip();
         format!(
             "{verb} INTO {}({}) VALUES ({});",
             quote_identifier(&self.table.name),
@@ -79,22 +134,41 @@ impl<'a> RowStatements<'a> {
     }
 }
 
-fn defined<'v>(values: impl Iterator<Item = Option<Value<'v>>>) -> impl Iterator<Item = (usize, Value<'v>)> {
-    values.enumerate().filter_map(|(field, value)| Some((field, value?)))
+fn defined<'v>(
+    values: impl Iterator<Item = Option<Value<'v>>>,
+) -> impl Iterator<Item = (usize, Value<'v>)> {
+    values
+        .enumerate()
+        .filter_map(|(field, value)| Some((field, value?)))
 }
 
 /// Returns every word of a table's unique constraints, unique indexes and generated columns.
 fn names_in_unique_constraints(schema: &Schema, table: &Table) -> Vec<String> {
     let mut parts = match TableText::read(&table.sql) {
         Some(text) => {
-            let columns = text.columns.iter().map(|column| format!("{} {}", column.name, column.definition));
-            columns.chain(text.constraints.into_iter().map(str::to_owned)).collect()
+            let columns = text
+                .columns
+                .iter()
+                .map(|column| format!("{} {}", column.name, column.definition));
+            columns
+                .chain(text.constraints.into_iter().map(str::to_owned))
+                .collect()
         }
         None => vec![table.sql.clone()],
     };
-    let indexes =
-        schema.rows.iter().filter(|row| row.kind == "index" && row.table_name.eq_ignore_ascii_case(&table.name));
+    let indexes = schema
+        .rows
+        .iter()
+        .filter(|row| row.kind == "index" && row.table_name.eq_ignore_ascii_case(&table.name));
     parts.extend(indexes.filter_map(|row| row.sql.clone()));
-    parts.retain(|part| ["UNIQUE", "PRIMARY", "AS"].iter().any(|keyword| has_keyword(part, keyword)));
-    parts.iter().flat_map(|part| tokens(part).unwrap_or_default()).map(|token| token.unquoted()).collect()
+    parts.retain(|part| {
+        ["UNIQUE", "PRIMARY", "AS"]
+            .iter()
+            .any(|keyword| has_keyword(part, keyword))
+    });
+    parts
+        .iter()
+        .flat_map(|part| tokens(part).unwrap_or_default())
+        .map(|token| token.unquoted())
+        .collect()
 }

@@ -4,9 +4,12 @@ use std::sync::Arc;
 
 use maniac_base::{Value, push_json};
 use maniac_changeset::{
-    Change, ChangesetError, Item, NULL_KEY_PREFIX, Op, ROWID_COLUMN, Reader, Record, TableHeader, Target,
+    Change, ChangesetError, Item, NULL_KEY_PREFIX, Op, ROWID_COLUMN, Reader, Record, TableHeader,
+    Target,
 };
-use maniac_sqlite_format::{Database, FormatError, KeyForm, Rows, Schema, Selection, Table, TableKind};
+use maniac_sqlite_format::{
+    Database, FormatError, KeyForm, Rows, Schema, Selection, Table, TableKind,
+};
 use maniac_store::Snapshot;
 
 use crate::HistoryError;
@@ -52,7 +55,13 @@ struct CurrentTable {
 impl TableRows {
     /// Creates an iterator over a changeset of `schema`, for all tables or `only` for one.
     pub fn new(changeset: Vec<u8>, schema: Arc<Schema>, only: Option<String>) -> TableRows {
-        TableRows { changeset, schema, only, at: 0, table: None }
+        TableRows {
+            changeset,
+            schema,
+            only,
+            at: 0,
+            table: None,
+        }
     }
 
     /// Continues with another changeset of the same schema.
@@ -65,7 +74,9 @@ impl TableRows {
         let mut reader = Reader::resume(&self.changeset, header, self.at)?;
         loop {
             let start = reader.offset();
-            let Some(item) = reader.next().transpose()? else { return Ok(None) };
+            let Some(item) = reader.next().transpose()? else {
+                return Ok(None);
+            };
             match item {
                 Item::Table(header) => {
                     let name = Target::of(&header).table;
@@ -74,15 +85,23 @@ impl TableRows {
                         name: name.to_owned(),
                         columns: columns(&self.schema, &header),
                         shadow_of: shadow_of(&self.schema, name),
-                        wanted: self.only.as_ref().is_none_or(|only| only.eq_ignore_ascii_case(name)),
+                        wanted: self
+                            .only
+                            .as_ref()
+                            .is_none_or(|only| only.eq_ignore_ascii_case(name)),
                     });
                 }
                 Item::Change(change) => {
-                    let (Some(table), Some(header)) = (&self.table, reader.table()) else { continue };
+                    let (Some(table), Some(header)) = (&self.table, reader.table()) else {
+                        continue;
+                    };
                     if table.wanted {
                         self.at = reader.offset();
                         let shadow_of = table.shadow_of.clone();
-                        return Ok(Some(TableRow { shadow_of, ..row(&table.name, &table.columns, &header, &change) }));
+                        return Ok(Some(TableRow {
+                            shadow_of,
+                            ..row(&table.name, &table.columns, &header, &change)
+                        }));
                     }
                 }
             }
@@ -106,12 +125,18 @@ impl Iterator for TableRows {
 pub fn columns(schema: &Schema, header: &TableHeader<'_>) -> Vec<String> {
     let target = Target::of(header);
     let mut names: Vec<String> = if header.name == "sqlite_schema" {
-        [ROWID_COLUMN, "type", "name", "tbl_name", "rootpage", "sql"].map(str::to_owned).into()
+        [ROWID_COLUMN, "type", "name", "tbl_name", "rootpage", "sql"]
+            .map(str::to_owned)
+            .into()
     } else {
         let table = schema.table(target.table);
-        let by_rowid = target.null_key || table.is_some_and(|table| matches!(table.key_form(), KeyForm::Rowid));
+        let by_rowid = target.null_key
+            || table.is_some_and(|table| matches!(table.key_form(), KeyForm::Rowid));
         let rowid = by_rowid.then(|| ROWID_COLUMN.to_owned());
-        let declared = table.iter().flat_map(|table| table.changeset_columns()).map(|(_, column)| column.name.clone());
+        let declared = table
+            .iter()
+            .flat_map(|table| table.changeset_columns())
+            .map(|(_, column)| column.name.clone());
         rowid.into_iter().chain(declared).collect()
     };
     (names.len()..header.columns()).for_each(|n| names.push(format!("column {}", n + 1)));
@@ -126,14 +151,24 @@ pub fn shadow_of(schema: &Schema, table: &str) -> Option<String> {
 }
 
 /// Converts a change to JSON. `shadow_of` is left unset, since it requires the schema.
-pub fn row(table: &str, columns: &[String], header: &TableHeader<'_>, change: &Change<'_>) -> TableRow {
-    debug_assert!(!table.starts_with(NULL_KEY_PREFIX), "the table, not the header's name for it");
+pub fn row(
+    table: &str,
+    columns: &[String],
+    header: &TableHeader<'_>,
+    change: &Change<'_>,
+) -> TableRow {
+    debug_assert!(
+        !table.starts_with(NULL_KEY_PREFIX),
+        "the table, not the header's name for it"
+    );
     let object = |record: Record<'_>, wanted: &dyn Fn(usize) -> bool| {
         let values = record.values().enumerate().filter(|(n, _)| wanted(*n));
         json_object(values.filter_map(|(n, value)| Some((columns[n].as_str(), value?))))
     };
     let all = change.op != Op::Update;
-    let side = |record: Option<Record<'_>>| record.map(|record| object(record, &|n| all || !header.is_key(n)));
+    let side = |record: Option<Record<'_>>| {
+        record.map(|record| object(record, &|n| all || !header.is_key(n)))
+    };
     TableRow {
         table: table.to_owned(),
         op: change.op,
@@ -179,12 +214,17 @@ pub fn each_row(
     call: &mut dyn FnMut(i64, Vec<Value<'_>>),
 ) -> Result<(), HistoryError> {
     let mut read = || -> Result<(), FormatError> {
-        let Some(db) = Database::open(snapshot)? else { return Ok(()) };
+        let Some(db) = Database::open(snapshot)? else {
+            return Ok(());
+        };
         let mut rows = Rows::new(&db, table, Selection::Changeset)?;
         while let Some(row) = rows.next()? {
             call(row.rowid, row.values().collect());
         }
         Ok(())
     };
-    read().map_err(|source| HistoryError::Schema { version: snapshot.version(), source })
+    read().map_err(|source| HistoryError::Schema {
+        version: snapshot.version(),
+        source,
+    })
 }

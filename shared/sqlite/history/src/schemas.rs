@@ -10,7 +10,10 @@ use maniac_store::Snapshot;
 use crate::HistoryError;
 
 /// Reads the part of a snapshot's schema that concerns the named tables.
-pub fn part_of<'n>(snapshot: &Snapshot, names: impl IntoIterator<Item = &'n str>) -> Result<Schema, HistoryError> {
+pub fn part_of<'n>(
+    snapshot: &Snapshot,
+    names: impl IntoIterator<Item = &'n str>,
+) -> Result<Schema, HistoryError> {
     let read = Database::open(snapshot).and_then(|database| match database {
         Some(database) => Schema::read_part(&database, &[], names),
         None => Ok(Schema::default()),
@@ -23,7 +26,9 @@ pub fn part_of<'n>(snapshot: &Snapshot, names: impl IntoIterator<Item = &'n str>
 /// # Errors
 /// `Schema` if any part of it is unreadable.
 pub fn schema_of(snapshot: &Snapshot) -> Result<Arc<Schema>, HistoryError> {
-    Schema::read(snapshot).map(Arc::new).map_err(schema_failed(snapshot.version()))
+    Schema::read(snapshot)
+        .map(Arc::new)
+        .map_err(schema_failed(snapshot.version()))
 }
 
 /// Reads the schema of a snapshot, omitting the objects that cannot be parsed.
@@ -52,7 +57,10 @@ const CAPACITY: usize = 3;
 
 impl SchemaCache {
     pub fn at(&self, version: Version) -> Option<Arc<Schema>> {
-        let known = self.0.iter().find(|(first, last, _)| (*first..=*last).contains(&version));
+        let known = self
+            .0
+            .iter()
+            .find(|(first, last, _)| (*first..=*last).contains(&version));
         known.map(|(.., schema)| schema.clone())
     }
 
@@ -63,7 +71,11 @@ impl SchemaCache {
 
     /// Records that `version` has the same schema as `base`.
     pub fn extend(&mut self, base: Version, version: Version) {
-        if let Some((_, last, _)) = self.0.iter_mut().find(|(first, last, _)| (*first..=*last).contains(&base)) {
+        if let Some((_, last, _)) = self
+            .0
+            .iter_mut()
+            .find(|(first, last, _)| (*first..=*last).contains(&base))
+        {
             *last = version.max(*last);
         }
     }
@@ -82,19 +94,38 @@ mod tests {
         // The schema of version 7, the base of version 9, is not cached.
         schemas.extend(Version(7), Version(9));
         schemas.add(Version(8), &new);
-        for (version, expected) in [(3, None), (4, Some(&old)), (5, Some(&old)), (6, Some(&old)), (7, None), (9, None)]
-        {
+        for (version, expected) in [
+            (3, None),
+            (4, Some(&old)),
+            (5, Some(&old)),
+            (6, Some(&old)),
+            (7, None),
+            (9, None),
+        ] {
             let found = schemas.at(Version(version));
             assert_eq!(found.is_some(), expected.is_some(), "{version}");
-            assert!(found.iter().zip(expected).all(|(found, expected)| Arc::ptr_eq(found, expected)), "{version}");
+            assert!(
+                found
+                    .iter()
+                    .zip(expected)
+                    .all(|(found, expected)| Arc::ptr_eq(found, expected)),
+                "{version}"
+            );
         }
-        assert!(schemas.at(Version(8)).is_some_and(|schema| Arc::ptr_eq(&schema, &new)));
+        assert!(
+            schemas
+                .at(Version(8))
+                .is_some_and(|schema| Arc::ptr_eq(&schema, &new))
+        );
     }
 
     #[test]
     fn the_oldest_schema_is_evicted() {
         let mut schemas = SchemaCache::default();
         (1..=4).for_each(|version| schemas.add(Version(version), &Arc::default()));
-        assert_eq!([1, 2, 3, 4].map(|version| schemas.at(Version(version)).is_some()), [false, true, true, true]);
+        assert_eq!(
+            [1, 2, 3, 4].map(|version| schemas.at(Version(version)).is_some()),
+            [false, true, true, true]
+        );
     }
 }

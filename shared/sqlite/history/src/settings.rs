@@ -38,19 +38,29 @@ impl Settings {
     }
 
     /// Like `read`, for a caller that has already looked up `sqlite_sequence`.
-    pub(crate) fn of(snapshot: &Snapshot, counters: Option<&Arc<Table>>) -> Result<Settings, HistoryError> {
+    pub(crate) fn of(
+        snapshot: &Snapshot,
+        counters: Option<&Arc<Table>>,
+    ) -> Result<Settings, HistoryError> {
         let version = snapshot.version();
         let mut settings = Settings::default();
         for (name, offset) in NUMBERS {
             let mut bytes = [0; 4];
             if snapshot.page_count() > 0 {
                 let read = snapshot.read(PageNo(1), offset, &mut bytes);
-                read.map_err(|error| HistoryError::Schema { version, source: FormatError::from(error) })?;
+                read.map_err(|error| HistoryError::Schema {
+                    version,
+                    source: FormatError::from(error),
+                })?;
             }
             settings.header.insert(name, i32::from_be_bytes(bytes));
         }
-        let rows = counters.map(|table| whole_table(snapshot, table)).transpose();
-        let rows = rows.map_err(|source| HistoryError::Diff { version, source })?.unwrap_or_default();
+        let rows = counters
+            .map(|table| whole_table(snapshot, table))
+            .transpose();
+        let rows = rows
+            .map_err(|source| HistoryError::Diff { version, source })?
+            .unwrap_or_default();
         for item in Reader::new(&rows) {
             let item = item.map_err(|source| HistoryError::Changeset { version, source })?;
             let Item::Change(change) = item else { continue };
@@ -58,7 +68,10 @@ impl Settings {
             // ignored.
             let values: Vec<Value<'_>> = change.keyed().values().flatten().skip(1).collect();
             if let [Value::Text(name), Value::Integer(counter)] = &values[..] {
-                let known = settings.sequences.entry(String::from_utf8_lossy(name).into_owned()).or_insert(*counter);
+                let known = settings
+                    .sequences
+                    .entry(String::from_utf8_lossy(name).into_owned())
+                    .or_insert(*counter);
                 *known = (*known).max(*counter);
             }
         }
@@ -74,7 +87,11 @@ impl Settings {
                 rows.push(number(name, *old, new));
             }
         }
-        let names = self.sequences.keys().chain(to.sequences.keys().filter(|name| !self.sequences.contains_key(*name)));
+        let names = self.sequences.keys().chain(
+            to.sequences
+                .keys()
+                .filter(|name| !self.sequences.contains_key(*name)),
+        );
         for name in names {
             let (old, new) = (self.sequences.get(name), to.sequences.get(name));
             if old == new {
@@ -99,7 +116,13 @@ impl Settings {
 
 /// Returns the change of a header field as a row.
 pub fn number(name: &str, old: i32, new: i32) -> TableRow {
-    row(HEADER_TABLE, Op::Update, name, Some(number_value(old)), Some(number_value(new)))
+    row(
+        HEADER_TABLE,
+        Op::Update,
+        name,
+        Some(number_value(old)),
+        Some(number_value(new)),
+    )
 }
 
 /// Returns the value of a header field as a JSON object.
@@ -109,7 +132,14 @@ pub fn number_value(number: i32) -> String {
 
 fn row(table: &str, op: Op, name: &str, old: Option<String>, new: Option<String>) -> TableRow {
     let key = object([("name", Value::text(name))].into_iter());
-    TableRow { table: table.to_owned(), op, key, old, new, shadow_of: None }
+    TableRow {
+        table: table.to_owned(),
+        op,
+        key,
+        old,
+        new,
+        shadow_of: None,
+    }
 }
 
 fn object<'v>(fields: impl Iterator<Item = (&'static str, Value<'v>)>) -> String {

@@ -41,7 +41,9 @@ impl Span {
         let objects = Database::open(from).ok()??.last_rowid(PageNo(1)).ok()??;
         let mut left = TABLE * objects.unsigned_abs() + PAGE * u64::from(from.page_count());
         let mut span = Span::default();
-        [from, to].into_iter().try_for_each(|snapshot| span.add(snapshot, parted, &mut left))?;
+        [from, to]
+            .into_iter()
+            .try_for_each(|snapshot| span.add(snapshot, parted, &mut left))?;
         Some(span)
     }
 
@@ -51,7 +53,11 @@ impl Span {
         if snapshot.version() <= since {
             return Some(());
         }
-        let entries = snapshot.store().entries(snapshot.branch(), since).ok()?.up_to(snapshot.version());
+        let entries = snapshot
+            .store()
+            .entries(snapshot.branch(), since)
+            .ok()?
+            .up_to(snapshot.version());
         for entry in entries.transactions() {
             let entry = entry.ok()?;
             *left = left.checked_sub(ENTRY + entry.bytes)?;
@@ -60,8 +66,10 @@ impl Span {
             }
             at = entry.version;
             self.rowids.extend(changed_rows(&entry.schema));
-            let referenced = referenced_tables(entry.references.as_deref().unwrap_or_default()).ok()?;
-            self.tables.extend(referenced.into_iter().map(str::to_owned));
+            let referenced =
+                referenced_tables(entry.references.as_deref().unwrap_or_default()).ok()?;
+            self.tables
+                .extend(referenced.into_iter().map(str::to_owned));
             for item in Reader::new(&entry.changeset) {
                 if let Item::Table(header) = item.ok()? {
                     self.tables.insert(Target::of(&header).table.to_owned());

@@ -56,7 +56,11 @@ pub struct Stream {
 impl Stream {
     /// Creates the stream of a branch. Nothing is read yet.
     pub fn new(store: &Arc<Store>, branch: BranchId) -> Stream {
-        Stream { store: store.clone(), branch, schemas: Arc::default() }
+        Stream {
+            store: store.clone(),
+            branch,
+            schemas: Arc::default(),
+        }
     }
 
     /// Returns the store and the branch.
@@ -85,12 +89,18 @@ impl Stream {
     ///
     /// # Errors
     /// `Store` if the log cannot be read.
-    pub fn pending(&self, after: Version, limit: usize) -> Result<(usize, Option<i64>), HistoryError> {
+    pub fn pending(
+        &self,
+        after: Version,
+        limit: usize,
+    ) -> Result<(usize, Option<i64>), HistoryError> {
         let (mut count, mut since) = (0, None);
         for header in self.headers(after)?.take(limit) {
             let header = match header {
                 // `catch_up` returns the pruned range as one transaction.
-                Err(HistoryError::Store(StoreError::HistoryPruned { .. })) if self.snapshot(after).is_ok() => {
+                Err(HistoryError::Store(StoreError::HistoryPruned { .. }))
+                    if self.snapshot(after).is_ok() =>
+                {
                     return Ok((1, None));
                 }
                 header => header?,
@@ -106,7 +116,12 @@ impl Stream {
         &self,
         after: Version,
     ) -> Result<impl Iterator<Item = Result<Header, HistoryError>>, HistoryError> {
-        Ok(self.store.entries(self.branch, after)?.transactions().headers().map(|header| Ok(header?)))
+        Ok(self
+            .store
+            .entries(self.branch, after)?
+            .transactions()
+            .headers()
+            .map(|header| Ok(header?)))
     }
 
     /// Returns the readable part of the schema at a version.
@@ -139,8 +154,17 @@ impl Stream {
     ///
     /// # Errors
     /// See [`Stream::schema`].
-    pub fn rows(&self, at: Version, changeset: Vec<u8>, only: Option<String>) -> Result<TableRows, HistoryError> {
-        let schema = if changeset.is_empty() { Arc::default() } else { self.schema(at)? };
+    pub fn rows(
+        &self,
+        at: Version,
+        changeset: Vec<u8>,
+        only: Option<String>,
+    ) -> Result<TableRows, HistoryError> {
+        let schema = if changeset.is_empty() {
+            Arc::default()
+        } else {
+            self.schema(at)?
+        };
         Ok(TableRows::new(changeset, schema, only))
     }
 
@@ -153,7 +177,8 @@ impl Stream {
                 Ok(schema) => schema,
                 // One of the changed objects is unreadable.
                 Err(_) => {
-                    let (mut schema, _) = Schema::read_valid(&database).map_err(schema_failed(at))?;
+                    let (mut schema, _) =
+                        Schema::read_valid(&database).map_err(schema_failed(at))?;
                     schema.share(before);
                     schema
                 }
@@ -167,7 +192,12 @@ impl Stream {
 
     /// Extends the cached schema to the entry's version, if the entry left the schema unchanged.
     pub(crate) fn extend_cached_schema(&self, entry: &Entry) {
-        if entry.schema.is_empty() && entry.unreadable.iter().all(|unreadable| unreadable.table.is_some()) {
+        if entry.schema.is_empty()
+            && entry
+                .unreadable
+                .iter()
+                .all(|unreadable| unreadable.table.is_some())
+        {
             self.schemas.lock().extend(entry.since, entry.version);
         }
     }

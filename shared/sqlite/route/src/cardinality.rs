@@ -32,7 +32,10 @@ struct Position<'a> {
 
 impl<'a> Tree<'a> {
     pub fn rows(&self) -> Option<f64> {
-        Some(self.descend(|_, count| Some(count.saturating_sub(1) / 2))?.rows)
+        Some(
+            self.descend(|_, count| Some(count.saturating_sub(1) / 2))?
+                .rows,
+        )
     }
 
     /// Returns the share of the rows that precede `key`, or with `is_after` do not follow it.
@@ -42,7 +45,11 @@ impl<'a> Tree<'a> {
             while low < high {
                 let middle = (low + high) / 2;
                 let order = self.compare(&self.key_at(page, middle, key.len())?, key);
-                if order.is_lt() || is_after && order.is_eq() { low = middle + 1 } else { high = middle }
+                if order.is_lt() || is_after && order.is_eq() {
+                    low = middle + 1
+                } else {
+                    high = middle
+                }
             }
             Some(low)
         };
@@ -55,23 +62,40 @@ impl<'a> Tree<'a> {
             return Some(1.0);
         }
         // The sample is near the end, because NULL sorts first and never matches.
-        let sample =
-            self.descend(|page, count| Some(if page.no() == self.root { count * 3 / 4 } else { count / 2 }))?;
+        let sample = self.descend(|page, count| {
+            Some(if page.no() == self.root {
+                count * 3 / 4
+            } else {
+                count / 2
+            })
+        })?;
         let key = self.key_at(&sample.leaf, sample.cell, columns)?;
         Some(self.fraction(&key, true)? - self.fraction(&key, false)?)
     }
 
     /// `choose` gets each page with its number of children or rows, and selects one of them.
-    fn descend(&self, choose: impl Fn(&TreePage<'_>, usize) -> Option<usize>) -> Option<Position<'a>> {
+    fn descend(
+        &self,
+        choose: impl Fn(&TreePage<'_>, usize) -> Option<usize>,
+    ) -> Option<Position<'a>> {
         let (mut number, mut fraction, mut rows) = (self.root, 0.0, 1.0);
         for _ in 0..MAX_DEPTH {
             let page = self.database.tree_page(number, number, 0).ok()?;
-            let count = if page.kind().is_leaf() { page.cell_count() } else { page.child_count() };
+            let count = if page.kind().is_leaf() {
+                page.cell_count()
+            } else {
+                page.child_count()
+            };
             let cell = choose(&page, count)?;
             rows *= count as f64;
             fraction += cell as f64 / f64::max(rows, 1.0);
             if page.kind().is_leaf() {
-                return Some(Position { leaf: page, cell, fraction, rows });
+                return Some(Position {
+                    leaf: page,
+                    cell,
+                    fraction,
+                    rows,
+                });
             }
             number = page.child(cell).ok()?;
         }
@@ -79,7 +103,12 @@ impl<'a> Tree<'a> {
     }
 
     /// Returns up to `columns` values of a cell's key. Values in overflow pages are omitted.
-    fn key_at<'p>(&self, page: &'p TreePage<'_>, cell: usize, columns: usize) -> Option<Vec<Value<'p>>> {
+    fn key_at<'p>(
+        &self,
+        page: &'p TreePage<'_>,
+        cell: usize,
+        columns: usize,
+    ) -> Option<Vec<Value<'p>>> {
         match page.kind() {
             _ if cell >= page.cell_count() => None,
             PageKind::InteriorTable => Some(vec![Value::Integer(page.interior_rowid(cell).ok()?)]),
@@ -88,17 +117,31 @@ impl<'a> Tree<'a> {
                 let mut reader = FieldReader::new(page.cell(cell).ok()?.local).ok()?;
                 let fields = std::iter::from_fn(|| reader.next_field().ok()?).take(columns);
                 Some(
-                    fields.map(|(serial, bytes)| serial.value(bytes, self.database.header().encoding, false)).collect(),
+                    fields
+                        .map(|(serial, bytes)| {
+                            serial.value(bytes, self.database.header().encoding, false)
+                        })
+                        .collect(),
                 )
             }
         }
     }
 
     fn compare(&self, stored: &[Value<'_>], key: &[Value<'_>]) -> Ordering {
-        let orders = stored.iter().zip(key).enumerate().map(|(column, (stored, key))| {
-            let order = sort_key(stored).partial_cmp(&sort_key(key)).unwrap_or(Ordering::Equal);
-            if self.directions.get(column) == Some(&true) { order.reverse() } else { order }
-        });
+        let orders = stored
+            .iter()
+            .zip(key)
+            .enumerate()
+            .map(|(column, (stored, key))| {
+                let order = sort_key(stored)
+                    .partial_cmp(&sort_key(key))
+                    .unwrap_or(Ordering::Equal);
+                if self.directions.get(column) == Some(&true) {
+                    order.reverse()
+                } else {
+                    order
+                }
+            });
         orders.fold(Ordering::Equal, Ordering::then)
     }
 }

@@ -27,13 +27,18 @@ pub struct MirrorClient {
 impl MirrorClient {
     /// Creates a client without contacting a mirror.
     pub fn new(address: Address) -> MirrorClient {
-        MirrorClient { address, cached: (None, Instant::now()) }
+        MirrorClient {
+            address,
+            cached: (None, Instant::now()),
+        }
     }
 
     /// Returns the tier of the fastest mirror that is up.
     pub fn tier(&mut self) -> Option<Tier> {
         if Instant::now() >= self.cached.1 {
-            let tier = Tier::ALL.into_iter().find(|tier| connect_local(&self.address.socket(*tier)).is_ok())?;
+            let tier = Tier::ALL
+                .into_iter()
+                .find(|tier| connect_local(&self.address.socket(*tier)).is_ok())?;
             self.cached = (Some(tier), Instant::now() + PROBE_INTERVAL);
         }
         self.cached.0
@@ -51,16 +56,32 @@ impl MirrorClient {
         request: &Request,
         should_continue: &mut dyn FnMut() -> bool,
     ) -> Result<Answer, Refusal> {
-        let mut on_progress = |progress: Progress<'_>| progress == Progress::Heartbeat && should_continue();
+        let mut on_progress =
+            |progress: Progress<'_>| progress == Progress::Heartbeat && should_continue();
         let interrupted = || Err(Refusal::Unsupported("it was interrupted".into()));
-        let outcome = exchange(&self.address.socket(tier), request, SILENCE_TIMEOUT, &mut on_progress);
-        outcome.map(|outcome| outcome.unwrap_or_else(interrupted)).unwrap_or_else(|error| {
-            let is_silent = is_timeout(&error);
-            self.cached = (None, Instant::now() + if is_silent { BACKOFF } else { Duration::ZERO });
-            Err(Refusal::Unavailable(
-                if is_silent { "the mirror does not respond" } else { "the mirror is down" }.into(),
-            ))
-        })
+        let outcome = exchange(
+            &self.address.socket(tier),
+            request,
+            SILENCE_TIMEOUT,
+            &mut on_progress,
+        );
+        outcome
+            .map(|outcome| outcome.unwrap_or_else(interrupted))
+            .unwrap_or_else(|error| {
+                let is_silent = is_timeout(&error);
+                self.cached = (
+                    None,
+                    Instant::now() + if is_silent { BACKOFF } else { Duration::ZERO },
+                );
+                Err(Refusal::Unavailable(
+                    if is_silent {
+                        "the mirror does not respond"
+                    } else {
+                        "the mirror is down"
+                    }
+                    .into(),
+                ))
+            })
     }
 }
 
@@ -107,7 +128,10 @@ pub fn exchange<Outcome: DeserializeOwned>(
 struct RetryingStream<'a>(&'a LocalStream, &'a mut dyn FnMut(Progress<'_>) -> bool);
 
 impl RetryingStream<'_> {
-    fn retry(&mut self, mut call: impl FnMut(&LocalStream) -> io::Result<usize>) -> io::Result<usize> {
+    fn retry(
+        &mut self,
+        mut call: impl FnMut(&LocalStream) -> io::Result<usize>,
+    ) -> io::Result<usize> {
         loop {
             match call(self.0) {
                 Err(error) if is_timeout(&error) && self.1(Progress::Silence) => {}
@@ -144,11 +168,22 @@ mod tests {
     #[test]
     fn a_timeout_within_a_message_loses_nothing() {
         let ((client, mut server), mut frame) = (LocalStream::pair().unwrap(), Vec::new());
-        client.set_read_timeout(Some(Duration::from_millis(1))).unwrap();
+        client
+            .set_read_timeout(Some(Duration::from_millis(1)))
+            .unwrap();
         send(&mut frame, &"rows").unwrap();
         let mut bytes = frame.into_iter();
-        let mut send_a_byte = |_: Progress<'_>| bytes.next().is_some_and(|byte| server.write_all(&[byte]).is_ok());
-        assert_eq!(receive::<String>(RetryingStream(&client, &mut send_a_byte)).unwrap(), "rows");
-        assert!(is_timeout(&receive::<String>(RetryingStream(&client, &mut send_a_byte)).unwrap_err()));
+        let mut send_a_byte = |_: Progress<'_>| {
+            bytes
+                .next()
+                .is_some_and(|byte| server.write_all(&[byte]).is_ok())
+        };
+        assert_eq!(
+            receive::<String>(RetryingStream(&client, &mut send_a_byte)).unwrap(),
+            "rows"
+        );
+        assert!(is_timeout(
+            &receive::<String>(RetryingStream(&client, &mut send_a_byte)).unwrap_err()
+        ));
     }
 }

@@ -48,7 +48,12 @@ pub struct Choice {
 impl Choice {
     /// Returns the decision of a rule that keeps a statement in SQLite.
     pub fn store(reason: impl Into<String>, costs: Option<[f64; 2]>) -> Choice {
-        Choice { engine: Engine::Store, stage: Stage::Rule, reason: reason.into(), costs }
+        Choice {
+            engine: Engine::Store,
+            stage: Stage::Rule,
+            reason: reason.into(),
+            costs,
+        }
     }
 }
 
@@ -70,7 +75,11 @@ pub struct Estimator {
 impl Estimator {
     /// Creates an estimator without observations, for a mirror in `tier`.
     pub fn new(tier: Tier) -> Estimator {
-        Estimator { tier, histories: LruCache::new(MAX_SHAPES), models: Default::default() }
+        Estimator {
+            tier,
+            histories: LruCache::new(MAX_SHAPES),
+            models: Default::default(),
+        }
     }
 
     /// Forgets the observations if the mirror is now in another tier.
@@ -82,27 +91,49 @@ impl Estimator {
 
     /// Compares the costs of a query. `shape` is that of [`crate::StatementText::shape`].
     pub fn choose(&self, shape: u64, work: &Work) -> Choice {
-        let History { ratios, runs } = self.histories.peek(&key(shape, work)).copied().unwrap_or_default();
+        let History { ratios, runs } = self
+            .histories
+            .peek(&key(shape, work))
+            .copied()
+            .unwrap_or_default();
         let (mut costs, mut stage) = (self.formulas(work), Stage::Cost);
         for ((cost, observed), model) in costs.iter_mut().zip(ratios).zip(&self.models) {
-            let learned = || model.learned(work.features()).inspect(|_| stage = Stage::Model);
-            *cost *= observed.or_else(learned).unwrap_or_else(|| model.calibration());
+            let learned = || {
+                model
+                    .learned(work.features())
+                    .inspect(|_| stage = Stage::Model)
+            };
+            *cost *= observed
+                .or_else(learned)
+                .unwrap_or_else(|| model.calibration());
         }
-        let [faster, slower] =
-            if costs[1] < costs[0] { [Engine::Mirror, Engine::Store] } else { [Engine::Store, Engine::Mirror] };
+        let [faster, slower] = if costs[1] < costs[0] {
+            [Engine::Mirror, Engine::Store]
+        } else {
+            [Engine::Store, Engine::Mirror]
+        };
         let is_close = costs[slower as usize] < EXPLORATION_FACTOR * costs[faster as usize];
         let (engine, reason) = match ratios {
-            _ if is_close && runs > 1 && runs.is_power_of_two() => (slower, "is tried, because the costs are close"),
+            _ if is_close && runs > 1 && runs.is_power_of_two() => {
+                (slower, "is tried, because the costs are close")
+            }
             [Some(_), Some(_)] => (faster, "has been faster"),
             _ => (faster, "has the lower estimated cost"),
         };
-        Choice { engine, stage, reason: format!("the {} {reason}", engine.name()), costs: Some(costs) }
+        Choice {
+            engine,
+            stage,
+            reason: format!("the {} {reason}", engine.name()),
+            costs: Some(costs),
+        }
     }
 
     /// Records that a query has taken `elapsed_ms` milliseconds in an engine.
     pub fn observe(&mut self, shape: u64, work: &Work, engine: Engine, elapsed_ms: f64) {
         let ratio = elapsed_ms.max(1e-3) / self.formulas(work)[engine as usize];
-        let history = self.histories.get_or_insert_mut(key(shape, work), History::default);
+        let history = self
+            .histories
+            .get_or_insert_mut(key(shape, work), History::default);
         history.runs += 1;
         match &mut history.ratios[engine as usize] {
             // A geometric mean is less sensitive to a single stall.
@@ -118,7 +149,9 @@ impl Estimator {
 
     /// Takes SQLite's time over the formula's from another connection, unless this one has its own.
     pub fn adopt(&mut self, shape: u64, work: &Work, ratio: f64) {
-        self.histories.get_or_insert_mut(key(shape, work), History::default).ratios[Engine::Store as usize]
+        self.histories
+            .get_or_insert_mut(key(shape, work), History::default)
+            .ratios[Engine::Store as usize]
             .get_or_insert(ratio);
     }
 
@@ -136,12 +169,18 @@ mod tests {
     use super::*;
 
     fn scan(rows: f64) -> Work {
-        Work { visited_rows: rows, column_values: rows, ..Work::default() }
+        Work {
+            visited_rows: rows,
+            column_values: rows,
+            ..Work::default()
+        }
     }
 
     #[test]
     fn a_lake_needs_a_larger_query_than_native_tables() {
-        let engines = |tier| [1e3, 2e5, 1e7].map(|rows| Estimator::new(tier).choose(1, &scan(rows)).engine.name());
+        let engines = |tier| {
+            [1e3, 2e5, 1e7].map(|rows| Estimator::new(tier).choose(1, &scan(rows)).engine.name())
+        };
         assert_eq!(engines(Tier::Native), ["store", "mirror", "mirror"]);
         assert_eq!(engines(Tier::Lake), ["store", "store", "mirror"]);
     }
@@ -150,19 +189,36 @@ mod tests {
     fn an_observed_time_corrects_its_own_shape() {
         let mut estimator = Estimator::new(Tier::Native);
         estimator.observe(1, &scan(1e6), Engine::Mirror, 900.0);
-        assert_eq!([1, 2].map(|shape| estimator.choose(shape, &scan(1e6)).engine), [Engine::Store, Engine::Mirror]);
+        assert_eq!(
+            [1, 2].map(|shape| estimator.choose(shape, &scan(1e6)).engine),
+            [Engine::Store, Engine::Mirror]
+        );
     }
 
     #[test]
     fn the_model_decides_for_an_unseen_shape() {
         let mut estimator = Estimator::new(Tier::Native);
-        let with_calls = Work { calls: 1e6, ..scan(1e6) };
+        let with_calls = Work {
+            calls: 1e6,
+            ..scan(1e6)
+        };
         for shape in 0..60 {
-            let (work, elapsed_ms) = if shape % 3 == 0 { (with_calls, 900.0) } else { (scan(1e6), 2.0) };
+            let (work, elapsed_ms) = if shape % 3 == 0 {
+                (with_calls, 900.0)
+            } else {
+                (scan(1e6), 2.0)
+            };
             estimator.observe(shape, &work, Engine::Mirror, elapsed_ms);
         }
-        let choices =
-            [with_calls, scan(1e6)].map(|work| estimator.choose(99, &work)).map(|choice| (choice.engine, choice.stage));
-        assert_eq!(choices, [(Engine::Store, Stage::Model), (Engine::Mirror, Stage::Model)]);
+        let choices = [with_calls, scan(1e6)]
+            .map(|work| estimator.choose(99, &work))
+            .map(|choice| (choice.engine, choice.stage));
+        assert_eq!(
+            choices,
+            [
+                (Engine::Store, Stage::Model),
+                (Engine::Mirror, Stage::Model)
+            ]
+        );
     }
 }

@@ -23,16 +23,32 @@ const FANOUT: f64 = 100.0;
 const MAX_FREQUENCY: f64 = 1e15;
 
 /// Estimates the work of a program on a database. Missing parameters count as unknown values.
-pub fn estimate_work<'a>(program: &'a Program, database: &'a Database<'a>, parameters: &'a [Cell]) -> Work {
+pub fn estimate_work<'a>(
+    program: &'a Program,
+    database: &'a Database<'a>,
+    parameters: &'a [Cell],
+) -> Work {
     let code = program.0.as_slice();
-    let mut interpreter = Interpreter { code, parameters, frequency: 1.0, ..Interpreter::default() };
+    let mut interpreter = Interpreter {
+        code,
+        parameters,
+        frequency: 1.0,
+        ..Interpreter::default()
+    };
     // The first instruction jumps to the end of the program, where the constants are loaded.
-    code.iter().skip(code.first().map_or(0, |init| init.p2)).for_each(|instruction| interpreter.load(instruction));
-    let loops: Vec<usize> =
-        (0..code.len()).rev().filter(|end| code[*end].ends_loop() && code[*end].p2 < *end).collect();
+    code.iter()
+        .skip(code.first().map_or(0, |init| init.p2))
+        .for_each(|instruction| interpreter.load(instruction));
+    let loops: Vec<usize> = (0..code.len())
+        .rev()
+        .filter(|end| code[*end].ends_loop() && code[*end].p2 < *end)
+        .collect();
     for (address, instruction) in code.iter().enumerate() {
         interpreter.change_scopes(address);
-        loops.iter().filter(|end| code[**end].p2 == address).for_each(|end| interpreter.enter_loop(address, *end));
+        loops
+            .iter()
+            .filter(|end| code[**end].p2 == address)
+            .for_each(|end| interpreter.enter_loop(address, *end));
         interpreter.frequencies.push(interpreter.frequency);
         interpreter.execute(address, instruction, database);
     }
@@ -62,14 +78,27 @@ impl Cursor<'_> {
     /// Returns the share of the rows within the bounds.
     fn selectivity(&self) -> Option<f64> {
         let (tree, bounds) = (self.tree?, &self.bounds);
-        if bounds.iter().all(|bound| bound.known.len() == bound.columns) {
+        if bounds
+            .iter()
+            .all(|bound| bound.known.len() == bound.columns)
+        {
             let fraction = |is_lower, default| {
                 let bound = bounds.iter().find(|bound| bound.is_lower == is_lower);
-                bound.map_or(Some(default), |bound| tree.fraction(&bound.known, is_lower != bound.is_inclusive))
+                bound.map_or(Some(default), |bound| {
+                    tree.fraction(&bound.known, is_lower != bound.is_inclusive)
+                })
             };
             return Some((fraction(false, 1.0)? - fraction(true, 0.0)?).abs());
         }
-        Some(tree.selectivity(bounds.iter().map(|bound| bound.columns).max()?.saturating_sub(1))? * UNKNOWN_RANGE)
+        Some(
+            tree.selectivity(
+                bounds
+                    .iter()
+                    .map(|bound| bound.columns)
+                    .max()?
+                    .saturating_sub(1),
+            )? * UNKNOWN_RANGE,
+        )
     }
 }
 
@@ -101,7 +130,12 @@ struct Interpreter<'a> {
 
 impl<'a> Interpreter<'a> {
     fn enter(&mut self, (start, end): (usize, usize), frequency: f64, is_loop: bool) {
-        self.scopes.push(Scope { start, end, outer_frequency: self.frequency, is_loop });
+        self.scopes.push(Scope {
+            start,
+            end,
+            outer_frequency: self.frequency,
+            is_loop,
+        });
         self.frequency = frequency.min(MAX_FREQUENCY);
     }
 
@@ -110,27 +144,47 @@ impl<'a> Interpreter<'a> {
             self.frequency = scope.outer_frequency;
         }
         if let Some(calls) = self.calls.remove(&address) {
-            let end = (address + 2..self.code.len()).find(|end| self.code[*end].opcode == Opcode::Return);
+            let end =
+                (address + 2..self.code.len()).find(|end| self.code[*end].opcode == Opcode::Return);
             // The subroutine that emits groups begins with this test. Their number is unknown.
             let is_group = self.code[address].opcode == Opcode::IfPositive;
-            self.enter((address, end.unwrap_or(address)), if is_group { calls.sqrt() } else { calls }, false);
+            self.enter(
+                (address, end.unwrap_or(address)),
+                if is_group { calls.sqrt() } else { calls },
+                false,
+            );
         }
     }
 
     fn enter_loop(&mut self, start: usize, end: usize) {
         let (first, number) = (&self.code[start], self.code[end].p1);
         let last = match (&first.opcode, &self.code[start + 1]) {
-            (&Opcode::RangeEnd { columns, is_lower, is_inclusive }, _) => {
-                Some(self.bound(first.p3, columns, is_lower, is_inclusive))
-            }
-            (Opcode::Rowid, Instruction { opcode: Opcode::Filter(_), p1, p2, .. }) if *p2 > end => {
+            (
+                &Opcode::RangeEnd {
+                    columns,
+                    is_lower,
+                    is_inclusive,
+                },
+                _,
+            ) => Some(self.bound(first.p3, columns, is_lower, is_inclusive)),
+            (
+                Opcode::Rowid,
+                Instruction {
+                    opcode: Opcode::Filter(_),
+                    p1,
+                    p2,
+                    ..
+                },
+            ) if *p2 > end => {
                 Some(self.bound(*p1, 1, self.code[end].opcode == Opcode::Previous, true))
             }
             _ => None,
         };
         // In a search for equal keys, no instruction loads another value between the two bounds.
         let equal_columns = match (&self.code[start.saturating_sub(1)].opcode, &last) {
-            (Opcode::Seek { columns, .. }, Some(last)) if *columns == last.columns && last.known.len() < *columns => {
+            (Opcode::Seek { columns, .. }, Some(last))
+                if *columns == last.columns && last.known.len() < *columns =>
+            {
                 Some(*columns)
             }
             _ => None,
@@ -150,15 +204,25 @@ impl<'a> Interpreter<'a> {
         if cursor.tree.is_some_and(|tree| tree.directions.is_empty()) && self.frequency <= 1.0 {
             cursor.scanned_rows = rows;
         }
-        let has_key = equal_columns.is_some() || cursor.bounds.iter().any(|bound| bound.columns > 1);
+        let has_key =
+            equal_columns.is_some() || cursor.bounds.iter().any(|bound| bound.columns > 1);
         cursor.bounds.clear();
-        if cursor.tree.is_some() && !has_key && !self.code[start..end].iter().any(|test| test.opcode == EQUALITY) {
+        if cursor.tree.is_some()
+            && !has_key
+            && !self.code[start..end]
+                .iter()
+                .any(|test| test.opcode == EQUALITY)
+        {
             self.compare_all(self.frequency, number);
         } else if cursor.tree.is_none() && rows >= 1.0 {
             // A search for each value of `IN (a.x, a.y)` follows the two instructions that read it.
-            let search =
-                self.code.get(start + 2).filter(|next| matches!(next.opcode, Opcode::Seek { .. } | Opcode::Lookup));
-            search.into_iter().for_each(|search| self.compare_all(self.frequency, search.p1));
+            let search = self
+                .code
+                .get(start + 2)
+                .filter(|next| matches!(next.opcode, Opcode::Seek { .. } | Opcode::Lookup));
+            search
+                .into_iter()
+                .for_each(|search| self.compare_all(self.frequency, search.p1));
         }
         self.enter((start, end), self.frequency * rows.max(1.0), true);
     }
@@ -168,9 +232,21 @@ impl<'a> Interpreter<'a> {
         self.compared_pairs += (outer_rows - 1.0).max(0.0) * self.rows(cursor);
     }
 
-    fn bound(&self, register: usize, columns: usize, is_lower: bool, is_inclusive: bool) -> Bound<'a> {
-        let known = (register..register + columns).map_while(|register| self.registers.get(&register).cloned());
-        Bound { known: known.collect(), columns, is_lower, is_inclusive }
+    fn bound(
+        &self,
+        register: usize,
+        columns: usize,
+        is_lower: bool,
+        is_inclusive: bool,
+    ) -> Bound<'a> {
+        let known = (register..register + columns)
+            .map_while(|register| self.registers.get(&register).cloned());
+        Bound {
+            known: known.collect(),
+            columns,
+            is_lower,
+            is_inclusive,
+        }
     }
 
     /// Tracks the constants that an instruction writes to registers.
@@ -183,8 +259,9 @@ impl<'a> Interpreter<'a> {
             Opcode::Rowid => (p2, None),
             Opcode::Column | Opcode::Function(_) => (p3, None),
             Opcode::Offset => {
-                let sum =
-                    integer(p1).zip(integer(p3)).map(|(limit, offset)| Value::Integer(limit.saturating_add(offset)));
+                let sum = integer(p1)
+                    .zip(integer(p3))
+                    .map(|(limit, offset)| Value::Integer(limit.saturating_add(offset)));
                 self.registers.extend(sum.clone().map(|sum| (*p2, sum)));
                 (p1, sum)
             }
@@ -194,48 +271,96 @@ impl<'a> Interpreter<'a> {
         self.registers.extend(value.map(|value| (*register, value)));
     }
 
-    fn execute(&mut self, address: usize, instruction: &'a Instruction, database: &'a Database<'a>) {
-        let &Instruction { ref opcode, p1, p2, p3 } = instruction;
+    fn execute(
+        &mut self,
+        address: usize,
+        instruction: &'a Instruction,
+        database: &'a Database<'a>,
+    ) {
+        let &Instruction {
+            ref opcode,
+            p1,
+            p2,
+            p3,
+        } = instruction;
         let until_target = (address, p2.saturating_sub(1));
         match *opcode {
             Opcode::OpenRead(ref directions) => {
-                let tree =
-                    Tree { database, root: PageNo(p2 as u32), directions: directions.as_deref().unwrap_or_default() };
+                let tree = Tree {
+                    database,
+                    root: PageNo(p2 as u32),
+                    directions: directions.as_deref().unwrap_or_default(),
+                };
                 let rows = tree.rows().unwrap_or(0.0);
-                self.cursors.insert(p1, Cursor { tree: Some(tree), rows, scanned_rows: rows, bounds: Vec::new() });
+                self.cursors.insert(
+                    p1,
+                    Cursor {
+                        tree: Some(tree),
+                        rows,
+                        scanned_rows: rows,
+                        bounds: Vec::new(),
+                    },
+                );
             }
             Opcode::OpenDuplicate => self.cursors.entry(p1).or_default().rows = self.rows(p2),
-            Opcode::Seek { columns, is_lower, is_inclusive } => {
-                self.cursors.entry(p1).or_default().bounds = vec![self.bound(p3, columns, is_lower, is_inclusive)];
+            Opcode::Seek {
+                columns,
+                is_lower,
+                is_inclusive,
+            } => {
+                self.cursors.entry(p1).or_default().bounds =
+                    vec![self.bound(p3, columns, is_lower, is_inclusive)];
             }
             // The previous instruction reads the rowid from the cursor that this branch searches.
             Opcode::Deduplicate if address > 0 => {
-                let (cursor, own_loop) =
-                    (self.code[address - 1].p1, self.scopes.last().filter(|scope| scope.end == p2));
+                let (cursor, own_loop) = (
+                    self.code[address - 1].p1,
+                    self.scopes.last().filter(|scope| scope.end == p2),
+                );
                 let searches = own_loop.map_or(self.frequency, |scope| scope.outer_frequency);
                 self.compare_all(searches, cursor);
             }
             Opcode::Insert => self.cursors.entry(p1).or_default().rows += self.frequency,
-            Opcode::Filter(share) if self.scopes.iter().any(|scope| scope.is_loop && scope.end == p2) => {
+            Opcode::Filter(share)
+                if self
+                    .scopes
+                    .iter()
+                    .any(|scope| scope.is_loop && scope.end == p2) =>
+            {
                 // The test that ends a range of rowids jumps past its own loop, and is no filter.
-                if self.scopes.last().is_some_and(|scope| scope.end == p2 || scope.start + 1 != address) {
+                if self
+                    .scopes
+                    .last()
+                    .is_some_and(|scope| scope.end == p2 || scope.start + 1 != address)
+                {
                     self.frequency *= share;
                 }
             }
             Opcode::Limit => {
-                if let limit @ 0.. = self.registers.get(&p1).and_then(Value::as_integer).unwrap_or(UNKNOWN_LIMIT) {
+                if let limit @ 0.. = self
+                    .registers
+                    .get(&p1)
+                    .and_then(Value::as_integer)
+                    .unwrap_or(UNKNOWN_LIMIT)
+                {
                     self.limit(limit as f64, p2);
                 }
             }
             // `min` and `max` leave their loop after the first row of an index.
-            Opcode::Goto if address > 0 && self.code[address - 1].opcode == Opcode::AggregateStep => {
+            Opcode::Goto
+                if address > 0 && self.code[address - 1].opcode == Opcode::AggregateStep =>
+            {
                 self.limit(1.0, p2)
             }
             Opcode::Once => self.enter(until_target, 1.0, false),
-            Opcode::InitCoroutine if p2 > address => self.enter(until_target, self.frequency, false),
-            Opcode::Yield if p2 > address => {
-                self.enter(until_target, self.yielded.get(&p1).copied().unwrap_or(1.0), true)
+            Opcode::InitCoroutine if p2 > address => {
+                self.enter(until_target, self.frequency, false)
             }
+            Opcode::Yield if p2 > address => self.enter(
+                until_target,
+                self.yielded.get(&p1).copied().unwrap_or(1.0),
+                true,
+            ),
             Opcode::Yield => *self.yielded.entry(p1).or_default() += self.frequency,
             Opcode::Gosub if p2 > address => *self.calls.entry(p2).or_default() += self.frequency,
             _ => self.load(instruction),
@@ -244,12 +369,21 @@ impl<'a> Interpreter<'a> {
 
     /// Lets `rows` rows pass. The loops that end before `target` stop once they have produced them.
     fn limit(&mut self, rows: f64, target: usize) {
-        let outermost = self.scopes.iter().find(|scope| scope.is_loop && scope.end < target);
-        let share = (rows * outermost.map_or(1.0, |scope| scope.outer_frequency) / self.frequency).min(1.0);
+        let outermost = self
+            .scopes
+            .iter()
+            .find(|scope| scope.is_loop && scope.end < target);
+        let share =
+            (rows * outermost.map_or(1.0, |scope| scope.outer_frequency) / self.frequency).min(1.0);
         if let Some(scope) = outermost {
-            let unfiltered = self.frequencies[scope.start..].iter().copied().filter(|rows| *rows > self.frequency);
+            let unfiltered = self.frequencies[scope.start..]
+                .iter()
+                .copied()
+                .filter(|rows| *rows > self.frequency);
             self.rows_without_limit = unfiltered.fold(self.rows_without_limit, f64::max);
-            self.frequencies[scope.start..].iter_mut().for_each(|frequency| *frequency *= share);
+            self.frequencies[scope.start..]
+                .iter_mut()
+                .for_each(|frequency| *frequency *= share);
         }
         self.frequency *= share;
     }
@@ -259,13 +393,24 @@ impl<'a> Interpreter<'a> {
     }
 
     fn total(&self) -> Work {
-        let mut work = Work { program_length: self.code.len() as f64, ..Work::default() };
+        let mut work = Work {
+            program_length: self.code.len() as f64,
+            ..Work::default()
+        };
         let mut columns = BTreeMap::new();
-        for (instruction @ Instruction { opcode, p1, p2, .. }, frequency) in self.code.iter().zip(&self.frequencies) {
+        for (instruction @ Instruction { opcode, p1, p2, .. }, frequency) in
+            self.code.iter().zip(&self.frequencies)
+        {
             work.instructions += frequency;
-            let scanned = || self.cursors.get(p1).map_or(0.0, |cursor| cursor.scanned_rows);
+            let scanned = || {
+                self.cursors
+                    .get(p1)
+                    .map_or(0.0, |cursor| cursor.scanned_rows)
+            };
             match opcode {
-                _ if instruction.ends_loop() => work.visited_rows += self.frequencies.get(*p2).unwrap_or(frequency),
+                _ if instruction.ends_loop() => {
+                    work.visited_rows += self.frequencies.get(*p2).unwrap_or(frequency)
+                }
                 Opcode::Seek { .. } | Opcode::Lookup => {
                     work.searched_pages += frequency * (self.rows(*p1) + 1.0).log(FANOUT).max(1.0);
                     columns.insert((p1, None), scanned());

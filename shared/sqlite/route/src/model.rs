@@ -6,7 +6,9 @@
 use std::collections::VecDeque;
 
 use smartcore::linalg::basic::matrix::DenseMatrix;
-use smartcore::tree::decision_tree_regressor::{DecisionTreeRegressor, DecisionTreeRegressorParameters};
+use smartcore::tree::decision_tree_regressor::{
+    DecisionTreeRegressor, DecisionTreeRegressorParameters,
+};
 
 const MAX_SAMPLES: usize = 512;
 /// The tree is trained again after this many new samples.
@@ -42,26 +44,35 @@ impl Model {
 
     /// Returns the tree's factor for a query, if the tree has beaten the calibration.
     pub fn learned(&self, features: Vec<f64>) -> Option<f64> {
-        self.errors().filter(|(costs, tree)| *tree < MAX_RELATIVE_ERROR * costs)?;
+        self.errors()
+            .filter(|(costs, tree)| *tree < MAX_RELATIVE_ERROR * costs)?;
         self.predict(features).map(f64::exp)
     }
 
     /// Returns the mean absolute logarithmic errors of the calibration and of the tree.
     fn errors(&self) -> Option<(f64, f64)> {
         let count = Some(self.scores.len()).filter(|count| *count >= MIN_SCORES)? as f64;
-        Some(self.scores.iter().fold((0.0, 0.0), |sum, score| (sum.0 + score.0 / count, sum.1 + score.1 / count)))
+        Some(self.scores.iter().fold((0.0, 0.0), |sum, score| {
+            (sum.0 + score.0 / count, sum.1 + score.1 / count)
+        }))
     }
 
     /// Learns from a query that has not been seen, whose time was `ratio` times the formula's.
     pub fn learn(&mut self, features: Vec<f64>, ratio: f64) {
         let error = ratio.ln();
         if let Some(predicted) = self.predict(features.clone()) {
-            self.scores.push_front(((self.calibration - error).abs(), (predicted - error).abs()));
+            self.scores
+                .push_front(((self.calibration - error).abs(), (predicted - error).abs()));
             self.scores.truncate(MAX_SCORES);
         }
         self.samples.push_front((features, error));
         self.samples.truncate(MAX_SAMPLES);
-        let mut errors: Vec<f64> = self.samples.iter().map(|sample| sample.1).chain([0.0; PRIOR_SAMPLES]).collect();
+        let mut errors: Vec<f64> = self
+            .samples
+            .iter()
+            .map(|sample| sample.1)
+            .chain([0.0; PRIOR_SAMPLES])
+            .collect();
         let middle = errors.len() / 2;
         self.calibration = *errors.select_nth_unstable_by(middle, f64::total_cmp).1;
         self.untrained_samples = (self.untrained_samples + 1) % TRAINING_INTERVAL;
@@ -81,7 +92,11 @@ impl Model {
     }
 
     fn predict(&self, features: Vec<f64>) -> Option<f64> {
-        self.tree.as_ref()?.predict(&DenseMatrix::from_2d_vec(&vec![features]).ok()?).ok()?.pop()
+        self.tree
+            .as_ref()?
+            .predict(&DenseMatrix::from_2d_vec(&vec![features]).ok()?)
+            .ok()?
+            .pop()
     }
 }
 
@@ -98,14 +113,23 @@ mod tests {
     fn the_tree_is_used_while_it_beats_the_costs_on_unseen_queries() {
         let mut model = Model::default();
         for seed in 0..100 {
-            assert_eq!(model.learned(vec![0.9]).is_some(), seed as usize >= TRAINING_INTERVAL + MIN_SCORES);
+            assert_eq!(
+                model.learned(vec![0.9]).is_some(),
+                seed as usize >= TRAINING_INTERVAL + MIN_SCORES
+            );
             model.learn(vec![noise(seed)], if noise(seed) > 0.5 { 8.0 } else { 1.0 });
         }
-        assert_eq!([0.1, 0.9].map(|feature| model.learned(vec![feature]).map(f64::round)), [Some(1.0), Some(8.0)]);
+        assert_eq!(
+            [0.1, 0.9].map(|feature| model.learned(vec![feature]).map(f64::round)),
+            [Some(1.0), Some(8.0)]
+        );
         // A tree also fits noise in its samples, but does not predict it.
         for seed in 100..800 {
             model.learn(vec![noise(seed)], 2.0 + 2.0 * noise(seed + 5000));
         }
-        assert_eq!((model.learned(vec![0.9]), model.calibration().round()), (None, 3.0));
+        assert_eq!(
+            (model.learned(vec![0.9]), model.calibration().round()),
+            (None, 3.0)
+        );
     }
 }

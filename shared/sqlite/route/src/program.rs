@@ -72,7 +72,15 @@ pub struct Instruction {
 impl Instruction {
     /// Takes an opcode's name and its operands. An unknown opcode counts as a plain instruction.
     pub fn new<'r>(name: &str, [p1, p2, p3]: [i64; 3], p4: impl Fn() -> &'r str) -> Instruction {
-        let directions = || Some(p4().strip_prefix("k(")?.split(',').skip(1).map(|key| key.starts_with('-')).collect());
+        let directions = || {
+            Some(
+                p4().strip_prefix("k(")?
+                    .split(',')
+                    .skip(1)
+                    .map(|key| key.starts_with('-'))
+                    .collect(),
+            )
+        };
         let columns = || p4().parse().unwrap_or(1);
         let opcode = match name {
             "OpenRead" | "ReopenIdx" => Opcode::OpenRead(directions()),
@@ -88,12 +96,16 @@ impl Instruction {
             "Column" => Opcode::Column,
             "RealAffinity" => Opcode::RealAffinity,
             "Rowid" | "IdxRowid" => Opcode::Rowid,
-            "SeekGE" | "SeekGT" | "SeekLE" | "SeekLT" => {
-                Opcode::Seek { columns: columns(), is_lower: name.contains('G'), is_inclusive: name.ends_with('E') }
-            }
-            "IdxGE" | "IdxGT" | "IdxLE" | "IdxLT" => {
-                Opcode::RangeEnd { columns: columns(), is_lower: name.contains('L'), is_inclusive: name.ends_with('T') }
-            }
+            "SeekGE" | "SeekGT" | "SeekLE" | "SeekLT" => Opcode::Seek {
+                columns: columns(),
+                is_lower: name.contains('G'),
+                is_inclusive: name.ends_with('E'),
+            },
+            "IdxGE" | "IdxGT" | "IdxLE" | "IdxLT" => Opcode::RangeEnd {
+                columns: columns(),
+                is_lower: name.contains('L'),
+                is_inclusive: name.ends_with('T'),
+            },
             "SeekRowid" | "DeferredSeek" | "Found" | "NotFound" | "NotExists" => Opcode::Lookup,
             "RowSetTest" => Opcode::Deduplicate,
             "Next" => Opcode::Next,
@@ -125,7 +137,10 @@ impl Instruction {
 
     /// Returns true if it advances cursor `p1`, and repeats the loop that begins at `p2`.
     pub(crate) fn ends_loop(&self) -> bool {
-        matches!(self.opcode, Opcode::Next | Opcode::Previous | Opcode::SorterNext)
+        matches!(
+            self.opcode,
+            Opcode::Next | Opcode::Previous | Opcode::SorterNext
+        )
     }
 }
 
@@ -135,7 +150,9 @@ fn extra_nanoseconds(function: &str) -> f64 {
         // Django and peewee define these in Python.
         name if name.starts_with("django_") => 2000.0,
         "date_part" | "date_trunc" => 800.0,
-        name if name.starts_with("json") || name == "->>" || TIME_FUNCTIONS.contains(&name) => 150.0,
+        name if name.starts_with("json") || name == "->>" || TIME_FUNCTIONS.contains(&name) => {
+            150.0
+        }
         _ => 0.0,
     }
 }
@@ -147,16 +164,23 @@ pub struct Program(pub Vec<Instruction>);
 impl Program {
     /// Returns the reason why no mirror can have the tables that the statement reads.
     pub fn store_rule(&self) -> Option<&'static str> {
-        self.0.iter().find_map(|instruction| match instruction.opcode {
-            Opcode::OpenVirtual => Some("it reads a virtual table"),
-            Opcode::OpenRead(_) if instruction.p3 != 0 => Some("it reads a temporary table or an attached database"),
-            _ => None,
-        })
+        self.0
+            .iter()
+            .find_map(|instruction| match instruction.opcode {
+                Opcode::OpenVirtual => Some("it reads a virtual table"),
+                Opcode::OpenRead(_) if instruction.p3 != 0 => {
+                    Some("it reads a temporary table or an attached database")
+                }
+                _ => None,
+            })
     }
 
     /// Returns true if the statement finds all its rows by unique keys.
     pub fn is_point_read(&self) -> bool {
-        !self.0.iter().any(|instruction| instruction.ends_loop() || instruction.opcode == Opcode::Count)
+        !self
+            .0
+            .iter()
+            .any(|instruction| instruction.ends_loop() || instruction.opcode == Opcode::Count)
     }
 
     /// Returns the order in which the plan produces rows, if it is one of the recognized forms.
@@ -174,17 +198,23 @@ impl Program {
         });
         match (groupings.next(), groupings.next()) {
             (Some((address, directions)), None) => {
-                let loops = all().filter(|(end, next)| next.ends_loop() && (next.p2..*end).contains(&address));
-                let ascends = |tree: &Option<Vec<bool>>| tree.as_ref().is_none_or(|keys| !keys.contains(&true));
+                let loops = all()
+                    .filter(|(end, next)| next.ends_loop() && (next.p2..*end).contains(&address));
+                let ascends = |tree: &Option<Vec<bool>>| {
+                    tree.as_ref().is_none_or(|keys| !keys.contains(&true))
+                };
                 match loops.clone().next().map(|(_, next)| &next.opcode) {
                     _ if self.has(&Opcode::Previous) => InputOrder::Unknown,
                     Some(Opcode::SorterNext) => InputOrder::Groups(directions.clone()),
                     // An index may visit several keys in any order of precedence.
                     Some(_)
-                        if loops.clone().all(|(_, next)| tree_of(next.p1).is_some_and(ascends))
+                        if loops
+                            .clone()
+                            .all(|(_, next)| tree_of(next.p1).is_some_and(ascends))
                             && (directions.len() == 1
                                 || loops.clone().next_back().is_some_and(|(_, outermost)| {
-                                    tree_of(outermost.p1) == Some(&None) && self.groups_by_row(address, outermost.p1)
+                                    tree_of(outermost.p1) == Some(&None)
+                                        && self.groups_by_row(address, outermost.p1)
                                 })) =>
                     {
                         InputOrder::Groups(vec![false; directions.len()])
@@ -199,23 +229,50 @@ impl Program {
 
     /// Returns true if the plan reads a single table, in one loop by ascending rowid.
     pub fn scans_by_rowid(&self) -> bool {
-        let mut opened = self.0.iter().filter(|open| matches!(open.opcode, Opcode::OpenRead(_)));
-        let (Some(Instruction { opcode: Opcode::OpenRead(None), p1: table, .. }), None) =
-            (opened.next(), opened.next())
+        let mut opened = self
+            .0
+            .iter()
+            .filter(|open| matches!(open.opcode, Opcode::OpenRead(_)));
+        let (
+            Some(Instruction {
+                opcode: Opcode::OpenRead(None),
+                p1: table,
+                ..
+            }),
+            None,
+        ) = (opened.next(), opened.next())
         else {
             return false;
         };
         // A plan for OR visits several ranges, and removes the duplicates.
-        let is_reordered =
-            [Opcode::Previous, Opcode::Deduplicate, Opcode::OpenAutomaticIndex].iter().any(|opcode| self.has(opcode));
-        !is_reordered && self.0.iter().filter(|next| next.ends_loop() && next.p1 == *table).count() == 1
+        let is_reordered = [
+            Opcode::Previous,
+            Opcode::Deduplicate,
+            Opcode::OpenAutomaticIndex,
+        ]
+        .iter()
+        .any(|opcode| self.has(opcode));
+        !is_reordered
+            && self
+                .0
+                .iter()
+                .filter(|next| next.ends_loop() && next.p1 == *table)
+                .count()
+                == 1
     }
 
     /// Returns true if the keys that `address` compares are the rowid of `cursor`, and then only
     /// its columns. Django groups by all columns of a model.
     fn groups_by_row(&self, address: usize, cursor: usize) -> bool {
-        let Instruction { p2: first, p3: count, .. } = self.0[address];
-        let mut loads = self.0[..address].iter().rev().filter(|load| load.opcode != Opcode::RealAffinity);
+        let Instruction {
+            p2: first,
+            p3: count,
+            ..
+        } = self.0[address];
+        let mut loads = self.0[..address]
+            .iter()
+            .rev()
+            .filter(|load| load.opcode != Opcode::RealAffinity);
         let loads_key = |register| {
             loads.next().is_some_and(|load| match load.opcode {
                 Opcode::Rowid => (load.p1, load.p2) == (cursor, register),
@@ -227,6 +284,8 @@ impl Program {
     }
 
     fn has(&self, opcode: &Opcode) -> bool {
-        self.0.iter().any(|instruction| instruction.opcode == *opcode)
+        self.0
+            .iter()
+            .any(|instruction| instruction.opcode == *opcode)
     }
 }

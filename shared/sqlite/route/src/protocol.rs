@@ -53,7 +53,9 @@ pub struct Address(u64);
 impl Address {
     /// Takes the store's identity in 32 hexadecimal digits, and its directory's device and inode.
     pub fn new(store: &str, (device, inode): (u64, u64), branch: u32) -> Address {
-        Address(checksum(format!("{store}/{device}/{inode}/{branch}").as_bytes()))
+        Address(checksum(
+            format!("{store}/{device}/{inode}/{branch}").as_bytes(),
+        ))
     }
 
     /// Returns the name of the socket on which a mirror in `tier` listens.
@@ -256,7 +258,8 @@ pub enum Reply<Outcome = QueryOutcome> {
 /// # Errors
 /// Fails if the stream does, or with `InvalidData` if the message is too long.
 pub fn send(mut stream: impl Write, message: &impl Serialize) -> io::Result<()> {
-    let mut frame = postcard::to_extend(message, vec![0; 4]).map_err(|_| io::ErrorKind::InvalidData)?;
+    let mut frame =
+        postcard::to_extend(message, vec![0; 4]).map_err(|_| io::ErrorKind::InvalidData)?;
     let length = check_length(frame.len() - 4)? as u32;
     frame[..4].copy_from_slice(&length.to_le_bytes());
     stream.write_all(&frame)
@@ -275,5 +278,9 @@ pub fn receive<T: DeserializeOwned>(mut stream: impl Read) -> io::Result<T> {
 }
 
 fn check_length(length: usize) -> io::Result<usize> {
-    if length <= MAX_MESSAGE_BYTES { Ok(length) } else { Err(io::ErrorKind::InvalidData.into()) }
+    if length <= MAX_MESSAGE_BYTES {
+        Ok(length)
+    } else {
+        Err(io::ErrorKind::InvalidData.into())
+    }
 }

@@ -6,7 +6,14 @@ use maniac_sqlite_format::{Token, TokenKind, tokens};
 
 use crate::work::Engine;
 
-pub(crate) const TIME_FUNCTIONS: [&str; 6] = ["date", "time", "datetime", "strftime", "julianday", "unixepoch"];
+pub(crate) const TIME_FUNCTIONS: [&str; 6] = [
+    "date",
+    "time",
+    "datetime",
+    "strftime",
+    "julianday",
+    "unixepoch",
+];
 const TIME_KEYWORDS: [&str; 3] = ["CURRENT_DATE", "CURRENT_TIME", "CURRENT_TIMESTAMP"];
 
 /// A tokenized statement.
@@ -28,7 +35,10 @@ pub struct Parameterized {
 impl<'t> StatementText<'t> {
     /// Tokenizes a statement. One with an unclosed quote has no tokens.
     pub fn new(sql: &'t str) -> StatementText<'t> {
-        StatementText { sql, tokens: tokens(sql).unwrap_or_default() }
+        StatementText {
+            sql,
+            tokens: tokens(sql).unwrap_or_default(),
+        }
     }
 
     /// Returns the statement.
@@ -39,7 +49,10 @@ impl<'t> StatementText<'t> {
     /// Returns the engine that the comment `/*+ store */` or `/*+ mirror */` asks for.
     pub fn hint(&self) -> Option<Engine> {
         self.sql.match_indices("/*+").find_map(|(start, _)| {
-            let is_quoted = self.tokens.iter().any(|token| (token.start..token.end()).contains(&start));
+            let is_quoted = self
+                .tokens
+                .iter()
+                .any(|token| (token.start..token.end()).contains(&start));
             let word = self.sql[start + 3..].split("*/").next()?.trim();
             [Engine::Store, Engine::Mirror]
                 .into_iter()
@@ -50,9 +63,13 @@ impl<'t> StatementText<'t> {
     /// Returns the reason why the text alone keeps the statement in SQLite.
     pub fn store_rule(&self) -> Option<&'static str> {
         let has = |words: &[&str]| self.tokens.iter().any(|token| token.is_any(words));
-        let has_pair =
-            |test: fn(&Token<'_>, &Token<'_>) -> bool| self.tokens.windows(2).any(|pair| test(&pair[0], &pair[1]));
-        let is_query = self.tokens.first().is_some_and(|first| first.is_any(&["SELECT", "WITH", "VALUES"]));
+        let has_pair = |test: fn(&Token<'_>, &Token<'_>) -> bool| {
+            self.tokens.windows(2).any(|pair| test(&pair[0], &pair[1]))
+        };
+        let is_query = self
+            .tokens
+            .first()
+            .is_some_and(|first| first.is_any(&["SELECT", "WITH", "VALUES"]));
         if !is_query || has(&["INTO", "UPDATE", "DELETE"]) {
             Some("it is not a query")
         } else if has_pair(|token, _| token.is_sign(";")) {
@@ -70,13 +87,18 @@ impl<'t> StatementText<'t> {
 
     /// Returns true if any token could be this name.
     pub fn mentions(&self, name: &str) -> bool {
-        self.tokens.iter().any(|token| token.can_be_name() && token.unquoted().eq_ignore_ascii_case(name))
+        self.tokens
+            .iter()
+            .any(|token| token.can_be_name() && token.unquoted().eq_ignore_ascii_case(name))
     }
 
     /// Returns a hash that is equal for statements that differ only in literals and comments.
     pub fn shape(&self) -> u64 {
         let mut hasher = DefaultHasher::new();
-        self.tokens.iter().filter(|token| !is_literal(token)).for_each(|token| token.text.hash(&mut hasher));
+        self.tokens
+            .iter()
+            .filter(|token| !is_literal(token))
+            .for_each(|token| token.text.hash(&mut hasher));
         hasher.finish()
     }
 
@@ -88,11 +110,18 @@ impl<'t> StatementText<'t> {
             let mut sql = self.sql.to_string();
             for token in tokens.iter().rev() {
                 let content = token.unquoted().replace(quote, &quote.repeat(2));
-                sql.replace_range(token.start..token.end(), &format!(" {quote}{content}{quote} "));
+                sql.replace_range(
+                    token.start..token.end(),
+                    &format!(" {quote}{content}{quote} "),
+                );
             }
             sql
         };
-        let mut quoted: Vec<_> = self.tokens.iter().filter(|token| token.text.starts_with('"')).collect();
+        let mut quoted: Vec<_> = self
+            .tokens
+            .iter()
+            .filter(|token| token.text.starts_with('"'))
+            .collect();
         if quoted.is_empty() || resolves(&requoted(&quoted, "`")) {
             return self.sql.to_string();
         }
@@ -108,10 +137,13 @@ impl<'t> StatementText<'t> {
         let sql = text.replaced(|rest| {
             let length = constant_length(rest)?;
             let constant = numbered[rest[0].start..rest[length - 1].end()].to_string();
-            let index = constants.iter().position(|known| *known == constant).unwrap_or_else(|| {
-                constants.push(constant);
-                constants.len() - 1
-            });
+            let index = constants
+                .iter()
+                .position(|known| *known == constant)
+                .unwrap_or_else(|| {
+                    constants.push(constant);
+                    constants.len() - 1
+                });
             Some((length, names.len() + index + 1))
         });
         Parameterized { sql, constants }
@@ -122,10 +154,15 @@ impl<'t> StatementText<'t> {
         let mut highest = 0;
         self.replaced(|rest| {
             let next = rest.get(1).filter(|next| next.start == rest[0].end());
-            let index_of =
-                |last: &Token<'_>| names.iter().position(|name| *name == self.sql[rest[0].start..last.end()]);
+            let index_of = |last: &Token<'_>| {
+                names
+                    .iter()
+                    .position(|name| *name == self.sql[rest[0].start..last.end()])
+            };
             let (length, index) = match (rest[0].text, next) {
-                ("?", Some(digits)) if digits.kind == TokenKind::Number => (2, digits.text.parse().ok()?),
+                ("?", Some(digits)) if digits.kind == TokenKind::Number => {
+                    (2, digits.text.parse().ok()?)
+                }
                 ("?", _) => (1, highest + 1),
                 (":" | "@", Some(name)) => (2, index_of(name)? + 1),
                 (word, _) if word.starts_with('$') => (1, index_of(&rest[0])? + 1),
@@ -152,22 +189,33 @@ impl<'t> StatementText<'t> {
 }
 
 fn is_literal(token: &Token<'_>) -> bool {
-    matches!(token.kind, TokenKind::Number | TokenKind::String | TokenKind::Blob)
+    matches!(
+        token.kind,
+        TokenKind::Number | TokenKind::String | TokenKind::Blob
+    )
 }
 
 /// Returns the number of tokens in the real literal or the constant time that begins here.
 fn constant_length(tokens: &[Token<'_>]) -> Option<usize> {
     let first = &tokens[0];
-    let is_real =
-        first.kind == TokenKind::Number && first.text.contains(['.', 'e', 'E']) && !first.text.contains(['x', 'X']);
+    let is_real = first.kind == TokenKind::Number
+        && first.text.contains(['.', 'e', 'E'])
+        && !first.text.contains(['x', 'X']);
     if is_real || first.is_any(&TIME_KEYWORDS) {
         return Some(1);
     }
-    tokens.get(1).filter(|next| first.is_any(&TIME_FUNCTIONS) && next.is_sign("("))?;
+    tokens
+        .get(1)
+        .filter(|next| first.is_any(&TIME_FUNCTIONS) && next.is_sign("("))?;
     let mut end = 2;
     while !tokens.get(end)?.is_sign(")") {
-        let is_plain = is_literal(&tokens[end]) || tokens[end].kind == TokenKind::Other && !tokens[end].is_sign("(");
-        end += if is_plain { 1 } else { constant_length(&tokens[end..])? };
+        let is_plain = is_literal(&tokens[end])
+            || tokens[end].kind == TokenKind::Other && !tokens[end].is_sign("(");
+        end += if is_plain {
+            1
+        } else {
+            constant_length(&tokens[end..])?
+        };
     }
     Some(end + 1)
 }
@@ -181,13 +229,19 @@ mod tests {
         let names = [":a", "?", "?", "?4", "?", "$b"].map(String::from);
         let text = StatementText::new("SELECT :a,?,?4,:a,?,$b,'?',0.5,date('now',:a),date(x),0.5");
         let Parameterized { sql, constants } = text.parameterized(&names);
-        assert_eq!(sql.replace(' ', ""), "SELECT?1,?2,?4,?1,?5,?6,'?',?7,?8,date(x),?7");
+        assert_eq!(
+            sql.replace(' ', ""),
+            "SELECT?1,?2,?4,?1,?5,?6,'?',?7,?8,date(x),?7"
+        );
         assert_eq!(constants, ["0.5", "date('now',?1 )"]);
     }
 
     #[test]
     fn a_hint_in_a_string_is_data() {
         assert_eq!(StatementText::new("SELECT '/*+ mirror */'").hint(), None);
-        assert_eq!(StatementText::new("SELECT /*+ other */ /*+MIRROR*/ 1").hint(), Some(Engine::Mirror));
+        assert_eq!(
+            StatementText::new("SELECT /*+ other */ /*+MIRROR*/ 1").hint(),
+            Some(Engine::Mirror)
+        );
     }
 }

@@ -52,9 +52,14 @@ impl Work {
     /// Returns the cost in SQLite, in milliseconds. The weights are assumed nanoseconds per
     /// operation. `bench/routing.py` measures their error, except for lakes and tiers.
     pub fn store_ms(&self) -> f64 {
-        let reading = 4.0 * self.instructions + 25.0 * self.visited_rows + 100.0 * self.searched_pages;
+        let reading =
+            4.0 * self.instructions + 25.0 * self.visited_rows + 100.0 * self.searched_pages;
         0.005
-            + (reading + 200.0 * self.sorted_rows + 60.0 * self.calls + self.extra_call_ns + 20.0 * self.result_values)
+            + (reading
+                + 200.0 * self.sorted_rows
+                + 60.0 * self.calls
+                + self.extra_call_ns
+                + 20.0 * self.result_values)
                 / 1e6
     }
 
@@ -68,7 +73,9 @@ impl Work {
         // DuckDB joins equal keys by hashing, so SQLite's nested loops do not multiply its work.
         let computing = 2.0 * self.searched_pages + 8.0 * self.sorted_rows + 25.0 * self.calls;
         let per_value = scan_ns * self.column_values + computing.min(50.0 * self.column_values);
-        startup_ms + 0.025 * self.program_length + (per_value + self.compared_pairs + 100.0 * self.result_values) / 1e6
+        startup_ms
+            + 0.025 * self.program_length
+            + (per_value + self.compared_pairs + 100.0 * self.result_values) / 1e6
     }
 
     /// Returns true if the cost assumes that a LIMIT ends a long scan early, which it may not.
@@ -92,6 +99,10 @@ impl Work {
             self.column_values,
         ];
         let per_row = counts.map(|count| count / (1.0 + self.visited_rows));
-        per_row.into_iter().chain([self.visited_rows, self.program_length]).map(f64::ln_1p).collect()
+        per_row
+            .into_iter()
+            .chain([self.visited_rows, self.program_length])
+            .map(f64::ln_1p)
+            .collect()
     }
 }

@@ -36,7 +36,10 @@ pub struct RowBlock {
 impl RowBlock {
     /// Creates an empty block that keeps the first `width` fields of each row.
     pub fn new(width: usize) -> RowBlock {
-        RowBlock { width, ..RowBlock::default() }
+        RowBlock {
+            width,
+            ..RowBlock::default()
+        }
     }
 
     /// Removes all rows and keeps the allocation.
@@ -60,16 +63,33 @@ impl RowBlock {
     /// # Errors
     /// Returns the reason if the record is malformed. The row is not added.
     #[inline(always)]
-    pub fn push(&mut self, rowid: i64, bytes: &[u8], record: Range<usize>) -> Result<(), &'static str> {
+    pub fn push(
+        &mut self,
+        rowid: i64,
+        bytes: &[u8],
+        record: Range<usize>,
+    ) -> Result<(), &'static str> {
         if self.width > 0 {
             let base = record.start;
-            let mut reader = FieldReader::new(bytes.get(record).ok_or("a record lies outside its page")?)?;
+            let mut reader =
+                FieldReader::new(bytes.get(record).ok_or("a record lies outside its page")?)?;
             let before = self.fields.len();
-            self.fields.resize(before + self.width, Field { serial: ABSENT, start: 0, end: 0 });
+            self.fields.resize(
+                before + self.width,
+                Field {
+                    serial: ABSENT,
+                    start: 0,
+                    end: 0,
+                },
+            );
             for field in &mut self.fields[before..] {
                 match reader.next_range() {
                     Ok(Some((serial, start, end))) => {
-                        *field = Field { serial, start: (base + start) as u32, end: (base + end) as u32 };
+                        *field = Field {
+                            serial,
+                            start: (base + start) as u32,
+                            end: (base + end) as u32,
+                        };
                     }
                     Ok(None) => break,
                     Err(what) => {
@@ -86,7 +106,11 @@ impl RowBlock {
     /// Returns a view of the rows. `bytes` must be the buffer that was passed to
     /// [`RowBlock::push`].
     pub fn rows<'b>(&'b self, layout: &'b RowLayout, bytes: &'b [u8]) -> BlockRows<'b> {
-        BlockRows { block: self, layout, bytes }
+        BlockRows {
+            block: self,
+            layout,
+            bytes,
+        }
     }
 }
 
@@ -139,7 +163,11 @@ impl<'b> BlockRows<'b> {
         match &self.layout.sources[i] {
             FieldSource::Rowid => BlockColumn::Rowids(&self.block.rowids),
             FieldSource::Constant(value) => BlockColumn::Constant(value),
-            FieldSource::Field { index, real, default } => BlockColumn::Fields(BlockFields {
+            FieldSource::Field {
+                index,
+                real,
+                default,
+            } => BlockColumn::Fields(BlockFields {
                 fields: self.block.fields.get(*index..).unwrap_or(&[]),
                 width: self.block.width,
                 bytes: self.bytes,
@@ -173,7 +201,12 @@ impl<'b> BlockFields<'b> {
     #[inline(always)]
     pub fn get(&self, row: usize) -> Option<(Serial, &'b [u8])> {
         let field = &self.fields[row * self.width];
-        (field.serial != ABSENT).then(|| (field.serial, &self.bytes[field.start as usize..field.end as usize]))
+        (field.serial != ABSENT).then(|| {
+            (
+                field.serial,
+                &self.bytes[field.start as usize..field.end as usize],
+            )
+        })
     }
 
     /// Returns a row's value if it is stored as an integer.
@@ -189,7 +222,9 @@ impl<'b> BlockFields<'b> {
                 let bytes = self.bytes.get(end - 8..end)?.try_into().ok()?;
                 Some(i64::from_be_bytes(bytes) << other_bits >> other_bits)
             }
-            _ => self.get(row).and_then(|(serial, bytes)| serial.integer(bytes)),
+            _ => self
+                .get(row)
+                .and_then(|(serial, bytes)| serial.integer(bytes)),
         }
     }
 
@@ -212,7 +247,11 @@ mod tests {
     fn integers_of_any_length() {
         let layout = RowLayout {
             encoding: Encoding::Utf8,
-            sources: vec![FieldSource::Field { index: 0, real: false, default: Value::Null }],
+            sources: vec![FieldSource::Field {
+                index: 0,
+                real: false,
+                default: Value::Null,
+            }],
         };
         for before in [0, 20] {
             for (serial, bytes) in [
@@ -230,8 +269,14 @@ mod tests {
                 let page = [&vec![0xa5; before][..], &[2, serial], bytes].concat();
                 let mut block = RowBlock::new(1);
                 block.push(1, &page, before..page.len()).unwrap();
-                let BlockColumn::Fields(fields) = block.rows(&layout, &page).column(0) else { panic!("a field") };
-                assert_eq!(fields.integer(0), Serial(serial.into()).integer(bytes), "{serial} at offset {before}");
+                let BlockColumn::Fields(fields) = block.rows(&layout, &page).column(0) else {
+                    panic!("a field")
+                };
+                assert_eq!(
+                    fields.integer(0),
+                    Serial(serial.into()).integer(bytes),
+                    "{serial} at offset {before}"
+                );
             }
         }
     }
@@ -242,9 +287,17 @@ mod tests {
             encoding: Encoding::Utf8,
             sources: vec![
                 FieldSource::Rowid,
-                FieldSource::Field { index: 1, real: false, default: Value::Integer(7) },
+                FieldSource::Field {
+                    index: 1,
+                    real: false,
+                    default: Value::Integer(7),
+                },
                 FieldSource::Constant(Value::Null),
-                FieldSource::Field { index: 0, real: true, default: Value::Null },
+                FieldSource::Field {
+                    index: 0,
+                    real: true,
+                    default: Value::Null,
+                },
             ],
         };
         // Two records of one and of two fields, with a byte before each.
@@ -252,13 +305,35 @@ mod tests {
         let mut block = RowBlock::new(2);
         block.push(10, &bytes, 1..4).unwrap();
         block.push(11, &bytes, 5..10).unwrap();
-        assert_eq!(block.push(12, &bytes, 5..9), Err("a field is longer than its record"));
-        assert_eq!(block.push(12, &bytes, 8..12), Err("a record lies outside its page"));
+        assert_eq!(
+            block.push(12, &bytes, 5..9),
+            Err("a field is longer than its record")
+        );
+        assert_eq!(
+            block.push(12, &bytes, 8..12),
+            Err("a record lies outside its page")
+        );
         let rows = block.rows(&layout, &bytes);
         let values = |row| (0..4).map(|i| rows.value(row, i)).collect::<Vec<_>>();
         assert_eq!(rows.len(), 2);
-        assert_eq!(values(0), [Value::Integer(10), Value::Integer(7), Value::Null, Value::Real(5.0)]);
-        assert_eq!(values(1), [Value::Integer(11), Value::text("x"), Value::Null, Value::Real(6.0)]);
+        assert_eq!(
+            values(0),
+            [
+                Value::Integer(10),
+                Value::Integer(7),
+                Value::Null,
+                Value::Real(5.0)
+            ]
+        );
+        assert_eq!(
+            values(1),
+            [
+                Value::Integer(11),
+                Value::text("x"),
+                Value::Null,
+                Value::Real(6.0)
+            ]
+        );
         block.clear();
         assert!(block.is_empty());
     }

@@ -60,13 +60,26 @@ impl<'s> Database<'s> {
     ///
     /// # Errors
     /// Fails if the page is out of range, cannot be read, or has the wrong size.
-    pub fn page(&self, no: PageNo, from: PageNo, offset: usize) -> Result<Cow<'s, [u8]>, FormatError> {
+    pub fn page(
+        &self,
+        no: PageNo,
+        from: PageNo,
+        offset: usize,
+    ) -> Result<Cow<'s, [u8]>, FormatError> {
         if no.0 == 0 || no.0 > self.page_count() {
-            return Err(FormatError::malformed(from, offset, "refers to a page outside the database"));
+            return Err(FormatError::malformed(
+                from,
+                offset,
+                "refers to a page outside the database",
+            ));
         }
         let page = self.source.page(no)?;
         if page.len() != self.header.page_size {
-            return Err(FormatError::malformed(no, 0, "the page's size differs from the database's page size"));
+            return Err(FormatError::malformed(
+                no,
+                0,
+                "the page's size differs from the database's page size",
+            ));
         }
         Ok(page)
     }
@@ -75,7 +88,12 @@ impl<'s> Database<'s> {
     ///
     /// # Errors
     /// Fails if a page cannot be read or is malformed.
-    pub fn tree_page(&self, no: PageNo, from: PageNo, offset: usize) -> Result<TreePage<'s>, FormatError> {
+    pub fn tree_page(
+        &self,
+        no: PageNo,
+        from: PageNo,
+        offset: usize,
+    ) -> Result<TreePage<'s>, FormatError> {
         TreePage::parse(no, self.page(no, from, offset)?, self.header.usable)
     }
 

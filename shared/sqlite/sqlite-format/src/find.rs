@@ -6,7 +6,10 @@ use maniac_base::{PageNo, Value};
 
 use crate::seek::{MAX_DEPTH, partition};
 use crate::text::utf8_to_utf16;
-use crate::{Affinity, Database, Encoding, FormatError, KeyOrder, RecordFields, Schema, Table, TreePage, full_payload};
+use crate::{
+    Affinity, Database, Encoding, FormatError, KeyOrder, RecordFields, Schema, Table, TreePage,
+    full_payload,
+};
 
 impl<'s> Database<'s> {
     /// Returns the page and cell index of the row with the given key, if it exists.
@@ -23,7 +26,10 @@ impl<'s> Database<'s> {
         key: &[Value<'static>],
     ) -> Result<Option<(TreePage<'s>, usize)>, FormatError> {
         if table.key.is_empty() || table.rowid_alias.is_some() {
-            return match key.first().map(|rowid| Affinity::Integer.apply(rowid.clone())) {
+            return match key
+                .first()
+                .map(|rowid| Affinity::Integer.apply(rowid.clone()))
+            {
                 Some(Value::Integer(rowid)) => self.seek(table.root, rowid),
                 _ => Ok(None),
             };
@@ -31,10 +37,17 @@ impl<'s> Database<'s> {
         let header = self.header();
         let columns = table.key_columns();
         let stored = |column: usize| {
-            let given = columns.iter().position(|known| *known == column).and_then(|position| key.get(position));
+            let given = columns
+                .iter()
+                .position(|known| *known == column)
+                .and_then(|position| key.get(position));
             // A comparison does not round an integer to a REAL.
-            let affinity = Some(table.columns[column].affinity).filter(|own| *own != Affinity::Real);
-            match affinity.unwrap_or(Affinity::Numeric).apply(given.cloned().unwrap_or_default()) {
+            let affinity =
+                Some(table.columns[column].affinity).filter(|own| *own != Affinity::Real);
+            match affinity
+                .unwrap_or(Affinity::Numeric)
+                .apply(given.cloned().unwrap_or_default())
+            {
                 Value::Text(text) if header.encoding != Encoding::Utf8 => {
                     Value::Text(utf8_to_utf16(&text, header.encoding).into())
                 }
@@ -46,18 +59,29 @@ impl<'s> Database<'s> {
         if table.without_rowid {
             return self.seek_entry(table.root, &order, &key);
         }
-        let no_index = || FormatError::Schema { table: table.name.clone(), reason: "its key has no index".into() };
+        let no_index = || FormatError::Schema {
+            table: table.name.clone(),
+            reason: "its key has no index".into(),
+        };
         let index = schema.key_index(table).ok_or_else(no_index)?;
-        let Some((page, position)) = self.seek_entry(index, &order, &key)? else { return Ok(None) };
+        let Some((page, position)) = self.seek_entry(index, &order, &key)? else {
+            return Ok(None);
+        };
         // An entry ends with the rowid.
         let cell = page.cell(position)?;
         let payload = full_payload(self, &cell)?;
         let mut fields = RecordFields::default();
         let malformed = |what| FormatError::malformed(cell.page, cell.offset, what);
         fields.parse(&payload).map_err(malformed)?;
-        let rowid = fields.len().checked_sub(1).and_then(|last| fields.get(last, &payload));
+        let rowid = fields
+            .len()
+            .checked_sub(1)
+            .and_then(|last| fields.get(last, &payload));
         let rowid = rowid.and_then(|(serial, bytes)| serial.integer(bytes));
-        self.seek(table.root, rowid.ok_or_else(|| malformed("an entry of an index has no rowid"))?)
+        self.seek(
+            table.root,
+            rowid.ok_or_else(|| malformed("an entry of an index has no rowid"))?,
+        )
     }
 
     /// Returns the page and cell index of the index entry that starts with `key`.
@@ -78,9 +102,15 @@ impl<'s> Database<'s> {
         let mut page = self.tree_page(root, PageNo(1), 0)?;
         for _ in 0..MAX_DEPTH {
             if page.kind().is_table() {
-                return Err(FormatError::malformed(page.no(), 0, "not a page of an index's b-tree"));
+                return Err(FormatError::malformed(
+                    page.no(),
+                    0,
+                    "not a page of an index's b-tree",
+                ));
             }
-            let position = partition(page.cell_count(), |i| Ok(compare(&page, i)? == Ordering::Greater))?;
+            let position = partition(page.cell_count(), |i| {
+                Ok(compare(&page, i)? == Ordering::Greater)
+            })?;
             if position < page.cell_count() && compare(&page, position)? == Ordering::Equal {
                 return Ok(Some((page, position)));
             }
@@ -89,6 +119,10 @@ impl<'s> Database<'s> {
             }
             page = self.tree_page(page.child(position)?, page.no(), 0)?;
         }
-        Err(FormatError::malformed(root, 0, "the b-tree contains a cycle"))
+        Err(FormatError::malformed(
+            root,
+            0,
+            "the b-tree contains a cycle",
+        ))
     }
 }

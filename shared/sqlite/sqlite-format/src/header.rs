@@ -73,19 +73,29 @@ impl Header {
         if &page[..16] != MAGIC {
             return Err(malformed(0, "not a SQLite database"));
         }
-        let page_size = match u16::from_be_bytes([page[OFFSET_PAGE_SIZE], page[OFFSET_PAGE_SIZE + 1]]) {
-            1 => 65536,
-            size => usize::from(size),
-        };
+        let page_size =
+            match u16::from_be_bytes([page[OFFSET_PAGE_SIZE], page[OFFSET_PAGE_SIZE + 1]]) {
+                1 => 65536,
+                size => usize::from(size),
+            };
         if !(512..=65536).contains(&page_size) || !page_size.is_power_of_two() {
-            return Err(malformed(OFFSET_PAGE_SIZE, "page size is not a power of two from 512 to 65536"));
+            return Err(malformed(
+                OFFSET_PAGE_SIZE,
+                "page size is not a power of two from 512 to 65536",
+            ));
         }
         let usable = page_size - usize::from(page[OFFSET_RESERVED]);
         if usable < MIN_USABLE {
             return Err(malformed(OFFSET_RESERVED, "too many reserved bytes"));
         }
-        let word =
-            |offset: usize| u32::from_be_bytes([page[offset], page[offset + 1], page[offset + 2], page[offset + 3]]);
+        let word = |offset: usize| {
+            u32::from_be_bytes([
+                page[offset],
+                page[offset + 1],
+                page[offset + 2],
+                page[offset + 3],
+            ])
+        };
         let encoding = match word(OFFSET_ENCODING) {
             // A database without tables has 0 here.
             0 | 1 => Encoding::Utf8,

@@ -41,9 +41,10 @@ pub use ptrmap::PtrmapKind;
 pub use record::{FieldReader, RecordFields, Serial};
 pub use rows::{FieldSource, Row, RowLayout, Rows};
 pub use schema::{
-    Affinity, Changed, Collation, Column, ColumnText, Generated, InvalidSchemaRow, KeyForm, KeyPart, ModuleArgument,
-    ModuleCall, ROWID_NAMES, Schema, SchemaChanges, SchemaRow, Selection, Table, TableKind, TableText, Token,
-    TokenKind, column_list, has_keyword, merged_statement, quote_identifier, quote_literal, same_statement, tokens,
+    Affinity, Changed, Collation, Column, ColumnText, Generated, InvalidSchemaRow, KeyForm,
+    KeyPart, ModuleArgument, ModuleCall, ROWID_NAMES, Schema, SchemaChanges, SchemaRow, Selection,
+    Table, TableKind, TableText, Token, TokenKind, column_list, has_keyword, merged_statement,
+    quote_identifier, quote_literal, same_statement, tokens,
 };
 pub use text::utf16_to_utf8;
 pub use walk::{TreeWalk, WalkPosition, tree_pages};

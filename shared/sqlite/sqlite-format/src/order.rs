@@ -19,8 +19,14 @@ pub struct KeyOrder {
 impl KeyOrder {
     /// Returns the order of a table's key. DESC is ignored unless `descends` is true.
     pub fn new(table: &Table, encoding: Encoding, descends: bool) -> KeyOrder {
-        let parts = table.key.iter().map(|part| (part.collation.clone(), part.descending && descends));
-        KeyOrder { parts: parts.collect(), encoding }
+        let parts = table
+            .key
+            .iter()
+            .map(|part| (part.collation.clone(), part.descending && descends));
+        KeyOrder {
+            parts: parts.collect(),
+            encoding,
+        }
     }
 
     /// Compares two records that have been parsed into their fields.
@@ -29,7 +35,11 @@ impl KeyOrder {
     }
 
     /// Compares a key with a record. Text in the key must be in the database's encoding.
-    pub(crate) fn compare_key(&self, key: &[Value<'_>], record: (&[u8], &RecordFields)) -> Ordering {
+    pub(crate) fn compare_key(
+        &self,
+        key: &[Value<'_>],
+        record: (&[u8], &RecordFields),
+    ) -> Ordering {
         self.compare_by(|i| (key.get(i).cloned().unwrap_or_default(), field(record, i)))
     }
 
@@ -48,7 +58,11 @@ impl KeyOrder {
 /// Returns a field with its text in the stored encoding, which is what BINARY compares. Passing
 /// UTF-8 suppresses the conversion.
 fn field<'p>((payload, fields): (&'p [u8], &RecordFields), i: usize) -> Value<'p> {
-    fields.get(i, payload).map_or(Value::Null, |(serial, bytes)| serial.value(bytes, Encoding::Utf8, false))
+    fields
+        .get(i, payload)
+        .map_or(Value::Null, |(serial, bytes)| {
+            serial.value(bytes, Encoding::Utf8, false)
+        })
 }
 
 fn rank(value: &Value<'_>) -> u8 {
@@ -60,7 +74,12 @@ fn rank(value: &Value<'_>) -> u8 {
     }
 }
 
-fn compare_values(a: &Value<'_>, b: &Value<'_>, collation: &Collation, encoding: Encoding) -> Ordering {
+fn compare_values(
+    a: &Value<'_>,
+    b: &Value<'_>,
+    collation: &Collation,
+    encoding: Encoding,
+) -> Ordering {
     match (a, b) {
         (Value::Integer(a), Value::Integer(b)) => a.cmp(b),
         (Value::Real(a), Value::Real(b)) => a.partial_cmp(b).unwrap_or(Ordering::Equal),
@@ -81,7 +100,10 @@ fn compare_mixed(integer: i64, real: f64) -> Ordering {
         return Ordering::Less;
     }
     let whole = real as i64;
-    integer.cmp(&whole).then_with(|| 0.0.partial_cmp(&(real - whole as f64)).unwrap_or(Ordering::Equal))
+    integer.cmp(&whole).then_with(|| {
+        0.0.partial_cmp(&(real - whole as f64))
+            .unwrap_or(Ordering::Equal)
+    })
 }
 
 fn compare_text(a: &[u8], b: &[u8], collation: &Collation, encoding: Encoding) -> Ordering {
@@ -91,11 +113,18 @@ fn compare_text(a: &[u8], b: &[u8], collation: &Collation, encoding: Encoding) -
     };
     let trimmed = |bytes: &[u8]| {
         let mut bytes = utf8(bytes);
-        bytes.truncate(bytes.iter().rposition(|&byte| byte != b' ').map_or(0, |last| last + 1));
+        bytes.truncate(
+            bytes
+                .iter()
+                .rposition(|&byte| byte != b' ')
+                .map_or(0, |last| last + 1),
+        );
         bytes
     };
     match collation {
-        Collation::NoCase => utf8(a).to_ascii_lowercase().cmp(&utf8(b).to_ascii_lowercase()),
+        Collation::NoCase => utf8(a)
+            .to_ascii_lowercase()
+            .cmp(&utf8(b).to_ascii_lowercase()),
         Collation::Rtrim => trimmed(a).cmp(&trimmed(b)),
         _ => a.cmp(b),
     }

@@ -69,7 +69,11 @@ impl<'s> TreePage<'s> {
     ///
     /// # Errors
     /// [`FormatError::Malformed`] if the page type or the cell count is invalid.
-    pub fn parse(no: PageNo, bytes: Cow<'s, [u8]>, usable: usize) -> Result<TreePage<'s>, FormatError> {
+    pub fn parse(
+        no: PageNo,
+        bytes: Cow<'s, [u8]>,
+        usable: usize,
+    ) -> Result<TreePage<'s>, FormatError> {
         let start = if no.0 == 1 { HEADER_LEN } else { 0 };
         let Some(kind) = PageKind::from_byte(bytes[start]) else {
             return Err(FormatError::malformed(no, start, "not a b-tree page"));
@@ -77,9 +81,20 @@ impl<'s> TreePage<'s> {
         let cells = usize::from(u16::from_be_bytes([bytes[start + 3], bytes[start + 4]]));
         let pointers = start + if kind.is_leaf() { 8 } else { 12 };
         if pointers + 2 * cells > usable {
-            return Err(FormatError::malformed(no, start + 3, "more cells than the page has room for"));
+            return Err(FormatError::malformed(
+                no,
+                start + 3,
+                "more cells than the page has room for",
+            ));
         }
-        Ok(TreePage { no, bytes, kind, cells, pointers, usable })
+        Ok(TreePage {
+            no,
+            bytes,
+            kind,
+            cells,
+            pointers,
+            usable,
+        })
     }
 
     /// Returns the page number.
@@ -99,7 +114,11 @@ impl<'s> TreePage<'s> {
 
     /// Returns the number of child pages, which is 0 for a leaf.
     pub fn child_count(&self) -> usize {
-        if self.kind.is_leaf() { 0 } else { self.cells + 1 }
+        if self.kind.is_leaf() {
+            0
+        } else {
+            self.cells + 1
+        }
     }
 
     /// Returns child `i`, counted from the left.
@@ -107,9 +126,15 @@ impl<'s> TreePage<'s> {
     /// # Errors
     /// [`FormatError::Malformed`] if the cell is invalid or lies outside the page.
     pub fn child(&self, i: usize) -> Result<PageNo, FormatError> {
-        let offset = if i == self.cells { self.pointers - 4 } else { self.cell_offset(i)? };
+        let offset = if i == self.cells {
+            self.pointers - 4
+        } else {
+            self.cell_offset(i)?
+        };
         let bytes = &self.bytes[offset..offset + 4];
-        Ok(PageNo(u32::from_be_bytes([bytes[0], bytes[1], bytes[2], bytes[3]])))
+        Ok(PageNo(u32::from_be_bytes([
+            bytes[0], bytes[1], bytes[2], bytes[3],
+        ])))
     }
 
     /// Returns the key of cell `i` of an interior table page: the upper bound of its child's
@@ -131,7 +156,9 @@ impl<'s> TreePage<'s> {
 
     /// Returns the unvalidated cell pointer array, with two big-endian bytes per cell.
     pub fn cell_offsets(&self) -> &[[u8; 2]] {
-        self.bytes[self.pointers..self.pointers + 2 * self.cells].as_chunks().0
+        self.bytes[self.pointers..self.pointers + 2 * self.cells]
+            .as_chunks()
+            .0
     }
 
     /// Returns the byte offset of cell `i`.
@@ -144,7 +171,11 @@ impl<'s> TreePage<'s> {
         // Four bytes hold the child of an interior cell, and are the smallest cell that SQLite
         // writes.
         if offset < self.pointers + 2 * self.cells || offset + 4 > self.usable {
-            return Err(FormatError::malformed(self.no, at, "a cell lies outside its page"));
+            return Err(FormatError::malformed(
+                self.no,
+                at,
+                "a cell lies outside its page",
+            ));
         }
         Ok(offset)
     }
@@ -158,13 +189,18 @@ impl<'s> TreePage<'s> {
         debug_assert!(i < self.cells && self.kind != PageKind::InteriorTable);
         let offset = self.cell_offset(i)?;
         let malformed = |what| FormatError::malformed(self.no, offset, what);
-        let mut at = if self.kind == PageKind::InteriorIndex { offset + 4 } else { offset };
+        let mut at = if self.kind == PageKind::InteriorIndex {
+            offset + 4
+        } else {
+            offset
+        };
         let page = &self.bytes[..self.usable];
         let (len, n) = read_varint(&page[at..]).ok_or_else(|| malformed("a cell is truncated"))?;
         at += n;
         let mut rowid = 0;
         if self.kind == PageKind::LeafTable {
-            let (value, n) = read_varint(&page[at..]).ok_or_else(|| malformed("a cell is truncated"))?;
+            let (value, n) =
+                read_varint(&page[at..]).ok_or_else(|| malformed("a cell is truncated"))?;
             rowid = value as i64;
             at += n;
         }
@@ -181,10 +217,20 @@ impl<'s> TreePage<'s> {
             0 => None,
             _ => {
                 let bytes = &page[at + local..at + local + 4];
-                Some(PageNo(u32::from_be_bytes([bytes[0], bytes[1], bytes[2], bytes[3]])))
+                Some(PageNo(u32::from_be_bytes([
+                    bytes[0], bytes[1], bytes[2], bytes[3],
+                ])))
             }
         };
-        Ok(Cell { page: self.no, offset, rowid, len, local: &page[at..at + local], local_at: at, overflow })
+        Ok(Cell {
+            page: self.no,
+            offset,
+            rowid,
+            len,
+            local: &page[at..at + local],
+            local_at: at,
+            overflow,
+        })
     }
 
     /// Parses the row or index entry at a byte offset.
@@ -192,9 +238,16 @@ impl<'s> TreePage<'s> {
     /// # Errors
     /// [`FormatError::Malformed`] if no such cell starts there, or if it is invalid.
     pub fn cell_at(&self, offset: usize) -> Result<Cell<'_>, FormatError> {
-        let index = self.cell_offsets().iter().position(|cell| usize::from(u16::from_be_bytes(*cell)) == offset);
+        let index = self
+            .cell_offsets()
+            .iter()
+            .position(|cell| usize::from(u16::from_be_bytes(*cell)) == offset);
         let index = index.filter(|_| self.kind != PageKind::InteriorTable);
-        self.cell(index.ok_or(FormatError::malformed(self.no, offset, "no row starts here"))?)
+        self.cell(index.ok_or(FormatError::malformed(
+            self.no,
+            offset,
+            "no row starts here",
+        ))?)
     }
 
     /// Returns the raw page.
@@ -205,7 +258,11 @@ impl<'s> TreePage<'s> {
 
 /// Returns how many bytes of a payload are stored in its cell (fileformat2.html, section 1.6).
 fn local_len(len: usize, usable: usize, table: bool) -> usize {
-    let max = if table { usable - 35 } else { (usable - 12) * 64 / 255 - 23 };
+    let max = if table {
+        usable - 35
+    } else {
+        (usable - 12) * 64 / 255 - 23
+    };
     if len <= max {
         return len;
     }

@@ -21,7 +21,11 @@ pub fn full_payload<'p>(db: &Database<'_>, cell: &Cell<'p>) -> Result<Cow<'p, [u
 }
 
 /// Appends the whole payload of a cell to `out`.
-pub(crate) fn append_payload(db: &Database<'_>, cell: &Cell<'_>, out: &mut Vec<u8>) -> Result<(), FormatError> {
+pub(crate) fn append_payload(
+    db: &Database<'_>,
+    cell: &Cell<'_>,
+    out: &mut Vec<u8>,
+) -> Result<(), FormatError> {
     out.extend_from_slice(cell.local);
     let mut missing = cell.len - cell.local.len();
     for_each_page(db, cell, |_, bytes| {
@@ -52,11 +56,17 @@ fn for_each_page(
     cell: &Cell<'_>,
     mut visit: impl FnMut(PageNo, &[u8]) -> Result<(), FormatError>,
 ) -> Result<(), FormatError> {
-    let Some(mut next) = cell.overflow else { return Ok(()) };
+    let Some(mut next) = cell.overflow else {
+        return Ok(());
+    };
     let usable = db.header().usable;
     let pages = (cell.len - cell.local.len()).div_ceil(usable - 4);
     if pages > db.page_count() as usize {
-        return Err(FormatError::malformed(cell.page, cell.offset, "a payload is larger than the database"));
+        return Err(FormatError::malformed(
+            cell.page,
+            cell.offset,
+            "a payload is larger than the database",
+        ));
     }
     let mut from = (cell.page, cell.offset);
     for _ in 0..pages {

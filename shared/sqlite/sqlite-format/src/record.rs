@@ -108,7 +108,12 @@ impl<'p> FieldReader<'p> {
         if header_len < at {
             return Err("a record's header is shorter than its own length");
         }
-        Ok(FieldReader { payload, header_len, at, start: header_len })
+        Ok(FieldReader {
+            payload,
+            header_len,
+            at,
+            start: header_len,
+        })
     }
 
     /// Returns the next field's serial type and byte range, or `None` after the last field.
@@ -117,13 +122,15 @@ impl<'p> FieldReader<'p> {
         if self.at >= self.header_len {
             return Ok(None);
         }
-        let (serial, n) =
-            read_varint(&self.payload[self.at..self.header_len]).ok_or("a record's header is truncated")?;
+        let (serial, n) = read_varint(&self.payload[self.at..self.header_len])
+            .ok_or("a record's header is truncated")?;
         self.at += n;
         let serial = Serial(serial);
         let len = serial.len().ok_or("a record has a reserved serial type")?;
         let start = self.start;
-        let end = start.checked_add(len).filter(|&end| end <= self.payload.len());
+        let end = start
+            .checked_add(len)
+            .filter(|&end| end <= self.payload.len());
         self.start = end.ok_or("a field is longer than its record")?;
         Ok(Some((serial, start, self.start)))
     }
@@ -135,7 +142,9 @@ impl<'p> FieldReader<'p> {
     #[inline(always)]
     pub fn next_field(&mut self) -> Result<Option<(Serial, &'p [u8])>, &'static str> {
         let payload = self.payload;
-        Ok(self.next_range()?.map(|(serial, start, end)| (serial, &payload[start..end])))
+        Ok(self
+            .next_range()?
+            .map(|(serial, start, end)| (serial, &payload[start..end])))
     }
 }
 
@@ -163,7 +172,9 @@ impl RecordFields {
         self.fields.clear();
         let mut reader = FieldReader::new(payload)?;
         while self.fields.len() < count {
-            let Some((serial, start, end)) = reader.next_range()? else { break };
+            let Some((serial, start, end)) = reader.next_range()? else {
+                break;
+            };
             self.fields.push((serial, start as u32, end as u32));
         }
         Ok(())
@@ -183,7 +194,9 @@ impl RecordFields {
     #[inline]
     pub fn get<'p>(&self, i: usize, payload: &'p [u8]) -> Option<(Serial, &'p [u8])> {
         let &(serial, start, end) = self.fields.get(i)?;
-        payload.get(start as usize..end as usize).map(|bytes| (serial, bytes))
+        payload
+            .get(start as usize..end as usize)
+            .map(|bytes| (serial, bytes))
     }
 }
 
@@ -195,7 +208,9 @@ mod tests {
         let mut fields = RecordFields::default();
         fields.parse(payload).unwrap();
         let get = |i| fields.get(i, payload).unwrap();
-        (0..fields.len()).map(|i| get(i).0.value(get(i).1, Encoding::Utf8, false)).collect()
+        (0..fields.len())
+            .map(|i| get(i).0.value(get(i).1, Encoding::Utf8, false))
+            .collect()
     }
 
     #[test]
@@ -221,7 +236,12 @@ mod tests {
         let mut payload = vec![5, 0, 7, 15, 16];
         payload.extend(2.5f64.to_be_bytes());
         payload.extend(b"a\x01\x02");
-        let expected = [Value::Null, Value::Real(2.5), Value::text("a"), Value::Blob(Cow::Borrowed(&[1, 2]))];
+        let expected = [
+            Value::Null,
+            Value::Real(2.5),
+            Value::text("a"),
+            Value::Blob(Cow::Borrowed(&[1, 2])),
+        ];
         assert_eq!(fields(&payload), expected);
     }
 

@@ -5,7 +5,10 @@ use std::borrow::Cow;
 use maniac_base::Value;
 
 use crate::payload::append_payload;
-use crate::{Affinity, Cell, Database, Encoding, FormatError, RecordFields, Selection, Table, TreeWalk, WalkPosition};
+use crate::{
+    Affinity, Cell, Database, Encoding, FormatError, RecordFields, Selection, Table, TreeWalk,
+    WalkPosition,
+};
 
 /// Where the value of a column comes from.
 #[derive(Clone, Debug, PartialEq)]
@@ -37,8 +40,13 @@ pub struct RowLayout {
 impl RowLayout {
     /// Returns the layout of a table's selected columns.
     pub fn new(table: &Table, encoding: Encoding, selection: Selection) -> RowLayout {
-        let sources = table.selected_columns(selection).map(|(i, _)| RowLayout::source(table, i));
-        RowLayout { encoding, sources: sources.collect() }
+        let sources = table
+            .selected_columns(selection)
+            .map(|(i, _)| RowLayout::source(table, i));
+        RowLayout {
+            encoding,
+            sources: sources.collect(),
+        }
     }
 
     /// Returns the source of a column. A virtual generated column is not stored and reads as NULL.
@@ -50,7 +58,11 @@ impl RowLayout {
         match table.stored.iter().position(|&stored| stored == column) {
             Some(index) => {
                 let real = definition.affinity == Affinity::Real;
-                FieldSource::Field { index, real, default: definition.default_value() }
+                FieldSource::Field {
+                    index,
+                    real,
+                    default: definition.default_value(),
+                }
             }
             None => FieldSource::Constant(Value::Null),
         }
@@ -58,15 +70,30 @@ impl RowLayout {
 
     /// Returns the row whose record was parsed into `fields`.
     pub fn row<'r>(&'r self, rowid: i64, payload: &'r [u8], fields: &'r RecordFields) -> Row<'r> {
-        Row { rowid, layout: self, fields, payload }
+        Row {
+            rowid,
+            layout: self,
+            fields,
+            payload,
+        }
     }
 
     /// Returns column `i` of the row whose record was parsed into `fields`.
     #[inline(always)]
-    pub fn value<'p>(&'p self, i: usize, rowid: i64, payload: &'p [u8], fields: &RecordFields) -> Value<'p> {
+    pub fn value<'p>(
+        &'p self,
+        i: usize,
+        rowid: i64,
+        payload: &'p [u8],
+        fields: &RecordFields,
+    ) -> Value<'p> {
         match &self.sources[i] {
             FieldSource::Rowid => Value::Integer(rowid),
-            FieldSource::Field { index, real, default } => match fields.get(*index, payload) {
+            FieldSource::Field {
+                index,
+                real,
+                default,
+            } => match fields.get(*index, payload) {
                 Some((serial, bytes)) => serial.value(bytes, self.encoding, *real),
                 None => borrow(default),
             },
@@ -130,10 +157,24 @@ impl<'s> Rows<'s> {
     ///
     /// # Errors
     /// Fails if a page cannot be read or is malformed.
-    pub fn new(db: &Database<'s>, table: &Table, selection: Selection) -> Result<Rows<'s>, FormatError> {
-        let walk = if table.root.0 == 0 { None } else { Some(TreeWalk::new(db, table.root)?) };
+    pub fn new(
+        db: &Database<'s>,
+        table: &Table,
+        selection: Selection,
+    ) -> Result<Rows<'s>, FormatError> {
+        let walk = if table.root.0 == 0 {
+            None
+        } else {
+            Some(TreeWalk::new(db, table.root)?)
+        };
         let layout = RowLayout::new(table, db.header().encoding, selection);
-        Ok(Rows { db: *db, walk, layout, fields: RecordFields::default(), spilled: Vec::new() })
+        Ok(Rows {
+            db: *db,
+            walk,
+            layout,
+            fields: RecordFields::default(),
+            spilled: Vec::new(),
+        })
     }
 
     /// Returns the position of the scan, for a caller that cannot keep the database borrowed.
@@ -154,10 +195,17 @@ impl<'s> Rows<'s> {
     ///
     /// # Errors
     /// Fails if a page cannot be read or is malformed.
-    #[allow(clippy::should_implement_trait, reason = "the row borrows from the iterator")]
+    #[allow(
+        clippy::should_implement_trait,
+        reason = "the row borrows from the iterator"
+    )]
     pub fn next(&mut self) -> Result<Option<Row<'_>>, FormatError> {
-        let Some(walk) = &mut self.walk else { return Ok(None) };
-        let Some(cell) = walk.next()? else { return Ok(None) };
+        let Some(walk) = &mut self.walk else {
+            return Ok(None);
+        };
+        let Some(cell) = walk.next()? else {
+            return Ok(None);
+        };
         let payload = if cell.overflow.is_some() {
             self.spilled.clear();
             append_payload(&self.db, &cell, &mut self.spilled)?;
@@ -165,8 +213,15 @@ impl<'s> Rows<'s> {
         } else {
             cell.local
         };
-        self.fields.parse(payload).map_err(|what| malformed(&cell, what))?;
-        Ok(Some(Row { rowid: cell.rowid, layout: &self.layout, fields: &self.fields, payload }))
+        self.fields
+            .parse(payload)
+            .map_err(|what| malformed(&cell, what))?;
+        Ok(Some(Row {
+            rowid: cell.rowid,
+            layout: &self.layout,
+            fields: &self.fields,
+            payload,
+        }))
     }
 }
 

@@ -12,7 +12,11 @@ impl<'s> Database<'s> {
     ///
     /// # Errors
     /// Fails if a page cannot be read or is malformed.
-    pub fn seek(&self, root: PageNo, rowid: i64) -> Result<Option<(TreePage<'s>, usize)>, FormatError> {
+    pub fn seek(
+        &self,
+        root: PageNo,
+        rowid: i64,
+    ) -> Result<Option<(TreePage<'s>, usize)>, FormatError> {
         let mut page = self.tree_page(root, PageNo(1), 0)?;
         for _ in 0..MAX_DEPTH {
             match page.kind() {
@@ -23,13 +27,24 @@ impl<'s> Database<'s> {
                 }
                 PageKind::InteriorTable => {
                     // An interior cell's key is the largest rowid of its child.
-                    let index = partition(page.cell_count(), |i| Ok(page.interior_rowid(i)? < rowid))?;
+                    let index =
+                        partition(page.cell_count(), |i| Ok(page.interior_rowid(i)? < rowid))?;
                     page = self.tree_page(page.child(index)?, page.no(), 0)?;
                 }
-                _ => return Err(FormatError::malformed(page.no(), 0, "not a page of a table's b-tree")),
+                _ => {
+                    return Err(FormatError::malformed(
+                        page.no(),
+                        0,
+                        "not a page of a table's b-tree",
+                    ));
+                }
             }
         }
-        Err(FormatError::malformed(root, 0, "the b-tree contains a cycle"))
+        Err(FormatError::malformed(
+            root,
+            0,
+            "the b-tree contains a cycle",
+        ))
     }
 
     /// Returns the largest rowid in the table b-tree at `root`, or `None` if it is empty.
@@ -41,14 +56,30 @@ impl<'s> Database<'s> {
         for _ in 0..MAX_DEPTH {
             match page.kind() {
                 PageKind::LeafTable => {
-                    let last = page.cell_count().checked_sub(1).map(|last| page.cell(last)).transpose()?;
+                    let last = page
+                        .cell_count()
+                        .checked_sub(1)
+                        .map(|last| page.cell(last))
+                        .transpose()?;
                     return Ok(last.map(|cell| cell.rowid));
                 }
-                PageKind::InteriorTable => page = self.tree_page(page.child(page.cell_count())?, page.no(), 0)?,
-                _ => return Err(FormatError::malformed(page.no(), 0, "not a page of a table's b-tree")),
+                PageKind::InteriorTable => {
+                    page = self.tree_page(page.child(page.cell_count())?, page.no(), 0)?
+                }
+                _ => {
+                    return Err(FormatError::malformed(
+                        page.no(),
+                        0,
+                        "not a page of a table's b-tree",
+                    ));
+                }
             }
         }
-        Err(FormatError::malformed(root, 0, "the b-tree contains a cycle"))
+        Err(FormatError::malformed(
+            root,
+            0,
+            "the b-tree contains a cycle",
+        ))
     }
 }
 

@@ -15,7 +15,9 @@ pub fn utf16_to_utf8(bytes: &[u8], encoding: Encoding) -> Vec<u8> {
         if (0xd800..0xe000).contains(&code)
             && let Some(second) = units.next()
         {
-            code = (u32::from(second) & 0x3ff) + ((code & 0x3f) << 10) + (((code & 0x3c0) + 0x40) << 10);
+            code = (u32::from(second) & 0x3ff)
+                + ((code & 0x3f) << 10)
+                + (((code & 0x3c0) + 0x40) << 10);
         }
         push_utf8(&mut out, code);
     }
@@ -86,9 +88,15 @@ mod tests {
     fn conversion_round_trips() {
         let text = "aé€𐍈\u{10ffff}\u{0}z";
         for encoding in [Encoding::Utf16Le, Encoding::Utf16Be] {
-            assert_eq!(utf16_to_utf8(&utf8_to_utf16(text.as_bytes(), encoding), encoding), text.as_bytes());
+            assert_eq!(
+                utf16_to_utf8(&utf8_to_utf16(text.as_bytes(), encoding), encoding),
+                text.as_bytes()
+            );
         }
-        assert_eq!(utf8_to_utf16("€".as_bytes(), Encoding::Utf16Be), [0x20, 0xac]);
+        assert_eq!(
+            utf8_to_utf16("€".as_bytes(), Encoding::Utf16Be),
+            [0x20, 0xac]
+        );
     }
 
     /// The expected values come from `sqlite3` 3.40.1.
@@ -96,18 +104,31 @@ mod tests {
     fn invalid_utf8_converts_as_in_sqlite() {
         for (bytes, expected) in [
             (&b"\xff\x61\x80"[..], &[0xfffd, 0x61, 0x80][..]),
-            (b"\xed\xb0\x80\xc0\x80\xef\xbf\xbf", &[0xfffd, 0xfffd, 0xfffd]),
+            (
+                b"\xed\xb0\x80\xc0\x80\xef\xbf\xbf",
+                &[0xfffd, 0xfffd, 0xfffd],
+            ),
             (b"\xf7\xbf\xbf\xbf", &[0xdbbf, 0xdfff]),
             (b"\xfd\xbf\xbf\xbf\xbf\xbf\x41", &[0xdbbf, 0xdfff, 0x41]),
         ] {
-            let expected: Vec<u8> = expected.iter().flat_map(|unit: &u16| unit.to_be_bytes()).collect();
-            assert_eq!(utf8_to_utf16(bytes, Encoding::Utf16Be), expected, "{bytes:x?}");
+            let expected: Vec<u8> = expected
+                .iter()
+                .flat_map(|unit: &u16| unit.to_be_bytes())
+                .collect();
+            assert_eq!(
+                utf8_to_utf16(bytes, Encoding::Utf16Be),
+                expected,
+                "{bytes:x?}"
+            );
         }
     }
 
     #[test]
     fn invalid_utf16_converts_as_in_sqlite() {
         assert_eq!(utf16_to_utf8(&[0x61, 0, 0x62], Encoding::Utf16Le), b"a");
-        assert_eq!(utf16_to_utf8(&[0, 0xd8], Encoding::Utf16Le), [0xed, 0xa0, 0x80]);
+        assert_eq!(
+            utf16_to_utf8(&[0, 0xd8], Encoding::Utf16Le),
+            [0xed, 0xa0, 0x80]
+        );
     }
 }

@@ -26,7 +26,11 @@ impl<'s> TreeWalk<'s> {
     /// # Errors
     /// Fails if a page cannot be read or is malformed.
     pub fn new(db: &Database<'s>, root: PageNo) -> Result<TreeWalk<'s>, FormatError> {
-        let mut walk = TreeWalk { db: *db, stack: Vec::new(), visited: 0 };
+        let mut walk = TreeWalk {
+            db: *db,
+            stack: Vec::new(),
+            visited: 0,
+        };
         walk.descend(root, PageNo(1), 0)?;
         Ok(walk)
     }
@@ -34,15 +38,29 @@ impl<'s> TreeWalk<'s> {
     /// Returns the position of the walk, without borrowing the database.
     pub(crate) fn position(&self) -> WalkPosition {
         WalkPosition {
-            stack: self.stack.iter().map(|(page, step)| (page.no(), *step)).collect(),
+            stack: self
+                .stack
+                .iter()
+                .map(|(page, step)| (page.no(), *step))
+                .collect(),
             visited: self.visited,
         }
     }
 
     /// Continues a walk of the same database.
-    pub(crate) fn resume(db: &Database<'s>, position: &WalkPosition) -> Result<TreeWalk<'s>, FormatError> {
-        let stack = position.stack.iter().map(|(no, step)| Ok((db.tree_page(*no, PageNo(1), 0)?, *step)));
-        Ok(TreeWalk { db: *db, stack: stack.collect::<Result<_, FormatError>>()?, visited: position.visited })
+    pub(crate) fn resume(
+        db: &Database<'s>,
+        position: &WalkPosition,
+    ) -> Result<TreeWalk<'s>, FormatError> {
+        let stack = position
+            .stack
+            .iter()
+            .map(|(no, step)| Ok((db.tree_page(*no, PageNo(1), 0)?, *step)));
+        Ok(TreeWalk {
+            db: *db,
+            stack: stack.collect::<Result<_, FormatError>>()?,
+            visited: position.visited,
+        })
     }
 
     fn descend(&mut self, no: PageNo, from: PageNo, offset: usize) -> Result<(), FormatError> {
@@ -54,7 +72,11 @@ impl<'s> TreeWalk<'s> {
         if let Some((parent, _)) = self.stack.last()
             && parent.kind().is_table() != page.kind().is_table()
         {
-            return Err(FormatError::malformed(no, 0, "a b-tree mixes pages of tables and indexes"));
+            return Err(FormatError::malformed(
+                no,
+                0,
+                "a b-tree mixes pages of tables and indexes",
+            ));
         }
         self.stack.push((page, 0));
         Ok(())
@@ -64,10 +86,15 @@ impl<'s> TreeWalk<'s> {
     ///
     /// # Errors
     /// Fails if a page cannot be read or is malformed.
-    #[allow(clippy::should_implement_trait, reason = "the cell borrows from the walk")]
+    #[allow(
+        clippy::should_implement_trait,
+        reason = "the cell borrows from the walk"
+    )]
     pub fn next(&mut self) -> Result<Option<Cell<'_>>, FormatError> {
         let cell = loop {
-            let Some((page, step)) = self.stack.last_mut() else { return Ok(None) };
+            let Some((page, step)) = self.stack.last_mut() else {
+                return Ok(None);
+            };
             let at = *step;
             *step += 1;
             if page.kind().is_leaf() {
@@ -78,7 +105,11 @@ impl<'s> TreeWalk<'s> {
                 continue;
             }
             // An interior index page alternates children and cells; a table page has only children.
-            let child = if page.kind().is_table() { Some(at) } else { at.is_multiple_of(2).then_some(at / 2) };
+            let child = if page.kind().is_table() {
+                Some(at)
+            } else {
+                at.is_multiple_of(2).then_some(at / 2)
+            };
             match child {
                 Some(child) if child < page.child_count() => {
                     let (no, from) = (page.child(child)?, page.no());
@@ -116,16 +147,28 @@ pub fn tree_pages(
         for parent in level {
             let page = db.tree_page(parent, parent, 0)?;
             if page.kind().is_leaf() {
-                return Err(FormatError::malformed(parent, 0, "a b-tree has leaves at several depths"));
+                return Err(FormatError::malformed(
+                    parent,
+                    0,
+                    "a b-tree has leaves at several depths",
+                ));
             }
             for child in page.children() {
                 let child = child?;
                 if child.0 == 0 || child.0 > page_count {
-                    return Err(FormatError::malformed(parent, 0, "refers to a page outside the database"));
+                    return Err(FormatError::malformed(
+                        parent,
+                        0,
+                        "refers to a page outside the database",
+                    ));
                 }
                 seen += 1;
                 if seen > u64::from(page_count) {
-                    return Err(FormatError::malformed(parent, 0, "the b-tree contains a cycle"));
+                    return Err(FormatError::malformed(
+                        parent,
+                        0,
+                        "the b-tree contains a cycle",
+                    ));
                 }
                 visit(child, parent)?;
                 if depth < height {

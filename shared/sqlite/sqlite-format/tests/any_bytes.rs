@@ -4,8 +4,8 @@ use std::borrow::Cow;
 
 use maniac_base::{PageError, PageNo, PageSource, Value};
 use maniac_sqlite_format::{
-    BlockColumn, Database, Encoding, FieldSource, RecordFields, RowBlock, RowLayout, Rows, Schema, SchemaRow,
-    Selection, TreePage,
+    BlockColumn, Database, Encoding, FieldSource, RecordFields, RowBlock, RowLayout, Rows, Schema,
+    SchemaRow, Selection, TreePage,
 };
 use proptest::prelude::*;
 
@@ -14,8 +14,14 @@ const STATEMENT: &str = "CREATE TABLE t(a INTEGER PRIMARY KEY DESC, \"b c\" VARC
     CONSTRAINT k PRIMARY KEY(e DESC, [b c] COLLATE nocase), CHECK (a > 1)) WITHOUT ROWID, STRICT -- end";
 
 fn parse(sql: String) -> bool {
-    let row =
-        SchemaRow { rowid: 1, kind: "table".into(), name: "t".into(), table_name: "t".into(), root: 2, sql: Some(sql) };
+    let row = SchemaRow {
+        rowid: 1,
+        kind: "table".into(),
+        name: "t".into(),
+        table_name: "t".into(),
+        root: 2,
+        sql: Some(sql),
+    };
     Schema::from_rows(vec![row], Encoding::Utf16Le).is_ok()
 }
 
@@ -32,7 +38,8 @@ impl PageSource for Pages {
 
     fn page(&self, no: PageNo) -> Result<Cow<'_, [u8]>, PageError> {
         let page = self.0.get((no.0 as usize).wrapping_sub(1));
-        page.map(|page| Cow::Borrowed(&page[..])).ok_or_else(|| PageError::out_of_range(no, self.page_count()))
+        page.map(|page| Cow::Borrowed(&page[..]))
+            .ok_or_else(|| PageError::out_of_range(no, self.page_count()))
     }
 }
 

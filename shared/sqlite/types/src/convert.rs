@@ -84,12 +84,20 @@ impl<'a> Store<'a> for Kept {
 /// Converts like `fit`, and passes the result to the destination. When that is inlined, common
 /// conversions write directly to it without building a `Cell`.
 #[inline(always)]
-pub fn fit_into<'a, S: Store<'a>>(value: &'a Value<'_>, column: ColumnType, index: S) -> Option<S::Stored> {
+pub fn fit_into<'a, S: Store<'a>>(
+    value: &'a Value<'_>,
+    column: ColumnType,
+    index: S,
+) -> Option<S::Stored> {
     use ColumnType as T;
     let cell = match (column, value) {
         (_, Value::Null) => return Some(index.store(Fitted::Cell(Cell::Null))),
-        (T::BigInt, Value::Integer(number)) => return Some(index.store(Fitted::Cell(Cell::Integer(*number)))),
-        (T::Double, Value::Real(number)) => return Some(index.store(Fitted::Cell(Cell::Double(*number)))),
+        (T::BigInt, Value::Integer(number)) => {
+            return Some(index.store(Fitted::Cell(Cell::Integer(*number))));
+        }
+        (T::Double, Value::Real(number)) => {
+            return Some(index.store(Fitted::Cell(Cell::Double(*number))));
+        }
         (T::Varchar | T::Untyped, Value::Text(text)) if is_utf8(text) => {
             return Some(index.store(Fitted::Cell(Cell::Bytes(text))));
         }
@@ -112,18 +120,32 @@ fn fit_rare<'a>(value: &'a Value<'_>, column: ColumnType) -> Option<Fitted<'a>> 
     let cell = match (column, value) {
         (T::Boolean, Value::Integer(number @ (0 | 1))) => Cell::Bool(*number == 1),
         (T::Double, Value::Integer(number)) if is_exact(*number) => Cell::Double(*number as f64),
-        (T::Decimal { width, scale }, Value::Integer(_) | Value::Real(_)) => decimal(value, width, scale)?,
-        (T::HugeInt, Value::Integer(_) | Value::Real(_)) => Cell::Wide(Decimal::of(value)?.unscaled(MAX_WIDTH, 0)?),
+        (T::Decimal { width, scale }, Value::Integer(_) | Value::Real(_)) => {
+            decimal(value, width, scale)?
+        }
+        (T::HugeInt, Value::Integer(_) | Value::Real(_)) => {
+            Cell::Wide(Decimal::of(value)?.unscaled(MAX_WIDTH, 0)?)
+        }
         (T::Blob, Value::Blob(bytes)) => Cell::Bytes(bytes),
         (T::Wkb, Value::Blob(bytes)) => Cell::Bytes(geopackage::wkb(bytes).unwrap_or(bytes)),
-        (T::Vector(element), Value::Blob(bytes)) if bytes.len().is_multiple_of(element.size()) => Cell::Bytes(bytes),
-        (T::Uuid, Value::Blob(bytes)) => Cell::Wide(i128::from_be_bytes(bytes.as_ref().try_into().ok()?)),
+        (T::Vector(element), Value::Blob(bytes)) if bytes.len().is_multiple_of(element.size()) => {
+            Cell::Bytes(bytes)
+        }
+        (T::Uuid, Value::Blob(bytes)) => {
+            Cell::Wide(i128::from_be_bytes(bytes.as_ref().try_into().ok()?))
+        }
         (T::Uuid, Value::Text(text)) => Cell::Wide(uuid(text)?),
-        (T::Timestamp, Value::Integer(_) | Value::Real(_)) => Cell::Integer(time::timestamp_of_number(number(value)?)?),
+        (T::Timestamp, Value::Integer(_) | Value::Real(_)) => {
+            Cell::Integer(time::timestamp_of_number(number(value)?)?)
+        }
         (T::CoreDataTime, _) => Cell::Integer(time::timestamp_of_core_data(number(value)?)?),
-        (T::Date, Value::Integer(_) | Value::Real(_)) => Cell::Integer(time::date_of_number(number(value)?)?),
+        (T::Date, Value::Integer(_) | Value::Real(_)) => {
+            Cell::Integer(time::date_of_number(number(value)?)?)
+        }
         (T::Time, Value::Text(text)) => Cell::Integer(time::time(std::str::from_utf8(text).ok()?)?),
-        (T::Json, Value::Text(text)) if is_json(std::str::from_utf8(text).ok()?) => Cell::Bytes(text),
+        (T::Json, Value::Text(text)) if is_json(std::str::from_utf8(text).ok()?) => {
+            Cell::Bytes(text)
+        }
         // Like SQLite's JSON functions, this reads a blob as JSONB if it can, and else as text.
         (T::Json, Value::Blob(bytes)) => match jsonb::to_text(bytes) {
             Some(text) => return Some(Fitted::Made(text)),
@@ -131,7 +153,9 @@ fn fit_rare<'a>(value: &'a Value<'_>, column: ColumnType) -> Option<Fitted<'a>> 
         },
         // JSON has no infinities.
         (T::Json, Value::Real(number)) if number.is_infinite() => return None,
-        (T::Json | T::Varchar, Value::Integer(_) | Value::Real(_)) => return number_text(value).map(Fitted::Made),
+        (T::Json | T::Varchar, Value::Integer(_) | Value::Real(_)) => {
+            return number_text(value).map(Fitted::Made);
+        }
         (T::Varchar | T::Untyped, Value::Text(bytes) | Value::Blob(bytes)) => {
             return Some(Fitted::Made(blob_text(bytes)));
         }
@@ -160,7 +184,9 @@ pub fn is_plain(value: &Value<'_>, column: ColumnType) -> bool {
         (ColumnType::Varchar | ColumnType::Untyped, Value::Text(text)) => is_utf8(text),
         (ColumnType::Uuid, Value::Text(text)) => !text.iter().any(u8::is_ascii_uppercase),
         (ColumnType::Date, Value::Text(text)) => shown(time::date_text).as_deref() == Some(text),
-        (ColumnType::Timestamp, Value::Text(text)) => shown(time::timestamp_text).as_deref() == Some(text),
+        (ColumnType::Timestamp, Value::Text(text)) => {
+            shown(time::timestamp_text).as_deref() == Some(text)
+        }
         _ => column.is_injective(),
     }
 }
@@ -180,13 +206,19 @@ pub fn cast_text(value: &Value<'_>, column: ColumnType) -> Option<String> {
         },
         (Cell::Wide(bits), _) if column == ColumnType::Uuid => format!("{bits:032x}"),
         // DuckDB ignores the offset when it casts text to TIMESTAMP.
-        (Cell::Integer(micros), _) if column.physical() == ColumnType::Timestamp => time::timestamp_text(micros)?,
+        (Cell::Integer(micros), _) if column.physical() == ColumnType::Timestamp => {
+            time::timestamp_text(micros)?
+        }
         (Cell::Integer(days), _) if column == ColumnType::Date => time::date_text(days)?,
         (Cell::Integer(micros), _) if column == ColumnType::Time => time::time_text(micros),
         (_, Value::Text(text)) => String::from_utf8_lossy(text).into_owned(),
         (cell, number) => match (column, cell) {
-            (ColumnType::Decimal { scale, .. }, Cell::Integer(unscaled)) => unscaled_text(unscaled.into(), scale),
-            (ColumnType::Decimal { scale, .. }, Cell::Wide(unscaled)) => unscaled_text(unscaled, scale),
+            (ColumnType::Decimal { scale, .. }, Cell::Integer(unscaled)) => {
+                unscaled_text(unscaled.into(), scale)
+            }
+            (ColumnType::Decimal { scale, .. }, Cell::Wide(unscaled)) => {
+                unscaled_text(unscaled, scale)
+            }
             (ColumnType::HugeInt, Cell::Wide(number)) => number.to_string(),
             _ => number_text(number)?,
         },
@@ -212,7 +244,9 @@ pub fn show(value: &Value<'_>) -> String {
 fn number_text(value: &Value<'_>) -> Option<String> {
     match value {
         Value::Integer(number) => Some(number.to_string()),
-        Value::Real(number) if number.is_infinite() => Some(if *number > 0.0 { "Inf" } else { "-Inf" }.to_string()),
+        Value::Real(number) if number.is_infinite() => {
+            Some(if *number > 0.0 { "Inf" } else { "-Inf" }.to_string())
+        }
         Value::Real(number) => Some(format!("{number:?}")),
         _ => None,
     }
@@ -289,17 +323,44 @@ mod tests {
             (Value::Integer(-5), T::BigInt, Cell::Integer(-5)),
             (Value::Integer(1), T::Boolean, Cell::Bool(true)),
             (Value::Integer(3), T::Double, Cell::Double(3.0)),
-            (Value::Real(12.34), T::Decimal { width: 4, scale: 2 }, Cell::Integer(1234)),
-            (Value::Integer(-7), T::Decimal { width: 20, scale: 1 }, Cell::Wide(-70)),
-            (Value::Real(1e3), T::Decimal { width: 4, scale: 0 }, Cell::Integer(1000)),
+            (
+                Value::Real(12.34),
+                T::Decimal { width: 4, scale: 2 },
+                Cell::Integer(1234),
+            ),
+            (
+                Value::Integer(-7),
+                T::Decimal {
+                    width: 20,
+                    scale: 1,
+                },
+                Cell::Wide(-70),
+            ),
+            (
+                Value::Real(1e3),
+                T::Decimal { width: 4, scale: 0 },
+                Cell::Integer(1000),
+            ),
             (text("2024-02-29"), T::Date, Cell::Integer(19_782)),
-            (Value::Integer(1_709_164_801), T::Timestamp, Cell::Integer(1_709_164_801_000_000)),
+            (
+                Value::Integer(1_709_164_801),
+                T::Timestamp,
+                Cell::Integer(1_709_164_801_000_000),
+            ),
             (Value::Real(2_460_369.5), T::Date, Cell::Integer(19_782)),
             (text("{}"), T::Json, Cell::Bytes(b"{}")),
             (Value::Integer(5), T::Varchar, Cell::Bytes(b"5")),
             (Value::Real(5.0), T::Varchar, Cell::Bytes(b"5.0")),
-            (Value::Blob(vec![0, b'a', b'\\'].into()), T::Varchar, Cell::Bytes(b"\\x00a\\x5C")),
-            (Value::Text(vec![b'a', 0xff].into()), T::Varchar, Cell::Bytes(b"a\\xFF")),
+            (
+                Value::Blob(vec![0, b'a', b'\\'].into()),
+                T::Varchar,
+                Cell::Bytes(b"\\x00a\\x5C"),
+            ),
+            (
+                Value::Text(vec![b'a', 0xff].into()),
+                T::Varchar,
+                Cell::Bytes(b"a\\xFF"),
+            ),
             (Value::Blob(vec![0; 16].into()), T::Uuid, Cell::Wide(0)),
         ];
         for (value, column, cell) in fits {
@@ -312,7 +373,10 @@ mod tests {
             (Value::Integer(i64::MAX), T::Double),
             (Value::Real(12.345), T::Decimal { width: 9, scale: 2 }),
             (Value::Integer(1000), T::Decimal { width: 4, scale: 1 }),
-            (Value::Real(f64::INFINITY), T::Decimal { width: 9, scale: 2 }),
+            (
+                Value::Real(f64::INFINITY),
+                T::Decimal { width: 9, scale: 2 },
+            ),
             (text("yesterday"), T::Timestamp),
             (Value::Integer(1984), T::Timestamp),
             (Value::Integer(1_700_000_000), T::Date),
@@ -328,8 +392,18 @@ mod tests {
 
     #[test]
     fn every_value_fits_varchar() {
-        let values = [Value::Null, Value::Integer(1), Value::Real(-0.0), text("é"), Value::Blob(vec![255].into())];
-        assert!(values.iter().all(|value| fit(value, ColumnType::Varchar).is_some()));
+        let values = [
+            Value::Null,
+            Value::Integer(1),
+            Value::Real(-0.0),
+            text("é"),
+            Value::Blob(vec![255].into()),
+        ];
+        assert!(
+            values
+                .iter()
+                .all(|value| fit(value, ColumnType::Varchar).is_some())
+        );
     }
 
     #[test]
@@ -337,6 +411,12 @@ mod tests {
         let canonical = text("00112233-4455-6677-8899-AABBCCDDEEFF");
         let bits = 0x0011_2233_4455_6677_8899_aabb_ccdd_eeff;
         assert_eq!(fitted(&canonical, ColumnType::Uuid), Some(Cell::Wide(bits)));
-        assert_eq!(fitted(&text("00112233-4455-6677-8899-AABBCCDDEEFg"), ColumnType::Uuid), None);
+        assert_eq!(
+            fitted(
+                &text("00112233-4455-6677-8899-AABBCCDDEEFg"),
+                ColumnType::Uuid
+            ),
+            None
+        );
     }
 }

@@ -13,8 +13,8 @@ pub const MAX_WIDTH: u8 = 38;
 
 /// The powers of ten that a double represents exactly.
 const EXACT_POWERS: [f64; 23] = [
-    1e0, 1e1, 1e2, 1e3, 1e4, 1e5, 1e6, 1e7, 1e8, 1e9, 1e10, 1e11, 1e12, 1e13, 1e14, 1e15, 1e16, 1e17, 1e18, 1e19, 1e20,
-    1e21, 1e22,
+    1e0, 1e1, 1e2, 1e3, 1e4, 1e5, 1e6, 1e7, 1e8, 1e9, 1e10, 1e11, 1e12, 1e13, 1e14, 1e15, 1e16,
+    1e17, 1e18, 1e19, 1e20, 1e21, 1e22,
 ];
 
 /// A signed `digits * 10^exponent`, normalized to have no trailing zeroes.
@@ -43,21 +43,39 @@ impl Decimal {
         // following digits are 5000.
         let text = format!("{:.*e}", WRITTEN - 1, number.abs());
         let (mantissa, exponent) = text.split_once('e')?;
-        let mut written = mantissa.bytes().filter(u8::is_ascii_digit).map(|digit| u64::from(digit - b'0'));
-        let digits = written.by_ref().take(DISPLAYED_DIGITS).fold(0, |digits, digit| digits * 10 + digit);
+        let mut written = mantissa
+            .bytes()
+            .filter(u8::is_ascii_digit)
+            .map(|digit| u64::from(digit - b'0'));
+        let digits = written
+            .by_ref()
+            .take(DISPLAYED_DIGITS)
+            .fold(0, |digits, digit| digits * 10 + digit);
         let digits = digits + u64::from(written.next()? >= 5);
-        Some(Decimal::new(number < 0.0, digits, exponent.parse::<i32>().ok()? - (DISPLAYED_DIGITS as i32 - 1)))
+        Some(Decimal::new(
+            number < 0.0,
+            digits,
+            exponent.parse::<i32>().ok()? - (DISPLAYED_DIGITS as i32 - 1),
+        ))
     }
 
     fn new(negative: bool, mut digits: u64, mut exponent: i32) -> Decimal {
         if digits == 0 {
-            return Decimal { negative: false, digits, exponent: 0 };
+            return Decimal {
+                negative: false,
+                digits,
+                exponent: 0,
+            };
         }
         while digits.is_multiple_of(10) {
             digits /= 10;
             exponent += 1;
         }
-        Decimal { negative, digits, exponent }
+        Decimal {
+            negative,
+            digits,
+            exponent,
+        }
     }
 
     pub fn scale(self) -> u32 {
@@ -66,7 +84,10 @@ impl Decimal {
 
     /// Returns the number of integer digits, which is 0 below one.
     pub fn whole_digits(self) -> u32 {
-        let digits = self.digits.checked_ilog10().map_or(0, |last| last as i32 + 1);
+        let digits = self
+            .digits
+            .checked_ilog10()
+            .map_or(0, |last| last as i32 + 1);
         u32::try_from(digits + self.exponent).unwrap_or(0)
     }
 
@@ -77,8 +98,13 @@ impl Decimal {
             return self;
         }
         // All digits are rounded away.
-        let Some(unit) = 10u128.checked_pow(surplus) else { return Decimal::new(false, 0, 0) };
-        let (digits, rest) = (u128::from(self.digits) / unit, u128::from(self.digits) % unit);
+        let Some(unit) = 10u128.checked_pow(surplus) else {
+            return Decimal::new(false, 0, 0);
+        };
+        let (digits, rest) = (
+            u128::from(self.digits) / unit,
+            u128::from(self.digits) % unit,
+        );
         let digits = digits as u64 + u64::from(rest >= unit / 2);
         Decimal::new(self.negative, digits, self.exponent + surplus as i32)
     }
@@ -86,14 +112,18 @@ impl Decimal {
     /// The nearest double.
     pub fn to_real(self) -> f64 {
         let sign = if self.negative { "-" } else { "" };
-        format!("{sign}{}e{}", self.digits, self.exponent).parse().unwrap_or(f64::NAN)
+        format!("{sign}{}e{}", self.digits, self.exponent)
+            .parse()
+            .unwrap_or(f64::NAN)
     }
 
     /// Returns the unscaled value for DECIMAL(`width`, `scale`), or `None` if the number does not
     /// fit exactly.
     pub fn unscaled(self, width: u8, scale: u8) -> Option<i128> {
         let power = u32::try_from(self.exponent + i32::from(scale)).ok()?;
-        let unscaled = 10i128.checked_pow(power)?.checked_mul(i128::from(self.digits))?;
+        let unscaled = 10i128
+            .checked_pow(power)?
+            .checked_mul(i128::from(self.digits))?;
         let fits = unscaled < 10i128.pow(u32::from(width));
         fits.then_some(if self.negative { -unscaled } else { unscaled })
     }
@@ -104,14 +134,20 @@ impl Decimal {
 pub(crate) fn plain_unscaled(number: f64, width: u8, scale: u8) -> Option<i64> {
     let power = *EXACT_POWERS.get(usize::from(scale))?;
     let unscaled = (number * power).round();
-    let fits = unscaled.abs() < EXACT_POWERS[usize::from(width).min(DISPLAYED_DIGITS)] && unscaled / power == number;
+    let fits = unscaled.abs() < EXACT_POWERS[usize::from(width).min(DISPLAYED_DIGITS)]
+        && unscaled / power == number;
     fits.then_some(unscaled as i64)
 }
 
 /// Returns true if the number survives a round trip through 15 significant digits.
 pub fn has_short_text(number: f64) -> bool {
     (0..=6).any(|scale| plain_unscaled(number, MAX_WIDTH, scale).is_some()) || {
-        let digits = |text: &str| text.bytes().take_while(|byte| *byte != b'e').filter(u8::is_ascii_digit).count();
+        let digits = |text: &str| {
+            text.bytes()
+                .take_while(|byte| *byte != b'e')
+                .filter(u8::is_ascii_digit)
+                .count()
+        };
         digits(&format!("{number:e}")) <= DISPLAYED_DIGITS
     }
 }
@@ -159,7 +195,13 @@ mod tests {
             let expected = (text.len() <= 38).then(|| text.to_string());
             assert_eq!(shown(number, scale), expected, "{number}");
         }
-        for (number, scale) in [(0.125, 2), (1e-5, 4), (1e300, 0), (f64::INFINITY, 0), (f64::NEG_INFINITY, 0)] {
+        for (number, scale) in [
+            (0.125, 2),
+            (1e-5, 4),
+            (1e300, 0),
+            (f64::INFINITY, 0),
+            (f64::NEG_INFINITY, 0),
+        ] {
             assert_eq!(shown(number, scale), None, "{number}");
         }
     }
@@ -182,7 +224,11 @@ mod tests {
         ] {
             let decimal = Decimal::of_real(number).unwrap().rounded(scale);
             assert_eq!(decimal.to_real(), rounded, "{number} {scale}");
-            assert_eq!(Decimal::of_real(decimal.to_real()), Some(decimal), "{number} {scale}");
+            assert_eq!(
+                Decimal::of_real(decimal.to_real()),
+                Some(decimal),
+                "{number} {scale}"
+            );
         }
     }
 
@@ -193,14 +239,27 @@ mod tests {
             assert_eq!(decimal.unscaled(19, 0), Some(i128::from(number)));
             assert_eq!(decimal.unscaled(25, 3), Some(i128::from(number) * 1000));
         }
-        assert_eq!(Decimal::of(&Value::Integer(1000)).unwrap().unscaled(4, 1), None);
+        assert_eq!(
+            Decimal::of(&Value::Integer(1000)).unwrap().unscaled(4, 1),
+            None
+        );
     }
 
     #[test]
     fn fast_path_matches_general_path() {
-        let mut numbers: Vec<f64> = (0..2000).map(|n| f64::from(n * n * 37 - 1_000_000) / 100.0).collect();
+        let mut numbers: Vec<f64> = (0..2000)
+            .map(|n| f64::from(n * n * 37 - 1_000_000) / 100.0)
+            .collect();
         numbers.extend(numbers.clone().iter().map(|number| number + 0.1 + 0.2));
-        numbers.extend([1e14, 1e15, 999999999999999.0, 1e-22, 123456789012.345, 0.1 + 0.2, 1e300]);
+        numbers.extend([
+            1e14,
+            1e15,
+            999999999999999.0,
+            1e-22,
+            123456789012.345,
+            0.1 + 0.2,
+            1e300,
+        ]);
         let mut short = 0;
         for number in numbers {
             for scale in 0..=38 {
@@ -213,6 +272,12 @@ mod tests {
             }
         }
         assert!(short > 10_000);
-        assert_eq!((plain_unscaled(173665.47, 8, 2), plain_unscaled(0.1 + 0.2, 8, 2)), (Some(17_366_547), None));
+        assert_eq!(
+            (
+                plain_unscaled(173665.47, 8, 2),
+                plain_unscaled(0.1 + 0.2, 8, 2)
+            ),
+            (Some(17_366_547), None)
+        );
     }
 }

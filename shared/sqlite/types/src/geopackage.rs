@@ -11,7 +11,9 @@ const NONSTANDARD: u8 = 0b1110_0000;
 
 /// Returns the well-known binary in a blob, or `None` if the blob is no standard geometry.
 pub fn wkb(blob: &[u8]) -> Option<&[u8]> {
-    let [b'G', b'P', 0, flags, _, _, _, _, rest @ ..] = blob else { return None };
+    let [b'G', b'P', 0, flags, _, _, _, _, rest @ ..] = blob else {
+        return None;
+    };
     let wkb = rest.get(*ENVELOPE_BYTES.get(usize::from(flags >> 1 & 7))?..)?;
     // WKB begins with its byte order and a type of four bytes.
     (flags & NONSTANDARD == 0 && matches!(wkb, [0 | 1, _, _, _, _, ..])).then_some(wkb)

@@ -28,14 +28,28 @@ mod tests {
 
     #[test]
     fn distinguishes_json_from_other_text() {
-        for good in ["{}", "[1, 2.5e-3, -0]", "\"a\\u00e9\"", " null ", "{\"a\": {\"b\": [true, false]}}", "12"] {
+        for good in [
+            "{}",
+            "[1, 2.5e-3, -0]",
+            "\"a\\u00e9\"",
+            " null ",
+            "{\"a\": {\"b\": [true, false]}}",
+            "12",
+        ] {
             assert!(is_json(good), "{good}");
         }
-        for bad in ["", "{", "[1,]", "01", "\"a", "nul", "{a: 1}", "1 2", "\"\\x\"", "-", "1.", "'a'"] {
+        for bad in [
+            "", "{", "[1,]", "01", "\"a", "nul", "{a: 1}", "1 2", "\"\\x\"", "-", "1.", "'a'",
+        ] {
             assert!(!is_json(bad), "{bad}");
         }
         assert!(is_json(r#""\ud83d\ude00 \\ud83d""#));
-        for half in [r#""\ud83d""#, r#""\ude00""#, r#""\ud83d\u0041""#, r#"["\ud83d", "\ude00"]"#] {
+        for half in [
+            r#""\ud83d""#,
+            r#""\ude00""#,
+            r#""\ud83d\u0041""#,
+            r#"["\ud83d", "\ude00"]"#,
+        ] {
             assert!(!is_json(half), "{half}");
         }
         assert!(!is_json(&"[".repeat(100_000)));

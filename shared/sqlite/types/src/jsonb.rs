@@ -21,7 +21,10 @@ fn read_element<'a>(input: &mut &'a [u8]) -> Option<(u8, &'a [u8])> {
     let header = *input.split_off_first()?;
     let size = match header >> 4 {
         size @ ..12 => u64::from(size),
-        code => input.split_off(..1 << (code - 12))?.iter().fold(0, |size, byte| size << 8 | u64::from(*byte)),
+        code => input
+            .split_off(..1 << (code - 12))?
+            .iter()
+            .fold(0, |size, byte| size << 8 | u64::from(*byte)),
     };
     Some((header & 15, input.split_off(..usize::try_from(size).ok()?)?))
 }
@@ -31,17 +34,25 @@ fn write_element(input: &mut &[u8], out: &mut String, depth: usize) -> Option<()
     match code {
         0..=2 if payload.is_empty() => out.push_str(["null", "true", "false"][usize::from(code)]),
         // INT and FLOAT
-        3 | 5 if !payload.is_empty() && payload.iter().all(|byte| b"0123456789+-.eE".contains(byte)) => {
+        3 | 5
+            if !payload.is_empty()
+                && payload.iter().all(|byte| b"0123456789+-.eE".contains(byte)) =>
+        {
             out.push_str(str::from_utf8(payload).ok()?);
         }
         // TEXT, TEXTJ and TEXT5, which are escaped already
-        7..=9 => out.push_str(&Some(format!("\"{}\"", str::from_utf8(payload).ok()?)).filter(|text| is_json(text))?),
+        7..=9 => out.push_str(
+            &Some(format!("\"{}\"", str::from_utf8(payload).ok()?)).filter(|text| is_json(text))?,
+        ),
         // TEXTRAW
         10 => out.push_str(&Value::from(str::from_utf8(payload).ok()?).to_string()),
         // ARRAY and OBJECT
         11 | 12 if depth < MAX_DEPTH => {
-            let (open, mut separators, close) =
-                if code == 11 { ('[', [',', ','], ']') } else { ('{', [':', ','], '}') };
+            let (open, mut separators, close) = if code == 11 {
+                ('[', [',', ','], ']')
+            } else {
+                ('{', [':', ','], '}')
+            };
             out.push(open);
             while !payload.is_empty() {
                 write_element(&mut payload, out, depth + 1)?;
@@ -63,14 +74,28 @@ mod tests {
 
     #[test]
     fn every_size_encoding_is_read() {
-        for header in [&b"\x13"[..], b"\xc3\x01", b"\xd3\0\x01", b"\xe3\0\0\0\x01", b"\xf3\0\0\0\0\0\0\0\x01"] {
+        for header in [
+            &b"\x13"[..],
+            b"\xc3\x01",
+            b"\xd3\0\x01",
+            b"\xe3\0\0\0\x01",
+            b"\xf3\0\0\0\0\0\0\0\x01",
+        ] {
             assert_eq!(to_text(&[header, b"7"].concat()).as_deref(), Some("7"));
         }
     }
 
     #[test]
     fn other_bytes_are_rejected() {
-        for bytes in [&b""[..], b"\x23\x31", b"\x00\x00", b"\x2c\x17k", b"\x0d", b"{\"k\":12}", b"[1,23]"] {
+        for bytes in [
+            &b""[..],
+            b"\x23\x31",
+            b"\x00\x00",
+            b"\x2c\x17k",
+            b"\x0d",
+            b"{\"k\":12}",
+            b"[1,23]",
+        ] {
             assert_eq!(to_text(bytes), None, "{bytes:?}");
         }
     }

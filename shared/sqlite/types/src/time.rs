@@ -25,7 +25,11 @@ pub fn date(text: &str) -> Option<i64> {
     if bytes.len() != 10 || bytes[4] != b'-' || bytes[7] != b'-' {
         return None;
     }
-    days_of_date(digits(&bytes[..4])?, digits(&bytes[5..7])?, digits(&bytes[8..])?)
+    days_of_date(
+        digits(&bytes[..4])?,
+        digits(&bytes[5..7])?,
+        digits(&bytes[8..])?,
+    )
 }
 
 /// Days since 1970-01-01 in the proleptic Gregorian calendar, if there is such a day.
@@ -33,7 +37,10 @@ pub fn date(text: &str) -> Option<i64> {
 pub fn days_of_date(year: u32, month: u32, day: u32) -> Option<i64> {
     const BEFORE_MONTH: [u32; 13] = [0, 31, 59, 90, 120, 151, 181, 212, 243, 273, 304, 334, 365];
     let from_january = usize::try_from(month.checked_sub(1)?).ok()?;
-    let (before, after) = (BEFORE_MONTH[..12].get(from_january)?, BEFORE_MONTH[from_january + 1]);
+    let (before, after) = (
+        BEFORE_MONTH[..12].get(from_january)?,
+        BEFORE_MONTH[from_january + 1],
+    );
     let leap = year.is_multiple_of(4) && (!year.is_multiple_of(100) || year.is_multiple_of(400));
     let last = after - before + u32::from(leap && month == 2);
     if day == 0 || day > last {
@@ -47,18 +54,29 @@ pub fn days_of_date(year: u32, month: u32, day: u32) -> Option<i64> {
 /// Formats days since 1970-01-01 as DuckDB does. Returns `None` outside the years 1 to 9999.
 pub fn date_text(days: i64) -> Option<String> {
     let (year, month, day) = civil_from_days(days);
-    (1..=9999).contains(&year).then(|| format!("{year:04}-{month:02}-{day:02}"))
+    (1..=9999)
+        .contains(&year)
+        .then(|| format!("{year:04}-{month:02}-{day:02}"))
 }
 
 /// Formats microseconds since 1970-01-01 as DuckDB does, for the same years as `date_text`.
 pub fn timestamp_text(micros: i64) -> Option<String> {
-    Some(format!("{} {}", date_text(micros.div_euclid(MICROS_PER_DAY))?, time_text(micros.rem_euclid(MICROS_PER_DAY))))
+    Some(format!(
+        "{} {}",
+        date_text(micros.div_euclid(MICROS_PER_DAY))?,
+        time_text(micros.rem_euclid(MICROS_PER_DAY))
+    ))
 }
 
 /// Formats microseconds since midnight as DuckDB does.
 pub fn time_text(of_day: i64) -> String {
     let (seconds, fraction) = (of_day / MICROS_PER_SECOND, of_day % MICROS_PER_SECOND);
-    let mut text = format!("{:02}:{:02}:{:02}", seconds / 3600, seconds / 60 % 60, seconds % 60);
+    let mut text = format!(
+        "{:02}:{:02}:{:02}",
+        seconds / 3600,
+        seconds / 60 % 60,
+        seconds % 60
+    );
     if fraction > 0 {
         text += format!(".{fraction:06}").trim_end_matches('0');
     }
@@ -96,7 +114,8 @@ pub fn plain_timestamp(text: &[u8]) -> Option<i64> {
     let (year, month) = (two(&start, 0) * 100 + two(&start, 2), two(&start, 5));
     let days = days_of_date(year, month, two(&middle, 0))?;
     let (hour, minute, second) = (two(&end, 0), two(&end, 3), two(&end, 6));
-    let seconds = (hour <= 23 && minute <= 59 && second <= 59).then(|| (hour * 60 + minute) * 60 + second)?;
+    let seconds =
+        (hour <= 23 && minute <= 59 && second <= 59).then(|| (hour * 60 + minute) * 60 + second)?;
     Some(days * MICROS_PER_DAY + i64::from(seconds) * MICROS_PER_SECOND)
 }
 
@@ -125,9 +144,15 @@ pub fn timestamp_of_number(number: f64) -> Option<i64> {
         true => number * MS_PER_DAY,
         false => number * 1000.0 + UNIX_EPOCH_JULIAN_MS,
     };
-    let micros = ((julian_ms + 0.5) as i64).saturating_sub(UNIX_EPOCH_JULIAN_MS as i64).checked_mul(1000)?;
+    let micros = ((julian_ms + 0.5) as i64)
+        .saturating_sub(UNIX_EPOCH_JULIAN_MS as i64)
+        .checked_mul(1000)?;
     let day = micros.div_euclid(MICROS_PER_DAY);
-    let days = if is_julian { YEAR_1..YEAR_10000 } else { YEAR_1900..YEAR_2200 };
+    let days = if is_julian {
+        YEAR_1..YEAR_10000
+    } else {
+        YEAR_1900..YEAR_2200
+    };
     (days.contains(&day) || [YEAR_1, YEAR_10000 - 1].contains(&day)).then_some(micros)
 }
 
@@ -136,7 +161,9 @@ pub fn timestamp_of_number(number: f64) -> Option<i64> {
 pub(crate) fn timestamp_of_core_data(seconds: f64) -> Option<i64> {
     const EPOCH_MICROS: i64 = 978_307_200_000_000;
     let micros = ((seconds * 1e6).round() as i64).checked_add(EPOCH_MICROS)?;
-    (YEAR_1 - 2..YEAR_10000).contains(&micros.div_euclid(MICROS_PER_DAY)).then_some(micros)
+    (YEAR_1 - 2..YEAR_10000)
+        .contains(&micros.div_euclid(MICROS_PER_DAY))
+        .then_some(micros)
 }
 
 /// Like `timestamp_of_number`, in days. Returns `None` unless the time is midnight.
@@ -173,7 +200,10 @@ fn clock(text: &str) -> Option<(i64, &str)> {
     if hour > 23 || minute > 59 || second > 59 {
         return None;
     }
-    Some((i64::from((hour * 60 + minute) * 60 + second) * MICROS_PER_SECOND + micros, &text[at..]))
+    Some((
+        i64::from((hour * 60 + minute) * 60 + second) * MICROS_PER_SECOND + micros,
+        &text[at..],
+    ))
 }
 
 /// Microseconds that a zone is ahead of UTC.
@@ -196,11 +226,15 @@ fn offset(zone: &str) -> Option<i64> {
         return None;
     }
     let (hours, minutes) = (digits(&bytes[1..3])?, digits(&bytes[4..])?);
-    (hours <= 14 && minutes <= 59).then_some(sign * i64::from((hours * 60 + minutes) * 60) * MICROS_PER_SECOND)
+    (hours <= 14 && minutes <= 59)
+        .then_some(sign * i64::from((hours * 60 + minutes) * 60) * MICROS_PER_SECOND)
 }
 
 fn digits(bytes: &[u8]) -> Option<u32> {
-    bytes.iter().try_fold(0, |number, byte| byte.is_ascii_digit().then(|| number * 10 + u32::from(byte - b'0')))
+    bytes.iter().try_fold(0, |number, byte| {
+        byte.is_ascii_digit()
+            .then(|| number * 10 + u32::from(byte - b'0'))
+    })
 }
 
 /// Year, month and day in the proleptic Gregorian calendar. Years are counted from March, so that
@@ -208,11 +242,16 @@ fn digits(bytes: &[u8]) -> Option<u32> {
 pub fn civil_from_days(days: i64) -> (i64, i64, i64) {
     let days = days + 719_468;
     let (era, day_of_era) = (days.div_euclid(146_097), days.rem_euclid(146_097));
-    let year_of_era = (day_of_era - day_of_era / 1_460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
+    let year_of_era =
+        (day_of_era - day_of_era / 1_460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
     let day_of_year = day_of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
     let month_from_march = (5 * day_of_year + 2) / 153;
     let day = day_of_year - (153 * month_from_march + 2) / 5 + 1;
-    let month = if month_from_march < 10 { month_from_march + 3 } else { month_from_march - 9 };
+    let month = if month_from_march < 10 {
+        month_from_march + 3
+    } else {
+        month_from_march - 9
+    };
     (era * 400 + year_of_era + i64::from(month <= 2), month, day)
 }
 
@@ -225,7 +264,16 @@ mod tests {
         assert_eq!(date("1970-01-01"), Some(0));
         assert_eq!(date("2000-02-29"), Some(11_016));
         assert_eq!(date("0000-01-01"), Some(-719_528));
-        for bad in ["1900-02-29", "2024-13-01", "2024-00-10", "2024-1-1", "24-01-01", "2024-01-01 ", "", "2024-04-31"] {
+        for bad in [
+            "1900-02-29",
+            "2024-13-01",
+            "2024-00-10",
+            "2024-1-1",
+            "24-01-01",
+            "2024-01-01 ",
+            "",
+            "2024-04-31",
+        ] {
             assert_eq!(date(bad), None, "{bad}");
         }
     }
@@ -235,7 +283,16 @@ mod tests {
         assert_eq!(time("00:00"), Some(0));
         assert_eq!(time("23:59:59.999999"), Some(86_399_999_999));
         assert_eq!(time("01:02:03.5"), Some(3_723_500_000));
-        for bad in ["24:00", "1:00", "10:60", "10:00:60", "10:00:00.", "2001-01-01 10:00", "10:00Z", "été00"] {
+        for bad in [
+            "24:00",
+            "1:00",
+            "10:60",
+            "10:00:60",
+            "10:00:00.",
+            "2001-01-01 10:00",
+            "10:00Z",
+            "été00",
+        ] {
             assert_eq!(time(bad), None, "{bad}");
         }
         assert_eq!(time("2000-01-01 10:00:00.1234567"), Some(36_000_123_456));
@@ -244,15 +301,30 @@ mod tests {
     #[test]
     fn timestamps() {
         let noon = 11_016 * MICROS_PER_DAY + 43_200 * MICROS_PER_SECOND;
-        for text in ["2000-02-29 12:00", "2000-02-29T12:00:00Z", "2000-02-29 14:30+02:30", "2000-02-29 12:00:00.000"] {
+        for text in [
+            "2000-02-29 12:00",
+            "2000-02-29T12:00:00Z",
+            "2000-02-29 14:30+02:30",
+            "2000-02-29 12:00:00.000",
+        ] {
             assert_eq!(timestamp(text), Some(noon), "{text}");
         }
-        for go in ["2000-02-29 12:00:00 +0000 UTC", "2000-02-29 14:00:00.000000001 +0200 CEST m=+0.001"] {
+        for go in [
+            "2000-02-29 12:00:00 +0000 UTC",
+            "2000-02-29 14:00:00.000000001 +0200 CEST m=+0.001",
+        ] {
             assert_eq!(timestamp(go), Some(noon), "{go}");
         }
         assert_eq!(timestamp("2000-02-29"), Some(11_016 * MICROS_PER_DAY));
         assert_eq!(timestamp("1969-12-31 23:59:59.5"), Some(-500_000));
-        for bad in ["now", "2451545", "2000-02-29 ", "2000-02-29 12:00 UTC", "2000-02-29x12:00", "2000-02-2é 12:00"] {
+        for bad in [
+            "now",
+            "2451545",
+            "2000-02-29 ",
+            "2000-02-29 12:00 UTC",
+            "2000-02-29x12:00",
+            "2000-02-2é 12:00",
+        ] {
             assert_eq!(timestamp(bad), None, "{bad}");
         }
     }
@@ -271,7 +343,11 @@ mod tests {
                     assert_eq!(plain, None, "{bytes:?}");
                     continue;
                 }
-                assert_eq!(plain, std::str::from_utf8(&bytes).ok().and_then(timestamp), "{bytes:?}");
+                assert_eq!(
+                    plain,
+                    std::str::from_utf8(&bytes).ok().and_then(timestamp),
+                    "{bytes:?}"
+                );
                 read += usize::from(plain.is_some());
             }
         }
@@ -281,7 +357,13 @@ mod tests {
             let text = format!("{year:04}-{month:02}-{day:02} 01:02:03");
             assert_eq!(plain_timestamp(text.as_bytes()), timestamp(&text), "{text}");
         }
-        for bad in ["", "2024-02-29", "2024-02-29 23:59", "2024-02-29 23:59:59Z", "2023-02-29 00:00:00"] {
+        for bad in [
+            "",
+            "2024-02-29",
+            "2024-02-29 23:59",
+            "2024-02-29 23:59:59Z",
+            "2023-02-29 00:00:00",
+        ] {
             assert_eq!(plain_timestamp(bad.as_bytes()), None, "{bad}");
         }
     }
@@ -300,7 +382,13 @@ mod tests {
             (253_402_300_799.0, "9999-12-31 23:59:59"),
         ];
         for (number, text) in times {
-            assert_eq!(timestamp_of_number(number).and_then(timestamp_text).as_deref(), Some(text), "{number}");
+            assert_eq!(
+                timestamp_of_number(number)
+                    .and_then(timestamp_text)
+                    .as_deref(),
+                Some(text),
+                "{number}"
+            );
         }
         let others = [
             0.0,
@@ -330,8 +418,15 @@ mod tests {
         }
         assert_eq!(date_text(date("0000-12-31").unwrap()), None);
         assert_eq!(date_text(date("9999-12-31").unwrap() + 1), None);
-        for text in ["1969-12-31 23:59:59.5", "2000-02-29 12:00:00", "2024-12-31 00:00:00.000001"] {
-            assert_eq!(timestamp(text).and_then(timestamp_text).as_deref(), Some(text));
+        for text in [
+            "1969-12-31 23:59:59.5",
+            "2000-02-29 12:00:00",
+            "2024-12-31 00:00:00.000001",
+        ] {
+            assert_eq!(
+                timestamp(text).and_then(timestamp_text).as_deref(),
+                Some(text)
+            );
         }
     }
 }

@@ -80,7 +80,9 @@ impl ColumnType {
             Self::CORE_DATA_TIME => return ColumnType::CoreDataTime,
             "JSON" | "JSONB" => return ColumnType::Json,
             "BINARY" | "VARBINARY" | "BYTEA" => return ColumnType::Blob,
-            _ if GEOMETRIES.contains(&name.strip_prefix("MULTI").unwrap_or(name)) => return ColumnType::Wkb,
+            _ if GEOMETRIES.contains(&name.strip_prefix("MULTI").unwrap_or(name)) => {
+                return ColumnType::Wkb;
+            }
             "UUID" => return ColumnType::Uuid,
             "DECIMAL" | "NUMERIC" | "DEC" | "NUMBER" | "NUM" => return Self::decimal(arguments),
             _ => {}
@@ -122,7 +124,10 @@ impl ColumnType {
     /// Returns true for the types whose values are numbers in SQLite.
     pub fn is_number(self) -> bool {
         use ColumnType as T;
-        matches!(self, T::Boolean | T::BigInt | T::HugeInt | T::Double | T::Decimal { .. })
+        matches!(
+            self,
+            T::Boolean | T::BigInt | T::HugeInt | T::Double | T::Decimal { .. }
+        )
     }
 
     /// Returns true for the types that read a number as a point in time.
@@ -132,7 +137,10 @@ impl ColumnType {
 
     /// Returns true if distinct SQLite values always remain distinct in this type.
     pub fn is_injective(self) -> bool {
-        matches!(self, ColumnType::Boolean | ColumnType::BigInt | ColumnType::Blob)
+        matches!(
+            self,
+            ColumnType::Boolean | ColumnType::BigInt | ColumnType::Blob
+        )
     }
 
     /// Returns the declared DECIMAL(p, s), or DOUBLE if the precision is missing or unsupported.
@@ -194,7 +202,11 @@ impl FromStr for ColumnType {
             "JSON" => ColumnType::Json,
             "FLOAT[]" => ColumnType::Vector(Element::Float),
             "TINYINT[]" => ColumnType::Vector(Element::TinyInt),
-            _ => match text.strip_prefix("DECIMAL(").and_then(|rest| rest.strip_suffix(')')).map(Self::decimal) {
+            _ => match text
+                .strip_prefix("DECIMAL(")
+                .and_then(|rest| rest.strip_suffix(')'))
+                .map(Self::decimal)
+            {
                 Some(decimal @ ColumnType::Decimal { .. }) => decimal,
                 _ => return Err(()),
             },
@@ -254,8 +266,10 @@ mod tests {
 
     #[test]
     fn names_are_read_back() {
-        for declared in ["INT", "REAL", "TEXT", "BLOB", "BOOL", "DATE", "TIME", "DATETIME", "JSON", "UUID", "DEC(9,3)"]
-        {
+        for declared in [
+            "INT", "REAL", "TEXT", "BLOB", "BOOL", "DATE", "TIME", "DATETIME", "JSON", "UUID",
+            "DEC(9,3)",
+        ] {
             let column = ColumnType::of_declared(declared);
             assert_eq!(column.to_string().parse(), Ok(column));
         }

@@ -33,9 +33,15 @@ impl Element {
     pub(crate) fn list_text(self, bytes: &[u8]) -> String {
         match self {
             Element::Float => {
-                format!("{:?}", Vec::from_iter(bytes.as_chunks().0.iter().map(|it| f32::from_le_bytes(*it))))
+                format!(
+                    "{:?}",
+                    Vec::from_iter(bytes.as_chunks().0.iter().map(|it| f32::from_le_bytes(*it)))
+                )
             }
-            Element::TinyInt => format!("{:?}", Vec::from_iter(bytes.iter().map(|byte| byte.cast_signed()))),
+            Element::TinyInt => format!(
+                "{:?}",
+                Vec::from_iter(bytes.iter().map(|byte| byte.cast_signed()))
+            ),
         }
     }
 }

@@ -18,7 +18,10 @@ impl PackAddress {
     /// If `pack` is 0 or too large, or if `offset` is too large or not a multiple of 8.
     pub fn new(pack: u32, offset: u64) -> PackAddress {
         assert!((1..=PackAddress::MAX_PACK).contains(&pack), "pack {pack}");
-        assert!(offset.is_multiple_of(8) && offset / 8 < 1 << OFFSET_BITS, "offset {offset} in a pack");
+        assert!(
+            offset.is_multiple_of(8) && offset / 8 < 1 << OFFSET_BITS,
+            "offset {offset} in a pack"
+        );
         PackAddress((u64::from(pack) << OFFSET_BITS) | (offset / 8))
     }
 
@@ -47,12 +50,18 @@ impl PackAddress {
     /// # Panics
     /// If there are fewer than eight.
     pub fn from_bytes(bytes: &[u8]) -> PackAddress {
-        PackAddress(u64::from_le_bytes(bytes[..8].try_into().expect("eight bytes")))
+        PackAddress(u64::from_le_bytes(
+            bytes[..8].try_into().expect("eight bytes"),
+        ))
     }
 }
 
 impl std::fmt::Debug for PackAddress {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        if self.is_null() { f.write_str("nowhere") } else { write!(f, "{}:{}", self.pack(), self.offset()) }
+        if self.is_null() {
+            f.write_str("nowhere")
+        } else {
+            write!(f, "{}:{}", self.pack(), self.offset())
+        }
     }
 }

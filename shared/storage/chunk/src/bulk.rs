@@ -74,7 +74,9 @@ impl Written {
     }
 
     fn read(&self, items: &impl Items, index: u8) -> Result<Option<Vec<u8>>, ChunkError> {
-        self.slot(items, index)?.map(|slot| Ok(items.slot_page(&slot)?.into_owned())).transpose()
+        self.slot(items, index)?
+            .map(|slot| Ok(items.slot_page(&slot)?.into_owned()))
+            .transpose()
     }
 
     fn retain(&mut self, mask: u64) {
@@ -97,7 +99,8 @@ impl BulkPages {
         min_pack_bytes: u64,
     ) -> Result<BulkPages, ChunkError> {
         let (first, chunks) = (numbers.start, BTreeMap::new());
-        let threads = std::thread::available_parallelism().map_or(1, |cores| cores.get().min(MAX_THREADS));
+        let threads =
+            std::thread::available_parallelism().map_or(1, |cores| cores.get().min(MAX_THREADS));
         let mut pages = BulkPages {
             packs,
             writer: None,
@@ -108,7 +111,9 @@ impl BulkPages {
             finished_bytes: 0,
             chunks,
             batch: BTreeMap::new(),
-            encoders: (0..threads).map(|_| Encoder::new(compression, dictionary)).collect(),
+            encoders: (0..threads)
+                .map(|_| Encoder::new(compression, dictionary))
+                .collect(),
         };
         if let Some(dictionary) = dictionary {
             Writer::write_dictionary(&pages.packs, first, dictionary)?;
@@ -119,7 +124,12 @@ impl BulkPages {
     }
 
     fn begin_pack(&mut self, dictionary: u32) -> Result<(), ChunkError> {
-        self.writer = Some(Writer::begin(&self.packs, self.numbers.start, self.compression, dictionary)?);
+        self.writer = Some(Writer::begin(
+            &self.packs,
+            self.numbers.start,
+            self.compression,
+            dictionary,
+        )?);
         Ok(())
     }
 
@@ -129,14 +139,18 @@ impl BulkPages {
     }
 
     fn open_finished(&mut self) -> Result<(), ChunkError> {
-        self.packs = self.packs.with(self.packs.numbers().chain([self.numbers.start]));
+        self.packs = self
+            .packs
+            .with(self.packs.numbers().chain([self.numbers.start]));
         self.finished_bytes += self.packs.length(self.numbers.start)?;
         self.numbers.start += 1;
         Ok(())
     }
 
     fn lost(&self) -> ChunkError {
-        ChunkError::io(self.packs.directory(), "use the pages in")(std::io::Error::other("an earlier write has failed"))
+        ChunkError::io(self.packs.directory(), "use the pages in")(std::io::Error::other(
+            "an earlier write has failed",
+        ))
     }
 
     /// Adds a page that is not in the set.
@@ -168,24 +182,45 @@ impl BulkPages {
         Ok(())
     }
 
-    fn append(&mut self, no: PageNo, page: &[u8], compressed: Option<&[u8]>) -> Result<(), ChunkError> {
-        let max_bytes = self.min_pack_bytes.max(self.finished_bytes / GROWTH_DIVISOR);
-        if let Some(full) = self.writer.as_ref().filter(|writer| writer.length() >= max_bytes && self.numbers.len() > 1)
+    fn append(
+        &mut self,
+        no: PageNo,
+        page: &[u8],
+        compressed: Option<&[u8]>,
+    ) -> Result<(), ChunkError> {
+        let max_bytes = self
+            .min_pack_bytes
+            .max(self.finished_bytes / GROWTH_DIVISOR);
+        if let Some(full) = self
+            .writer
+            .as_ref()
+            .filter(|writer| writer.length() >= max_bytes && self.numbers.len() > 1)
         {
             let dictionary = full.dictionary;
             self.finish_pack()?;
             self.begin_pack(dictionary)?;
         }
-        let Some(writer) = &mut self.writer else { return Err(self.lost()) };
-        let (form, stored) = compressed.map_or((Form::Plain, page), |stored| (writer.encoder.form(), stored));
-        let (slot, (chunk, index)) = (writer.append_encoded(form, stored, checksum(page))?, position(no));
-        let written =
-            self.chunks.entry(chunk).or_insert(Written { pages: 0, record: PackAddress::NULL, slots: Vec::new() });
+        let Some(writer) = &mut self.writer else {
+            return Err(self.lost());
+        };
+        let (form, stored) = compressed.map_or((Form::Plain, page), |stored| {
+            (writer.encoder.form(), stored)
+        });
+        let (slot, (chunk, index)) = (
+            writer.append_encoded(form, stored, checksum(page))?,
+            position(no),
+        );
+        let written = self.chunks.entry(chunk).or_insert(Written {
+            pages: 0,
+            record: PackAddress::NULL,
+            slots: Vec::new(),
+        });
         written.pages |= 1 << index;
         written.slots.push((index, slot));
         if written.pages == u64::MAX {
             let slots = written.write_over(writer, [None; CHUNK as usize])?;
-            (written.record, written.slots) = (writer.append_chunk(&slots, PackAddress::NULL)?, Vec::new());
+            (written.record, written.slots) =
+                (writer.append_chunk(&slots, PackAddress::NULL)?, Vec::new());
         }
         Ok(())
     }
@@ -208,7 +243,11 @@ impl BulkPages {
     /// Returns true if the page is in the set.
     pub fn contains(&self, no: PageNo) -> bool {
         let (chunk, index) = position(no);
-        self.batch.contains_key(&no) || self.chunks.get(&chunk).is_some_and(|written| written.pages >> index & 1 == 1)
+        self.batch.contains_key(&no)
+            || self
+                .chunks
+                .get(&chunk)
+                .is_some_and(|written| written.pages >> index & 1 == 1)
     }
 
     /// Returns the numbers of the pages, in any order.
@@ -225,14 +264,18 @@ impl BulkPages {
     pub fn remove(&mut self, no: PageNo) {
         let (chunk, index) = position(no);
         self.batch.remove(&no);
-        self.chunks.entry(chunk).and_modify(|written| written.retain(!(1 << index)));
+        self.chunks
+            .entry(chunk)
+            .and_modify(|written| written.retain(!(1 << index)));
     }
 
     /// Removes the pages after number `pages`.
     pub fn truncate(&mut self, pages: u32) {
         self.batch.retain(|no, _| no.0 <= pages);
         self.chunks.split_off(&pages.div_ceil(CHUNK));
-        self.chunks.entry(pages / CHUNK).and_modify(|written| written.retain((1 << (pages % CHUNK)) - 1));
+        self.chunks
+            .entry(pages / CHUNK)
+            .and_modify(|written| written.retain((1 << (pages % CHUNK)) - 1));
     }
 
     /// Returns the size of the packs in bytes.
@@ -266,7 +309,12 @@ impl BulkPages {
     ///
     /// # Errors
     /// `Io` or `Corrupt` if a pack cannot be read or written.
-    pub fn write_tree(&self, root: &Root, pages: u32, writer: &mut Writer) -> Result<Root, ChunkError> {
+    pub fn write_tree(
+        &self,
+        root: &Root,
+        pages: u32,
+        writer: &mut Writer,
+    ) -> Result<Root, ChunkError> {
         let mut chunks = BTreeMap::new();
         for (&no, written) in self.chunks.iter().filter(|(_, written)| written.pages != 0) {
             let address = if written.pages == u64::MAX && written.slots.is_empty() {

@@ -53,7 +53,9 @@ impl ItemCache {
     }
 
     pub fn keep(&self, address: PackAddress, bytes: &Arc<[u8]>) {
-        let table = self.0.get_or_init(|| (0..CACHE_SLOTS).map(|_| CacheSlot::default()).collect());
+        let table = self
+            .0
+            .get_or_init(|| (0..CACHE_SLOTS).map(|_| CacheSlot::default()).collect());
         *table[at(address)].lock() = Some((address, bytes.clone()));
     }
 }

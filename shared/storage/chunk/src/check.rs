@@ -23,7 +23,12 @@ pub type ReportCorruption<'a> = dyn FnMut(RangeInclusive<PageNo>, ChunkError) + 
 impl Packs {
     /// Verifies every node, chunk and page of a database. Skips the items in `seen`, and adds the
     /// rest.
-    pub fn check(&self, root: &Root, seen: &mut FxHashSet<PackAddress>, report: &mut ReportCorruption<'_>) {
+    pub fn check(
+        &self,
+        root: &Root,
+        seen: &mut FxHashSet<PackAddress>,
+        report: &mut ReportCorruption<'_>,
+    ) {
         self.check_below(root, (root.address, root.levels, 0), seen, report);
     }
 
@@ -47,7 +52,12 @@ impl Packs {
         if level > 0 {
             match tree::children(self, address, level) {
                 Ok(children) => children.into_iter().zip(0..).for_each(|(child, n)| {
-                    self.check_below(root, (child, level - 1, first + n * (chunks / u64::from(FANOUT))), seen, report);
+                    self.check_below(
+                        root,
+                        (child, level - 1, first + n * (chunks / u64::from(FANOUT))),
+                        seen,
+                        report,
+                    );
                 }),
                 Err(error) => report(all(), error),
             }
@@ -58,7 +68,10 @@ impl Packs {
         }
         match self.slots(address) {
             Ok(slots) => {
-                let there = slots.iter().zip(0..).filter_map(|(slot, n)| Some((slot.as_ref()?, n)));
+                let there = slots
+                    .iter()
+                    .zip(0..)
+                    .filter_map(|(slot, n)| Some((slot.as_ref()?, n)));
                 for (slot, n) in there.filter(|(slot, _)| seen.insert(slot.address)) {
                     if let Err(error) = self.slot_page(slot) {
                         report(pages(first * u64::from(CHUNK) + n, 1), error);
@@ -81,8 +94,10 @@ impl Packs {
         should_continue: &dyn Fn() -> bool,
     ) -> Result<bool, ChunkError> {
         // An open pack stays readable if a newer checkpoint removes it.
-        new.iter().try_for_each(|number| self.pack(*number).map(drop))?;
-        let (new, mut seen, mut outcome) = (FxHashSet::from_iter(new), FxHashSet::default(), Ok(true));
+        new.iter()
+            .try_for_each(|number| self.pack(*number).map(drop))?;
+        let (new, mut seen, mut outcome) =
+            (FxHashSet::from_iter(new), FxHashSet::default(), Ok(true));
         for root in roots {
             root.walk(self, &mut |visit| match visit {
                 _ if !matches!(outcome, Ok(true)) => false,
@@ -102,7 +117,8 @@ impl Packs {
             })?;
         }
         if matches!(outcome, Ok(true)) {
-            new.into_iter().try_for_each(|number| self.check_names(*number))?;
+            new.into_iter()
+                .try_for_each(|number| self.check_names(*number))?;
         }
         outcome
     }
@@ -111,7 +127,10 @@ impl Packs {
     ///
     /// # Errors
     /// `Corrupt` if a pack is not in the set or is invalid; `Io` if one cannot be read.
-    pub fn check_complete<'r>(&self, roots: impl IntoIterator<Item = &'r Root>) -> Result<(), ChunkError> {
+    pub fn check_complete<'r>(
+        &self,
+        roots: impl IntoIterator<Item = &'r Root>,
+    ) -> Result<(), ChunkError> {
         let (mut seen, mut needed) = (FxHashSet::default(), FxHashSet::default());
         for root in roots {
             // The walk itself fails on a missing node, chunk or base.
@@ -121,8 +140,16 @@ impl Packs {
                 Visit::Page(slot) => needed.insert((slot.address.pack(), slot.dictionary)),
             })?;
         }
-        let mut numbers = needed.into_iter().flat_map(|(pack, dictionary)| [pack, dictionary]);
-        numbers.try_for_each(|number| if number == 0 { Ok(()) } else { self.pack(number).map(drop) })
+        let mut numbers = needed
+            .into_iter()
+            .flat_map(|(pack, dictionary)| [pack, dictionary]);
+        numbers.try_for_each(|number| {
+            if number == 0 {
+                Ok(())
+            } else {
+                self.pack(number).map(drop)
+            }
+        })
     }
 
     /// Verifies a pack's chunk index, which deduplication relies on.
@@ -138,8 +165,15 @@ impl Packs {
             // Check the bounds first: `PackAddress::new` panics on a huge offset.
             pack.bytes(offset, 8)?;
             let address = PackAddress::new(number, offset / 8 * 8);
-            if stored_name(Chunk::new(&self.item(address, Kind::Chunk)?).name(), pack.key()) != name {
-                return Err(self.corrupt(address, "a chunk's hash does not match the index of its pack"));
+            if stored_name(
+                Chunk::new(&self.item(address, Kind::Chunk)?).name(),
+                pack.key(),
+            ) != name
+            {
+                return Err(self.corrupt(
+                    address,
+                    "a chunk's hash does not match the index of its pack",
+                ));
             }
         }
         Ok(())

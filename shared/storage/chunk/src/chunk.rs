@@ -79,12 +79,16 @@ pub fn encode_difference(slots: &Slots, base: PackAddress, of_base: &Slots) -> O
     out.extend_from_slice(&name_of(slots).to_le_bytes());
     out.extend_from_slice(&base.to_bytes());
     out.extend_from_slice(&listed.to_le_bytes());
-    (0..CHUNK).filter(|n| listed >> n & 1 == 1).for_each(|n| encode_slot(&slots[n as usize], &mut out));
+    (0..CHUNK)
+        .filter(|n| listed >> n & 1 == 1)
+        .for_each(|n| encode_slot(&slots[n as usize], &mut out));
     Some(with_checksum(out))
 }
 
 fn encode_slot(slot: &Option<Slot>, out: &mut Vec<u8>) {
-    let Some(slot) = slot else { return out.extend_from_slice(&[0; SLOT]) };
+    let Some(slot) = slot else {
+        return out.extend_from_slice(&[0; SLOT]);
+    };
     out.extend_from_slice(&slot.address.to_bytes());
     out.extend_from_slice(&slot.checksum.to_le_bytes());
     out.extend_from_slice(&(slot.bytes | (slot.form as u32) << 24).to_le_bytes());
@@ -96,7 +100,9 @@ pub fn length(header: &[u8]) -> Result<usize, &'static str> {
     let listed = header.u32_at(4);
     match header[..4].try_into().expect("four bytes") {
         MAGIC if listed == CHUNK => Ok(BYTES),
-        partial::MAGIC if listed <= partial::MAX_LISTED => Ok(partial::HEADER + SLOT * listed as usize + 8),
+        partial::MAGIC if listed <= partial::MAX_LISTED => {
+            Ok(partial::HEADER + SLOT * listed as usize + 8)
+        }
         _ => Err("there is no chunk here"),
     }
 }
@@ -121,10 +127,9 @@ impl<'a> Chunk<'a> {
 
     pub fn check(&self, page_size: usize) -> Result<(), &'static str> {
         strip_checksum(self.0).ok_or("a chunk does not match its checksum")?;
-        if self
-            .base()
-            .is_some_and(|base| base.pack() == 0 || self.0.u64_at(partial::LISTED).count_ones() != self.count())
-        {
+        if self.base().is_some_and(|base| {
+            base.pack() == 0 || self.0.u64_at(partial::LISTED).count_ones() != self.count()
+        }) {
             return Err("a chunk's page list does not match its header");
         }
         (0..CHUNK).try_for_each(|n| self.find(n, page_size).map(drop))
@@ -145,26 +150,33 @@ impl<'a> Chunk<'a> {
 
     /// Looks up slot `n`.
     pub fn find(&self, n: u32, page_size: usize) -> Result<SlotLookup, &'static str> {
-        let Some(base) = self.base() else { return self.listed(HEADER, n, page_size).map(SlotLookup::Listed) };
+        let Some(base) = self.base() else {
+            return self.listed(HEADER, n, page_size).map(SlotLookup::Listed);
+        };
         let listed = self.0.u64_at(partial::LISTED);
         match listed >> n & 1 {
             0 => Ok(SlotLookup::InBase(base)),
             _ => {
                 let before = (listed & ((1 << n) - 1)).count_ones();
-                self.listed(partial::HEADER, before, page_size).map(SlotLookup::Listed)
+                self.listed(partial::HEADER, before, page_size)
+                    .map(SlotLookup::Listed)
             }
         }
     }
 
     fn listed(&self, start: usize, n: u32, page_size: usize) -> Result<Option<Slot>, &'static str> {
         let at = start + SLOT * n as usize;
-        let bytes = self.0.get(at..at + SLOT).ok_or("a chunk's page list does not match its header")?;
+        let bytes = self
+            .0
+            .get(at..at + SLOT)
+            .ok_or("a chunk's page list does not match its header")?;
         let address = PackAddress::from_bytes(bytes);
         if address.is_null() {
             return Ok(None);
         }
         let stored = bytes.u32_at(16);
-        let form = Form::from_byte((stored >> 24) as u8).ok_or("a page has a form that this build does not know")?;
+        let form = Form::from_byte((stored >> 24) as u8)
+            .ok_or("a page has a form that this build does not know")?;
         let slot = Slot {
             address,
             checksum: bytes.u64_at(8),

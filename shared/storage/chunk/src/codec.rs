@@ -24,7 +24,9 @@ pub enum Form {
 
 impl Form {
     pub(crate) fn from_byte(byte: u8) -> Option<Form> {
-        [Form::Plain, Form::Lz4, Form::Zstd].into_iter().find(|form| *form as u8 == byte)
+        [Form::Plain, Form::Lz4, Form::Zstd]
+            .into_iter()
+            .find(|form| *form as u8 == byte)
     }
 
     /// Returns true if `bytes` is a valid stored length for this encoding.
@@ -54,14 +56,22 @@ impl Encoder {
                 CParameter::DictIdFlag(false),
             ];
             set.into_iter().for_each(|parameter| {
-                context.set_parameter(parameter).expect("a parameter of every build");
+                context
+                    .set_parameter(parameter)
+                    .expect("a parameter of every build");
             });
             if let Some(dictionary) = dictionary {
-                context.load_dictionary(dictionary.bytes()).expect("memory for a dictionary");
+                context
+                    .load_dictionary(dictionary.bytes())
+                    .expect("memory for a dictionary");
             }
             context
         });
-        Encoder { compression, zstd, out: Vec::new() }
+        Encoder {
+            compression,
+            zstd,
+            out: Vec::new(),
+        }
     }
 
     /// Returns the encoding that compressible pages get.
@@ -83,7 +93,8 @@ impl Encoder {
                 (Form::Zstd, context.compress2(&mut self.out[..], page).ok())
             }
             (None, Method::Lz4) => {
-                self.out.resize(lz4_flex::block::get_maximum_output_size(page.len()), 0);
+                self.out
+                    .resize(lz4_flex::block::get_maximum_output_size(page.len()), 0);
                 let length = match self.compression.level {
                     1 => lz4_flex::block::compress_into(page, &mut self.out).ok(),
                     // Only the C library has the high-compression mode, whose output decodes
@@ -106,14 +117,23 @@ impl Encoder {
 
 /// Compresses pages with a thread for each of `encoders`, of which there must be one. A result is
 /// `None` if the page stays uncompressed.
-#[expect(clippy::disallowed_methods, reason = "the threads only compute, so a simulation stays deterministic")]
+#[expect(
+    clippy::disallowed_methods,
+    reason = "the threads only compute, so a simulation stays deterministic"
+)]
 pub fn encode_all(encoders: &mut [Encoder], pages: &[&[u8]]) -> Vec<Option<Vec<u8>>> {
     const PAGES_PER_TASK: usize = 32;
     let mut encoded = vec![None; pages.len()];
-    let tasks = Mutex::new(pages.chunks(PAGES_PER_TASK).zip(encoded.chunks_mut(PAGES_PER_TASK)));
+    let tasks = Mutex::new(
+        pages
+            .chunks(PAGES_PER_TASK)
+            .zip(encoded.chunks_mut(PAGES_PER_TASK)),
+    );
     let next_task = || tasks.lock().unwrap_or_else(PoisonError::into_inner).next();
     let work = |encoder: &mut Encoder| {
-        for (page, out) in std::iter::from_fn(next_task).flat_map(|(pages, out)| pages.iter().zip(out)) {
+        for (page, out) in
+            std::iter::from_fn(next_task).flat_map(|(pages, out)| pages.iter().zip(out))
+        {
             let (form, stored) = encoder.encode(page);
             *out = (form != Form::Plain).then(|| stored.to_vec());
         }
@@ -122,7 +142,9 @@ pub fn encode_all(encoders: &mut [Encoder], pages: &[&[u8]]) -> Vec<Option<Vec<u
     thread::scope(|scope| {
         for encoder in others.iter_mut().take(pages.len() / PAGES_PER_TASK) {
             // If a thread cannot start, the others do its work.
-            let _ = thread::Builder::new().name("maniac-compress".into()).spawn_scoped(scope, || work(encoder));
+            let _ = thread::Builder::new()
+                .name("maniac-compress".into())
+                .spawn_scoped(scope, || work(encoder));
         }
         work(own);
     });
@@ -149,7 +171,9 @@ pub fn decode(stored: &[u8], form: Form, dictionary: Option<&Dictionary>, page: 
         Form::Zstd => DECODER.with_borrow_mut(|decoder| {
             let decoder = decoder.get_or_insert_with(DCtx::create);
             match dictionary {
-                Some(dictionary) => decoder.decompress_using_ddict(page, stored, dictionary.decoder()).ok(),
+                Some(dictionary) => decoder
+                    .decompress_using_ddict(page, stored, dictionary.decoder())
+                    .ok(),
                 None => decoder.decompress(page, stored).ok(),
             }
         }),

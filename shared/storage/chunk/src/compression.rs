@@ -49,7 +49,10 @@ impl Compression {
 
     /// Returns `method` with its default level.
     pub fn new(method: Method) -> Compression {
-        Compression { method, level: if method == Method::None { 1 } else { 3 } }
+        Compression {
+            method,
+            level: if method == Method::None { 1 } else { 3 },
+        }
     }
 
     /// Parses a method name and an optional level.
@@ -57,12 +60,23 @@ impl Compression {
     /// # Errors
     /// Returns a message that lists the valid values.
     pub fn parse(method: &str, level: Option<&str>) -> Result<Compression, String> {
-        let found = Method::ALL.into_iter().find(|known| known.name().eq_ignore_ascii_case(method.trim()));
-        let found = found.ok_or_else(|| format!("no such compression: {method}; there are none, lz4 and zstd"))?;
-        let Some(level) = level else { return Ok(Compression::new(found)) };
+        let found = Method::ALL
+            .into_iter()
+            .find(|known| known.name().eq_ignore_ascii_case(method.trim()));
+        let found = found.ok_or_else(|| {
+            format!("no such compression: {method}; there are none, lz4 and zstd")
+        })?;
+        let Some(level) = level else {
+            return Ok(Compression::new(found));
+        };
         match level.trim().parse() {
-            Ok(level) if (1..=MAX_LEVEL).contains(&level) => Ok(Compression { method: found, level }),
-            _ => Err(format!("no such level of compression: {level}; there are 1 to {MAX_LEVEL}")),
+            Ok(level) if (1..=MAX_LEVEL).contains(&level) => Ok(Compression {
+                method: found,
+                level,
+            }),
+            _ => Err(format!(
+                "no such level of compression: {level}; there are 1 to {MAX_LEVEL}"
+            )),
         }
     }
 
@@ -77,9 +91,10 @@ impl Compression {
             // A manifest with zeroes here must be decoded, so that its packs are refused for their
             // format and are not reported as corrupt.
             [0, 0] => Some(Compression::default()),
-            [method, level] if (1..=MAX_LEVEL).contains(&level) => {
-                Some(Compression { method: Method::from_byte(method)?, level })
-            }
+            [method, level] if (1..=MAX_LEVEL).contains(&level) => Some(Compression {
+                method: Method::from_byte(method)?,
+                level,
+            }),
             _ => None,
         }
     }
@@ -115,12 +130,22 @@ mod tests {
         ] {
             let compression = Compression::parse(method, level).unwrap();
             assert_eq!(compression.to_string(), text);
-            assert_eq!(Compression::decode(&compression.encode()), Some(compression));
+            assert_eq!(
+                Compression::decode(&compression.encode()),
+                Some(compression)
+            );
         }
-        for (method, level) in
-            [("gzip", None), ("", None), ("lz4", Some("x")), ("zstd", Some("0")), ("zstd", Some("13"))]
-        {
-            assert!(Compression::parse(method, level).is_err(), "{method} {level:?}");
+        for (method, level) in [
+            ("gzip", None),
+            ("", None),
+            ("lz4", Some("x")),
+            ("zstd", Some("0")),
+            ("zstd", Some("13")),
+        ] {
+            assert!(
+                Compression::parse(method, level).is_err(),
+                "{method} {level:?}"
+            );
         }
     }
 

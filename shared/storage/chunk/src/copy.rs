@@ -14,8 +14,15 @@ impl Writer {
     ///
     /// # Errors
     /// `Corrupt` if an item is invalid; `Io` if reading or writing fails.
-    pub fn copy_out_of(&mut self, root: &Root, is_obsolete: &dyn Fn(u32) -> bool) -> Result<Root, ChunkError> {
-        Ok(Root { address: self.copied_node(root.address, root.levels, is_obsolete)?, ..*root })
+    pub fn copy_out_of(
+        &mut self,
+        root: &Root,
+        is_obsolete: &dyn Fn(u32) -> bool,
+    ) -> Result<Root, ChunkError> {
+        Ok(Root {
+            address: self.copied_node(root.address, root.levels, is_obsolete)?,
+            ..*root
+        })
     }
 
     fn copied_node(
@@ -39,7 +46,11 @@ impl Writer {
                 *child = self.copied_node(*child, level - 1, is_obsolete)?;
             }
             let stays = children == old && !is_obsolete(address.pack());
-            if stays { address } else { self.append(&node::encode(level, &children))? }
+            if stays {
+                address
+            } else {
+                self.append(&node::encode(level, &children))?
+            }
         };
         self.copied.insert(address, copied);
         Ok(copied)
@@ -52,16 +63,26 @@ impl Writer {
     ) -> Result<PackAddress, ChunkError> {
         let (old, (base, _)) = (self.slots(address)?, self.base(address)?);
         let mut slots = old;
-        for slot in slots.iter_mut().flatten().filter(|slot| is_obsolete(slot.address.pack())) {
+        for slot in slots
+            .iter_mut()
+            .flatten()
+            .filter(|slot| is_obsolete(slot.address.pack()))
+        {
             *slot = self.copied_page(slot)?;
         }
         let base_stays = base.is_none_or(|base| !is_obsolete(base.pack()));
         if slots == old && base_stays && !is_obsolete(address.pack()) {
             return Ok(address);
         }
-        let Some(base) = base else { return self.append_chunk(&slots, PackAddress::NULL) };
+        let Some(base) = base else {
+            return self.append_chunk(&slots, PackAddress::NULL);
+        };
         // Deltas that shared a base also share one after the copy.
-        let known = self.bases.get(&base).or_else(|| self.copied.get(&base)).copied();
+        let known = self
+            .bases
+            .get(&base)
+            .or_else(|| self.copied.get(&base))
+            .copied();
         let known = known.or(base_stays.then_some(base));
         let copied = self.append_chunk(&slots, known.unwrap_or(PackAddress::NULL))?;
         if known.is_none() {
@@ -76,10 +97,14 @@ impl Writer {
         }
         // Verify the page, so that corruption is not propagated.
         let page = self.slot_page(slot)?.into_owned();
-        let lacks_dictionary = slot.form == Form::Zstd && slot.dictionary == 0 && self.dictionary != 0;
+        let lacks_dictionary =
+            slot.form == Form::Zstd && slot.dictionary == 0 && self.dictionary != 0;
         let copied = if slot.form == self.encoder.form() && !lacks_dictionary {
             let stored = self.decrypted(slot)?.into_owned();
-            Slot { address: self.append_stored_page(&stored)?, ..*slot }
+            Slot {
+                address: self.append_stored_page(&stored)?,
+                ..*slot
+            }
         } else {
             self.append_page(&page, slot.checksum)?
         };

@@ -41,7 +41,11 @@ impl Packs {
 
     fn find(&self, root: &Root, no: PageNo) -> Result<Option<Slot>, ChunkError> {
         let chunk = root.chunk(self, (no.0 - 1) / CHUNK)?;
-        if chunk.is_null() { Ok(None) } else { self.slot(chunk, (no.0 - 1) % CHUNK) }
+        if chunk.is_null() {
+            Ok(None)
+        } else {
+            self.slot(chunk, (no.0 - 1) % CHUNK)
+        }
     }
 
     /// Returns the bytes that `roots` reference in each pack. Shared items count once.
@@ -61,7 +65,9 @@ impl Packs {
         for root in roots {
             root.walk(self, &mut |visit| match visit {
                 Visit::Node { address, bytes } => count(address, u64::from(bytes), true),
-                Visit::Base { address, bytes } => count(address, u64::from(bytes) + NAME as u64, true),
+                Visit::Base { address, bytes } => {
+                    count(address, u64::from(bytes) + NAME as u64, true)
+                }
                 Visit::Chunk { address, bytes } => {
                     // Walk the chunk even if it was counted as a base, which skips some of its
                     // pages.

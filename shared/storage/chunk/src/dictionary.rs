@@ -34,7 +34,8 @@ impl Dictionary {
         }
         let mut bytes = Vec::with_capacity(max_bytes);
         let sizes = vec![page_size; samples.len() / page_size];
-        zstd_safe::train_from_buffer(&mut bytes, &samples[..sizes.len() * page_size], &sizes).ok()?;
+        zstd_safe::train_from_buffer(&mut bytes, &samples[..sizes.len() * page_size], &sizes)
+            .ok()?;
         let mut item = Vec::with_capacity(HEADER + bytes.len() + 8);
         item.extend_from_slice(&MAGIC);
         item.extend_from_slice(&(bytes.len() as u32).to_le_bytes());

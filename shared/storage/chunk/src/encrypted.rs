@@ -32,12 +32,22 @@ pub fn length(prefix: &[u8]) -> Option<usize> {
 }
 
 /// Decrypts the item at `offset`. The input includes the prefix, if there is one.
-pub fn decrypt(cipher: &Cipher, offset: u64, encrypted: &[u8], has_prefix: bool) -> Result<Vec<u8>, DecryptError> {
+pub fn decrypt(
+    cipher: &Cipher,
+    offset: u64,
+    encrypted: &[u8],
+    has_prefix: bool,
+) -> Result<Vec<u8>, DecryptError> {
     let (length, bytes) = encrypted.split_at(if has_prefix { PREFIX } else { 0 });
     cipher.decrypt(counter_nonce(offset), length, bytes)
 }
 
 /// Decrypts an item without a prefix into `out`, which must have the plaintext's length.
-pub fn decrypt_into(cipher: &Cipher, offset: u64, encrypted: &[u8], out: &mut [u8]) -> Result<(), DecryptError> {
+pub fn decrypt_into(
+    cipher: &Cipher,
+    offset: u64,
+    encrypted: &[u8],
+    out: &mut [u8],
+) -> Result<(), DecryptError> {
     cipher.decrypt_into(counter_nonce(offset), &[], encrypted, out)
 }

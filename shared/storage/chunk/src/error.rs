@@ -48,10 +48,18 @@ pub enum ChunkError {
 
 impl ChunkError {
     pub(crate) fn io(path: &Path, action: &'static str) -> impl FnOnce(io::Error) -> ChunkError {
-        move |source| ChunkError::Io { path: path.to_owned(), action, source }
+        move |source| ChunkError::Io {
+            path: path.to_owned(),
+            action,
+            source,
+        }
     }
 
     pub(crate) fn corrupt(path: &Path, offset: u64, reason: impl Into<String>) -> ChunkError {
-        ChunkError::Corrupt { path: path.to_owned(), offset, reason: reason.into() }
+        ChunkError::Corrupt {
+            path: path.to_owned(),
+            offset,
+            reason: reason.into(),
+        }
     }
 }

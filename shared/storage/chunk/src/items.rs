@@ -84,7 +84,9 @@ pub(crate) trait Items {
     fn read_item(&self, address: PackAddress, kind: Kind) -> Result<Bytes<'_>, ChunkError> {
         let bytes = match self.cipher(address.pack())? {
             None => {
-                let length = kind.length(&self.stored(address, 8)?).map_err(|reason| self.corrupt(address, reason))?;
+                let length = kind
+                    .length(&self.stored(address, 8)?)
+                    .map_err(|reason| self.corrupt(address, reason))?;
                 match self.stored(address, length)? {
                     Cow::Borrowed(bytes) => Bytes::Mapped(bytes),
                     Cow::Owned(bytes) => Bytes::Copied(bytes.into()),
@@ -92,12 +94,23 @@ pub(crate) trait Items {
             }
             Some(cipher) => {
                 let length = encrypted::length(&self.stored(address, PREFIX)?);
-                let length = length.ok_or_else(|| self.corrupt(address, "there is no item here"))?;
-                let decrypted = encrypted::decrypt(cipher, address.offset(), &self.stored(address, length)?, true);
-                Bytes::Copied(decrypted.map_err(|error| self.corrupt(address, &error.to_string()))?.into())
+                let length =
+                    length.ok_or_else(|| self.corrupt(address, "there is no item here"))?;
+                let decrypted = encrypted::decrypt(
+                    cipher,
+                    address.offset(),
+                    &self.stored(address, length)?,
+                    true,
+                );
+                Bytes::Copied(
+                    decrypted
+                        .map_err(|error| self.corrupt(address, &error.to_string()))?
+                        .into(),
+                )
             }
         };
-        kind.check(&bytes, self.page_size()).map_err(|reason| self.corrupt(address, reason))?;
+        kind.check(&bytes, self.page_size())
+            .map_err(|reason| self.corrupt(address, reason))?;
         Ok(bytes)
     }
 
@@ -120,7 +133,9 @@ pub(crate) trait Items {
             SlotLookup::Listed(slot) => Ok(slot),
             SlotLookup::InBase(base) => match find(base)? {
                 SlotLookup::Listed(slot) => Ok(slot),
-                SlotLookup::InBase(_) => Err(self.corrupt(chunk, "the base of a delta chunk is itself a delta")),
+                SlotLookup::InBase(_) => {
+                    Err(self.corrupt(chunk, "the base of a delta chunk is itself a delta"))
+                }
             },
         }
     }
@@ -145,9 +160,18 @@ pub(crate) trait Items {
     /// Returns a page's bytes, decrypted but still compressed.
     fn decrypted(&self, slot: &Slot) -> Result<Cow<'_, [u8]>, ChunkError> {
         let (address, length) = (slot.address, slot.bytes as usize);
-        let Some(cipher) = self.cipher(address.pack())? else { return self.stored(address, length) };
-        let decrypted = encrypted::decrypt(cipher, address.offset(), &self.stored(address, length + TAG)?, false);
-        decrypted.map(Cow::Owned).map_err(|error| self.corrupt(address, &error.to_string()))
+        let Some(cipher) = self.cipher(address.pack())? else {
+            return self.stored(address, length);
+        };
+        let decrypted = encrypted::decrypt(
+            cipher,
+            address.offset(),
+            &self.stored(address, length + TAG)?,
+            false,
+        );
+        decrypted
+            .map(Cow::Owned)
+            .map_err(|error| self.corrupt(address, &error.to_string()))
     }
 
     /// Decodes and verifies a page into `page`.
@@ -169,11 +193,16 @@ pub(crate) trait Items {
             0 => None,
             pack => Some(self.dictionary(pack)?),
         };
-        let stored =
-            if slot.form == Form::Plain { self.to_copy(address, slot.bytes as usize)? } else { self.decrypted(slot)? };
+        let stored = if slot.form == Form::Plain {
+            self.to_copy(address, slot.bytes as usize)?
+        } else {
+            self.decrypted(slot)?
+        };
         // The tag authenticates the bytes, but only the checksum detects a wrong dictionary.
         let is_proven = cipher.is_some() && dictionary.is_none();
-        match codec::decode(&stored, slot.form, dictionary, page) && (is_proven || checksum(page) == slot.checksum) {
+        match codec::decode(&stored, slot.form, dictionary, page)
+            && (is_proven || checksum(page) == slot.checksum)
+        {
             true => Ok(()),
             false => Err(self.corrupt(address, "a page does not match its checksum")),
         }

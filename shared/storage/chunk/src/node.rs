@@ -13,12 +13,17 @@ const MAX_BYTES: usize = HEADER + 8 * FANOUT as usize + 8;
 
 /// Encodes a node, omitting trailing null children.
 pub fn encode(level: u8, children: &[PackAddress]) -> Vec<u8> {
-    let count = children.iter().rposition(|address| !address.is_null()).map_or(0, |last| last + 1);
+    let count = children
+        .iter()
+        .rposition(|address| !address.is_null())
+        .map_or(0, |last| last + 1);
     let mut out = Vec::with_capacity(MAX_BYTES);
     out.extend_from_slice(&MAGIC);
     out.extend_from_slice(&[level, 0]);
     out.extend_from_slice(&(count as u16).to_le_bytes());
-    children[..count].iter().for_each(|address| out.extend_from_slice(&address.to_bytes()));
+    children[..count]
+        .iter()
+        .for_each(|address| out.extend_from_slice(&address.to_bytes()));
     with_checksum(out)
 }
 
@@ -42,7 +47,9 @@ impl<'a> Node<'a> {
     }
 
     pub fn check(&self) -> Result<(), &'static str> {
-        strip_checksum(self.0).map(drop).ok_or("a node does not match its checksum")
+        strip_checksum(self.0)
+            .map(drop)
+            .ok_or("a node does not match its checksum")
     }
 
     pub fn level(&self) -> u8 {
@@ -51,7 +58,11 @@ impl<'a> Node<'a> {
 
     pub fn child(&self, n: u32) -> PackAddress {
         let at = HEADER + 8 * n as usize;
-        if at + 16 > self.0.len() { PackAddress::NULL } else { PackAddress::from_bytes(&self.0[at..]) }
+        if at + 16 > self.0.len() {
+            PackAddress::NULL
+        } else {
+            PackAddress::from_bytes(&self.0[at..])
+        }
     }
 
     pub fn children(&self) -> [PackAddress; FANOUT as usize] {

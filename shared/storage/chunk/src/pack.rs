@@ -92,7 +92,10 @@ impl Header {
     fn decode(path: &Path, bytes: &[u8]) -> Result<Header, ChunkError> {
         let corrupt = |reason| ChunkError::corrupt(path, 0, reason);
         verify_file(bytes, MAGIC, FORMAT..=FORMAT, 0).map_err(|unreadable| match unreadable {
-            Unreadable::Format(format) => ChunkError::Format { path: path.to_owned(), format },
+            Unreadable::Format(format) => ChunkError::Format {
+                path: path.to_owned(),
+                format,
+            },
             Unreadable::Corrupt(reason) => ChunkError::corrupt(path, 0, reason),
         })?;
         let compression = Compression::decode(&bytes[at::COMPRESSION..][..Compression::BYTES]);
@@ -102,7 +105,8 @@ impl Header {
             page_size: bytes.u32_at(at::PAGE_SIZE),
             salt: (bytes[at::KEY] != 0).then(|| bytes.array_at(at::SALT)),
             key: bytes[at::KEY],
-            compression: compression.ok_or_else(|| corrupt("the header names an unknown compression method"))?,
+            compression: compression
+                .ok_or_else(|| corrupt("the header names an unknown compression method"))?,
             has_dictionary: bytes[at::DICTIONARY] == 1,
             pages: bytes.u32_at(at::PAGES),
         })
@@ -117,7 +121,9 @@ pub fn cipher(key: &DataKey, number: u32, salt: Salt) -> Cipher {
 /// Returns the salt and key mark in a pack's header, unverified, or `None` if it cannot be read.
 pub fn salt_of(disk: &dyn Disk, dir: &Path, number: u32) -> Option<(Salt, u8)> {
     let mut found = [0; HEADER as usize];
-    disk.open(&pack_path(dir, number), Open::Read).and_then(|file| file.read_exact_at(&mut found, 0)).ok()?;
+    disk.open(&pack_path(dir, number), Open::Read)
+        .and_then(|file| file.read_exact_at(&mut found, 0))
+        .ok()?;
     Some((found[at::SALT..][..16].try_into().ok()?, found[at::KEY]))
 }
 
@@ -168,22 +174,39 @@ impl Pack {
         keys: Option<&dyn DataKeys>,
     ) -> Result<Pack, ChunkError> {
         let path = pack_path(dir, number);
-        let file = disk.open(&path, Open::Read).map_err(ChunkError::io(&path, "open"))?;
-        let Stat { length, identity, .. } = file.stat().map_err(ChunkError::io(&path, "stat"))?;
+        let file = disk
+            .open(&path, Open::Read)
+            .map_err(ChunkError::io(&path, "open"))?;
+        let Stat {
+            length, identity, ..
+        } = file.stat().map_err(ChunkError::io(&path, "stat"))?;
         if length < HEADER + FOOTER {
-            return Err(ChunkError::corrupt(&path, length, "the file is too short for a pack"));
+            return Err(ChunkError::corrupt(
+                &path,
+                length,
+                "the file is too short for a pack",
+            ));
         }
-        let map = file.map(length as usize).map_err(ChunkError::io(&path, "map"))?;
-        let read =
-            |offset: u64, length: usize| map.read(offset as usize, length).map_err(ChunkError::io(&path, "read"));
+        let map = file
+            .map(length as usize)
+            .map_err(ChunkError::io(&path, "map"))?;
+        let read = |offset: u64, length: usize| {
+            map.read(offset as usize, length)
+                .map_err(ChunkError::io(&path, "read"))
+        };
         let header = Header::decode(&path, read(0, HEADER as usize)?)?;
         if (header.store, header.number, header.page_size) != (store, number, page_size) {
             let reason = "the pack belongs to another store, or was renamed";
             return Err(ChunkError::corrupt(&path, 0, reason));
         }
         if header.salt.is_some() != keys.is_some() {
-            let (is, store_is) = if keys.is_some() { ("not encrypted", "encrypted") } else { ("encrypted", "not") };
-            let reason = format!("the pack is {is}, and its store is {store_is}: it does not belong here");
+            let (is, store_is) = if keys.is_some() {
+                ("not encrypted", "encrypted")
+            } else {
+                ("encrypted", "not")
+            };
+            let reason =
+                format!("the pack is {is}, and its store is {store_is}: it does not belong here");
             return Err(ChunkError::corrupt(&path, at::KEY as u64, reason));
         }
         let footer = read(length - FOOTER, FOOTER as usize)?;
@@ -193,18 +216,45 @@ impl Pack {
             || checksum(&footer[..24]) != footer.u64_at(24)
             || names > body_bytes / NAME as u64
         {
-            return Err(ChunkError::corrupt(&path, length - FOOTER, "the pack does not end with its footer"));
+            return Err(ChunkError::corrupt(
+                &path,
+                length - FOOTER,
+                "the pack does not end with its footer",
+            ));
         }
         let end = length - FOOTER - names * NAME as u64;
         if checksum(read(end, names as usize * NAME)?) != footer.u64_at(16) {
-            return Err(ChunkError::corrupt(&path, end, "the chunk index does not match its checksum"));
+            return Err(ChunkError::corrupt(
+                &path,
+                end,
+                "the chunk index does not match its checksum",
+            ));
         }
-        let key = keys.map(|keys| keys.marked(header.key)).transpose().map_err(|no_key| match no_key {
-            NoKey::Unknown(_) => ChunkError::corrupt(&path, at::KEY as u64, no_key.to_string()),
-            NoKey::Changed(reason) => ChunkError::NoDataKey { path: path.clone(), reason },
-        })?;
-        let cipher = key.as_ref().zip(header.salt).map(|(key, salt)| cipher(key, number, salt));
-        Ok(Pack { path, identity, header, map, cipher, key, end, names: names as usize, dictionary: OnceLock::new() })
+        let key = keys
+            .map(|keys| keys.marked(header.key))
+            .transpose()
+            .map_err(|no_key| match no_key {
+                NoKey::Unknown(_) => ChunkError::corrupt(&path, at::KEY as u64, no_key.to_string()),
+                NoKey::Changed(reason) => ChunkError::NoDataKey {
+                    path: path.clone(),
+                    reason,
+                },
+            })?;
+        let cipher = key
+            .as_ref()
+            .zip(header.salt)
+            .map(|(key, salt)| cipher(key, number, salt));
+        Ok(Pack {
+            path,
+            identity,
+            header,
+            map,
+            cipher,
+            key,
+            end,
+            names: names as usize,
+            dictionary: OnceLock::new(),
+        })
     }
 
     /// Returns the decoded header.
@@ -229,7 +279,8 @@ impl Pack {
         let corrupt = |reason: &str| ChunkError::corrupt(&self.path, HEADER, reason);
         let item = match &self.cipher {
             None => {
-                let length = Dictionary::length(self.bytes(HEADER, dictionary::HEADER)?).map_err(corrupt)?;
+                let length =
+                    Dictionary::length(self.bytes(HEADER, dictionary::HEADER)?).map_err(corrupt)?;
                 self.bytes(HEADER, length)?.to_vec()
             }
             Some(cipher) => {
@@ -238,7 +289,8 @@ impl Pack {
                     encrypted::length(self.bytes(HEADER, PREFIX)?)
                         .ok_or_else(|| corrupt("there is no dictionary here"))?,
                 )?;
-                encrypted::decrypt(cipher, HEADER, stored, true).map_err(|error| corrupt(&error.to_string()))?
+                encrypted::decrypt(cipher, HEADER, stored, true)
+                    .map_err(|error| corrupt(&error.to_string()))?
             }
         };
         let dictionary = Dictionary::open(item).map_err(corrupt)?;
@@ -274,13 +326,23 @@ impl Pack {
     /// # Errors
     /// `Io` if the range is not yet downloaded and cannot be fetched.
     pub fn raw(&self, offset: u64, length: usize) -> Result<&[u8], ChunkError> {
-        self.map.read(offset as usize, length).map_err(ChunkError::io(&self.path, "read"))
+        self.map
+            .read(offset as usize, length)
+            .map_err(ChunkError::io(&self.path, "read"))
     }
 
     /// Returns stored bytes, after checking that they lie in the item area.
     pub(crate) fn bytes(&self, offset: u64, length: usize) -> Result<&[u8], ChunkError> {
-        if offset < HEADER || offset.checked_add(length as u64).is_none_or(|end| end > self.end) {
-            return Err(ChunkError::corrupt(&self.path, offset, "an item lies outside of its pack"));
+        if offset < HEADER
+            || offset
+                .checked_add(length as u64)
+                .is_none_or(|end| end > self.end)
+        {
+            return Err(ChunkError::corrupt(
+                &self.path,
+                offset,
+                "an item lies outside of its pack",
+            ));
         }
         self.raw(offset, length)
     }
@@ -301,8 +363,15 @@ impl Pack {
         let (mut low, mut high) = (0, self.names);
         while low < high {
             let middle = (low + high) / 2;
-            if self.named(middle).0 < name { low = middle + 1 } else { high = middle }
+            if self.named(middle).0 < name {
+                low = middle + 1
+            } else {
+                high = middle
+            }
         }
-        (low..self.names).map(|n| self.named(n)).take_while(move |(found, _)| *found == name).map(|(_, offset)| offset)
+        (low..self.names)
+            .map(|n| self.named(n))
+            .take_while(move |(found, _)| *found == name)
+            .map(|(_, offset)| offset)
     }
 }

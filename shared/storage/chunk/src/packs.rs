@@ -41,7 +41,10 @@ impl Packs {
         page_size: u32,
         numbers: impl IntoIterator<Item = u32>,
     ) -> Packs {
-        let packs = numbers.into_iter().map(|number| (number, OnceLock::new())).collect();
+        let packs = numbers
+            .into_iter()
+            .map(|number| (number, OnceLock::new()))
+            .collect();
         Packs {
             disk,
             dir,
@@ -70,7 +73,10 @@ impl Packs {
                 (key, _) => stored_name(name, key),
             };
             last = pack.key().map(|key| (key.number(), stored));
-            found.extend(pack.chunks_named(stored).map(|offset| PackAddress::new(number, offset)));
+            found.extend(
+                pack.chunks_named(stored)
+                    .map(|offset| PackAddress::new(number, offset)),
+            );
         }
         Ok(found)
     }
@@ -79,8 +85,18 @@ impl Packs {
     pub fn with(&self, numbers: impl IntoIterator<Item = u32>) -> Packs {
         let keep = |number| (number, self.packs.get(&number).cloned().unwrap_or_default());
         let packs = numbers.into_iter().map(keep).collect();
-        let empty = Packs::new(self.disk.clone(), self.dir.clone(), self.store, self.page_size, []);
-        Packs { packs, keys: self.keys.clone(), ..empty }
+        let empty = Packs::new(
+            self.disk.clone(),
+            self.dir.clone(),
+            self.store,
+            self.page_size,
+            [],
+        );
+        Packs {
+            packs,
+            keys: self.keys.clone(),
+            ..empty
+        }
     }
 
     /// Returns the union of two sets. If a pack is open both before and after its re-encryption,
@@ -129,15 +145,25 @@ impl Packs {
 
     /// Drops the mapped pages from the process's resident memory.
     pub fn release(&self) {
-        self.packs.values().filter_map(OnceLock::get).for_each(|pack| pack.release());
+        self.packs
+            .values()
+            .filter_map(OnceLock::get)
+            .for_each(|pack| pack.release());
     }
 
     /// Retries `read` if it may have failed because cached blocks were evicted concurrently.
-    pub(crate) fn retry_if_evicted<T>(&self, mut read: impl FnMut() -> Result<T, ChunkError>) -> Result<T, ChunkError> {
+    pub(crate) fn retry_if_evicted<T>(
+        &self,
+        mut read: impl FnMut() -> Result<T, ChunkError>,
+    ) -> Result<T, ChunkError> {
         for _ in 0..ATTEMPTS {
             match read() {
                 Err(ChunkError::Corrupt { .. })
-                    if self.packs.values().filter_map(OnceLock::get).any(|pack| !pack.is_stable()) =>
+                    if self
+                        .packs
+                        .values()
+                        .filter_map(OnceLock::get)
+                        .any(|pack| !pack.is_stable()) =>
                 {
                     tracing::debug!("retrying a read of a pack that may have been evicted");
                     self.release();
@@ -156,13 +182,23 @@ impl Packs {
     pub fn pack(&self, number: u32) -> Result<&Pack, ChunkError> {
         let Some(cell) = self.packs.get(&number) else {
             let path = pack_path(&self.dir, number);
-            return Err(ChunkError::corrupt(&path, 0, "the pack is referenced, but is not listed in the manifest"));
+            return Err(ChunkError::corrupt(
+                &path,
+                0,
+                "the pack is referenced, but is not listed in the manifest",
+            ));
         };
         match cell.get() {
             Some(pack) => Ok(pack),
             None => {
-                let pack =
-                    Pack::open(&*self.disk, &self.dir, number, self.store, self.page_size, self.keys.as_deref())?;
+                let pack = Pack::open(
+                    &*self.disk,
+                    &self.dir,
+                    number,
+                    self.store,
+                    self.page_size,
+                    self.keys.as_deref(),
+                )?;
                 Ok(cell.get_or_init(|| Arc::new(pack)))
             }
         }
@@ -206,11 +242,17 @@ impl Items for Packs {
     fn stored(&self, address: PackAddress, length: usize) -> Result<Cow<'_, [u8]>, ChunkError> {
         let pack = self.pack(address.pack())?;
         let bytes = pack.bytes(address.offset(), length)?;
-        Ok(if pack.is_stable() { Cow::Borrowed(bytes) } else { Cow::Owned(bytes.to_vec()) })
+        Ok(if pack.is_stable() {
+            Cow::Borrowed(bytes)
+        } else {
+            Cow::Owned(bytes.to_vec())
+        })
     }
 
     fn to_copy(&self, address: PackAddress, length: usize) -> Result<Cow<'_, [u8]>, ChunkError> {
-        self.pack(address.pack())?.bytes(address.offset(), length).map(Cow::Borrowed)
+        self.pack(address.pack())?
+            .bytes(address.offset(), length)
+            .map(Cow::Borrowed)
     }
 
     fn cipher(&self, pack: u32) -> Result<Option<&Cipher>, ChunkError> {
@@ -227,8 +269,9 @@ impl Items for Packs {
     fn item(&self, address: PackAddress, kind: Kind) -> Result<Bytes<'_>, ChunkError> {
         if self.keys.is_none() && self.verified.has(address) {
             let pack = self.pack(address.pack())?;
-            let length =
-                kind.length(pack.bytes(address.offset(), 8)?).map_err(|reason| self.corrupt(address, reason))?;
+            let length = kind
+                .length(pack.bytes(address.offset(), 8)?)
+                .map_err(|reason| self.corrupt(address, reason))?;
             return pack.bytes(address.offset(), length).map(Bytes::Mapped);
         }
         if let Some(cached) = self.cached.get(address) {
@@ -243,11 +286,17 @@ impl Items for Packs {
     }
 
     fn corrupt(&self, address: PackAddress, reason: &str) -> ChunkError {
-        ChunkError::corrupt(&pack_path(&self.dir, address.pack()), address.offset(), reason)
+        ChunkError::corrupt(
+            &pack_path(&self.dir, address.pack()),
+            address.offset(),
+            reason,
+        )
     }
 }
 
 /// Returns a name as the chunk index stores it: as a keyed hash if the pack is encrypted.
 pub(crate) fn stored_name(name: u64, key: Option<&DataKey>) -> u64 {
-    key.map_or(name, |key| key.name(Purpose::ChunkNames, &name.to_le_bytes()))
+    key.map_or(name, |key| {
+        key.name(Purpose::ChunkNames, &name.to_le_bytes())
+    })
 }

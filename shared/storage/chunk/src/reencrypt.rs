@@ -41,40 +41,83 @@ impl Packs {
         let needed = self.live_items(old, number, roots)?;
         let key = self.keys.as_ref().expect("the store is encrypted").newest();
         let salt = old.header().salt.expect("the pack is encrypted");
-        let (old_cipher, cipher) = (old.cipher().expect("the pack is encrypted"), pack::cipher(&key, number, salt));
+        let (old_cipher, cipher) = (
+            old.cipher().expect("the pack is encrypted"),
+            pack::cipher(&key, number, salt),
+        );
         let created = self.disk.create_temporary(&self.dir, "pack-", UNFINISHED);
         let (partial, file) = created.map_err(ChunkError::io(&self.dir, "create a file in"))?;
         let written = (|| {
             let failed = || ChunkError::io(&partial, "write");
-            let header = Header { key: key.mark(), ..*old.header() }.encode();
-            let mut out = Pieces { file: &*file, start: 0, bytes: header.to_vec() };
+            let header = Header {
+                key: key.mark(),
+                ..*old.header()
+            }
+            .encode();
+            let mut out = Pieces {
+                file: &*file,
+                start: 0,
+                bytes: header.to_vec(),
+            };
             let mut names = Vec::new();
-            for LiveItem { offset, length, has_prefix, is_chunk } in needed {
-                let decrypted = encrypted::decrypt(old_cipher, offset, old.bytes(offset, length as usize)?, has_prefix);
-                let item = decrypted.map_err(|error| ChunkError::corrupt(&path, offset, error.to_string()))?;
+            for LiveItem {
+                offset,
+                length,
+                has_prefix,
+                is_chunk,
+            } in needed
+            {
+                let decrypted = encrypted::decrypt(
+                    old_cipher,
+                    offset,
+                    old.bytes(offset, length as usize)?,
+                    has_prefix,
+                );
+                let item = decrypted
+                    .map_err(|error| ChunkError::corrupt(&path, offset, error.to_string()))?;
                 if is_chunk {
                     names.push((stored_name(Chunk::new(&item).name(), Some(&key)), offset));
                 }
-                out.put(offset, &encrypted::encrypt(&cipher, offset, &item, has_prefix)).map_err(failed())?;
+                out.put(
+                    offset,
+                    &encrypted::encrypt(&cipher, offset, &item, has_prefix),
+                )
+                .map_err(failed())?;
             }
             let end = (out.start + out.bytes.len() as u64).next_multiple_of(8);
-            out.put(end, &pack::footer(names)).and_then(|()| out.flush()).map_err(failed())?;
+            out.put(end, &pack::footer(names))
+                .and_then(|()| out.flush())
+                .map_err(failed())?;
             file.sync_all().map_err(ChunkError::io(&partial, "fsync"))?;
-            self.disk.rename(&partial, &path).map_err(ChunkError::io(&path, "rename into place"))
+            self.disk
+                .rename(&partial, &path)
+                .map_err(ChunkError::io(&path, "rename into place"))
         })();
         if written.is_err() {
             discard_temporary(&*self.disk, &partial);
         }
         written?;
         old.release();
-        self.disk.sync_directory(&self.dir).map_err(ChunkError::io(&self.dir, "fsync"))
+        self.disk
+            .sync_directory(&self.dir)
+            .map_err(ChunkError::io(&self.dir, "fsync"))
     }
 
     /// Returns the items of a pack that `roots` reference, ordered by offset.
-    fn live_items(&self, pack: &Pack, number: u32, roots: &[Root]) -> Result<Vec<LiveItem>, ChunkError> {
+    fn live_items(
+        &self,
+        pack: &Pack,
+        number: u32,
+        roots: &[Root],
+    ) -> Result<Vec<LiveItem>, ChunkError> {
         let prefixed = |offset: u64, bytes: u32, is_chunk: bool| {
             let length = bytes + (PREFIX + TAG) as u32;
-            LiveItem { offset, length, has_prefix: true, is_chunk }
+            LiveItem {
+                offset,
+                length,
+                has_prefix: true,
+                is_chunk,
+            }
         };
         if pack.header().has_dictionary {
             let bytes = pack.dictionary()?.item().len() as u32;
@@ -86,7 +129,9 @@ impl Packs {
             root.walk(self, &mut |visit| match visit {
                 Visit::Node { address, bytes } => {
                     let new = nodes.insert(address);
-                    needed.extend((new && here(address)).then(|| prefixed(address.offset(), bytes, false)));
+                    needed.extend(
+                        (new && here(address)).then(|| prefixed(address.offset(), bytes, false)),
+                    );
                     new
                 }
                 Visit::Chunk { address, bytes } | Visit::Base { address, bytes } => {
@@ -95,7 +140,12 @@ impl Packs {
                 }
                 Visit::Page(slot) => {
                     let (offset, length) = (slot.address.offset(), slot.bytes + TAG as u32);
-                    let page = LiveItem { offset, length, has_prefix: false, is_chunk: false };
+                    let page = LiveItem {
+                        offset,
+                        length,
+                        has_prefix: false,
+                        is_chunk: false,
+                    };
                     needed.extend(here(slot.address).then_some(page));
                     true
                 }

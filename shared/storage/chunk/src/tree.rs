@@ -51,12 +51,18 @@ pub enum Visit {
 
 impl Root {
     /// A database without a page.
-    pub const EMPTY: Root = Root { address: PackAddress::NULL, levels: 1, pages: 0 };
+    pub const EMPTY: Root = Root {
+        address: PackAddress::NULL,
+        levels: 1,
+        pages: 0,
+    };
 
     /// Returns the tree height needed for this many pages.
     pub(crate) fn levels_for(pages: u32) -> u8 {
         let chunks = u64::from(pages.div_ceil(CHUNK));
-        (1..LEVELS).find(|levels| u64::from(FANOUT).pow(u32::from(*levels)) >= chunks).unwrap_or(LEVELS)
+        (1..LEVELS)
+            .find(|levels| u64::from(FANOUT).pow(u32::from(*levels)) >= chunks)
+            .unwrap_or(LEVELS)
     }
 
     /// Returns the address of chunk number `no`, which may be null.
@@ -78,7 +84,11 @@ impl Root {
     ///
     /// # Errors
     /// `Corrupt` if stored data is invalid; `Io` if a file cannot be read.
-    pub fn walk(&self, packs: &Packs, visit: &mut impl FnMut(Visit) -> bool) -> Result<(), ChunkError> {
+    pub fn walk(
+        &self,
+        packs: &Packs,
+        visit: &mut impl FnMut(Visit) -> bool,
+    ) -> Result<(), ChunkError> {
         walk(packs, self.address, self.levels, visit)
     }
 
@@ -90,7 +100,14 @@ impl Root {
     pub fn differing(&self, other: &Root, packs: &Packs) -> Result<Vec<PageNo>, ChunkError> {
         let mut chunks = Vec::new();
         let levels = self.levels.max(other.levels);
-        differing(packs, levels, (self.address, self.levels), (other.address, other.levels), 0, &mut chunks)?;
+        differing(
+            packs,
+            levels,
+            (self.address, self.levels),
+            (other.address, other.levels),
+            0,
+            &mut chunks,
+        )?;
         let mut pages = Vec::new();
         for (no, one, other) in chunks {
             let (one, other) = (packs.slots(one)?, packs.slots(other)?);
@@ -107,7 +124,11 @@ pub(crate) fn child_of(chunk: u32, level: u8) -> u32 {
 }
 
 /// Returns the children of a node. A null address has only null children.
-pub(crate) fn children(items: &impl Items, address: PackAddress, level: u8) -> Result<[PackAddress; 256], ChunkError> {
+pub(crate) fn children(
+    items: &impl Items,
+    address: PackAddress,
+    level: u8,
+) -> Result<[PackAddress; 256], ChunkError> {
     if address.is_null() {
         return Ok([PackAddress::NULL; FANOUT as usize]);
     }
@@ -125,10 +146,16 @@ fn walk(
     }
     if level == 0 {
         let (base, bytes) = packs.base(address)?;
-        if visit(Visit::Chunk { address, bytes: bytes as u32 }) {
+        if visit(Visit::Chunk {
+            address,
+            bytes: bytes as u32,
+        }) {
             if let Some(address) = base {
                 let (_, bytes) = packs.base(address)?;
-                visit(Visit::Base { address, bytes: bytes as u32 });
+                visit(Visit::Base {
+                    address,
+                    bytes: bytes as u32,
+                });
             }
             packs.slots(address)?.iter().flatten().for_each(|slot| {
                 visit(Visit::Page(*slot));
@@ -137,7 +164,10 @@ fn walk(
         return Ok(());
     }
     let bytes = packs.node(address, level)?;
-    if visit(Visit::Node { address, bytes: bytes.len() as u32 }) {
+    if visit(Visit::Node {
+        address,
+        bytes: bytes.len() as u32,
+    }) {
         for child in Node::new(&bytes).children() {
             walk(packs, child, level - 1, visit)?;
         }
@@ -174,7 +204,14 @@ fn differing(
     let (a, b) = (children(one)?, children(other)?);
     for n in 0..FANOUT {
         let first = first + (n << (8 * (u32::from(level) - 1)));
-        differing(packs, level - 1, a[n as usize], b[n as usize], first, chunks)?;
+        differing(
+            packs,
+            level - 1,
+            a[n as usize],
+            b[n as usize],
+            first,
+            chunks,
+        )?;
     }
     Ok(())
 }

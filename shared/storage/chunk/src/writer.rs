@@ -63,19 +63,38 @@ impl Writer {
     ///
     /// # Errors
     /// `Corrupt` if the dictionary is invalid; `Io` if the file cannot be created.
-    pub fn begin(packs: &Packs, number: u32, compression: Compression, dictionary: u32) -> Result<Writer, ChunkError> {
-        let dictionary = if compression.method == Method::Zstd { dictionary } else { 0 };
-        let trained = if dictionary == 0 { None } else { Some(packs.dictionary(dictionary)?) };
+    pub fn begin(
+        packs: &Packs,
+        number: u32,
+        compression: Compression,
+        dictionary: u32,
+    ) -> Result<Writer, ChunkError> {
+        let dictionary = if compression.method == Method::Zstd {
+            dictionary
+        } else {
+            0
+        };
+        let trained = if dictionary == 0 {
+            None
+        } else {
+            Some(packs.dictionary(dictionary)?)
+        };
         let created = packs.disk.create_temporary(&packs.dir, "pack-", UNFINISHED);
         let (path, file) = created.map_err(ChunkError::io(&packs.dir, "create a file in"))?;
         let key = packs.keys.as_ref().map(|keys| keys.newest());
-        let salt = key.as_ref().map(|_| fresh_salt(&*packs.disk, &number.to_le_bytes())).transpose();
+        let salt = key
+            .as_ref()
+            .map(|_| fresh_salt(&*packs.disk, &number.to_le_bytes()))
+            .transpose();
         let salt = salt.map_err(ChunkError::io(&packs.dir, "generate random bytes"))?;
         let (store, page_size) = (packs.store, packs.page_size);
         Ok(Writer {
             packs: packs.with(packs.numbers()),
             number,
-            cipher: key.as_ref().zip(salt).map(|(key, salt)| pack::cipher(key, number, salt)),
+            cipher: key
+                .as_ref()
+                .zip(salt)
+                .map(|(key, salt)| pack::cipher(key, number, salt)),
             header: Header {
                 store,
                 number,
@@ -107,7 +126,11 @@ impl Writer {
     ///
     /// # Errors
     /// `Io` if the operating system reports an error.
-    pub fn write_dictionary(packs: &Packs, number: u32, dictionary: &Dictionary) -> Result<u64, ChunkError> {
+    pub fn write_dictionary(
+        packs: &Packs,
+        number: u32,
+        dictionary: &Dictionary,
+    ) -> Result<u64, ChunkError> {
         let mut writer = Writer::begin(packs, number, Compression::new(Method::Zstd), 0)?;
         writer.header.has_dictionary = true;
         writer.append(dictionary.item())?;
@@ -156,15 +179,25 @@ impl Writer {
         let mut chunks: BTreeMap<u32, PackAddress> = BTreeMap::new();
         for changed in changed.chunk_by(|a, b| (a.0 - 1) / CHUNK == (b.0 - 1) / CHUNK) {
             let no = (changed[0].0 - 1) / CHUNK;
-            let within: Vec<PageNo> = changed.iter().copied().filter(|page| page.0 <= pages).collect();
+            let within: Vec<PageNo> = changed
+                .iter()
+                .copied()
+                .filter(|page| page.0 <= pages)
+                .collect();
             if within.is_empty() {
                 continue;
             }
-            let bytes = within.iter().map(|page| read(*page)).collect::<Result<Vec<_>, E>>()?;
+            let bytes = within
+                .iter()
+                .map(|page| read(*page))
+                .collect::<Result<Vec<_>, E>>()?;
             let old = root.chunk(self, no)?;
             let slots = within.iter().map(|page| (page.0 - 1) % CHUNK);
             // Sharing is optional, so an unreadable tree is skipped.
-            let others = similar.iter().filter(|other| *other != root).filter_map(|other| other.chunk(self, no).ok());
+            let others = similar
+                .iter()
+                .filter(|other| *other != root)
+                .filter_map(|other| other.chunk(self, no).ok());
             let others = Vec::from_iter(others.filter(|other| *other != old));
             chunks.insert(no, self.changed_chunk(old, &others, slots.zip(&bytes))?);
         }
@@ -190,11 +223,20 @@ impl Writer {
         }
         let chunks: Vec<(u32, PackAddress)> = chunks.into_iter().collect();
         let address = self.changed_node(address, levels, &chunks)?;
-        Ok(Root { address, levels, pages })
+        Ok(Root {
+            address,
+            levels,
+            pages,
+        })
     }
 
     /// Removes the pages after page number `pages` from the chunks.
-    fn cut(&mut self, root: &Root, pages: u32, chunks: &mut BTreeMap<u32, PackAddress>) -> Result<(), ChunkError> {
+    fn cut(
+        &mut self,
+        root: &Root,
+        pages: u32,
+        chunks: &mut BTreeMap<u32, PackAddress>,
+    ) -> Result<(), ChunkError> {
         let (kept, last) = (pages.div_ceil(CHUNK), root.pages.div_ceil(CHUNK));
         chunks.extend((kept..last).map(|no| (no, PackAddress::NULL)));
         let inside = pages % CHUNK;
@@ -242,8 +284,12 @@ impl Writer {
         }
         let similar = Vec::from_iter(similar.iter().filter_map(|chunk| self.slots(*chunk).ok()));
         for (n, page, checksum) in changed {
-            let mut candidates = similar.iter().filter_map(|slots| slots[n]).filter(|slot| slot.checksum == checksum);
-            let shared = candidates.find(|slot| self.slot_page(slot).is_ok_and(|found| found == *page));
+            let mut candidates = similar
+                .iter()
+                .filter_map(|slots| slots[n])
+                .filter(|slot| slot.checksum == checksum);
+            let shared =
+                candidates.find(|slot| self.slot_page(slot).is_ok_and(|found| found == *page));
             slots[n] = Some(shared.map_or_else(|| self.append_page(page, checksum), Ok)?);
         }
         self.append_chunk(&slots, old)
@@ -257,10 +303,25 @@ impl Writer {
         slot
     }
 
-    pub(crate) fn append_encoded(&mut self, form: Form, stored: &[u8], checksum: u64) -> Result<Slot, ChunkError> {
+    pub(crate) fn append_encoded(
+        &mut self,
+        form: Form,
+        stored: &[u8],
+        checksum: u64,
+    ) -> Result<Slot, ChunkError> {
         let (address, bytes) = (self.append_stored_page(stored)?, stored.len() as u32);
-        let dictionary = if form == Form::Zstd { self.dictionary } else { 0 };
-        Ok(Slot { address, checksum, bytes, form, dictionary })
+        let dictionary = if form == Form::Zstd {
+            self.dictionary
+        } else {
+            0
+        };
+        Ok(Slot {
+            address,
+            checksum,
+            bytes,
+            form,
+            dictionary,
+        })
     }
 
     pub(crate) fn append_stored_page(&mut self, stored: &[u8]) -> Result<PackAddress, ChunkError> {
@@ -292,18 +353,28 @@ impl Writer {
         changed: &[(usize, &Cow<'_, [u8]>, u64)],
     ) -> Result<Option<PackAddress>, ChunkError> {
         let name = chunk::name(sums.into_iter());
-        let own = self.names.get(&name).into_iter().flatten().map(|offset| PackAddress::new(self.number, *offset));
+        let own = self
+            .names
+            .get(&name)
+            .into_iter()
+            .flatten()
+            .map(|offset| PackAddress::new(self.number, *offset));
         let mut candidates: Vec<PackAddress> = own.collect();
         candidates.extend(self.packs.chunks_named(name)?);
         'candidates: for address in candidates {
             // The candidate may be garbage, so skip it if it is unreadable.
-            let Ok(Some(found)) = self.available_slots(address) else { continue };
-            let is = |slot: &Slot, page: &[u8]| self.slot_page(slot).is_ok_and(|found| *found == *page);
+            let Ok(Some(found)) = self.available_slots(address) else {
+                continue;
+            };
+            let is =
+                |slot: &Slot, page: &[u8]| self.slot_page(slot).is_ok_and(|found| *found == *page);
             for n in 0..CHUNK as usize {
                 let changed = changed.iter().find(|(at, ..)| *at == n);
                 let same = match (changed, &slots[n], &found[n]) {
                     (Some((_, page, _)), _, Some(found)) => is(found, page),
-                    (None, Some(slot), Some(found)) => slot == found || is(found, &self.slot_page(slot)?),
+                    (None, Some(slot), Some(found)) => {
+                        slot == found || is(found, &self.slot_page(slot)?)
+                    }
                     (None, None, None) => true,
                     _ => false,
                 };
@@ -319,19 +390,27 @@ impl Writer {
     /// Returns a chunk's slots, or `None` if it references a pack that has been removed.
     fn available_slots(&self, address: PackAddress) -> Result<Option<Slots>, ChunkError> {
         let is_there = |pack: u32| pack == self.number || self.packs.has(pack);
-        if self.base(address)?.0.is_some_and(|base| !is_there(base.pack())) {
+        if self
+            .base(address)?
+            .0
+            .is_some_and(|base| !is_there(base.pack()))
+        {
             return Ok(None);
         }
         let slots = self.slots(address)?;
-        let all = slots
-            .iter()
-            .flatten()
-            .all(|slot| is_there(slot.address.pack()) && (slot.dictionary == 0 || self.packs.has(slot.dictionary)));
+        let all = slots.iter().flatten().all(|slot| {
+            is_there(slot.address.pack())
+                && (slot.dictionary == 0 || self.packs.has(slot.dictionary))
+        });
         Ok(all.then_some(slots))
     }
 
     /// Appends a chunk. If few slots differ, it is a delta against `from` or the base of `from`.
-    pub(crate) fn append_chunk(&mut self, slots: &Slots, from: PackAddress) -> Result<PackAddress, ChunkError> {
+    pub(crate) fn append_chunk(
+        &mut self,
+        slots: &Slots,
+        from: PackAddress,
+    ) -> Result<PackAddress, ChunkError> {
         let difference = match from.is_null() {
             true => None,
             false => {
@@ -341,7 +420,10 @@ impl Writer {
         };
         let bytes = difference.unwrap_or_else(|| chunk::encode(slots));
         let address = self.append(&bytes)?;
-        self.names.entry(Chunk::new(&bytes).name()).or_default().push(address.offset());
+        self.names
+            .entry(Chunk::new(&bytes).name())
+            .or_default()
+            .push(address.offset());
         Ok(address)
     }
 
@@ -360,7 +442,9 @@ impl Writer {
         }
         let old = tree::children(self, address, level)?;
         let mut children = old;
-        for chunks in chunks.chunk_by(|a, b| tree::child_of(a.0, level) == tree::child_of(b.0, level)) {
+        for chunks in
+            chunks.chunk_by(|a, b| tree::child_of(a.0, level) == tree::child_of(b.0, level))
+        {
             let n = tree::child_of(chunks[0].0, level) as usize;
             children[n] = self.changed_node(old[n], level - 1, chunks)?;
         }
@@ -381,7 +465,10 @@ impl Writer {
     }
 
     fn append_item(&mut self, item: &[u8], has_prefix: bool) -> Result<PackAddress, ChunkError> {
-        let encrypted = self.cipher.as_ref().map(|cipher| encrypted::encrypt(cipher, self.length(), item, has_prefix));
+        let encrypted = self
+            .cipher
+            .as_ref()
+            .map(|cipher| encrypted::encrypt(cipher, self.length(), item, has_prefix));
         self.append_stored(encrypted.as_deref().unwrap_or(item))
     }
 
@@ -396,7 +483,9 @@ impl Writer {
     }
 
     fn flush(&mut self) -> Result<(), ChunkError> {
-        self.file.write_bulk_at(&self.buffer, self.written).map_err(ChunkError::io(&self.path, "write"))?;
+        self.file
+            .write_bulk_at(&self.buffer, self.written)
+            .map_err(ChunkError::io(&self.path, "write"))?;
         self.written += self.buffer.len() as u64;
         self.buffer.clear();
         Ok(())
@@ -413,18 +502,30 @@ impl Writer {
             self.append_stored(&self.digest.to_le_bytes())?;
         }
         let names = std::mem::take(&mut self.names);
-        let names = names.into_iter().flat_map(|(name, offsets)| offsets.into_iter().map(move |offset| (name, offset)));
+        let names = names
+            .into_iter()
+            .flat_map(|(name, offsets)| offsets.into_iter().map(move |offset| (name, offset)));
         let names = names.map(|(name, offset)| (stored_name(name, self.key.as_ref()), offset));
         let footer = pack::footer(names.collect());
         self.buffer.extend_from_slice(&footer);
         self.flush()?;
-        self.file.write_all_at(&self.header.encode(), 0).map_err(ChunkError::io(&self.path, "write"))?;
-        self.file.sync_all().map_err(ChunkError::io(&self.path, "fsync"))?;
+        self.file
+            .write_all_at(&self.header.encode(), 0)
+            .map_err(ChunkError::io(&self.path, "write"))?;
+        self.file
+            .sync_all()
+            .map_err(ChunkError::io(&self.path, "fsync"))?;
         let path = pack_path(&self.packs.dir, self.number);
-        self.packs.disk.rename(&self.path, &path).map_err(ChunkError::io(&path, "rename into place"))?;
+        self.packs
+            .disk
+            .rename(&self.path, &path)
+            .map_err(ChunkError::io(&path, "rename into place"))?;
         self.finished = true;
         let dir = &self.packs.dir;
-        self.packs.disk.sync_directory(dir).map_err(ChunkError::io(dir, "fsync"))?;
+        self.packs
+            .disk
+            .sync_directory(dir)
+            .map_err(ChunkError::io(dir, "fsync"))?;
         Ok(self.written)
     }
 }
@@ -444,7 +545,11 @@ impl Items for Writer {
     }
 
     fn cipher(&self, pack: u32) -> Result<Option<&Cipher>, ChunkError> {
-        if pack == self.number { Ok(self.cipher.as_ref()) } else { self.packs.cipher(pack) }
+        if pack == self.number {
+            Ok(self.cipher.as_ref())
+        } else {
+            self.packs.cipher(pack)
+        }
     }
 
     fn dictionary(&self, pack: u32) -> Result<&Dictionary, ChunkError> {
@@ -452,7 +557,11 @@ impl Items for Writer {
     }
 
     fn item(&self, address: PackAddress, kind: Kind) -> Result<Bytes<'_>, ChunkError> {
-        if address.pack() == self.number { self.read_item(address, kind) } else { self.packs.item(address, kind) }
+        if address.pack() == self.number {
+            self.read_item(address, kind)
+        } else {
+            self.packs.item(address, kind)
+        }
     }
 
     fn stored(&self, address: PackAddress, length: usize) -> Result<Cow<'_, [u8]>, ChunkError> {
@@ -464,11 +573,15 @@ impl Items for Writer {
             return Err(self.corrupt(address, "an item lies outside of its pack"));
         }
         if offset >= self.written {
-            return Ok(Cow::Borrowed(&self.buffer[(offset - self.written) as usize..][..length]));
+            return Ok(Cow::Borrowed(
+                &self.buffer[(offset - self.written) as usize..][..length],
+            ));
         }
         let mut bytes = vec![0; length];
         // An item is never split between the file and the buffer.
-        self.file.read_exact_at(&mut bytes, offset).map_err(ChunkError::io(&self.path, "read"))?;
+        self.file
+            .read_exact_at(&mut bytes, offset)
+            .map_err(ChunkError::io(&self.path, "read"))?;
         Ok(Cow::Owned(bytes))
     }
 
@@ -495,7 +608,9 @@ mod tests {
         let packs = Packs::new(Arc::new(Os), directory.path().to_owned(), 1, 512, []);
         let [one, other] = [64, 72].map(|offset| {
             let mut writer = Writer::begin(&packs, 2, Compression::default(), 0).unwrap();
-            writer.append(&node::encode(1, &[PackAddress::new(1, offset)])).unwrap();
+            writer
+                .append(&node::encode(1, &[PackAddress::new(1, offset)]))
+                .unwrap();
             writer.finish().unwrap();
             checksum(&maniac_disk::read_whole(&Os, &pack_path(directory.path(), 2), 4096).unwrap())
         });

@@ -1,6 +1,9 @@
 //! Databases in packs against a model: random changes, cuts, copies and compactions, each database
 //! compared page for page.
-#![allow(clippy::disallowed_methods, reason = "tests access the real file system and clock")]
+#![allow(
+    clippy::disallowed_methods,
+    reason = "tests access the real file system and clock"
+)]
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;
@@ -15,7 +18,10 @@ use proptest::prelude::*;
 
 const STORE: u128 = 7;
 const PAGE: usize = 512;
-const PLAIN: Compression = Compression { method: Method::None, level: 1 };
+const PLAIN: Compression = Compression {
+    method: Method::None,
+    level: 1,
+};
 
 type Pages = Vec<Option<Vec<u8>>>;
 
@@ -50,7 +56,9 @@ fn reencrypted(dir: &Path, numbers: &[u32], roots: &[Root]) -> Packs {
     let new = DataKey::new(STORE, 1, [8; 32]);
     let both = TwoKeys([DataKey::new(STORE, 0, [7; 32]), new.clone()]);
     let there = packs(dir, numbers.iter().copied()).with_keys(Some(Arc::new(both)));
-    numbers.iter().for_each(|number| there.reencrypt(*number, roots).unwrap());
+    numbers
+        .iter()
+        .for_each(|number| there.reencrypt(*number, roots).unwrap());
     packs(dir, numbers.iter().copied()).with_keys(Some(Arc::new(new)))
 }
 
@@ -65,7 +73,13 @@ fn write(
     let mut writer = Writer::begin(packs, number, compression, 0)?;
     let numbers: Vec<PageNo> = changed.iter().map(|(no, _)| PageNo(*no)).collect();
     let root = writer.update::<ChunkError>(root, pages, &numbers, &mut |no| {
-        Ok(Cow::Borrowed(&changed.iter().find(|(at, _)| *at == no.0).expect("a changed page").1[..]))
+        Ok(Cow::Borrowed(
+            &changed
+                .iter()
+                .find(|(at, _)| *at == no.0)
+                .expect("a changed page")
+                .1[..],
+        ))
     })?;
     Ok((root, writer.finish()?))
 }
@@ -73,7 +87,11 @@ fn write(
 fn assert_holds(packs: &Packs, root: &Root, pages: &Pages) {
     assert_eq!(root.pages as usize, pages.len());
     // Pages that were never written are only sampled.
-    for (n, page) in pages.iter().enumerate().filter(|(n, page)| page.is_some() || n % 41 == 0) {
+    for (n, page) in pages
+        .iter()
+        .enumerate()
+        .filter(|(n, page)| page.is_some() || n % 41 == 0)
+    {
         let found = packs.page(root, PageNo(n as u32 + 1)).unwrap();
         assert_eq!(found.as_deref(), page.as_deref(), "page {}", n + 1);
     }
@@ -84,7 +102,9 @@ fn packs_of(packs: &Packs, root: &Root) -> BTreeSet<u32> {
     let mut found = BTreeSet::new();
     root.walk(packs, &mut |visit| {
         found.insert(match visit {
-            Visit::Node { address, .. } | Visit::Chunk { address, .. } | Visit::Base { address, .. } => address.pack(),
+            Visit::Node { address, .. }
+            | Visit::Chunk { address, .. }
+            | Visit::Base { address, .. } => address.pack(),
             Visit::Page(slot) => slot.address.pack(),
         });
         true
@@ -96,10 +116,16 @@ fn packs_of(packs: &Packs, root: &Root) -> BTreeSet<u32> {
 /// Gives the packs that databases need: these are enough, and none can be spared.
 fn assert_needs_what_is_live(packs: &Packs, roots: &[Root]) -> Vec<u32> {
     let live: Vec<u32> = packs.live(roots).unwrap().into_keys().collect();
-    packs.with(live.iter().copied()).check_complete(roots).unwrap();
+    packs
+        .with(live.iter().copied())
+        .check_complete(roots)
+        .unwrap();
     for spared in &live {
         let others = packs.with(live.iter().copied().filter(|pack| pack != spared));
-        assert!(others.check_complete(roots).is_err(), "pack {spared} of {live:?}");
+        assert!(
+            others.check_complete(roots).is_err(),
+            "pack {spared} of {live:?}"
+        );
     }
     live
 }
@@ -107,7 +133,12 @@ fn assert_needs_what_is_live(packs: &Packs, roots: &[Root]) -> Vec<u32> {
 #[derive(Clone, Debug)]
 enum Step {
     /// Derives a new database from an existing one.
-    Update { from: usize, pages: u32, changed: Vec<(u32, u8, bool)>, method: Method },
+    Update {
+        from: usize,
+        pages: u32,
+        changed: Vec<(u32, u8, bool)>,
+        method: Method,
+    },
     /// Copies all databases out of some packs.
     Compact { leave: u32, method: Method },
 }
@@ -119,12 +150,15 @@ fn methods() -> impl Strategy<Value = Method> {
 fn steps() -> impl Strategy<Value = Vec<Step>> {
     let pages = prop_oneof![3 => 1u32..400, 1 => 16_000u32..18_000];
     let changed = prop::collection::vec((1u32..18_000, 0u8..4, any::<bool>()), 0..12);
-    let update = (0usize..8, pages, changed, methods()).prop_map(|(from, pages, changed, method)| Step::Update {
-        from,
-        pages,
-        changed,
-        method,
-    });
+    let update =
+        (0usize..8, pages, changed, methods()).prop_map(|(from, pages, changed, method)| {
+            Step::Update {
+                from,
+                pages,
+                changed,
+                method,
+            }
+        });
     let compact = (1u32..12, methods()).prop_map(|(leave, method)| Step::Compact { leave, method });
     prop::collection::vec(prop_oneof![5 => update, 1 => compact], 1..12)
 }
@@ -134,7 +168,9 @@ fn fill(no: u32, fill: u8, noise: bool) -> Vec<u8> {
     if noise {
         let mut state = u64::from(no) << 8 | u64::from(fill) | 1 << 60;
         page.iter_mut().for_each(|byte| {
-            state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+            state = state
+                .wrapping_mul(6_364_136_223_846_793_005)
+                .wrapping_add(1);
             *byte = (state >> 56) as u8;
         });
     }
@@ -243,7 +279,10 @@ fn the_same_pages_are_stored_once() {
     let (one, first) = write(&there, 1, &Root::EMPTY, 640, &pages, PLAIN).unwrap();
     let there = there.with([1]);
     let (other, second) = write(&there, 2, &Root::EMPTY, 640, &pages, PLAIN).unwrap();
-    assert!(first > 640 * 512 && second < 4096, "{first} and then {second} bytes");
+    assert!(
+        first > 640 * 512 && second < 4096,
+        "{first} and then {second} bytes"
+    );
     let there = there.with([1, 2]);
     assert_eq!(one.differing(&other, &there).unwrap(), []);
 }
@@ -263,7 +302,11 @@ fn one_changed_page_costs_one_page() {
 /// A page that has much in common with others, and nothing with itself.
 fn alike(no: u32) -> Vec<u8> {
     let mut page = fill(7, 7, true);
-    page[..8].copy_from_slice(&u64::from(no).wrapping_mul(0x9e37_79b9_7f4a_7c15).to_le_bytes());
+    page[..8].copy_from_slice(
+        &u64::from(no)
+            .wrapping_mul(0x9e37_79b9_7f4a_7c15)
+            .to_le_bytes(),
+    );
     page
 }
 
@@ -273,15 +316,26 @@ fn pages_share_a_dictionary() {
         let dir = tempfile::tempdir().unwrap();
         let there = packs(dir.path(), []).with_keys(keys(encrypted));
         let pages: Vec<(u32, Vec<u8>)> = (1..=640).map(|no| (no, alike(no))).collect();
-        let samples: Vec<u8> = pages.iter().flat_map(|(_, page)| page.iter().copied()).collect();
+        let samples: Vec<u8> = pages
+            .iter()
+            .flat_map(|(_, page)| page.iter().copied())
+            .collect();
         let dictionary = Dictionary::train(&samples, PAGE, 640).unwrap();
         Writer::write_dictionary(&there, 1, &dictionary).unwrap();
         let there = there.with([1]);
-        assert_eq!(there.newest_dictionary().unwrap().map(|(pack, found)| (pack, found.pages())), Some((1, 640)));
+        assert_eq!(
+            there
+                .newest_dictionary()
+                .unwrap()
+                .map(|(pack, found)| (pack, found.pages())),
+            Some((1, 640))
+        );
         let numbers: Vec<PageNo> = (1..=640).map(PageNo).collect();
         let mut writer = Writer::begin(&there, 2, Compression::new(Method::Zstd), 1).unwrap();
         let mut read = |no: PageNo| Ok::<_, ChunkError>(Cow::Owned(alike(no.0)));
-        let root = writer.update(&Root::EMPTY, 640, &numbers, &mut read).unwrap();
+        let root = writer
+            .update(&Root::EMPTY, 640, &numbers, &mut read)
+            .unwrap();
         let bytes = writer.finish().unwrap();
         assert!(bytes < 640 * 100, "{bytes} bytes");
         let there = there.with([1, 2]);
@@ -311,9 +365,16 @@ fn chunks_are_stored_as_differences() {
     let pages: Vec<(u32, Vec<u8>)> = (1..=6400).map(|no| (no, fill(no, 1, true))).collect();
     let (root, _) = write(&there, 1, &Root::EMPTY, 6400, &pages, PLAIN).unwrap();
     let there = there.with([1]);
-    let changed: Vec<(u32, Vec<u8>)> = (1..=6400).step_by(100).map(|no| (no, fill(no, 2, true))).collect();
+    let changed: Vec<(u32, Vec<u8>)> = (1..=6400)
+        .step_by(100)
+        .map(|no| (no, fill(no, 2, true)))
+        .collect();
     let (branch, bytes) = write(&there, 2, &root, 6400, &changed, PLAIN).unwrap();
-    assert!(bytes < changed.len() as u64 * (PAGE as u64 + 100) + 2048, "{bytes} bytes for {} pages", changed.len());
+    assert!(
+        bytes < changed.len() as u64 * (PAGE as u64 + 100) + 2048,
+        "{bytes} bytes for {} pages",
+        changed.len()
+    );
     // Deltas whose base is compacted away get a new shared base.
     let there = there.with([1, 2]);
     let mut writer = Writer::begin(&there, 3, PLAIN, 0).unwrap();
@@ -321,8 +382,14 @@ fn chunks_are_stored_as_differences() {
     let all = writer.finish().unwrap();
     assert!(all < 6500 * (PAGE as u64 + 30), "{all} bytes");
     let copy = packs(dir.path(), [3]);
-    assert_eq!(copies[0].differing(&copies[1], &copy).unwrap().len(), changed.len());
-    assert_eq!(copy.page(&copies[1], PageNo(101)).unwrap().as_deref(), Some(&changed[1].1[..]));
+    assert_eq!(
+        copies[0].differing(&copies[1], &copy).unwrap().len(),
+        changed.len()
+    );
+    assert_eq!(
+        copy.page(&copies[1], PageNo(101)).unwrap().as_deref(),
+        Some(&changed[1].1[..])
+    );
 }
 
 #[test]
@@ -332,10 +399,21 @@ fn a_chunk_that_is_also_a_base_needs_all_its_pages() {
     let (first, _) = write(&there, 1, &Root::EMPTY, 64, &[(1, fill(1, 1, true))], PLAIN).unwrap();
     let others: Vec<(u32, Vec<u8>)> = (2..=64).map(|no| (no, fill(no, 1, true))).collect();
     let (base, _) = write(&there.with([1]), 2, &first, 64, &others, PLAIN).unwrap();
-    let (branch, _) = write(&there.with([1, 2]), 3, &base, 64, &[(1, fill(1, 2, true))], PLAIN).unwrap();
+    let (branch, _) = write(
+        &there.with([1, 2]),
+        3,
+        &base,
+        64,
+        &[(1, fill(1, 2, true))],
+        PLAIN,
+    )
+    .unwrap();
     let there = there.with([1, 2, 3]);
     assert_eq!(assert_needs_what_is_live(&there, &[branch]), [2, 3]);
-    assert_eq!(assert_needs_what_is_live(&there, &[branch, base]), [1, 2, 3]);
+    assert_eq!(
+        assert_needs_what_is_live(&there, &[branch, base]),
+        [1, 2, 3]
+    );
 }
 
 /// A database may come back to what it was when the pages of that time are gone.
@@ -348,7 +426,15 @@ fn chunks_whose_pages_are_gone_are_not_used() {
     let there = there.with([1]);
     let (third, _) = write(&there, 2, &root, 3, &[(3, fill(3, 1, true))], PLAIN).unwrap();
     let there = there.with([1, 2]);
-    let (new, _) = write(&there, 3, &third, 3, &[(1, fill(1, 2, true)), (2, fill(2, 2, true))], PLAIN).unwrap();
+    let (new, _) = write(
+        &there,
+        3,
+        &third,
+        3,
+        &[(1, fill(1, 2, true)), (2, fill(2, 2, true))],
+        PLAIN,
+    )
+    .unwrap();
     // The chunk of `third` is still there, and pages that it lists are not.
     let all = there.with([1, 2, 3]);
     let mut writer = Writer::begin(&all, 4, PLAIN, 0).unwrap();
@@ -357,7 +443,10 @@ fn chunks_whose_pages_are_gone_are_not_used() {
     let there = packs(dir.path(), [2, 3, 4]);
     let (back, _) = write(&there, 5, &new, 3, &old, PLAIN).unwrap();
     let there = packs(dir.path(), [2, 3, 4, 5]);
-    assert_eq!(there.page(&back, PageNo(2)).unwrap().as_deref(), Some(&old[1].1[..]));
+    assert_eq!(
+        there.page(&back, PageNo(2)).unwrap().as_deref(),
+        Some(&old[1].1[..])
+    );
 }
 
 /// A page that has the same checksum as another one.
@@ -375,9 +464,14 @@ fn forged(page: &[u8], of: &[u8]) -> Vec<u8> {
         .collect();
     let (mut wanted, mut bits) = (checksum(of) ^ zero, 0);
     for column in 0..64 {
-        let pivot = rows.iter().position(|(sum, _)| sum >> column & 1 == 1).expect("the bits are independent");
+        let pivot = rows
+            .iter()
+            .position(|(sum, _)| sum >> column & 1 == 1)
+            .expect("the bits are independent");
         let (sum, bit) = rows.swap_remove(pivot);
-        rows.iter_mut().filter(|(row, _)| row >> column & 1 == 1).for_each(|row| *row = (row.0 ^ sum, row.1 ^ bit));
+        rows.iter_mut()
+            .filter(|(row, _)| row >> column & 1 == 1)
+            .for_each(|row| *row = (row.0 ^ sum, row.1 ^ bit));
         if wanted >> column & 1 == 1 {
             (wanted, bits) = (wanted ^ sum, bits ^ bit);
         }
@@ -400,10 +494,16 @@ fn chunks_of_one_name_and_other_pages_both_live() {
     let there = there.with([1, 2]);
     // The same holds if one page replaces the other.
     let (three, bytes) = write(&there, 3, &one, 1, &[(1, other.clone())], PLAIN).unwrap();
-    assert!(bytes < 512, "{bytes} bytes, though the other one is there and has the same name");
+    assert!(
+        bytes < 512,
+        "{bytes} bytes, though the other one is there and has the same name"
+    );
     let there = there.with([1, 2, 3]);
     for (root, page) in [(one, &page), (two, &other), (three, &other)] {
-        assert_eq!(there.page(&root, PageNo(1)).unwrap().as_deref(), Some(&page[..]));
+        assert_eq!(
+            there.page(&root, PageNo(1)).unwrap().as_deref(),
+            Some(&page[..])
+        );
     }
     assert_eq!(one.differing(&two, &there).unwrap(), [PageNo(1)]);
 }
@@ -413,10 +513,20 @@ fn a_pack_of_another_store_or_number_is_refused() {
     let dir = tempfile::tempdir().unwrap();
     let there = packs(dir.path(), []);
     let (root, _) = write(&there, 1, &Root::EMPTY, 1, &[(1, fill(1, 1, true))], PLAIN).unwrap();
-    let foreign = Packs::new(Arc::new(Os), dir.path().to_owned(), STORE + 1, PAGE as u32, [1]);
+    let foreign = Packs::new(
+        Arc::new(Os),
+        dir.path().to_owned(),
+        STORE + 1,
+        PAGE as u32,
+        [1],
+    );
     let error = foreign.page(&root, PageNo(1)).unwrap_err().to_string();
     assert!(error.contains("another store"), "{error}");
-    std::fs::rename(maniac_chunk::pack_path(dir.path(), 1), maniac_chunk::pack_path(dir.path(), 2)).unwrap();
+    std::fs::rename(
+        maniac_chunk::pack_path(dir.path(), 1),
+        maniac_chunk::pack_path(dir.path(), 2),
+    )
+    .unwrap();
     let moved = packs(dir.path(), [2]);
     let error = moved.pack(2).err().expect("it is refused").to_string();
     assert!(error.contains("or was renamed"), "{error}");

@@ -56,27 +56,42 @@ impl DataKey {
     /// Derives the cipher of a file from its random `salt`.
     pub fn cipher(&self, purpose: Purpose, salt: &[u8]) -> Cipher {
         let mut key = Zeroizing::new([0; KEY]);
-        expand(&self.key, salt, &[b"maniac file", &[purpose as u8], &self.store.to_be_bytes()], &mut *key);
+        expand(
+            &self.key,
+            salt,
+            &[b"maniac file", &[purpose as u8], &self.store.to_be_bytes()],
+            &mut *key,
+        );
         Cipher::new(&key)
     }
 
     /// Returns a keyed 64-bit hash of `content`.
     pub fn name(&self, purpose: Purpose, content: &[u8]) -> u64 {
         let mut name = [0; 8];
-        expand(&self.key, content, &[b"maniac name", &[purpose as u8], &self.store.to_be_bytes()], &mut name);
+        expand(
+            &self.key,
+            content,
+            &[b"maniac name", &[purpose as u8], &self.store.to_be_bytes()],
+            &mut name,
+        );
         u64::from_le_bytes(name)
     }
 }
 
 impl Cipher {
     pub(crate) fn new(key: &[u8; KEY]) -> Cipher {
-        Cipher(LessSafeKey::new(UnboundKey::new(&AES_256_GCM, key).expect("a key of 32 bytes")))
+        Cipher(LessSafeKey::new(
+            UnboundKey::new(&AES_256_GCM, key).expect("a key of 32 bytes"),
+        ))
     }
 
     /// Encrypts `bytes` in place, and returns the tag. `context` is the associated data.
     pub fn encrypt(&self, nonce: Nonce, context: &[u8], bytes: &mut [u8]) -> [u8; TAG] {
         let nonce = ring::aead::Nonce::assume_unique_for_key(nonce);
-        let tag = self.0.seal_in_place_separate_tag(nonce, Aad::from(context), bytes).expect("less than 64 GiB");
+        let tag = self
+            .0
+            .seal_in_place_separate_tag(nonce, Aad::from(context), bytes)
+            .expect("less than 64 GiB");
         tag.as_ref().try_into().expect("sixteen bytes")
     }
 
@@ -91,7 +106,9 @@ impl Cipher {
         encrypted: &'b mut [u8],
     ) -> Result<&'b mut [u8], DecryptError> {
         let nonce = ring::aead::Nonce::assume_unique_for_key(nonce);
-        self.0.open_in_place(nonce, Aad::from(context), encrypted).map_err(|_| DecryptError)
+        self.0
+            .open_in_place(nonce, Aad::from(context), encrypted)
+            .map_err(|_| DecryptError)
     }
 
     /// Decrypts a ciphertext followed by its tag into `out`, which must have the plaintext's
@@ -112,7 +129,9 @@ impl Cipher {
         }
         out.copy_from_slice(bytes);
         let nonce = ring::aead::Nonce::assume_unique_for_key(nonce);
-        let decrypted = self.0.open_in_place_separate_tag(nonce, Aad::from(context), (*tag).into(), out, 0..);
+        let decrypted =
+            self.0
+                .open_in_place_separate_tag(nonce, Aad::from(context), (*tag).into(), out, 0..);
         decrypted.map(drop).map_err(|_| DecryptError)
     }
 
@@ -120,7 +139,12 @@ impl Cipher {
     ///
     /// # Errors
     /// Fails if the tag does not match the data, nonce, context or key.
-    pub fn decrypt(&self, nonce: Nonce, context: &[u8], encrypted: &[u8]) -> Result<Vec<u8>, DecryptError> {
+    pub fn decrypt(
+        &self,
+        nonce: Nonce,
+        context: &[u8],
+        encrypted: &[u8],
+    ) -> Result<Vec<u8>, DecryptError> {
         let mut bytes = encrypted.to_vec();
         let length = self.decrypt_in_place(nonce, context, &mut bytes)?.len();
         bytes.truncate(length);
@@ -135,7 +159,9 @@ pub fn fresh_nonce(random: u128, time_ns: u64, content: &[u8]) -> Nonce {
     for piece in [&random.to_le_bytes()[..], &time_ns.to_le_bytes(), content] {
         hash.update(piece);
     }
-    hash.finish().as_ref()[..NONCE].try_into().expect("a hash of 32 bytes")
+    hash.finish().as_ref()[..NONCE]
+        .try_into()
+        .expect("a hash of 32 bytes")
 }
 
 /// Returns the nonce for a number that occurs only once under its key, such as a file offset.
@@ -152,7 +178,9 @@ pub fn counter_nonce(number: u64) -> Nonce {
 pub fn fresh_salt(disk: &dyn Disk, content: &[u8]) -> std::io::Result<[u8; 16]> {
     let hashed = fresh_nonce(disk.random()?, disk.monotonic_ns(), content);
     let mut salt = disk.random()?.to_le_bytes();
-    salt.iter_mut().zip(hashed).for_each(|(byte, hashed)| *byte ^= hashed);
+    salt.iter_mut()
+        .zip(hashed)
+        .for_each(|(byte, hashed)| *byte ^= hashed);
     Ok(salt)
 }
 
@@ -210,7 +238,9 @@ mod tests {
 
     #[test]
     fn names_need_the_key() {
-        let name = |byte, content: &[u8]| DataKey::new(1, 0, [byte; KEY]).name(Purpose::ChunkNames, content);
+        let name = |byte, content: &[u8]| {
+            DataKey::new(1, 0, [byte; KEY]).name(Purpose::ChunkNames, content)
+        };
         assert_eq!(name(1, b"pages"), name(1, b"pages"));
         assert_ne!(name(1, b"pages"), name(2, b"pages"));
         assert_ne!(name(1, b"pages"), name(1, b"other"));

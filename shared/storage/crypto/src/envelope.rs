@@ -69,7 +69,9 @@ impl<'a> Envelope<'a> {
     /// Fails if the file is corrupt or has an unsupported format.
     pub fn read(bytes: &'a [u8]) -> Result<Envelope<'a>, Unreadable> {
         if bytes.len() > MAX_BYTES {
-            return Err(format!("it has {} bytes, which is not a valid length", bytes.len()).into());
+            return Err(
+                format!("it has {} bytes, which is not a valid length", bytes.len()).into(),
+            );
         }
         let content = verify_file(bytes, MAGIC, FORMAT..=FORMAT, at::ENCRYPTED)?;
         let count = |at| usize::from(u16::from_le_bytes(bytes.array_at(at)));
@@ -78,7 +80,10 @@ impl<'a> Envelope<'a> {
         if keys == 0 || content.len() != length {
             return Err("its length does not match its header".into());
         }
-        Ok(Envelope { bytes: content, keys })
+        Ok(Envelope {
+            bytes: content,
+            keys,
+        })
     }
 
     /// Returns the id of the master key that decrypts the file.
@@ -98,8 +103,14 @@ impl<'a> Envelope<'a> {
     /// Decrypts the file with the key that it hands over to `recipient`. `before` is the envelope
     /// from before the rotation. Returns `None` if there is no valid handover for `recipient`.
     /// Otherwise it fails like [`Envelope::open`].
-    pub fn open_as(&self, recipient: Recipient, before: &OpenEnvelope) -> Option<Result<OpenEnvelope, String>> {
-        let handover = self.handovers().find(|handover| handover[..32] == *recipient.public_key())?;
+    pub fn open_as(
+        &self,
+        recipient: Recipient,
+        before: &OpenEnvelope,
+    ) -> Option<Result<OpenEnvelope, String>> {
+        let handover = self
+            .handovers()
+            .find(|handover| handover[..32] == *recipient.public_key())?;
         let key = recipient.take(handover, &before.secret, &self.bytes[..at::NONCE])?;
         let (master, salt) = (self.master(), self.bytes.array_at(at::SALT));
         Some(self.open_with(Wrapping { key, master, salt }))
@@ -108,7 +119,8 @@ impl<'a> Envelope<'a> {
     /// Decrypts the file with the wrapping key of `before`. Returns `None` if that key has changed.
     /// Otherwise it fails like [`Envelope::open`].
     pub fn open_like(&self, before: &OpenEnvelope) -> Option<Result<OpenEnvelope, String>> {
-        let same = before.wrapping.master == self.master() && self.bytes[at::SALT..at::NONCE] == before.wrapping.salt;
+        let same = before.wrapping.master == self.master()
+            && self.bytes[at::SALT..at::NONCE] == before.wrapping.salt;
         same.then(|| self.open_with(before.wrapping.clone()))
     }
 
@@ -123,7 +135,11 @@ impl<'a> Envelope<'a> {
     fn open_with(&self, wrapping: Wrapping) -> Result<OpenEnvelope, String> {
         let nonce: Nonce = self.bytes.array_at(at::NONCE);
         let mut encrypted = Zeroizing::new(self.encrypted().to_vec());
-        let opened = Cipher::new(&wrapping.key).decrypt_in_place(nonce, &self.bytes[..at::ENCRYPTED], &mut encrypted);
+        let opened = Cipher::new(&wrapping.key).decrypt_in_place(
+            nonce,
+            &self.bytes[..at::ENCRYPTED],
+            &mut encrypted,
+        );
         let opened = opened.map_err(|_| "it has been altered")?;
         let store = u128::from_be_bytes(self.bytes.array_at(at::STORE));
         let first = u32::from_le_bytes(opened.array_at(KEY));
@@ -131,9 +147,14 @@ impl<'a> Envelope<'a> {
         Ok(OpenEnvelope {
             wrapping,
             secret: Zeroizing::new(opened.array_at(0)),
-            keys: keys.map(|(key, number)| DataKey::new(store, number, key.array_at(0))).collect(),
+            keys: keys
+                .map(|(key, number)| DataKey::new(store, number, key.array_at(0)))
+                .collect(),
             unused_since_ms: i64::from_le_bytes(opened.array_at(KEY + 8)),
-            handovers: self.handovers().map(|handover| handover.array_at(0)).collect(),
+            handovers: self
+                .handovers()
+                .map(|handover| handover.array_at(0))
+                .collect(),
         })
     }
 }
@@ -142,7 +163,11 @@ impl Wrapping {
     fn new(master: &MasterKey, salt: [u8; SALT]) -> Wrapping {
         let mut key = Zeroizing::new([0; KEY]);
         expand(&master.0, &salt, &[b"maniac wrapping key"], &mut *key);
-        Wrapping { key, master: master.id(), salt }
+        Wrapping {
+            key,
+            master: master.id(),
+            salt,
+        }
     }
 }
 
@@ -152,8 +177,19 @@ impl OpenEnvelope {
         let wrapping = Wrapping::new(master, salt.to_be_bytes());
         // The store's secret is derived from its first data key, and outlives that key.
         let mut secret = Zeroizing::new([0; KEY]);
-        expand(&key.key, &[], &[b"maniac secret", &key.store.to_be_bytes()], &mut *secret);
-        OpenEnvelope { wrapping, secret, keys: vec![key], unused_since_ms: 0, handovers: Vec::new() }
+        expand(
+            &key.key,
+            &[],
+            &[b"maniac secret", &key.store.to_be_bytes()],
+            &mut *secret,
+        );
+        OpenEnvelope {
+            wrapping,
+            secret,
+            keys: vec![key],
+            unused_since_ms: 0,
+            handovers: Vec::new(),
+        }
     }
 
     /// Returns the data keys, oldest first. There is at least one.
@@ -188,19 +224,33 @@ impl OpenEnvelope {
                           maniac_checkpoint(), and try again in a minute";
             return Err(reason.into());
         }
-        let mut new =
-            OpenEnvelope { wrapping: Wrapping::new(master, salt.to_be_bytes()), unused_since_ms: 0, ..self.clone() };
-        new.keys.push(DataKey::new(self.newest().store, self.newest().number + 1, random));
+        let mut new = OpenEnvelope {
+            wrapping: Wrapping::new(master, salt.to_be_bytes()),
+            unused_since_ms: 0,
+            ..self.clone()
+        };
+        new.keys.push(DataKey::new(
+            self.newest().store,
+            self.newest().number + 1,
+            random,
+        ));
         let context = new.header([0; NONCE], 0);
-        let handovers =
-            recipients.iter().map(|to| hand_over(&new.wrapping.key, to, &self.secret, &context[..at::NONCE]));
-        new.handovers = handovers.filter_map(Result::transpose).collect::<Result<_, _>>()?;
+        let handovers = recipients
+            .iter()
+            .map(|to| hand_over(&new.wrapping.key, to, &self.secret, &context[..at::NONCE]));
+        new.handovers = handovers
+            .filter_map(Result::transpose)
+            .collect::<Result<_, _>>()?;
         Ok(new)
     }
 
     /// Returns a copy with only the newest data key.
     pub fn without_old_keys(&self) -> OpenEnvelope {
-        OpenEnvelope { keys: vec![self.newest().clone()], unused_since_ms: 0, ..self.clone() }
+        OpenEnvelope {
+            keys: vec![self.newest().clone()],
+            unused_since_ms: 0,
+            ..self.clone()
+        }
     }
 
     fn header(&self, nonce: Nonce, handovers: usize) -> [u8; at::ENCRYPTED] {
@@ -225,7 +275,9 @@ impl OpenEnvelope {
         encrypted.extend_from_slice(&self.keys[0].number.to_le_bytes());
         encrypted.extend_from_slice(&[0; 4]);
         encrypted.extend_from_slice(&self.unused_since_ms.to_le_bytes());
-        self.keys.iter().for_each(|key| encrypted.extend_from_slice(&*key.key));
+        self.keys
+            .iter()
+            .for_each(|key| encrypted.extend_from_slice(&*key.key));
         let tag = Cipher::new(&self.wrapping.key).encrypt(nonce, &out, &mut encrypted);
         out.extend_from_slice(&encrypted);
         out.extend_from_slice(&tag);
@@ -249,7 +301,11 @@ mod tests {
     }
 
     fn summary(envelope: &OpenEnvelope) -> Vec<(u32, u8)> {
-        envelope.keys.iter().map(|key| (key.number, key.key[0])).collect()
+        envelope
+            .keys
+            .iter()
+            .map(|key| (key.number, key.key[0]))
+            .collect()
     }
 
     #[test]
@@ -261,22 +317,38 @@ mod tests {
         assert_eq!((opened.newest().store, summary(&opened)), (9, vec![(0, 5)]));
         assert_eq!(opened.secret, envelope().secret);
         assert!(read.open(&master(2)).is_err());
-        assert!(!bytes.windows(4).any(|piece| piece == [5; 4]), "the data key is not in the clear");
+        assert!(
+            !bytes.windows(4).any(|piece| piece == [5; 4]),
+            "the data key is not in the clear"
+        );
     }
 
     #[test]
     fn registered_recipients_receive_a_new_key() {
-        let (old, here, away) = (envelope(), Recipient::new().unwrap(), Recipient::new().unwrap());
-        let new = old.rekeyed(&master(2), 8, [6; KEY], &[*here.public_key()]).unwrap();
+        let (old, here, away) = (
+            envelope(),
+            Recipient::new().unwrap(),
+            Recipient::new().unwrap(),
+        );
+        let new = old
+            .rekeyed(&master(2), 8, [6; KEY], &[*here.public_key()])
+            .unwrap();
         let bytes = new.write([2; NONCE]);
         let read = Envelope::read(&bytes).unwrap();
         assert!(read.open(&master(1)).is_err() && read.open_like(&old).is_none());
         assert_eq!(summary(&read.open(&master(2)).unwrap()), [(0, 5), (1, 6)]);
         assert!(read.open_as(away, &old).is_none());
-        assert_eq!(summary(&read.open_as(here, &old).unwrap().unwrap()), [(0, 5), (1, 6)]);
+        assert_eq!(
+            summary(&read.open_as(here, &old).unwrap().unwrap()),
+            [(0, 5), (1, 6)]
+        );
 
         let without_old_keys = new.without_old_keys().write([3; NONCE]);
-        let read = Envelope::read(&without_old_keys).unwrap().open_like(&new).unwrap().unwrap();
+        let read = Envelope::read(&without_old_keys)
+            .unwrap()
+            .open_like(&new)
+            .unwrap()
+            .unwrap();
         assert_eq!(summary(&read), [(1, 6)]);
         assert!(read.find(&|number| number == 0).is_none());
         assert_eq!(read.secret, old.secret, "the secret outlives its key");
@@ -285,7 +357,9 @@ mod tests {
     #[test]
     fn any_changed_byte_is_noticed() {
         let recipient = Recipient::new().unwrap();
-        let two = envelope().rekeyed(&master(1), 8, [6; KEY], &[*recipient.public_key()]).unwrap();
+        let two = envelope()
+            .rekeyed(&master(1), 8, [6; KEY], &[*recipient.public_key()])
+            .unwrap();
         let bytes = two.write([1; NONCE]);
         for at in 0..bytes.len() {
             let mut changed = bytes.clone();

@@ -30,12 +30,18 @@ impl Recipient {
     ///
     /// # Errors
     /// Fails if the system's random number generator fails.
-    #[expect(clippy::disallowed_methods, reason = "ring makes a private key from no other source")]
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "ring makes a private key from no other source"
+    )]
     pub fn new() -> Result<Recipient, String> {
         let none = |_| "the system's random number generator failed".to_owned();
         let private = EphemeralPrivateKey::generate(&X25519, &SystemRandom::new()).map_err(none)?;
         let public = private.compute_public_key().map_err(none)?;
-        Ok(Recipient { private, public: public.as_ref().try_into().expect("32 bytes") })
+        Ok(Recipient {
+            private,
+            public: public.as_ref().try_into().expect("32 bytes"),
+        })
     }
 
     /// Returns the key to publish in `LOCK`.
@@ -44,12 +50,19 @@ impl Recipient {
     }
 
     /// Decrypts a handover. Returns `None` if it was altered or is for another recipient.
-    pub(crate) fn take(self, handover: &[u8], secret: &[u8; KEY], context: &[u8]) -> Option<Zeroizing<[u8; KEY]>> {
+    pub(crate) fn take(
+        self,
+        handover: &[u8],
+        secret: &[u8; KEY],
+        context: &[u8],
+    ) -> Option<Zeroizing<[u8; KEY]>> {
         let (publics, encrypted) = handover.split_at(64);
         let cipher = agree(self.private, &publics[32..], publics, secret)?;
         let mut bytes = Zeroizing::new([0; KEY + TAG]);
         bytes.copy_from_slice(encrypted);
-        let key = cipher.decrypt_in_place([0; NONCE], context, &mut *bytes).ok()?;
+        let key = cipher
+            .decrypt_in_place([0; NONCE], context, &mut *bytes)
+            .ok()?;
         Some(Zeroizing::new((&*key).try_into().expect("32 bytes")))
     }
 }
@@ -65,7 +78,9 @@ pub(crate) fn hand_over(
     let mut out = [0; HANDOVER];
     out[..32].copy_from_slice(to);
     out[32..64].copy_from_slice(&sender.public);
-    let Some(cipher) = agree(sender.private, to, &out[..64], secret) else { return Ok(None) };
+    let Some(cipher) = agree(sender.private, to, &out[..64], secret) else {
+        return Ok(None);
+    };
     let mut encrypted = Zeroizing::new(*key);
     let tag = cipher.encrypt([0; NONCE], context, &mut *encrypted);
     out[64..][..KEY].copy_from_slice(&*encrypted);
@@ -75,7 +90,12 @@ pub(crate) fn hand_over(
 
 /// Derives the cipher that both sides share. `publics` is the recipient's public key followed by
 /// the sender's.
-fn agree(private: EphemeralPrivateKey, other: &[u8], publics: &[u8], secret: &[u8; KEY]) -> Option<Cipher> {
+fn agree(
+    private: EphemeralPrivateKey,
+    other: &[u8],
+    publics: &[u8],
+    secret: &[u8; KEY],
+) -> Option<Cipher> {
     let other = UnparsedPublicKey::new(&X25519, other);
     let agreed = agree_ephemeral(private, &other, |shared| {
         let (mut both, mut key) = (Zeroizing::new([0; KEY]), Zeroizing::new([0; KEY]));
@@ -94,21 +114,47 @@ mod tests {
     fn only_the_recipient_has_the_key() {
         let recipient = || Recipient::new().unwrap();
         let to = recipient();
-        let handover = hand_over(&[7; KEY], &to.public, &[1; KEY], b"context").unwrap().unwrap();
-        assert!(!handover.windows(4).any(|piece| piece == [7; 4]), "the key is not in the clear");
+        let handover = hand_over(&[7; KEY], &to.public, &[1; KEY], b"context")
+            .unwrap()
+            .unwrap();
+        assert!(
+            !handover.windows(4).any(|piece| piece == [7; 4]),
+            "the key is not in the clear"
+        );
         assert!(recipient().take(&handover, &[1; KEY], b"context").is_none());
-        assert_eq!(*to.take(&handover, &[1; KEY], b"context").unwrap(), [7; KEY]);
+        assert_eq!(
+            *to.take(&handover, &[1; KEY], b"context").unwrap(),
+            [7; KEY]
+        );
         for change in 0..HANDOVER + 2 {
             let to = recipient();
-            let mut handover = hand_over(&[7; KEY], &to.public, &[1; KEY], b"context").unwrap().unwrap();
+            let mut handover = hand_over(&[7; KEY], &to.public, &[1; KEY], b"context")
+                .unwrap()
+                .unwrap();
             // Flip a low bit, because X25519 ignores the top bit of a public key.
             if let Some(byte) = handover.get_mut(change) {
                 *byte ^= 1;
             }
-            let secret = if change == HANDOVER { [2; KEY] } else { [1; KEY] };
-            let context: &[u8] = if change > HANDOVER { b"other" } else { b"context" };
-            assert!(to.take(&handover, &secret, context).is_none(), "change {change}");
+            let secret = if change == HANDOVER {
+                [2; KEY]
+            } else {
+                [1; KEY]
+            };
+            let context: &[u8] = if change > HANDOVER {
+                b"other"
+            } else {
+                b"context"
+            };
+            assert!(
+                to.take(&handover, &secret, context).is_none(),
+                "change {change}"
+            );
         }
-        assert!(hand_over(&[7; KEY], &[0; 32], &[1; KEY], b"context").unwrap().is_none(), "no public key");
+        assert!(
+            hand_over(&[7; KEY], &[0; 32], &[1; KEY], b"context")
+                .unwrap()
+                .is_none(),
+            "no public key"
+        );
     }
 }

@@ -72,7 +72,11 @@ impl MasterKey {
 impl PartialEq for MasterKey {
     fn eq(&self, other: &MasterKey) -> bool {
         // Compare in constant time.
-        let differing = self.0.iter().zip(other.0.iter()).fold(0, |all, (a, b)| all | (a ^ b));
+        let differing = self
+            .0
+            .iter()
+            .zip(other.0.iter())
+            .fold(0, |all, (a, b)| all | (a ^ b));
         std::hint::black_box(differing) == 0
     }
 }
@@ -91,7 +95,11 @@ pub struct DataKey {
 impl DataKey {
     /// Creates a key from cryptographically random bytes.
     pub fn new(store: u128, number: u32, random: [u8; KEY]) -> DataKey {
-        DataKey { number, key: Zeroizing::new(random), store }
+        DataKey {
+            number,
+            key: Zeroizing::new(random),
+            store,
+        }
     }
 
     /// Returns the id of the key's store.
@@ -132,7 +140,8 @@ pub trait DataKeys: Send + Sync {
     /// # Errors
     /// See [`NoKey`].
     fn numbered(&self, number: u32) -> Result<DataKey, NoKey> {
-        self.find(&|one| one == number)?.ok_or(NoKey::Unknown(number))
+        self.find(&|one| one == number)?
+            .ok_or(NoKey::Unknown(number))
     }
 
     /// Returns the key with this [`DataKey::mark`].
@@ -140,7 +149,8 @@ pub trait DataKeys: Send + Sync {
     /// # Errors
     /// See [`NoKey`].
     fn marked(&self, mark: u8) -> Result<DataKey, NoKey> {
-        self.find(&|one| mark_of(one) == mark)?.ok_or(NoKey::Unknown(u32::from(mark) - 1))
+        self.find(&|one| mark_of(one) == mark)?
+            .ok_or(NoKey::Unknown(u32::from(mark) - 1))
     }
 }
 
@@ -189,7 +199,9 @@ pub(crate) fn expand(key: &[u8; KEY], salt: &[u8], info: &[&[u8]], out: &mut [u8
         }
     }
     let secret = hkdf::Salt::new(hkdf::HKDF_SHA256, salt).extract(key);
-    let expanded = secret.expand(info, Length(out.len())).and_then(|okm| okm.fill(out));
+    let expanded = secret
+        .expand(info, Length(out.len()))
+        .and_then(|okm| okm.fill(out));
     expanded.expect("at most 255 times 32 bytes");
 }
 
@@ -204,7 +216,15 @@ mod tests {
         let key = MasterKey::parse(&raw).unwrap();
         assert!(MasterKey::parse(hex.as_bytes()).unwrap() == key);
         assert!(MasterKey::parse(format!("{}\n", hex.to_uppercase()).as_bytes()).unwrap() == key);
-        for bad in [&b""[..], b"secret", &[1; 31], &[1; 33], &[b'g'; 64], &[b'a'; 63], &[b'a'; 66]] {
+        for bad in [
+            &b""[..],
+            b"secret",
+            &[1; 31],
+            &[1; 33],
+            &[b'g'; 64],
+            &[b'a'; 63],
+            &[b'a'; 66],
+        ] {
             assert!(MasterKey::parse(bad).is_err(), "{bad:?}");
         }
     }
@@ -214,9 +234,17 @@ mod tests {
     #[test]
     fn keys_are_derived_as_the_rfc_says() {
         let mut out = [0; 42];
-        expand(&[0x0b; 32], &[0, 1, 2, 3], &[&[0xf0, 0xf1][..], &[0xf2][..]], &mut out);
+        expand(
+            &[0x0b; 32],
+            &[0, 1, 2, 3],
+            &[&[0xf0, 0xf1][..], &[0xf2][..]],
+            &mut out,
+        );
         let hex: String = out.iter().map(|byte| format!("{byte:02x}")).collect();
-        assert_eq!(hex, "cd5c1e81e289422437cbf13ba1d39df10816e0fd890087c5ee671b47b180bc4aa7fffc18e5b317aaa851");
+        assert_eq!(
+            hex,
+            "cd5c1e81e289422437cbf13ba1d39df10816e0fd890087c5ee671b47b180bc4aa7fffc18e5b317aaa851"
+        );
     }
 
     #[test]

@@ -14,7 +14,9 @@ mod handover;
 mod key;
 mod source;
 
-pub use cipher::{Cipher, DecryptError, NONCE, Nonce, Purpose, TAG, counter_nonce, fresh_nonce, fresh_salt};
+pub use cipher::{
+    Cipher, DecryptError, NONCE, Nonce, Purpose, TAG, counter_nonce, fresh_nonce, fresh_salt,
+};
 pub use envelope::{Envelope, MAX_BYTES as MAX_ENVELOPE_BYTES, OpenEnvelope};
 pub use handover::{PublicKey, Recipient};
 pub use key::{DataKey, DataKeys, KeyError, KeyId, MasterKey, NoKey};

@@ -48,7 +48,9 @@ impl KeyChoice {
             None => KeyChoice::Ambient,
             Some("") => KeyChoice::None,
             // Paths appear in error messages, so a key must not be treated as one.
-            Some(text) if text.len() == 64 && text.bytes().all(|byte| byte.is_ascii_hexdigit()) => KeyChoice::Misplaced,
+            Some(text) if text.len() == 64 && text.bytes().all(|byte| byte.is_ascii_hexdigit()) => {
+                KeyChoice::Misplaced
+            }
             Some(path) => KeyChoice::File(path.into()),
         }
     }
@@ -60,8 +62,12 @@ impl KeyChoice {
     pub fn find(&self) -> Result<Option<GivenKey>, String> {
         match self {
             KeyChoice::None => Ok(None),
-            KeyChoice::Misplaced => Err("keyfile takes the path of a file with the key, and not the key itself".into()),
-            KeyChoice::File(path) => read(path, format!("the key file {}", path.display()), self).map(Some),
+            KeyChoice::Misplaced => {
+                Err("keyfile takes the path of a file with the key, and not the key itself".into())
+            }
+            KeyChoice::File(path) => {
+                read(path, format!("the key file {}", path.display()), self).map(Some)
+            }
             KeyChoice::Ambient => ambient(),
         }
     }
@@ -69,38 +75,64 @@ impl KeyChoice {
 
 fn ambient() -> Result<Option<GivenKey>, String> {
     if let Some(key) = PROCESS.get() {
-        return Ok(Some(GivenKey { key, from: "maniac_key()".into(), choice: KeyChoice::Ambient }));
+        return Ok(Some(GivenKey {
+            key,
+            from: "maniac_key()".into(),
+            choice: KeyChoice::Ambient,
+        }));
     }
     let set = |name| match std::env::var_os(name) {
         // Compose files and CI systems expand an undefined secret to an empty string.
-        Some(value) if value.is_empty() => {
-            Err(format!("the environment variable {name} is empty: give it a value, or unset it"))
-        }
+        Some(value) if value.is_empty() => Err(format!(
+            "the environment variable {name} is empty: give it a value, or unset it"
+        )),
         value => Ok(value),
     };
     if let Some(text) = set("MANIAC_KEY")? {
         let text = Zeroizing::new(text.into_encoded_bytes());
         // Accept only hexadecimal: 32 characters are more likely a password than a raw key.
-        let key = if text.trim_ascii().len() == 64 { MasterKey::parse(&text) } else { Err(crate::KeyError) };
-        let key = key.map_err(|_| "the environment variable MANIAC_KEY is not 64 hexadecimal digits")?;
+        let key = if text.trim_ascii().len() == 64 {
+            MasterKey::parse(&text)
+        } else {
+            Err(crate::KeyError)
+        };
+        let key =
+            key.map_err(|_| "the environment variable MANIAC_KEY is not 64 hexadecimal digits")?;
         let from = "the environment variable MANIAC_KEY".into();
-        return Ok(Some(GivenKey { key, from, choice: KeyChoice::Ambient }));
+        return Ok(Some(GivenKey {
+            key,
+            from,
+            choice: KeyChoice::Ambient,
+        }));
     }
     match set("MANIAC_KEYFILE")? {
         Some(path) => {
             let path = Path::new(&path);
-            let from = format!("the key file {} (environment variable MANIAC_KEYFILE)", path.display());
+            let from = format!(
+                "the key file {} (environment variable MANIAC_KEYFILE)",
+                path.display()
+            );
             read(path, from, &KeyChoice::Ambient).map(Some)
         }
         None => Ok(None),
     }
 }
 
-#[expect(clippy::disallowed_methods, reason = "a key file is the host's, on whatever disk the store lies")]
+#[expect(
+    clippy::disallowed_methods,
+    reason = "a key file is the host's, on whatever disk the store lies"
+)]
 fn read(path: &Path, from: String, choice: &KeyChoice) -> Result<GivenKey, String> {
-    let bytes = Zeroizing::new(std::fs::read(path).map_err(|error| format!("{from} cannot be read: {error}"))?);
-    let key = MasterKey::parse(&bytes).map_err(|error| format!("{from} has no key in it: {error}"))?;
-    Ok(GivenKey { key, from, choice: choice.clone() })
+    let bytes = Zeroizing::new(
+        std::fs::read(path).map_err(|error| format!("{from} cannot be read: {error}"))?,
+    );
+    let key =
+        MasterKey::parse(&bytes).map_err(|error| format!("{from} has no key in it: {error}"))?;
+    Ok(GivenKey {
+        key,
+        from,
+        choice: choice.clone(),
+    })
 }
 
 #[cfg(test)]
@@ -108,20 +140,34 @@ mod tests {
     use super::*;
 
     #[test]
-    #[expect(clippy::disallowed_methods, reason = "the test uses the real file system")]
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "the test uses the real file system"
+    )]
     fn a_key_is_read_from_a_file() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("key");
         let find = || KeyChoice::of_parameter(path.to_str()).find();
         assert!(find().err().unwrap().contains("cannot be read"));
         std::fs::write(&path, "too short").unwrap();
-        assert!(find().err().unwrap().contains("32 bytes, or 64 hexadecimal digits"));
+        assert!(
+            find()
+                .err()
+                .unwrap()
+                .contains("32 bytes, or 64 hexadecimal digits")
+        );
         std::fs::write(&path, format!("{}\n", "ab".repeat(32))).unwrap();
         let found = find().unwrap().unwrap();
         assert!(found.key == MasterKey::parse(&[0xab; 32]).unwrap());
         assert!(found.from.contains(path.to_str().unwrap()));
         assert!(KeyChoice::of_parameter(Some("")).find().unwrap().is_none());
-        let error = KeyChoice::of_parameter(Some(&"ab".repeat(32))).find().err().unwrap();
-        assert!(error.contains("not the key itself") && !error.contains("ab".repeat(8).as_str()), "{error}");
+        let error = KeyChoice::of_parameter(Some(&"ab".repeat(32)))
+            .find()
+            .err()
+            .unwrap();
+        assert!(
+            error.contains("not the key itself") && !error.contains("ab".repeat(8).as_str()),
+            "{error}"
+        );
     }
 }

@@ -44,7 +44,11 @@ impl AppendLock {
     }
 
     /// Waits for the lock. The caller must repair anything that a dead holder left unfinished.
-    pub fn take<'a>(&self, head: &'a Head, disk: &'a dyn Disk) -> Result<AppendGuard<'a>, LogError> {
+    pub fn take<'a>(
+        &self,
+        head: &'a Head,
+        disk: &'a dyn Disk,
+    ) -> Result<AppendGuard<'a>, LogError> {
         let (word, mut expected, mut own) = (head.append_lock(), FREE, self.number << 1);
         while let Err(found) = word.compare_exchange(expected, own, SeqCst, SeqCst) {
             // Others may be waiting too.
@@ -52,7 +56,10 @@ impl AppendLock {
             expected = FREE;
             if found == FREE || !self.locks.is_held_elsewhere(LockName::Alive(found >> 1))? {
                 expected = found;
-            } else if word.compare_exchange(found, found | CONTENDED, SeqCst, SeqCst).is_ok() {
+            } else if word
+                .compare_exchange(found, found | CONTENDED, SeqCst, SeqCst)
+                .is_ok()
+            {
                 disk.wait(word, found | CONTENDED, LIVENESS_INTERVAL);
             }
         }

@@ -22,8 +22,17 @@ pub struct Appender {
 }
 
 impl Appender {
-    pub fn new(files: Arc<LogFiles>, head: Arc<Head>, writer: Option<(AppendLock, Tail)>) -> Appender {
-        Appender { forks: files.disk().forks(), files, head, writer: Mutex::new(writer) }
+    pub fn new(
+        files: Arc<LogFiles>,
+        head: Arc<Head>,
+        writer: Option<(AppendLock, Tail)>,
+    ) -> Appender {
+        Appender {
+            forks: files.disk().forks(),
+            files,
+            head,
+            writer: Mutex::new(writer),
+        }
     }
 
     /// Fails in a forked child of the process that opened the log.
@@ -31,23 +40,39 @@ impl Appender {
         if self.files.disk().forks() == self.forks {
             Ok(())
         } else {
-            Err(LogError::Forked { path: self.files.path().to_owned() })
+            Err(LogError::Forked {
+                path: self.files.path().to_owned(),
+            })
         }
     }
 
     /// Runs a closure with the log's handle of `LOCK`, without taking the append lock.
-    pub fn with_lock_file<T>(&self, run: impl FnOnce(&LockFile) -> Result<T, LogError>) -> Result<T, LogError> {
+    pub fn with_lock_file<T>(
+        &self,
+        run: impl FnOnce(&LockFile) -> Result<T, LogError>,
+    ) -> Result<T, LogError> {
         self.check_process()?;
         let writer = self.writer.lock();
-        run(&writer.as_ref().ok_or_else(|| LogError::ReadOnly { path: self.files.path().to_owned() })?.0.locks)
+        run(&writer
+            .as_ref()
+            .ok_or_else(|| LogError::ReadOnly {
+                path: self.files.path().to_owned(),
+            })?
+            .0
+            .locks)
     }
 
     /// Runs a closure under the append lock.
-    pub fn with_lock<T, E: From<LogError>>(&self, run: impl FnOnce(&Tail) -> Result<T, E>) -> Result<T, E> {
+    pub fn with_lock<T, E: From<LogError>>(
+        &self,
+        run: impl FnOnce(&Tail) -> Result<T, E>,
+    ) -> Result<T, E> {
         // A forked child would take the lock under its parent's number.
         self.check_process()?;
         let writer = self.writer.lock();
-        let (lock, tail) = writer.as_ref().ok_or_else(|| LogError::ReadOnly { path: self.files.path().to_owned() })?;
+        let (lock, tail) = writer.as_ref().ok_or_else(|| LogError::ReadOnly {
+            path: self.files.path().to_owned(),
+        })?;
         let guard = lock.take(&self.head, &**self.files.disk())?;
         let outcome = run(tail);
         guard.release();
@@ -61,8 +86,12 @@ impl Appender {
         run: impl FnOnce() -> Result<T, E>,
     ) -> Result<Option<T>, E> {
         self.check_process()?;
-        let Some(writer) = self.writer.try_lock() else { return Ok(None) };
-        let Some((lock, tail)) = writer.as_ref() else { return Ok(None) };
+        let Some(writer) = self.writer.try_lock() else {
+            return Ok(None);
+        };
+        let Some((lock, tail)) = writer.as_ref() else {
+            return Ok(None);
+        };
         if !when(&lock.locks)? {
             return Ok(None);
         }

@@ -26,16 +26,36 @@ pub struct EntryContext<'a> {
 impl<'a> EntryContext<'a> {
     /// Returns the tag that authenticates an entry's header, frame list and position.
     pub fn head_tag(&self, nonce: Nonce, header: &[u8], frames: &[u8]) -> [u8; TAG] {
-        self.cipher.encrypt(piece_nonce(nonce, 0), &self.context(header, frames), &mut [])
+        self.cipher.encrypt(
+            piece_nonce(nonce, 0),
+            &self.context(header, frames),
+            &mut [],
+        )
     }
 
-    pub fn check_head(&self, nonce: Nonce, header: &[u8], frames: &[u8], tag: &[u8]) -> Result<(), DecryptError> {
+    pub fn check_head(
+        &self,
+        nonce: Nonce,
+        header: &[u8],
+        frames: &[u8],
+        tag: &[u8],
+    ) -> Result<(), DecryptError> {
         let mut tag: [u8; TAG] = tag.try_into().expect("sixteen bytes");
-        self.cipher.decrypt_in_place(piece_nonce(nonce, 0), &self.context(header, frames), &mut tag).map(drop)
+        self.cipher
+            .decrypt_in_place(
+                piece_nonce(nonce, 0),
+                &self.context(header, frames),
+                &mut tag,
+            )
+            .map(drop)
     }
 
     fn context(&self, header: &[u8], frames: &[u8]) -> Vec<u8> {
-        let position = [self.first.0.to_le_bytes(), self.created_ms.to_le_bytes(), self.offset.to_le_bytes()];
+        let position = [
+            self.first.0.to_le_bytes(),
+            self.created_ms.to_le_bytes(),
+            self.offset.to_le_bytes(),
+        ];
         [position.as_flattened(), header, frames].concat()
     }
 }
@@ -72,7 +92,11 @@ impl EntryCipher<'_> {
     pub fn append(&self, buffer: &mut Vec<u8>, piece: Piece, offset: u64, bytes: &[u8]) {
         let start = buffer.len();
         buffer.extend_from_slice(bytes);
-        let tag = self.cipher.encrypt(piece_nonce(self.nonce, offset), &piece.context(), &mut buffer[start..]);
+        let tag = self.cipher.encrypt(
+            piece_nonce(self.nonce, offset),
+            &piece.context(),
+            &mut buffer[start..],
+        );
         buffer.extend_from_slice(&tag);
     }
 
@@ -84,17 +108,31 @@ impl EntryCipher<'_> {
         encrypted: &[u8],
         out: &mut [u8],
     ) -> Result<(), DecryptError> {
-        self.cipher.decrypt_into(piece_nonce(self.nonce, offset), &piece.context(), encrypted, out)
+        self.cipher.decrypt_into(
+            piece_nonce(self.nonce, offset),
+            &piece.context(),
+            encrypted,
+            out,
+        )
     }
 
-    pub fn decrypt(&self, piece: Piece, offset: u64, encrypted: &[u8]) -> Result<Vec<u8>, DecryptError> {
-        self.cipher.decrypt(piece_nonce(self.nonce, offset), &piece.context(), encrypted)
+    pub fn decrypt(
+        &self,
+        piece: Piece,
+        offset: u64,
+        encrypted: &[u8],
+    ) -> Result<Vec<u8>, DecryptError> {
+        self.cipher
+            .decrypt(piece_nonce(self.nonce, offset), &piece.context(), encrypted)
     }
 }
 
 /// Returns the nonce of the piece at `offset`. It is unique within the entry. Between entries, a
 /// collision is as unlikely as for random nonces.
 fn piece_nonce(mut nonce: Nonce, offset: u64) -> Nonce {
-    nonce[NONCE - 8..].iter_mut().zip(offset.to_le_bytes()).for_each(|(byte, offset)| *byte ^= offset);
+    nonce[NONCE - 8..]
+        .iter_mut()
+        .zip(offset.to_le_bytes())
+        .for_each(|(byte, offset)| *byte ^= offset);
     nonce
 }

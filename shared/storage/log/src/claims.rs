@@ -40,14 +40,22 @@ pub struct Claims {
 impl Claims {
     /// `directory` is the log directory of the store.
     pub fn open(disk: &dyn Disk, directory: &Path) -> Result<Claims, LogError> {
-        let locks = disk.shared_locks(directory).map_err(LogError::io(directory, "open"))?;
-        Ok(Claims { locks, directory: directory.to_owned() })
+        let locks = disk
+            .shared_locks(directory)
+            .map_err(LogError::io(directory, "open"))?;
+        Ok(Claims {
+            locks,
+            directory: directory.to_owned(),
+        })
     }
 
     /// Claims an inode. Of two processes that claim different inodes at once, at least one fails.
     pub fn claim(&self, file: SharedFile, inode: u64) -> Result<(), LogError> {
-        self.locks.share(file.byte(inode)).map_err(LogError::io(&self.directory, "share a lock"))?;
-        self.check(file, inode).inspect_err(|_| self.locks.unlock(file.byte(inode)))
+        self.locks
+            .share(file.byte(inode))
+            .map_err(LogError::io(&self.directory, "share a lock"))?;
+        self.check(file, inode)
+            .inspect_err(|_| self.locks.unlock(file.byte(inode)))
     }
 
     /// Withdraws a claim.
@@ -74,10 +82,14 @@ impl Claims {
             SharedFile::Lock => "LOCK",
             SharedFile::Head => "HEAD",
         };
-        LogError::SharedFileReplaced { path: self.directory.with_file_name(name) }
+        LogError::SharedFileReplaced {
+            path: self.directory.with_file_name(name),
+        }
     }
 
     fn is_held(&self, bytes: Range<u64>) -> Result<bool, LogError> {
-        self.locks.is_held_elsewhere(bytes).map_err(LogError::io(&self.directory, "query a lock"))
+        self.locks
+            .is_held_elsewhere(bytes)
+            .map_err(LogError::io(&self.directory, "query a lock"))
     }
 }

@@ -47,13 +47,25 @@ impl SegmentCompressor {
     /// `Io` if the operating system reports an error.
     pub fn pending(&self, end: Version) -> Result<Vec<ClosedSegment>, LogError> {
         let (mut pending, mut closed_ms) = (Vec::new(), None);
-        for first in self.files.list()?.into_iter().rev().skip_while(|first| *first > end) {
+        for first in self
+            .files
+            .list()?
+            .into_iter()
+            .rev()
+            .skip_while(|first| *first > end)
+        {
             let info = match SegmentInfo::read(&**self.files.disk(), self.files.path(), first) {
                 Err(error) if error.is_missing_file() => None,
                 info => info?,
             };
-            let Some(info) = info.filter(|info| !info.is_compressed) else { break };
-            pending.extend(closed_ms.replace(info.created_ms).map(|closed_ms| ClosedSegment { first, closed_ms }));
+            let Some(info) = info.filter(|info| !info.is_compressed) else {
+                break;
+            };
+            pending.extend(
+                closed_ms
+                    .replace(info.created_ms)
+                    .map(|closed_ms| ClosedSegment { first, closed_ms }),
+            );
         }
         pending.reverse();
         Ok(pending)
@@ -84,7 +96,13 @@ impl SegmentCompressor {
             return Ok(false);
         }
         let path = log_dir(self.files.path()).join(TEMPORARY);
-        let proceed = || if should_continue() { Ok(()) } else { Err(Stopped::Cancelled) };
+        let proceed = || {
+            if should_continue() {
+                Ok(())
+            } else {
+                Err(Stopped::Cancelled)
+            }
+        };
         let replace = || {
             self.write(&old, old.header()?, old.data_key(), &path, &proceed)?;
             self.verify(&old, path.clone(), &proceed)?;
@@ -94,7 +112,8 @@ impl SegmentCompressor {
             if !old.is_in_place(disk) {
                 return Err(Stopped::Cancelled);
             }
-            disk.rename(&path, old.path()).map_err(LogError::io(old.path(), "rename into place"))?;
+            disk.rename(&path, old.path())
+                .map_err(LogError::io(old.path(), "rename into place"))?;
             Ok(self.files.sync_directory()?)
         };
         match replace().inspect_err(|_| discard_temporary(disk, &path)) {
@@ -106,13 +125,22 @@ impl SegmentCompressor {
 
     /// Replaces a compressed segment with one that has another header and data key. The caller must
     /// prevent concurrent purging and compression.
-    pub(crate) fn reencrypt(&self, old: &Segment, header: Vec<u8>, key: &DataKey) -> Result<(), LogError> {
+    pub(crate) fn reencrypt(
+        &self,
+        old: &Segment,
+        header: Vec<u8>,
+        key: &DataKey,
+    ) -> Result<(), LogError> {
         let (disk, dir) = (&**self.files.disk(), log_dir(self.files.path()));
-        let (path, _) =
-            disk.create_temporary(&dir, "segment-", ".new").map_err(LogError::io(&dir, "create a file in"))?;
+        let (path, _) = disk
+            .create_temporary(&dir, "segment-", ".new")
+            .map_err(LogError::io(&dir, "create a file in"))?;
         let target = segment_path(self.files.path(), old.first);
         self.write::<LogError>(old, header, Some(key), &path, &|| Ok(()))
-            .and_then(|()| disk.rename(&path, &target).map_err(LogError::io(&target, "rename into place")))
+            .and_then(|()| {
+                disk.rename(&path, &target)
+                    .map_err(LogError::io(&target, "rename into place"))
+            })
             .inspect_err(|_| discard_temporary(disk, &path))?;
         self.files.sync_directory()
     }
@@ -128,19 +156,36 @@ impl SegmentCompressor {
     ) -> Result<(), E> {
         let disk = self.files.disk();
         let contents = Contents::read(old)?;
-        let salt = key.map(|_| disk.random()).transpose().map_err(LogError::io(path, "generate random bytes"))?;
-        let (header, footer) = (with_compression(header, true), contents.footer(salt.unwrap_or(0).to_le_bytes()));
-        let file = disk.open(path, Open::Replace).map_err(LogError::io(path, "create"))?;
+        let salt = key
+            .map(|_| disk.random())
+            .transpose()
+            .map_err(LogError::io(path, "generate random bytes"))?;
+        let (header, footer) = (
+            with_compression(header, true),
+            contents.footer(salt.unwrap_or(0).to_le_bytes()),
+        );
+        let file = disk
+            .open(path, Open::Replace)
+            .map_err(LogError::io(path, "create"))?;
         let write = |bytes: &[u8], offset| {
             proceed()?;
-            Ok::<_, E>(file.write_bulk_at(bytes, offset).map_err(LogError::io(path, "write"))?)
+            Ok::<_, E>(
+                file.write_bulk_at(bytes, offset)
+                    .map_err(LogError::io(path, "write"))?,
+            )
         };
         write(&header, 0)?;
-        let mut blocks = BlockWriter::new(HEADER, key.map(|key| BlockCipher::new(key, &header, &footer)), &write);
+        let mut blocks = BlockWriter::new(
+            HEADER,
+            key.map(|key| BlockCipher::new(key, &header, &footer)),
+            &write,
+        );
         blocks.push(&contents.heads)?;
         for (offset, entry) in &contents.entries {
-            let parts =
-                entry.check_body().and_then(|()| entry.parts()).map_err(|defect| defect.at(old.path(), *offset))?;
+            let parts = entry
+                .check_body()
+                .and_then(|()| entry.parts())
+                .map_err(|defect| defect.at(old.path(), *offset))?;
             parts.iter().try_for_each(|part| blocks.push(part))?;
         }
         let mut memory = MappedBytes::default();
@@ -155,7 +200,12 @@ impl SegmentCompressor {
     }
 
     /// Checks that the file at `path` reproduces every byte of `old`.
-    fn verify(&self, old: &Segment, path: PathBuf, proceed: &dyn Fn() -> Result<(), Stopped>) -> Result<(), Stopped> {
+    fn verify(
+        &self,
+        old: &Segment,
+        path: PathBuf,
+        proceed: &dyn Fn() -> Result<(), Stopped>,
+    ) -> Result<(), Stopped> {
         let (files, length) = (&self.files, old.file_length()?);
         let new = Segment::open_file(
             &**files.disk(),
@@ -170,9 +220,11 @@ impl SegmentCompressor {
             memory.count(bytes.len(), old);
             match proceed().is_ok() && old.bytes(at, bytes.len() as u64)? == bytes {
                 true => Ok(()),
-                false => {
-                    Err(LogError::corrupt(old.path(), at, "the compressed segment would not reproduce this entry"))
-                }
+                false => Err(LogError::corrupt(
+                    old.path(),
+                    at,
+                    "the compressed segment would not reproduce this entry",
+                )),
             }
         });
         proceed()?;
@@ -216,17 +268,25 @@ struct Contents<'s> {
 
 impl<'s> Contents<'s> {
     fn read(segment: &'s Segment) -> Result<Contents<'s>, LogError> {
-        let mut contents = Contents { heads: Vec::new(), entries: Vec::new(), frames: Vec::new(), end: HEADER };
+        let mut contents = Contents {
+            heads: Vec::new(),
+            entries: Vec::new(),
+            frames: Vec::new(),
+            end: HEADER,
+        };
         let length = segment.file_length()?;
         while contents.end < length || contents.entries.is_empty() {
             let (offset, entry) = (contents.end, segment.entry(contents.end)?);
             if entry.header.kind.is_none() {
                 return Err(
-                    Defect::Corrupt("an entry of an unknown kind cannot be compressed").at(segment.path(), offset)
+                    Defect::Corrupt("an entry of an unknown kind cannot be compressed")
+                        .at(segment.path(), offset),
                 );
             }
             entry.append_head(&mut contents.heads);
-            contents.frames.extend(entry.frames().map(|frame| (offset, frame)));
+            contents
+                .frames
+                .extend(entry.frames().map(|frame| (offset, frame)));
             contents.entries.push((offset, entry));
             contents.end += entry.header.length;
         }
@@ -234,10 +294,28 @@ impl<'s> Contents<'s> {
     }
 
     fn footer(&self, salt: [u8; 16]) -> Footer {
-        let (head_bytes, last) = (self.heads.len() as u64, self.entries[self.entries.len() - 1].1.header);
-        let parts: u64 = self.entries.iter().flat_map(|(_, entry)| entry.header.plain_part_lengths()).sum();
-        let frames: u64 = self.frames.iter().map(|(_, frame)| u64::from(frame.stored.decrypted().bytes())).sum();
+        let (head_bytes, last) = (
+            self.heads.len() as u64,
+            self.entries[self.entries.len() - 1].1.header,
+        );
+        let parts: u64 = self
+            .entries
+            .iter()
+            .flat_map(|(_, entry)| entry.header.plain_part_lengths())
+            .sum();
+        let frames: u64 = self
+            .frames
+            .iter()
+            .map(|(_, frame)| u64::from(frame.stored.decrypted().bytes()))
+            .sum();
         let content_bytes = head_bytes + parts + frames;
-        Footer { salt, original_bytes: self.end, head_bytes, content_bytes, last: last.version, time_ms: last.time_ms }
+        Footer {
+            salt,
+            original_bytes: self.end,
+            head_bytes,
+            content_bytes,
+            last: last.version,
+            time_ms: last.time_ms,
+        }
     }
 }

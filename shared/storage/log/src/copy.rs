@@ -45,11 +45,21 @@ impl EntryCopy {
         let entry = EntryRef::open(&bytes, None)?;
         let header = entry.header;
         if header.length != bytes.len() as u64 || header.kind.is_none() || header.more {
-            return Err(Defect::Corrupt("the bytes are not exactly one self-contained entry"));
+            return Err(Defect::Corrupt(
+                "the bytes are not exactly one self-contained entry",
+            ));
         }
         let frames: Vec<FrameRef> = entry.frames().collect();
-        let pages = frames.iter().map(|frame| (frame.page, frame.stored)).collect();
-        Ok(EntryCopy(Arc::new(Parsed { header, frames, pages, bytes })))
+        let pages = frames
+            .iter()
+            .map(|frame| (frame.page, frame.stored))
+            .collect();
+        Ok(EntryCopy(Arc::new(Parsed {
+            header,
+            frames,
+            pages,
+            bytes,
+        })))
     }
 
     /// Copies an entry of a log, decrypting it if necessary. `path` and `offset` are for errors.
@@ -63,15 +73,30 @@ impl EntryCopy {
             return EntryCopy::new(bytes.into()).map_err(corrupt);
         }
         let frames: Vec<FrameRef> = entry.frames().collect();
-        let pages: Vec<(PageNo, Stored)> = frames.iter().map(|frame| (frame.page, frame.stored.decrypted())).collect();
+        let pages: Vec<(PageNo, Stored)> = frames
+            .iter()
+            .map(|frame| (frame.page, frame.stored.decrypted()))
+            .collect();
         let stored = |page: PageNo| {
             let n = pages.partition_point(|(no, _)| *no < page);
             entry.frame(&frames[n]).map_err(corrupt)
         };
-        let (schema, changeset) = (entry.schema().map_err(corrupt)?, entry.changeset().map_err(corrupt)?);
-        let kind = entry.header.kind.ok_or_else(|| corrupt(Defect::Corrupt("its kind is unknown")))?;
+        let (schema, changeset) = (
+            entry.schema().map_err(corrupt)?,
+            entry.changeset().map_err(corrupt)?,
+        );
+        let kind = entry
+            .header
+            .kind
+            .ok_or_else(|| corrupt(Defect::Corrupt("its kind is unknown")))?;
         let fields = Draft::of_header(kind, &entry.header, entry.note().map_err(corrupt)?);
-        let draft = Draft { pages: &pages, stored: Box::new(stored), schema: &schema, changeset: &changeset, ..fields };
+        let draft = Draft {
+            pages: &pages,
+            stored: Box::new(stored),
+            schema: &schema,
+            changeset: &changeset,
+            ..fields
+        };
         draft.copy(entry.header.time_ms)
     }
 
@@ -80,7 +105,11 @@ impl EntryCopy {
     /// # Errors
     /// Does not fail in practice, because the pages are in memory.
     pub fn in_term(&self, term: Term) -> Result<EntryCopy, LogError> {
-        Draft { term, ..self.draft() }.copy(self.0.header.time_ms)
+        Draft {
+            term,
+            ..self.draft()
+        }
+        .copy(self.0.header.time_ms)
     }
 
     /// Returns a copy with another commit time.
@@ -94,7 +123,11 @@ impl EntryCopy {
     /// Returns its time in a log whose last entry has `last_ms`. Raft's own entries have no time.
     pub fn time_after(&self, last_ms: i64) -> i64 {
         let time_ms = self.0.header.time_ms;
-        if (1..last_ms.saturating_sub(CLOCK_TOLERANCE_MS)).contains(&time_ms) { time_ms } else { time_ms.max(last_ms) }
+        if (1..last_ms.saturating_sub(CLOCK_TOLERANCE_MS)).contains(&time_ms) {
+            time_ms
+        } else {
+            time_ms.max(last_ms)
+        }
     }
 
     /// Returns the encoding that nodes exchange.
@@ -122,16 +155,34 @@ impl EntryCopy {
         let header = &self.0.header;
         let stored = |page: PageNo| {
             let frame = &self.0.frames[self.0.pages.partition_point(|(no, _)| *no < page)];
-            Ok(Cow::Borrowed(&self.0.bytes[frame.offset as usize..][..frame.stored.bytes() as usize]))
+            Ok(Cow::Borrowed(
+                &self.0.bytes[frame.offset as usize..][..frame.stored.bytes() as usize],
+            ))
         };
-        let fields = Draft::of_header(header.kind.expect("the kind of a copy is known"), header, Cow::Borrowed(note));
-        Draft { pages: &self.0.pages, stored: Box::new(stored), schema, changeset, ..fields }
+        let fields = Draft::of_header(
+            header.kind.expect("the kind of a copy is known"),
+            header,
+            Cow::Borrowed(note),
+        );
+        Draft {
+            pages: &self.0.pages,
+            stored: Box::new(stored),
+            schema,
+            changeset,
+            ..fields
+        }
     }
 }
 
 impl fmt::Debug for EntryCopy {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Header { kind, branch, base, length, .. } = &self.0.header;
+        let Header {
+            kind,
+            branch,
+            base,
+            length,
+            ..
+        } = &self.0.header;
         write!(f, "{kind:?} on branch {branch} at {base}, {length} bytes")
     }
 }
@@ -160,7 +211,13 @@ impl Draft<'_> {
             bytes.borrow_mut().extend_from_slice(piece);
             Ok(())
         };
-        self.write_body(header, None, header.head(self.frames(false), None), 0, &write)?;
+        self.write_body(
+            header,
+            None,
+            header.head(self.frames(false), None),
+            0,
+            &write,
+        )?;
         Ok(EntryCopy::known(bytes.into_inner().into()).expect("the entry was just encoded"))
     }
 }

@@ -31,7 +31,11 @@ pub fn needs_recovery(disk: &dyn Disk, path: &Path) -> bool {
 ///
 /// # Errors
 /// `KeyMissing` if the directory has a `KEY` file and no key is given; `Io` if writing fails.
-pub fn create_log(disk: &Arc<dyn Disk>, path: &Path, key: Option<&GivenKey>) -> Result<(), LogError> {
+pub fn create_log(
+    disk: &Arc<dyn Disk>,
+    path: &Path,
+    key: Option<&GivenKey>,
+) -> Result<(), LogError> {
     create_after(disk, path, key, || Ok(()))
 }
 
@@ -40,10 +44,16 @@ pub fn create_log(disk: &Arc<dyn Disk>, path: &Path, key: Option<&GivenKey>) -> 
 ///
 /// # Errors
 /// Fails like [`create_log`].
-pub fn create_joining_log(disk: &Arc<dyn Disk>, path: &Path, key: Option<&GivenKey>) -> Result<(), LogError> {
+pub fn create_joining_log(
+    disk: &Arc<dyn Disk>,
+    path: &Path,
+    key: Option<&GivenKey>,
+) -> Result<(), LogError> {
     create_after(disk, path, key, || {
         let marker = joining_path(path);
-        disk.open(&marker, Open::Create).and_then(|file| file.sync_all()).map_err(LogError::io(&marker, "create"))?;
+        disk.open(&marker, Open::Create)
+            .and_then(|file| file.sync_all())
+            .map_err(LogError::io(&marker, "create"))?;
         segment::sync_dir(&**disk, path)
     })
 }
@@ -59,7 +69,12 @@ fn create_after(
         // Fail if an interrupted attempt has begun to create an encrypted store here.
         key::open(&**disk, path, None)?;
     }
-    let data_key = |id| prepare().and_then(|()| key.map(|key| key::create(&**disk, path, id, &key.key)).transpose());
+    let data_key = |id| {
+        prepare().and_then(|()| {
+            key.map(|key| key::create(&**disk, path, id, &key.key))
+                .transpose()
+        })
+    };
     create_with(disk, path, &lock_recovery(&**disk, path)?, None, data_key)
 }
 
@@ -74,7 +89,9 @@ pub fn create_log_copy(
     id: StoreId,
     keys: Option<(&[u8], OpenEnvelope)>,
 ) -> Result<(), LogError> {
-    create_with(disk, path, &lock_recovery(&**disk, path)?, Some(id), |_| put_keys(&**disk, path, keys))
+    create_with(disk, path, &lock_recovery(&**disk, path)?, Some(id), |_| {
+        put_keys(&**disk, path, keys)
+    })
 }
 
 pub(crate) fn create_with(
@@ -94,7 +111,10 @@ pub(crate) fn create_with(
     if segment::list(&**disk, path)?.is_empty() {
         let id = match id {
             Some(id) => id,
-            None => StoreId(disk.random().map_err(LogError::io(path, "generate random bytes"))?),
+            None => StoreId(
+                disk.random()
+                    .map_err(LogError::io(path, "generate random bytes"))?,
+            ),
         };
         let keys = data_key(id)?;
         let keys = keys.as_ref().map(|key| key as &dyn DataKeys);
@@ -117,5 +137,6 @@ pub(crate) fn put_keys(
     path: &Path,
     keys: Option<(&[u8], OpenEnvelope)>,
 ) -> Result<Option<DataKey>, LogError> {
-    keys.map(|(file, keys)| key::put(disk, path, file).map(|()| keys.newest().clone())).transpose()
+    keys.map(|(file, keys)| key::put(disk, path, file).map(|()| keys.newest().clone()))
+        .transpose()
 }

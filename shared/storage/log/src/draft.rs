@@ -68,8 +68,26 @@ impl<'a> Draft<'a> {
 
     /// Returns an entry with the fields of `header`, but without its pages and changesets.
     pub(crate) fn of_header(kind: EntryKind, header: &Header, note: Cow<'a, [u8]>) -> Draft<'a> {
-        let Header { term, branch, base, page_size, page_count, derived, fast_forward, .. } = *header;
-        Draft { term, branch, base, page_size, page_count, derived, fast_forward, ..Draft::of_note(kind, note) }
+        let Header {
+            term,
+            branch,
+            base,
+            page_size,
+            page_count,
+            derived,
+            fast_forward,
+            ..
+        } = *header;
+        Draft {
+            term,
+            branch,
+            base,
+            page_size,
+            page_count,
+            derived,
+            fast_forward,
+            ..Draft::of_note(kind, note)
+        }
     }
 
     /// Builds the header. `durable` is the newest durable version, and `more` is true if another
@@ -82,7 +100,14 @@ impl<'a> Draft<'a> {
         more: bool,
         encrypted: bool,
     ) -> Header {
-        let length = |part: &[u8]| part.len() + if encrypted && !part.is_empty() { TAG } else { 0 };
+        let length = |part: &[u8]| {
+            part.len()
+                + if encrypted && !part.is_empty() {
+                    TAG
+                } else {
+                    0
+                }
+        };
         Header {
             kind: Some(self.kind),
             encrypted,
@@ -95,7 +120,10 @@ impl<'a> Draft<'a> {
             page_size: self.page_size,
             page_count: self.page_count,
             frames: self.pages.len() as u32,
-            frame_bytes: self.frames(encrypted).map(|(_, stored)| frame_bytes(stored)).sum(),
+            frame_bytes: self
+                .frames(encrypted)
+                .map(|(_, stored)| frame_bytes(stored))
+                .sum(),
             changeset_len: length(self.changeset) as u64,
             schema_len: length(self.schema) as u32,
             note_len: length(&self.note) as u32,
@@ -109,7 +137,16 @@ impl<'a> Draft<'a> {
 
     /// Returns the frame list.
     pub(crate) fn frames(&self, encrypted: bool) -> impl Iterator<Item = (PageNo, Stored)> + '_ {
-        self.pages.iter().map(move |(page, stored)| (*page, if encrypted { stored.encrypted() } else { *stored }))
+        self.pages.iter().map(move |(page, stored)| {
+            (
+                *page,
+                if encrypted {
+                    stored.encrypted()
+                } else {
+                    *stored
+                },
+            )
+        })
     }
 
     /// Writes `head` and the body from offset `start`, and returns the end offset.

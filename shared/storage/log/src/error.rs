@@ -26,7 +26,9 @@ pub enum LogError {
         format: UnsupportedFormat,
     },
     /// A segment requires features that this build lacks.
-    #[error("{path} needs a newer Maniac: it uses features {features:#x} of the format, which this one does not know")]
+    #[error(
+        "{path} needs a newer Maniac: it uses features {features:#x} of the format, which this one does not know"
+    )]
     NewerFeatures {
         /// The affected file or store.
         path: PathBuf,
@@ -34,7 +36,9 @@ pub enum LogError {
         features: u64,
     },
     /// An entry is unknown to this build, and cannot be skipped.
-    #[error("{path} needs a newer Maniac: at byte {offset} is {what} {kind}, which this one does not know")]
+    #[error(
+        "{path} needs a newer Maniac: at byte {offset} is {what} {kind}, which this one does not know"
+    )]
     NewerEntry {
         /// The affected file or store.
         path: PathBuf,
@@ -104,7 +108,9 @@ pub enum LogError {
         wanted: KeyId,
     },
     /// The given key is not the store's master key.
-    #[error("{path} is encrypted with key {wanted}, and {from} gave key {given}: give the key that encrypts the store")]
+    #[error(
+        "{path} is encrypted with key {wanted}, and {from} gave key {given}: give the key that encrypts the store"
+    )]
     WrongKey {
         /// The affected file or store.
         path: PathBuf,
@@ -127,7 +133,9 @@ pub enum LogError {
         from: String,
     },
     /// A key rotation was requested for an unencrypted store.
-    #[error("{path} is not encrypted, so it has no key to change; maniac_import into a new store with a key")]
+    #[error(
+        "{path} is not encrypted, so it has no key to change; maniac_import into a new store with a key"
+    )]
     NoKeyToChange {
         /// The affected file or store.
         path: PathBuf,
@@ -147,7 +155,9 @@ pub enum LogError {
         path: PathBuf,
     },
     /// The log belongs to a cluster, so only Raft may append to it.
-    #[error("{path} is a node of a cluster: only Maniac's SQLite extension with the feature `raft` can write to it")]
+    #[error(
+        "{path} is a node of a cluster: only Maniac's SQLite extension with the feature `raft` can write to it"
+    )]
     Replica {
         /// The affected file or store.
         path: PathBuf,
@@ -210,20 +220,31 @@ impl LogError {
 
     /// Returns a closure for `map_err` that adds the path and the failed action to an I/O error.
     pub fn io(path: &Path, action: &'static str) -> impl FnOnce(io::Error) -> LogError {
-        move |source| LogError::Io { path: path.to_owned(), action, source }
+        move |source| LogError::Io {
+            path: path.to_owned(),
+            action,
+            source,
+        }
     }
 
     /// Returns a closure for `map_err` that adds the path to a decoding error.
     pub fn unreadable(path: &Path) -> impl Fn(Unreadable) -> LogError {
         let path = path.to_owned();
         move |unreadable| match unreadable {
-            Unreadable::Format(format) => LogError::Format { path: path.clone(), format },
+            Unreadable::Format(format) => LogError::Format {
+                path: path.clone(),
+                format,
+            },
             Unreadable::Corrupt(reason) => LogError::corrupt(&path, 0, reason),
         }
     }
 
     /// Returns a `Corrupt` error at a byte offset of a file.
     pub fn corrupt(path: &Path, offset: u64, reason: impl Into<String>) -> LogError {
-        LogError::Corrupt { path: path.to_owned(), offset, reason: reason.into() }
+        LogError::Corrupt {
+            path: path.to_owned(),
+            offset,
+            reason: reason.into(),
+        }
     }
 }

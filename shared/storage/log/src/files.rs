@@ -31,8 +31,22 @@ pub struct LogFiles {
 }
 
 impl LogFiles {
-    pub fn new(disk: Arc<dyn Disk>, path: PathBuf, id: StoreId, keys: Option<Arc<Keys>>, writable: bool) -> LogFiles {
-        LogFiles { disk, path, id, keys, writable, open: Mutex::default(), blocks: Arc::default() }
+    pub fn new(
+        disk: Arc<dyn Disk>,
+        path: PathBuf,
+        id: StoreId,
+        keys: Option<Arc<Keys>>,
+        writable: bool,
+    ) -> LogFiles {
+        LogFiles {
+            disk,
+            path,
+            id,
+            keys,
+            writable,
+            open: Mutex::default(),
+            blocks: Arc::default(),
+        }
     }
 
     pub fn disk(&self) -> &Arc<dyn Disk> {
@@ -72,14 +86,26 @@ impl LogFiles {
         let mut open = self.open.lock();
         open.retain(|segment| segment.strong_count() > 0);
         let mut known = open.iter().filter_map(Weak::upgrade);
-        if let Some(segment) = known.find(|segment| segment.first == first && segment.is_in_place(&*self.disk)) {
+        if let Some(segment) =
+            known.find(|segment| segment.first == first && segment.is_in_place(&*self.disk))
+        {
             return Ok(segment);
         }
         let file = (self.path(), segment_path(&self.path, first));
-        let segment =
-            Arc::new(Segment::open_file(&*self.disk, file, first, false, self.data_keys(), self.blocks.clone())?);
+        let segment = Arc::new(Segment::open_file(
+            &*self.disk,
+            file,
+            first,
+            false,
+            self.data_keys(),
+            self.blocks.clone(),
+        )?);
         if segment.store != self.id {
-            return Err(LogError::corrupt(segment.path(), 0, "the segment belongs to another store"));
+            return Err(LogError::corrupt(
+                segment.path(),
+                0,
+                "the segment belongs to another store",
+            ));
         }
         open.push(Arc::downgrade(&segment));
         Ok(segment)
@@ -112,9 +138,17 @@ impl LogFiles {
         if !header.encrypted {
             return Ok(None);
         }
-        let random = self.disk.random().map_err(LogError::io(&self.path, "generate random bytes"))?;
+        let random = self
+            .disk
+            .random()
+            .map_err(LogError::io(&self.path, "generate random bytes"))?;
         // Together with the random number and the time, this fits in one SHA-256 block.
-        let content = [header.version.0, header.time_ms as u64, header.length].map(u64::to_le_bytes);
-        Ok(Some(fresh_nonce(random, self.disk.monotonic_ns(), content.as_flattened())))
+        let content =
+            [header.version.0, header.time_ms as u64, header.length].map(u64::to_le_bytes);
+        Ok(Some(fresh_nonce(
+            random,
+            self.disk.monotonic_ns(),
+            content.as_flattened(),
+        )))
     }
 }

@@ -100,7 +100,13 @@ pub struct Head {
 
 impl Head {
     fn new(disk: &Arc<dyn Disk>, words: Box<dyn Words>, writable: bool) -> Head {
-        Head { disk: disk.clone(), words, shared: OnceLock::new(), private: false, writable }
+        Head {
+            disk: disk.clone(),
+            words,
+            shared: OnceLock::new(),
+            private: false,
+            writable,
+        }
     }
 
     /// Opens `HEAD`, or returns `None` if it is missing or invalid. A file that another process has
@@ -149,36 +155,64 @@ impl Head {
     ) -> Result<Head, LogError> {
         let path = head_path(dir);
         let temporary = dir.join("HEAD.new");
-        disk.check_file_system(&temporary).map_err(LogError::io(dir, "test its locks and mappings"))?;
+        disk.check_file_system(&temporary)
+            .map_err(LogError::io(dir, "test its locks and mappings"))?;
         let file = disk
             .open(&temporary, Open::Replace)
             .and_then(|file| file.write_all_at(&[0; HEAD_BYTES], 0).map(|()| file))
             .map_err(LogError::io(&temporary, "create"))?;
-        let inode = file.stat().map_err(LogError::io(&temporary, "stat"))?.identity.1;
+        let inode = file
+            .stat()
+            .map_err(LogError::io(&temporary, "stat"))?
+            .identity
+            .1;
         let map = file.words(true).map_err(LogError::io(&temporary, "map"))?;
         fill(map.get(), disk.boot(), store, inode, end, committed);
-        disk.rename(&temporary, &path).map_err(LogError::io(&path, "rename into place"))?;
+        disk.rename(&temporary, &path)
+            .map_err(LogError::io(&path, "rename into place"))?;
         Ok(Head::new(disk, map, true))
     }
 
     /// Syncs the file. This is needed only in backups, and after lowering the durable version.
     pub(crate) fn sync(&self, dir: &Path) -> Result<(), LogError> {
         let path = head_path(dir);
-        self.disk.open(&path, Open::Write).and_then(|file| file.sync_all()).map_err(LogError::io(&path, "fsync"))
+        self.disk
+            .open(&path, Open::Write)
+            .and_then(|file| file.sync_all())
+            .map_err(LogError::io(&path, "fsync"))
     }
 
     /// Creates a head in private memory, for a read-only store without a valid file.
-    pub(crate) fn private(disk: &Arc<dyn Disk>, store: StoreId, end: LogEnd, committed: Option<Committed>) -> Head {
+    pub(crate) fn private(
+        disk: &Arc<dyn Disk>,
+        store: StoreId,
+        end: LogEnd,
+        committed: Option<Committed>,
+    ) -> Head {
         let words = HeadWords::default();
         fill(&words, disk.boot(), store, 0, end, committed);
-        Head { private: true, ..Head::new(disk, Box::new(words), false) }
+        Head {
+            private: true,
+            ..Head::new(disk, Box::new(words), false)
+        }
     }
 
     /// Switches from private memory to the shared file, if a writer has created one.
-    pub(crate) fn attach_shared(&self, dir: &Path, store: StoreId, claims: &Claims) -> Result<(), LogError> {
+    pub(crate) fn attach_shared(
+        &self,
+        dir: &Path,
+        store: StoreId,
+        claims: &Claims,
+    ) -> Result<(), LogError> {
         if self.private
             && self.shared.get().is_none()
-            && let Some(found) = Head::open(&self.disk, dir, store, false, claims.is_in_use(SharedFile::Head)?)?
+            && let Some(found) = Head::open(
+                &self.disk,
+                dir,
+                store,
+                false,
+                claims.is_in_use(SharedFile::Head)?,
+            )?
             && found.visible() >= self.visible()
         {
             found.claim(claims)?;
@@ -270,7 +304,9 @@ impl Head {
     /// Records that the cluster decides again which entries are committed.
     pub fn confirm(&self) {
         if self.is_unconfirmed() {
-            self.writable_words().appending.fetch_and(!UNCONFIRMED, SeqCst);
+            self.writable_words()
+                .appending
+                .fetch_and(!UNCONFIRMED, SeqCst);
         }
     }
 
@@ -285,7 +321,11 @@ impl Head {
 
     /// Records that all entries up to `version` are synced.
     pub(crate) fn set_durable(&self, version: Version) {
-        assert!(version <= self.written(), "durable {version} beyond written {}", self.written());
+        assert!(
+            version <= self.written(),
+            "durable {version} beyond written {}",
+            self.written()
+        );
         self.writable_words().durable.fetch_max(version.0, SeqCst);
     }
 
@@ -301,17 +341,27 @@ impl Head {
     pub fn is_lost(&self, version: Version, truncations: TruncationCount) -> bool {
         let now = self.truncations();
         let cut = |n: u64| self.words().cuts[n as usize % CUTS].load(SeqCst) < version.0;
-        now != truncations && (now.0 - truncations.0 > CUTS as u64 || (truncations.0..now.0).any(cut))
+        now != truncations
+            && (now.0 - truncations.0 > CUTS as u64 || (truncations.0..now.0).any(cut))
     }
 
     /// Moves the end of the log to `end`, and records a truncation. Unless the end moves back, all
     /// versions that are not visible count as lost. The caller holds the append lock, and has
     /// called `begin_append`.
     pub(crate) fn cut(&self, end: LogEnd) {
-        assert!(end.version >= self.visible(), "cut at {} what is visible, {}", end.version, self.visible());
+        assert!(
+            end.version >= self.visible(),
+            "cut at {} what is visible, {}",
+            end.version,
+            self.visible()
+        );
         let words = self.writable_words();
         let truncations = words.truncations.load(SeqCst);
-        let kept = if end.version < self.written() { end.version } else { self.visible() };
+        let kept = if end.version < self.written() {
+            end.version
+        } else {
+            self.visible()
+        };
         words.cuts[truncations as usize % CUTS].store(kept.0, SeqCst);
         words.truncations.store(truncations + 1, SeqCst);
         // No byte may be overwritten before the new count is visible.
@@ -373,7 +423,9 @@ impl Head {
 
     /// Adds `change` to the number of queued writers.
     pub fn count_queued(&self, change: i32) {
-        self.writable_words().queued.fetch_add(change as u32, SeqCst);
+        self.writable_words()
+            .queued
+            .fetch_add(change as u32, SeqCst);
     }
 
     /// Returns a new ticket. Tickets increase across all processes.
@@ -400,7 +452,12 @@ impl Head {
 
     /// Sleeps until another process has synced `version`, or wakes this one to start the next
     /// fsync.
-    pub(crate) fn wait_for_sync(&self, version: Version, timeout: Duration, done: impl Fn() -> bool) {
+    pub(crate) fn wait_for_sync(
+        &self,
+        version: Version,
+        timeout: Duration,
+        done: impl Fn() -> bool,
+    ) {
         let words = self.writable_words();
         words.sync_waiters.fetch_add(1, SeqCst);
         let syncs = words.syncs.load(SeqCst) as usize;
@@ -418,7 +475,10 @@ impl Head {
     pub(crate) fn notify_synced(&self) {
         let words = self.writable_words();
         let syncs = words.syncs.load(SeqCst) as usize;
-        for (word, count) in [(&words.synced[syncs % 2], i32::MAX as u32), (&words.synced[(syncs + 1) % 2], 1)] {
+        for (word, count) in [
+            (&words.synced[syncs % 2], i32::MAX as u32),
+            (&words.synced[(syncs + 1) % 2], 1),
+        ] {
             word.fetch_add(1, SeqCst);
             if words.sync_waiters.load(SeqCst) > 0 {
                 self.disk.wake(word, count);
@@ -438,7 +498,11 @@ impl Head {
 
     /// Makes all entries up to `version` visible, and wakes the waiters.
     pub(crate) fn publish(&self, version: Version) {
-        assert!(version <= self.written(), "visible {version} beyond written {}", self.written());
+        assert!(
+            version <= self.written(),
+            "visible {version} beyond written {}",
+            self.written()
+        );
         self.writable_words().visible.fetch_max(version.0, SeqCst);
         self.notify();
     }
@@ -464,7 +528,11 @@ impl Head {
         let wakeups = words.wakeups.load(SeqCst);
         if !done() {
             // A read-only process cannot register as a waiter, so it polls.
-            let timeout = if self.writable { timeout } else { timeout.min(Duration::from_millis(20)) };
+            let timeout = if self.writable {
+                timeout
+            } else {
+                timeout.min(Duration::from_millis(20))
+            };
             self.disk.wait(&words.wakeups, wakeups, timeout);
         }
         if self.writable {
@@ -477,13 +545,27 @@ fn is_this_boot(disk: &dyn Disk, boot: &[u64]) -> bool {
     boot != [0, 0] && boot == disk.boot()
 }
 
-fn fill(words: &HeadWords, boot: [u64; 2], store: StoreId, inode: u64, end: LogEnd, committed: Option<Committed>) {
+fn fill(
+    words: &HeadWords,
+    boot: [u64; 2],
+    store: StoreId,
+    inode: u64,
+    end: LogEnd,
+    committed: Option<Committed>,
+) {
     let id = store.halves();
     for n in 0..2 {
         words.store[n].store(id[n], SeqCst);
         words.boot[n].store(boot[n], SeqCst);
     }
-    words.format.store(if committed.is_some() { REPLICA_FORMAT } else { FORMAT }, SeqCst);
+    words.format.store(
+        if committed.is_some() {
+            REPLICA_FORMAT
+        } else {
+            FORMAT
+        },
+        SeqCst,
+    );
     words.inode.store(inode, SeqCst);
     words.segment.store(end.segment.0, SeqCst);
     words.position.store(end.position, SeqCst);
@@ -520,15 +602,19 @@ impl HeadFingerprint {
     /// Reads the fingerprint without opening the store. Returns `None` if `HEAD` cannot be read.
     pub fn read(disk: &dyn Disk, dir: &Path) -> Option<HeadFingerprint> {
         let mut bytes = [0; 64];
-        disk.open(&head_path(dir), Open::Read).ok()?.read_exact_at(&mut bytes, 0).ok()?;
+        disk.open(&head_path(dir), Open::Read)
+            .ok()?
+            .read_exact_at(&mut bytes, 0)
+            .ok()?;
         Some(HeadFingerprint(bytes))
     }
 }
 
 /// Returns true if `HEAD` was created since the last boot, and is not a copy.
 pub(crate) fn is_of_this_boot(disk: &dyn Disk, dir: &Path) -> bool {
-    read_words(disk, dir)
-        .is_some_and(|(words, inode)| words.len() >= 7 && is_this_boot(disk, &words[4..6]) && words[6] == inode)
+    read_words(disk, dir).is_some_and(|(words, inode)| {
+        words.len() >= 7 && is_this_boot(disk, &words[4..6]) && words[6] == inode
+    })
 }
 
 /// Returns true if a build with another protocol version created this store's `HEAD`.
@@ -544,12 +630,17 @@ pub fn is_of_another_build(disk: &dyn Disk, dir: &Path, store: StoreId) -> bool 
 
 /// Reads this store's `HEAD`, even if it is copied or from an earlier boot.
 pub fn read_stale_head(disk: &dyn Disk, dir: &Path, store: StoreId) -> Option<StaleHead> {
-    let (words, inode) = read_words(disk, dir).filter(|(words, _)| words.len() * 8 >= COMMON_BYTES)?;
+    let (words, inode) =
+        read_words(disk, dir).filter(|(words, _)| words.len() * 8 >= COMMON_BYTES)?;
     (words[0] == MAGIC && words[2..4] == store.halves()).then(|| StaleHead {
         durable: Version(words[11]),
         visible: Version(words[7]),
         copied: words[6] != inode,
-        end: LogEnd { version: Version(words[8]), segment: Version(words[9]), position: words[10] },
+        end: LogEnd {
+            version: Version(words[8]),
+            segment: Version(words[9]),
+            position: words[10],
+        },
         unconfirmed: words[12] as u32 & UNCONFIRMED != 0,
     })
 }

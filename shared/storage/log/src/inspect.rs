@@ -41,23 +41,42 @@ pub fn inspect(
         let first = segments[n];
         let expected = if n == 0 { first } else { inspected.end.next() };
         if expected < first {
-            let reason = format!("{} missing between the segment before and this one", versions(expected, first));
-            found(LogError::corrupt(&segment::segment_path(path, first), 0, reason));
+            let reason = format!(
+                "{} missing between the segment before and this one",
+                versions(expected, first)
+            );
+            found(LogError::corrupt(
+                &segment::segment_path(path, first),
+                0,
+                reason,
+            ));
         }
         n += 1;
         match Segment::open(disk, path, first, false, keys) {
             Ok(segment) => {
                 if *inspected.store.get_or_insert(segment.store) != segment.store {
-                    found(LogError::corrupt(segment.path(), 8, "the segment belongs to another store than the first"));
+                    found(LogError::corrupt(
+                        segment.path(),
+                        8,
+                        "the segment belongs to another store than the first",
+                    ));
                 }
                 let is_last = n == segments.len();
-                inspected.end = Reader { disk, path, segment: &segment, is_last }.read(found)?;
+                inspected.end = Reader {
+                    disk,
+                    path,
+                    segment: &segment,
+                    is_last,
+                }
+                .read(found)?;
             }
             Err(error) => {
                 found(match error {
-                    LogError::NotAStore { .. } => {
-                        LogError::corrupt(&segment::segment_path(path, first), 0, "it has no segment header")
-                    }
+                    LogError::NotAStore { .. } => LogError::corrupt(
+                        &segment::segment_path(path, first),
+                        0,
+                        "it has no segment header",
+                    ),
                     error => error,
                 });
                 // Do not report this segment's versions again as a gap.
@@ -66,7 +85,11 @@ pub fn inspect(
         }
         if n == segments.len() {
             // Include the segments that were created meanwhile.
-            segments.extend(segment::list(disk, path)?.into_iter().filter(|later| *later > first));
+            segments.extend(
+                segment::list(disk, path)?
+                    .into_iter()
+                    .filter(|later| *later > first),
+            );
         }
     }
     Ok(inspected)
@@ -82,10 +105,12 @@ struct Reader<'a> {
 impl Reader<'_> {
     /// Checks the segment, and returns its last version.
     fn read(&self, found: &mut dyn FnMut(LogError)) -> Result<Version, LogError> {
-        let (segment, mut last, mut offset) = (self.segment, Version(self.segment.first.0 - 1), HEADER);
+        let (segment, mut last, mut offset) =
+            (self.segment, Version(self.segment.first.0 - 1), HEADER);
         let corrupt = |offset, reason: String| LogError::corrupt(segment.path(), offset, reason);
         if let Some(compressed) = segment.compressed_entries() {
-            self.check_compressed(compressed).unwrap_or_else(&mut *found);
+            self.check_compressed(compressed)
+                .unwrap_or_else(&mut *found);
             return Ok(compressed.footer().last);
         }
         loop {
@@ -95,7 +120,9 @@ impl Reader<'_> {
                     (last, offset) = (header.version, offset + header.length);
                     continue;
                 }
-                Checked::Valid(header) => format!("version {} follows version {last}", header.version),
+                Checked::Valid(header) => {
+                    format!("version {} follows version {last}", header.version)
+                }
                 Checked::Newer(defect) => {
                     found(defect.at(segment.path(), offset));
                     return Ok(last);
@@ -105,20 +132,31 @@ impl Reader<'_> {
             };
             let is_later = |header: &Header| header.version > last.next();
             let was_durable = |header: &Header| is_later(header) && header.durable_before() > last;
-            let wanted: &dyn Fn(&Header) -> bool = if self.is_last { &was_durable } else { &is_later };
+            let wanted: &dyn Fn(&Header) -> bool = if self.is_last {
+                &was_durable
+            } else {
+                &is_later
+            };
             let later = segment.next_entry(offset + 8, wanted)?;
             let durable = read_stale_head(self.disk, self.path, segment.store).unwrap_or_default();
             // A writer may have completed the entry meanwhile.
-            if matches!(segment.check(offset)?, Checked::Valid(header) if header.version == last.next()) {
+            if matches!(segment.check(offset)?, Checked::Valid(header) if header.version == last.next())
+            {
                 continue;
             }
             match later {
                 Some((at, header)) => {
-                    found(corrupt(offset, format!("{reason}: {} lost", versions(last.next(), header.version))));
+                    found(corrupt(
+                        offset,
+                        format!("{reason}: {} lost", versions(last.next(), header.version)),
+                    ));
                     (last, offset) = (Version(header.version.0 - 1), at);
                 }
                 None if !self.is_last => {
-                    found(corrupt(offset, format!("{reason}, and nothing after it in this segment can be read")));
+                    found(corrupt(
+                        offset,
+                        format!("{reason}, and nothing after it in this segment can be read"),
+                    ));
                     return Ok(last);
                 }
                 // A writer has started the next segment meanwhile.
@@ -129,7 +167,9 @@ impl Reader<'_> {
                         let lost = versions(last.next(), durable.durable.next());
                         found(corrupt(
                             offset,
-                            format!("the log ends here: {lost} lost, although the log was durable that far"),
+                            format!(
+                                "the log ends here: {lost} lost, although the log was durable that far"
+                            ),
                         ));
                     }
                     return Ok(last);
@@ -141,14 +181,28 @@ impl Reader<'_> {
     /// Verifies the blocks of a compressed segment, and the sequence of its versions.
     fn check_compressed(&self, compressed: &CompressedEntries) -> Result<(), LogError> {
         let (path, first) = (self.segment.path(), self.segment.first);
-        compressed.blocks().check().map_err(|(offset, defect)| defect.at(path, offset))?;
-        let directory = compressed.directory().map_err(|defect| defect.at(path, HEADER))?;
-        let versions = (0..directory.entries().len()).map(|entry| directory.head(entry).0.version.0);
+        compressed
+            .blocks()
+            .check()
+            .map_err(|(offset, defect)| defect.at(path, offset))?;
+        let directory = compressed
+            .directory()
+            .map_err(|defect| defect.at(path, HEADER))?;
+        let versions =
+            (0..directory.entries().len()).map(|entry| directory.head(entry).0.version.0);
         if !versions.eq(first.0..=compressed.footer().last.0) {
-            return Err(LogError::corrupt(path, HEADER, "the versions of the compressed segment are not consecutive"));
+            return Err(LogError::corrupt(
+                path,
+                HEADER,
+                "the versions of the compressed segment are not consecutive",
+            ));
         }
         if self.is_last && !segment::exists(self.disk, self.path, compressed.footer().last.next()) {
-            return Err(LogError::corrupt(path, HEADER, "the segments after this one are missing"));
+            return Err(LogError::corrupt(
+                path,
+                HEADER,
+                "the segments after this one are missing",
+            ));
         }
         Ok(())
     }
@@ -159,8 +213,11 @@ impl Reader<'_> {
             return;
         }
         let entry = self.segment.entry(offset);
-        let checked =
-            entry.and_then(|entry| entry.check_all().map_err(|defect| defect.at(self.segment.path(), offset)));
+        let checked = entry.and_then(|entry| {
+            entry
+                .check_all()
+                .map_err(|defect| defect.at(self.segment.path(), offset))
+        });
         if let Err(error) = checked {
             found(error);
         }

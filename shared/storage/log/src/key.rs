@@ -9,8 +9,8 @@ use std::sync::Arc;
 
 use maniac_base::StoreId;
 use maniac_crypto::{
-    DataKey, DataKeys, Envelope, GivenKey, KeyChoice, MAX_ENVELOPE_BYTES, MasterKey, NONCE, NoKey, OpenEnvelope,
-    PublicKey, Purpose, Recipient, fresh_nonce,
+    DataKey, DataKeys, Envelope, GivenKey, KeyChoice, MAX_ENVELOPE_BYTES, MasterKey, NONCE, NoKey,
+    OpenEnvelope, PublicKey, Purpose, Recipient, fresh_nonce,
 };
 use maniac_disk::{Disk, Open, read_whole, replace_whole};
 use parking_lot::{Mutex, RwLock};
@@ -49,13 +49,20 @@ fn corrupt(store: &Path) -> impl Fn(String) -> LogError {
 /// # Errors
 /// `KeyMissing`, `WrongKey` or `NotEncrypted` if `given` does not suit the store; `Corrupt` if
 /// `KEY` is invalid or lost.
-pub fn open(disk: &dyn Disk, store: &Path, given: Option<&GivenKey>) -> Result<Option<OpenEnvelope>, LogError> {
+pub fn open(
+    disk: &dyn Disk,
+    store: &Path,
+    given: Option<&GivenKey>,
+) -> Result<Option<OpenEnvelope>, LogError> {
     match (read(disk, store)?, given) {
         (None, _) if segment::is_encrypted(disk, store)? => {
             let reason = "the log is encrypted, but this file, which holds its data keys, is missing: restore it from a copy of the store";
             Err(LogError::corrupt(&path_of(store), 0, reason))
         }
-        (None, Some(given)) => Err(LogError::NotEncrypted { path: store.to_owned(), from: given.from.clone() }),
+        (None, Some(given)) => Err(LogError::NotEncrypted {
+            path: store.to_owned(),
+            from: given.from.clone(),
+        }),
         (None, None) => Ok(None),
         (Some(bytes), given) => open_key_file(store, &bytes, given).map(Some),
     }
@@ -66,25 +73,45 @@ pub fn open(disk: &dyn Disk, store: &Path, given: Option<&GivenKey>) -> Result<O
 /// # Errors
 /// `KeyMissing` or `WrongKey` if `given` is not its master key; `Corrupt` or `Format` if it
 /// cannot be decoded.
-pub fn open_key_file(store: &Path, bytes: &[u8], given: Option<&GivenKey>) -> Result<OpenEnvelope, LogError> {
+pub fn open_key_file(
+    store: &Path,
+    bytes: &[u8],
+    given: Option<&GivenKey>,
+) -> Result<OpenEnvelope, LogError> {
     let envelope = Envelope::read(bytes).map_err(LogError::unreadable(&path_of(store)))?;
     let wanted = envelope.master();
-    let given = given.ok_or_else(|| LogError::KeyMissing { path: store.to_owned(), wanted })?;
+    let given = given.ok_or_else(|| LogError::KeyMissing {
+        path: store.to_owned(),
+        wanted,
+    })?;
     if given.key.id() != wanted {
         let (path, from) = (store.to_owned(), given.from.clone());
-        return Err(LogError::WrongKey { path, from, given: given.key.id(), wanted });
+        return Err(LogError::WrongKey {
+            path,
+            from,
+            given: given.key.id(),
+            wanted,
+        });
     }
     envelope.open(&given.key).map_err(corrupt(store))
 }
 
 /// Returns the id of the master key as text, or `None` if the store is not encrypted.
 pub fn master_id(disk: &dyn Disk, store: &Path) -> Result<Option<String>, LogError> {
-    let Some(bytes) = read(disk, store)? else { return Ok(None) };
-    Ok(Some(Envelope::read(&bytes).map_err(LogError::unreadable(&path_of(store)))?.master().to_string()))
+    let Some(bytes) = read(disk, store)? else {
+        return Ok(None);
+    };
+    Ok(Some(
+        Envelope::read(&bytes)
+            .map_err(LogError::unreadable(&path_of(store)))?
+            .master()
+            .to_string(),
+    ))
 }
 
 fn random(disk: &dyn Disk, store: &Path) -> Result<u128, LogError> {
-    disk.random().map_err(LogError::io(store, "generate random bytes"))
+    disk.random()
+        .map_err(LogError::io(store, "generate random bytes"))
 }
 
 fn random_key(disk: &dyn Disk, store: &Path) -> Result<[u8; 32], LogError> {
@@ -95,15 +122,28 @@ fn random_key(disk: &dyn Disk, store: &Path) -> Result<[u8; 32], LogError> {
 }
 
 /// Generates the first data key of a store, and writes `KEY` durably.
-pub fn create(disk: &dyn Disk, store: &Path, id: StoreId, master: &MasterKey) -> Result<DataKey, LogError> {
+pub fn create(
+    disk: &dyn Disk,
+    store: &Path,
+    id: StoreId,
+    master: &MasterKey,
+) -> Result<DataKey, LogError> {
     let data = DataKey::new(id.0, 0, random_key(disk, store)?);
-    write(disk, store, &OpenEnvelope::new(data.clone(), master, random(disk, store)?))?;
+    write(
+        disk,
+        store,
+        &OpenEnvelope::new(data.clone(), master, random(disk, store)?),
+    )?;
     Ok(data)
 }
 
 /// Replaces `KEY` atomically and durably.
 fn write(disk: &dyn Disk, store: &Path, envelope: &OpenEnvelope) -> Result<(), LogError> {
-    let nonce = fresh_nonce(random(disk, store)?, disk.monotonic_ns(), &disk.now_ms().to_le_bytes());
+    let nonce = fresh_nonce(
+        random(disk, store)?,
+        disk.monotonic_ns(),
+        &disk.now_ms().to_le_bytes(),
+    );
     put(disk, store, &envelope.write(nonce))
 }
 
@@ -114,7 +154,9 @@ pub fn copy(disk: &dyn Disk, store: &Path, copy: &Path) -> Result<(), LogError> 
 
 pub fn put(disk: &dyn Disk, store: &Path, bytes: &[u8]) -> Result<(), LogError> {
     let path = path_of(store);
-    let written = replace_whole(disk, &path, |file| file.write_all_at(bytes, 0).and_then(|()| file.sync_all()));
+    let written = replace_whole(disk, &path, |file| {
+        file.write_all_at(bytes, 0).and_then(|()| file.sync_all())
+    });
     written.map_err(LogError::io(&path, "write"))?;
     segment::sync_dir(disk, store)
 }
@@ -150,19 +192,30 @@ impl KeySlot {
                 break;
             }
         }
-        let mut slot = KeySlot { lock, number, recipient: None };
+        let mut slot = KeySlot {
+            lock,
+            number,
+            recipient: None,
+        };
         slot.publish_key(disk, store)?;
         Ok(slot)
     }
 
     /// Generates a key pair, and writes its public key to the slot.
     fn publish_key(&mut self, disk: &dyn Disk, store: &Path) -> Result<(), LogError> {
-        let Some(number) = self.number else { return Ok(()) };
-        let failed = |reason: String| LogError::io(store, "generate random bytes")(std::io::Error::other(reason));
+        let Some(number) = self.number else {
+            return Ok(());
+        };
+        let failed = |reason: String| {
+            LogError::io(store, "generate random bytes")(std::io::Error::other(reason))
+        };
         let recipient = Recipient::new().map_err(failed)?;
         let path = store.join("LOCK");
-        let file = disk.open(&path, Open::Write).map_err(LogError::io(&path, "open"))?;
-        file.write_all_at(recipient.public_key(), number * SLOT_BYTES).map_err(LogError::io(&path, "write"))?;
+        let file = disk
+            .open(&path, Open::Write)
+            .map_err(LogError::io(&path, "open"))?;
+        file.write_all_at(recipient.public_key(), number * SLOT_BYTES)
+            .map_err(LogError::io(&path, "write"))?;
         self.recipient = Some(recipient);
         Ok(())
     }
@@ -170,13 +223,16 @@ impl KeySlot {
     /// Returns the public keys in all other locked slots.
     fn others(&self, disk: &dyn Disk, store: &Path) -> Result<Vec<PublicKey>, LogError> {
         let path = store.join("LOCK");
-        let file = disk.open(&path, Open::Read).map_err(LogError::io(&path, "open"))?;
+        let file = disk
+            .open(&path, Open::Read)
+            .map_err(LogError::io(&path, "open"))?;
         let slots = file.stat().map_err(LogError::io(&path, "stat"))?.length / SLOT_BYTES;
         let mut found = Vec::new();
         for n in 0..slots.min(MAX_SLOTS) {
             if self.lock.is_held_elsewhere(LockName::KeySlot(n))? {
                 let mut public = PublicKey::default();
-                file.read_exact_at(&mut public, n * SLOT_BYTES).map_err(LogError::io(&path, "read"))?;
+                file.read_exact_at(&mut public, n * SLOT_BYTES)
+                    .map_err(LogError::io(&path, "read"))?;
                 found.push(public);
             }
         }
@@ -184,7 +240,10 @@ impl KeySlot {
     }
 
     /// Runs a closure while holding `LockName::Keys`.
-    fn with_lock<T>(&mut self, run: impl FnOnce(&mut KeySlot) -> Result<T, LogError>) -> Result<T, LogError> {
+    fn with_lock<T>(
+        &mut self,
+        run: impl FnOnce(&mut KeySlot) -> Result<T, LogError>,
+    ) -> Result<T, LogError> {
         self.lock.lock(LockName::Keys)?;
         let done = run(self);
         self.lock.unlock(LockName::Keys);
@@ -202,7 +261,12 @@ impl Keys {
     ///
     /// # Errors
     /// `WrongKey` if `given` is not the master key; `Corrupt` or `Io` if `KEY` is unreadable.
-    pub fn begin(disk: &Arc<dyn Disk>, store: &Path, given: &GivenKey, writable: bool) -> Result<Keys, LogError> {
+    pub fn begin(
+        disk: &Arc<dyn Disk>,
+        store: &Path,
+        given: &GivenKey,
+        writable: bool,
+    ) -> Result<Keys, LogError> {
         let read = || open(&**disk, store, Some(given));
         let (found, slot) = if writable {
             let lock = LockFile::open(&**disk, store)?;
@@ -240,15 +304,25 @@ impl Keys {
     /// # Errors
     /// `Io` if the random number generator fails.
     pub fn encrypt_message(&self, mut bytes: Vec<u8>) -> Result<Vec<u8>, LogError> {
-        let nonce = fresh_nonce(random(&*self.disk, &self.store)?, self.disk.monotonic_ns(), &[]);
-        let tag = self.newest().cipher(Purpose::Message, &nonce).encrypt(nonce, &[], &mut bytes);
+        let nonce = fresh_nonce(
+            random(&*self.disk, &self.store)?,
+            self.disk.monotonic_ns(),
+            &[],
+        );
+        let tag = self
+            .newest()
+            .cipher(Purpose::Message, &nonce)
+            .encrypt(nonce, &[], &mut bytes);
         Ok([&nonce[..], &bytes, &tag].concat())
     }
 
     /// Decrypts a message. Returns `None` if it was altered, or encrypted with another key.
     pub fn decrypt_message(&self, message: &[u8]) -> Option<Vec<u8>> {
         let (nonce, encrypted) = message.split_first_chunk::<NONCE>()?;
-        self.newest().cipher(Purpose::Message, nonce).decrypt(*nonce, &[], encrypted).ok()
+        self.newest()
+            .cipher(Purpose::Message, nonce)
+            .decrypt(*nonce, &[], encrypted)
+            .ok()
     }
 
     /// Reads `KEY` again, in case another process has changed it.
@@ -265,8 +339,10 @@ impl Keys {
     }
 
     fn reload_locked(&self, slot: Option<&mut KeySlot>) -> Result<(), LogError> {
-        let bytes = read(&*self.disk, &self.store)?.ok_or_else(|| corrupt(&self.store)("it is missing".into()))?;
-        let envelope = Envelope::read(&bytes).map_err(LogError::unreadable(&path_of(&self.store)))?;
+        let bytes = read(&*self.disk, &self.store)?
+            .ok_or_else(|| corrupt(&self.store)("it is missing".into()))?;
+        let envelope =
+            Envelope::read(&bytes).map_err(LogError::unreadable(&path_of(&self.store)))?;
         let before = self.envelope();
         let mut opened = envelope.open_like(&before);
         if opened.is_none()
@@ -277,13 +353,23 @@ impl Keys {
             slot.publish_key(&*self.disk, &self.store)?;
         }
         if opened.is_none() {
-            let found = self.choice.find().ok().flatten().filter(|found| found.key.id() == envelope.master());
+            let found = self
+                .choice
+                .find()
+                .ok()
+                .flatten()
+                .filter(|found| found.key.id() == envelope.master());
             opened = found.map(|found| envelope.open(&found.key));
         }
         let changed = || {
             let key = envelope.master();
-            let reason = format!("its key was changed to {key} meanwhile; close it, and open it again with that key");
-            LogError::NoDataKey { path: self.store.clone(), reason }
+            let reason = format!(
+                "its key was changed to {key} meanwhile; close it, and open it again with that key"
+            );
+            LogError::NoDataKey {
+                path: self.store.clone(),
+                reason,
+            }
         };
         *self.open.write() = Arc::new(opened.ok_or_else(changed)?.map_err(corrupt(&self.store))?);
         Ok(())
@@ -293,13 +379,20 @@ impl Keys {
     /// processes.
     pub(crate) fn change(&self, master: &MasterKey) -> Result<(), LogError> {
         let mut slot = self.slot.lock();
-        let slot = slot.as_mut().ok_or_else(|| LogError::ReadOnly { path: self.store.clone() })?;
+        let slot = slot.as_mut().ok_or_else(|| LogError::ReadOnly {
+            path: self.store.clone(),
+        })?;
         slot.with_lock(|slot| {
             self.reload_locked(Some(slot))?;
             let (disk, others) = (&*self.disk, slot.others(&*self.disk, &self.store)?);
             let (salt, key) = (random(disk, &self.store)?, random_key(disk, &self.store)?);
-            let failed = |reason| LogError::io(&self.store, "change the key of")(std::io::Error::other(reason));
-            let new = self.envelope().rekeyed(master, salt, key, &others).map_err(failed)?;
+            let failed = |reason| {
+                LogError::io(&self.store, "change the key of")(std::io::Error::other(reason))
+            };
+            let new = self
+                .envelope()
+                .rekeyed(master, salt, key, &others)
+                .map_err(failed)?;
             write(disk, &self.store, &new)?;
             *self.open.write() = Arc::new(new);
             Ok(())
@@ -312,7 +405,8 @@ impl Keys {
         let open = self.open.read();
         let unused_since = open.unused_since_ms;
         open.keys().len() > 1
-            && (unused_since == 0 || !(unused_since..unused_since + GRACE_PERIOD_MS).contains(&self.disk.now_ms()))
+            && (unused_since == 0
+                || !(unused_since..unused_since + GRACE_PERIOD_MS).contains(&self.disk.now_ms()))
     }
 
     /// Returns true if old data keys remain.
@@ -324,7 +418,9 @@ impl Keys {
     /// if a file still uses one. The caller ensures that no new file will.
     pub(crate) fn retire_old(&self, needed: bool) -> Result<(), LogError> {
         let mut slot = self.slot.lock();
-        let slot = slot.as_mut().ok_or_else(|| LogError::ReadOnly { path: self.store.clone() })?;
+        let slot = slot.as_mut().ok_or_else(|| LogError::ReadOnly {
+            path: self.store.clone(),
+        })?;
         slot.with_lock(|slot| {
             self.reload_locked(Some(slot))?;
             let (mut new, now) = ((*self.envelope()).clone(), self.disk.now_ms());

@@ -42,7 +42,10 @@ pub use compressed::footer::Footer;
 pub use copy::{CLOCK_TOLERANCE_MS, EntryCopy};
 pub use create::{create_joining_log, create_log, create_log_copy, log_exists, needs_recovery};
 pub use draft::{Draft, Prepared, StoredBytes};
-pub use entry::{BranchNote, Defect, EntryKind, EntryRef, Form, FrameRef, Header, Stored, TagNote, TransactionNote};
+pub use entry::{
+    BranchNote, Defect, EntryKind, EntryRef, Form, FrameRef, Header, Stored, TagNote,
+    TransactionNote,
+};
 pub use error::LogError;
 pub use head::{Head, HeadFingerprint, LogEnd, TruncationCount};
 pub use inspect::{Inspected, inspect};
@@ -55,7 +58,9 @@ pub use maniac_base::StoreId;
 pub use reencrypt::LogRekeying;
 pub use replica::ReplicaLog;
 pub use replica_state::{Adopted, Ballot, LogPoint, MembershipAt, ReplicaState};
-pub use segment::{FORMAT, HEADER, Segment, SegmentInfo, TARGET_BYTES, footer_of, is_same_segment, segment_path};
+pub use segment::{
+    FORMAT, HEADER, Segment, SegmentInfo, TARGET_BYTES, footer_of, is_same_segment, segment_path,
+};
 pub use shipping::LogShipping;
 pub use shorten::{last_entry, shorten, visit_headers};
 pub use tail::{AppendedRange, Durability, Proposal};

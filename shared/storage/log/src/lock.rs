@@ -67,7 +67,9 @@ impl LockFile {
     /// # Errors
     /// As for [`LockFile::open`].
     pub fn open_to_query(disk: &dyn Disk, store: &Path) -> Result<LockFile, LogError> {
-        LockFile::open_with(disk, store, |path| disk.locks(path).or_else(|_| disk.shared_locks(path)))
+        LockFile::open_with(disk, store, |path| {
+            disk.locks(path).or_else(|_| disk.shared_locks(path))
+        })
     }
 
     fn open_with(
@@ -95,7 +97,9 @@ impl LockFile {
     /// # Errors
     /// `Io` if the operating system reports an error.
     pub fn try_lock(&self, name: LockName) -> Result<bool, LogError> {
-        self.locks.try_lock(name.byte()).map_err(LogError::io(&self.path, "take a lock"))
+        self.locks
+            .try_lock(name.byte())
+            .map_err(LogError::io(&self.path, "take a lock"))
     }
 
     /// Takes a shared lock, unless another handle holds it exclusively.
@@ -103,7 +107,9 @@ impl LockFile {
     /// # Errors
     /// `Io` if the operating system reports an error.
     pub fn share(&self, name: LockName) -> Result<(), LogError> {
-        self.locks.share(name.byte()).map_err(LogError::io(&self.path, "share a lock"))
+        self.locks
+            .share(name.byte())
+            .map_err(LogError::io(&self.path, "share a lock"))
     }
 
     /// Returns true if another handle, in any process, holds the lock.
@@ -111,7 +117,9 @@ impl LockFile {
     /// # Errors
     /// `Io` if the operating system reports an error.
     pub fn is_held_elsewhere(&self, name: LockName) -> Result<bool, LogError> {
-        self.locks.is_held_elsewhere(name.byte()..name.byte() + 1).map_err(LogError::io(&self.path, "query a lock"))
+        self.locks
+            .is_held_elsewhere(name.byte()..name.byte() + 1)
+            .map_err(LogError::io(&self.path, "query a lock"))
     }
 
     /// Waits for an exclusive lock.
@@ -119,7 +127,9 @@ impl LockFile {
     /// # Errors
     /// `Io` if the operating system reports an error.
     pub fn lock(&self, name: LockName) -> Result<(), LogError> {
-        self.locks.lock(name.byte()).map_err(LogError::io(&self.path, "wait for a lock"))
+        self.locks
+            .lock(name.byte())
+            .map_err(LogError::io(&self.path, "wait for a lock"))
     }
 
     /// Releases a lock.

@@ -25,20 +25,37 @@ pub struct NewSegment {
 }
 
 impl NewSegment {
-    pub fn begin(disk: &Arc<dyn Disk>, store: &Path, keys: Option<&dyn DataKeys>) -> Result<NewSegment, LogError> {
+    pub fn begin(
+        disk: &Arc<dyn Disk>,
+        store: &Path,
+        keys: Option<&dyn DataKeys>,
+    ) -> Result<NewSegment, LogError> {
         let dir = log_dir(store);
-        let encrypted = keys.map(|keys| new_cipher(&**disk, &dir, keys)).transpose()?;
+        let encrypted = keys
+            .map(|keys| new_cipher(&**disk, &dir, keys))
+            .transpose()?;
         let created = disk.create_temporary(&dir, "segment-", TEMPORARY_SUFFIX);
         let (path, file) = created.map_err(LogError::io(&dir, "create a file in"))?;
-        Ok(NewSegment { disk: disk.clone(), store: store.to_owned(), path, file, encrypted, finished: false })
+        Ok(NewSegment {
+            disk: disk.clone(),
+            store: store.to_owned(),
+            path,
+            file,
+            encrypted,
+            finished: false,
+        })
     }
 
     pub fn write(&self, bytes: &[u8], offset: u64) -> Result<(), LogError> {
-        self.file.write_bulk_at(bytes, offset).map_err(LogError::io(&self.path, "write"))
+        self.file
+            .write_bulk_at(bytes, offset)
+            .map_err(LogError::io(&self.path, "write"))
     }
 
     pub fn sync(&self) -> Result<(), LogError> {
-        self.file.sync_data().map_err(LogError::io(&self.path, "fsync"))
+        self.file
+            .sync_data()
+            .map_err(LogError::io(&self.path, "fsync"))
     }
 
     /// Returns the number of the data key, if the store is encrypted.
@@ -52,20 +69,45 @@ impl NewSegment {
 
     /// Returns the encryption context of an entry. `finish` must get the same `first` and
     /// `created_ms`.
-    pub(crate) fn context_at(&self, first: Version, created_ms: i64, offset: u64) -> Option<EntryContext<'_>> {
-        self.cipher().map(|cipher| EntryContext { cipher, first, created_ms, offset })
+    pub(crate) fn context_at(
+        &self,
+        first: Version,
+        created_ms: i64,
+        offset: u64,
+    ) -> Option<EntryContext<'_>> {
+        self.cipher().map(|cipher| EntryContext {
+            cipher,
+            first,
+            created_ms,
+            offset,
+        })
     }
 
     /// Writes the header, and makes the segment durable under its final name.
-    pub fn finish(mut self, id: StoreId, first: Version, created_ms: i64) -> Result<Segment, LogError> {
-        let encrypted = self.encrypted.as_ref().map(|(key, salt, _)| (key.number(), *salt));
+    pub fn finish(
+        mut self,
+        id: StoreId,
+        first: Version,
+        created_ms: i64,
+    ) -> Result<Segment, LogError> {
+        let encrypted = self
+            .encrypted
+            .as_ref()
+            .map(|(key, salt, _)| (key.number(), *salt));
         self.write(&header(id, first, created_ms, encrypted), 0)?;
         let path = segment_path(&self.store, first);
-        self.file.sync_all().map_err(LogError::io(&self.path, "fsync"))?;
-        self.disk.rename(&self.path, &path).map_err(LogError::io(&path, "rename into place"))?;
+        self.file
+            .sync_all()
+            .map_err(LogError::io(&self.path, "fsync"))?;
+        self.disk
+            .rename(&self.path, &path)
+            .map_err(LogError::io(&path, "rename into place"))?;
         self.finished = true;
         sync_dir(&*self.disk, &log_dir(&self.store))?;
-        let key = self.encrypted.as_ref().map(|(key, ..)| key as &dyn DataKeys);
+        let key = self
+            .encrypted
+            .as_ref()
+            .map(|(key, ..)| key as &dyn DataKeys);
         Segment::open(&*self.disk, &self.store, first, true, key)
     }
 }
@@ -85,9 +127,14 @@ pub(crate) fn new_cipher(
     dir: &Path,
     keys: &dyn DataKeys,
 ) -> Result<(DataKey, [u8; 8], Cipher), LogError> {
-    let random = disk.random().map_err(LogError::io(dir, "generate random bytes"))?;
+    let random = disk
+        .random()
+        .map_err(LogError::io(dir, "generate random bytes"))?;
     let nonce = fresh_nonce(random, disk.monotonic_ns(), &[]);
-    let (salt, key) = (*nonce.first_chunk::<8>().expect("twelve bytes"), keys.newest());
+    let (salt, key) = (
+        *nonce.first_chunk::<8>().expect("twelve bytes"),
+        keys.newest(),
+    );
     let cipher = key.cipher(Purpose::Segment, &salt);
     Ok((key, salt, cipher))
 }
@@ -96,7 +143,10 @@ pub(crate) fn new_cipher(
 pub fn remove_temporary(disk: &dyn Disk, store: &Path) -> Result<(), LogError> {
     let dir = log_dir(store);
     for name in disk.list(&dir).map_err(LogError::io(&dir, "list"))? {
-        if name.to_str().is_some_and(|name| name.ends_with(TEMPORARY_SUFFIX)) {
+        if name
+            .to_str()
+            .is_some_and(|name| name.ends_with(TEMPORARY_SUFFIX))
+        {
             let path = dir.join(name);
             disk.remove(&path).map_err(LogError::io(&path, "remove"))?;
         }

@@ -35,7 +35,12 @@ pub fn open_head(
             return head.claim(claims).map(|()| head);
         }
         let end = find_end(&**disk, path, id, false, keys)?;
-        return Ok(Head::private(disk, id, end, committed(&**disk, path, id, end)?));
+        return Ok(Head::private(
+            disk,
+            id,
+            end,
+            committed(&**disk, path, id, end)?,
+        ));
     };
     lock.lock(LockName::Recover)?;
     let opened = (|| {
@@ -44,7 +49,9 @@ pub fn open_head(
         }
         // Builds with different protocols would overwrite each other's entries.
         if is_of_another_build(&**disk, path, id) && lock.is_held_elsewhere(LockName::Open)? {
-            return Err(LogError::OtherBuild { path: path.to_owned() });
+            return Err(LogError::OtherBuild {
+                path: path.to_owned(),
+            });
         }
         if claims.is_in_use(SharedFile::Head)? {
             return Err(claims.replaced(SharedFile::Head));
@@ -68,7 +75,9 @@ fn existing_head(
     keys: Option<&dyn DataKeys>,
 ) -> Result<Option<Head>, LogError> {
     let in_use = claims.is_in_use(SharedFile::Head)?;
-    let Some(head) = Head::open(disk, path, id, writable, in_use)? else { return Ok(None) };
+    let Some(head) = Head::open(disk, path, id, writable, in_use)? else {
+        return Ok(None);
+    };
     if in_use || head.append_was_cut_short() {
         return Ok(Some(head));
     }
@@ -82,27 +91,47 @@ fn existing_head(
 }
 
 /// Returns true if the log continues after `end`, which lies in `segment`.
-pub(crate) fn has_entry_after(disk: &dyn Disk, path: &Path, segment: &Segment, end: LogEnd) -> Result<bool, LogError> {
+pub(crate) fn has_entry_after(
+    disk: &dyn Disk,
+    path: &Path,
+    segment: &Segment,
+    end: LogEnd,
+) -> Result<bool, LogError> {
     let mut start = [0; 8];
     match segment.read(end.position, &mut start) {
         Ok(()) => Ok(start != [0; 8] && matches!(segment.check(end.position)?, Checked::Valid(_))),
         Err(LogError::Io { source, .. }) if source.kind() == std::io::ErrorKind::UnexpectedEof => {
-            Ok(end.version.next() != end.segment && segment::exists(disk, path, end.version.next()))
+            Ok(
+                end.version.next() != end.segment
+                    && segment::exists(disk, path, end.version.next()),
+            )
         }
         Err(error) => Err(error),
     }
 }
 
 /// Returns the prefix of a cluster's log that is known to be committed, or `None` for other logs.
-fn committed(disk: &dyn Disk, path: &Path, id: StoreId, end: LogEnd) -> Result<Option<Committed>, LogError> {
-    let Some(state) = ReplicaState::read(disk, path, id)? else { return Ok(None) };
+fn committed(
+    disk: &dyn Disk,
+    path: &Path,
+    id: StoreId,
+    end: LogEnd,
+) -> Result<Option<Committed>, LogError> {
+    let Some(state) = ReplicaState::read(disk, path, id)? else {
+        return Ok(None);
+    };
     // The files of a copy may be from different moments, between which a leader replaced entries.
     let left = read_stale_head(disk, path, id).filter(|left| !left.copied || left.end == end);
     let unconfirmed = left.is_none_or(|left| left.copied || left.unconfirmed);
     let purged = state.purged.map_or(Version(0), |purged| purged.version);
     // Only committed entries are ever purged.
-    let start = segment::list(disk, path)?.first().map_or(Version(0), |first| Version(first.0 - 1));
-    Ok(Some(Committed { version: left.unwrap_or_default().visible.max(purged).max(start), unconfirmed }))
+    let start = segment::list(disk, path)?
+        .first()
+        .map_or(Version(0), |first| Version(first.0 - 1));
+    Ok(Some(Committed {
+        version: left.unwrap_or_default().visible.max(purged).max(start),
+        unconfirmed,
+    }))
 }
 
 /// Scans the last segment; earlier ones are complete. With `repair`, truncates a torn tail and
@@ -114,22 +143,40 @@ fn find_end(
     repair: bool,
     keys: Option<&dyn DataKeys>,
 ) -> Result<LogEnd, LogError> {
-    let last = *segment::list(disk, path)?.last().expect("the log has a segment");
+    let last = *segment::list(disk, path)?
+        .last()
+        .expect("the log has a segment");
     let segment = Segment::open(disk, path, last, repair, keys)?;
     if segment.compressed_entries().is_some() {
-        return Err(LogError::corrupt(segment.path(), segment::HEADER, "the segments after this one are missing"));
+        return Err(LogError::corrupt(
+            segment.path(),
+            segment::HEADER,
+            "the segments after this one are missing",
+        ));
     }
     if segment.store != id {
-        return Err(LogError::corrupt(segment.path(), 0, "the segment belongs to another store"));
+        return Err(LogError::corrupt(
+            segment.path(),
+            0,
+            "the segment belongs to another store",
+        ));
     }
-    let mut end = LogEnd { version: Version(last.0 - 1), segment: last, position: segment::HEADER };
+    let mut end = LogEnd {
+        version: Version(last.0 - 1),
+        segment: last,
+        position: segment::HEADER,
+    };
     while let Some(group) = valid_group(&segment, end.position)? {
         for header in group {
             if header.version != end.version.next() {
                 let reason = format!("version {} follows version {}", header.version, end.version);
                 return Err(LogError::corrupt(segment.path(), end.position, reason));
             }
-            end = LogEnd { version: header.version, position: end.position + header.length, ..end };
+            end = LogEnd {
+                version: header.version,
+                position: end.position + header.length,
+                ..end
+            };
         }
     }
     let left = read_stale_head(disk, path, id).unwrap_or_default();
@@ -152,10 +199,14 @@ fn find_end(
 /// Fails if the log ends before a version that is known to have been durable.
 fn check_no_data_loss(segment: &Segment, end: LogEnd, durable: Version) -> Result<(), LogError> {
     if !segment.is_zero_from(end.position)?
-        && let Some((later, Header { version, .. })) =
-            segment.next_entry(end.position, &|header| header.durable_before() > end.version)?
+        && let Some((later, Header { version, .. })) = segment
+            .next_entry(end.position, &|header| {
+                header.durable_before() > end.version
+            })?
     {
-        let reason = format!("the entry here is broken, but was durable before version {version} at byte {later}");
+        let reason = format!(
+            "the entry here is broken, but was durable before version {version} at byte {later}"
+        );
         return Err(LogError::corrupt(segment.path(), end.position, reason));
     }
     if durable > end.version {
@@ -204,7 +255,11 @@ pub fn sync_directories(disk: &dyn Disk, store: &Path) -> Result<(), LogError> {
     segment::sync_dir(disk, store)?;
     match store.parent().map(|parent| segment::sync_dir(disk, parent)) {
         // A parent directory without read permission cannot be synced.
-        Some(Err(LogError::Io { source, .. })) if source.kind() == std::io::ErrorKind::PermissionDenied => Ok(()),
+        Some(Err(LogError::Io { source, .. }))
+            if source.kind() == std::io::ErrorKind::PermissionDenied =>
+        {
+            Ok(())
+        }
         Some(synced) => synced,
         None => Ok(()),
     }

@@ -28,8 +28,18 @@ pub struct LogRekeying<'a> {
 }
 
 impl<'a> LogRekeying<'a> {
-    pub(crate) fn new(files: &'a Arc<LogFiles>, head: &'a Head, syncer: &'a Syncer, appender: &'a Appender) -> Self {
-        LogRekeying { files, head, syncer, appender }
+    pub(crate) fn new(
+        files: &'a Arc<LogFiles>,
+        head: &'a Head,
+        syncer: &'a Syncer,
+        appender: &'a Appender,
+    ) -> Self {
+        LogRekeying {
+            files,
+            head,
+            syncer,
+            appender,
+        }
     }
 
     /// Replaces the master key and adds a data key. Processes that have the store open continue to
@@ -42,14 +52,17 @@ impl<'a> LogRekeying<'a> {
     /// # Errors
     /// `NoKeyToChange` if the store is not encrypted. After `Io`, the key may have been changed.
     pub fn rekey(&self, master: &MasterKey) -> Result<bool, LogError> {
-        let keys = self.files.keys().ok_or_else(|| LogError::NoKeyToChange { path: self.files.path().to_owned() })?;
+        let keys = self.files.keys().ok_or_else(|| LogError::NoKeyToChange {
+            path: self.files.path().to_owned(),
+        })?;
         self.appender.with_lock(|tail| {
             tail.repair()?;
             if self.head.end().position == HEADER {
                 return Ok(false);
             }
             // Sync, so that the segment is not empty after a power failure either.
-            self.syncer.durable_to(self.head.written(), self.head.truncations())?;
+            self.syncer
+                .durable_to(self.head.written(), self.head.truncations())?;
             self.head.begin_rekey();
             keys.change(master).map(|()| true)
         })
@@ -60,7 +73,9 @@ impl<'a> LogRekeying<'a> {
     /// # Errors
     /// `Io` if the operating system reports an error.
     pub fn with_older_keys(&self) -> Result<Vec<Version>, LogError> {
-        let Some(keys) = self.files.keys() else { return Ok(Vec::new()) };
+        let Some(keys) = self.files.keys() else {
+            return Ok(Vec::new());
+        };
         let newest = keys.newest_number();
         let mut found = Vec::new();
         for first in self.files.list()? {
@@ -87,11 +102,18 @@ impl<'a> LogRekeying<'a> {
             return Ok(false);
         }
         let old = self.files.open_segment(first, false)?;
-        if let Some(keys) = self.files.data_keys().filter(|_| old.compressed_entries().is_some()) {
+        if let Some(keys) = self
+            .files
+            .data_keys()
+            .filter(|_| old.compressed_entries().is_some())
+        {
             // The entries keep their nonces, which is safe because the new salt gives a new key.
             let (key, salt, _) = new_cipher(&**self.files.disk(), old.path(), keys)?;
-            let header = segment::header(old.store, first, old.created_ms, Some((key.number(), salt)));
-            return SegmentCompressor::new(self.files.clone()).reencrypt(&old, header.to_vec(), &key).map(|()| true);
+            let header =
+                segment::header(old.store, first, old.created_ms, Some((key.number(), salt)));
+            return SegmentCompressor::new(self.files.clone())
+                .reencrypt(&old, header.to_vec(), &key)
+                .map(|()| true);
         }
         let new = self.files.begin_segment()?;
         let (end, mut offset) = (old.file_length()?, HEADER);
@@ -107,9 +129,18 @@ impl<'a> LogRekeying<'a> {
         };
         while offset < end {
             let entry = old.entry(offset)?;
-            let context = new.context_at(first, old.created_ms, offset).expect("the store is encrypted");
-            let nonce = self.files.nonce_for(&entry.header)?.expect("the entry is encrypted");
-            entry.encode(Some((context, nonce)), &|defect| defect.at(old.path(), offset), &mut sink)?;
+            let context = new
+                .context_at(first, old.created_ms, offset)
+                .expect("the store is encrypted");
+            let nonce = self
+                .files
+                .nonce_for(&entry.header)?
+                .expect("the entry is encrypted");
+            entry.encode(
+                Some((context, nonce)),
+                &|defect| defect.at(old.path(), offset),
+                &mut sink,
+            )?;
             offset += entry.header.length;
         }
         new.write(&buffer, written)?;
@@ -124,7 +155,10 @@ impl<'a> LogRekeying<'a> {
     /// # Errors
     /// `ReadOnly` or `Forked` if this process may not write; `Io` if a file operation fails.
     pub fn retire_old_keys(&self, needed: bool) -> Result<(), LogError> {
-        let Some(keys) = self.files.keys() else { return Ok(()) };
-        self.appender.with_lock(|_| keys.retire_old(needed || !self.with_older_keys()?.is_empty()))
+        let Some(keys) = self.files.keys() else {
+            return Ok(());
+        };
+        self.appender
+            .with_lock(|_| keys.retire_old(needed || !self.with_older_keys()?.is_empty()))
     }
 }

@@ -27,8 +27,18 @@ pub struct ReplicaLog<'a> {
 }
 
 impl<'a> ReplicaLog<'a> {
-    pub(crate) fn new(files: &'a LogFiles, head: &'a Head, syncer: &'a Syncer, appender: &'a Appender) -> Self {
-        ReplicaLog { files, head, syncer, appender }
+    pub(crate) fn new(
+        files: &'a LogFiles,
+        head: &'a Head,
+        syncer: &'a Syncer,
+        appender: &'a Appender,
+    ) -> Self {
+        ReplicaLog {
+            files,
+            head,
+            syncer,
+            appender,
+        }
     }
 
     /// Reads the node's persistent state. Returns `None` if the log does not belong to a cluster.
@@ -51,7 +61,8 @@ impl<'a> ReplicaLog<'a> {
         }
         self.appender.with_lock(|tail| {
             tail.repair()?;
-            self.syncer.publish_up_to(self.head.written(), self.head.truncations())?;
+            self.syncer
+                .publish_up_to(self.head.written(), self.head.truncations())?;
             state.write(&**self.files.disk(), self.files.path(), self.files.id())?;
             self.head.set_replica();
             Ok(())
@@ -67,7 +78,8 @@ impl<'a> ReplicaLog<'a> {
         let (disk, path) = (&**self.files.disk(), joining_path(self.files.path()));
         self.appender.with_lock(|_| {
             if self.head.written() == Version(0) && !self.head.is_replica() {
-                replace_whole(disk, &path, |file| file.sync_all()).map_err(LogError::io(&path, "write"))?;
+                replace_whole(disk, &path, |file| file.sync_all())
+                    .map_err(LogError::io(&path, "write"))?;
                 sync_dir(disk, self.files.path())?;
                 self.head.set_replica();
             }
@@ -77,7 +89,10 @@ impl<'a> ReplicaLog<'a> {
 
     /// Returns true between `begin_join` and `end_join`.
     pub fn is_joining(&self) -> bool {
-        self.files.disk().stat(&joining_path(self.files.path())).is_ok()
+        self.files
+            .disk()
+            .stat(&joining_path(self.files.path()))
+            .is_ok()
     }
 
     /// Ends the join. The node's state must have been saved.
@@ -86,7 +101,14 @@ impl<'a> ReplicaLog<'a> {
     /// `Io` if a file operation fails.
     pub fn end_join(&self) -> Result<(), LogError> {
         let path = joining_path(self.files.path());
-        if self.is_joining() { self.files.disk().remove(&path).map_err(LogError::io(&path, "remove")) } else { Ok(()) }
+        if self.is_joining() {
+            self.files
+                .disk()
+                .remove(&path)
+                .map_err(LogError::io(&path, "remove"))
+        } else {
+            Ok(())
+        }
     }
 
     /// Appends entries after version `last`, whose commit time is `last_ms`. They are not yet
@@ -115,9 +137,18 @@ impl<'a> ReplicaLog<'a> {
             let (mut version, mut time_ms) = (last, last_ms);
             let (mut entries, mut bytes) = (Vec::new(), 0);
             for (term, copy) in copies {
-                let draft = Draft { term: *term, ..copy.draft() };
+                let draft = Draft {
+                    term: *term,
+                    ..copy.draft()
+                };
                 (version, time_ms) = (version.next(), copy.time_after(time_ms));
-                let header = draft.header(version, time_ms, Version(0), false, self.files.data_keys().is_some());
+                let header = draft.header(
+                    version,
+                    time_ms,
+                    Version(0),
+                    false,
+                    self.files.data_keys().is_some(),
+                );
                 // Limit the size of a batch, because it cannot span segments.
                 if bytes > 0 && bytes + header.length > SMALL {
                     tail.write_with_headers(self.head.end(), std::mem::take(&mut entries))?;
@@ -125,11 +156,23 @@ impl<'a> ReplicaLog<'a> {
                 }
                 bytes += header.length;
                 // `unsynced` would differ between nodes, so it is stored as unknown.
-                entries.push((Header { unsynced: 0, ..header }, draft, None));
+                entries.push((
+                    Header {
+                        unsynced: 0,
+                        ..header
+                    },
+                    draft,
+                    None,
+                ));
             }
             tail.write_with_headers(self.head.end(), entries)?;
             let end = self.head.end();
-            Ok(AppendedRange { start, end, truncations: self.head.truncations(), published: false })
+            Ok(AppendedRange {
+                start,
+                end,
+                truncations: self.head.truncations(),
+                published: false,
+            })
         })
     }
 
@@ -152,7 +195,10 @@ impl<'a> ReplicaLog<'a> {
             let end = self.head.end();
             if version < end.version {
                 let reason = std::io::Error::other(format!("it ends with version {}", end.version));
-                return Err(LogError::io(self.files.path(), "reset the log to an earlier version")(reason));
+                return Err(LogError::io(
+                    self.files.path(),
+                    "reset the log to an earlier version",
+                )(reason));
             }
             let (before, first) = (self.files.list()?, version.next());
             self.head.begin_append();
@@ -162,7 +208,11 @@ impl<'a> ReplicaLog<'a> {
                 let now = self.files.disk().now_ms();
                 self.files.create_segment(first, now)?;
             }
-            self.head.cut(LogEnd { version, segment: first, position: HEADER });
+            self.head.cut(LogEnd {
+                version,
+                segment: first,
+                position: HEADER,
+            });
             self.head.set_durable(version);
             self.head.publish(version);
             // Remove the oldest first, so that a crash leaves only the gap before the new segment.

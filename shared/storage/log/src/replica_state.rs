@@ -107,18 +107,28 @@ impl ReplicaState {
     }
 
     /// Reads `RAFT`. Returns `None` if the file does not exist.
-    pub(crate) fn read(disk: &dyn Disk, store: &Path, id: StoreId) -> Result<Option<ReplicaState>, LogError> {
+    pub(crate) fn read(
+        disk: &dyn Disk,
+        store: &Path,
+        id: StoreId,
+    ) -> Result<Option<ReplicaState>, LogError> {
         let path = path_of(store);
         match read_whole(disk, &path, MAX_BYTES) {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
-            bytes => ReplicaState::decode(&bytes.map_err(LogError::io(&path, "read"))?, id, &path).map(Some),
+            bytes => ReplicaState::decode(&bytes.map_err(LogError::io(&path, "read"))?, id, &path)
+                .map(Some),
         }
     }
 
     fn decode(bytes: &[u8], id: StoreId, path: &Path) -> Result<ReplicaState, LogError> {
         let corrupt = |offset: usize, reason: &str| LogError::corrupt(path, offset as u64, reason);
-        let point = |at: usize| LogPoint { term: Term(bytes.u64_at(at)), version: Version(bytes.u64_at(at + 8)) };
-        let end = verify_file(bytes, MAGIC, FORMAT..=FORMAT, at::NODES).map_err(LogError::unreadable(path))?.len();
+        let point = |at: usize| LogPoint {
+            term: Term(bytes.u64_at(at)),
+            version: Version(bytes.u64_at(at + 8)),
+        };
+        let end = verify_file(bytes, MAGIC, FORMAT..=FORMAT, at::NODES)
+            .map_err(LogError::unreadable(path))?
+            .len();
         let middle = at::NODES + bytes.u32_at(at::LENGTHS) as usize;
         if middle + bytes.u32_at(at::LENGTHS + 4) as usize != end {
             return Err(corrupt(at::LENGTHS, "its length does not match its header"));
@@ -127,12 +137,16 @@ impl ReplicaState {
             return Err(corrupt(at::STORE, "the file belongs to another store"));
         }
         let has = |flag: u8| bytes[at::FLAGS] & flag != 0;
-        let vote =
-            Ballot { term: Term(bytes.u64_at(at::VOTE)), node: bytes.u64_at(at::VOTE + 8), elected: has(ELECTED) };
+        let vote = Ballot {
+            term: Term(bytes.u64_at(at::VOTE)),
+            node: bytes.u64_at(at::VOTE + 8),
+            elected: has(ELECTED),
+        };
         Ok(ReplicaState {
             vote: has(VOTED).then_some(vote),
             purged: has(PURGED).then(|| point(at::PURGED)),
-            membership: has(APPLIED).then(|| (point(at::MEMBERSHIP), bytes[at::NODES..middle].to_vec())),
+            membership: has(APPLIED)
+                .then(|| (point(at::MEMBERSHIP), bytes[at::NODES..middle].to_vec())),
             adopted: has(ADOPTED).then(|| Adopted {
                 last: point(at::ADOPTED),
                 membership: has(ADOPTED_MEMBERSHIP)
@@ -144,7 +158,10 @@ impl ReplicaState {
     }
 
     fn encode(&self, id: StoreId) -> Vec<u8> {
-        let adopted = self.adopted.as_ref().and_then(|adopted| adopted.membership.as_ref());
+        let adopted = self
+            .adopted
+            .as_ref()
+            .and_then(|adopted| adopted.membership.as_ref());
         let memberships = [self.membership.as_ref(), adopted];
         let nodes = memberships.map(|membership| membership.map_or(&[][..], |(_, nodes)| nodes));
         let mut out = vec![0; at::NODES];
@@ -159,12 +176,21 @@ impl ReplicaState {
             put(at::VOTE, &vote.term.0.to_le_bytes());
             put(at::VOTE + 8, &vote.node.to_le_bytes());
         }
-        let [membership, adopted_membership] = memberships.map(|membership| membership.map(|(point, _)| *point));
+        let [membership, adopted_membership] =
+            memberships.map(|membership| membership.map(|(point, _)| *point));
         for (point, flag, at) in [
             (self.purged, PURGED, at::PURGED),
             (membership, APPLIED, at::MEMBERSHIP),
-            (self.adopted.as_ref().map(|adopted| adopted.last), ADOPTED, at::ADOPTED),
-            (adopted_membership, ADOPTED_MEMBERSHIP, at::ADOPTED_MEMBERSHIP),
+            (
+                self.adopted.as_ref().map(|adopted| adopted.last),
+                ADOPTED,
+                at::ADOPTED,
+            ),
+            (
+                adopted_membership,
+                ADOPTED_MEMBERSHIP,
+                at::ADOPTED_MEMBERSHIP,
+            ),
         ] {
             if let Some(LogPoint { term, version }) = point {
                 flags |= flag;
@@ -183,7 +209,9 @@ impl ReplicaState {
     pub(crate) fn write(&self, disk: &dyn Disk, store: &Path, id: StoreId) -> Result<(), LogError> {
         let path = path_of(store);
         let bytes = self.encode(id);
-        let written = replace_whole(disk, &path, |file| file.write_all_at(&bytes, 0).and_then(|()| file.sync_all()));
+        let written = replace_whole(disk, &path, |file| {
+            file.write_all_at(&bytes, 0).and_then(|()| file.sync_all())
+        });
         written.map_err(LogError::io(&path, "write"))?;
         sync_dir(disk, store)
     }

@@ -41,7 +41,10 @@ impl Segment {
     ) -> Result<Option<(u64, Header)>, LogError> {
         let magic = entry::MAGIC.to_le_bytes();
         self.search(offset.next_multiple_of(8), u64::MAX, |at, piece| {
-            for n in (0..piece.len().saturating_sub(3)).step_by(8).filter(|n| piece[*n..*n + 4] == magic) {
+            for n in (0..piece.len().saturating_sub(3))
+                .step_by(8)
+                .filter(|n| piece[*n..*n + 4] == magic)
+            {
                 if let Checked::Valid(header) = self.check(at + n as u64)?
                     && wanted(&header)
                 {
@@ -57,7 +60,9 @@ impl Segment {
     }
 
     fn is_zero(&self, from: u64, to: u64) -> Result<bool, LogError> {
-        let other = self.search(from, to, |_, piece| Ok(piece.iter().any(|byte| *byte != 0).then_some(())))?;
+        let other = self.search(from, to, |_, piece| {
+            Ok(piece.iter().any(|byte| *byte != 0).then_some(()))
+        })?;
         Ok(other.is_none())
     }
 
@@ -74,14 +79,19 @@ impl Segment {
         match self.check(offset)? {
             Checked::Truncated | Checked::Unwritten => Ok(true),
             // The header may continue in a page that was not yet written.
-            Checked::Corrupt => Ok(page < offset + entry::HEADER as u64 && self.is_zero(page, page + PAGE)?),
+            Checked::Corrupt => {
+                Ok(page < offset + entry::HEADER as u64 && self.is_zero(page, page + PAGE)?)
+            }
             Checked::Valid(_) | Checked::Newer(_) => Ok(false),
         }
     }
 }
 
 #[cfg(test)]
-#[allow(clippy::disallowed_methods, reason = "the test uses the real file system")]
+#[allow(
+    clippy::disallowed_methods,
+    reason = "the test uses the real file system"
+)]
 mod tests {
     use std::fs::File;
     use std::sync::Arc;

@@ -69,7 +69,10 @@ pub fn list(disk: &dyn Disk, store: &Path) -> Result<Vec<Version>, LogError> {
     let dir = log_dir(store);
     let names = disk.list(&dir).map_err(LogError::io(&dir, "list"))?;
     let first = |name: &std::ffi::OsString| {
-        let stem = name.to_str()?.strip_suffix(".wals").filter(|stem| stem.len() == 16)?;
+        let stem = name
+            .to_str()?
+            .strip_suffix(".wals")
+            .filter(|stem| stem.len() == 16)?;
         u64::from_str_radix(stem, 16).ok().map(Version)
     };
     let mut found: Vec<Version> = names.iter().filter_map(first).collect();
@@ -130,7 +133,14 @@ impl Segment {
         writable: bool,
         keys: Option<&dyn DataKeys>,
     ) -> Result<Segment, LogError> {
-        Segment::open_file(disk, (store, segment_path(store, first)), first, writable, keys, Arc::default())
+        Segment::open_file(
+            disk,
+            (store, segment_path(store, first)),
+            first,
+            writable,
+            keys,
+            Arc::default(),
+        )
     }
 
     /// Works like `open`, for a file of `store` that may not have its final name yet.
@@ -146,10 +156,15 @@ impl Segment {
         let file = disk.open(&path, how).map_err(LogError::io(&path, "open"))?;
         let length = file.stat().map_err(LogError::io(&path, "stat"))?.length;
         if length < HEADER {
-            return Err(LogError::corrupt(&path, length, "the file ends inside its header"));
+            return Err(LogError::corrupt(
+                &path,
+                length,
+                "the file ends inside its header",
+            ));
         }
         let mut header = [0; HEADER as usize];
-        file.read_exact_at(&mut header, 0).map_err(LogError::io(&path, "read"))?;
+        file.read_exact_at(&mut header, 0)
+            .map_err(LogError::io(&path, "read"))?;
         if header[at::MAGIC..][..4] != MAGIC {
             return Err(LogError::NotAStore {
                 path: store.to_owned(),
@@ -159,33 +174,68 @@ impl Segment {
         verify_file(&header, MAGIC, FORMAT..=FORMAT, 0).map_err(LogError::unreadable(&path))?;
         let features = header.u64_at(at::FEATURES);
         let encrypted = features & ENCRYPTED != 0;
-        let known = COMPRESSED | if encrypted { ENCRYPTED | u64::from(u32::MAX) << KEY_SHIFT } else { 0 };
+        let known = COMPRESSED
+            | if encrypted {
+                ENCRYPTED | u64::from(u32::MAX) << KEY_SHIFT
+            } else {
+                0
+            };
         if features & !known != 0 {
-            return Err(LogError::NewerFeatures { path: store.to_owned(), features: features & !known });
+            return Err(LogError::NewerFeatures {
+                path: store.to_owned(),
+                features: features & !known,
+            });
         }
         if header.u64_at(at::FIRST) != first.0 {
-            let reason = format!("the file's name says version {first}, its header {}", header.u64_at(at::FIRST));
+            let reason = format!(
+                "the file's name says version {first}, its header {}",
+                header.u64_at(at::FIRST)
+            );
             return Err(LogError::corrupt(&path, at::FIRST as u64, reason));
         }
         if encrypted != keys.is_some() {
-            let (is, store_is) = if encrypted { ("encrypted", "not") } else { ("not encrypted", "encrypted") };
-            let reason = format!("the segment is {is}, and its store is {store_is}: it does not belong here");
+            let (is, store_is) = if encrypted {
+                ("encrypted", "not")
+            } else {
+                ("not encrypted", "encrypted")
+            };
+            let reason = format!(
+                "the segment is {is}, and its store is {store_is}: it does not belong here"
+            );
             return Err(LogError::corrupt(&path, at::FEATURES as u64, reason));
         }
-        let key = keys.map(|keys| keys.numbered((features >> KEY_SHIFT) as u32)).transpose();
+        let key = keys
+            .map(|keys| keys.numbered((features >> KEY_SHIFT) as u32))
+            .transpose();
         let key = key.map_err(|no_key| match no_key {
             NoKey::Unknown(_) => LogError::corrupt(&path, at::FEATURES as u64, no_key.to_string()),
-            NoKey::Changed(reason) => LogError::NoDataKey { path: store.to_owned(), reason },
+            NoKey::Changed(reason) => LogError::NoDataKey {
+                path: store.to_owned(),
+                reason,
+            },
         })?;
-        let cipher = key.as_ref().map(|key| key.cipher(Purpose::Segment, &header[at::SALT..][..8]));
+        let cipher = key
+            .as_ref()
+            .map(|key| key.cipher(Purpose::Segment, &header[at::SALT..][..8]));
         let id = StoreId(u128::from_be_bytes(header.array_at(at::STORE)));
-        let map = |length: u64| file.map(length as usize).map_err(LogError::io(&path, "map"));
+        let map = |length: u64| {
+            file.map(length as usize)
+                .map_err(LogError::io(&path, "map"))
+        };
         let contents = match features & COMPRESSED {
             0 => Contents::Plain(map(length.max(GROWING_MAP))?),
-            _ if writable => return Err(LogError::corrupt(&path, length, "the segments after this one are missing")),
+            _ if writable => {
+                return Err(LogError::corrupt(
+                    &path,
+                    length,
+                    "the segments after this one are missing",
+                ));
+            }
             _ => {
                 let entries = CompressedEntries::open(map(length)?, &header, key.as_ref(), cache);
-                Contents::Compressed(Box::new(entries.map_err(|defect| defect.at(&path, length))?))
+                Contents::Compressed(Box::new(
+                    entries.map_err(|defect| defect.at(&path, length))?,
+                ))
             }
         };
         let created_ms = header.u64_at(at::CREATED_MS) as i64;
@@ -232,7 +282,8 @@ impl Segment {
 
     /// Returns the footer and all bytes of the file, if the segment is compressed.
     pub fn compressed_file(&self) -> Option<(&Footer, &[u8])> {
-        self.compressed_entries().map(|entries| (entries.footer(), entries.blocks().file()))
+        self.compressed_entries()
+            .map(|entries| (entries.footer(), entries.blocks().file()))
     }
 
     /// Returns the current length of the uncompressed file, and caches it.
@@ -243,7 +294,11 @@ impl Segment {
         if let Some(entries) = self.compressed_entries() {
             return Ok(entries.footer().original_bytes);
         }
-        let length = self.file.stat().map_err(LogError::io(&self.path, "stat"))?.length;
+        let length = self
+            .file
+            .stat()
+            .map_err(LogError::io(&self.path, "stat"))?
+            .length;
         self.length.store(length, Release);
         Ok(length)
     }
@@ -265,9 +320,15 @@ impl Segment {
     pub(crate) fn bytes(&self, offset: u64, length: u64) -> Result<&[u8], LogError> {
         let end = offset + length;
         if end > self.length.load(Acquire) && end > self.file_length()? {
-            return Err(LogError::corrupt(&self.path, offset, "the file ends too early"));
+            return Err(LogError::corrupt(
+                &self.path,
+                offset,
+                "the file ends too early",
+            ));
         }
-        let Contents::Plain(map) = &self.contents else { unreachable!("only an uncompressed segment is sliced") };
+        let Contents::Plain(map) = &self.contents else {
+            unreachable!("only an uncompressed segment is sliced")
+        };
         let map = if end <= map.length() as u64 {
             map
         } else {
@@ -275,13 +336,20 @@ impl Segment {
                 Some(map) => map,
                 None => {
                     let length = self.length.load(Acquire) as usize;
-                    let map = self.file.map(length).map_err(LogError::io(&self.path, "map"))?;
+                    let map = self
+                        .file
+                        .map(length)
+                        .map_err(LogError::io(&self.path, "map"))?;
                     self.whole.get_or_init(|| map)
                 }
             }
         };
         if end > map.length() as u64 {
-            return Err(LogError::corrupt(&self.path, offset, "an entry lies after the last one of its segment"));
+            return Err(LogError::corrupt(
+                &self.path,
+                offset,
+                "an entry lies after the last one of its segment",
+            ));
         }
         Ok(map.slice(offset as usize, length as usize))
     }
@@ -292,8 +360,14 @@ impl Segment {
     /// `Io` if the operating system reports an error.
     pub fn header(&self) -> Result<Vec<u8>, LogError> {
         let mut header = vec![0; HEADER as usize];
-        self.file.read_exact_at(&mut header, 0).map_err(LogError::io(&self.path, "read"))?;
-        Ok(if self.compressed_entries().is_some() { with_compression(header, false) } else { header })
+        self.file
+            .read_exact_at(&mut header, 0)
+            .map_err(LogError::io(&self.path, "read"))?;
+        Ok(if self.compressed_entries().is_some() {
+            with_compression(header, false)
+        } else {
+            header
+        })
     }
 
     /// Drops the mapped pages from the process's resident memory.
@@ -327,14 +401,21 @@ impl Segment {
     /// Returns the encryption context of the entry at `offset`, if the store is encrypted.
     pub(crate) fn context_at(&self, offset: u64) -> Option<EntryContext<'_>> {
         let (first, created_ms) = (self.first, self.created_ms);
-        self.cipher.as_ref().map(|cipher| EntryContext { cipher, first, created_ms, offset })
+        self.cipher.as_ref().map(|cipher| EntryContext {
+            cipher,
+            first,
+            created_ms,
+            offset,
+        })
     }
 
     /// Verifies all checksums of a possible entry at `offset`, which may be past the end of the
     /// log.
     pub(crate) fn check(&self, offset: u64) -> Result<Checked, LogError> {
         self.within_file(|length| {
-            entry::check(length.saturating_sub(offset), &mut |at, buffer| self.read(offset + at, buffer))
+            entry::check(length.saturating_sub(offset), &mut |at, buffer| {
+                self.read(offset + at, buffer)
+            })
         })
     }
 
@@ -344,14 +425,25 @@ impl Segment {
     /// `Corrupt` if stored data is invalid; `Io` if the file cannot be read.
     pub fn check_range(&self, range: Range<u64>) -> Result<(), LogError> {
         if let Some(compressed) = self.compressed_entries() {
-            return compressed.blocks().check().map_err(|(offset, defect)| defect.at(&self.path, offset));
+            return compressed
+                .blocks()
+                .check()
+                .map_err(|(offset, defect)| defect.at(&self.path, offset));
         }
         let mut offset = range.start.max(HEADER);
         while offset < range.end {
-            match entry::check(range.end - offset, &mut |at, buffer| self.read(offset + at, buffer))? {
+            match entry::check(range.end - offset, &mut |at, buffer| {
+                self.read(offset + at, buffer)
+            })? {
                 Checked::Valid(header) => offset += header.length,
                 Checked::Newer(defect) => return Err(defect.at(&self.path, offset)),
-                _ => return Err(LogError::corrupt(&self.path, offset, "an entry does not match its checksum")),
+                _ => {
+                    return Err(LogError::corrupt(
+                        &self.path,
+                        offset,
+                        "an entry does not match its checksum",
+                    ));
+                }
             }
         }
         Ok(())
@@ -359,7 +451,10 @@ impl Segment {
 
     /// Calls `read` with the file's length. Retries if it fails and the file has shrunk, which
     /// happens when a writer closes the segment.
-    pub(crate) fn within_file<T>(&self, mut read: impl FnMut(u64) -> Result<T, LogError>) -> Result<T, LogError> {
+    pub(crate) fn within_file<T>(
+        &self,
+        mut read: impl FnMut(u64) -> Result<T, LogError>,
+    ) -> Result<T, LogError> {
         loop {
             let length = self.file_length()?;
             match read(length) {
@@ -375,7 +470,10 @@ impl Segment {
     /// `Io` if the file cannot be read or is too short; `Corrupt` if a compressed block is invalid.
     pub fn read(&self, offset: u64, buffer: &mut [u8]) -> Result<(), LogError> {
         if self.compressed_entries().is_none() {
-            return self.file.read_exact_at(buffer, offset).map_err(LogError::io(&self.path, "read"));
+            return self
+                .file
+                .read_exact_at(buffer, offset)
+                .map_err(LogError::io(&self.path, "read"));
         }
         self.decompress(offset..offset + buffer.len() as u64, &mut |bytes, at| {
             buffer[(at - offset) as usize..][..bytes.len()].copy_from_slice(bytes);
@@ -393,18 +491,35 @@ impl Segment {
         range: Range<u64>,
         sink: &mut impl FnMut(&[u8], u64) -> Result<(), LogError>,
     ) -> Result<(), LogError> {
-        let Some(compressed) = self.compressed_entries() else { return Ok(()) };
+        let Some(compressed) = self.compressed_entries() else {
+            return Ok(());
+        };
         if range.end > compressed.footer().original_bytes {
-            return Err(LogError::io(&self.path, "read")(std::io::ErrorKind::UnexpectedEof.into()));
+            return Err(LogError::io(&self.path, "read")(
+                std::io::ErrorKind::UnexpectedEof.into(),
+            ));
         }
         let mut clipped = |bytes: &[u8], at: u64| {
             let (from, to) = (range.start.max(at), range.end.min(at + bytes.len() as u64));
-            if from < to { sink(&bytes[(from - at) as usize..(to - at) as usize], from) } else { Ok(()) }
+            if from < to {
+                sink(&bytes[(from - at) as usize..(to - at) as usize], from)
+            } else {
+                Ok(())
+            }
         };
         clipped(&self.header()?, 0)?;
-        let entries = compressed.directory().map_err(|defect| defect.at(&self.path, HEADER))?.entries();
-        let first = entries.partition_point(|entry| entry.offset <= range.start).saturating_sub(1);
-        for offset in entries[first..].iter().map(|entry| entry.offset).take_while(|offset| *offset < range.end) {
+        let entries = compressed
+            .directory()
+            .map_err(|defect| defect.at(&self.path, HEADER))?
+            .entries();
+        let first = entries
+            .partition_point(|entry| entry.offset <= range.start)
+            .saturating_sub(1);
+        for offset in entries[first..]
+            .iter()
+            .map(|entry| entry.offset)
+            .take_while(|offset| *offset < range.end)
+        {
             let (entry, mut at) = (self.entry(offset)?, offset);
             let mut write = |bytes: &[u8]| clipped(bytes, at).map(|()| at += bytes.len() as u64);
             entry.encode(
@@ -424,22 +539,38 @@ impl Segment {
         let offset = entry + frame.offset;
         let failed = |defect: Defect| defect.at(&self.path, offset);
         if let Some(entries) = self.compressed_entries() {
-            return entries.entry(entry).and_then(|entry| entry.frame(frame)).map_err(failed);
+            return entries
+                .entry(entry)
+                .and_then(|entry| entry.frame(frame))
+                .map_err(failed);
         }
         let bytes = self.bytes(offset, entry::frame_bytes(frame.stored))?;
         let stored = check_frame(bytes, frame.stored).map_err(failed)?;
-        let Some(cipher) = &self.cipher else { return Ok(Cow::Borrowed(stored)) };
-        let nonce = self.bytes(entry + entry::NONCE_AT.0, entry::NONCE_AT.1)?.array_at(0);
-        entry::decrypt_frame(&EntryCipher { cipher, nonce }, frame, stored).map(Cow::Owned).map_err(failed)
+        let Some(cipher) = &self.cipher else {
+            return Ok(Cow::Borrowed(stored));
+        };
+        let nonce = self
+            .bytes(entry + entry::NONCE_AT.0, entry::NONCE_AT.1)?
+            .array_at(0);
+        entry::decrypt_frame(&EntryCipher { cipher, nonce }, frame, stored)
+            .map(Cow::Owned)
+            .map_err(failed)
     }
 
     /// Verifies and decrypts a frame that holds a full page into `page`.
     ///
     /// # Errors
     /// `Corrupt` if stored data is invalid; `Io` if a file cannot be read.
-    pub fn read_image(&self, entry: u64, frame: &FrameRef, page: &mut [u8]) -> Result<(), LogError> {
+    pub fn read_image(
+        &self,
+        entry: u64,
+        frame: &FrameRef,
+        page: &mut [u8],
+    ) -> Result<(), LogError> {
         if self.compressed_entries().is_some() {
-            return self.stored(entry, frame).map(|image| page.copy_from_slice(&image));
+            return self
+                .stored(entry, frame)
+                .map(|image| page.copy_from_slice(&image));
         }
         let offset = entry + frame.offset;
         let bytes = self.bytes(offset, entry::frame_bytes(frame.stored))?;
@@ -448,7 +579,9 @@ impl Segment {
             page.copy_from_slice(check_frame(bytes, frame.stored).map_err(failed)?);
             return Ok(());
         };
-        let nonce = self.bytes(entry + entry::NONCE_AT.0, entry::NONCE_AT.1)?.array_at(0);
+        let nonce = self
+            .bytes(entry + entry::NONCE_AT.0, entry::NONCE_AT.1)?
+            .array_at(0);
         let encrypted = &bytes[..frame.stored.bytes() as usize];
         // The tag suffices. If it fails, the checksum distinguishes corruption from tampering.
         entry::decrypt_image(&EntryCipher { cipher, nonce }, frame, encrypted, page)
@@ -461,25 +594,33 @@ impl Segment {
     }
 
     pub(crate) fn write(&self, bytes: &[u8], offset: u64) -> Result<(), LogError> {
-        self.file.write_all_at(bytes, offset).map_err(LogError::io(&self.path, "write"))
+        self.file
+            .write_all_at(bytes, offset)
+            .map_err(LogError::io(&self.path, "write"))
     }
 
     /// Verifies the entry at `offset`, rewrites it to mark its pages dirty, and returns its length.
     pub(crate) fn rewrite(&self, offset: u64) -> Result<u64, LogError> {
         let entry = self.entry(offset)?;
-        entry.check_all().map_err(|defect| defect.at(&self.path, offset))?;
+        entry
+            .check_all()
+            .map_err(|defect| defect.at(&self.path, offset))?;
         self.write(self.bytes(offset, entry.header.length)?, offset)?;
         Ok(entry.header.length)
     }
 
     pub(crate) fn truncate(&self, offset: u64) -> Result<(), LogError> {
-        self.file.set_length(offset).map_err(LogError::io(&self.path, "truncate"))?;
+        self.file
+            .set_length(offset)
+            .map_err(LogError::io(&self.path, "truncate"))?;
         self.length.store(offset, Release);
         Ok(())
     }
 
     pub(crate) fn sync(&self) -> Result<(), LogError> {
-        self.file.sync_data().map_err(LogError::io(&self.path, "fsync"))
+        self.file
+            .sync_data()
+            .map_err(LogError::io(&self.path, "fsync"))
     }
 }
 
@@ -527,11 +668,20 @@ impl SegmentInfo {
     ///
     /// # Errors
     /// `Io` if the file cannot be opened.
-    pub fn read(disk: &dyn Disk, store: &Path, first: Version) -> Result<Option<SegmentInfo>, LogError> {
+    pub fn read(
+        disk: &dyn Disk,
+        store: &Path,
+        first: Version,
+    ) -> Result<Option<SegmentInfo>, LogError> {
         let path = segment_path(store, first);
-        let file = disk.open(&path, Open::Read).map_err(LogError::io(&path, "open"))?;
+        let file = disk
+            .open(&path, Open::Read)
+            .map_err(LogError::io(&path, "open"))?;
         let mut header = [0; HEADER as usize];
-        Ok(file.read_exact_at(&mut header, 0).ok().and_then(|()| SegmentInfo::decode(&header)))
+        Ok(file
+            .read_exact_at(&mut header, 0)
+            .ok()
+            .and_then(|()| SegmentInfo::decode(&header)))
     }
 }
 
@@ -544,7 +694,12 @@ pub fn footer_of(file: &[u8]) -> Option<Footer> {
 
 /// Returns true if two files start with the header of the same segment, whether compressed or not.
 pub fn is_same_segment(one: &[u8], other: &[u8]) -> bool {
-    let header = |file: &[u8]| Some(with_compression(file.get(..HEADER as usize)?.to_vec(), false));
+    let header = |file: &[u8]| {
+        Some(with_compression(
+            file.get(..HEADER as usize)?.to_vec(),
+            false,
+        ))
+    };
     header(one).is_some_and(|one| Some(one) == header(other))
 }
 
@@ -557,17 +712,20 @@ pub fn is_encrypted(disk: &dyn Disk, store: &Path) -> Result<bool, LogError> {
 /// Reads the number of a segment's data key.
 pub fn key_of(disk: &dyn Disk, store: &Path, first: Version) -> Result<u32, LogError> {
     let path = segment_path(store, first);
-    let file = disk.open(&path, Open::Read).map_err(LogError::io(&path, "open"))?;
+    let file = disk
+        .open(&path, Open::Read)
+        .map_err(LogError::io(&path, "open"))?;
     let mut number = [0; 4];
     let at = at::FEATURES as u64 + u64::from(KEY_SHIFT / 8);
-    file.read_exact_at(&mut number, at).map_err(LogError::io(&path, "read"))?;
+    file.read_exact_at(&mut number, at)
+        .map_err(LogError::io(&path, "read"))?;
     Ok(u32::from_le_bytes(number))
 }
 
 /// Returns a header that differs only in whether it announces a compressed segment.
 pub(crate) fn with_compression(mut header: Vec<u8>, is_compressed: bool) -> Vec<u8> {
-    header[at::FEATURES] =
-        header[at::FEATURES] & !(COMPRESSED as u8) | if is_compressed { COMPRESSED as u8 } else { 0 };
+    header[at::FEATURES] = header[at::FEATURES] & !(COMPRESSED as u8)
+        | if is_compressed { COMPRESSED as u8 } else { 0 };
     let sum = checksum(&header[..at::CHECKSUM]);
     header[at::CHECKSUM..].copy_from_slice(&sum.to_le_bytes());
     header
@@ -597,5 +755,6 @@ pub(crate) fn header(
 }
 
 pub fn sync_dir(disk: &dyn Disk, path: &Path) -> Result<(), LogError> {
-    disk.sync_directory(path).map_err(LogError::io(path, "fsync"))
+    disk.sync_directory(path)
+        .map_err(LogError::io(path, "fsync"))
 }

@@ -28,8 +28,18 @@ pub struct LogShipping<'a> {
 }
 
 impl<'a> LogShipping<'a> {
-    pub(crate) fn new(files: &'a LogFiles, head: &'a Head, syncer: &'a Syncer, appender: &'a Appender) -> Self {
-        LogShipping { files, head, syncer, appender }
+    pub(crate) fn new(
+        files: &'a LogFiles,
+        head: &'a Head,
+        syncer: &'a Syncer,
+        appender: &'a Appender,
+    ) -> Self {
+        LogShipping {
+            files,
+            head,
+            syncer,
+            appender,
+        }
     }
 
     /// Returns a new segment file with the entries at `offsets` of `segment`. There must be at
@@ -46,18 +56,33 @@ impl<'a> LogShipping<'a> {
             .data_keys()
             .map(|keys| new_cipher(&**self.files.disk(), &log_dir(self.files.path()), keys))
             .transpose()?;
-        let key = encrypted.as_ref().map(|(key, salt, _)| (key.number(), *salt));
-        let (mut file, mut offset) = (segment::header(self.files.id(), first, created_ms, key).to_vec(), offsets.start);
+        let key = encrypted
+            .as_ref()
+            .map(|(key, salt, _)| (key.number(), *salt));
+        let (mut file, mut offset) = (
+            segment::header(self.files.id(), first, created_ms, key).to_vec(),
+            offsets.start,
+        );
         while offset < offsets.end {
-            let (entry, failed) = (old.entry(offset)?, |defect: Defect| defect.at(old.path(), offset));
+            let (entry, failed) = (old.entry(offset)?, |defect: Defect| {
+                defect.at(old.path(), offset)
+            });
             // An encrypted entry is bound to its position, so it must be re-encrypted.
             let position = file.len() as u64;
-            let context =
-                encrypted.as_ref().map(|(.., cipher)| EntryContext { cipher, first, created_ms, offset: position });
-            entry.encode(context.zip(self.files.nonce_for(&entry.header)?), &failed, &mut |bytes| {
-                file.extend_from_slice(bytes);
-                Ok(())
-            })?;
+            let context = encrypted.as_ref().map(|(.., cipher)| EntryContext {
+                cipher,
+                first,
+                created_ms,
+                offset: position,
+            });
+            entry.encode(
+                context.zip(self.files.nonce_for(&entry.header)?),
+                &failed,
+                &mut |bytes| {
+                    file.extend_from_slice(bytes);
+                    Ok(())
+                },
+            )?;
             offset += entry.header.length;
         }
         Ok(file)
@@ -77,7 +102,14 @@ impl<'a> LogShipping<'a> {
     /// Fails like `segment`.
     pub fn downloaded_segment(&self, first: Version, path: &Path) -> Result<Segment, LogError> {
         let (files, file) = (self.files, (self.files.path(), path.to_owned()));
-        Segment::open_file(&**files.disk(), file, first, false, files.data_keys(), Default::default())
+        Segment::open_file(
+            &**files.disk(),
+            file,
+            first,
+            false,
+            files.data_keys(),
+            Default::default(),
+        )
     }
 
     /// Appends the bytes `offset..to` of the original's segment `first`, verifies them, and makes
@@ -98,8 +130,16 @@ impl<'a> LogShipping<'a> {
             let start = self.head.end();
             let begins = first == start.version.next() && offset == 0 && first != start.segment;
             if !begins && (first, offset) != (start.segment, start.position) {
-                let reason = format!("the log ends with version {} at byte {}", start.version, start.position);
-                return Err(LogError::corrupt(&segment_path(self.files.path(), first), offset, reason).into());
+                let reason = format!(
+                    "the log ends with version {} at byte {}",
+                    start.version, start.position
+                );
+                return Err(LogError::corrupt(
+                    &segment_path(self.files.path(), first),
+                    offset,
+                    reason,
+                )
+                .into());
             }
             self.head.begin_append();
             let downloaded = if begins {
@@ -107,7 +147,8 @@ impl<'a> LogShipping<'a> {
             } else {
                 download(&segment_path(self.files.path(), first))
             };
-            let end = tail.finish_append(downloaded.and_then(|()| Ok(self.checked_end(first, start, to)?)))?;
+            let end = tail
+                .finish_append(downloaded.and_then(|()| Ok(self.checked_end(first, start, to)?)))?;
             self.head.publish(end.version);
             Ok(())
         })
@@ -129,13 +170,22 @@ impl<'a> LogShipping<'a> {
             tail.repair()?;
             let end = self.head.end();
             if first <= end.version.next() {
-                let reason = format!("the log ends with version {}, so there is no gap to skip", end.version);
-                return Err(LogError::corrupt(&segment_path(self.files.path(), first), 0, reason).into());
+                let reason = format!(
+                    "the log ends with version {}, so there is no gap to skip",
+                    end.version
+                );
+                return Err(
+                    LogError::corrupt(&segment_path(self.files.path(), first), 0, reason).into(),
+                );
             }
             self.head.begin_append();
-            let start = LogEnd { version: Version(first.0 - 1), ..end };
+            let start = LogEnd {
+                version: Version(first.0 - 1),
+                ..end
+            };
             let downloaded = self.download_segment(tail, first, end, download);
-            let end = tail.finish_append(downloaded.and_then(|()| Ok(self.checked_end(first, start, to)?)))?;
+            let end = tail
+                .finish_append(downloaded.and_then(|()| Ok(self.checked_end(first, start, to)?)))?;
             self.head.set_durable(start.version);
             self.head.publish(end.version);
             Ok(())
@@ -156,17 +206,33 @@ impl<'a> LogShipping<'a> {
         let (partial, _) = created.map_err(LogError::io(&dir, "create a file in"))?;
         download(&partial)?;
         let path = segment_path(self.files.path(), first);
-        Ok(self.files.disk().rename(&partial, &path).map_err(LogError::io(&path, "rename into place"))?)
+        Ok(self
+            .files
+            .disk()
+            .rename(&partial, &path)
+            .map_err(LogError::io(&path, "rename into place"))?)
     }
 
     /// Verifies the new entries up to offset `to`, and returns the new end of the log.
     fn checked_end(&self, first: Version, start: LogEnd, to: u64) -> Result<LogEnd, LogError> {
         let segment = self.files.open_segment(first, true)?;
-        let mut end = if first == start.segment { start } else { LogEnd { segment: first, position: HEADER, ..start } };
+        let mut end = if first == start.segment {
+            start
+        } else {
+            LogEnd {
+                segment: first,
+                position: HEADER,
+                ..start
+            }
+        };
         while end.position < to {
             match segment.check(end.position)? {
                 Checked::Valid(header) if header.version == end.version.next() => {
-                    end = LogEnd { version: header.version, position: end.position + header.length, ..end };
+                    end = LogEnd {
+                        version: header.version,
+                        position: end.position + header.length,
+                        ..end
+                    };
                 }
                 Checked::Newer(defect) => return Err(defect.at(segment.path(), end.position)),
                 _ => {

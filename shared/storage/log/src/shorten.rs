@@ -19,13 +19,23 @@ fn open_compressed(
     first: Version,
     key: Option<&GivenKey>,
 ) -> Result<Option<Segment>, LogError> {
-    let Some(info) = SegmentInfo::read(&**disk, store, first)?.filter(|info| info.is_compressed) else {
+    let Some(info) = SegmentInfo::read(&**disk, store, first)?.filter(|info| info.is_compressed)
+    else {
         return Ok(None);
     };
     let key = key.filter(|_| info.key.is_some());
     key::open(&**disk, store, key)?;
-    let keys = key.map(|key| Keys::begin(disk, store, key, false)).transpose()?;
-    Segment::open(&**disk, store, first, false, keys.as_ref().map(|keys| keys as &dyn DataKeys)).map(Some)
+    let keys = key
+        .map(|key| Keys::begin(disk, store, key, false))
+        .transpose()?;
+    Segment::open(
+        &**disk,
+        store,
+        first,
+        false,
+        keys.as_ref().map(|keys| keys as &dyn DataKeys),
+    )
+    .map(Some)
 }
 
 /// Passes the header of each entry of a segment to `visit`.
@@ -58,12 +68,19 @@ pub fn visit_headers(
 /// Replaces a compressed segment with its original file, without syncing.
 fn decompress(disk: &dyn Disk, store: &Path, segment: &Segment) -> Result<(), LogError> {
     let dir = log_dir(store);
-    let (path, file) =
-        disk.create_temporary(&dir, "segment-", ".new").map_err(LogError::io(&dir, "create a file in"))?;
-    let mut write = |bytes: &[u8], at| file.write_all_at(bytes, at).map_err(LogError::io(&path, "write"));
+    let (path, file) = disk
+        .create_temporary(&dir, "segment-", ".new")
+        .map_err(LogError::io(&dir, "create a file in"))?;
+    let mut write = |bytes: &[u8], at| {
+        file.write_all_at(bytes, at)
+            .map_err(LogError::io(&path, "write"))
+    };
     segment
         .decompress(0..segment.file_length()?, &mut write)
-        .and_then(|()| disk.rename(&path, segment.path()).map_err(LogError::io(segment.path(), "rename into place")))
+        .and_then(|()| {
+            disk.rename(&path, segment.path())
+                .map_err(LogError::io(segment.path(), "rename into place"))
+        })
         .inspect_err(|_| discard_temporary(disk, &path))
 }
 
@@ -82,15 +99,23 @@ pub fn shorten(
         decompress(&**disk, store, &compressed)?;
     }
     let path = segment_path(store, segment);
-    let file = disk.open(&path, Open::Write).map_err(LogError::io(&path, "open"))?;
+    let file = disk
+        .open(&path, Open::Write)
+        .map_err(LogError::io(&path, "open"))?;
     let length = file.stat().map_err(LogError::io(&path, "stat"))?.length;
     let (mut at, mut end) = (HEADER, HEADER);
     let mut last = Version(segment.0 - 1);
     while at < length {
-        let mut read =
-            |from: u64, buffer: &mut [u8]| file.read_exact_at(buffer, at + from).map_err(LogError::io(&path, "read"));
+        let mut read = |from: u64, buffer: &mut [u8]| {
+            file.read_exact_at(buffer, at + from)
+                .map_err(LogError::io(&path, "read"))
+        };
         let Checked::Valid(header) = entry::check(length - at, &mut read)? else {
-            return Err(LogError::corrupt(&path, at, "the entry is incomplete or corrupt"));
+            return Err(LogError::corrupt(
+                &path,
+                at,
+                "the entry is incomplete or corrupt",
+            ));
         };
         if !keep(&header) {
             break;
@@ -100,7 +125,9 @@ pub fn shorten(
             (end, last) = (at, header.version);
         }
     }
-    file.set_length(end).and_then(|()| file.sync_all()).map_err(LogError::io(&path, "truncate"))?;
+    file.set_length(end)
+        .and_then(|()| file.sync_all())
+        .map_err(LogError::io(&path, "truncate"))?;
     Ok(last)
 }
 
@@ -111,7 +138,9 @@ pub fn last_entry(mut entries: &[u8]) -> Option<Header> {
             buffer.copy_from_slice(&entries[from as usize..][..buffer.len()]);
             Ok(())
         };
-        let Ok(Checked::Valid(header)) = entry::check(entries.len() as u64, &mut read) else { return None };
+        let Ok(Checked::Valid(header)) = entry::check(entries.len() as u64, &mut read) else {
+            return None;
+        };
         entries = &entries[header.length as usize..];
         if entries.is_empty() {
             return Some(header);

@@ -77,8 +77,9 @@ impl Syncer {
     pub fn active_segment(&self) -> Result<Arc<Segment>, LogError> {
         let (truncations, first) = (self.head.truncations(), self.head.end().segment);
         let mut active = self.active.lock();
-        if let Some((_, segment)) =
-            active.as_ref().filter(|(then, segment)| *then == truncations && segment.first == first)
+        if let Some((_, segment)) = active
+            .as_ref()
+            .filter(|(then, segment)| *then == truncations && segment.first == first)
         {
             return Ok(segment.clone());
         }
@@ -94,7 +95,11 @@ impl Syncer {
 
     /// Waits until `version` is synced, and runs the fsync if no other thread or process is doing
     /// so.
-    pub fn durable_to(&self, version: Version, truncations: TruncationCount) -> Result<(), LogError> {
+    pub fn durable_to(
+        &self,
+        version: Version,
+        truncations: TruncationCount,
+    ) -> Result<(), LogError> {
         let mut state = self.state.lock();
         while !self.is_durable(version, truncations)? {
             if self.head.sync_has_failed() {
@@ -115,7 +120,11 @@ impl Syncer {
     }
 
     /// Makes the entries up to `version` durable and visible, unless the log belongs to a cluster.
-    pub fn publish_up_to(&self, version: Version, truncations: TruncationCount) -> Result<(), LogError> {
+    pub fn publish_up_to(
+        &self,
+        version: Version,
+        truncations: TruncationCount,
+    ) -> Result<(), LogError> {
         if self.head.visible() < version && !self.head.is_replica() {
             self.durable_to(version, truncations)?;
             self.head.publish(version);
@@ -128,7 +137,9 @@ impl Syncer {
     }
 
     pub fn cannot_sync(&self) -> LogError {
-        let reason = std::io::Error::other("an fsync of the log has failed; the next transaction tries again");
+        let reason = std::io::Error::other(
+            "an fsync of the log has failed; the next transaction tries again",
+        );
         LogError::io(self.files.path(), "make the log durable")(reason)
     }
 
@@ -137,7 +148,10 @@ impl Syncer {
     fn is_durable(&self, version: Version, truncations: TruncationCount) -> Result<bool, LogError> {
         let durable = self.head.durable() >= version;
         if self.head.is_lost(version, truncations) {
-            return Err(LogError::Lost { path: self.files.path().to_owned(), version });
+            return Err(LogError::Lost {
+                path: self.files.path().to_owned(),
+                version,
+            });
         }
         Ok(durable)
     }
@@ -147,9 +161,14 @@ impl Syncer {
         let lock = self.sync_lock()?;
         if !lock.try_lock(LockName::Sync)? {
             // The timeout is needed because that process may die without waking its waiters.
-            let done = || self.is_durable(version, truncations).unwrap_or(true) || self.head.sync_has_failed();
+            let done = || {
+                self.is_durable(version, truncations).unwrap_or(true) || self.head.sync_has_failed()
+            };
             self.head.wait_for_sync(version, SYNC_TIMEOUT, || {
-                done() || lock.is_held_elsewhere(LockName::Sync).is_ok_and(|held| !held)
+                done()
+                    || lock
+                        .is_held_elsewhere(LockName::Sync)
+                        .is_ok_and(|held| !held)
             });
             return Ok(());
         }
@@ -169,8 +188,14 @@ impl Syncer {
         let segment = self.active_segment()?;
         let started = self.files.disk().monotonic_ns();
         self.sync_segment(&segment)?;
-        let (took, known) = (self.files.disk().monotonic_ns() - started, self.sync_ns.load(Ordering::Relaxed));
-        self.sync_ns.store(took.min(known.saturating_add(known / 8 + 1)), Ordering::Relaxed);
+        let (took, known) = (
+            self.files.disk().monotonic_ns() - started,
+            self.sync_ns.load(Ordering::Relaxed),
+        );
+        self.sync_ns.store(
+            took.min(known.saturating_add(known / 8 + 1)),
+            Ordering::Relaxed,
+        );
         // A failed fsync in another process may have marked these pages clean.
         if !self.head.sync_has_failed() {
             self.head.set_durable(written);
@@ -198,7 +223,11 @@ impl Syncer {
         drop(state);
         let leading = SyncLeader(self);
         lock.lock(LockName::Sync)?;
-        Ok(SyncsStopped { head: &self.head, lock, _leading: leading })
+        Ok(SyncsStopped {
+            head: &self.head,
+            lock,
+            _leading: leading,
+        })
     }
 
     /// Syncs a segment, and records a failure in `HEAD`. Linux marks the pages clean even after a
@@ -269,10 +298,20 @@ struct ScheduledFlush {
 
 impl ScheduledFlush {
     fn start(syncer: &Arc<Syncer>) -> Result<ScheduledFlush, LogError> {
-        let flush = ScheduledFlush { disk: syncer.files.disk().clone(), cancelled: Arc::default() };
-        let (disk, cancelled, weak) = (flush.disk.clone(), flush.cancelled.clone(), Arc::downgrade(syncer));
+        let flush = ScheduledFlush {
+            disk: syncer.files.disk().clone(),
+            cancelled: Arc::default(),
+        };
+        let (disk, cancelled, weak) = (
+            flush.disk.clone(),
+            flush.cancelled.clone(),
+            Arc::downgrade(syncer),
+        );
         let run = Box::new(move || flush_later(&*disk, &cancelled, &weak));
-        flush.disk.spawn("maniac-flush", run).map_err(LogError::io(syncer.files.path(), "start the flusher"))?;
+        flush
+            .disk
+            .spawn("maniac-flush", run)
+            .map_err(LogError::io(syncer.files.path(), "start the flusher"))?;
         Ok(flush)
     }
 }

@@ -68,8 +68,18 @@ pub struct Tail {
 }
 
 impl Tail {
-    pub fn new(files: Arc<LogFiles>, head: Arc<Head>, claims: Arc<Claims>, syncer: Arc<Syncer>) -> Self {
-        Tail { files, head, claims, syncer }
+    pub fn new(
+        files: Arc<LogFiles>,
+        head: Arc<Head>,
+        claims: Arc<Claims>,
+        syncer: Arc<Syncer>,
+    ) -> Self {
+        Tail {
+            files,
+            head,
+            claims,
+            syncer,
+        }
     }
 
     /// Recovers from an interrupted append or a failed fsync, and picks up a rotated key.
@@ -92,20 +102,28 @@ impl Tail {
         Ok(())
     }
 
-    pub fn append(&self, durability: Durability, proposal: Proposal<'_>) -> Result<AppendedRange, LogError> {
+    pub fn append(
+        &self,
+        durability: Durability,
+        proposal: Proposal<'_>,
+    ) -> Result<AppendedRange, LogError> {
         let start = self.head.end();
         let time_ms = proposal.time_ms;
         let (durable, count) = (self.head.durable(), proposal.drafts.len());
-        let entries = proposal.drafts.into_iter().enumerate().map(|(n, (draft, prepared))| {
-            let header = draft.header(
-                Version(start.version.0 + 1 + n as u64),
-                time_ms,
-                durable,
-                n + 1 < count,
-                self.files.keys().is_some(),
-            );
-            (header, draft, prepared)
-        });
+        let entries = proposal
+            .drafts
+            .into_iter()
+            .enumerate()
+            .map(|(n, (draft, prepared))| {
+                let header = draft.header(
+                    Version(start.version.0 + 1 + n as u64),
+                    time_ms,
+                    durable,
+                    n + 1 < count,
+                    self.files.keys().is_some(),
+                );
+                (header, draft, prepared)
+            });
         let end = self.write_with_headers(start, entries.collect())?;
         // Visible entries are never truncated, so none may follow an entry that still can be.
         let published = durability != Durability::Full && self.head.full() <= self.head.durable();
@@ -114,7 +132,12 @@ impl Tail {
         } else if durability == Durability::Full {
             self.head.set_full(end.version);
         }
-        Ok(AppendedRange { start, end, truncations: self.head.truncations(), published })
+        Ok(AppendedRange {
+            start,
+            end,
+            truncations: self.head.truncations(),
+            published,
+        })
     }
 
     /// Writes entries whose headers are already assigned, either all or none.
@@ -130,7 +153,12 @@ impl Tail {
     /// Marks the start of an append. Fails if `HEAD` was overwritten by an older state of itself,
     /// because the append would then destroy commits.
     pub fn begin_append(&self) -> Result<(), LogError> {
-        if has_entry_after(&**self.files.disk(), self.files.path(), &*self.syncer.active_segment()?, self.head.end())? {
+        if has_entry_after(
+            &**self.files.disk(),
+            self.files.path(),
+            &*self.syncer.active_segment()?,
+            self.head.end(),
+        )? {
             return Err(self.claims.replaced(SharedFile::Head));
         }
         self.head.begin_append();
@@ -138,7 +166,10 @@ impl Tail {
     }
 
     /// Records the new end of the log or, if writing failed, discards the partial append.
-    pub fn finish_append<E: From<LogError>>(&self, written: Result<LogEnd, E>) -> Result<LogEnd, E> {
+    pub fn finish_append<E: From<LogError>>(
+        &self,
+        written: Result<LogEnd, E>,
+    ) -> Result<LogEnd, E> {
         match written {
             Ok(end) => {
                 self.head.end_append(end);
@@ -159,7 +190,10 @@ impl Tail {
     ) -> Result<LogEnd, LogError> {
         let mut segment = self.syncer.active_segment()?;
         let mut end = start;
-        let bytes = entries.iter().map(|(header, ..)| header.length).sum::<u64>();
+        let bytes = entries
+            .iter()
+            .map(|(header, ..)| header.length)
+            .sum::<u64>();
         // A segment is named after its first version, so an empty one cannot have a successor.
         let empty = start.position == segment::HEADER;
         let is_single = entries.len() == 1;
@@ -167,20 +201,33 @@ impl Tail {
         let old_key = segment.key() < newest_key;
         let full = !empty && (old_key || start.position + bytes > TARGET_BYTES);
         // Several small entries are combined into one write.
-        let gathered = (!is_single && bytes <= SMALL).then(|| RefCell::new(Vec::with_capacity(bytes as usize)));
+        let gathered = (!is_single && bytes <= SMALL)
+            .then(|| RefCell::new(Vec::with_capacity(bytes as usize)));
         for (header, draft, prepared) in entries {
             // A prepared body is unusable if the key has been rotated since it was written.
-            let prepared = prepared.filter(|prepared| is_single && !empty && prepared.segment.key() >= newest_key);
+            let prepared = prepared
+                .filter(|prepared| is_single && !empty && prepared.segment.key() >= newest_key);
             if end == start && (full || prepared.is_some()) {
                 self.close_segment(&segment, start)?;
-                end = LogEnd { version: start.version, segment: header.version, position: segment::HEADER };
+                end = LogEnd {
+                    version: start.version,
+                    segment: header.version,
+                    position: segment::HEADER,
+                };
                 if let Some(prepared) = prepared {
-                    let Prepared { segment: new, nonce } = *prepared;
+                    let Prepared {
+                        segment: new,
+                        nonce,
+                    } = *prepared;
                     let context = new.context_at(header.version, header.time_ms, segment::HEADER);
                     let head = header.head(draft.frames(header.encrypted), context.zip(nonce));
                     new.write(&head, segment::HEADER)?;
                     new.finish(self.files.id(), header.version, header.time_ms)?;
-                    return Ok(LogEnd { version: header.version, position: end.position + header.length, ..end });
+                    return Ok(LogEnd {
+                        version: header.version,
+                        position: end.position + header.length,
+                        ..end
+                    });
                 }
 
                 segment = Arc::new(self.files.create_segment(header.version, header.time_ms)?);
@@ -194,9 +241,15 @@ impl Tail {
                 }
                 None => segment.write(bytes, offset),
             };
-            let (context, nonce) = (segment.context_at(end.position), self.files.nonce_for(&header)?);
+            let (context, nonce) = (
+                segment.context_at(end.position),
+                self.files.nonce_for(&header)?,
+            );
             let head = header.head(draft.frames(header.encrypted), context.zip(nonce));
-            let cipher = context.zip(nonce).map(|(context, nonce)| EntryCipher { cipher: context.cipher, nonce });
+            let cipher = context.zip(nonce).map(|(context, nonce)| EntryCipher {
+                cipher: context.cipher,
+                nonce,
+            });
             end.position = draft.write_body(header, cipher, head, end.position, &write)?;
             end.version = header.version;
         }
@@ -223,8 +276,13 @@ impl Tail {
     pub fn discard_partial_append(&self) -> Result<(), LogError> {
         let end = self.head.end();
         let segments = self.files.list()?;
-        let later: Vec<Version> = segments.into_iter().filter(|first| *first > end.segment).collect();
-        later.iter().try_for_each(|first| self.files.remove_segment(*first))?;
+        let later: Vec<Version> = segments
+            .into_iter()
+            .filter(|first| *first > end.segment)
+            .collect();
+        later
+            .iter()
+            .try_for_each(|first| self.files.remove_segment(*first))?;
         if !later.is_empty() {
             // A removed segment must not reappear after a power failure, following newer entries.
             self.files.sync_directory()?;
@@ -238,7 +296,10 @@ impl Tail {
     pub fn discard_unsynced(&self) -> Result<(), LogError> {
         // A concurrent fsync must not mark these versions, or their replacements, as durable.
         let _syncs_stopped = self.syncer.stop_syncs()?;
-        let (end, keep) = (self.head.end(), self.head.visible().max(self.head.durable()));
+        let (end, keep) = (
+            self.head.end(),
+            self.head.visible().max(self.head.durable()),
+        );
         if end.version == keep {
             return Ok(());
         }
@@ -247,7 +308,11 @@ impl Tail {
         let position = end_of(&segment, keep)?;
         tracing::warn!(store = %self.files.path().display(), after = %keep, "discarding entries after a failed fsync");
         self.head.begin_append();
-        self.head.cut(LogEnd { version: keep, segment: end.segment, position });
+        self.head.cut(LogEnd {
+            version: keep,
+            segment: end.segment,
+            position,
+        });
         // Keep the file's length: a transaction may still read these bytes through the mapping.
         zero(&segment, position, end.position)?;
         self.head.end_append(self.head.end());
@@ -267,9 +332,12 @@ pub fn end_of(segment: &Segment, version: Version) -> Result<u64, LogError> {
 
 /// Overwrites the bytes `from..to` with zeroes.
 pub fn zero(segment: &Segment, from: u64, to: u64) -> Result<(), LogError> {
-    (from..to)
-        .step_by(BUFFER_BYTES)
-        .try_for_each(|at| segment.write(&[0; BUFFER_BYTES][..(to - at).min(BUFFER_BYTES as u64) as usize], at))
+    (from..to).step_by(BUFFER_BYTES).try_for_each(|at| {
+        segment.write(
+            &[0; BUFFER_BYTES][..(to - at).min(BUFFER_BYTES as u64) as usize],
+            at,
+        )
+    })
 }
 
 /// The size of each write of zeroes. Linux caches a write as one folio, and every later write into
@@ -284,7 +352,10 @@ fn preallocate(segment: &Segment, position: u64, length: u64) -> Result<(), LogE
     }
     let have = segment.file_length()?;
     if position + length > have {
-        let more = position.clamp(64 << 10, 256 << 10).max(position / 16).max(length);
+        let more = position
+            .clamp(64 << 10, 256 << 10)
+            .max(position / 16)
+            .max(length);
         let (start, zeroes) = (have.max(position), [0; BUFFER_BYTES]);
         // A nearly full disk may still have space for the entry itself.
         let mut pieces = (start..start + more).step_by(BUFFER_BYTES);

@@ -1,6 +1,9 @@
 //! Truncates and purges a log.
 
-#![allow(clippy::disallowed_methods, reason = "tests access the real file system and clock")]
+#![allow(
+    clippy::disallowed_methods,
+    reason = "tests access the real file system and clock"
+)]
 
 use std::borrow::Cow;
 use std::path::{Path, PathBuf};
@@ -9,7 +12,9 @@ use std::sync::Arc;
 use maniac_base::{BranchId, PageNo, Term, Version};
 use maniac_disk::Disk;
 use maniac_disk::os::Os;
-use maniac_log::{AppendedRange, Draft, Durability, EntryKind, Form, Log, LogError, Proposal, Stored};
+use maniac_log::{
+    AppendedRange, Draft, Durability, EntryKind, Form, Log, LogError, Proposal, Stored,
+};
 
 fn create(dir: &Path) -> PathBuf {
     let path = dir.join("s.maniac");
@@ -27,7 +32,9 @@ fn open(path: &Path) -> Arc<Log> {
 /// published.
 fn append(log: &Arc<Log>, term: u64, pages: u32, fill: u8) -> AppendedRange {
     let image = vec![fill; 65536];
-    let frames: Vec<_> = (1..=pages).map(|no| (PageNo(no), Stored::new(Form::Image, 65536))).collect();
+    let frames: Vec<_> = (1..=pages)
+        .map(|no| (PageNo(no), Stored::new(Form::Image, 65536)))
+        .collect();
     log.append::<LogError>(Durability::Full, || {
         let draft = Draft {
             kind: EntryKind::Transaction,
@@ -44,7 +51,10 @@ fn append(log: &Arc<Log>, term: u64, pages: u32, fill: u8) -> AppendedRange {
             fast_forward: false,
             note: Cow::Borrowed(&[]),
         };
-        Ok(Proposal { drafts: vec![(draft, None)], time_ms: 0 })
+        Ok(Proposal {
+            drafts: vec![(draft, None)],
+            time_ms: 0,
+        })
     })
     .unwrap()
 }
@@ -57,7 +67,11 @@ fn entries(log: &Arc<Log>) -> Vec<(u64, u64, u8)> {
         let entry = log_reader.read(last, &mut cursor).unwrap();
         entry.check_all().unwrap();
         let header = entry.header;
-        found.push((header.version.0, header.term.0, entry.bytes().unwrap()[header.frames_start() as usize]));
+        found.push((
+            header.version.0,
+            header.term.0,
+            entry.bytes().unwrap()[header.frames_start() as usize],
+        ));
         (cursor.offset, last) = (cursor.offset + header.length, header.version);
     }
     found
@@ -72,24 +86,34 @@ fn without_head(path: &Path) -> Arc<Log> {
 fn truncation_is_not_reported_as_corruption() {
     for cut in 1..=5 {
         // With pages of 64 KiB, 600 of them and 500 don't fit into one segment.
-        for (pages, with_head) in [([1; 6], true), ([1; 6], false), ([600, 1, 500, 1, 600, 1], false)] {
+        for (pages, with_head) in [
+            ([1; 6], true),
+            ([1; 6], false),
+            ([600, 1, 500, 1, 600, 1], false),
+        ] {
             let dir = tempfile::tempdir().unwrap();
             let path = create(dir.path());
             let log = open(&path);
-            let written: Vec<AppendedRange> = (0..6).map(|n| append(&log, 1, pages[n], n as u8)).collect();
+            let written: Vec<AppendedRange> =
+                (0..6).map(|n| append(&log, 1, pages[n], n as u8)).collect();
             log.publish(Durability::Full, &written[0]).unwrap();
             // All entries become durable, but not visible.
             log.durable_to(Version(6), log.truncations()).unwrap();
             let truncations = log.truncations();
             log.replica().truncate_after(Version(cut)).unwrap();
             assert!(
-                log.head().is_lost(Version(cut + 1), truncations) && !log.head().is_lost(Version(cut), truncations)
+                log.head().is_lost(Version(cut + 1), truncations)
+                    && !log.head().is_lost(Version(cut), truncations)
             );
             assert_eq!(log.head().durable(), Version(cut));
             let kept: Vec<_> = (1..=cut).map(|n| (n, 1, n as u8 - 1)).collect();
             assert_eq!(entries(&log), kept);
             drop(log);
-            let log = if with_head { open(&path) } else { without_head(&path) };
+            let log = if with_head {
+                open(&path)
+            } else {
+                without_head(&path)
+            };
             assert_eq!(entries(&log), kept, "cut behind {cut}");
             let last = append(&log, 2, 3, 9);
             log.publish(Durability::Full, &last).unwrap();
@@ -109,8 +133,15 @@ fn visible_entries_cannot_be_truncated() {
         let written = append(&log, 0, 1, fill);
         log.publish(Durability::Full, &written).unwrap();
     }
-    let error = log.replica().truncate_after(Version(2)).unwrap_err().to_string();
-    assert!(error.contains("version 3 is already visible to readers"), "{error}");
+    let error = log
+        .replica()
+        .truncate_after(Version(2))
+        .unwrap_err()
+        .to_string();
+    assert!(
+        error.contains("version 3 is already visible to readers"),
+        "{error}"
+    );
     log.replica().truncate_after(Version(3)).unwrap();
     assert_eq!(entries(&log).len(), 3);
 }
@@ -129,12 +160,23 @@ fn purge_removes_whole_segments() {
     assert_eq!(log.purge(Version(1)).unwrap(), 0);
     assert_eq!(log.purge(Version(4)).unwrap(), 3);
     // An open reader can still read purged segments.
-    assert_eq!(log_reader.segment(0).entry(cursor.offset).unwrap().header.version, Version(1));
+    assert_eq!(
+        log_reader
+            .segment(0)
+            .entry(cursor.offset)
+            .unwrap()
+            .header
+            .version,
+        Version(1)
+    );
     assert_eq!(entries(&open(&path)), [(4, 0, 4), (5, 0, 5), (6, 0, 6)]);
     assert_eq!(log.purge(Version(100)).unwrap(), 2);
     drop((log_reader, log));
     let log = without_head(&path);
-    assert_eq!((log.start().unwrap(), entries(&log)), (Version(5), vec![(6, 0, 6)]));
+    assert_eq!(
+        (log.start().unwrap(), entries(&log)),
+        (Version(5), vec![(6, 0, 6)])
+    );
     let written = append(&log, 0, 1, 7);
     log.publish(Durability::Full, &written).unwrap();
     drop(log);
@@ -155,7 +197,9 @@ fn a_reader_detects_a_reset() {
             // This state exists briefly during a reset, and remains if the process is killed.
             std::fs::write(&first, &empty).unwrap();
         }
-        let read = log_reader.read(Version(0), &mut cursor).map(|entry| entry.header);
+        let read = log_reader
+            .read(Version(0), &mut cursor)
+            .map(|entry| entry.header);
         assert!(matches!(read, Err(LogError::Purged { .. })), "{read:?}");
     }
 }

@@ -47,7 +47,11 @@ impl Store {
     /// `NoSuchBranch` or `BranchDropped` for an unknown branch, `Future` if `at` is after the head,
     /// and `HistoryPruned` or `BeforeHistory` if the version is no longer stored. `Archive` if the
     /// bucket is needed and cannot be read.
-    pub fn snapshot(self: &Arc<Self>, branch: BranchId, at: Version) -> Result<Snapshot, StoreError> {
+    pub fn snapshot(
+        self: &Arc<Self>,
+        branch: BranchId,
+        at: Version,
+    ) -> Result<Snapshot, StoreError> {
         Snapshot::within(self, branch, at, Reach::Archive)
     }
 
@@ -55,7 +59,11 @@ impl Store {
     ///
     /// # Errors
     /// As for [`Store::snapshot`].
-    pub fn local_snapshot(self: &Arc<Self>, branch: BranchId, at: Version) -> Result<Snapshot, StoreError> {
+    pub fn local_snapshot(
+        self: &Arc<Self>,
+        branch: BranchId,
+        at: Version,
+    ) -> Result<Snapshot, StoreError> {
         Snapshot::at_version(self, branch, at)
     }
 
@@ -75,7 +83,10 @@ impl Store {
     ///
     /// # Errors
     /// `NoSuchBranch` or `BranchDropped` for an unknown branch.
-    pub fn newest_snapshot(self: &Arc<Self>, branch: BranchId) -> Result<(Version, Snapshot), StoreError> {
+    pub fn newest_snapshot(
+        self: &Arc<Self>,
+        branch: BranchId,
+    ) -> Result<(Version, Snapshot), StoreError> {
         Snapshot::newest(self, branch)
     }
 
@@ -84,7 +95,11 @@ impl Store {
     ///
     /// # Errors
     /// `NoSuchBranch` or `BranchDropped` for an unknown branch.
-    pub fn entries(self: &Arc<Self>, branch: BranchId, after: Version) -> Result<Entries, StoreError> {
+    pub fn entries(
+        self: &Arc<Self>,
+        branch: BranchId,
+        after: Version,
+    ) -> Result<Entries, StoreError> {
         Entries::new(self, branch, after)
     }
 
@@ -113,32 +128,56 @@ impl Store {
         appended: &mut dyn FnMut(&[Version], TruncationCount),
     ) -> Result<Vec<Version>, StoreError> {
         let size = |commit: &Commit<'_>| commit.transaction.page_size() as u32;
-        if let Some(other) = commits.iter().find(|commit| size(commit) != size(&commits[0])) {
-            return Err(StoreError::PageSize { store: size(&commits[0]), asked: size(other) });
+        if let Some(other) = commits
+            .iter()
+            .find(|commit| size(commit) != size(&commits[0]))
+        {
+            return Err(StoreError::PageSize {
+                store: size(&commits[0]),
+                asked: size(other),
+            });
         }
         let bulk = match commits {
             [commit] if !commit.payload.fast_forward => commit.transaction.checkpoint()?,
             _ => None,
         };
         let checkpoint = bulk.as_ref().map(|bulk| bulk.version);
-        let stored: SmallVec<[EncodedTransaction<'_>; 1]> =
-            commits.iter().map(|commit| EncodedTransaction::new(commit, checkpoint)).collect();
-        let requests = stored.iter().map(|stored| stored.request(commits.len() == 1)).collect::<Result<_, _>>()?;
-        let versions =
-            |first: Version| (0..commits.len() as u64).map(|n| Version(first.0 + n)).collect::<SmallVec<[_; 1]>>();
-        let outcome = Appender::new(self).append(durability, requests, &mut |first, truncations| {
-            appended(&versions(first), truncations);
-            // An early release helps only if this commit waits for an fsync or for other nodes.
-            // The next writer cannot build on a fast-forward before it is visible.
-            let can_follow = bulk.is_none() && commits.iter().all(|commit| !commit.payload.fast_forward);
-            if can_follow && (durability == Durability::Full || self.log().is_replica()) {
-                for ((commit, stored), version) in commits.iter().zip(&stored).zip(versions(first)) {
-                    let prepare = |next: &Snapshot| next.cache_assembled((version, truncations), stored.assembled());
-                    commit.lock.release_early(commit.transaction.base(), prepare);
+        let stored: SmallVec<[EncodedTransaction<'_>; 1]> = commits
+            .iter()
+            .map(|commit| EncodedTransaction::new(commit, checkpoint))
+            .collect();
+        let requests = stored
+            .iter()
+            .map(|stored| stored.request(commits.len() == 1))
+            .collect::<Result<_, _>>()?;
+        let versions = |first: Version| {
+            (0..commits.len() as u64)
+                .map(|n| Version(first.0 + n))
+                .collect::<SmallVec<[_; 1]>>()
+        };
+        let outcome =
+            Appender::new(self).append(durability, requests, &mut |first, truncations| {
+                appended(&versions(first), truncations);
+                // An early release helps only if this commit waits for an fsync or for other nodes.
+                // The next writer cannot build on a fast-forward before it is visible.
+                let can_follow =
+                    bulk.is_none() && commits.iter().all(|commit| !commit.payload.fast_forward);
+                if can_follow && (durability == Durability::Full || self.log().is_replica()) {
+                    for ((commit, stored), version) in
+                        commits.iter().zip(&stored).zip(versions(first))
+                    {
+                        let prepare = |next: &Snapshot| {
+                            next.cache_assembled((version, truncations), stored.assembled())
+                        };
+                        commit
+                            .lock
+                            .release_early(commit.transaction.base(), prepare);
+                    }
                 }
-            }
-        });
-        commits.iter().for_each(|commit| commit.lock.finish_commit());
+            });
+        commits
+            .iter()
+            .for_each(|commit| commit.lock.finish_commit());
         let Appended { first, pending } = outcome?;
         if let Some(bulk) = bulk {
             // The append could not start a checkpoint while this one held the lock.
@@ -146,10 +185,15 @@ impl Store {
             Checkpointer::new(self).schedule_if_due();
         }
         let versions = versions(first);
-        commits.iter().for_each(|commit| commit.lock.set_unconfirmed(pending));
+        commits
+            .iter()
+            .for_each(|commit| commit.lock.set_unconfirmed(pending));
         // A pending commit is not in the index yet.
         if pending.is_none() {
-            stored.iter().zip(&versions).for_each(|(stored, version)| stored.cache_assembled(*version));
+            stored
+                .iter()
+                .zip(&versions)
+                .for_each(|(stored, version)| stored.cache_assembled(*version));
         }
         Ok(versions.into_vec())
     }
@@ -160,7 +204,8 @@ impl Store {
     /// # Errors
     /// `Stale` if the branch has advanced, and `Log` if the base was truncated.
     pub fn proposal(self: &Arc<Self>, commit: &Commit<'_>) -> Result<EntryCopy, StoreError> {
-        ClusterAppender::new(self).build_entry(EncodedTransaction::new(commit, None).request(false)?)
+        ClusterAppender::new(self)
+            .build_entry(EncodedTransaction::new(commit, None).request(false)?)
     }
 
     /// Returns the sizes and the health of the store.

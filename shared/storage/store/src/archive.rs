@@ -46,8 +46,10 @@ pub enum Archived {
 }
 
 /// Calls the given function once with the answer. The files of a span may be removed afterwards.
-pub type ArchiveReader =
-    fn(&ArchiveRequest<'_>, &mut dyn FnMut(Archived) -> Result<(), StoreError>) -> Result<(), StoreError>;
+pub type ArchiveReader = fn(
+    &ArchiveRequest<'_>,
+    &mut dyn FnMut(Archived) -> Result<(), StoreError>,
+) -> Result<(), StoreError>;
 
 /// The bucket that was asked, and the oldest local version at that time.
 type Question = (Option<Remote>, Version);
@@ -79,11 +81,18 @@ impl Archive {
         wanted: &VersionRef,
         mut error: StoreError,
     ) -> Result<Arc<Epoch>, StoreError> {
-        let (Some(reader), StoreError::HistoryPruned { oldest, since, .. }) = (self.reader.get(), &mut error) else {
+        let (Some(reader), StoreError::HistoryPruned { oldest, since, .. }) =
+            (self.reader.get(), &mut error)
+        else {
             return Err(error);
         };
         // The checkpoint may have been pruned meanwhile.
-        let Ok(Manifest { version, time_ms, .. }) = Manifest::read(log, *oldest) else { return Err(error) };
+        let Ok(Manifest {
+            version, time_ms, ..
+        }) = Manifest::read(log, *oldest)
+        else {
+            return Err(error);
+        };
         if retention.starts_after((version, time_ms), (log.visible(), log.disk().now_ms())) {
             return Err(error);
         }
@@ -91,7 +100,9 @@ impl Archive {
             let index = epoch.index.read();
             match wanted {
                 VersionRef::Version(version) => (index.start()..index.last()).contains(version),
-                VersionRef::Time(ms) => (index.checkpoint_ms().unwrap_or(i64::MIN)..index.last_time_ms()).contains(ms),
+                VersionRef::Time(ms) => {
+                    (index.checkpoint_ms().unwrap_or(i64::MIN)..index.last_time_ms()).contains(ms)
+                }
                 VersionRef::Tag(_) => false,
             }
         };
@@ -100,23 +111,37 @@ impl Archive {
         }
         let (remote, mut found) = (UploadState::new(log).remote()?, None);
         let question = (remote.clone(), version);
-        let is_before = |start: Version| matches!(wanted, VersionRef::Version(wanted) if *wanted < start);
-        if let Some((_, start, start_ms)) =
-            self.start.lock().as_ref().filter(|(of, start, _)| *of == question && is_before(*start))
+        let is_before =
+            |start: Version| matches!(wanted, VersionRef::Version(wanted) if *wanted < start);
+        if let Some((_, start, start_ms)) = self
+            .start
+            .lock()
+            .as_ref()
+            .filter(|(of, start, _)| *of == question && is_before(*start))
         {
             (*oldest, *since) = (*start, time_text(*start_ms));
             return Err(error);
         }
-        reader(&ArchiveRequest { log, remote, oldest: (version, time_ms), wanted }, &mut |answer| {
-            match answer {
-                Archived::Span(span) => found.insert(Arc::new(Epoch::newest(&span)?)).read_to(span.visible())?,
-                Archived::StartsAt(version, time_ms) => {
-                    (*oldest, *since) = (version, time_text(time_ms));
-                    *self.start.lock() = Some((question.clone(), version, time_ms));
+        reader(
+            &ArchiveRequest {
+                log,
+                remote,
+                oldest: (version, time_ms),
+                wanted,
+            },
+            &mut |answer| {
+                match answer {
+                    Archived::Span(span) => found
+                        .insert(Arc::new(Epoch::newest(&span)?))
+                        .read_to(span.visible())?,
+                    Archived::StartsAt(version, time_ms) => {
+                        (*oldest, *since) = (version, time_text(time_ms));
+                        *self.start.lock() = Some((question.clone(), version, time_ms));
+                    }
                 }
-            }
-            Ok(())
-        })?;
+                Ok(())
+            },
+        )?;
         let epoch = found.filter(has).ok_or(error)?;
         let mut epochs = self.epochs.lock();
         epochs.push_front(epoch.clone());

@@ -45,7 +45,10 @@ pub struct Backup<'a> {
 
 impl<'a> Backup<'a> {
     pub(crate) fn new(store: &'a Arc<Store>) -> Self {
-        Backup { store, log: store.log() }
+        Backup {
+            store,
+            log: store.log(),
+        }
     }
 
     /// Copies the visible state to `target` and returns the newest version in the backup. The
@@ -63,9 +66,16 @@ impl<'a> Backup<'a> {
         should_continue: &mut dyn FnMut(u64, u64) -> bool,
     ) -> Result<Version, StoreError> {
         if self.log.is_replica() && !has_all_commits(self.store)? {
-            return Err(StoreError::Unconfirmed { path: self.log.path().to_owned(), version: self.store.head() });
+            return Err(StoreError::Unconfirmed {
+                path: self.log.path().to_owned(),
+                version: self.store.head(),
+            });
         }
-        self.copy_to(target, |store| store.epochs().last_complete_version(), should_continue)
+        self.copy_to(
+            target,
+            |store| store.epochs().last_complete_version(),
+            should_continue,
+        )
     }
 
     /// Backs up a stopped node whose cluster is lost. The backup has every entry of the log,
@@ -78,13 +88,24 @@ impl<'a> Backup<'a> {
         target: &Path,
         should_continue: &mut dyn FnMut(u64, u64) -> bool,
     ) -> Result<Version, StoreError> {
-        let refused = |reason| StoreError::BadNode { reason: format!("{} {reason}", self.log.path().display()) };
+        let refused = |reason| StoreError::BadNode {
+            reason: format!("{} {reason}", self.log.path().display()),
+        };
         if !self.log.is_replica() {
-            return Err(refused("is not a node of a cluster: copy it with maniac_backup"));
+            return Err(refused(
+                "is not a node of a cluster: copy it with maniac_backup",
+            ));
         }
-        let running = || refused("is running as a node: call maniac_cluster_stop() in its process first");
-        let _node = ClusterNode::new(self.store).try_lock()?.ok_or_else(running)?;
-        self.copy_to(target, |store| Ok(store.log().head().written()), should_continue)
+        let running =
+            || refused("is running as a node: call maniac_cluster_stop() in its process first");
+        let _node = ClusterNode::new(self.store)
+            .try_lock()?
+            .ok_or_else(running)?;
+        self.copy_to(
+            target,
+            |store| Ok(store.log().head().written()),
+            should_continue,
+        )
     }
 
     fn copy_to(
@@ -96,13 +117,21 @@ impl<'a> Backup<'a> {
         let disk = self.log.disk();
         let (parent, name) = self.check_target(target)?;
         // The lock prevents pruning during the copy.
-        let lock = self.store.is_writable().then(|| CheckpointLock::wait(self.log)).transpose()?;
+        let lock = self
+            .store
+            .is_writable()
+            .then(|| CheckpointLock::wait(self.log))
+            .transpose()?;
         reload_keys(self.log)?;
         let head = last_version(self.store)?;
-        let number = disk.random().map_err(StoreError::io(&parent, "find a random number for a name in"))?;
+        let number = disk.random().map_err(StoreError::io(
+            &parent,
+            "find a random number for a name in",
+        ))?;
         let partial = parent.join(format!(".{name}-{number:032x}{PARTIAL}"));
         let failed = |error| StoreError::io(&partial, "create the directory")(error);
-        disk.create_directory_for(&partial, Permissions::new(self.log).access()?.private()).map_err(failed)?;
+        disk.create_directory_for(&partial, Permissions::new(self.log).access()?.private())
+            .map_err(failed)?;
         let copied = disk
             .create_directory(&partial.join("log"))
             .map_err(failed)
@@ -112,7 +141,8 @@ impl<'a> Backup<'a> {
                 self.log.finish_backup(&partial, end)?;
                 verify(self.store, &partial, end.version)?;
                 // The rename replaces an empty directory, and fails if it has been filled since.
-                disk.rename(&partial, target).map_err(StoreError::io(target, "put the backup in place"))?;
+                disk.rename(&partial, target)
+                    .map_err(StoreError::io(target, "put the backup in place"))?;
                 Ok(end.version)
             });
         drop(lock);
@@ -122,27 +152,50 @@ impl<'a> Backup<'a> {
                 tracing::warn!(path = %partial.display(), %error, "cannot remove an incomplete backup");
             }
         }
-        disk.sync_directory(&parent).map_err(StoreError::io(&parent, "fsync"))?;
-        copied.inspect(|version| tracing::info!(path = %target.display(), %version, "backup finished"))
+        disk.sync_directory(&parent)
+            .map_err(StoreError::io(&parent, "fsync"))?;
+        copied.inspect(
+            |version| tracing::info!(path = %target.display(), %version, "backup finished"),
+        )
     }
 
     /// Validates the destination, and returns its resolved parent directory and its name.
     fn check_target(&self, target: &Path) -> Result<(PathBuf, String), StoreError> {
         let disk = self.log.disk();
-        let refused = |reason: &str| StoreError::BadTarget { path: target.to_owned(), reason: reason.to_owned() };
-        let Some(name) = target.file_name() else { return Err(refused("it is not the name of a directory")) };
+        let refused = |reason: &str| StoreError::BadTarget {
+            path: target.to_owned(),
+            reason: reason.to_owned(),
+        };
+        let Some(name) = target.file_name() else {
+            return Err(refused("it is not the name of a directory"));
+        };
         match disk.stat(target) {
-            Ok(stat) if !stat.is_directory => return Err(refused("a file or link already exists there")),
-            Ok(_) if !disk.list(target).map_err(StoreError::io(target, "list"))?.is_empty() => {
+            Ok(stat) if !stat.is_directory => {
+                return Err(refused("a file or link already exists there"));
+            }
+            Ok(_)
+                if !disk
+                    .list(target)
+                    .map_err(StoreError::io(target, "list"))?
+                    .is_empty() =>
+            {
                 return Err(refused("the directory is not empty"));
             }
             Ok(_) => (),
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => (),
             Err(error) => return Err(StoreError::io(target, "look at")(error)),
         }
-        let parent = target.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
-        let parent = disk.resolve(parent).map_err(StoreError::io(parent, "resolve"))?;
-        if disk.resolve(target).is_ok_and(|resolved| resolved != parent.join(name)) {
+        let parent = target
+            .parent()
+            .filter(|parent| !parent.as_os_str().is_empty())
+            .unwrap_or(Path::new("."));
+        let parent = disk
+            .resolve(parent)
+            .map_err(StoreError::io(parent, "resolve"))?;
+        if disk
+            .resolve(target)
+            .is_ok_and(|resolved| resolved != parent.join(name))
+        {
             // The target is a symbolic link.
             return Err(refused("a file or link already exists there"));
         }
@@ -170,34 +223,56 @@ impl<'a> Backup<'a> {
             match !is_whole && [checkpoints.first(), checkpoints.last()].contains(&Some(version)) {
                 true => manifests.push(manifest?),
                 // The verification fails if an unreadable one is needed.
-                false => manifests.extend(StoreError::readable(manifest)?.filter(|at| at.bulk_root.is_some())),
+                false => manifests
+                    .extend(StoreError::readable(manifest)?.filter(|at| at.bulk_root.is_some())),
             }
         }
-        let Some(oldest) = manifests.first() else { return Ok((None, 0)) };
-        let numbers: BTreeSet<u32> = manifests.iter().flat_map(|manifest| manifest.packs.iter().copied()).collect();
+        let Some(oldest) = manifests.first() else {
+            return Ok((None, 0));
+        };
+        let numbers: BTreeSet<u32> = manifests
+            .iter()
+            .flat_map(|manifest| manifest.packs.iter().copied())
+            .collect();
         let packs = packs_of(self.log, oldest.page_size, numbers.iter().copied());
         let mut seen = FxHashSet::default();
         for manifest in &manifests {
             let mut corruption = None;
-            manifest.roots().for_each(|root| packs.check(root, &mut seen, &mut |_, error| corruption = Some(error)));
+            manifest.roots().for_each(|root| {
+                packs.check(root, &mut seen, &mut |_, error| corruption = Some(error))
+            });
             corruption.map_or(Ok(()), Err)?;
         }
         packs.release();
         let (chunks, mut copied) = (target.join("chunks"), 0);
         for dir in [&chunks, &catalog::directory(target)] {
-            disk.create_directory(dir).map_err(StoreError::io(dir, "create the directory"))?;
+            disk.create_directory(dir)
+                .map_err(StoreError::io(dir, "create the directory"))?;
         }
-        let lengths = numbers.iter().map(|number| packs.length(*number)).collect::<Result<Vec<u64>, _>>()?;
+        let lengths = numbers
+            .iter()
+            .map(|number| packs.length(*number))
+            .collect::<Result<Vec<u64>, _>>()?;
         let total = lengths.into_iter().sum::<u64>() + self.bytes_up_to(head)?;
         for number in numbers {
-            let (from, to) = (pack_path(packs.directory(), number), pack_path(&chunks, number));
-            let source = disk.open(&from, Open::Read).map_err(StoreError::io(&from, "open"))?;
-            let file = disk.open(&to, Open::CreateNew).map_err(StoreError::io(&to, "create"))?;
+            let (from, to) = (
+                pack_path(packs.directory(), number),
+                pack_path(&chunks, number),
+            );
+            let source = disk
+                .open(&from, Open::Read)
+                .map_err(StoreError::io(&from, "open"))?;
+            let file = disk
+                .open(&to, Open::CreateNew)
+                .map_err(StoreError::io(&to, "create"))?;
             let length = packs.length(number)?;
             for at in (0..length).step_by(PIECE) {
                 let mut piece = vec![0; (length - at).min(PIECE as u64) as usize];
-                source.read_exact_at(&mut piece, at).map_err(StoreError::io(&from, "read"))?;
-                file.write_all_at(&piece, at).map_err(StoreError::io(&to, "write"))?;
+                source
+                    .read_exact_at(&mut piece, at)
+                    .map_err(StoreError::io(&from, "read"))?;
+                file.write_all_at(&piece, at)
+                    .map_err(StoreError::io(&to, "write"))?;
                 copied += piece.len() as u64;
                 if !should_continue(copied, total) {
                     return Err(StoreError::Interrupted { what: "the backup" });
@@ -205,9 +280,15 @@ impl<'a> Backup<'a> {
             }
             file.sync_all().map_err(StoreError::io(&to, "fsync"))?;
         }
-        disk.sync_directory(&chunks).map_err(StoreError::io(&chunks, "fsync"))?;
-        let files = ManifestFiles { store: target, ..ManifestFiles::of(self.log) };
-        manifests.iter().try_for_each(|manifest| files.write(manifest))?;
+        disk.sync_directory(&chunks)
+            .map_err(StoreError::io(&chunks, "fsync"))?;
+        let files = ManifestFiles {
+            store: target,
+            ..ManifestFiles::of(self.log)
+        };
+        manifests
+            .iter()
+            .try_for_each(|manifest| files.write(manifest))?;
         Ok(((!is_whole).then(|| Version(oldest.segment.0 - 1)), copied))
     }
 
@@ -244,7 +325,9 @@ impl<'a> Backup<'a> {
                 (version, cursor.offset) = (footer.last, footer.original_bytes);
                 continue;
             }
-            entry.check_all().map_err(|defect| defect.at(segment.path(), cursor.offset))?;
+            entry
+                .check_all()
+                .map_err(|defect| defect.at(segment.path(), cursor.offset))?;
             copy.write(entry.bytes().expect("the segment is not compressed"))?;
             version = version.next();
             cursor.offset += entry.header.length;
@@ -256,21 +339,54 @@ impl<'a> Backup<'a> {
         // after a checkpoint of the newest version.
         let next = version.next();
         let is_checkpointed = catalog::list(&**self.log.disk(), target)?.contains(&version);
-        if last < next && (is_compressed || is_checkpointed && Manifest::read(self.log, version)?.segment == next) {
+        if last < next
+            && (is_compressed
+                || is_checkpointed && Manifest::read(self.log, version)?.segment == next)
+        {
             let (log_reader, cursor) = self.log.reader_at(next, HEADER)?;
             let segment = log_reader.segment(cursor.segment);
-            SegmentCopy { buffer: segment.header()?, ..self.begin_copy(target, segment)? }.finish()?;
-            return Ok(LogEnd { version, segment: next, position: HEADER });
+            SegmentCopy {
+                buffer: segment.header()?,
+                ..self.begin_copy(target, segment)?
+            }
+            .finish()?;
+            return Ok(LogEnd {
+                version,
+                segment: next,
+                position: HEADER,
+            });
         }
-        Ok(LogEnd { version, segment: log_reader.segment(cursor.segment).first, position: cursor.offset })
+        Ok(LogEnd {
+            version,
+            segment: log_reader.segment(cursor.segment).first,
+            position: cursor.offset,
+        })
     }
 
-    fn begin_copy<'e>(&self, target: &Path, from: &'e Segment) -> Result<SegmentCopy<'e>, StoreError> {
+    fn begin_copy<'e>(
+        &self,
+        target: &Path,
+        from: &'e Segment,
+    ) -> Result<SegmentCopy<'e>, StoreError> {
         let path = segment_path(target, from.first);
-        let file = self.log.disk().open(&path, Open::CreateNew).map_err(StoreError::io(&path, "create"))?;
+        let file = self
+            .log
+            .disk()
+            .open(&path, Open::CreateNew)
+            .map_err(StoreError::io(&path, "create"))?;
         // A compressed file is copied as a whole, with its header.
-        let buffer = if from.compressed_file().is_some() { Vec::new() } else { from.header()? };
-        Ok(SegmentCopy { from, path, file, buffer, written: 0 })
+        let buffer = if from.compressed_file().is_some() {
+            Vec::new()
+        } else {
+            from.header()?
+        };
+        Ok(SegmentCopy {
+            from,
+            path,
+            file,
+            buffer,
+            written: 0,
+        })
     }
 
     /// Estimates the size of the log up to a version.
@@ -281,7 +397,11 @@ impl<'a> Backup<'a> {
                 true => end.position,
                 false => {
                     let path = segment_path(self.log.path(), first);
-                    self.log.disk().stat(&path).map_err(StoreError::io(&path, "look at"))?.length
+                    self.log
+                        .disk()
+                        .stat(&path)
+                        .map_err(StoreError::io(&path, "look at"))?
+                        .length
                 }
             };
         }
@@ -295,7 +415,9 @@ fn has_all_commits(node: &Arc<Store>) -> Result<bool, StoreError> {
     match node.is_writable() && TaskLock::is_taken(&**node.log().disk(), node.path(), Task::Node)? {
         true => Ok(ReplicationTarget::new(node)
             .read_within(Duration::ZERO)
-            .inspect_err(|error| tracing::warn!(%error, "cannot catch up with the leader before a backup"))
+            .inspect_err(
+                |error| tracing::warn!(%error, "cannot catch up with the leader before a backup"),
+            )
             .is_ok()),
         false => Ok(node.head() == node.log().head().written()),
     }
@@ -303,10 +425,20 @@ fn has_all_commits(node: &Arc<Store>) -> Result<bool, StoreError> {
 
 /// Opens the backup at `path`, runs fsck on it, and opens each of its branches and tags.
 fn verify(source: &Arc<Store>, path: &Path, version: Version) -> Result<(), StoreError> {
-    let failed = |reason| StoreError::BadBackup { path: source.path().to_owned(), reason };
-    let backup = Store::from_log(Arc::new(source.log().open_backup(path)?), OpenOptions::default())?;
+    let failed = |reason| StoreError::BadBackup {
+        path: source.path().to_owned(),
+        reason,
+    };
+    let backup = Store::from_log(
+        Arc::new(source.log().open_backup(path)?),
+        OpenOptions::default(),
+    )?;
     if let Some(issue) = Fsck::new(&backup).check_locked(version)?.first() {
-        return Err(failed(format!("{}: {}", issue.file.display(), issue.reason)));
+        return Err(failed(format!(
+            "{}: {}",
+            issue.file.display(),
+            issue.reason
+        )));
     }
     for branch in Refs::new(&backup).all_branches()? {
         Snapshot::at_version(&backup, branch.id, version)
@@ -354,7 +486,9 @@ impl SegmentCopy<'_> {
     /// Syncs the file and returns its size in bytes.
     fn finish(mut self) -> Result<u64, StoreError> {
         self.flush()?;
-        self.file.sync_all().map_err(StoreError::io(&self.path, "fsync"))?;
+        self.file
+            .sync_all()
+            .map_err(StoreError::io(&self.path, "fsync"))?;
         // Keep only one segment in memory at a time.
         self.from.release();
         Ok(self.written)

@@ -21,7 +21,9 @@ pub(crate) struct ClockFile {
 impl ClockFile {
     pub fn read(log: &Log) -> ClockFile {
         let bytes = read_whole(&**log.disk(), &log.path().join(NAME), 24).unwrap_or_default();
-        let &[reading, backdated, until] = bytes.as_chunks().0 else { return ClockFile::default() };
+        let &[reading, backdated, until] = bytes.as_chunks().0 else {
+            return ClockFile::default();
+        };
         ClockFile {
             reading_ms: i64::from_le_bytes(reading),
             backdated: Version(u64::from_le_bytes(backdated)),
@@ -31,10 +33,15 @@ impl ClockFile {
 
     /// The file is advisory, so a failure fails neither a commit nor a checkpoint.
     pub fn write(self, log: &Log) {
-        let bytes =
-            [self.reading_ms.to_le_bytes(), self.backdated.0.to_le_bytes(), self.backdated_until_ms.to_le_bytes()]
-                .concat();
-        if let Err(error) = replace_whole(&**log.disk(), &log.path().join(NAME), |file| file.write_all_at(&bytes, 0)) {
+        let bytes = [
+            self.reading_ms.to_le_bytes(),
+            self.backdated.0.to_le_bytes(),
+            self.backdated_until_ms.to_le_bytes(),
+        ]
+        .concat();
+        if let Err(error) = replace_whole(&**log.disk(), &log.path().join(NAME), |file| {
+            file.write_all_at(&bytes, 0)
+        }) {
             tracing::warn!(store = %log.path().display(), %error, "cannot write the CLOCK file");
         }
     }

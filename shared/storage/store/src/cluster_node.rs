@@ -49,7 +49,11 @@ pub struct ClusterNode<'a> {
 
 impl<'a> ClusterNode<'a> {
     pub(crate) fn new(store: &'a Store) -> Self {
-        ClusterNode { store, log: store.log(), epochs: store.epochs() }
+        ClusterNode {
+            store,
+            log: store.log(),
+            epochs: store.epochs(),
+        }
     }
 
     /// Takes the lock of the process that runs the node. Returns `None` if it is already held.
@@ -57,17 +61,25 @@ impl<'a> ClusterNode<'a> {
     /// # Errors
     /// `Log` if the lock file cannot be used.
     pub fn try_lock(&self) -> Result<Option<TaskLock>, StoreError> {
-        Ok(TaskLock::take(&**self.log.disk(), self.log.path(), Task::Node)?)
+        Ok(TaskLock::take(
+            &**self.log.disk(),
+            self.log.path(),
+            Task::Node,
+        )?)
     }
 
     /// Returns true if this process runs the leader of the cluster.
     pub fn is_leader(&self) -> bool {
-        self.store.cluster().is_some_and(|cluster| cluster.leads(self.store))
+        self.store
+            .cluster()
+            .is_some_and(|cluster| cluster.leads(self.store))
     }
 
     /// Returns true if this process runs the node.
     pub fn runs_here(&self) -> bool {
-        self.store.cluster().is_some_and(|cluster| cluster.runs_node(self.store))
+        self.store
+            .cluster()
+            .is_some_and(|cluster| cluster.runs_node(self.store))
     }
 
     /// Returns true if local writers are queued for the write lock of a branch.
@@ -80,7 +92,9 @@ impl<'a> ClusterNode<'a> {
     /// # Errors
     /// The error of [`Cluster::check_contact`].
     pub fn check_contact(&self) -> Result<(), StoreError> {
-        self.store.cluster().map_or(Ok(()), |cluster| cluster.check_contact(self.store))
+        self.store
+            .cluster()
+            .map_or(Ok(()), |cluster| cluster.check_contact(self.store))
     }
 
     /// Checks that the head is known to include all acknowledged commits.
@@ -89,7 +103,10 @@ impl<'a> ClusterNode<'a> {
     /// `Unconfirmed` if this is a copy of a node that may hide some of them.
     pub fn check_confirmed(&self) -> Result<(), StoreError> {
         match self.log.head().is_unconfirmed() {
-            true => Err(StoreError::Unconfirmed { path: self.log.path().to_owned(), version: self.store.head() }),
+            true => Err(StoreError::Unconfirmed {
+                path: self.log.path().to_owned(),
+                version: self.store.head(),
+            }),
             false => Ok(()),
         }
     }
@@ -111,15 +128,18 @@ impl<'a> ClusterNode<'a> {
     /// # Errors
     /// `Log` if a file cannot be read.
     pub fn pending_version(&self, branch: BranchId) -> Result<Option<Version>, StoreError> {
-        let Some(pending) = self.store.pending_commits().newest() else { return Ok(None) };
+        let Some(pending) = self.store.pending_commits().newest() else {
+            return Ok(None);
+        };
         self.epochs.refresh()?;
-        let visited = TailReader::new(self.epochs).visit(|newest: &mut Option<Version>, tail| {
-            let header = &tail.entry.header;
-            if tail.commits && header.branch == branch {
-                *newest = Some(header.version);
-            }
-            Ok(header.version < pending)
-        })?;
+        let visited =
+            TailReader::new(self.epochs).visit(|newest: &mut Option<Version>, tail| {
+                let header = &tail.entry.header;
+                if tail.commits && header.branch == branch {
+                    *newest = Some(header.version);
+                }
+                Ok(header.version < pending)
+            })?;
         Ok(visited.found)
     }
 
@@ -137,8 +157,9 @@ impl<'a> ClusterNode<'a> {
             _ if self.store.is_lost(version, truncations) => Err(self.store.lost(version).into()),
             true => Ok(()),
             false => {
-                let reason =
-                    format!("no majority of the nodes has version {version} yet, which this connection has read");
+                let reason = format!(
+                    "no majority of the nodes has version {version} yet, which this connection has read"
+                );
                 Err(StoreError::Cluster { reason })
             }
         }
@@ -149,7 +170,11 @@ impl<'a> ClusterNode<'a> {
     /// # Errors
     /// `Log` if a file cannot be read.
     pub fn term_of(&self, version: Version) -> Result<Option<Term>, StoreError> {
-        Ok(self.epochs.current().header(version)?.map(|header| header.term))
+        Ok(self
+            .epochs
+            .current()
+            .header(version)?
+            .map(|header| header.term))
     }
 
     /// Returns the version of a proposed transaction, or `None` if it has not taken effect here.
@@ -157,25 +182,42 @@ impl<'a> ClusterNode<'a> {
     /// # Errors
     /// `HistoryPruned` if the log after its base is gone, and `BranchDropped` if its branch is.
     pub fn committed_as(&self, id: CommitId) -> Result<Option<Version>, StoreError> {
-        let CommitId { branch, base, identity } = id;
+        let CommitId {
+            branch,
+            base,
+            identity,
+        } = id;
         self.epochs.refresh()?;
         let now = self.epochs.current();
         // Skip the epochs in which the branch was idle, because they may have been pruned.
         let mut from = {
             let index = now.index.read();
-            let has_moved_on =
-                self.epochs.known_branch(&index, branch)?.checkpoint_head().is_some_and(|visible| visible > base);
-            if has_moved_on { base } else { base.max(index.start()) }
+            let has_moved_on = self
+                .epochs
+                .known_branch(&index, branch)?
+                .checkpoint_head()
+                .is_some_and(|visible| visible > base);
+            if has_moved_on {
+                base
+            } else {
+                base.max(index.start())
+            }
         };
         loop {
             let epoch = self.epochs.containing(&now, from)?;
             let index = epoch.index.read();
             // The branch may have been created after this epoch, from a version in it.
-            if let Some(next) = index.branch_or_dropped(branch).and_then(|state| state.commit_after(base)) {
+            if let Some(next) = index
+                .branch_or_dropped(branch)
+                .and_then(|state| state.commit_after(base))
+            {
                 let at = index.entry(next).expect("the index has its commits");
                 let found = epoch.log_reader.segment(at.segment).entry(at.offset)?;
-                let note = found.note().map_err(|defect| defect.at(self.log.path(), at.offset))?;
-                let is_it = TransactionNote::decode(&note).is_some_and(|note| note.identity == Some(identity));
+                let note = found
+                    .note()
+                    .map_err(|defect| defect.at(self.log.path(), at.offset))?;
+                let is_it = TransactionNote::decode(&note)
+                    .is_some_and(|note| note.identity == Some(identity));
                 return Ok(is_it.then_some(next));
             }
             if Arc::ptr_eq(&epoch, &now) {
@@ -191,7 +233,9 @@ impl<'a> ClusterNode<'a> {
     /// `HistoryPruned` if the entry is no longer stored.
     pub fn took_effect(&self, version: Version) -> Result<bool, StoreError> {
         self.epochs.refresh()?;
-        let epoch = self.epochs.containing(&self.epochs.current(), Version(version.0.saturating_sub(1)))?;
+        let epoch = self
+            .epochs
+            .containing(&self.epochs.current(), Version(version.0.saturating_sub(1)))?;
         let index = epoch.index.read();
         Ok(index.entry(version).is_some_and(|entry| entry.takes_effect))
     }
@@ -204,16 +248,26 @@ impl<'a> ClusterNode<'a> {
         self.epochs.refresh()?;
         self.epochs.switch_if_outdated()?;
         let durable = self.log.head().durable();
-        let Visited { found: tail, epoch, end: visible } =
-            TailReader::new(self.epochs).visit(|tail: &mut Vec<_>, TailItem { entry, commits, .. }| {
+        let Visited {
+            found: tail,
+            epoch,
+            end: visible,
+        } = TailReader::new(self.epochs).visit(
+            |tail: &mut Vec<_>, TailItem { entry, commits, .. }| {
                 tail.extend(commits.then_some((entry.header.branch, entry.header.version)));
                 Ok(true)
-            })?;
+            },
+        )?;
         let index = epoch.index.read();
         let stages = index.branches().map(|(id, state)| {
             let newest = |max: Version| {
-                let ahead = tail.iter().rfind(|(branch, version)| *branch == id && *version <= max);
-                ahead.map_or_else(|| index.version_at(id, max.min(visible)), |(_, version)| *version)
+                let ahead = tail
+                    .iter()
+                    .rfind(|(branch, version)| *branch == id && *version <= max);
+                ahead.map_or_else(
+                    || index.version_at(id, max.min(visible)),
+                    |(_, version)| *version,
+                )
             };
             Stages {
                 branch: state.name.clone(),
@@ -227,7 +281,9 @@ impl<'a> ClusterNode<'a> {
     }
 
     pub(crate) fn cluster(&self) -> Result<&'a dyn Cluster, StoreError> {
-        let none = || LogError::Replica { path: self.log.path().to_owned() };
+        let none = || LogError::Replica {
+            path: self.log.path().to_owned(),
+        };
         Ok(self.store.cluster().ok_or_else(none)?)
     }
 
@@ -237,7 +293,11 @@ impl<'a> ClusterNode<'a> {
     /// # Errors
     /// `Log` in a forked child of the process that opened the store.
     pub fn wait_for_pending(&self) -> Result<(), StoreError> {
-        self.store.pending_commits().wait(|| self.store.cluster().map(|cluster| cluster.timeout(self.store)))
+        self.store.pending_commits().wait(|| {
+            self.store
+                .cluster()
+                .map(|cluster| cluster.timeout(self.store))
+        })
     }
 
     /// Returns the time that this node assigns to a commit that follows one at `last_ms`. Both are

@@ -50,7 +50,10 @@ impl CompressionScheduler {
             disk: log.disk().clone(),
             compressor: log.compressor(),
         };
-        if let Err(error) = log.disk().spawn("maniac-compress", Box::new(move || worker.run(request))) {
+        if let Err(error) = log
+            .disk()
+            .spawn("maniac-compress", Box::new(move || worker.run(request)))
+        {
             tracing::warn!(%error, "cannot start the compression thread; the next checkpoint retries");
             *self.request.lock() = None;
         }
@@ -68,7 +71,9 @@ impl Worker {
     fn run(self, mut request: Request) {
         while self.is_open() {
             match self.compressor.pending(request.end) {
-                Ok(pending) => pending.into_iter().for_each(|segment| self.compress_when_due(segment, request.limits)),
+                Ok(pending) => pending
+                    .into_iter()
+                    .for_each(|segment| self.compress_when_due(segment, request.limits)),
                 Err(error) => tracing::warn!(%error, "cannot list the segments to compress"),
             }
             let mut newest = self.scheduler.request.lock();
@@ -85,14 +90,25 @@ impl Worker {
     /// Returns true if the log is open, and its disk has space for a second copy of the segment.
     fn can_copy(&self, segment: ClosedSegment, limits: SizeLimits) -> bool {
         self.log.upgrade().is_some_and(|log| {
-            let length = self.disk.stat(&segment_path(log.path(), segment.first)).map_or(0, |stat| stat.length);
+            let length = self
+                .disk
+                .stat(&segment_path(log.path(), segment.first))
+                .map_or(0, |stat| stat.length);
             maintenance_budget(&log, limits).is_ok_and(|budget| length <= budget)
         })
     }
 
     fn compress_when_due(&self, segment: ClosedSegment, limits: SizeLimits) {
-        let is_urgent = || self.scheduler.request.lock().is_some_and(|request| request.is_urgent);
-        while self.is_open() && !is_urgent() && self.disk.now_ms().abs_diff(segment.closed_ms) < MIN_AGE_MS {
+        let is_urgent = || {
+            self.scheduler
+                .request
+                .lock()
+                .is_some_and(|request| request.is_urgent)
+        };
+        while self.is_open()
+            && !is_urgent()
+            && self.disk.now_ms().abs_diff(segment.closed_ms) < MIN_AGE_MS
+        {
             self.disk.sleep(POLL_INTERVAL);
         }
         if !self.can_copy(segment, limits) {
@@ -103,7 +119,8 @@ impl Worker {
             tracing::warn!(segment = %segment.first, %error, "cannot compress a segment");
         }
         if !is_urgent() {
-            self.disk.sleep(Duration::from_nanos(self.disk.monotonic_ns() - began) * PAUSE_FACTOR);
+            self.disk
+                .sleep(Duration::from_nanos(self.disk.monotonic_ns() - began) * PAUSE_FACTOR);
         }
     }
 }

@@ -13,5 +13,13 @@ pub(crate) fn takes_effect(base: Version, head: Version) -> bool {
 
 /// Fails with `Stale` if a transaction on `base` would have no effect.
 pub(crate) fn check(branch: &str, base: Version, head: Version) -> Result<(), StoreError> {
-    if takes_effect(base, head) { Ok(()) } else { Err(StoreError::Stale { branch: branch.to_owned(), base, head }) }
+    if takes_effect(base, head) {
+        Ok(())
+    } else {
+        Err(StoreError::Stale {
+            branch: branch.to_owned(),
+            base,
+            head,
+        })
+    }
 }

@@ -19,7 +19,9 @@ impl CorruptionMarker<'_> {
 
     /// Returns the message of the recorded error.
     pub fn read(&self) -> Option<String> {
-        read_whole(&**self.0.disk(), &self.path(), MAX_BYTES).ok().map(|bytes| String::from_utf8_lossy(&bytes).into())
+        read_whole(&**self.0.disk(), &self.path(), MAX_BYTES)
+            .ok()
+            .map(|bytes| String::from_utf8_lossy(&bytes).into())
     }
 
     /// Records an error if its kind is `Corrupt`. The caller still reports the error itself.

@@ -63,17 +63,35 @@ impl Entry {
     ///
     /// # Errors
     /// As for [`Store::snapshot`].
-    pub fn differing_pages(&self, store: &Arc<Store>, branch: BranchId) -> Result<Vec<PageNo>, StoreError> {
+    pub fn differing_pages(
+        &self,
+        store: &Arc<Store>,
+        branch: BranchId,
+    ) -> Result<Vec<PageNo>, StoreError> {
         let epochs = store.epochs();
         epochs.refresh()?;
-        let pages = epochs.reaching(&epochs.current(), Version(self.version.0 - 1), Reach::Archive).and_then(|epoch| {
-            let snapshot = |at| Snapshot::from_lineage(store, &epoch, branch, &[(self.branch, at)], Reach::Archive);
-            snapshot(self.base)?.differing_pages(&snapshot(self.version)?)
-        });
+        let pages = epochs
+            .reaching(
+                &epochs.current(),
+                Version(self.version.0 - 1),
+                Reach::Archive,
+            )
+            .and_then(|epoch| {
+                let snapshot = |at| {
+                    Snapshot::from_lineage(
+                        store,
+                        &epoch,
+                        branch,
+                        &[(self.branch, at)],
+                        Reach::Archive,
+                    )
+                };
+                snapshot(self.base)?.differing_pages(&snapshot(self.version)?)
+            });
         match pages {
-            Err(StoreError::HistoryPruned { .. }) => {
-                store.snapshot(branch, self.base)?.differing_pages(&store.snapshot(branch, self.version)?)
-            }
+            Err(StoreError::HistoryPruned { .. }) => store
+                .snapshot(branch, self.base)?
+                .differing_pages(&store.snapshot(branch, self.version)?),
             pages => pages,
         }
     }
@@ -116,7 +134,11 @@ impl Iterator for Entries {
 }
 
 impl Entries {
-    pub(crate) fn new(store: &Arc<Store>, branch: BranchId, after: Version) -> Result<Entries, StoreError> {
+    pub(crate) fn new(
+        store: &Arc<Store>,
+        branch: BranchId,
+        after: Version,
+    ) -> Result<Entries, StoreError> {
         let head = store.epochs().refresh()?;
         let epoch = store.epochs().current();
         let index = epoch.index.read();
@@ -135,18 +157,27 @@ impl Entries {
 
     /// Ends the iteration at `version`, inclusive.
     pub fn up_to(self, version: Version) -> Entries {
-        Entries { head: self.head.min(version), ..self }
+        Entries {
+            head: self.head.min(version),
+            ..self
+        }
     }
 
     /// Fails with `HistoryPruned` instead of reading the store's bucket.
     pub fn local(self) -> Entries {
-        Entries { reach: Reach::Local, ..self }
+        Entries {
+            reach: Reach::Local,
+            ..self
+        }
     }
 
     /// Yields only transactions. The log before the newest checkpoint is not read if the branch has
     /// no remaining transaction there.
     pub fn transactions(self) -> Entries {
-        Entries { transactions: true, ..self }
+        Entries {
+            transactions: true,
+            ..self
+        }
     }
 
     /// Returns a new iterator with the same filter, from after `after` to the current head.
@@ -155,7 +186,11 @@ impl Entries {
     /// As for [`Store::entries`].
     pub fn restart_after(&self, after: Version) -> Result<Entries, StoreError> {
         let (branch, _) = self.lineage[0];
-        Ok(Entries { transactions: self.transactions, reach: self.reach, ..Entries::new(&self.store, branch, after)? })
+        Ok(Entries {
+            transactions: self.transactions,
+            reach: self.reach,
+            ..Entries::new(&self.store, branch, after)?
+        })
     }
 
     /// Yields only the headers, at a cost that is independent of the size of the entries. Its
@@ -163,9 +198,9 @@ impl Entries {
     pub fn headers(mut self) -> impl Iterator<Item = Result<Header, StoreError>> {
         std::iter::from_fn(move || {
             let position = self.find()?;
-            Some(
-                position.and_then(|(segment, offset)| Ok(self.epoch.log_reader.segment(segment).entry(offset)?.header)),
-            )
+            Some(position.and_then(|(segment, offset)| {
+                Ok(self.epoch.log_reader.segment(segment).entry(offset)?.header)
+            }))
         })
     }
 
@@ -190,14 +225,21 @@ impl Entries {
                 let meta = index.entry(version)?;
                 if !meta.takes_effect
                     || self.transactions && !meta.is_transaction
-                    || !self.lineage.iter().any(|(branch, limit)| *branch == meta.branch && version <= *limit)
+                    || !self
+                        .lineage
+                        .iter()
+                        .any(|(branch, limit)| *branch == meta.branch && version <= *limit)
                 {
                     continue;
                 }
                 (meta.segment, meta.offset)
             };
             // Keep only one segment in memory at a time.
-            if let Some(done) = self.segment.replace(segment).filter(|done| *done != segment) {
+            if let Some(done) = self
+                .segment
+                .replace(segment)
+                .filter(|done| *done != segment)
+            {
                 self.epoch.log_reader.segment(done).release();
             }
             return Some(Ok((segment, offset)));
@@ -224,17 +266,29 @@ impl Entries {
         self.segment = None;
         self.epoch.log_reader.release();
         let before = Version(version.0 - 1);
-        match self.store.epochs().containing(&self.store.epochs().current(), before) {
+        match self
+            .store
+            .epochs()
+            .containing(&self.store.epochs().current(), before)
+        {
             Ok(epoch) => {
                 self.epoch = epoch;
                 Ok(None)
             }
             // Pruned entries can be skipped if none was a transaction of this lineage.
             Err(error @ StoreError::HistoryPruned { .. }) => {
-                match self.store.epochs().equivalent_checkpoint(&self.lineage, before) {
+                match self
+                    .store
+                    .epochs()
+                    .equivalent_checkpoint(&self.lineage, before)
+                {
                     Ok(Some(oldest)) => Ok(Some(oldest.next())),
                     _ => {
-                        self.epoch = self.store.epochs().archived(self.reach, VersionRef::Version(before), error)?;
+                        self.epoch = self.store.epochs().archived(
+                            self.reach,
+                            VersionRef::Version(before),
+                            error,
+                        )?;
                         Ok(None)
                     }
                 }
@@ -266,7 +320,8 @@ impl Entries {
             entry.check_body().map_err(corrupt)?;
         }
         let mut changeset = entry.changeset().map_err(corrupt)?.into_owned();
-        let references = (header.derived && !changeset.is_empty()).then(|| std::mem::take(&mut changeset));
+        let references =
+            (header.derived && !changeset.is_empty()).then(|| std::mem::take(&mut changeset));
         let read = Entry {
             version: header.version,
             branch: header.branch,
@@ -275,7 +330,8 @@ impl Entries {
             kind: header.kind.expect("entries that count are of known kinds"),
             is_resync: header.kind == Some(EntryKind::Transaction)
                 && header.note_len > 0
-                && TransactionNote::decode(&entry.note().map_err(corrupt)?).is_some_and(|note| note.is_resync),
+                && TransactionNote::decode(&entry.note().map_err(corrupt)?)
+                    .is_some_and(|note| note.is_resync),
             fast_forward: header.fast_forward,
             bytes: header.length,
             pages: entry.frames().map(|frame| frame.page).collect(),

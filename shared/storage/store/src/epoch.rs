@@ -46,14 +46,22 @@ const CACHED_PAGES: NonZeroUsize = NonZeroUsize::new(256).expect("not zero");
 impl Epoch {
     /// Starts an epoch at the start of the log, without reading any entry.
     pub fn from_log_start(log: &Arc<Log>) -> Result<Epoch, StoreError> {
-        Ok(Epoch::of(Index::new(log.start()?, log.created_ms()), log.reader()?, None))
+        Ok(Epoch::of(
+            Index::new(log.start()?, log.created_ms()),
+            log.reader()?,
+            None,
+        ))
     }
 
     /// Starts an epoch at a checkpoint, without reading any entry.
     pub fn from_checkpoint(log: &Arc<Log>, manifest: &Manifest) -> Result<Epoch, StoreError> {
         let packs = open_packs(log, manifest)?;
         let log_reader = log.reader_at(manifest.segment, manifest.offset)?;
-        Ok(Epoch::of(Index::from_checkpoint(manifest), log_reader, Some(packs)))
+        Ok(Epoch::of(
+            Index::from_checkpoint(manifest),
+            log_reader,
+            Some(packs),
+        ))
     }
 
     fn of(index: Index, (log_reader, cursor): (LogReader, Cursor), packs: Option<Packs>) -> Epoch {
@@ -87,7 +95,11 @@ impl Epoch {
 
     /// Returns the header of an entry, if it is indexed. The caller must not hold the index's lock.
     pub fn header(&self, version: Version) -> Result<Option<Header>, StoreError> {
-        let entry = self.index.read().entry(version).map(|at| self.log_reader.segment(at.segment).entry(at.offset));
+        let entry = self
+            .index
+            .read()
+            .entry(version)
+            .map(|at| self.log_reader.segment(at.segment).entry(at.offset));
         Ok(entry.transpose()?.map(|entry| entry.header))
     }
 
@@ -104,15 +116,27 @@ impl Epoch {
         while index.last() < target {
             let entry = self.log_reader.read(index.last(), &mut cursor)?;
             let Cursor { segment, offset } = *cursor;
-            if let Some(checkpoint) = entry.bulk_checkpoint().filter(|at| *at != index.start() || self.packs.is_none())
+            if let Some(checkpoint) = entry
+                .bulk_checkpoint()
+                .filter(|at| *at != index.start() || self.packs.is_none())
             {
-                let path =
-                    self.log_reader.segment(segment).path().ancestors().nth(2).expect("it is in a store").to_owned();
-                return Err(StoreError::MissingCheckpoint { path, version: entry.header.version, checkpoint });
+                let path = self
+                    .log_reader
+                    .segment(segment)
+                    .path()
+                    .ancestors()
+                    .nth(2)
+                    .expect("it is in a store")
+                    .to_owned();
+                return Err(StoreError::MissingCheckpoint {
+                    path,
+                    version: entry.header.version,
+                    checkpoint,
+                });
             }
-            index
-                .apply(&entry, segment, offset)
-                .map_err(|reason| StoreError::corrupt(self.log_reader.segment(segment).path(), offset, reason))?;
+            index.apply(&entry, segment, offset).map_err(|reason| {
+                StoreError::corrupt(self.log_reader.segment(segment).path(), offset, reason)
+            })?;
             cursor.offset += entry.header.length;
         }
         self.tail.lock().evict_up_to(target);
@@ -123,7 +147,9 @@ impl Epoch {
 /// Opens all packs of a checkpoint, so that they stay readable after their files are removed.
 pub(crate) fn open_packs(log: &Log, manifest: &Manifest) -> Result<Packs, StoreError> {
     let packs = manifest.packs(log);
-    packs.numbers().try_for_each(|number| packs.pack(number).map(drop))?;
+    packs
+        .numbers()
+        .try_for_each(|number| packs.pack(number).map(drop))?;
     Ok(packs)
 }
 
@@ -141,7 +167,8 @@ pub(crate) fn newest_checkpoint(
 ) -> Result<Option<(Epoch, Option<Version>)>, StoreError> {
     let checkpoints = catalog::versions(log)?;
     // Filter by version first, because a manifest lists all branches and can be large.
-    let (before, after) = checkpoints.split_at(checkpoints.partition_point(|version| *version <= max));
+    let (before, after) =
+        checkpoints.split_at(checkpoints.partition_point(|version| *version <= max));
     let (mut next, mut unreadable) = (after.first().copied(), None);
     for version in before.iter().rev().copied() {
         let manifest = Manifest::read(log, version);
@@ -168,7 +195,10 @@ pub(crate) fn newest_checkpoint(
 }
 
 /// Runs `read`, and retries if it fails while the set of checkpoints or segments changes.
-pub(crate) fn retry_during_pruning<T>(log: &Log, read: impl Fn() -> Result<T, StoreError>) -> Result<T, StoreError> {
+pub(crate) fn retry_during_pruning<T>(
+    log: &Log,
+    read: impl Fn() -> Result<T, StoreError>,
+) -> Result<T, StoreError> {
     let there = || Ok::<_, StoreError>((catalog::versions(log)?, log.list()?));
     loop {
         let before = there()?;

@@ -116,7 +116,10 @@ impl EpochSet {
 
         let next = (start.0 + entries / self.poll_interval * self.poll_interval)
             .max(self.log.head().end().segment.0.saturating_sub(1));
-        if next > start.0 && self.last_polled.load(Relaxed) < next && self.last_polled.fetch_max(next, Relaxed) < next {
+        if next > start.0
+            && self.last_polled.load(Relaxed) < next
+            && self.last_polled.fetch_max(next, Relaxed) < next
+        {
             self.switch_if_outdated()?;
         }
         Ok(())
@@ -125,9 +128,9 @@ impl EpochSet {
     /// Switches to the newest checkpoint if it is visible and newer than the current epoch's.
     pub fn switch_if_outdated(&self) -> Result<(), StoreError> {
         let newest = catalog::versions(&self.log)?.last().copied();
-        if newest
-            .is_some_and(|newest| newest > self.current.read().index.read().start() && newest <= self.log.visible())
-        {
+        if newest.is_some_and(|newest| {
+            newest > self.current.read().index.read().start() && newest <= self.log.visible()
+        }) {
             self.switch_to_newest()?;
         }
         Ok(())
@@ -162,7 +165,11 @@ impl EpochSet {
                 .packs
                 .iter()
                 .flat_map(|packs| packs.numbers())
-                .all(|number| now.packs.as_ref().is_none_or(|packs| packs.numbers().all(|new| new != number)));
+                .all(|number| {
+                    now.packs
+                        .as_ref()
+                        .is_none_or(|packs| packs.numbers().all(|new| new != number))
+                });
             drop(now);
             // An erasure replaces all packs, and its versions must not stay readable from a cache.
             if is_repacked {
@@ -181,14 +188,21 @@ impl EpochSet {
         if !past.is_empty()
             && let Ok(start) = self.log.start()
         {
-            let pruned = past.iter().filter(|(after, epoch)| **after < start && Arc::strong_count(epoch) == 1);
+            let pruned = past
+                .iter()
+                .filter(|(after, epoch)| **after < start && Arc::strong_count(epoch) == 1);
             let pruned: Vec<Version> = pruned.map(|(after, _)| *after).collect();
             pruned.iter().for_each(|after| drop(past.pop(after)));
         }
     }
 
     /// Answers the `error` of a local read with an epoch from the bucket, if `reach` allows that.
-    pub fn archived(&self, reach: Reach, wanted: VersionRef, error: StoreError) -> Result<Arc<Epoch>, StoreError> {
+    pub fn archived(
+        &self,
+        reach: Reach,
+        wanted: VersionRef,
+        error: StoreError,
+    ) -> Result<Arc<Epoch>, StoreError> {
         if reach == Reach::Local {
             return Err(error);
         }
@@ -197,8 +211,14 @@ impl EpochSet {
     }
 
     /// Like `containing`, but may read the bucket.
-    pub fn reaching(&self, epoch: &Arc<Epoch>, version: Version, reach: Reach) -> Result<Arc<Epoch>, StoreError> {
-        self.containing(epoch, version).or_else(|error| self.archived(reach, VersionRef::Version(version), error))
+    pub fn reaching(
+        &self,
+        epoch: &Arc<Epoch>,
+        version: Version,
+        reach: Reach,
+    ) -> Result<Arc<Epoch>, StoreError> {
+        self.containing(epoch, version)
+            .or_else(|error| self.archived(reach, VersionRef::Version(version), error))
     }
 
     /// Returns an epoch before `later` that has a branch as of `at`, and the version to read in it.
@@ -215,15 +235,27 @@ impl EpochSet {
         };
         // An archived epoch ends before the local checkpoints.
         let is_local = later.index.read().start() >= local || reach == Reach::Local;
-        let later = &if is_local { later.clone() } else { self.current() };
+        let later = &if is_local {
+            later.clone()
+        } else {
+            self.current()
+        };
         if let Some(oldest) = self.equivalent_checkpoint(&[(branch, Version(u64::MAX))], at)? {
             return Ok((self.containing(later, oldest)?, oldest));
         }
         match self.archived(reach, VersionRef::Version(at), error) {
             Err(error @ StoreError::HistoryPruned { oldest, .. }) if oldest < local => {
                 let epoch = self.reaching(later, oldest, reach)?;
-                let head = epoch.index.read().branch(branch).and_then(BranchState::checkpoint_head);
-                if head.is_some_and(|head| head <= at) { Ok((epoch, oldest)) } else { Err(error) }
+                let head = epoch
+                    .index
+                    .read()
+                    .branch(branch)
+                    .and_then(BranchState::checkpoint_head);
+                if head.is_some_and(|head| head <= at) {
+                    Ok((epoch, oldest))
+                } else {
+                    Err(error)
+                }
             }
             epoch => Ok((epoch?, at)),
         }
@@ -233,7 +265,10 @@ impl EpochSet {
     /// one.
     pub fn discard_checkpoints(&self, corrupt: &[Version]) -> Result<(), StoreError> {
         self.past.lock().clear();
-        if corrupt.iter().any(|version| *version >= self.current().index.read().start()) {
+        if corrupt
+            .iter()
+            .any(|version| *version >= self.current().index.read().start())
+        {
             let epoch = Epoch::newest(&self.log)?;
             epoch.read_to(self.log.visible())?;
             *self.current.write() = Arc::new(epoch);
@@ -243,7 +278,10 @@ impl EpochSet {
 
     /// Calls `run`, and retries after `HistoryPruned` if there is a newer checkpoint. That
     /// checkpoint may have pinned the missing version.
-    pub fn retry_if_pruned<T>(&self, run: impl Fn() -> Result<T, StoreError>) -> Result<T, StoreError> {
+    pub fn retry_if_pruned<T>(
+        &self,
+        run: impl Fn() -> Result<T, StoreError>,
+    ) -> Result<T, StoreError> {
         loop {
             let start = self.current.read().index.read().start();
             let done = run();
@@ -259,24 +297,38 @@ impl EpochSet {
 
     /// Returns `epoch` if it starts at or before `version`, and otherwise the earlier epoch that
     /// contains the entry after `version`.
-    pub fn containing(&self, epoch: &Arc<Epoch>, version: Version) -> Result<Arc<Epoch>, StoreError> {
+    pub fn containing(
+        &self,
+        epoch: &Arc<Epoch>,
+        version: Version,
+    ) -> Result<Arc<Epoch>, StoreError> {
         if epoch.index.read().start() <= version {
             return Ok(epoch.clone());
         }
         let has = |index: &Index| index.start() <= version && version < index.last();
-        self.past_epoch(epoch, &has, version, &|_| true, &|| format!("version {version}"))
+        self.past_epoch(epoch, &has, version, &|_| true, &|| {
+            format!("version {version}")
+        })
     }
 
     /// Returns the epoch, `epoch` or an earlier one, that starts last before a time.
     fn at_time(&self, epoch: &Arc<Epoch>, time_ms: i64) -> Result<Arc<Epoch>, StoreError> {
-        let begins_by = |index: &Index| index.checkpoint_ms().is_none_or(|checkpoint| checkpoint <= time_ms);
+        let begins_by = |index: &Index| {
+            index
+                .checkpoint_ms()
+                .is_none_or(|checkpoint| checkpoint <= time_ms)
+        };
         if begins_by(&epoch.index.read()) {
             return Ok(epoch.clone());
         }
         let has = |index: &Index| begins_by(index) && time_ms < index.last_time_ms();
-        self.past_epoch(epoch, &has, Version(u64::MAX), &|manifest| manifest.time_ms <= time_ms, &|| {
-            format!("the state at {}", time_text(time_ms))
-        })
+        self.past_epoch(
+            epoch,
+            &has,
+            Version(u64::MAX),
+            &|manifest| manifest.time_ms <= time_ms,
+            &|| format!("the state at {}", time_text(time_ms)),
+        )
     }
 
     /// Returns an epoch before `later`: a cached one that satisfies `has`, or else that of the
@@ -291,7 +343,10 @@ impl EpochSet {
     ) -> Result<Arc<Epoch>, StoreError> {
         // Hold the lock while reading, so that two threads do not read the same epoch.
         let mut past = self.past.lock();
-        let known = past.iter().find(|(_, epoch)| has(&epoch.index.read())).map(|(start, _)| *start);
+        let known = past
+            .iter()
+            .find(|(_, epoch)| has(&epoch.index.read()))
+            .map(|(start, _)| *start);
         if let Some(epoch) = known.and_then(|start| past.get(&start)) {
             return Ok(epoch.clone());
         }
@@ -299,7 +354,9 @@ impl EpochSet {
         // `later` may start at a checkpoint to which this process has not switched yet.
         let begins_now = begins_now.max(later.index.read().start());
         let max = max.min(Version(begins_now.0.saturating_sub(1)));
-        let epoch = Arc::new(retry_during_pruning(&self.log, || self.read_past(max, fits, begins_now, asked))?);
+        let epoch = Arc::new(retry_during_pruning(&self.log, || {
+            self.read_past(max, fits, begins_now, asked)
+        })?);
         let start = epoch.index.read().start();
         past.put(start, epoch.clone());
         Ok(epoch)
@@ -316,13 +373,18 @@ impl EpochSet {
             Some(found) => found,
             None => {
                 let first = catalog::versions(&self.log)?.first().copied();
-                if let Some(oldest) = first.filter(|_| self.log.start().is_ok_and(|start| start > Version(0))) {
+                if let Some(oldest) =
+                    first.filter(|_| self.log.start().is_ok_and(|start| start > Version(0)))
+                {
                     return Err(self.pruned_error(asked(), oldest));
                 }
                 (Epoch::from_log_start(&self.log)?, first)
             }
         };
-        match (epoch.read_to(end.unwrap_or(begins_now).min(begins_now)), end) {
+        match (
+            epoch.read_to(end.unwrap_or(begins_now).min(begins_now)),
+            end,
+        ) {
             // Checkpoints are pruned before their log, which a cluster's node may keep for long.
             (Err(StoreError::MissingCheckpoint { .. }), Some(oldest)) if epoch.packs.is_none() => {
                 Err(self.pruned_error(asked(), oldest))
@@ -332,16 +394,27 @@ impl EpochSet {
     }
 
     /// Searches `epoch` and the earlier ones for the last commit at or before a time.
-    pub fn search_time(&self, epoch: &Arc<Epoch>, time_ms: i64, reach: Reach) -> Result<TimeSearch, StoreError> {
-        let first =
-            self.at_time(epoch, time_ms).or_else(|error| self.archived(reach, VersionRef::Time(time_ms), error))?;
+    pub fn search_time(
+        &self,
+        epoch: &Arc<Epoch>,
+        time_ms: i64,
+        reach: Reach,
+    ) -> Result<TimeSearch, StoreError> {
+        let first = self
+            .at_time(epoch, time_ms)
+            .or_else(|error| self.archived(reach, VersionRef::Time(time_ms), error))?;
         let start = first.index.read().start();
         let search = self.search_from(first, epoch, time_ms, reach);
         // The commit at the checkpoint may have stepped back, which only its predecessor shows.
-        let earlier = start.0.checked_sub(1).filter(|_| search.as_ref().is_ok_and(|search| search.found() == start));
+        let earlier = start
+            .0
+            .checked_sub(1)
+            .filter(|_| search.as_ref().is_ok_and(|search| search.found() == start));
         earlier
             .and_then(|version| self.containing(epoch, Version(version)).ok())
-            .map_or(search, |earlier| self.search_from(earlier, epoch, time_ms, reach))
+            .map_or(search, |earlier| {
+                self.search_from(earlier, epoch, time_ms, reach)
+            })
     }
 
     fn search_from(
@@ -387,7 +460,9 @@ impl EpochSet {
                 let then = branches.get(branch).filter(|then| !then.dropped)?;
                 Some(then.head.min(*limit))
             });
-            Ok(visible.filter(|visible| *visible <= at && at < oldest).map(|_| oldest))
+            Ok(visible
+                .filter(|visible| *visible <= at && at < oldest)
+                .map(|_| oldest))
         })
     }
 
@@ -400,9 +475,10 @@ impl EpochSet {
         at: Version,
     ) -> Result<Option<Version>, StoreError> {
         Ok(match index.earlier_dependency(branch, at) {
-            Some((of, at)) if checkpoints.first().is_none_or(|first| *first > at) => {
-                self.equivalent_checkpoint(&[(of, Version(u64::MAX))], at)?.is_none().then_some(at)
-            }
+            Some((of, at)) if checkpoints.first().is_none_or(|first| *first > at) => self
+                .equivalent_checkpoint(&[(of, Version(u64::MAX))], at)?
+                .is_none()
+                .then_some(at),
             _ => None,
         })
     }
@@ -411,7 +487,12 @@ impl EpochSet {
         match Manifest::read(&self.log, oldest) {
             Ok(Manifest { time_ms, .. }) => {
                 let (path, since) = (self.log.path().to_owned(), time_text(time_ms));
-                StoreError::HistoryPruned { path, asked, oldest, since }
+                StoreError::HistoryPruned {
+                    path,
+                    asked,
+                    oldest,
+                    since,
+                }
             }
             Err(error) => error,
         }
@@ -428,31 +509,57 @@ impl EpochSet {
     }
 
     /// Returns a branch, or fails with `BranchDropped` or `NoSuchBranch`.
-    pub fn known_branch<'a>(&self, index: &'a Index, id: BranchId) -> Result<&'a BranchState, StoreError> {
-        index.branch(id).ok_or_else(|| match index.branch_or_dropped(id) {
-            Some(state) => StoreError::BranchDropped { path: self.log.path().to_owned(), name: state.name.clone() },
-            None if index.is_forgotten(id) => {
-                StoreError::BranchDropped { path: self.log.path().to_owned(), name: format!("#{id}") }
-            }
-            None => self.no_such_branch(index, &format!("#{id}")),
-        })
+    pub fn known_branch<'a>(
+        &self,
+        index: &'a Index,
+        id: BranchId,
+    ) -> Result<&'a BranchState, StoreError> {
+        index
+            .branch(id)
+            .ok_or_else(|| match index.branch_or_dropped(id) {
+                Some(state) => StoreError::BranchDropped {
+                    path: self.log.path().to_owned(),
+                    name: state.name.clone(),
+                },
+                None if index.is_forgotten(id) => StoreError::BranchDropped {
+                    path: self.log.path().to_owned(),
+                    name: format!("#{id}"),
+                },
+                None => self.no_such_branch(index, &format!("#{id}")),
+            })
     }
 
     /// Fails with `HistoryPruned` for a version of a forgotten branch.
-    pub fn check_remembered(&self, index: &Index, (branch, at): (BranchId, Version)) -> Result<(), StoreError> {
+    pub fn check_remembered(
+        &self,
+        index: &Index,
+        (branch, at): (BranchId, Version),
+    ) -> Result<(), StoreError> {
         if !index.is_forgotten(branch) {
             return Ok(());
         }
-        let (path, asked) = (self.log.path().to_owned(), format!("version {at} of a dropped branch"));
+        let (path, asked) = (
+            self.log.path().to_owned(),
+            format!("version {at} of a dropped branch"),
+        );
         let since = time_text(index.checkpoint_ms().unwrap_or_default());
-        Err(StoreError::HistoryPruned { path, asked, oldest: index.start(), since })
+        Err(StoreError::HistoryPruned {
+            path,
+            asked,
+            oldest: index.start(),
+            since,
+        })
     }
 
     pub fn no_such_branch(&self, index: &Index, name: &str) -> StoreError {
         let mut names = index.branches().map(|(_, state)| state.name.as_str());
         let mut known = Vec::from_iter(names.by_ref().take(MAX_LISTED_BRANCHES));
         known.extend(names.next().map(|_| "and more"));
-        StoreError::NoSuchBranch { path: self.log.path().to_owned(), name: name.to_owned(), known: known.join(", ") }
+        StoreError::NoSuchBranch {
+            path: self.log.path().to_owned(),
+            name: name.to_owned(),
+            known: known.join(", "),
+        }
     }
 
     /// Empties the cache of earlier epochs.

@@ -9,7 +9,10 @@ use maniac_log::LogError;
 
 /// An error of the store. [`StoreError::kind`] classifies it for callers.
 #[derive(Debug, thiserror::Error)]
-#[allow(missing_docs, reason = "the message of each variant explains its fields")]
+#[allow(
+    missing_docs,
+    reason = "the message of each variant explains its fields"
+)]
 pub enum StoreError {
     /// An operation on the log or on a checkpoint's files failed.
     #[error(transparent)]
@@ -28,7 +31,11 @@ pub enum StoreError {
     PlainFile { path: PathBuf },
     /// No branch has this name or id.
     #[error("no branch \"{name}\" in {path}; its branches are: {known}")]
-    NoSuchBranch { path: PathBuf, name: String, known: String },
+    NoSuchBranch {
+        path: PathBuf,
+        name: String,
+        known: String,
+    },
     /// The branch existed, but has been dropped.
     #[error("branch \"{name}\" of {path} has been dropped")]
     BranchDropped { path: PathBuf, name: String },
@@ -43,23 +50,41 @@ pub enum StoreError {
     CannotDrop { name: String, reason: String },
     /// The version is after the head, or the time is in the future.
     #[error("{asked} is in the future of branch \"{branch}\": its head is version {head}")]
-    Future { asked: String, branch: String, head: Version },
+    Future {
+        asked: String,
+        branch: String,
+        head: Version,
+    },
     /// The version or time is before the first entry of the log.
     #[error("branch \"{branch}\" has nothing at {asked}: its history starts at {first}")]
-    BeforeHistory { asked: String, branch: String, first: String },
+    BeforeHistory {
+        asked: String,
+        branch: String,
+        first: String,
+    },
     /// The time cannot be resolved, because nearby commits have wrong times.
-    #[error("the version at {asked} is not known, because the clock was wrong near version {near}: give a version")]
+    #[error(
+        "the version at {asked} is not known, because the clock was wrong near version {near}: give a version"
+    )]
     WrongClock { asked: String, near: Version },
     /// The text is not a version, a time or a valid tag name.
-    #[error("\"{asked}\" is neither a version nor an ISO-8601 time such as 2026-01-31T12:00:00Z, and cannot be a tag")]
+    #[error(
+        "\"{asked}\" is neither a version nor an ISO-8601 time such as 2026-01-31T12:00:00Z, and cannot be a tag"
+    )]
     BadVersionRef { asked: String },
     /// No tag has this name.
     #[error(
         "\"{name}\" is neither a version nor an ISO-8601 time such as 2026-01-31T12:00:00Z, nor a tag of {path}: {known}"
     )]
-    NoSuchTag { path: PathBuf, name: String, known: String },
+    NoSuchTag {
+        path: PathBuf,
+        name: String,
+        known: String,
+    },
     /// Another tag has this name.
-    #[error("tag \"{name}\" exists already; remove it with maniac_untag('{name}'), or choose another name")]
+    #[error(
+        "tag \"{name}\" exists already; remove it with maniac_untag('{name}'), or choose another name"
+    )]
     TagExists { name: String },
     /// The name is not valid for a tag.
     #[error("\"{name}\" cannot be a tag: {reason}")]
@@ -69,7 +94,11 @@ pub enum StoreError {
         "tag \"{name}\" belongs to branch \"{of}\", and branch \"{branch}\" does not have that version: open \"{of}\", \
          or name it as the branch"
     )]
-    TagOfAnother { name: String, of: String, branch: String },
+    TagOfAnother {
+        name: String,
+        of: String,
+        branch: String,
+    },
     /// The text is not a valid retention.
     #[error(
         "\"{asked}\" is neither a number of versions nor a time such as '30 days' or '12 hours'. A size is the second \
@@ -84,22 +113,39 @@ pub enum StoreError {
         "the pages of version {version} of {path} are in checkpoint {checkpoint}, which is missing or corrupt. Run \
          maniac verify, and restore its files from a backup"
     )]
-    MissingCheckpoint { path: PathBuf, version: Version, checkpoint: Version },
+    MissingCheckpoint {
+        path: PathBuf,
+        version: Version,
+        checkpoint: Version,
+    },
     /// The version has been pruned under the retention setting.
     #[error(
         "{asked} of {path} is no longer retained: the oldest retained version is {oldest} ({since}). maniac_retain('30 \
          days') keeps more from now on, and maniac_tag(name) keeps a version permanently"
     )]
-    HistoryPruned { path: PathBuf, asked: String, oldest: Version, since: String },
+    HistoryPruned {
+        path: PathBuf,
+        asked: String,
+        oldest: Version,
+        since: String,
+    },
     /// The bucket that may have an older version cannot be read.
     #[error(
         "the local history starts at version {oldest}, and the bucket with the older one cannot be read (later \
          versions do not need it): {reason}"
     )]
-    Archive { oldest: Version, kind: Kind, reason: String },
+    Archive {
+        oldest: Version,
+        kind: Kind,
+        reason: String,
+    },
     /// The history cannot be erased up to this version.
     #[error("cannot erase the history of {path} before version {version}: {reason}")]
-    CannotErase { path: PathBuf, version: Version, reason: String },
+    CannotErase {
+        path: PathBuf,
+        version: Version,
+        reason: String,
+    },
     /// Another connection writes to this branch; try again when it is done.
     #[error("another connection is writing to branch \"{branch}\"")]
     Busy { branch: String },
@@ -113,23 +159,37 @@ pub enum StoreError {
     #[error("this node waits for its cluster: {reason}")]
     AwaitingMembers { reason: String },
     /// The transaction was built on a version that is no longer the head; roll back and start over.
-    #[error("branch \"{branch}\" has moved on from version {base} to {head}: roll back and run the transaction again")]
-    Stale { branch: String, base: Version, head: Version },
+    #[error(
+        "branch \"{branch}\" has moved on from version {base} to {head}: roll back and run the transaction again"
+    )]
+    Stale {
+        branch: String,
+        base: Version,
+        head: Version,
+    },
     /// The page size, in bytes, differs from that of the store.
-    #[error("pages of this store have {store} bytes, not {asked}: import into a new store to change the page size")]
+    #[error(
+        "pages of this store have {store} bytes, not {asked}: import into a new store to change the page size"
+    )]
     PageSize { store: u32, asked: u32 },
     /// The path cannot be the destination of a backup.
     #[error("{path} cannot be the destination of a backup: {reason}")]
     BadTarget { path: PathBuf, reason: String },
     /// The backup failed its verification.
-    #[error("the backup of {path} failed its verification and was removed: {reason}. Check the store with maniac_fsck")]
+    #[error(
+        "the backup of {path} failed its verification and was removed: {reason}. Check the store with maniac_fsck"
+    )]
     BadBackup { path: PathBuf, reason: String },
     /// Corruption remains after a rebuild has repaired all that it can.
     #[error(
         "{path} has {issues} corrupt locations that cannot be repaired, the first in {first}. SELECT * FROM \
          maniac_fsck lists them; restore a backup, or continue without that data"
     )]
-    Unrecoverable { path: PathBuf, issues: usize, first: String },
+    Unrecoverable {
+        path: PathBuf,
+        issues: usize,
+        first: String,
+    },
     /// This process has no way to download the remaining pages.
     #[error(
         "{path} has some of its pages in a bucket, which this program can't read: open it in SQLite, and run SELECT \
@@ -171,8 +231,24 @@ pub enum StoreError {
 impl From<ChunkError> for StoreError {
     fn from(error: ChunkError) -> StoreError {
         let log = match error {
-            ChunkError::Io { path, action, source } => LogError::Io { path, action, source },
-            ChunkError::Corrupt { path, offset, reason } => LogError::Corrupt { path, offset, reason },
+            ChunkError::Io {
+                path,
+                action,
+                source,
+            } => LogError::Io {
+                path,
+                action,
+                source,
+            },
+            ChunkError::Corrupt {
+                path,
+                offset,
+                reason,
+            } => LogError::Corrupt {
+                path,
+                offset,
+                reason,
+            },
             ChunkError::NoDataKey { path, reason } => LogError::NoDataKey { path, reason },
             ChunkError::Format { path, format } => LogError::Format { path, format },
         };
@@ -211,7 +287,9 @@ impl StoreError {
             | StoreError::BadNode { .. } => Kind::Input,
             StoreError::Unconfirmed { .. } => Kind::Unavailable,
             StoreError::BadBackup { .. } | StoreError::MissingCheckpoint { .. } => Kind::Corrupt,
-            StoreError::Busy { .. } | StoreError::NoLeader { .. } | StoreError::AwaitingMembers { .. } => Kind::Busy,
+            StoreError::Busy { .. }
+            | StoreError::NoLeader { .. }
+            | StoreError::AwaitingMembers { .. } => Kind::Busy,
             StoreError::Stale { .. } => Kind::Stale,
             StoreError::Unrecoverable { .. } => Kind::Corrupt,
             StoreError::LowSpace { .. } => Kind::Full,
@@ -226,7 +304,9 @@ impl StoreError {
     pub(crate) fn readable<T>(read: Result<T, StoreError>) -> Result<Option<T>, StoreError> {
         match read {
             Err(error) if error.kind() == Kind::NewerFormat => Err(error),
-            read => Ok(read.inspect_err(|error| tracing::debug!(%error, "skipping an unreadable file")).ok()),
+            read => Ok(read
+                .inspect_err(|error| tracing::debug!(%error, "skipping an unreadable file"))
+                .ok()),
         }
     }
 
@@ -242,5 +322,9 @@ impl StoreError {
 }
 
 pub(crate) fn before_history(branch: &str, asked: String, first: String) -> StoreError {
-    StoreError::BeforeHistory { asked, branch: branch.to_owned(), first }
+    StoreError::BeforeHistory {
+        asked,
+        branch: branch.to_owned(),
+        first,
+    }
 }

@@ -45,11 +45,20 @@ impl<'a> FollowedFile<'a> {
         let (disk, setting) = (&**self.log.disk(), self.log.path().join(NAME));
         let changed = match path {
             Some(path) => replace_whole(disk, &setting, |file| {
-                file.write_all_at(path.as_os_str().as_encoded_bytes(), 0).and_then(|()| file.sync_data())
+                file.write_all_at(path.as_os_str().as_encoded_bytes(), 0)
+                    .and_then(|()| file.sync_data())
             }),
-            None => disk.remove(&setting).or_else(|error| if error.kind() == NotFound { Ok(()) } else { Err(error) }),
+            None => disk.remove(&setting).or_else(|error| {
+                if error.kind() == NotFound {
+                    Ok(())
+                } else {
+                    Err(error)
+                }
+            }),
         };
-        changed.and_then(|()| disk.sync_directory(self.log.path())).map_err(StoreError::io(&setting, "write"))
+        changed
+            .and_then(|()| disk.sync_directory(self.log.path()))
+            .map_err(StoreError::io(&setting, "write"))
     }
 }
 
@@ -57,5 +66,11 @@ impl<'a> FollowedFile<'a> {
 /// default is Zstandard. The first checkpoint records the default as the setting.
 pub(crate) fn effective_compression(log: &Log, index: &Index) -> Compression {
     let is_followed = || log.disk().stat(&log.path().join(NAME)).is_ok();
-    index.compression().unwrap_or_else(|| Compression::new(if is_followed() { Method::Zstd } else { Method::None }))
+    index.compression().unwrap_or_else(|| {
+        Compression::new(if is_followed() {
+            Method::Zstd
+        } else {
+            Method::None
+        })
+    })
 }

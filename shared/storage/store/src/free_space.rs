@@ -15,15 +15,27 @@ pub(crate) struct FreeSpace {
 
 impl FreeSpace {
     pub fn measure(log: &Log, limits: SizeLimits) -> Result<FreeSpace, StoreError> {
-        let space = log.disk().space(log.path()).map_err(StoreError::io(log.path(), "measure the file system of"))?;
+        let space = log
+            .disk()
+            .space(log.path())
+            .map_err(StoreError::io(log.path(), "measure the file system of"))?;
         // Some file systems report no capacity at all.
-        let free = if space.total == 0 { u64::MAX } else { space.free };
-        Ok(FreeSpace { free, min_free: limits.min_free_bytes_of(space) })
+        let free = if space.total == 0 {
+            u64::MAX
+        } else {
+            space.free
+        };
+        Ok(FreeSpace {
+            free,
+            min_free: limits.min_free_bytes_of(space),
+        })
     }
 
     /// Returns the bytes that must be freed so that `min_free` remains after writing `bytes`.
     pub fn shortfall(self, bytes: u64) -> u64 {
-        self.min_free.saturating_add(bytes).saturating_sub(self.free)
+        self.min_free
+            .saturating_add(bytes)
+            .saturating_sub(self.free)
     }
 
     /// Returns the bytes that a task may write if it then removes older files. Such a task may

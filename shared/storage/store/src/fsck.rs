@@ -47,9 +47,13 @@ pub struct FsckIssue {
 impl FsckIssue {
     fn new(store: &Path, error: StoreError, then: &str) -> FsckIssue {
         let kind = match &error {
-            StoreError::Log(LogError::Io { source, .. }) if is_denied_or_exhausted(source) => Kind::Unavailable,
+            StoreError::Log(LogError::Io { source, .. }) if is_denied_or_exhausted(source) => {
+                Kind::Unavailable
+            }
             // The cause of a wrapped error is unknown.
-            StoreError::Log(LogError::Io { source, .. }) if source.kind() == std::io::ErrorKind::Other => {
+            StoreError::Log(LogError::Io { source, .. })
+                if source.kind() == std::io::ErrorKind::Other =>
+            {
                 Kind::Unavailable
             }
             _ => match error.kind() {
@@ -59,19 +63,37 @@ impl FsckIssue {
             },
         };
         let (path, offset, reason) = match error {
-            StoreError::Log(LogError::Corrupt { path, offset, reason }) => (path, Some(offset), reason),
-            StoreError::Log(LogError::Io { path, action, source }) => {
-                (path, None, format!("cannot {action}: {source}"))
+            StoreError::Log(LogError::Corrupt {
+                path,
+                offset,
+                reason,
+            }) => (path, Some(offset), reason),
+            StoreError::Log(LogError::Io {
+                path,
+                action,
+                source,
+            }) => (path, None, format!("cannot {action}: {source}")),
+            StoreError::Log(LogError::Format { path, format }) => {
+                (path, None, format!("it {format}"))
             }
-            StoreError::Log(LogError::Format { path, format }) => (path, None, format!("it {format}")),
             other => (store.to_owned(), None, other.to_string()),
         };
         let file = path.strip_prefix(store).map(Path::to_owned).unwrap_or(path);
-        FsckIssue { file, offset, reason: reason + then, kind }
+        FsckIssue {
+            file,
+            offset,
+            reason: reason + then,
+            kind,
+        }
     }
 
     fn corrupt(file: PathBuf, reason: String) -> FsckIssue {
-        FsckIssue { file, offset: None, reason, kind: Kind::Corrupt }
+        FsckIssue {
+            file,
+            offset: None,
+            reason,
+            kind: Kind::Corrupt,
+        }
     }
 }
 
@@ -79,7 +101,11 @@ impl FsckIssue {
 ///
 /// # Errors
 /// Fails if there is no store, the key is missing or wrong, or the files cannot be listed.
-pub fn fsck(path: &Path, options: OpenOptions, key: &KeyChoice) -> Result<Vec<FsckIssue>, StoreError> {
+pub fn fsck(
+    path: &Path,
+    options: OpenOptions,
+    key: &KeyChoice,
+) -> Result<Vec<FsckIssue>, StoreError> {
     let refused = match Store::open_with(path, options, key) {
         Ok(store) => return Fsck::new(&store).check(),
         // It has no key, or the wrong one, or there is no store.
@@ -87,10 +113,16 @@ pub fn fsck(path: &Path, options: OpenOptions, key: &KeyChoice) -> Result<Vec<Fs
         Err(error) => error,
     };
     let disk = disk_at(path, options.partial_disk)?;
-    let path = disk.resolve(path).map_err(StoreError::io(path, "resolve"))?;
-    let given = key.find().map_err(|reason| StoreError::BadKey { path: path.clone(), reason })?;
+    let path = disk
+        .resolve(path)
+        .map_err(StoreError::io(path, "resolve"))?;
+    let given = key.find().map_err(|reason| StoreError::BadKey {
+        path: path.clone(),
+        reason,
+    })?;
     let keys = match &given {
-        Some(given) => Keys::begin(&disk, &path, given, false).map(|keys| Some(Arc::new(keys) as Arc<dyn DataKeys>)),
+        Some(given) => Keys::begin(&disk, &path, given, false)
+            .map(|keys| Some(Arc::new(keys) as Arc<dyn DataKeys>)),
         None => open_key(&*disk, &path, None).map(|_| None),
     };
     let keys = match keys {
@@ -98,9 +130,20 @@ pub fn fsck(path: &Path, options: OpenOptions, key: &KeyChoice) -> Result<Vec<Fs
         Err(error) => return Ok(vec![FsckIssue::new(&path, error.into(), "")]),
         Ok(keys) => keys,
     };
-    let issues = FileCheck { disk: &disk, path: &path, keys, issues: Vec::new() }.run()?.issues;
+    let issues = FileCheck {
+        disk: &disk,
+        path: &path,
+        keys,
+        issues: Vec::new(),
+    }
+    .run()?
+    .issues;
     // If the check found nothing, report the error that prevented opening.
-    Ok(if issues.is_empty() { vec![FsckIssue::new(&path, refused, "")] } else { issues })
+    Ok(if issues.is_empty() {
+        vec![FsckIssue::new(&path, refused, "")]
+    } else {
+        issues
+    })
 }
 
 /// Checks the files of an open store for corruption.
@@ -112,7 +155,11 @@ pub struct Fsck<'a> {
 
 impl<'a> Fsck<'a> {
     pub(crate) fn new(store: &'a Arc<Store>) -> Self {
-        Fsck { store, log: store.log(), epochs: store.epochs() }
+        Fsck {
+            store,
+            log: store.log(),
+            epochs: store.epochs(),
+        }
     }
 
     /// Checks all files and returns the issues found. Readers and writers are not blocked.
@@ -122,15 +169,19 @@ impl<'a> Fsck<'a> {
     pub fn check(&self) -> Result<Vec<FsckIssue>, StoreError> {
         self.store.check_process()?;
         let seen = self.epochs.refresh()?;
-        let lock = self.store.is_writable().then(|| CheckpointLock::wait(self.log)).transpose()?;
+        let lock = self
+            .store
+            .is_writable()
+            .then(|| CheckpointLock::wait(self.log))
+            .transpose()?;
         let report = self.check_locked(seen);
         drop(lock);
         match report.as_deref() {
             Ok([]) => self.store.corruption_marker().clear(),
-            Ok([first, ..]) => self
-                .store
-                .corruption_marker()
-                .record(Kind::Corrupt, &format!("{}: {}", first.file.display(), first.reason)),
+            Ok([first, ..]) => self.store.corruption_marker().record(
+                Kind::Corrupt,
+                &format!("{}: {}", first.file.display(), first.reason),
+            ),
             Err(error) => self.store.corruption_marker().record(error.kind(), error),
         }
         report
@@ -144,19 +195,32 @@ impl<'a> Fsck<'a> {
         let mut earlier: Vec<FsckIssue> = Vec::new();
         loop {
             let before = there()?;
-            let mut report = FileCheck { disk, path, keys: keys.clone(), issues: Vec::new() }.run()?;
+            let mut report = FileCheck {
+                disk,
+                path,
+                keys: keys.clone(),
+                issues: Vec::new(),
+            }
+            .run()?;
             if report.issues.is_empty() && report.end < seen {
-                let reason = format!("readers have seen version {seen}, and the log ends with version {}", report.end);
-                report.issues.push(FsckIssue::corrupt("HEAD".into(), reason));
+                let reason = format!(
+                    "readers have seen version {seen}, and the log ends with version {}",
+                    report.end
+                );
+                report
+                    .issues
+                    .push(FsckIssue::corrupt("HEAD".into(), reason));
             }
             if report.issues.is_empty() {
                 self.compare_checkpoints(&mut report.issues)?;
             }
             // A concurrent truncation can look like corruption, so require it in two passes.
-            let was_there = |issue: &FsckIssue| earlier.iter().any(|other| other.file == issue.file);
+            let was_there =
+                |issue: &FsckIssue| earlier.iter().any(|other| other.file == issue.file);
             let lasts = report.issues.iter().any(was_there);
             // Without the lock, files may have been pruned during the pass.
-            if report.issues.is_empty() || lasts && (self.store.is_writable() || there()? == before) {
+            if report.issues.is_empty() || lasts && (self.store.is_writable() || there()? == before)
+            {
                 return Ok(report.issues);
             }
             earlier = report.issues;
@@ -179,16 +243,23 @@ impl<'a> Fsck<'a> {
                 match epoch.read_to(version) {
                     Err(error @ StoreError::MissingCheckpoint { checkpoint, .. }) => {
                         // Before the first checkpoint, it has been pruned ahead of its log.
-                        let issue = FsckIssue::corrupt(catalog::file_of(checkpoint), error.to_string());
+                        let issue =
+                            FsckIssue::corrupt(catalog::file_of(checkpoint), error.to_string());
                         issues.extend(before.replace(manifest).map(|_| issue));
                         continue;
                     }
                     read => read?,
                 }
-                let heads = manifest.branches.iter().filter(|(_, branch)| !branch.dropped);
+                let heads = manifest
+                    .branches
+                    .iter()
+                    .filter(|(_, branch)| !branch.dropped);
                 let heads = heads.map(|(id, branch)| (*id, version, branch.head, &branch.root));
                 // Compare only the pinned versions that are in this epoch.
-                let pins = manifest.pins.iter().filter(|pin| pin.at > epoch.index.read().start());
+                let pins = manifest
+                    .pins
+                    .iter()
+                    .filter(|pin| pin.at > epoch.index.read().start());
                 let pins = pins.map(|pin| (pin.branch, pin.at, pin.version, &pin.root));
                 for (id, at, visible, root) in heads.chain(pins) {
                     let snapshot = match Snapshot::from_epoch(self.store, &epoch, id, at) {
@@ -198,7 +269,9 @@ impl<'a> Fsck<'a> {
                     };
                     if let Some(reason) = self.compare(&snapshot, &manifest, visible, root)? {
                         let name = &manifest.branches[&id].name;
-                        let reason = format!("branch \"{name}\" at version {at} does not match the log: {reason}");
+                        let reason = format!(
+                            "branch \"{name}\" at version {at} does not match the log: {reason}"
+                        );
                         issues.push(FsckIssue::corrupt(catalog::file_of(version), reason));
                     }
                 }
@@ -219,7 +292,9 @@ impl<'a> Fsck<'a> {
         if (snapshot.version(), snapshot.page_count()) != (visible, root.pages) {
             let (pages, expected) = (root.pages, snapshot.version());
             let more = snapshot.page_count();
-            return Ok(Some(format!("version {visible} with {pages} pages, and not version {expected} with {more}")));
+            return Ok(Some(format!(
+                "version {visible} with {pages} pages, and not version {expected} with {more}"
+            )));
         }
         let packs = manifest.packs(self.log);
         let (mut pages, old) = snapshot.checkpoint_base();
@@ -229,7 +304,9 @@ impl<'a> Fsck<'a> {
         pages.sort_unstable();
         pages.dedup();
         for page in pages.into_iter().filter(|page| page.0 <= root.pages) {
-            let logged = snapshot.page(page).map_err(|error| snapshot.read_error(&error))?;
+            let logged = snapshot
+                .page(page)
+                .map_err(|error| snapshot.read_error(&error))?;
             let same = match packs.page(root, page)? {
                 Some(stored) => stored == logged,
                 None => logged.iter().all(|byte| *byte == 0),
@@ -264,30 +341,52 @@ impl FileCheck<'_> {
         if let Some(store) = store {
             self.check_checkpoints(store)?;
         }
-        Ok(FileReport { issues: self.issues, end })
+        Ok(FileReport {
+            issues: self.issues,
+            end,
+        })
     }
 
     fn check_checkpoints(&mut self, store: StoreId) -> Result<(), StoreError> {
         let (disk, path, keys) = (&**self.disk, self.path, self.keys.clone());
-        let files = ManifestFiles { disk, store: path, id: store, keys: keys.as_deref() };
+        let files = ManifestFiles {
+            disk,
+            store: path,
+            id: store,
+            keys: keys.as_deref(),
+        };
         let (mut seen, mut packs_seen) = (FxHashSet::default(), BTreeSet::new());
         for version in catalog::list_copies(disk, path)? {
             if let Err(error) = files.read_copy(version) {
-                self.issues.push(FsckIssue::new(path, error, " (a copy of a manifest; maniac_rebuild() recreates it)"));
+                self.issues.push(FsckIssue::new(
+                    path,
+                    error,
+                    " (a copy of a manifest; maniac_rebuild() recreates it)",
+                ));
             }
         }
         for version in catalog::list(disk, path)? {
             let manifest = files.read_original(version).or_else(|error| {
                 let copy = files.read_copy(version);
-                let advice = if copy.is_ok() { " (an intact copy exists; maniac_rebuild() restores it)" } else { "" };
+                let advice = if copy.is_ok() {
+                    " (an intact copy exists; maniac_rebuild() restores it)"
+                } else {
+                    ""
+                };
                 self.issues.push(FsckIssue::new(path, error, advice));
                 copy
             });
             let Ok(manifest) = manifest else { continue };
             let segment = segment_path(path, manifest.segment);
             if disk.stat(&segment).is_err() {
-                let reason = format!("it is missing, and the log continues in it after checkpoint {version}");
-                self.issues.push(FsckIssue::new(path, StoreError::corrupt(&segment, 0, reason), ""));
+                let reason = format!(
+                    "it is missing, and the log continues in it after checkpoint {version}"
+                );
+                self.issues.push(FsckIssue::new(
+                    path,
+                    StoreError::corrupt(&segment, 0, reason),
+                    "",
+                ));
             }
             self.check_databases(store, &manifest, &mut packs_seen, &mut seen);
         }
@@ -322,16 +421,25 @@ impl FileCheck<'_> {
                     true => format!("page {}", pages.start()),
                     false => format!("pages {} to {}", pages.start(), pages.end()),
                 };
-                self.issues.push(FsckIssue::new(path, error.into(), &format!(": {pages} of {of}")));
+                self.issues.push(FsckIssue::new(
+                    path,
+                    error.into(),
+                    &format!(": {pages} of {of}"),
+                ));
             });
         };
         for branch in manifest.branches.values() {
-            check(&branch.root, format!("branch \"{}\" at version {version}", branch.name));
+            check(
+                &branch.root,
+                format!("branch \"{}\" at version {version}", branch.name),
+            );
         }
-        manifest
-            .bulk_root
-            .iter()
-            .for_each(|root| check(root, format!("the large transaction after version {version}")));
+        manifest.bulk_root.iter().for_each(|root| {
+            check(
+                root,
+                format!("the large transaction after version {version}"),
+            )
+        });
         for pin in &manifest.pins {
             let of = &manifest.branches[&pin.branch].name;
             check(&pin.root, format!("branch \"{of}\" at version {}", pin.at));

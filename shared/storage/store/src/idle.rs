@@ -49,13 +49,30 @@ impl Fingerprint {
     fn read(state: &OpenState) -> Result<Fingerprint, StoreError> {
         let epoch = state.epochs.current();
         let index = epoch.index.read();
-        let path: Option<PathBuf> = index.checkpoint_ms().map(|_| catalog::path_of(state.log.path(), index.start()));
-        let manifest =
-            path.map(|path| state.log.disk().stat(&path).map_err(StoreError::io(&path, "look at"))).transpose()?;
-        let (segment, offset) = index.entry(index.last()).map_or((0, 0), |last| (last.segment, last.offset));
+        let path: Option<PathBuf> = index
+            .checkpoint_ms()
+            .map(|_| catalog::path_of(state.log.path(), index.start()));
+        let manifest = path
+            .map(|path| {
+                state
+                    .log
+                    .disk()
+                    .stat(&path)
+                    .map_err(StoreError::io(&path, "look at"))
+            })
+            .transpose()?;
+        let (segment, offset) = index
+            .entry(index.last())
+            .map_or((0, 0), |last| (last.segment, last.offset));
         let mut last_entry = [0; HEADER as usize];
-        epoch.log_reader.segment(segment).read(offset, &mut last_entry)?;
-        Ok(Fingerprint { manifest, last_entry })
+        epoch
+            .log_reader
+            .segment(segment)
+            .read(offset, &mut last_entry)?;
+        Ok(Fingerprint {
+            manifest,
+            last_entry,
+        })
     }
 }
 
@@ -89,15 +106,26 @@ pub(crate) fn keep(directory: DirectoryId, state: &OpenState) {
     let suspend = || {
         let fingerprint = Fingerprint::read(state)?;
         let expires_ns = Os.monotonic_ns() + IDLE_TIMEOUT.as_nanos() as u64;
-        let idle = |log| IdleStore { directory, state: state.clone(), log, fingerprint, expires_ns };
+        let idle = |log| IdleStore {
+            directory,
+            state: state.clone(),
+            log,
+            fingerprint,
+            expires_ns,
+        };
         Ok::<_, StoreError>(SuspendedLog::new(&state.log)?.map(idle))
     };
-    let suspended = suspend().inspect_err(|error| tracing::debug!(%error, "cannot keep a closed store idle"));
+    let suspended =
+        suspend().inspect_err(|error| tracing::debug!(%error, "cannot keep a closed store idle"));
     let Ok(Some(store)) = suspended else { return };
     state.epochs.clear_past();
     close_before_forks();
     let mut idle = IDLE.lock();
-    if !idle.has_timer_thread && Os.spawn("maniac-idle", Box::new(threads::restarting(close_expired))).is_err() {
+    if !idle.has_timer_thread
+        && Os
+            .spawn("maniac-idle", Box::new(threads::restarting(close_expired)))
+            .is_err()
+    {
         return;
     }
     idle.has_timer_thread = true;
@@ -110,11 +138,22 @@ pub(crate) fn keep(directory: DirectoryId, state: &OpenState) {
 
 /// Returns the state of the idle store in a directory, if it is still valid and `key` suits it.
 pub(crate) fn take(directory: DirectoryId, key: Option<&GivenKey>) -> Option<OpenState> {
-    let found: Vec<IdleStore> = IDLE.lock().stores.extract_if(.., |store| store.directory == directory).collect();
-    let IdleStore { state, log, fingerprint, .. } = found.into_iter().next_back()?;
-    let resume = || Ok::<_, StoreError>(Fingerprint::read(&state)? == fingerprint && log.resume(key)?);
+    let found: Vec<IdleStore> = IDLE
+        .lock()
+        .stores
+        .extract_if(.., |store| store.directory == directory)
+        .collect();
+    let IdleStore {
+        state,
+        log,
+        fingerprint,
+        ..
+    } = found.into_iter().next_back()?;
+    let resume =
+        || Ok::<_, StoreError>(Fingerprint::read(&state)? == fingerprint && log.resume(key)?);
     // After an error the caller opens the store from the start, which reports any lasting cause.
-    let resumed = resume().inspect_err(|error| tracing::debug!(%error, "cannot resume an idle store"));
+    let resumed =
+        resume().inspect_err(|error| tracing::debug!(%error, "cannot resume an idle store"));
     resumed.unwrap_or(false).then_some(state)
 }
 
@@ -123,7 +162,10 @@ fn close_expired() {
     Os.sleep(IDLE_TIMEOUT);
     loop {
         let (mut idle, now_ns) = (IDLE.lock(), Os.monotonic_ns());
-        let expired: Vec<IdleStore> = idle.stores.extract_if(.., |store| store.expires_ns <= now_ns).collect();
+        let expired: Vec<IdleStore> = idle
+            .stores
+            .extract_if(.., |store| store.expires_ns <= now_ns)
+            .collect();
         let next_ns = idle.stores.first().map(|store| store.expires_ns);
         idle.has_timer_thread = next_ns.is_some();
         drop(idle);

@@ -37,7 +37,11 @@ pub struct KeyRotation<'a> {
 
 impl<'a> KeyRotation<'a> {
     pub(crate) fn new(store: &'a Arc<Store>) -> Self {
-        KeyRotation { store, log: store.log(), epochs: store.epochs() }
+        KeyRotation {
+            store,
+            log: store.log(),
+            epochs: store.epochs(),
+        }
     }
 
     /// Replaces the master key and the data key, and starts re-encrypting existing files in the
@@ -48,7 +52,9 @@ impl<'a> KeyRotation<'a> {
     pub fn rekey(&self, master: &MasterKey) -> Result<(), StoreError> {
         if self.log.is_replica() {
             let reason = "the nodes of a cluster share their keys: give the new key to a backup, and start a new cluster from that";
-            return Err(StoreError::BadNode { reason: reason.into() });
+            return Err(StoreError::BadNode {
+                reason: reason.into(),
+            });
         }
         while !self.log.rekeying().rekey(master)? {
             Settings::new(self.store).append_noop()?;
@@ -58,7 +64,9 @@ impl<'a> KeyRotation<'a> {
             tracing::warn!(%error, "cannot start a segment with the new key; the next append retries");
         }
         tracing::info!(store = %self.log.path().display(), "master key changed");
-        self.store.reencryption_scheduler().spawn_if_due(self.log, self.store);
+        self.store
+            .reencryption_scheduler()
+            .spawn_if_due(self.log, self.store);
         Ok(())
     }
 
@@ -74,32 +82,63 @@ impl<'a> KeyRotation<'a> {
 
     /// Returns the size of the files that use an older data key, or `None` without encryption.
     pub(crate) fn bytes_with_older_keys(&self) -> Result<Option<u64>, StoreError> {
-        let Some(keys) = self.log.keys() else { return Ok(None) };
+        let Some(keys) = self.log.keys() else {
+            return Ok(None);
+        };
         self.store.check_process()?;
         keys.reload()?;
         if !keys.is_rotating() {
             return Ok(Some(0));
         }
         let (disk, store) = (self.log.disk(), self.log.path());
-        let mut paths: Vec<_> =
-            self.log.rekeying().with_older_keys()?.into_iter().map(|first| segment_path(store, first)).collect();
-        paths.extend(self.manifests_with_older_keys(keys)?.into_iter().map(|at| catalog::path_of(store, at)));
-        let packs = self.epochs.current().packs.as_ref().map(Packs::sorted_numbers).unwrap_or_default();
-        let old = packs.into_iter().filter(|number| self.has_older_key(keys, *number));
+        let mut paths: Vec<_> = self
+            .log
+            .rekeying()
+            .with_older_keys()?
+            .into_iter()
+            .map(|first| segment_path(store, first))
+            .collect();
+        paths.extend(
+            self.manifests_with_older_keys(keys)?
+                .into_iter()
+                .map(|at| catalog::path_of(store, at)),
+        );
+        let packs = self
+            .epochs
+            .current()
+            .packs
+            .as_ref()
+            .map(Packs::sorted_numbers)
+            .unwrap_or_default();
+        let old = packs
+            .into_iter()
+            .filter(|number| self.has_older_key(keys, *number));
         paths.extend(old.map(|number| pack_path(&pack_directory(self.log), number)));
         // Skip files that were pruned meanwhile.
-        Ok(Some(paths.iter().filter_map(|path| disk.stat(path).ok()).map(|stat| stat.length).sum()))
+        Ok(Some(
+            paths
+                .iter()
+                .filter_map(|path| disk.stat(path).ok())
+                .map(|stat| stat.length)
+                .sum(),
+        ))
     }
 
     /// Re-encrypts one file, and returns true if more may remain. Without `wait`, it skips the work
     /// if the checkpoint lock is busy.
     pub(crate) fn reencrypt_next(&self, wait: bool) -> Result<bool, StoreError> {
-        let Some(keys) = self.log.keys().filter(|keys| keys.is_rotation_due()) else { return Ok(false) };
+        let Some(keys) = self.log.keys().filter(|keys| keys.is_rotation_due()) else {
+            return Ok(false);
+        };
         self.end_old_segment()?;
-        self.log.durable_to(self.log.head().written(), self.log.truncations())?;
+        self.log
+            .durable_to(self.log.head().written(), self.log.truncations())?;
         // The lock prevents pruning and the writing of packs.
-        let lock =
-            if wait { Some(CheckpointLock::wait(self.log)?) } else { CheckpointLock::take(self.log, Duration::ZERO)? };
+        let lock = if wait {
+            Some(CheckpointLock::wait(self.log)?)
+        } else {
+            CheckpointLock::take(self.log, Duration::ZERO)?
+        };
         let Some(_lock) = lock else { return Ok(true) };
         self.reencrypt_locked(keys)
     }
@@ -116,14 +155,28 @@ impl<'a> KeyRotation<'a> {
         }
         let (disk, store) = (self.log.disk(), self.log.path());
         let manifests = Manifest::read_all(self.log)?;
-        let numbers: BTreeSet<u32> = manifests.iter().flat_map(|manifest| manifest.packs.iter().copied()).collect();
-        if let Some(number) = numbers.iter().find(|number| self.has_older_key(keys, **number)) {
-            let roots: Vec<Root> = manifests.iter().flat_map(Manifest::roots).copied().collect();
-            packs_of(self.log, manifests[0].page_size, numbers.iter().copied()).reencrypt(*number, &roots)?;
+        let numbers: BTreeSet<u32> = manifests
+            .iter()
+            .flat_map(|manifest| manifest.packs.iter().copied())
+            .collect();
+        if let Some(number) = numbers
+            .iter()
+            .find(|number| self.has_older_key(keys, **number))
+        {
+            let roots: Vec<Root> = manifests
+                .iter()
+                .flat_map(Manifest::roots)
+                .copied()
+                .collect();
+            packs_of(self.log, manifests[0].page_size, numbers.iter().copied())
+                .reencrypt(*number, &roots)?;
             return Ok(true);
         }
         let older = self.manifests_with_older_keys(keys)?;
-        if let Some(manifest) = manifests.iter().find(|manifest| older.contains(&manifest.version)) {
+        if let Some(manifest) = manifests
+            .iter()
+            .find(|manifest| older.contains(&manifest.version))
+        {
             ManifestFiles::of(self.log).write(manifest)?;
             catalog::copy(&**disk, store, manifest.version)?;
             return Ok(true);
@@ -145,16 +198,31 @@ impl<'a> KeyRotation<'a> {
         let (disk, store) = (&**self.log.disk(), self.log.path());
         let mut versions = catalog::list(disk, store)?;
         let key_of = |version| {
-            let files = [catalog::path_of(store, version), catalog::path_of_copy(store, version)];
-            files.iter().filter_map(|file| encrypted_manifest::key_of(disk, file)).collect::<Vec<u32>>()
+            let files = [
+                catalog::path_of(store, version),
+                catalog::path_of_copy(store, version),
+            ];
+            files
+                .iter()
+                .filter_map(|file| encrypted_manifest::key_of(disk, file))
+                .collect::<Vec<u32>>()
         };
-        versions.retain(|version| key_of(*version).into_iter().any(|key| key < keys.newest_number()));
+        versions.retain(|version| {
+            key_of(*version)
+                .into_iter()
+                .any(|key| key < keys.newest_number())
+        });
         Ok(versions)
     }
 
     /// Starts a new segment if the active one uses an older data key.
     fn end_old_segment(&self) -> Result<(), StoreError> {
-        if self.log.rekeying().with_older_keys()?.contains(&self.log.head().end().segment) {
+        if self
+            .log
+            .rekeying()
+            .with_older_keys()?
+            .contains(&self.log.head().end().segment)
+        {
             // An empty segment cannot be ended. The new version also triggers an upload.
             Settings::new(self.store).append_noop()?;
             self.log.end_segment(0)?;

@@ -96,14 +96,18 @@ pub use limits::Limits;
 pub use lock::{Task, TaskLock};
 pub use maniac_chunk::{Compression, Method};
 pub use maniac_crypto::{GivenKey, KeyChoice, MasterKey, set_process_key};
-pub use maniac_log::{Durability, EntryKind, FORMAT, HeadFingerprint, Header, LogError, StoreId, TruncationCount};
+pub use maniac_log::{
+    Durability, EntryKind, FORMAT, HeadFingerprint, Header, LogError, StoreId, TruncationCount,
+};
 pub use open::OpenOptions;
 pub use permissions::Permissions;
 pub use rebuild::Rebuilder;
 pub use refs::{Branch, RESERVED_PREFIX, Refs, STAGING_BRANCH};
 pub use replication::install::{CheckpointImage, IncomingCheckpoint};
 pub use replication::partial::{ORIGIN, PartialDiskOpener};
-pub use replication::source::{CHECKPOINT_UPLOAD_BYTES, CheckpointFiles, LogPiece, LogPosition, ReplicationSource};
+pub use replication::source::{
+    CHECKPOINT_UPLOAD_BYTES, CheckpointFiles, LogPiece, LogPosition, ReplicationSource,
+};
 pub use replication::target::ReplicationTarget;
 pub use retention::{Retention, Tag};
 pub use settings::Settings;

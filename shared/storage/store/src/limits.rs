@@ -19,7 +19,13 @@ pub struct Limits {
 
 impl Default for Limits {
     fn default() -> Limits {
-        Limits { entries: 4096, bytes: 64 << 20, age_ms: 60_000, segment_bytes: 1 << 20, transaction_bytes: 64 << 20 }
+        Limits {
+            entries: 4096,
+            bytes: 64 << 20,
+            age_ms: 60_000,
+            segment_bytes: 1 << 20,
+            transaction_bytes: 64 << 20,
+        }
     }
 }
 

@@ -65,19 +65,29 @@ impl TaskLock {
     /// Fails if the lock file cannot be opened or locked.
     pub fn take(disk: &dyn Disk, store: &Path, task: Task) -> Result<Option<TaskLock>, LogError> {
         let file = LockFile::open(disk, store)?;
-        Ok(file.try_lock(LockName::Other(task as u64))?.then_some(TaskLock { file, task }))
+        Ok(file
+            .try_lock(LockName::Other(task as u64))?
+            .then_some(TaskLock { file, task }))
     }
 
     /// Waits for the lock while `should_continue` returns true.
     ///
     /// # Errors
     /// `Interrupted`, or `Log` if the lock file cannot be opened or locked.
-    pub fn wait(log: &Log, task: Task, should_continue: &dyn Fn() -> bool) -> Result<TaskLock, StoreError> {
+    pub fn wait(
+        log: &Log,
+        task: Task,
+        should_continue: &dyn Fn() -> bool,
+    ) -> Result<TaskLock, StoreError> {
         loop {
             match TaskLock::take(&**log.disk(), log.path(), task)? {
                 Some(lock) => return Ok(lock),
                 None if should_continue() => log.disk().sleep(Duration::from_millis(5)),
-                None => return Err(StoreError::Interrupted { what: "the wait for another connection" }),
+                None => {
+                    return Err(StoreError::Interrupted {
+                        what: "the wait for another connection",
+                    });
+                }
             }
         }
     }
@@ -132,10 +142,16 @@ impl Drop for CheckpointLock {
 }
 
 /// Waits for the checkpoint lock and calls `run` while holding it.
-pub(crate) fn with_checkpoint_lock<T>(log: &Log, run: impl FnOnce() -> Result<T, StoreError>) -> Result<T, StoreError> {
+pub(crate) fn with_checkpoint_lock<T>(
+    log: &Log,
+    run: impl FnOnce() -> Result<T, StoreError>,
+) -> Result<T, StoreError> {
     log.check_process()?;
     if !log.is_writable() {
-        return Err(LogError::ReadOnly { path: log.path().to_owned() }.into());
+        return Err(LogError::ReadOnly {
+            path: log.path().to_owned(),
+        }
+        .into());
     }
     let _lock = CheckpointLock::wait(log)?;
     run()

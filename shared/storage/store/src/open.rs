@@ -66,19 +66,35 @@ impl Store {
     /// # Errors
     /// `NotFound` or `PlainFile` if there is no store, `BadKey` if the key cannot be loaded, and
     /// `Log` for a wrong key, an unsupported format, corruption or an I/O error.
-    pub fn open_with(path: &Path, options: OpenOptions, key: &KeyChoice) -> Result<Arc<Store>, StoreError> {
-        let bad_key = |reason| StoreError::BadKey { path: path.to_owned(), reason };
+    pub fn open_with(
+        path: &Path,
+        options: OpenOptions,
+        key: &KeyChoice,
+    ) -> Result<Arc<Store>, StoreError> {
+        let bad_key = |reason| StoreError::BadKey {
+            path: path.to_owned(),
+            reason,
+        };
         let key = key.find().map_err(bad_key)?;
         let mut open = OPEN.lock();
         let identity = open_directory(&(Arc::new(Os) as _), path, options)?;
         open.retain(|_, store| store.strong_count() > 0);
-        if let Some(store) = open.get(&identity).and_then(Weak::upgrade).filter(|store| store.is_in_place()) {
+        if let Some(store) = open
+            .get(&identity)
+            .and_then(Weak::upgrade)
+            .filter(|store| store.is_in_place())
+        {
             store.log().check_key(key.as_ref())?;
             return Ok(store);
         }
         let store = match idle::take(identity, key.as_ref()) {
             Some(state) => Store::from_state(state, options)?,
-            None => Store::open_on_with(disk_at(path, options.partial_disk)?, path, options, key.as_ref())?,
+            None => Store::open_on_with(
+                disk_at(path, options.partial_disk)?,
+                path,
+                options,
+                key.as_ref(),
+            )?,
         };
         if options.stays_idle && store.is_writable() && Os.stat(&path.join(ORIGIN)).is_err() {
             store.stay_idle_in(identity);
@@ -98,10 +114,18 @@ impl Store {
         key_file: Option<&[u8]>,
         key: &KeyChoice,
     ) -> Result<Arc<Store>, StoreError> {
-        let key = if key_file.is_some() { key } else { &KeyChoice::None };
+        let key = if key_file.is_some() {
+            key
+        } else {
+            &KeyChoice::None
+        };
         if !Store::is_at(path) {
-            let given = key.find().map_err(|reason| StoreError::BadKey { path: path.to_owned(), reason })?;
-            let keys = key_file.map(|file| open_key_file(path, file, given.as_ref()).map(|keys| (file, keys)));
+            let given = key.find().map_err(|reason| StoreError::BadKey {
+                path: path.to_owned(),
+                reason,
+            })?;
+            let keys = key_file
+                .map(|file| open_key_file(path, file, given.as_ref()).map(|keys| (file, keys)));
             let (keys, disk): (_, Arc<dyn Disk>) = (keys.transpose()?, Arc::new(Os));
             disk.create_directory_for(path, process_access().private())
                 .map_err(StoreError::io(path, "create the directory"))?;
@@ -114,7 +138,11 @@ impl Store {
     ///
     /// # Errors
     /// As for [`Store::open_with`].
-    pub fn open_on(disk: Arc<dyn Disk>, path: &Path, options: OpenOptions) -> Result<Arc<Store>, StoreError> {
+    pub fn open_on(
+        disk: Arc<dyn Disk>,
+        path: &Path,
+        options: OpenOptions,
+    ) -> Result<Arc<Store>, StoreError> {
         Store::open_on_with(disk, path, options, None)
     }
 
@@ -129,7 +157,9 @@ impl Store {
         key: Option<&GivenKey>,
     ) -> Result<Arc<Store>, StoreError> {
         open_directory(&disk, path, options)?;
-        let path = disk.resolve(path).map_err(StoreError::io(path, "resolve"))?;
+        let path = disk
+            .resolve(path)
+            .map_err(StoreError::io(path, "resolve"))?;
         if !maniac_log::log_exists(&*disk, &path) {
             create_log(&disk, &path, options, key)?;
         } else if maniac_log::needs_recovery(&*disk, &path) {
@@ -143,7 +173,10 @@ impl Store {
     /// # Errors
     /// As for [`Store::open_with`].
     pub fn reopen(&self) -> Result<Arc<Store>, StoreError> {
-        let options = OpenOptions { partial_disk: self.partial_disk(), ..OpenOptions::default() };
+        let options = OpenOptions {
+            partial_disk: self.partial_disk(),
+            ..OpenOptions::default()
+        };
         Store::open_with(self.path(), options, &key_choice(self.log()))
     }
 
@@ -166,10 +199,19 @@ impl Store {
     }
 
     fn from_state(state: OpenState, options: OpenOptions) -> Result<Arc<Store>, StoreError> {
-        let reencryption = ReencryptionScheduler::new(|store| KeyRotation::new(store).reencrypt_next(false));
-        let store = Arc::new(Store::new(state, options.limits, options.partial_disk, reencryption));
+        let reencryption =
+            ReencryptionScheduler::new(|store| KeyRotation::new(store).reencrypt_next(false));
+        let store = Arc::new(Store::new(
+            state,
+            options.limits,
+            options.partial_disk,
+            reencryption,
+        ));
         let head = store.refresh()?;
-        if let Some(compression) = options.compression.filter(|_| head == Version(0) && store.is_writable()) {
+        if let Some(compression) = options
+            .compression
+            .filter(|_| head == Version(0) && store.is_writable())
+        {
             Settings::new(&store).set_compression(compression)?;
         }
         Ok(store)
@@ -182,12 +224,20 @@ impl Store {
 }
 
 fn not_a_store(path: &Path, reason: impl Into<String>) -> StoreError {
-    LogError::NotAStore { path: path.to_owned(), reason: reason.into() }.into()
+    LogError::NotAStore {
+        path: path.to_owned(),
+        reason: reason.into(),
+    }
+    .into()
 }
 
 /// Opens the store read-only to refuse an unsupported format before recovery modifies it. Other
 /// errors are left for recovery to repair or report.
-fn check_format(disk: &Arc<dyn Disk>, path: &Path, key: Option<&GivenKey>) -> Result<(), StoreError> {
+fn check_format(
+    disk: &Arc<dyn Disk>,
+    path: &Path,
+    key: Option<&GivenKey>,
+) -> Result<(), StoreError> {
     let log = Log::open_to_read(disk.clone(), path.to_owned(), key).map_err(StoreError::from);
     match log.and_then(|log| Store::from_log(Arc::new(log), OpenOptions::default())) {
         Err(error) if error.kind() == Kind::NewerFormat => Err(error),
@@ -196,10 +246,15 @@ fn check_format(disk: &Arc<dyn Disk>, path: &Path, key: Option<&GivenKey>) -> Re
 }
 
 /// Returns the device and inode of the directory, and creates it if the options ask for that.
-fn open_directory(disk: &Arc<dyn Disk>, path: &Path, options: OpenOptions) -> Result<(u64, u64), StoreError> {
+fn open_directory(
+    disk: &Arc<dyn Disk>,
+    path: &Path,
+    options: OpenOptions,
+) -> Result<(u64, u64), StoreError> {
     let stat = match disk.stat(path) {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound && options.create => {
-            disk.create_directory_for(path, process_access()).map_err(StoreError::io(path, "create the directory"))?;
+            disk.create_directory_for(path, process_access())
+                .map_err(StoreError::io(path, "create the directory"))?;
             disk.stat(path)
         }
         stat => stat,
@@ -208,12 +263,17 @@ fn open_directory(disk: &Arc<dyn Disk>, path: &Path, options: OpenOptions) -> Re
         Ok(stat) if stat.is_directory => Ok(stat.identity),
         // Do not open the file: closing it would release this process's SQLite locks on it.
         Ok(stat) if stat.length > 0 && stat.length.is_multiple_of(MIN_PAGE_SIZE) => {
-            Err(StoreError::PlainFile { path: path.to_owned() })
+            Err(StoreError::PlainFile {
+                path: path.to_owned(),
+            })
         }
-        Ok(_) => Err(not_a_store(path, "it is a file, and a store is a directory")),
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
-            Err(StoreError::NotFound { path: path.to_owned() })
-        }
+        Ok(_) => Err(not_a_store(
+            path,
+            "it is a file, and a store is a directory",
+        )),
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Err(StoreError::NotFound {
+            path: path.to_owned(),
+        }),
         Err(error) => Err(StoreError::io(path, "look at")(error)),
     }
 }
@@ -231,18 +291,28 @@ fn create_log(
     }
     let known = ["LOCK", "HEAD", "HEAD.new", "log", "KEY"];
     for name in disk.list(path).map_err(StoreError::io(path, "list"))? {
-        let is_key = name.to_str().is_some_and(|name| name.starts_with("KEY-") && name.ends_with(".new"));
+        let is_key = name
+            .to_str()
+            .is_some_and(|name| name.starts_with("KEY-") && name.ends_with(".new"));
         if !is_key && !known.iter().any(|known| name == *known) {
-            return Err(not_a_store(path, format!("it has no log, but holds {}", name.to_string_lossy())));
+            return Err(not_a_store(
+                path,
+                format!("it has no log, but holds {}", name.to_string_lossy()),
+            ));
         }
     }
     if !options.create {
         return Err(not_a_store(path, "the directory is empty"));
     }
-    let create = if options.is_joining { maniac_log::create_joining_log } else { maniac_log::create_log };
+    let create = if options.is_joining {
+        maniac_log::create_joining_log
+    } else {
+        maniac_log::create_log
+    };
     Ok(create(disk, path, key)?)
 }
 
 pub(crate) fn key_choice(log: &Log) -> KeyChoice {
-    log.keys().map_or(KeyChoice::None, |keys| keys.choice().clone())
+    log.keys()
+        .map_or(KeyChoice::None, |keys| keys.choice().clone())
 }

@@ -23,6 +23,11 @@ pub(crate) struct OpenState {
 impl OpenState {
     pub fn new(log: Arc<Log>, limits: Limits) -> Result<OpenState, StoreError> {
         let epochs = Arc::new(EpochSet::open(log.clone(), limits.entries)?);
-        Ok(OpenState { log, epochs, compression: Arc::default(), attachment: Arc::default() })
+        Ok(OpenState {
+            log,
+            epochs,
+            compression: Arc::default(),
+            attachment: Arc::default(),
+        })
     }
 }

@@ -24,7 +24,12 @@ impl<'a> Permissions<'a> {
     /// # Errors
     /// `Log` if the directory cannot be examined.
     pub fn access(&self) -> Result<Access, StoreError> {
-        Ok(self.log.disk().stat(self.log.path()).map_err(StoreError::io(self.log.path(), "look at"))?.access)
+        Ok(self
+            .log
+            .disk()
+            .stat(self.log.path())
+            .map_err(StoreError::io(self.log.path(), "look at"))?
+            .access)
     }
 
     /// Closes the store to the users who cannot read `file`, which has `access`. Root also gives an
@@ -38,8 +43,11 @@ impl<'a> Permissions<'a> {
         restrict(path, access).map_err(StoreError::io(path, "restrict"))?;
         // A link that the owner has made may have led to any other directory.
         let is_owners = |parent: &Path| {
-            disk.resolve(file).is_ok_and(|file| file.parent() == Some(parent))
-                || disk.stat(parent).is_ok_and(|stat| stat.access.user == access.user)
+            disk.resolve(file)
+                .is_ok_and(|file| file.parent() == Some(parent))
+                || disk
+                    .stat(parent)
+                    .is_ok_and(|stat| stat.access.user == access.user)
         };
         if self.log.visible() == Version(0) && path.parent().is_some_and(is_owners) {
             hand_over(path, access).map_err(StoreError::io(path, "change the owner of"))?;

@@ -30,7 +30,11 @@ pub struct Rebuilder<'a> {
 
 impl<'a> Rebuilder<'a> {
     pub(crate) fn new(store: &'a Arc<Store>) -> Self {
-        Rebuilder { store, log: store.log(), epochs: store.epochs() }
+        Rebuilder {
+            store,
+            log: store.log(),
+            epochs: store.epochs(),
+        }
     }
 
     /// Repairs manifests and checkpoints, and returns the number repaired. The log itself cannot be
@@ -43,7 +47,11 @@ impl<'a> Rebuilder<'a> {
         with_checkpoint_lock(self.log, || {
             let mut files = restore_catalog(self.log)? + repair_manifests(self.log)?;
             let corrupt = self.corrupt_checkpoints()?;
-            let obstacle = if corrupt.is_empty() { None } else { self.check_readable_without(&corrupt).err() };
+            let obstacle = if corrupt.is_empty() {
+                None
+            } else {
+                self.check_readable_without(&corrupt).err()
+            };
             if !corrupt.is_empty() && obstacle.is_none() {
                 for version in &corrupt {
                     catalog::remove(&**self.log.disk(), self.store.path(), *version)?;
@@ -57,11 +65,18 @@ impl<'a> Rebuilder<'a> {
                 Pruner::new(self.epochs, self.store.limits()).prune(Pruning::Automatic)?;
             }
             let lost = Fsck::new(self.store).check_locked(self.store.head())?;
-            let Some(first) = lost.first() else { return Ok(files) };
-            let obstacle = obstacle
-                .map_or(String::new(), |error| format!("; its checkpoint holds the only copy of some pages: {error}"));
+            let Some(first) = lost.first() else {
+                return Ok(files);
+            };
+            let obstacle = obstacle.map_or(String::new(), |error| {
+                format!("; its checkpoint holds the only copy of some pages: {error}")
+            });
             let first = format!("{}: {}{obstacle}", first.file.display(), first.reason);
-            Err(StoreError::Unrecoverable { path: self.store.path().to_owned(), issues: lost.len(), first })
+            Err(StoreError::Unrecoverable {
+                path: self.store.path().to_owned(),
+                issues: lost.len(),
+                first,
+            })
         })
     }
 
@@ -74,10 +89,14 @@ impl<'a> Rebuilder<'a> {
             if let Some(manifest) = StoreError::readable(Manifest::read(self.log, version))? {
                 has_bulk_tree = manifest.bulk_root.is_some();
                 let packs = manifest.packs(self.log);
-                let opened = packs.numbers().try_for_each(|number| packs.pack(number).map(drop));
+                let opened = packs
+                    .numbers()
+                    .try_for_each(|number| packs.pack(number).map(drop));
                 is_intact = StoreError::readable(opened.map_err(StoreError::from))?.is_some();
                 if is_intact {
-                    manifest.roots().for_each(|root| packs.check(root, &mut sound, &mut |_, _| is_intact = false));
+                    manifest.roots().for_each(|root| {
+                        packs.check(root, &mut sound, &mut |_, _| is_intact = false)
+                    });
                 }
                 packs.release();
             }
@@ -102,10 +121,12 @@ impl<'a> Rebuilder<'a> {
         // Cached epochs may hold files open that have been removed.
         self.epochs.clear_past();
         let (head, all) = (self.store.head(), catalog::versions(self.log)?);
-        let epoch = Arc::new(match all.into_iter().rfind(|version| !corrupt.contains(version)) {
-            Some(sound) => Epoch::from_checkpoint(self.log, &Manifest::read(self.log, sound)?)?,
-            None => Epoch::from_log_start(self.log)?,
-        });
+        let epoch = Arc::new(
+            match all.into_iter().rfind(|version| !corrupt.contains(version)) {
+                Some(sound) => Epoch::from_checkpoint(self.log, &Manifest::read(self.log, sound)?)?,
+                None => Epoch::from_log_start(self.log)?,
+            },
+        );
         epoch.read_to(head)?;
         let pins = corrupt
             .iter()
@@ -114,20 +135,36 @@ impl<'a> Rebuilder<'a> {
         let pins: FxHashSet<_> = pins.map(|pin| (pin.branch, pin.at)).collect();
         let needed: Vec<_> = {
             let index = epoch.index.read();
-            let older = index.tags().map(|tag| (tag.branch, tag.version)).chain(index.ancestors());
-            index.branches().map(|(id, _)| (id, head)).chain(older.filter(|at| pins.contains(at))).collect()
+            let older = index
+                .tags()
+                .map(|tag| (tag.branch, tag.version))
+                .chain(index.ancestors());
+            index
+                .branches()
+                .map(|(id, _)| (id, head))
+                .chain(older.filter(|at| pins.contains(at)))
+                .collect()
         };
         for (branch, at) in needed {
             // Check this separately, because a snapshot could use a pin of a corrupt checkpoint.
             let before = epoch.index.read().earlier_dependency(branch, at);
             if let Some((branch, at)) = before
-                && self.epochs.equivalent_checkpoint(&[(branch, Version(u64::MAX))], at)?.is_none()
+                && self
+                    .epochs
+                    .equivalent_checkpoint(&[(branch, Version(u64::MAX))], at)?
+                    .is_none()
             {
                 self.epochs.containing(&epoch, at)?;
             }
             let snapshot = Snapshot::from_epoch(self.store, &epoch, branch, at)?;
-            for no in snapshot.touched().into_iter().filter(|no| no.0 <= snapshot.page_count()) {
-                snapshot.page(no).map_err(|error| snapshot.read_error(&error))?;
+            for no in snapshot
+                .touched()
+                .into_iter()
+                .filter(|no| no.0 <= snapshot.page_count())
+            {
+                snapshot
+                    .page(no)
+                    .map_err(|error| snapshot.read_error(&error))?;
             }
         }
         Ok(())

@@ -64,7 +64,11 @@ pub struct Refs<'a> {
 
 impl<'a> Refs<'a> {
     pub(crate) fn new(store: &'a Arc<Store>) -> Self {
-        Refs { store, log: store.log(), epochs: store.epochs() }
+        Refs {
+            store,
+            log: store.log(),
+            epochs: store.epochs(),
+        }
     }
 
     /// Returns the application's branches in creation order, without the internal ones.
@@ -72,7 +76,11 @@ impl<'a> Refs<'a> {
     /// # Errors
     /// `Log` if a file cannot be read.
     pub fn branches(&self) -> Result<Vec<Branch>, StoreError> {
-        Ok(self.all_branches()?.into_iter().filter(|branch| !branch.name.starts_with(RESERVED_PREFIX)).collect())
+        Ok(self
+            .all_branches()?
+            .into_iter()
+            .filter(|branch| !branch.name.starts_with(RESERVED_PREFIX))
+            .collect())
     }
 
     /// Returns all branches in creation order, including those with the [`RESERVED_PREFIX`].
@@ -97,11 +105,15 @@ impl<'a> Refs<'a> {
     /// # Errors
     /// `NoSuchBranch` or `BranchDropped` for an unknown branch.
     pub fn branch_by_id(&self, id: BranchId) -> Result<Branch, StoreError> {
-        let mut found = self.describe(|index| self.epochs.known_branch(index, id).map(|_| vec![id]))?;
+        let mut found =
+            self.describe(|index| self.epochs.known_branch(index, id).map(|_| vec![id]))?;
         Ok(found.remove(0))
     }
 
-    fn describe(&self, which: impl Fn(&Index) -> Result<Vec<BranchId>, StoreError>) -> Result<Vec<Branch>, StoreError> {
+    fn describe(
+        &self,
+        which: impl Fn(&Index) -> Result<Vec<BranchId>, StoreError>,
+    ) -> Result<Vec<Branch>, StoreError> {
         self.epochs.retry_if_pruned(|| {
             self.epochs.refresh()?;
             let epoch = self.epochs.current();
@@ -121,12 +133,16 @@ impl<'a> Refs<'a> {
                     };
                     Ok((branch, index.pages_at_head(id)))
                 };
-                which(&index)?.into_iter().map(describe).collect::<Result<_, StoreError>>()?
+                which(&index)?
+                    .into_iter()
+                    .map(describe)
+                    .collect::<Result<_, StoreError>>()?
             };
             let pages = |(branch, pages): (Branch, Option<u32>)| match pages {
                 Some(pages) => Ok(Branch { pages, ..branch }),
                 None => {
-                    let pages = Snapshot::from_epoch(self.store, &epoch, branch.id, branch.head)?.page_count();
+                    let pages = Snapshot::from_epoch(self.store, &epoch, branch.id, branch.head)?
+                        .page_count();
                     Ok(Branch { pages, ..branch })
                 }
             };
@@ -139,19 +155,39 @@ impl<'a> Refs<'a> {
     /// # Errors
     /// `Future`, `BeforeHistory` or `HistoryPruned` outside the stored history, `NoSuchTag` or
     /// `TagOfAnother` for a tag, and `WrongClock` if a time is ambiguous.
-    pub fn resolve(&self, branch: BranchId, version_ref: VersionRef) -> Result<Version, StoreError> {
-        self.epochs.retry_if_pruned(|| self.resolve_once(branch, &version_ref, Reach::Archive))
+    pub fn resolve(
+        &self,
+        branch: BranchId,
+        version_ref: VersionRef,
+    ) -> Result<Version, StoreError> {
+        self.epochs
+            .retry_if_pruned(|| self.resolve_once(branch, &version_ref, Reach::Archive))
     }
 
-    fn resolve_once(&self, branch: BranchId, version_ref: &VersionRef, reach: Reach) -> Result<Version, StoreError> {
+    fn resolve_once(
+        &self,
+        branch: BranchId,
+        version_ref: &VersionRef,
+        reach: Reach,
+    ) -> Result<Version, StoreError> {
         let head = self.epochs.refresh()?;
         let epoch = self.epochs.current();
         let state = self.branch_by_id(branch)?;
-        let future = |asked| StoreError::Future { asked, branch: state.name.clone(), head: state.head };
+        let future = |asked| StoreError::Future {
+            asked,
+            branch: state.name.clone(),
+            head: state.head,
+        };
         let lacks_base = epoch.index.read().lacks_base();
-        let start = if lacks_base { self.log.start()? } else { Version(0) };
+        let start = if lacks_base {
+            self.log.start()?
+        } else {
+            Version(0)
+        };
         let last = match *version_ref {
-            VersionRef::Version(version) if version > head => return Err(future(format!("version {version}"))),
+            VersionRef::Version(version) if version > head => {
+                return Err(future(format!("version {version}")));
+            }
             VersionRef::Version(version) if version < start => {
                 let first = start.next().to_string();
                 return Err(before_history(&state.name, version.to_string(), first));
@@ -159,27 +195,56 @@ impl<'a> Refs<'a> {
             VersionRef::Version(version) => version,
             VersionRef::Tag(ref name) => {
                 let index = epoch.index.read();
-                let tag = index.tag(name).ok_or_else(|| self.no_such_tag(&index, name))?;
+                let tag = index
+                    .tag(name)
+                    .ok_or_else(|| self.no_such_tag(&index, name))?;
                 let line = index.lineage(branch, head);
-                if !line.iter().any(|(branch, limit)| *branch == tag.branch && tag.version <= *limit) {
-                    let of = index.branch_or_dropped(tag.branch).map_or_else(String::new, |of| of.name.clone());
-                    return Err(StoreError::TagOfAnother { name: name.clone(), of, branch: state.name });
+                if !line
+                    .iter()
+                    .any(|(branch, limit)| *branch == tag.branch && tag.version <= *limit)
+                {
+                    let of = index
+                        .branch_or_dropped(tag.branch)
+                        .map_or_else(String::new, |of| of.name.clone());
+                    return Err(StoreError::TagOfAnother {
+                        name: name.clone(),
+                        of,
+                        branch: state.name,
+                    });
                 }
                 tag.version
             }
-            VersionRef::Time(ms) if ms > self.log.disk().now_ms() => return Err(future(time_text(ms))),
-            VersionRef::Time(ms) => self.epochs.search_time(&epoch, ms, reach)?.finish(self.store.now_ms())?,
+            VersionRef::Time(ms) if ms > self.log.disk().now_ms() => {
+                return Err(future(time_text(ms)));
+            }
+            VersionRef::Time(ms) => self
+                .epochs
+                .search_time(&epoch, ms, reach)?
+                .finish(self.store.now_ms())?,
         };
         let visible = lacks_base.then(|| epoch.index.read().version_at(branch, last));
         let visible = visible.map_or_else(
-            || Ok(Snapshot::from_lineage(self.store, &epoch, branch, &[(branch, last)], reach)?.version()),
+            || {
+                Ok(
+                    Snapshot::from_lineage(self.store, &epoch, branch, &[(branch, last)], reach)?
+                        .version(),
+                )
+            },
             Ok::<_, StoreError>,
         )?;
         match *version_ref {
             VersionRef::Time(ms) if visible <= start && state.head > visible => {
                 let oldest = self.epochs.reaching(&epoch, start, reach)?;
-                let first = oldest.index.read().entry(start.next()).map(|entry| time_text(entry.time_ms));
-                Err(before_history(&state.name, time_text(ms), first.unwrap_or_default()))
+                let first = oldest
+                    .index
+                    .read()
+                    .entry(start.next())
+                    .map(|entry| time_text(entry.time_ms));
+                Err(before_history(
+                    &state.name,
+                    time_text(ms),
+                    first.unwrap_or_default(),
+                ))
             }
             _ => Ok(visible),
         }
@@ -189,21 +254,42 @@ impl<'a> Refs<'a> {
     ///
     /// # Errors
     /// `BadBranchName`, `BranchExists`, `NoSuchBranch`, or an error of [`Refs::resolve`].
-    pub fn create_branch(&self, name: &str, from: &str, at: Option<VersionRef>) -> Result<Branch, StoreError> {
+    pub fn create_branch(
+        &self,
+        name: &str,
+        from: &str,
+        at: Option<VersionRef>,
+    ) -> Result<Branch, StoreError> {
         check_branch_name(name)?;
         let parent = self.branch(from)?.id;
-        let fork = at.map(|version_ref| self.resolve(parent, version_ref)).transpose()?;
-        let _pinned = fork.map(|fork| self.pin_archived(parent, fork)).transpose()?;
+        let fork = at
+            .map(|version_ref| self.resolve(parent, version_ref))
+            .transpose()?;
+        let _pinned = fork
+            .map(|fork| self.pin_archived(parent, fork))
+            .transpose()?;
         // No entry in the tail can affect a new branch, so pass an id that matches none.
         self.append_reference(BranchId(u32::MAX), &|index| {
             if index.is_taken(name, index.next_branch()) {
-                return Err(StoreError::BranchExists { name: name.to_owned() });
+                return Err(StoreError::BranchExists {
+                    name: name.to_owned(),
+                });
             }
             let state = self.epochs.known_branch(index, parent)?;
             let fork = fork.unwrap_or(state.head());
-            let note = BranchNote { parent, fork, name: name.to_owned() }.encode();
+            let note = BranchNote {
+                parent,
+                fork,
+                name: name.to_owned(),
+            }
+            .encode();
             let branch = index.next_branch();
-            Ok(Reference { kind: EntryKind::BranchCreated, branch, to: (parent, fork), note })
+            Ok(Reference {
+                kind: EntryKind::BranchCreated,
+                branch,
+                to: (parent, fork),
+                note,
+            })
         })?;
         self.branch(name)
     }
@@ -216,13 +302,24 @@ impl<'a> Refs<'a> {
     /// other child branches or tags.
     pub fn drop_branch(&self, name: &str) -> Result<(), StoreError> {
         let id = self.branch(name)?.id;
-        let is_internal = |state: &BranchState| state.parent == Some(id) && state.name.starts_with(RESERVED_PREFIX);
+        let is_internal = |state: &BranchState| {
+            state.parent == Some(id) && state.name.starts_with(RESERVED_PREFIX)
+        };
         let mut ids = Vec::from_iter(
-            self.epochs.current().index.read().branches().filter(|(_, state)| is_internal(state)).map(|(id, _)| id),
+            self.epochs
+                .current()
+                .index
+                .read()
+                .branches()
+                .filter(|(_, state)| is_internal(state))
+                .map(|(id, _)| id),
         );
         ids.push(id);
         // The locks ensure that no transaction is open on the branches.
-        let mut locks = ids.iter().map(|id| WriteLock::new(self.store, *id)).collect::<Result<Vec<_>, _>>()?;
+        let mut locks = ids
+            .iter()
+            .map(|id| WriteLock::new(self.store, *id))
+            .collect::<Result<Vec<_>, _>>()?;
         locks.iter_mut().try_for_each(WriteLock::acquire)?;
         let mut tags = self.tags()?;
         tags.retain(|tag| tag.branch == id && tag.name.starts_with(RESERVED_PREFIX));
@@ -231,11 +328,20 @@ impl<'a> Refs<'a> {
             let entry = |index: &Index| {
                 let head = self.epochs.known_branch(index, *id)?.head();
                 check_drop(index, name, &[*id], &[])?;
-                Ok(control_entry(EntryKind::BranchDropped, *id, head, Vec::new()))
+                Ok(control_entry(
+                    EntryKind::BranchDropped,
+                    *id,
+                    head,
+                    Vec::new(),
+                ))
             };
-            Appender::new(self.store).append_control(*id, |index, _| entry(index)).map(drop)
+            Appender::new(self.store)
+                .append_control(*id, |index, _| entry(index))
+                .map(drop)
         };
-        ids.iter().filter(|other| **other != id).try_for_each(append_drop)?;
+        ids.iter()
+            .filter(|other| **other != id)
+            .try_for_each(append_drop)?;
         tags.iter().try_for_each(|tag| self.drop_tag(&tag.name))?;
         append_drop(&id)
     }
@@ -250,9 +356,16 @@ impl<'a> Refs<'a> {
         Appender::new(self.store).append_control(id, |index, _| {
             let state = self.epochs.known_branch(index, id)?;
             if index.is_taken(to, id) {
-                return Err(StoreError::BranchExists { name: to.to_owned() });
+                return Err(StoreError::BranchExists {
+                    name: to.to_owned(),
+                });
             }
-            Ok(control_entry(EntryKind::BranchRenamed, id, state.head(), to.as_bytes().to_vec()))
+            Ok(control_entry(
+                EntryKind::BranchRenamed,
+                id,
+                state.head(),
+                to.as_bytes().to_vec(),
+            ))
         })?;
         Ok(())
     }
@@ -270,29 +383,53 @@ impl<'a> Refs<'a> {
     ///
     /// # Errors
     /// `BadTagName`, `TagExists`, or an error of [`Refs::resolve`].
-    pub fn create_tag(&self, name: &str, branch: BranchId, at: Option<VersionRef>) -> Result<Tag, StoreError> {
-        let refuse = |reason| StoreError::BadTagName { name: name.to_owned(), reason };
+    pub fn create_tag(
+        &self,
+        name: &str,
+        branch: BranchId,
+        at: Option<VersionRef>,
+    ) -> Result<Tag, StoreError> {
+        let refuse = |reason| StoreError::BadTagName {
+            name: name.to_owned(),
+            reason,
+        };
         check_name(name).map_err(refuse)?;
         if !matches!(VersionRef::parse(name), Ok(VersionRef::Tag(_))) {
             return Err(refuse("it would be parsed as a version or a time"));
         }
         let head = self.branch_by_id(branch)?.head;
-        let at = at.map(|version_ref| self.resolve(branch, version_ref)).transpose()?;
+        let at = at
+            .map(|version_ref| self.resolve(branch, version_ref))
+            .transpose()?;
         let _pinned = at.map(|at| self.pin_archived(branch, at)).transpose()?;
         let version = at.unwrap_or(head);
         self.append_reference(branch, &|index| {
             if index.tag(name).is_some() {
-                return Err(StoreError::TagExists { name: name.to_owned() });
+                return Err(StoreError::TagExists {
+                    name: name.to_owned(),
+                });
             }
             self.epochs.known_branch(index, branch)?;
-            let note = TagNote { version, name: name.to_owned() }.encode();
-            Ok(Reference { kind: EntryKind::Tagged, branch, to: (branch, version), note })
+            let note = TagNote {
+                version,
+                name: name.to_owned(),
+            }
+            .encode();
+            Ok(Reference {
+                kind: EntryKind::Tagged,
+                branch,
+                to: (branch, version),
+                note,
+            })
         })?;
         self.epochs.refresh()?;
         let epoch = self.epochs.current();
         let index = epoch.index.read();
         self.epochs.known_branch(&index, branch)?;
-        let tag = index.tag(name).cloned().ok_or_else(|| self.no_such_tag(&index, name))?;
+        let tag = index
+            .tag(name)
+            .cloned()
+            .ok_or_else(|| self.no_such_tag(&index, name))?;
         // Another node of a cluster may have been first.
         if (tag.branch, tag.version) == (branch, version) {
             Ok(tag)
@@ -307,9 +444,16 @@ impl<'a> Refs<'a> {
     /// `NoSuchTag` if there is none.
     pub fn drop_tag(&self, name: &str) -> Result<(), StoreError> {
         Appender::new(self.store).append_control(BranchId::MAIN, move |index, _| {
-            index.tag(name).ok_or_else(|| self.no_such_tag(index, name))?;
+            index
+                .tag(name)
+                .ok_or_else(|| self.no_such_tag(index, name))?;
             let head = self.epochs.known_branch(index, BranchId::MAIN)?.head();
-            Ok(control_entry(EntryKind::Untagged, BranchId::MAIN, head, name.as_bytes().to_vec()))
+            Ok(control_entry(
+                EntryKind::Untagged,
+                BranchId::MAIN,
+                head,
+                name.as_bytes().to_vec(),
+            ))
         })?;
         Ok(())
     }
@@ -321,16 +465,34 @@ impl<'a> Refs<'a> {
     /// Fails if the branch is unknown, or the start of the retention cannot be resolved.
     pub fn retains(&self, branch: BranchId, at: Version) -> Result<bool, StoreError> {
         let usage = DiskUsage::read(self.log, &[])?;
-        let first = usage.segments().iter().map(|(first, _)| *first).rfind(|first| *first <= at).unwrap_or(at);
+        let first = usage
+            .segments()
+            .iter()
+            .map(|(first, _)| *first)
+            .rfind(|first| *first <= at)
+            .unwrap_or(at);
         // Other nodes divide and compress their logs differently.
-        if usage.log_bytes_from(first) > self.epochs.current().index.read().size_limits().max_bytes_for(0) / 4 {
+        if usage.log_bytes_from(first)
+            > self
+                .epochs
+                .current()
+                .index
+                .read()
+                .size_limits()
+                .max_bytes_for(0)
+                / 4
+        {
             return Ok(false);
         }
         let since_ms = match self.epochs.retention()? {
-            Retention::Versions(versions) => return Ok(at.0 >= self.store.head().0.saturating_sub(versions)),
+            Retention::Versions(versions) => {
+                return Ok(at.0 >= self.store.head().0.saturating_sub(versions));
+            }
             Retention::Time(ms) => self.log.disk().now_ms().saturating_sub_unsigned(ms),
         };
-        match self.epochs.retry_if_pruned(|| self.resolve_once(branch, &VersionRef::Time(since_ms), Reach::Local)) {
+        match self.epochs.retry_if_pruned(|| {
+            self.resolve_once(branch, &VersionRef::Time(since_ms), Reach::Local)
+        }) {
             Err(StoreError::BeforeHistory { .. } | StoreError::HistoryPruned { .. }) => Ok(true),
             oldest => Ok(oldest? <= at),
         }
@@ -353,7 +515,10 @@ impl<'a> Refs<'a> {
         let is_new = branch >= index.next_branch();
         Ok(is_new
             || self.log.start()? == Version(0)
-            || self.epochs.pruned_dependency(&index, &checkpoints, branch, at)?.is_none())
+            || self
+                .epochs
+                .pruned_dependency(&index, &checkpoints, branch, at)?
+                .is_none())
     }
 
     /// Returns true if the entries after `from`, up to `to`, may reference a version that is older
@@ -371,14 +536,27 @@ impl<'a> Refs<'a> {
             return Ok(false);
         }
         let from = ReplicationSource::new(self.store).local_position(Some(from))?;
-        references_before(self.store, checkpoint, (from.segment, from.offset), (from.version, to))
+        references_before(
+            self.store,
+            checkpoint,
+            (from.segment, from.offset),
+            (from.version, to),
+        )
     }
 
     /// Copies a version that only the bucket has into a checkpoint, which stays the newest one
     /// while the returned lock is held. The other nodes of a cluster would lack it.
-    fn pin_archived(&self, branch: BranchId, at: Version) -> Result<Option<CheckpointLock>, StoreError> {
-        let is_pruned =
-            || matches!(Snapshot::at_version(self.store, branch, at), Err(StoreError::HistoryPruned { .. }));
+    fn pin_archived(
+        &self,
+        branch: BranchId,
+        at: Version,
+    ) -> Result<Option<CheckpointLock>, StoreError> {
+        let is_pruned = || {
+            matches!(
+                Snapshot::at_version(self.store, branch, at),
+                Err(StoreError::HistoryPruned { .. })
+            )
+        };
         if self.log.is_replica() || !self.store.is_writable() || !is_pruned() {
             return Ok(None);
         }
@@ -402,31 +580,57 @@ impl<'a> Refs<'a> {
             let moved = Cell::new(false);
             let appended = Appender::new(self.store).append_control(about, |index, _| {
                 let checkpoints = catalog::versions(self.log)?;
-                moved.set(checkpoints.last().is_some_and(|newest| *newest > index.start()));
-                let Reference { kind, branch, to: (referred, at), note } = refer(index)?;
-                match self.epochs.pruned_dependency(index, &checkpoints, referred, at)? {
-                    Some(at) if moved.get() || self.log.start()? > Version(0) => {
-                        Err(self.epochs.pruned_error(format!("version {at}"), checkpoints[0]))
-                    }
-                    _ if moved.get() => Err(StoreError::Interrupted { what: "the change of branches" }),
+                moved.set(
+                    checkpoints
+                        .last()
+                        .is_some_and(|newest| *newest > index.start()),
+                );
+                let Reference {
+                    kind,
+                    branch,
+                    to: (referred, at),
+                    note,
+                } = refer(index)?;
+                match self
+                    .epochs
+                    .pruned_dependency(index, &checkpoints, referred, at)?
+                {
+                    Some(at) if moved.get() || self.log.start()? > Version(0) => Err(self
+                        .epochs
+                        .pruned_error(format!("version {at}"), checkpoints[0])),
+                    _ if moved.get() => Err(StoreError::Interrupted {
+                        what: "the change of branches",
+                    }),
                     _ => Ok(control_entry(kind, branch, at, note)),
                 }
             });
             match appended {
-                Err(error) if moved.get() => tracing::debug!(%error, "a checkpoint intervened; retrying the change"),
+                Err(error) if moved.get() => {
+                    tracing::debug!(%error, "a checkpoint intervened; retrying the change")
+                }
                 done => return done,
             }
         }
     }
 
     fn find_branch(&self, index: &Index, name: &str) -> Result<BranchId, StoreError> {
-        index.branch_named(name).ok_or_else(|| self.epochs.no_such_branch(index, name))
+        index
+            .branch_named(name)
+            .ok_or_else(|| self.epochs.no_such_branch(index, name))
     }
 
     fn no_such_tag(&self, index: &Index, name: &str) -> StoreError {
         let known: Vec<&str> = index.tags().map(|tag| tag.name.as_str()).collect();
-        let known = if known.is_empty() { "there are none".to_owned() } else { known.join(", ") };
-        StoreError::NoSuchTag { path: self.log.path().to_owned(), name: name.to_owned(), known }
+        let known = if known.is_empty() {
+            "there are none".to_owned()
+        } else {
+            known.join(", ")
+        };
+        StoreError::NoSuchTag {
+            path: self.log.path().to_owned(),
+            name: name.to_owned(),
+            known,
+        }
     }
 }
 
@@ -441,19 +645,35 @@ pub(crate) struct Reference {
 /// Fails if anything needs the branches `ids`, apart from these themselves and `tags`.
 fn check_drop(index: &Index, name: &str, ids: &[BranchId], tags: &[Tag]) -> Result<(), StoreError> {
     let mut others = index.branches().filter(|(id, _)| !ids.contains(id));
-    let mut other_tags = index.tags().filter(|tag| tags.iter().all(|dropped| dropped.name != tag.name));
+    let mut other_tags = index
+        .tags()
+        .filter(|tag| tags.iter().all(|dropped| dropped.name != tag.name));
     let reason = if ids.contains(&BranchId::MAIN) {
         "it is the store's first branch".into()
-    } else if let Some((_, child)) = others.find(|(_, child)| child.parent.is_some_and(|id| ids.contains(&id))) {
-        format!("branch \"{}\" was forked from it; drop that one first", child.name)
+    } else if let Some((_, child)) =
+        others.find(|(_, child)| child.parent.is_some_and(|id| ids.contains(&id)))
+    {
+        format!(
+            "branch \"{}\" was forked from it; drop that one first",
+            child.name
+        )
     } else if let Some(tag) = other_tags.find(|tag| ids.contains(&tag.branch)) {
-        format!("tag \"{}\" refers to one of its versions; call maniac_untag first", tag.name)
+        format!(
+            "tag \"{}\" refers to one of its versions; call maniac_untag first",
+            tag.name
+        )
     } else {
         return Ok(());
     };
-    Err(StoreError::CannotDrop { name: name.to_owned(), reason })
+    Err(StoreError::CannotDrop {
+        name: name.to_owned(),
+        reason,
+    })
 }
 
 fn check_branch_name(name: &str) -> Result<(), StoreError> {
-    check_name(name).map_err(|reason| StoreError::BadBranchName { name: name.to_owned(), reason })
+    check_name(name).map_err(|reason| StoreError::BadBranchName {
+        name: name.to_owned(),
+        reason,
+    })
 }

@@ -18,9 +18,16 @@ const STEP_BYTES: u64 = 4 << 10;
 
 /// Runs `write`, and retries it with blocks of the reserve while the disk is full. Afterwards it
 /// creates or refills the reserve, as far as there is space.
-pub(crate) fn with_reserve(log: &Log, write: impl Fn() -> Result<(), StoreError>) -> Result<(), StoreError> {
+pub(crate) fn with_reserve(
+    log: &Log,
+    write: impl Fn() -> Result<(), StoreError>,
+) -> Result<(), StoreError> {
     let mut written = write();
-    while written.as_ref().is_err_and(|error| error.kind() == Kind::Full) && release(log).unwrap_or(false) {
+    while written
+        .as_ref()
+        .is_err_and(|error| error.kind() == Kind::Full)
+        && release(log).unwrap_or(false)
+    {
         written = write();
     }
     if let Err(error) = fill(log) {
@@ -45,6 +52,11 @@ fn fill(log: &Log) -> io::Result<()> {
         return Ok(());
     }
     // A file system that compresses would allocate nothing for zeroes.
-    let noise: Vec<u8> = (length..BYTES).step_by(8).flat_map(|at| checksum(&at.to_le_bytes()).to_le_bytes()).collect();
-    log.disk().open(&path, Open::Create)?.write_all_at(&noise, length)
+    let noise: Vec<u8> = (length..BYTES)
+        .step_by(8)
+        .flat_map(|at| checksum(&at.to_le_bytes()).to_le_bytes())
+        .collect();
+    log.disk()
+        .open(&path, Open::Create)?
+        .write_all_at(&noise, length)
 }

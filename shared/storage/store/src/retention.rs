@@ -41,7 +41,11 @@ impl Retention {
 
     /// Returns true if nothing before a version and its time is retained, given the head and the
     /// clock.
-    pub(crate) fn starts_after(self, (version, time_ms): (Version, i64), (head, now_ms): (Version, i64)) -> bool {
+    pub(crate) fn starts_after(
+        self,
+        (version, time_ms): (Version, i64),
+        (head, now_ms): (Version, i64),
+    ) -> bool {
         match self {
             Retention::Versions(versions) => version.0 <= head.0.saturating_sub(versions),
             Retention::Time(ms) => time_ms <= now_ms.saturating_sub_unsigned(ms),
@@ -57,9 +61,13 @@ impl Retention {
         if let Ok(versions) = text.parse() {
             return Ok(Retention::Versions(versions));
         }
-        let bad = || StoreError::BadRetention { asked: text.to_owned() };
+        let bad = || StoreError::BadRetention {
+            asked: text.to_owned(),
+        };
         let time = duration::parse(text).ok_or_else(bad)?;
-        Ok(Retention::Time(u64::try_from(time.as_millis()).map_err(|_| bad())?))
+        Ok(Retention::Time(
+            u64::try_from(time.as_millis()).map_err(|_| bad())?,
+        ))
     }
 
     /// Encodes the kind (u8: 0 for time, 1 for versions) and the amount (u64).
@@ -89,7 +97,9 @@ impl fmt::Display for Retention {
         match *self {
             Retention::Versions(1) => f.write_str("1 version"),
             Retention::Versions(versions) => write!(f, "{versions} versions"),
-            Retention::Time(ms) => f.write_str(&duration::format(std::time::Duration::from_millis(ms))),
+            Retention::Time(ms) => {
+                f.write_str(&duration::format(std::time::Duration::from_millis(ms)))
+            }
         }
     }
 }
@@ -125,12 +135,19 @@ mod tests {
             (" 1 ", Retention::Versions(1), "1 version"),
         ] {
             let retention = Retention::parse(text).unwrap();
-            assert_eq!((retention, retention.to_string().as_str()), (expected, visible), "{text}");
+            assert_eq!(
+                (retention, retention.to_string().as_str()),
+                (expected, visible),
+                "{text}"
+            );
             assert_eq!(Retention::decode(&retention.encode()), Some(expected));
         }
         for text in ["", "soon", "-1", "-3 days", "days"] {
             let error = Retention::parse(text).unwrap_err().to_string();
-            assert!(error.contains("neither a number of versions nor a time"), "{text}: {error}");
+            assert!(
+                error.contains("neither a number of versions nor a time"),
+                "{text}: {error}"
+            );
         }
         assert_eq!(Retention::decode(&[2; RETENTION]), None);
         assert_eq!(Retention::decode(&[0; 3]), None);

@@ -50,7 +50,11 @@ impl CheckpointScheduler {
             return;
         }
         let (scheduler, store, clock) = (self.clone(), Arc::downgrade(store), disk.clone());
-        let pause = Duration::from_nanos(self.next_start_ns.load(Acquire).saturating_sub(clock.monotonic_ns()));
+        let pause = Duration::from_nanos(
+            self.next_start_ns
+                .load(Acquire)
+                .saturating_sub(clock.monotonic_ns()),
+        );
         let run = Box::new(move || {
             if !pause.is_zero() {
                 clock.sleep(pause);
@@ -61,8 +65,11 @@ impl CheckpointScheduler {
                     *scheduler.failure.lock() = Some((clock.monotonic_ns(), panic));
                 }
                 let ended = clock.monotonic_ns();
-                let pause = (Duration::from_nanos(ended - began) * PAUSE_FACTOR).max(MIN_CHECKPOINT_PAUSE);
-                scheduler.next_start_ns.store(ended + pause.as_nanos() as u64, Release);
+                let pause =
+                    (Duration::from_nanos(ended - began) * PAUSE_FACTOR).max(MIN_CHECKPOINT_PAUSE);
+                scheduler
+                    .next_start_ns
+                    .store(ended + pause.as_nanos() as u64, Release);
                 scheduler.running.store(false, Release);
             }
         });
@@ -77,7 +84,8 @@ impl CheckpointScheduler {
     pub fn is_short_of_space(&self, log_bytes: u64, measure: impl FnOnce() -> u64) -> bool {
         let mib = log_bytes >> 20;
         if self.measured_at_mib.load(Acquire) != mib {
-            self.free_bytes.store(if mib > 0 { measure() } else { u64::MAX }, Release);
+            self.free_bytes
+                .store(if mib > 0 { measure() } else { u64::MAX }, Release);
             self.measured_at_mib.store(mib, Release);
         }
         mib > 0 && log_bytes >= self.free_bytes.load(Acquire) / STEPS
@@ -132,7 +140,10 @@ pub(crate) struct ReencryptionScheduler<S> {
 
 impl<S: Send + Sync + 'static> ReencryptionScheduler<S> {
     pub fn new(step: ReencryptionStep<S>) -> Self {
-        ReencryptionScheduler { running: Arc::default(), step }
+        ReencryptionScheduler {
+            running: Arc::default(),
+            step,
+        }
     }
 
     /// Starts the thread if a key rotation is unfinished.
@@ -179,7 +190,12 @@ mod tests {
             disk.sleep(Duration::from_millis(1));
         }
         assert!(!scheduler.is_running());
-        assert!(scheduler.last_error().unwrap().contains("\"maniac-checkpoint\" has panicked"));
+        assert!(
+            scheduler
+                .last_error()
+                .unwrap()
+                .contains("\"maniac-checkpoint\" has panicked")
+        );
     }
 
     #[test]
@@ -191,7 +207,10 @@ mod tests {
                 capacity - bytes
             })
         };
-        assert_eq!((0..capacity).step_by(1 << 18).find(&mut is_due), Some(18 << 18));
+        assert_eq!(
+            (0..capacity).step_by(1 << 18).find(&mut is_due),
+            Some(18 << 18)
+        );
         assert!(!is_due(&1000), "a checkpoint has been written");
         assert_eq!(measurements, 4);
     }

@@ -25,7 +25,11 @@ pub struct Settings<'a> {
 
 impl<'a> Settings<'a> {
     pub(crate) fn new(store: &'a Arc<Store>) -> Self {
-        Settings { store, log: store.log(), epochs: store.epochs() }
+        Settings {
+            store,
+            log: store.log(),
+            epochs: store.epochs(),
+        }
     }
 
     /// Sets the retention. The next checkpoint prunes accordingly.
@@ -59,7 +63,10 @@ impl<'a> Settings<'a> {
     /// `Log` if a file cannot be read.
     pub fn compression(&self) -> Result<Compression, StoreError> {
         self.epochs.refresh()?;
-        Ok(effective_compression(self.log, &self.epochs.current().index.read()))
+        Ok(effective_compression(
+            self.log,
+            &self.epochs.current().index.read(),
+        ))
     }
 
     /// Sets the compression. The next checkpoint rewrites the packs that use another method.
@@ -77,10 +84,17 @@ impl<'a> Settings<'a> {
     /// could undo another node's change, so a blank entry is used there.
     pub(crate) fn append_noop(&self) -> Result<(), StoreError> {
         if !self.log.is_replica() {
-            return self.append(EntryKind::Retention, |index| index.retention().encode().to_vec());
+            return self.append(EntryKind::Retention, |index| {
+                index.retention().encode().to_vec()
+            });
         }
         Appender::new(self.store).append_control(BranchId::MAIN, |_, _| {
-            Ok(control_entry(EntryKind::Blank, BranchId::MAIN, Version(0), Vec::new()))
+            Ok(control_entry(
+                EntryKind::Blank,
+                BranchId::MAIN,
+                Version(0),
+                Vec::new(),
+            ))
         })?;
         Ok(())
     }

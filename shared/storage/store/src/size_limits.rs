@@ -22,34 +22,55 @@ impl SizeLimits {
 
     /// Returns the maximum size of the history, given the bytes of the newest checkpoint.
     pub(crate) fn max_bytes_for(self, database_bytes: u64) -> u64 {
-        self.max_bytes.unwrap_or(DEFAULT_MAX_BYTES.max(database_bytes.saturating_mul(2)))
+        self.max_bytes
+            .unwrap_or(DEFAULT_MAX_BYTES.max(database_bytes.saturating_mul(2)))
     }
 
     pub(crate) fn min_free_bytes_of(self, space: Space) -> u64 {
-        self.min_free_bytes.unwrap_or(DEFAULT_MIN_FREE_BYTES.min(space.total / 20))
+        self.min_free_bytes
+            .unwrap_or(DEFAULT_MIN_FREE_BYTES.min(space.total / 20))
     }
 
     /// Returns the size to which a history of `bytes` must shrink to satisfy both limits. It is at
     /// least `bytes` if they are satisfied.
     pub(crate) fn allowance(self, bytes: u64, database_bytes: u64, space: Space) -> u64 {
         // Some file systems report no capacity at all.
-        let free = if space.total == 0 { u64::MAX } else { space.free };
-        self.max_bytes_for(database_bytes).min(bytes.saturating_add(free).saturating_sub(self.min_free_bytes_of(space)))
+        let free = if space.total == 0 {
+            u64::MAX
+        } else {
+            space.free
+        };
+        self.max_bytes_for(database_bytes).min(
+            bytes
+                .saturating_add(free)
+                .saturating_sub(self.min_free_bytes_of(space)),
+        )
     }
 
     /// Encodes each limit as a flag that is 1 if it is set (u8), and its value (u64).
     pub(crate) fn encode(self) -> Vec<u8> {
-        let encode =
-            |limit: Option<u64>| [u8::from(limit.is_some())].into_iter().chain(limit.unwrap_or(0).to_le_bytes());
-        [self.max_bytes, self.min_free_bytes].into_iter().flat_map(encode).collect()
+        let encode = |limit: Option<u64>| {
+            [u8::from(limit.is_some())]
+                .into_iter()
+                .chain(limit.unwrap_or(0).to_le_bytes())
+        };
+        [self.max_bytes, self.min_free_bytes]
+            .into_iter()
+            .flat_map(encode)
+            .collect()
     }
 
     pub(crate) fn decode(bytes: &[u8]) -> Option<SizeLimits> {
-        let ([max, min_free], []) = bytes.as_chunks::<9>() else { return None };
+        let ([max, min_free], []) = bytes.as_chunks::<9>() else {
+            return None;
+        };
         let decode = |[is_set, value @ ..]: &[u8; 9]| {
             (*is_set <= 1).then(|| (*is_set == 1).then_some(u64::from_le_bytes(*value)))
         };
-        Some(SizeLimits { max_bytes: decode(max)?, min_free_bytes: decode(min_free)? })
+        Some(SizeLimits {
+            max_bytes: decode(max)?,
+            min_free_bytes: decode(min_free)?,
+        })
     }
 }
 
@@ -61,8 +82,9 @@ mod tests {
 
     #[test]
     fn the_stricter_limit_applies() {
-        let allowance =
-            |database, total, free| SizeLimits::default().allowance(3 * GB, database, Space { total, free });
+        let allowance = |database, total, free| {
+            SizeLimits::default().allowance(3 * GB, database, Space { total, free })
+        };
         assert_eq!(allowance(GB, 1000 * GB, 500 * GB), 10 * GB);
         assert_eq!(allowance(100 * GB, 1000 * GB, 500 * GB), 200 * GB);
         assert_eq!(allowance(GB, 1000 * GB, GB), 2 * GB);
@@ -72,9 +94,18 @@ mod tests {
 
     #[test]
     fn limits_round_trip() {
-        for limits in [SizeLimits::default(), SizeLimits { max_bytes: Some(u64::MAX), min_free_bytes: Some(0) }] {
+        for limits in [
+            SizeLimits::default(),
+            SizeLimits {
+                max_bytes: Some(u64::MAX),
+                min_free_bytes: Some(0),
+            },
+        ] {
             assert_eq!(SizeLimits::decode(&limits.encode()), Some(limits));
         }
-        assert_eq!([&[2; SizeLimits::BYTES][..], &[0; 9]].map(SizeLimits::decode), [None, None]);
+        assert_eq!(
+            [&[2; SizeLimits::BYTES][..], &[0; 9]].map(SizeLimits::decode),
+            [None, None]
+        );
     }
 }

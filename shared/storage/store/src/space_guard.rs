@@ -54,7 +54,10 @@ pub struct SpaceGuard<'a> {
 
 impl<'a> SpaceGuard<'a> {
     pub(crate) fn new(store: &'a Arc<Store>) -> Self {
-        SpaceGuard { store, log: store.log() }
+        SpaceGuard {
+            store,
+            log: store.log(),
+        }
     }
 
     /// Checks that `bytes` of new pages fit, even if they cannot be compressed. A small copy passes
@@ -71,16 +74,32 @@ impl<'a> SpaceGuard<'a> {
     ///
     /// # Errors
     /// As for [`SpaceGuard::admit`].
-    pub fn admit_commit(&self, transaction: &Transaction, payload: &mut Payload) -> Result<SpaceClaim, StoreError> {
-        let (pages, logged) =
-            (transaction.buffered_pages(), self.store.epochs().borrow_current().index.read().page_images());
+    pub fn admit_commit(
+        &self,
+        transaction: &Transaction,
+        payload: &mut Payload,
+    ) -> Result<SpaceClaim, StoreError> {
+        let (pages, logged) = (
+            transaction.buffered_pages(),
+            self.store
+                .epochs()
+                .borrow_current()
+                .index
+                .read()
+                .page_images(),
+        );
         let checkpointed = (logged + pages).min(transaction.page_count() as usize);
         let page_bytes = transaction.page_size() as u64 + PAGE_OVERHEAD_BYTES;
-        let admit =
-            |more: usize| self.admit_with(pages as u64 * page_bytes + more as u64, checkpointed as u64 * page_bytes);
+        let admit = |more: usize| {
+            self.admit_with(
+                pages as u64 * page_bytes + more as u64,
+                checkpointed as u64 * page_bytes,
+            )
+        };
         match admit(payload.changeset.len()) {
             Err(StoreError::LowSpace { .. }) if !payload.changeset.is_empty() => {
-                (payload.schema, payload.changeset, payload.derived) = (Vec::new(), Vec::new(), true);
+                (payload.schema, payload.changeset, payload.derived) =
+                    (Vec::new(), Vec::new(), true);
                 admit(0)
             }
             admitted => admitted,
@@ -100,7 +119,10 @@ impl<'a> SpaceGuard<'a> {
         let (needed, mut space) = (bytes + later_bytes, self.measure()?);
         let refuse = |FreeSpace { free, min_free }| {
             tracing::debug!(needed, free, min_free, "a write does not fit");
-            Err(StoreError::LowSpace { path: self.log.path().to_owned(), min_free })
+            Err(StoreError::LowSpace {
+                path: self.log.path().to_owned(),
+                min_free,
+            })
         };
         if space.shortfall(needed) > 0 {
             let is_enough = self.reclaim(needed, LOCK_TIMEOUT)?;
@@ -113,10 +135,18 @@ impl<'a> SpaceGuard<'a> {
         if bytes < LARGE_BYTES {
             return Ok(SpaceClaim(None));
         }
-        let (device, _) =
-            self.log.disk().stat(self.log.path()).map_err(StoreError::io(self.log.path(), "look at"))?.identity;
+        let (device, _) = self
+            .log
+            .disk()
+            .stat(self.log.path())
+            .map_err(StoreError::io(self.log.path(), "look at"))?
+            .identity;
         let mut claims = CLAIMS.lock();
-        let claimed: u64 = claims.iter().filter(|claim| claim.0 == device).map(|claim| claim.1).sum();
+        let claimed: u64 = claims
+            .iter()
+            .filter(|claim| claim.0 == device)
+            .map(|claim| claim.1)
+            .sum();
         if claimed > 0 && space.shortfall(claimed + needed) > 0 {
             return refuse(space);
         }
@@ -145,14 +175,28 @@ impl<'a> SpaceGuard<'a> {
     }
 
     fn measure(&self) -> Result<FreeSpace, StoreError> {
-        let limits = self.store.epochs().borrow_current().index.read().size_limits();
+        let limits = self
+            .store
+            .epochs()
+            .borrow_current()
+            .index
+            .read()
+            .size_limits();
         FreeSpace::measure(self.log, limits)
     }
 
     /// Returns true if the store's files have shrunk enough for a write of `bytes`.
     fn reclaim(&self, bytes: u64, timeout: Duration) -> Result<bool, StoreError> {
-        let Some(_lock) = CheckpointLock::take(self.log, timeout)? else { return Ok(false) };
-        self.reclaim_locked(bytes).or_else(|error| if error.kind() == Kind::Full { Ok(false) } else { Err(error) })
+        let Some(_lock) = CheckpointLock::take(self.log, timeout)? else {
+            return Ok(false);
+        };
+        self.reclaim_locked(bytes).or_else(|error| {
+            if error.kind() == Kind::Full {
+                Ok(false)
+            } else {
+                Err(error)
+            }
+        })
     }
 
     fn reclaim_locked(&self, bytes: u64) -> Result<bool, StoreError> {
@@ -162,11 +206,19 @@ impl<'a> SpaceGuard<'a> {
         let usage = || DiskUsage::read(self.log, &Manifest::read_all(self.log)?);
         let (space, before) = (self.measure()?, usage()?);
         // History is not given up for a write that would not fit without it either.
-        let headroom = if space.shortfall(bytes) <= before.history_bytes() { bytes } else { 0 };
+        let headroom = if space.shortfall(bytes) <= before.history_bytes() {
+            bytes
+        } else {
+            0
+        };
         let total = |usage: &DiskUsage| usage.history_bytes() + usage.database_bytes();
-        let is_enough = |now: &DiskUsage, bytes| total(&before).saturating_sub(total(now)) >= space.shortfall(bytes);
+        let is_enough = |now: &DiskUsage, bytes| {
+            total(&before).saturating_sub(total(now)) >= space.shortfall(bytes)
+        };
         let prune = || {
-            Pruner::new(self.store.epochs(), self.store.limits()).with_headroom(headroom).prune(Pruning::Thorough)?;
+            Pruner::new(self.store.epochs(), self.store.limits())
+                .with_headroom(headroom)
+                .prune(Pruning::Thorough)?;
             self.store.epochs().clear_past();
             usage()
         };
@@ -180,9 +232,19 @@ impl<'a> SpaceGuard<'a> {
     /// Writes a checkpoint that allows the rest of the log to be pruned. Returns false if that rest
     /// is small, or the checkpoint does not fit.
     fn checkpoint(&self, usage: &DiskUsage) -> Result<bool, StoreError> {
-        let (checkpointer, newest) = (Checkpointer::new(self.store), Manifest::read_all(self.log)?.pop());
-        let rest = usage.log_bytes_from(newest.as_ref().map(|newest| newest.segment).unwrap_or_default());
-        if rest < self.store.limits().segment_bytes || checkpointer.pending_bytes()? > self.measure()?.borrowable() {
+        let (checkpointer, newest) = (
+            Checkpointer::new(self.store),
+            Manifest::read_all(self.log)?.pop(),
+        );
+        let rest = usage.log_bytes_from(
+            newest
+                .as_ref()
+                .map(|newest| newest.segment)
+                .unwrap_or_default(),
+        );
+        if rest < self.store.limits().segment_bytes
+            || checkpointer.pending_bytes()? > self.measure()?.borrowable()
+        {
             return Ok(false);
         }
         if newest.is_some_and(|newest| newest.version == self.store.head()) {
@@ -190,7 +252,9 @@ impl<'a> SpaceGuard<'a> {
             Settings::new(self.store).append_noop()?;
         }
         let made = checkpointer.run_locked(Trigger::GarbageCollection)?;
-        self.store.checkpoint_scheduler().record_outcome(&**self.log.disk(), None);
+        self.store
+            .checkpoint_scheduler()
+            .record_outcome(&**self.log.disk(), None);
         Ok(made.is_some())
     }
 }

@@ -42,7 +42,11 @@ impl SpillFile {
         SpillFile::create_on(&Os, directory, encrypted)
     }
 
-    pub(crate) fn create_on(disk: &dyn Disk, directory: &Path, encrypted: bool) -> io::Result<SpillFile> {
+    pub(crate) fn create_on(
+        disk: &dyn Disk,
+        directory: &Path,
+        encrypted: bool,
+    ) -> io::Result<SpillFile> {
         let file = disk.create_unnamed(directory)?;
         let blocks = encrypted.then(|| {
             let mut key = [0; 32];
@@ -50,10 +54,20 @@ impl SpillFile {
             key[16..].copy_from_slice(&disk.random()?.to_le_bytes());
             let cipher = DataKey::new(0, 0, key).cipher(Purpose::Spill, &[]);
             let bytes = Vec::with_capacity(BLOCK + TAG);
-            let blocks = Blocks { cipher, numbers: Vec::new(), last: 0, current: None, bytes, changed: false };
+            let blocks = Blocks {
+                cipher,
+                numbers: Vec::new(),
+                last: 0,
+                current: None,
+                bytes,
+                changed: false,
+            };
             Ok::<_, io::Error>(Box::new(Mutex::new(blocks)))
         });
-        Ok(SpillFile { file, encrypted: blocks.transpose()? })
+        Ok(SpillFile {
+            file,
+            encrypted: blocks.transpose()?,
+        })
     }
 
     /// Reads at a byte offset. Gaps before written data read as zeroes.
@@ -61,7 +75,9 @@ impl SpillFile {
     /// # Errors
     /// Fails on an I/O error, or if a block cannot be decrypted.
     pub fn read(&self, out: &mut [u8], offset: u64) -> io::Result<()> {
-        let Some(blocks) = &self.encrypted else { return self.file.read_exact_at(out, offset) };
+        let Some(blocks) = &self.encrypted else {
+            return self.file.read_exact_at(out, offset);
+        };
         let (mut blocks, mut done) = (blocks.lock(), 0);
         while done < out.len() {
             let (n, at, length) = piece(offset + done as u64, out.len() - done);
@@ -77,7 +93,9 @@ impl SpillFile {
     /// # Errors
     /// Fails on an I/O error, or if a block cannot be decrypted.
     pub fn write(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
-        let Some(blocks) = &self.encrypted else { return self.file.write_bulk_at(bytes, offset) };
+        let Some(blocks) = &self.encrypted else {
+            return self.file.write_bulk_at(bytes, offset);
+        };
         let (mut blocks, mut done) = (blocks.lock(), 0);
         while done < bytes.len() {
             let (n, at, length) = piece(offset + done as u64, bytes.len() - done);
@@ -92,7 +110,10 @@ impl SpillFile {
 
 /// Returns the block of `offset`, the offset within it, and how many of `left` bytes fit there.
 fn piece(offset: u64, left: usize) -> (usize, usize, usize) {
-    let (n, at) = ((offset / BLOCK as u64) as usize, (offset % BLOCK as u64) as usize);
+    let (n, at) = (
+        (offset / BLOCK as u64) as usize,
+        (offset % BLOCK as u64) as usize,
+    );
     (n, at, left.min(BLOCK - at))
 }
 
@@ -109,8 +130,13 @@ impl Blocks {
         if needed && number != 0 {
             self.bytes.resize(BLOCK + TAG, 0);
             file.read_exact_at(&mut self.bytes, block_offset(n))?;
-            let opened = self.cipher.decrypt_in_place(counter_nonce(number), &n.to_le_bytes(), &mut self.bytes);
-            opened.map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error.to_string()))?;
+            let opened = self.cipher.decrypt_in_place(
+                counter_nonce(number),
+                &n.to_le_bytes(),
+                &mut self.bytes,
+            );
+            opened
+                .map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error.to_string()))?;
         }
         self.bytes.resize(BLOCK, 0);
         self.current = Some(n);
@@ -118,11 +144,15 @@ impl Blocks {
     }
 
     fn flush(&mut self, file: &dyn File) -> io::Result<()> {
-        let Some(n) = self.current.filter(|_| self.changed) else { return Ok(()) };
+        let Some(n) = self.current.filter(|_| self.changed) else {
+            return Ok(());
+        };
         self.last += 1;
         // Encrypt a copy, so that the buffer is intact after an error.
         let mut encrypted = self.bytes.clone();
-        let tag = self.cipher.encrypt(counter_nonce(self.last), &n.to_le_bytes(), &mut encrypted);
+        let tag = self
+            .cipher
+            .encrypt(counter_nonce(self.last), &n.to_le_bytes(), &mut encrypted);
         encrypted.extend_from_slice(&tag);
         file.write_all_at(&encrypted, block_offset(n))?;
         self.numbers.resize(self.numbers.len().max(n + 1), 0);

@@ -27,13 +27,24 @@ const NAMES: [&str; 12] = [
 /// # Errors
 /// `BadTarget` if it has an entry that Maniac does not create there.
 pub fn check_staging(disk: &dyn Disk, directory: &Path) -> Result<(), StoreError> {
-    let is_ours =
-        |name: &str| NAMES.iter().any(|ours| name == *ours || name.starts_with(ours) && name.ends_with(".new"));
+    let is_ours = |name: &str| {
+        NAMES
+            .iter()
+            .any(|ours| name == *ours || name.starts_with(ours) && name.ends_with(".new"))
+    };
     // The caller's next step reports a directory that cannot be read.
-    match disk.list(directory).unwrap_or_default().iter().find(|name| !name.to_str().is_some_and(is_ours)) {
+    match disk
+        .list(directory)
+        .unwrap_or_default()
+        .iter()
+        .find(|name| !name.to_str().is_some_and(is_ours))
+    {
         Some(name) => Err(StoreError::BadTarget {
             path: directory.to_owned(),
-            reason: format!("it is needed for temporary files, but holds {}: move it away", name.display()),
+            reason: format!(
+                "it is needed for temporary files, but holds {}: move it away",
+                name.display()
+            ),
         }),
         None => Ok(()),
     }

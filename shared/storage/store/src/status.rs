@@ -71,16 +71,22 @@ pub struct HistoryStatus {
 
 impl HistoryStatus {
     fn read(store: &Store) -> Result<HistoryStatus, StoreError> {
-        let (log, limits) = (store.log(), store.epochs().current().index.read().size_limits());
+        let (log, limits) = (
+            store.log(),
+            store.epochs().current().index.read().size_limits(),
+        );
         retry_during_pruning(log, || {
             // The status must also be available while a manifest is corrupt.
             let versions = catalog::versions(log)?;
-            let checkpoints: Vec<Manifest> =
-                versions.into_iter().flat_map(|version| Manifest::read(log, version)).collect();
+            let checkpoints: Vec<Manifest> = versions
+                .into_iter()
+                .flat_map(|version| Manifest::read(log, version))
+                .collect();
             let (usage, start) = (DiskUsage::read(log, &checkpoints)?, log.start()?);
             let base = checkpoints.first().filter(|_| start > Version(0));
-            let (oldest_version, oldest_ms) =
-                base.map_or((start, log.created_ms()), |base| (base.version, base.time_ms));
+            let (oldest_version, oldest_ms) = base.map_or((start, log.created_ms()), |base| {
+                (base.version, base.time_ms)
+            });
             Ok(HistoryStatus {
                 bytes: usage.history_bytes(),
                 max_bytes: limits.max_bytes_for(usage.database_bytes()),
@@ -101,10 +107,18 @@ impl Status {
         let history = HistoryStatus::read(store)?;
         let epoch = store.epochs().current();
         let index = epoch.index.read();
-        let packs: Vec<u32> = epoch.packs.iter().flat_map(|packs| packs.numbers()).collect();
+        let packs: Vec<u32> = epoch
+            .packs
+            .iter()
+            .flat_map(|packs| packs.numbers())
+            .collect();
         let (mut pack_bytes, mut plain_bytes) = (0, 0);
         for number in &packs {
-            let pack = epoch.packs.as_ref().expect("there are packs").pack(*number)?;
+            let pack = epoch
+                .packs
+                .as_ref()
+                .expect("there are packs")
+                .pack(*number)?;
             pack_bytes += pack.length();
             plain_bytes += pack.plain_bytes();
         }

@@ -202,7 +202,9 @@ impl Store {
     /// If an earlier call has asked for another type.
     pub fn attachment<T: Any + Default + Send + Sync>(&self) -> &T {
         let attachment = self.state.attachment.get_or_init(|| Box::new(T::default()));
-        attachment.downcast_ref().expect("a store has one type of attachment")
+        attachment
+            .downcast_ref()
+            .expect("a store has one type of attachment")
     }
 
     pub(crate) fn compression_scheduler(&self) -> &Arc<CompressionScheduler> {
@@ -275,7 +277,11 @@ impl Store {
     pub fn recent_commit_time(&self, version: Version) -> Option<i64> {
         let epoch = self.state.epochs.current();
         let index = epoch.index.read();
-        if version == index.start() { index.checkpoint_ms() } else { index.entry(version).map(|entry| entry.time_ms) }
+        if version == index.start() {
+            index.checkpoint_ms()
+        } else {
+            index.entry(version).map(|entry| entry.time_ms)
+        }
     }
 
     /// Returns how often written entries were truncated, after a disk failure or a leader change.
@@ -330,7 +336,11 @@ impl Store {
     ///
     /// # Errors
     /// `Log` in a forked child of the process that opened the store.
-    pub fn wait_until(&self, timeout: Option<Duration>, done: impl Fn() -> bool) -> Result<bool, StoreError> {
+    pub fn wait_until(
+        &self,
+        timeout: Option<Duration>,
+        done: impl Fn() -> bool,
+    ) -> Result<bool, StoreError> {
         wait_until(&self.state.log, timeout, done)
     }
 

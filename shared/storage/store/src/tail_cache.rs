@@ -26,21 +26,48 @@ pub(crate) struct TailEntry {
 
 impl TailEntry {
     /// Reads the entry after version `last`.
-    fn read(log_reader: &LogReader, last: Version, mut position: Cursor) -> Result<TailEntry, LogError> {
+    fn read(
+        log_reader: &LogReader,
+        last: Version,
+        mut position: Cursor,
+    ) -> Result<TailEntry, LogError> {
         let entry = log_reader.read(last, &mut position)?;
-        let locate = |FrameRef { page, stored, offset }| {
-            (page, Location { segment: position.segment, entry: position.offset, offset: (offset / 8) as u32, stored })
+        let locate = |FrameRef {
+                          page,
+                          stored,
+                          offset,
+                      }| {
+            (
+                page,
+                Location {
+                    segment: position.segment,
+                    entry: position.offset,
+                    offset: (offset / 8) as u32,
+                    stored,
+                },
+            )
         };
         let pages = entry.frames().map(locate).collect();
-        Ok(TailEntry { header: entry.header, position, pages, assembled: Mutex::default() })
+        Ok(TailEntry {
+            header: entry.header,
+            position,
+            pages,
+            assembled: Mutex::default(),
+        })
     }
 
     pub fn end(&self) -> Cursor {
-        Cursor { offset: self.position.offset + self.header.length, ..self.position }
+        Cursor {
+            offset: self.position.offset + self.header.length,
+            ..self.position
+        }
     }
 
     pub fn find(&self, page: PageNo) -> Option<Location> {
-        self.pages.binary_search_by_key(&page, |(no, _)| *no).ok().map(|n| self.pages[n].1)
+        self.pages
+            .binary_search_by_key(&page, |(no, _)| *no)
+            .ok()
+            .map(|n| self.pages[n].1)
     }
 }
 
@@ -73,7 +100,10 @@ impl TailCache {
         last: Version,
         position: Cursor,
     ) -> Result<Arc<TailEntry>, LogError> {
-        let first = self.entries.front().map_or(last.next(), |first| first.header.version);
+        let first = self
+            .entries
+            .front()
+            .map_or(last.next(), |first| first.header.version);
         let n = last.next().0.checked_sub(first.0).map(|n| n as usize);
         if let Some(entry) = n.and_then(|n| self.entries.get(n)) {
             return Ok(entry.clone());
@@ -86,6 +116,10 @@ impl TailCache {
     }
 
     pub fn evict_up_to(&mut self, version: Version) {
-        while self.entries.pop_front_if(|entry| entry.header.version <= version).is_some() {}
+        while self
+            .entries
+            .pop_front_if(|entry| entry.header.version <= version)
+            .is_some()
+        {}
     }
 }

@@ -66,7 +66,10 @@ pub(crate) struct TailReader<'a> {
 
 impl<'a> TailReader<'a> {
     pub(crate) fn new(epochs: &'a EpochSet) -> Self {
-        TailReader { log: epochs.log(), epochs }
+        TailReader {
+            log: epochs.log(),
+            epochs,
+        }
     }
 
     /// Visits the entries of the tail in order, until the visitor returns false.
@@ -84,7 +87,13 @@ impl<'a> TailReader<'a> {
                         return Err(error);
                     }
                 }
-                end => return Ok(Visited { found, end: end?, epoch }),
+                end => {
+                    return Ok(Visited {
+                        found,
+                        end: end?,
+                        epoch,
+                    });
+                }
             }
         }
     }
@@ -112,7 +121,13 @@ impl<'a> TailReader<'a> {
                 entry => entry?,
             };
             let header = &entry.header;
-            let known = || epoch.index.read().branch(header.branch).map(BranchState::head);
+            let known = || {
+                epoch
+                    .index
+                    .read()
+                    .branch(header.branch)
+                    .map(BranchState::head)
+            };
             let commits = header.kind == Some(EntryKind::Transaction)
                 && [0, header.page_size].contains(&page_size)
                 && heads
@@ -124,11 +139,22 @@ impl<'a> TailReader<'a> {
                 heads.insert(header.branch, header.version);
                 page_size = header.page_size;
             }
-            let changes_nothing = [EntryKind::Transaction, EntryKind::Membership, EntryKind::Blank];
-            let changes_branches =
-                header.fast_forward || header.kind.is_some_and(|kind| !changes_nothing.contains(&kind));
+            let changes_nothing = [
+                EntryKind::Transaction,
+                EntryKind::Membership,
+                EntryKind::Blank,
+            ];
+            let changes_branches = header.fast_forward
+                || header
+                    .kind
+                    .is_some_and(|kind| !changes_nothing.contains(&kind));
             (cursor, last) = (entry.end(), header.version);
-            if !visit(&TailItem { entry, epoch, commits, changes_branches })? {
+            if !visit(&TailItem {
+                entry,
+                epoch,
+                commits,
+                changes_branches,
+            })? {
                 break;
             }
         }
@@ -142,7 +168,13 @@ impl<'a> TailReader<'a> {
             tail.time_ms = Some(header.time_ms);
             tail.changes_branches |= item.changes_branches;
             if item.commits {
-                tail.heads.insert(header.branch, LogPoint { term: header.term, version: header.version });
+                tail.heads.insert(
+                    header.branch,
+                    LogPoint {
+                        term: header.term,
+                        version: header.version,
+                    },
+                );
                 tail.page_size = header.page_size;
             }
             Ok(true)

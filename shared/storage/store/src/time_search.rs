@@ -25,7 +25,14 @@ pub struct TimeSearch {
 impl TimeSearch {
     /// Starts after a commit. That one or a later one must not be after `wanted`.
     pub fn new(wanted: i64, start: (Version, i64)) -> TimeSearch {
-        TimeSearch { wanted, found: start, next: None, stepped_from: None, is_next_wrong: false, last: start.1 }
+        TimeSearch {
+            wanted,
+            found: start,
+            next: None,
+            stepped_from: None,
+            is_next_wrong: false,
+            last: start.1,
+        }
     }
 
     /// Examines the next commit.
@@ -36,7 +43,10 @@ impl TimeSearch {
             } else {
                 Some(self.last).filter(|last| *last > self.wanted)
             };
-            *self = TimeSearch { stepped_from, ..TimeSearch::new(self.wanted, (version, time_ms)) };
+            *self = TimeSearch {
+                stepped_from,
+                ..TimeSearch::new(self.wanted, (version, time_ms))
+            };
         } else {
             self.is_next_wrong |= time_ms < *self.next.get_or_insert(time_ms);
             self.last = time_ms;
@@ -45,7 +55,8 @@ impl TimeSearch {
 
     /// Returns true if no later commit can change the result.
     pub fn is_complete(&self) -> bool {
-        self.next.is_some_and(|next| !may_step_back(self.found.1, next, self.last))
+        self.next
+            .is_some_and(|next| !may_step_back(self.found.1, next, self.last))
     }
 
     /// Returns the best match so far.
@@ -64,10 +75,17 @@ impl TimeSearch {
     /// `WrongClock` if the answer depends on a commit whose time is wrong.
     pub fn finish(self, now_ms: i64) -> Result<Version, StoreError> {
         let is_in_doubt = self.is_next_wrong
-            || self.next.is_some_and(|next| next > now_ms.saturating_add(CLOCK_TOLERANCE_MS))
-            || self.stepped_from.is_some_and(|from| self.next.unwrap_or(now_ms) >= from);
+            || self
+                .next
+                .is_some_and(|next| next > now_ms.saturating_add(CLOCK_TOLERANCE_MS))
+            || self
+                .stepped_from
+                .is_some_and(|from| self.next.unwrap_or(now_ms) >= from);
         if is_in_doubt {
-            Err(StoreError::WrongClock { asked: time_text(self.wanted), near: self.found.0 })
+            Err(StoreError::WrongClock {
+                asked: time_text(self.wanted),
+                near: self.found.0,
+            })
         } else {
             Ok(self.found.0)
         }
@@ -84,7 +102,11 @@ pub fn may_step_back(time_ms: i64, first_ms: i64, last_ms: i64) -> bool {
 /// recorded. The clock is believed only up to `margin_ms` after one that is at least that old, so
 /// a clock that is briefly ahead expires versions at most `margin_ms` early.
 pub fn confirmed_time(now_ms: i64, margin_ms: i64, recorded: impl Iterator<Item = i64>) -> i64 {
-    recorded.map(|time| time.saturating_add(margin_ms)).filter(|time| *time <= now_ms).max().unwrap_or(now_ms)
+    recorded
+        .map(|time| time.saturating_add(margin_ms))
+        .filter(|time| *time <= now_ms)
+        .max()
+        .unwrap_or(now_ms)
 }
 
 #[cfg(test)]
@@ -95,7 +117,9 @@ mod tests {
 
     fn search(hours: &[i64], wanted: i64, now: i64) -> Option<u64> {
         let mut search = TimeSearch::new(wanted * HOUR, (Version(0), 0));
-        (1..).zip(hours).for_each(|(version, hour)| search.visit(Version(version), hour * HOUR));
+        (1..)
+            .zip(hours)
+            .for_each(|(version, hour)| search.visit(Version(version), hour * HOUR));
         search.finish(now * HOUR).ok().map(|version| version.0)
     }
 
@@ -105,7 +129,15 @@ mod tests {
             let found = [3, 5, 7, 9].map(|wanted| search(&[2, 4, 1000, 6, 8], wanted, now));
             assert_eq!(found, [Some(1), None, Some(4), Some(5)]);
         }
-        assert_eq!(search(&[2, 1000], 5, 10), None, "the last commit is in the future");
-        assert_eq!(search(&[2, 50, 20, 52], 30, 60), None, "either 50 or 20 may be wrong");
+        assert_eq!(
+            search(&[2, 1000], 5, 10),
+            None,
+            "the last commit is in the future"
+        );
+        assert_eq!(
+            search(&[2, 50, 20, 52], 30, 60),
+            None,
+            "either 50 or 20 may be wrong"
+        );
     }
 }

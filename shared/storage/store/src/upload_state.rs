@@ -106,8 +106,13 @@ impl UploadRecord {
         let (remote, inode) = read(disk, &store.join(REMOTE)).ok()??;
         let writer = u128::from_str_radix(remote.get("writer")?, 16).ok()?;
         let shipped = read(disk, &store.join(SHIPPED)).ok().flatten();
-        let version = shipped.and_then(|(lines, _)| lines.get("version")?.parse().ok()).filter(|version| *version > 0);
-        (*remote.get("file")? == inode.to_string()).then_some(UploadRecord { writer, version: version.map(Version) })
+        let version = shipped
+            .and_then(|(lines, _)| lines.get("version")?.parse().ok())
+            .filter(|version| *version > 0);
+        (*remote.get("file")? == inode.to_string()).then_some(UploadRecord {
+            writer,
+            version: version.map(Version),
+        })
     }
 }
 
@@ -126,7 +131,10 @@ impl<'a> UploadState<'a> {
     /// # Errors
     /// `Log` if a file cannot be read.
     pub fn remote(&self) -> Result<Option<Remote>, StoreError> {
-        Ok(self.last_remote()?.filter(|file| !file.is_disabled).map(|file| file.remote))
+        Ok(self
+            .last_remote()?
+            .filter(|file| !file.is_disabled)
+            .map(|file| file.remote))
     }
 
     /// Returns the URL of the last destination, even if uploads are off.
@@ -142,24 +150,54 @@ impl<'a> UploadState<'a> {
     /// # Errors
     /// `Log` if a file cannot be read.
     pub fn remote_setting(&self) -> Result<RemoteSetting, StoreError> {
-        Ok(self.last_remote()?.map_or_else(RemoteSetting::default, |RemoteFile { remote, is_disabled, serial }| {
-            match is_disabled {
-                true => RemoteSetting { serial, ..RemoteSetting::default() },
-                false => RemoteSetting { serial, url: Some(remote.url), options: remote.options },
-            }
-        }))
+        Ok(self.last_remote()?.map_or_else(
+            RemoteSetting::default,
+            |RemoteFile {
+                 remote,
+                 is_disabled,
+                 serial,
+             }| {
+                match is_disabled {
+                    true => RemoteSetting {
+                        serial,
+                        ..RemoteSetting::default()
+                    },
+                    false => RemoteSetting {
+                        serial,
+                        url: Some(remote.url),
+                        options: remote.options,
+                    },
+                }
+            },
+        ))
     }
 
     /// Reads `REMOTE` even if uploads are off. A copied file is ignored, based on its inode.
     fn last_remote(&self) -> Result<Option<RemoteFile>, StoreError> {
         let disk = &**self.log.disk();
-        let Some((lines, inode)) = read(disk, &self.log.path().join(REMOTE))? else { return Ok(None) };
+        let Some((lines, inode)) = read(disk, &self.log.path().join(REMOTE))? else {
+            return Ok(None);
+        };
         let field = |name: &str| lines.get(name).cloned().unwrap_or_default();
-        let ours = field("file") == inode.to_string() && field("store") == format!("{:032x}", self.log.id().0);
-        let writer = u128::from_str_radix(&field("writer"), 16).ok().filter(|_| ours);
-        let remote = writer.map(|writer| Remote { url: field("url"), options: field("options"), writer });
-        let (is_disabled, serial) = (lines.contains_key("over"), field("serial").parse().unwrap_or(0));
-        Ok(remote.map(|remote| RemoteFile { remote, is_disabled, serial }))
+        let ours = field("file") == inode.to_string()
+            && field("store") == format!("{:032x}", self.log.id().0);
+        let writer = u128::from_str_radix(&field("writer"), 16)
+            .ok()
+            .filter(|_| ours);
+        let remote = writer.map(|writer| Remote {
+            url: field("url"),
+            options: field("options"),
+            writer,
+        });
+        let (is_disabled, serial) = (
+            lines.contains_key("over"),
+            field("serial").parse().unwrap_or(0),
+        );
+        Ok(remote.map(|remote| RemoteFile {
+            remote,
+            is_disabled,
+            serial,
+        }))
     }
 
     /// Durably sets the destination, or turns uploads off. `adopted` is the serial number of a
@@ -167,17 +205,36 @@ impl<'a> UploadState<'a> {
     ///
     /// # Errors
     /// `Log` if the file cannot be written.
-    pub fn set_remote(&self, remote: Option<&Remote>, adopted: Option<u64>) -> Result<(), StoreError> {
+    pub fn set_remote(
+        &self,
+        remote: Option<&Remote>,
+        adopted: Option<u64>,
+    ) -> Result<(), StoreError> {
         let next = (self.remote_setting()?.serial + 1).max(self.log.disk().now_ms() as u64);
-        let (serial, last) = (adopted.unwrap_or(next), self.last_remote()?.map(|file| file.remote));
+        let (serial, last) = (
+            adopted.unwrap_or(next),
+            self.last_remote()?.map(|file| file.remote),
+        );
         let (disk, path) = (&**self.log.disk(), self.log.path().join(REMOTE));
         // A node that starts and sets the same bucket again must not reset the others' progress.
         if adopted.is_none() || self.remote()?.as_ref() != remote {
-            let UploadProgress { orphans_ms, corruption, verified_ms, .. } = self.progress()?;
+            let UploadProgress {
+                orphans_ms,
+                corruption,
+                verified_ms,
+                ..
+            } = self.progress()?;
             remove_file(disk, &self.log.path().join(SHIPPED))?;
-            let kept = UploadProgress { orphans_ms, corruption, verified_ms, ..UploadProgress::default() };
+            let kept = UploadProgress {
+                orphans_ms,
+                corruption,
+                verified_ms,
+                ..UploadProgress::default()
+            };
             if kept != UploadProgress::default()
-                && last.as_ref().is_some_and(|last| remote.is_none_or(|remote| remote.url == last.url))
+                && last
+                    .as_ref()
+                    .is_some_and(|last| remote.is_none_or(|remote| remote.url == last.url))
             {
                 self.set_progress(&kept)?;
             }
@@ -201,7 +258,8 @@ impl<'a> UploadState<'a> {
         } else {
             remove_file(disk, &path)?;
         }
-        disk.sync_directory(self.log.path()).map_err(StoreError::io(self.log.path(), "fsync"))
+        disk.sync_directory(self.log.path())
+            .map_err(StoreError::io(self.log.path(), "fsync"))
     }
 
     /// Returns the progress, or the default before the first upload.
@@ -212,7 +270,12 @@ impl<'a> UploadState<'a> {
         let Some((lines, _)) = read(&**self.log.disk(), &self.log.path().join(SHIPPED))? else {
             return Ok(UploadProgress::default());
         };
-        let number = |name: &str| lines.get(name).and_then(|text| text.parse().ok()).unwrap_or(0);
+        let number = |name: &str| {
+            lines
+                .get(name)
+                .and_then(|text| text.parse().ok())
+                .unwrap_or(0)
+        };
         Ok(UploadProgress {
             version: Version(number("version")),
             time_ms: number("time") as i64,
@@ -252,18 +315,37 @@ impl<'a> UploadState<'a> {
                 ("orphans", progress.orphans_ms.to_string()),
                 ("interval", progress.interval_ms.to_string()),
                 ("refused", u8::from(progress.refused).to_string()),
-                ("store_corrupt", u8::from(progress.is_store_corrupt).to_string()),
+                (
+                    "store_corrupt",
+                    u8::from(progress.is_store_corrupt).to_string(),
+                ),
                 ("fenced", u8::from(progress.is_fenced).to_string()),
                 ("verified", progress.verified_ms.to_string()),
             ];
             lines.extend(progress.warning.clone().map(|warning| ("warning", warning)));
             lines.extend(progress.gc_error.clone().map(|error| ("gc_error", error)));
-            lines.extend(progress.foreign.map(|version| ("foreign", version.to_string())));
-            lines.extend(progress.corruption.clone().map(|corruption| ("corruption", corruption)));
+            lines.extend(
+                progress
+                    .foreign
+                    .map(|version| ("foreign", version.to_string())),
+            );
+            lines.extend(
+                progress
+                    .corruption
+                    .clone()
+                    .map(|corruption| ("corruption", corruption)),
+            );
             lines.extend(progress.error.clone().map(|error| ("error", error)));
             lines
         };
-        with_reserve(self.log, || write(&**self.log.disk(), &self.log.path().join(SHIPPED), false, &lines))?;
+        with_reserve(self.log, || {
+            write(
+                &**self.log.disk(),
+                &self.log.path().join(SHIPPED),
+                false,
+                &lines,
+            )
+        })?;
         self.log.head().notify();
         Ok(())
     }
@@ -278,7 +360,10 @@ impl<'a> UploadState<'a> {
         if progress.orphans_ms > 0 {
             return Ok(());
         }
-        self.set_progress(&UploadProgress { orphans_ms: self.log.disk().now_ms(), ..progress })
+        self.set_progress(&UploadProgress {
+            orphans_ms: self.log.disk().now_ms(),
+            ..progress
+        })
     }
 
     /// Returns the bytes of log that are not uploaded yet.
@@ -288,13 +373,26 @@ impl<'a> UploadState<'a> {
     pub fn bytes_behind(&self, progress: &UploadProgress) -> Result<u64, StoreError> {
         let end = self.log.head().end();
         let mut behind = 0;
-        for first in self.log.list()?.into_iter().filter(|first| *first >= progress.segment) {
+        for first in self
+            .log
+            .list()?
+            .into_iter()
+            .filter(|first| *first >= progress.segment)
+        {
             let path = segment_path(self.log.path(), first);
             behind += match first == end.segment {
                 true => end.position,
                 // The rest of a partly uploaded segment is sent uncompressed.
-                false if first == progress.segment => self.log.shipping().segment(first)?.file_length()?,
-                false => self.log.disk().stat(&path).map_err(StoreError::io(&path, "look at"))?.length,
+                false if first == progress.segment => {
+                    self.log.shipping().segment(first)?.file_length()?
+                }
+                false => {
+                    self.log
+                        .disk()
+                        .stat(&path)
+                        .map_err(StoreError::io(&path, "look at"))?
+                        .length
+                }
             };
         }
         Ok(behind.saturating_sub(progress.offset))
@@ -307,7 +405,11 @@ impl<'a> UploadState<'a> {
     pub fn writer_id(&self, url: &str) -> Result<u128, StoreError> {
         match self.last_remote()? {
             Some(last) if last.remote.url == url => Ok(last.remote.writer),
-            _ => self.log.disk().random().map_err(StoreError::io(self.log.path(), "find a random number for")),
+            _ => self
+                .log
+                .disk()
+                .random()
+                .map_err(StoreError::io(self.log.path(), "find a random number for")),
         }
     }
 
@@ -318,7 +420,9 @@ impl<'a> UploadState<'a> {
         if self.remote()?.is_none() {
             return Ok(Version(u64::MAX));
         }
-        let UploadProgress { version, foreign, .. } = self.progress()?;
+        let UploadProgress {
+            version, foreign, ..
+        } = self.progress()?;
         match foreign {
             Some(foreign) if spare && foreign >= self.log.start()? => Ok(foreign.min(version)),
             _ => Ok(version),
@@ -352,10 +456,16 @@ fn read(disk: &dyn Disk, path: &Path) -> Result<Option<(Lines, u64)>, StoreError
     };
     let stat = file.stat().map_err(StoreError::io(path, "look at"))?;
     let mut bytes = vec![0; stat.length.min(MAX_BYTES) as usize];
-    file.read_exact_at(&mut bytes, 0).map_err(StoreError::io(path, "read"))?;
+    file.read_exact_at(&mut bytes, 0)
+        .map_err(StoreError::io(path, "read"))?;
     let text = String::from_utf8_lossy(&bytes);
     let lines = text.lines().filter_map(|line| line.split_once(' '));
-    Ok(Some((lines.map(|(name, value)| (name.to_owned(), value.to_owned())).collect(), stat.identity.1)))
+    Ok(Some((
+        lines
+            .map(|(name, value)| (name.to_owned(), value.to_owned()))
+            .collect(),
+        stat.identity.1,
+    )))
 }
 
 /// Replaces a file atomically. `lines` receives the inode of the new file.
@@ -366,8 +476,13 @@ fn write(
     lines: &dyn Fn(u64) -> Vec<(&'static str, String)>,
 ) -> Result<(), StoreError> {
     let written = replace_whole(disk, path, |file| {
-        let line = |(name, value): (&str, String)| format!("{name} {}\n", value.replace(['\n', '\r'], " "));
-        let text: String = lines(file.stat()?.identity.1).into_iter().map(line).collect();
+        let line = |(name, value): (&str, String)| {
+            format!("{name} {}\n", value.replace(['\n', '\r'], " "))
+        };
+        let text: String = lines(file.stat()?.identity.1)
+            .into_iter()
+            .map(line)
+            .collect();
         file.write_all_at(text.as_bytes(), 0)?;
         if durable { file.sync_all() } else { Ok(()) }
     });

@@ -28,19 +28,27 @@ impl VersionRef {
         if let Ok(version) = text.parse() {
             return Ok(VersionRef::Version(Version(version)));
         }
-        if let Some(age) = text.strip_suffix(" ago").and_then(maniac_base::duration::parse) {
+        if let Some(age) = text
+            .strip_suffix(" ago")
+            .and_then(maniac_base::duration::parse)
+        {
             let age_ms = u64::try_from(age.as_millis()).unwrap_or(u64::MAX);
-            return Ok(VersionRef::Time(Os.now_ms().saturating_sub_unsigned(age_ms)));
+            return Ok(VersionRef::Time(
+                Os.now_ms().saturating_sub_unsigned(age_ms),
+            ));
         }
         let zoned = text.parse::<jiff::Timestamp>().map(|t| t.as_millisecond());
         let civil = || {
             let time = text.parse::<jiff::civil::DateTime>()?;
-            time.to_zoned(jiff::tz::TimeZone::UTC).map(|zoned| zoned.timestamp().as_millisecond())
+            time.to_zoned(jiff::tz::TimeZone::UTC)
+                .map(|zoned| zoned.timestamp().as_millisecond())
         };
         match zoned.or_else(|_| civil()) {
             Ok(ms) => Ok(VersionRef::Time(ms)),
             Err(_) if check_name(text).is_ok() => Ok(VersionRef::Tag(text.to_owned())),
-            Err(_) => Err(StoreError::BadVersionRef { asked: text.to_owned() }),
+            Err(_) => Err(StoreError::BadVersionRef {
+                asked: text.to_owned(),
+            }),
         }
     }
 }
@@ -59,7 +67,8 @@ pub(crate) fn check_name(name: &str) -> Result<(), &'static str> {
 
 /// Formats milliseconds since the Unix epoch as ISO-8601 in UTC.
 pub fn time_text(ms: i64) -> String {
-    jiff::Timestamp::from_millisecond(ms).map_or_else(|_| ms.to_string(), |time| format!("{time:.3}"))
+    jiff::Timestamp::from_millisecond(ms)
+        .map_or_else(|_| ms.to_string(), |time| format!("{time:.3}"))
 }
 
 #[cfg(test)]
@@ -80,6 +89,9 @@ mod tests {
     #[test]
     fn the_error_names_the_accepted_forms() {
         let error = VersionRef::parse("yester\nday").unwrap_err().to_string();
-        assert!(error.contains("is neither a version nor an ISO-8601 time"), "{error}");
+        assert!(
+            error.contains("is neither a version nor an ISO-8601 time"),
+            "{error}"
+        );
     }
 }

@@ -7,7 +7,11 @@ use maniac_log::Log;
 use crate::error::StoreError;
 
 /// Sleeps until `done` returns true, and calls it after each change. Returns false on a timeout.
-pub(crate) fn wait_until(log: &Log, timeout: Option<Duration>, done: impl Fn() -> bool) -> Result<bool, StoreError> {
+pub(crate) fn wait_until(
+    log: &Log,
+    timeout: Option<Duration>,
+    done: impl Fn() -> bool,
+) -> Result<bool, StoreError> {
     log.check_process()?;
     let start = log.disk().monotonic_ns();
     while !done() {

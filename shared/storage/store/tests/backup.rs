@@ -1,6 +1,9 @@
 //! A backup contains the whole visible state of the store, or does not exist.
 
-#![allow(clippy::disallowed_methods, reason = "tests access the real file system and clock")]
+#![allow(
+    clippy::disallowed_methods,
+    reason = "tests access the real file system and clock"
+)]
 
 use std::path::Path;
 
@@ -9,8 +12,10 @@ use maniac_base::{BranchId, Version};
 use maniac_store::{Commit, Durability, Payload, Store, StoreError, Transaction};
 
 fn names(directory: &Path) -> Vec<String> {
-    let mut names: Vec<_> =
-        std::fs::read_dir(directory).unwrap().map(|item| item.unwrap().file_name().into_string().unwrap()).collect();
+    let mut names: Vec<_> = std::fs::read_dir(directory)
+        .unwrap()
+        .map(|item| item.unwrap().file_name().into_string().unwrap())
+        .collect();
     names.sort();
     names
 }
@@ -32,10 +37,15 @@ fn a_backup_has_all_branches_versions_and_segments() {
         // A transaction that is larger than a segment has one to itself.
         let count = if n == 50 { 131_000 } else { 3 };
         let pages: Vec<_> = (1..=count).map(|page| (page, n)).collect();
-        let base = store.snapshot(if n % 2 == 0 { dev } else { BranchId::MAIN }, store.head()).unwrap();
+        let base = store
+            .snapshot(if n % 2 == 0 { dev } else { BranchId::MAIN }, store.head())
+            .unwrap();
         commit_on(base, &pages, Durability::Off).unwrap();
     }
-    assert!(names(&dir.path().join("s.maniac/log")).len() > 2, "the log has several segments");
+    assert!(
+        names(&dir.path().join("s.maniac/log")).len() > 2,
+        "the log has several segments"
+    );
     let target = dir.path().join("b.maniac");
     assert_eq!(backup(&store, &target).unwrap(), store.head());
     assert_eq!(names(dir.path()), ["b.maniac", "s.maniac"]);
@@ -44,13 +54,26 @@ fn a_backup_has_all_branches_versions_and_segments() {
     assert_eq!(copy.refs().branch("dev").unwrap().id, dev);
     for branch in [BranchId::MAIN, dev] {
         for version in [1, 2, 3, 52, 60, store.head().0] {
-            assert_eq!(at(&copy, branch, version), at(&store, branch, version), "{branch:?} at {version}");
+            assert_eq!(
+                at(&copy, branch, version),
+                at(&store, branch, version),
+                "{branch:?} at {version}"
+            );
         }
     }
     // The store and its backup are independent.
-    assert_eq!(commit(&copy, dev, &[(1, 200)]).unwrap(), Version(store.head().0 + 1));
+    assert_eq!(
+        commit(&copy, dev, &[(1, 200)]).unwrap(),
+        Version(store.head().0 + 1)
+    );
     commit(&store, dev, &[(1, 201)]).unwrap();
-    assert_eq!((at(&copy, dev, copy.head().0)[0], at(&store, dev, store.head().0)[0]), (200, 201));
+    assert_eq!(
+        (
+            at(&copy, dev, copy.head().0)[0],
+            at(&store, dev, store.head().0)[0]
+        ),
+        (200, 201)
+    );
     close(copy);
     // The backup is complete without its `HEAD` file too.
     std::fs::remove_file(target.join("HEAD")).unwrap();
@@ -66,11 +89,16 @@ fn a_backup_cut_short_leaves_nothing() {
     }
     for pieces in 0..5 {
         let mut left = pieces;
-        let stopped = store.backup().create(&dir.path().join("b.maniac"), &mut |_, _| {
-            left -= 1;
-            left >= 0
-        });
-        assert!(matches!(stopped, Err(StoreError::Interrupted { .. })), "{stopped:?}");
+        let stopped = store
+            .backup()
+            .create(&dir.path().join("b.maniac"), &mut |_, _| {
+                left -= 1;
+                left >= 0
+            });
+        assert!(
+            matches!(stopped, Err(StoreError::Interrupted { .. })),
+            "{stopped:?}"
+        );
         assert_eq!(names(dir.path()), ["s.maniac"]);
     }
 }
@@ -87,9 +115,15 @@ fn a_corrupt_store_is_not_backed_up() {
     for byte in (64 + 120..2000).step_by(97) {
         let mut bytes = good.clone();
         bytes[byte] ^= 8;
-        std::os::unix::fs::FileExt::write_all_at(&std::fs::File::options().write(true).open(&log).unwrap(), &bytes, 0)
-            .unwrap();
-        let error = backup(&store, &dir.path().join("b.maniac")).expect_err("a byte was flipped").to_string();
+        std::os::unix::fs::FileExt::write_all_at(
+            &std::fs::File::options().write(true).open(&log).unwrap(),
+            &bytes,
+            0,
+        )
+        .unwrap();
+        let error = backup(&store, &dir.path().join("b.maniac"))
+            .expect_err("a byte was flipped")
+            .to_string();
         assert!(error.contains("is corrupt at byte"), "byte {byte}: {error}");
         assert_eq!(names(dir.path()), ["s.maniac"]);
     }
@@ -118,10 +152,16 @@ fn an_existing_target_is_not_overwritten() {
         let error = backup(&store, &place(name)).expect_err(name).to_string();
         assert!(error.contains(reason), "{name}: {error}");
     }
-    assert_eq!(names(dir.path()), ["empty", "file", "full", "link", "s.maniac"]);
+    assert_eq!(
+        names(dir.path()),
+        ["empty", "file", "full", "link", "s.maniac"]
+    );
     assert_eq!(names(&place("full")), ["mine"]);
     assert_eq!(backup(&store, &place("empty")).unwrap(), Version(1));
-    assert_eq!(at(&open_at(&place("empty")).unwrap(), BranchId::MAIN, 1), [1]);
+    assert_eq!(
+        at(&open_at(&place("empty")).unwrap(), BranchId::MAIN, 1),
+        [1]
+    );
 }
 
 /// Both branches of a transaction are in a backup, or neither is; and all that was committed before
@@ -140,8 +180,11 @@ fn backups_during_writes_are_consistent() {
                     .map(|branch| {
                         let mut lock = store.write_lock(branch).unwrap();
                         lock.acquire().unwrap();
-                        let mut transaction = Transaction::new(store.appender().snapshot_to_write(branch).unwrap());
-                        transaction.write(maniac_base::PageNo(1), &[n; 512]).unwrap();
+                        let mut transaction =
+                            Transaction::new(store.appender().snapshot_to_write(branch).unwrap());
+                        transaction
+                            .write(maniac_base::PageNo(1), &[n; 512])
+                            .unwrap();
                         let changed = transaction.changed().unwrap();
                         (transaction, lock, changed)
                     })
@@ -149,9 +192,16 @@ fn backups_during_writes_are_consistent() {
                 let payload = Payload::default();
                 let commits: Vec<_> = parts
                     .iter()
-                    .map(|(transaction, lock, changed)| Commit { transaction, lock, changed, payload: &payload })
+                    .map(|(transaction, lock, changed)| Commit {
+                        transaction,
+                        lock,
+                        changed,
+                        payload: &payload,
+                    })
                     .collect();
-                store.commit(&commits, Durability::Off, &mut |_, _| ()).unwrap();
+                store
+                    .commit(&commits, Durability::Off, &mut |_, _| ())
+                    .unwrap();
             }
         });
         let mut made = 0;
@@ -162,7 +212,11 @@ fn backups_during_writes_are_consistent() {
             assert!(version >= before, "{version} is older than {before}");
             let copy = open_at(&target).unwrap();
             assert_eq!(copy.head(), version);
-            assert_eq!(at(&copy, BranchId::MAIN, version.0), at(&copy, dev, version.0), "backup {made}");
+            assert_eq!(
+                at(&copy, BranchId::MAIN, version.0),
+                at(&copy, dev, version.0),
+                "backup {made}"
+            );
             made += 1;
         }
     });

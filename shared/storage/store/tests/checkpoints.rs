@@ -2,7 +2,10 @@
 //! checkpoints, and a store that is closed and opened again. Every version of every branch shows
 //! what it should, whatever epoch it is in.
 
-#![allow(clippy::disallowed_methods, reason = "tests access the real file system and clock")]
+#![allow(
+    clippy::disallowed_methods,
+    reason = "tests access the real file system and clock"
+)]
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -12,8 +15,8 @@ use std::sync::atomic::{AtomicU32, Ordering::SeqCst};
 use crate::common::{at, commit, commit_on, eventually, fills, open, open_at};
 use maniac_base::{BranchId, PageNo, PageSource, Version};
 use maniac_store::{
-    Commit, Compression, Durability, EntryKind, Limits, Method, OpenOptions, Payload, Retention, Snapshot, Store,
-    StoreError, Transaction, VersionRef,
+    Commit, Compression, Durability, EntryKind, Limits, Method, OpenOptions, Payload, Retention,
+    Snapshot, Store, StoreError, Transaction, VersionRef,
 };
 use proptest::prelude::*;
 
@@ -58,7 +61,10 @@ enum Step {
 }
 
 fn steps() -> impl Strategy<Value = Vec<Step>> {
-    let pages = prop::collection::vec((prop_oneof![1u32..6, 60u32..70, 130u32..140], 1u8..=255), 1..4);
+    let pages = prop::collection::vec(
+        (prop_oneof![1u32..6, 60u32..70, 130u32..140], 1u8..=255),
+        1..4,
+    );
     let commit = (0usize..4, pages).prop_map(|(branch, pages)| Step::Commit { branch, pages });
     let branch = (0usize..4, 0u8..6).prop_map(|(from, back)| Step::Branch { from, back });
     let step = prop_oneof![
@@ -114,33 +120,80 @@ fn may_be_gone<T>(result: Result<T, StoreError>, may: bool) -> Option<T> {
 
 fn assert_shows(store: &Arc<Store>, line: &Line, kept: &Kept) {
     for from in [line.versions[0].0, line.versions[0].0.max(kept.from)] {
-        let Some(from) = Some(from).filter(|from| *from <= store.head()) else { continue };
-        let entries = store.entries(line.id, from).unwrap().collect::<Result<Vec<_>, StoreError>>();
-        let Some(entries) = may_be_gone(entries, from < kept.from) else { continue };
-        let entries = entries.into_iter().filter(|entry| entry.kind == EntryKind::Transaction);
+        let Some(from) = Some(from).filter(|from| *from <= store.head()) else {
+            continue;
+        };
+        let entries = store
+            .entries(line.id, from)
+            .unwrap()
+            .collect::<Result<Vec<_>, StoreError>>();
+        let Some(entries) = may_be_gone(entries, from < kept.from) else {
+            continue;
+        };
+        let entries = entries
+            .into_iter()
+            .filter(|entry| entry.kind == EntryKind::Transaction);
         let entries: Vec<Version> = entries.map(|entry| entry.version).collect();
-        let committed = line.versions[1..].iter().map(|(version, _)| *version).filter(|version| *version > from);
-        assert_eq!(entries, committed.collect::<Vec<_>>(), "the stream of {} from {from} on", line.name);
+        let committed = line.versions[1..]
+            .iter()
+            .map(|(version, _)| *version)
+            .filter(|version| *version > from);
+        assert_eq!(
+            entries,
+            committed.collect::<Vec<_>>(),
+            "the stream of {} from {from} on",
+            line.name
+        );
         // The branch's transactions may be readable even if others of that time are pruned.
-        let transactions = store.entries(line.id, from).unwrap().transactions().map(|entry| entry.unwrap().version);
-        assert_eq!(transactions.collect::<Vec<_>>(), entries, "the transactions of {} from {from} on", line.name);
+        let transactions = store
+            .entries(line.id, from)
+            .unwrap()
+            .transactions()
+            .map(|entry| entry.unwrap().version);
+        assert_eq!(
+            transactions.collect::<Vec<_>>(),
+            entries,
+            "the transactions of {} from {from} on",
+            line.name
+        );
     }
     let head = line.versions.last().unwrap().0;
     let is_kept = |version: Version| {
-        let tagged = kept.tags.iter().any(|(_, branch, at)| (*branch, *at) == (line.id, version));
+        let tagged = kept
+            .tags
+            .iter()
+            .any(|(_, branch, at)| (*branch, *at) == (line.id, version));
         version >= kept.from || version == head || tagged
     };
     let mut there = Vec::new();
     for (version, fills) in &line.versions {
-        let Some(snapshot) = may_be_gone(store.snapshot(line.id, *version), !is_kept(*version)) else { continue };
+        let Some(snapshot) = may_be_gone(store.snapshot(line.id, *version), !is_kept(*version))
+        else {
+            continue;
+        };
         assert_eq!((snapshot.version(), snapshot.branch()), (*version, line.id));
-        assert_eq!(store.refs().resolve(line.id, VersionRef::Version(*version)).unwrap(), *version);
+        assert_eq!(
+            store
+                .refs()
+                .resolve(line.id, VersionRef::Version(*version))
+                .unwrap(),
+            *version
+        );
         let pages = fills.keys().last().copied().unwrap_or(0);
-        assert_eq!(snapshot.page_count(), pages, "version {version} of {}", line.name);
+        assert_eq!(
+            snapshot.page_count(),
+            pages,
+            "version {version} of {}",
+            line.name
+        );
         for no in 1..=pages {
             let fill = fills.get(&no).copied().unwrap_or(0);
             let page = snapshot.page(PageNo(no)).unwrap();
-            assert!(page.iter().all(|byte| *byte == fill), "page {no} of version {version} of {}", line.name);
+            assert!(
+                page.iter().all(|byte| *byte == fill),
+                "page {no} of version {version} of {}",
+                line.name
+            );
         }
         there.push((version, fills, snapshot));
     }
@@ -149,15 +202,25 @@ fn assert_shows(store: &Arc<Store>, line: &Line, kept: &Kept) {
         let differing = before.differing_pages(after).unwrap();
         for no in 1..=after.page_count() {
             let same = one.get(&no).copied().unwrap_or(0) == other.get(&no).copied().unwrap_or(0);
-            assert!(same || differing.contains(&PageNo(no)), "page {no} between {a} and {b} of {}", line.name);
+            assert!(
+                same || differing.contains(&PageNo(no)),
+                "page {no} between {a} and {b} of {}",
+                line.name
+            );
         }
     }
 }
 
 /// Asserts that the merge bases survive pruning.
 fn assert_merges(store: &Arc<Store>, lines: &[Line]) {
-    let heads: Vec<Snapshot> =
-        lines.iter().map(|line| store.snapshot(line.id, line.versions.last().unwrap().0).unwrap()).collect();
+    let heads: Vec<Snapshot> = lines
+        .iter()
+        .map(|line| {
+            store
+                .snapshot(line.id, line.versions.last().unwrap().0)
+                .unwrap()
+        })
+        .collect();
     for (n, one) in heads.iter().enumerate() {
         for other in &heads[..n] {
             let bases = one.merge_bases(other).unwrap();
@@ -176,18 +239,40 @@ fn shrink(store: &Arc<Store>, branch: BranchId, pages: u32) -> Version {
     let mut transaction = Transaction::new(store.snapshot(branch, store.head()).unwrap());
     transaction.truncate(pages);
     let (changed, payload) = (transaction.changed().unwrap(), Payload::default());
-    let commit = Commit { transaction: &transaction, lock: &lock, changed: &changed, payload: &payload };
-    store.commit(&[commit], Durability::Off, &mut |_, _| ()).unwrap()[0]
+    let commit = Commit {
+        transaction: &transaction,
+        lock: &lock,
+        changed: &changed,
+        payload: &payload,
+    };
+    store
+        .commit(&[commit], Durability::Off, &mut |_, _| ())
+        .unwrap()[0]
 }
 
 fn small(path: &Path) -> Arc<Store> {
-    let limits = Limits { segment_bytes: 1000, ..Limits::default() };
-    Store::open(path, OpenOptions { create: true, limits, ..OpenOptions::default() }).unwrap()
+    let limits = Limits {
+        segment_bytes: 1000,
+        ..Limits::default()
+    };
+    Store::open(
+        path,
+        OpenOptions {
+            create: true,
+            limits,
+            ..OpenOptions::default()
+        },
+    )
+    .unwrap()
 }
 
 fn run(path: &Path, steps: Vec<Step>) {
     let mut store = small(path);
-    let main = Line { name: "main".into(), id: BranchId::MAIN, versions: vec![(Version(0), Fills::new())] };
+    let main = Line {
+        name: "main".into(),
+        id: BranchId::MAIN,
+        versions: vec![(Version(0), Fills::new())],
+    };
     let (mut lines, mut kept) = (vec![main], Kept::default());
     let (mut made, mut has_shrunk) = (0, false);
     for step in steps {
@@ -197,8 +282,10 @@ fn run(path: &Path, steps: Vec<Step>) {
                 let mut fills = lines[n].versions.last().unwrap().1.clone();
                 if has_shrunk {
                     // Old content may reappear in pages that are not written.
-                    let (first, last) =
-                        (fills.keys().last().map_or(1, |last| last + 1), pages.iter().map(|(no, _)| *no).max());
+                    let (first, last) = (
+                        fills.keys().last().map_or(1, |last| last + 1),
+                        pages.iter().map(|(no, _)| *no).max(),
+                    );
                     pages.splice(0..0, (first..last.unwrap_or(0)).map(|no| (no, 0)));
                 }
                 fills.extend(pages.iter().copied());
@@ -221,11 +308,20 @@ fn run(path: &Path, steps: Vec<Step>) {
                 let at = line.versions[line.versions.len().saturating_sub(1 + usize::from(back))].0;
                 made += 1;
                 let name = format!("b{made}");
-                let created = store.refs().create_branch(&name, &line.name, Some(VersionRef::Version(at)));
-                let Some(branch) = may_be_gone(created, at < kept.from) else { continue };
+                let created =
+                    store
+                        .refs()
+                        .create_branch(&name, &line.name, Some(VersionRef::Version(at)));
+                let Some(branch) = may_be_gone(created, at < kept.from) else {
+                    continue;
+                };
                 let versions = vec![line.at(at).clone()];
                 assert_eq!(branch.fork, versions[0].0);
-                lines.push(Line { name, id: branch.id, versions });
+                lines.push(Line {
+                    name,
+                    id: branch.id,
+                    versions,
+                });
             }
             Step::Drop { branch } => {
                 // A branch with children cannot be dropped.
@@ -237,7 +333,11 @@ fn run(path: &Path, steps: Vec<Step>) {
             Step::Checkpoint => {
                 let head = store.head();
                 store.checkpointer().run().unwrap();
-                assert_eq!(store.checkpointer().run().unwrap(), None, "there is nothing to do");
+                assert_eq!(
+                    store.checkpointer().run().unwrap(),
+                    None,
+                    "there is nothing to do"
+                );
                 if let Some(versions) = kept.retained {
                     kept.from = kept.from.max(Version(head.0.saturating_sub(versions)));
                 }
@@ -247,21 +347,37 @@ fn run(path: &Path, steps: Vec<Step>) {
                 store = small(path);
             }
             Step::Retain { versions } => {
-                store.settings().set_retention(Retention::Versions(versions.into())).unwrap();
-                assert_eq!(store.retention().unwrap(), Retention::Versions(versions.into()));
+                store
+                    .settings()
+                    .set_retention(Retention::Versions(versions.into()))
+                    .unwrap();
+                assert_eq!(
+                    store.retention().unwrap(),
+                    Retention::Versions(versions.into())
+                );
                 kept.retained = Some(versions.into());
             }
             Step::Compress { method } => {
-                store.settings().set_compression(Compression::new(method)).unwrap();
-                assert_eq!(store.settings().compression().unwrap(), Compression::new(method));
+                store
+                    .settings()
+                    .set_compression(Compression::new(method))
+                    .unwrap();
+                assert_eq!(
+                    store.settings().compression().unwrap(),
+                    Compression::new(method)
+                );
             }
             Step::Tag { branch, back } => {
                 let line = &lines[branch % lines.len()];
                 let at = line.versions[line.versions.len().saturating_sub(1 + usize::from(back))].0;
                 made += 1;
                 let name = format!("t{made}");
-                let tagged = store.refs().create_tag(&name, line.id, Some(VersionRef::Version(at)));
-                let Some(tag) = may_be_gone(tagged, at < kept.from) else { continue };
+                let tagged = store
+                    .refs()
+                    .create_tag(&name, line.id, Some(VersionRef::Version(at)));
+                let Some(tag) = may_be_gone(tagged, at < kept.from) else {
+                    continue;
+                };
                 assert_eq!((tag.branch, tag.version), (line.id, at));
                 kept.tags.push((name, line.id, at));
             }
@@ -274,14 +390,34 @@ fn run(path: &Path, steps: Vec<Step>) {
         for line in &lines {
             let branch = store.refs().branch_by_id(line.id).unwrap();
             let (head, fills) = line.versions.last().unwrap();
-            assert_eq!((branch.head, branch.commits), (*head, line.versions.len() as u64 - 1), "{}", line.name);
-            assert_eq!(branch.pages, fills.keys().last().copied().unwrap_or(0), "{}", line.name);
+            assert_eq!(
+                (branch.head, branch.commits),
+                (*head, line.versions.len() as u64 - 1),
+                "{}",
+                line.name
+            );
+            assert_eq!(
+                branch.pages,
+                fills.keys().last().copied().unwrap_or(0),
+                "{}",
+                line.name
+            );
         }
-        let tags = store.refs().tags().unwrap().into_iter().map(|tag| (tag.name, tag.branch, tag.version));
-        assert_eq!(tags.collect::<BTreeSet<_>>(), kept.tags.iter().cloned().collect());
+        let tags = store
+            .refs()
+            .tags()
+            .unwrap()
+            .into_iter()
+            .map(|tag| (tag.name, tag.branch, tag.version));
+        assert_eq!(
+            tags.collect::<BTreeSet<_>>(),
+            kept.tags.iter().cloned().collect()
+        );
     }
     let check = |store: &Arc<Store>| {
-        lines.iter().for_each(|line| assert_shows(store, line, &kept));
+        lines
+            .iter()
+            .for_each(|line| assert_shows(store, line, &kept));
         assert_merges(store, &lines);
         assert_eq!(store.fsck().check().unwrap(), []);
     };
@@ -296,9 +432,22 @@ fn run(path: &Path, steps: Vec<Step>) {
 fn the_fork_point_of_a_dropped_branch_may_be_pruned() {
     for later in 0..12 {
         let dir = tempfile::tempdir().unwrap();
-        let commit = || Step::Commit { branch: 0, pages: vec![(3, 1), (1, 1)] };
-        let mut steps = vec![commit(), Step::Checkpoint, Step::Branch { from: 0, back: 1 }];
-        steps.extend([Step::Retain { versions: 10 }, Step::Checkpoint, commit(), commit(), Step::Drop { branch: 3 }]);
+        let commit = || Step::Commit {
+            branch: 0,
+            pages: vec![(3, 1), (1, 1)],
+        };
+        let mut steps = vec![
+            commit(),
+            Step::Checkpoint,
+            Step::Branch { from: 0, back: 1 },
+        ];
+        steps.extend([
+            Step::Retain { versions: 10 },
+            Step::Checkpoint,
+            commit(),
+            commit(),
+            Step::Drop { branch: 3 },
+        ]);
         steps.extend((0..later).map(|_| commit()));
         steps.push(Step::Checkpoint);
         println!("{later} transactions later");
@@ -331,7 +480,12 @@ fn an_opener_reads_what_follows_the_checkpoint() {
     drop(store);
     let store = open_at(&path).unwrap();
     let after = store.status().unwrap();
-    assert!(after.index_bytes < before.index_bytes / 10, "{} and then {}", before.index_bytes, after.index_bytes);
+    assert!(
+        after.index_bytes < before.index_bytes / 10,
+        "{} and then {}",
+        before.index_bytes,
+        after.index_bytes
+    );
     assert_eq!(after.page_images, 0);
     assert_eq!(at(&store, BranchId::MAIN, 200), head);
     assert_eq!(at(&store, BranchId::MAIN, 1), [0]);
@@ -360,16 +514,42 @@ fn version_refs_resolve_alike_with_and_without_a_checkpoint() {
     for n in 1..=6u8 {
         commit(&store, BranchId::MAIN, &[(1, n)]).unwrap();
         std::thread::sleep(std::time::Duration::from_millis(3));
-        version_refs.extend(store.entries(BranchId::MAIN, Version(0)).unwrap().map(|entry| entry.unwrap().time_ms));
+        version_refs.extend(
+            store
+                .entries(BranchId::MAIN, Version(0))
+                .unwrap()
+                .map(|entry| entry.unwrap().time_ms),
+        );
     }
     let resolve = |store: &Arc<Store>| {
-        let at = |version_ref| store.refs().resolve(BranchId::MAIN, version_ref).map_err(|error| error.to_string());
-        let times = version_refs.iter().flat_map(|ms| [ms - 1, *ms]).map(VersionRef::Time).map(at).collect::<Vec<_>>();
-        let versions = (0..8).map(Version).map(VersionRef::Version).map(at).collect::<Vec<_>>();
+        let at = |version_ref| {
+            store
+                .refs()
+                .resolve(BranchId::MAIN, version_ref)
+                .map_err(|error| error.to_string())
+        };
+        let times = version_refs
+            .iter()
+            .flat_map(|ms| [ms - 1, *ms])
+            .map(VersionRef::Time)
+            .map(at)
+            .collect::<Vec<_>>();
+        let versions = (0..8)
+            .map(Version)
+            .map(VersionRef::Version)
+            .map(at)
+            .collect::<Vec<_>>();
         (times, versions)
     };
     let before = resolve(&store);
-    assert!(before.0[0].as_ref().unwrap_err().contains("its history starts at"), "{:?}", before.0[0]);
+    assert!(
+        before.0[0]
+            .as_ref()
+            .unwrap_err()
+            .contains("its history starts at"),
+        "{:?}",
+        before.0[0]
+    );
     store.checkpointer().run().unwrap().unwrap();
     assert_eq!(resolve(&store), before);
     let path = store.path().to_owned();
@@ -394,12 +574,17 @@ fn a_corrupt_manifest_is_skipped() {
         bytes[30] ^= 1;
         std::fs::write(&file, bytes).unwrap();
         let store = open_at(&path).unwrap();
-        assert_eq!((at(&store, BranchId::MAIN, 1), at(&store, BranchId::MAIN, 2)), (vec![1], vec![2]));
+        assert_eq!(
+            (at(&store, BranchId::MAIN, 1), at(&store, BranchId::MAIN, 2)),
+            (vec![1], vec![2])
+        );
     }
 }
 
 fn names(path: &Path) -> Vec<String> {
-    let files = std::fs::read_dir(path).unwrap().map(|file| file.unwrap().file_name().into_string().unwrap());
+    let files = std::fs::read_dir(path)
+        .unwrap()
+        .map(|file| file.unwrap().file_name().into_string().unwrap());
     let mut names: Vec<String> = files.collect();
     names.sort();
     names
@@ -407,8 +592,12 @@ fn names(path: &Path) -> Vec<String> {
 
 /// Bytes of all files.
 fn size(path: &Path) -> u64 {
-    let files = ["log", "catalog", "chunks"].iter().flat_map(|dir| std::fs::read_dir(path.join(dir)).unwrap());
-    files.map(|file| file.unwrap().metadata().unwrap().len()).sum()
+    let files = ["log", "catalog", "chunks"]
+        .iter()
+        .flat_map(|dir| std::fs::read_dir(path.join(dir)).unwrap());
+    files
+        .map(|file| file.unwrap().metadata().unwrap().len())
+        .sum()
 }
 
 #[test]
@@ -419,7 +608,10 @@ fn unreferenced_history_is_pruned() {
     for n in 1..=9u8 {
         commit(&store, BranchId::MAIN, &[(u32::from(n), n), (1, n)]).unwrap();
         if n == 4 {
-            store.refs().create_tag("four", BranchId::MAIN, None).unwrap();
+            store
+                .refs()
+                .create_tag("four", BranchId::MAIN, None)
+                .unwrap();
         }
         store.checkpointer().run().unwrap().unwrap();
     }
@@ -427,29 +619,61 @@ fn unreferenced_history_is_pruned() {
     assert_eq!(all, (vec![1], vec![4, 2, 3, 4]));
     // An open snapshot stays readable, and a long-idle reader catches up.
     let reader = store.snapshot(BranchId::MAIN, Version(2)).unwrap();
-    let other = Store::open_on(Arc::new(maniac_disk::os::Os), &path, OpenOptions::default()).unwrap();
-    store.settings().set_retention(Retention::Versions(0)).unwrap();
+    let other =
+        Store::open_on(Arc::new(maniac_disk::os::Os), &path, OpenOptions::default()).unwrap();
+    store
+        .settings()
+        .set_retention(Retention::Versions(0))
+        .unwrap();
     store.checkpointer().run().unwrap().unwrap();
     commit(&store, BranchId::MAIN, &[(1, 10)]).unwrap();
     store.checkpointer().run().unwrap().unwrap();
-    assert_eq!((names(&path.join("log")).len(), names(&path.join("catalog")).len()), (1, 1));
+    assert_eq!(
+        (
+            names(&path.join("log")).len(),
+            names(&path.join("catalog")).len()
+        ),
+        (1, 1)
+    );
     assert_eq!(fills(&reader).unwrap(), [2, 2]);
     let heads = |store: &Arc<Store>| at(store, BranchId::MAIN, store.head().0);
     assert_eq!(heads(&other), [10, 2, 3, 4, 5, 6, 7, 8, 9]);
     commit(&other, BranchId::MAIN, &[(9, 11)]).unwrap();
     assert_eq!(heads(&store), [10, 2, 3, 4, 5, 6, 7, 8, 11]);
     for store in [store, other, small(&path)] {
-        let error = store.snapshot(BranchId::MAIN, Version(3)).map(|_| ()).unwrap_err().to_string();
-        assert!(error.contains("version 3 of") && error.contains("the oldest retained version is 12"), "{error}");
-        let error = store.entries(BranchId::MAIN, Version(3)).unwrap().next().unwrap().unwrap_err();
+        let error = store
+            .snapshot(BranchId::MAIN, Version(3))
+            .map(|_| ())
+            .unwrap_err()
+            .to_string();
+        assert!(
+            error.contains("version 3 of") && error.contains("the oldest retained version is 12"),
+            "{error}"
+        );
+        let error = store
+            .entries(BranchId::MAIN, Version(3))
+            .unwrap()
+            .next()
+            .unwrap()
+            .unwrap_err();
         assert!(matches!(error, StoreError::HistoryPruned { .. }), "{error}");
-        let tagged = store.refs().resolve(BranchId::MAIN, VersionRef::parse("four").unwrap()).unwrap();
-        assert_eq!((tagged, at(&store, BranchId::MAIN, tagged.0)), (Version(4), vec![4, 2, 3, 4]));
+        let tagged = store
+            .refs()
+            .resolve(BranchId::MAIN, VersionRef::parse("four").unwrap())
+            .unwrap();
+        assert_eq!(
+            (tagged, at(&store, BranchId::MAIN, tagged.0)),
+            (Version(4), vec![4, 2, 3, 4])
+        );
     }
     let store = small(&path);
     store.refs().drop_tag("four").unwrap();
     store.checkpointer().run().unwrap().unwrap();
-    let error = store.snapshot(BranchId::MAIN, Version(4)).map(|_| ()).unwrap_err().to_string();
+    let error = store
+        .snapshot(BranchId::MAIN, Version(4))
+        .map(|_| ())
+        .unwrap_err()
+        .to_string();
     assert!(error.contains("version 4 of"), "{error}");
 }
 
@@ -459,17 +683,31 @@ fn overwritten_pages_take_no_space() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("s.maniac");
     let store = small(&path);
-    store.settings().set_retention(Retention::Versions(0)).unwrap();
+    store
+        .settings()
+        .set_retention(Retention::Versions(0))
+        .unwrap();
     let pages: Vec<u32> = (1..=4000).collect();
     let fill = |n: u32, fill: u32| (n, (fill % 251 + 1) as u8);
-    commit(&store, BranchId::MAIN, &pages.iter().map(|n| fill(*n, *n)).collect::<Vec<_>>()).unwrap();
+    commit(
+        &store,
+        BranchId::MAIN,
+        &pages.iter().map(|n| fill(*n, *n)).collect::<Vec<_>>(),
+    )
+    .unwrap();
     for round in 0..60 {
-        let changed: Vec<(u32, u8)> = (0..100).map(|n| fill(1 + (round * 700 + n * 39) % 4000, round + n)).collect();
+        let changed: Vec<(u32, u8)> = (0..100)
+            .map(|n| fill(1 + (round * 700 + n * 39) % 4000, round + n))
+            .collect();
         commit(&store, BranchId::MAIN, &changed).unwrap();
         store.checkpointer().run().unwrap().unwrap();
     }
     let plain = 4000 * 512;
-    assert!(size(&path) < plain * 13 / 10 + (300 << 10), "{} for {plain}", size(&path));
+    assert!(
+        size(&path) < plain * 13 / 10 + (300 << 10),
+        "{} for {plain}",
+        size(&path)
+    );
 }
 
 /// The writer and the checkpoints run in one process.
@@ -478,7 +716,10 @@ fn checkpoints_during_writes_are_consistent() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("s.maniac");
     let store = small(&path);
-    store.settings().set_retention(Retention::Versions(5)).unwrap();
+    store
+        .settings()
+        .set_retention(Retention::Versions(5))
+        .unwrap();
     let (commits, made) = (3_000u32, AtomicU32::new(0));
     let write = || {
         let dev = store.refs().create_branch("dev", "main", None).unwrap().id;
@@ -488,7 +729,9 @@ fn checkpoints_during_writes_are_consistent() {
             if n % 100 == 0 {
                 commit(&store, dev, &[(7, (n / 100) as u8)]).unwrap();
             }
-            eventually("a checkpoint for each 500 commits", || made.load(SeqCst) >= n / 500);
+            eventually("a checkpoint for each 500 commits", || {
+                made.load(SeqCst) >= n / 500
+            });
         }
     };
     std::thread::scope(|scope| {
@@ -498,11 +741,21 @@ fn checkpoints_during_writes_are_consistent() {
         }
     });
     let check = |store: &Arc<Store>| {
-        let (main, dev) = (store.refs().branch("main").unwrap(), store.refs().branch("dev").unwrap());
-        assert_eq!((main.commits, dev.commits), (commits.into(), u64::from(commits / 100)));
+        let (main, dev) = (
+            store.refs().branch("main").unwrap(),
+            store.refs().branch("dev").unwrap(),
+        );
+        assert_eq!(
+            (main.commits, dev.commits),
+            (commits.into(), u64::from(commits / 100))
+        );
         let fills = at(store, BranchId::MAIN, main.head.0);
         for n in commits - 39..=commits {
-            assert_eq!(fills[(n % 40) as usize], (n % 251) as u8, "the page of commit {n}");
+            assert_eq!(
+                fills[(n % 40) as usize],
+                (n % 251) as u8,
+                "the page of commit {n}"
+            );
         }
     };
     check(&store);
@@ -520,10 +773,19 @@ fn a_database_that_shrinks_keeps_its_past() {
     let before = at(&store, BranchId::MAIN, full.0);
     store.checkpointer().run().unwrap().unwrap();
     shrink(&store, BranchId::MAIN, 10);
-    store.refs().create_tag("full", BranchId::MAIN, Some(VersionRef::Version(full))).unwrap();
-    let branch = store.refs().create_branch("dev", "main", Some(VersionRef::Version(full))).unwrap();
+    store
+        .refs()
+        .create_tag("full", BranchId::MAIN, Some(VersionRef::Version(full)))
+        .unwrap();
+    let branch = store
+        .refs()
+        .create_branch("dev", "main", Some(VersionRef::Version(full)))
+        .unwrap();
     commit(&store, branch.id, &[(1, 9)]).unwrap();
-    store.settings().set_retention(Retention::Versions(0)).unwrap();
+    store
+        .settings()
+        .set_retention(Retention::Versions(0))
+        .unwrap();
     store.garbage_collector().collect().unwrap();
     assert_eq!(store.fsck().check().unwrap(), []);
     assert_eq!(at(&store, BranchId::MAIN, full.0), before);
@@ -540,34 +802,64 @@ fn an_idle_branch_opens_at_its_own_version() {
     let idle = commit(&store, branch, &[(1, 1)]).unwrap();
     (0..9).for_each(|fill| assert!(commit(&store, BranchId::MAIN, &[(2, fill)]).is_ok()));
     let kept = store.head();
-    store.settings().set_retention(Retention::Versions(0)).unwrap();
+    store
+        .settings()
+        .set_retention(Retention::Versions(0))
+        .unwrap();
     store.checkpointer().run().unwrap().unwrap();
-    store.settings().set_retention(Retention::Versions(100)).unwrap();
+    store
+        .settings()
+        .set_retention(Retention::Versions(100))
+        .unwrap();
     let newer = commit(&store, branch, &[(1, 2)]).unwrap();
     store.checkpointer().run().unwrap().unwrap();
     assert!(matches!(
-        store.snapshot(BranchId::MAIN, Version(kept.0 - 1)).map(drop),
+        store
+            .snapshot(BranchId::MAIN, Version(kept.0 - 1))
+            .map(drop),
         Err(StoreError::HistoryPruned { .. })
     ));
     assert_eq!(at(&store, branch, idle.0), [1]);
-    let after: Vec<Version> = store.entries(branch, idle).unwrap().map(|entry| entry.unwrap().version).collect();
+    let after: Vec<Version> = store
+        .entries(branch, idle)
+        .unwrap()
+        .map(|entry| entry.unwrap().version)
+        .collect();
     assert_eq!(after, [newer]);
-    store.refs().create_tag("rested", branch, Some(VersionRef::Version(idle))).unwrap();
-    store.settings().set_retention(Retention::Versions(0)).unwrap();
+    store
+        .refs()
+        .create_tag("rested", branch, Some(VersionRef::Version(idle)))
+        .unwrap();
+    store
+        .settings()
+        .set_retention(Retention::Versions(0))
+        .unwrap();
     store.garbage_collector().collect().unwrap();
     assert_eq!(at(&store, branch, idle.0), [1]);
 }
 
 #[test]
 fn a_store_that_retains_nothing_is_closed_without_its_log() {
-    for (retention, is_left) in [(Retention::Versions(0), false), (Retention::Versions(9), true)] {
+    for (retention, is_left) in [
+        (Retention::Versions(0), false),
+        (Retention::Versions(9), true),
+    ] {
         let dir = tempfile::tempdir().unwrap();
         let store = small(&dir.path().join("s.maniac"));
         store.settings().set_retention(retention).unwrap();
-        (1..20).for_each(|fill| assert!(commit(&store, BranchId::MAIN, &[(fill, fill as u8)]).is_ok()));
+        (1..20).for_each(|fill| {
+            assert!(commit(&store, BranchId::MAIN, &[(fill, fill as u8)]).is_ok())
+        });
         store.checkpointer().run_before_close();
-        assert_eq!(store.status().unwrap().log_bytes > 1000, is_left, "{retention}");
-        assert_eq!(at(&store, BranchId::MAIN, store.head().0), (1..20).collect::<Vec<u8>>());
+        assert_eq!(
+            store.status().unwrap().log_bytes > 1000,
+            is_left,
+            "{retention}"
+        );
+        assert_eq!(
+            at(&store, BranchId::MAIN, store.head().0),
+            (1..20).collect::<Vec<u8>>()
+        );
     }
 }
 
@@ -576,9 +868,23 @@ fn a_store_that_retains_nothing_is_closed_without_its_log() {
 fn the_log_before_the_last_checkpoint_is_pruned_too() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("s.maniac");
-    let limits = Limits { segment_bytes: 200_000, ..Limits::default() };
-    let store = Store::open(&path, OpenOptions { create: true, limits, ..OpenOptions::default() }).unwrap();
-    store.settings().set_retention(Retention::Versions(0)).unwrap();
+    let limits = Limits {
+        segment_bytes: 200_000,
+        ..Limits::default()
+    };
+    let store = Store::open(
+        &path,
+        OpenOptions {
+            create: true,
+            limits,
+            ..OpenOptions::default()
+        },
+    )
+    .unwrap();
+    store
+        .settings()
+        .set_retention(Retention::Versions(0))
+        .unwrap();
     for fill in 1..=250_u8 {
         commit(&store, BranchId::MAIN, &[(fill.into(), fill)]).unwrap();
     }
@@ -602,7 +908,11 @@ fn pages_that_a_growing_database_leaves_out_are_zeroes() {
             store.checkpointer().run().unwrap().unwrap();
         }
         commit(&store, BranchId::MAIN, &[(3, 8)]).unwrap();
-        assert_eq!(at(&store, BranchId::MAIN, 3), [7, 0, 8], "with a checkpoint: {has_checkpoint}");
+        assert_eq!(
+            at(&store, BranchId::MAIN, 3),
+            [7, 0, 8],
+            "with a checkpoint: {has_checkpoint}"
+        );
     }
 }
 
@@ -611,14 +921,35 @@ fn pages_differ_from_those_at_the_same_addresses_in_another_nodes_packs() {
     let dir = tempfile::tempdir().unwrap();
     let node = open(&dir);
     commit(&node, BranchId::MAIN, &[(1, 1), (2, 1)]).unwrap();
-    let other = open_at(&crate::common::copy(node.path(), &dir.path().join("other"), false)).unwrap();
+    let other = open_at(&crate::common::copy(
+        node.path(),
+        &dir.path().join("other"),
+        false,
+    ))
+    .unwrap();
     commit(&other, BranchId::MAIN, &[(2, 2)]).unwrap();
-    [&node, &other].iter().for_each(|store| assert!(store.checkpointer().run().unwrap().is_some()));
+    [&node, &other]
+        .iter()
+        .for_each(|store| assert!(store.checkpointer().run().unwrap().is_some()));
     let old = node.snapshot(BranchId::MAIN, Version(1)).unwrap();
-    node.log().replica().save_state(&Default::default()).unwrap();
-    node.replication_target().install(&other.replication_source().checkpoint_image().unwrap().unwrap()).unwrap();
+    node.log()
+        .replica()
+        .save_state(&Default::default())
+        .unwrap();
+    node.replication_target()
+        .install(
+            &other
+                .replication_source()
+                .checkpoint_image()
+                .unwrap()
+                .unwrap(),
+        )
+        .unwrap();
     let new = node.snapshot(BranchId::MAIN, Version(2)).unwrap();
-    assert_eq!((fills(&old).unwrap(), fills(&new).unwrap()), (vec![1, 1], vec![1, 2]));
+    assert_eq!(
+        (fills(&old).unwrap(), fills(&new).unwrap()),
+        (vec![1, 1], vec![1, 2])
+    );
     assert!(old.differing_pages(&new).unwrap().contains(&PageNo(2)));
 }
 
@@ -627,9 +958,12 @@ fn what_a_transaction_changes_does_not_depend_on_later_commits() {
     let dir = tempfile::tempdir().unwrap();
     let store = open(&dir);
     commit(&store, BranchId::MAIN, &[(1, 1)]).unwrap();
-    let mut transaction = maniac_store::Transaction::new(store.snapshot(BranchId::MAIN, Version(1)).unwrap());
+    let mut transaction =
+        maniac_store::Transaction::new(store.snapshot(BranchId::MAIN, Version(1)).unwrap());
     commit(&store, BranchId::MAIN, &[(1, 2)]).unwrap();
     let newest = store.snapshot(BranchId::MAIN, Version(2)).unwrap();
-    transaction.write(PageNo(1), &newest.page(PageNo(1)).unwrap()).unwrap();
+    transaction
+        .write(PageNo(1), &newest.page(PageNo(1)).unwrap())
+        .unwrap();
     assert_eq!(transaction.changed().unwrap(), [PageNo(1)]);
 }

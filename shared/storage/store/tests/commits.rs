@@ -1,6 +1,9 @@
 //! A commit is visible exactly to the snapshots of its branch at its version or later.
 
-#![allow(clippy::disallowed_methods, reason = "tests access the real file system and clock")]
+#![allow(
+    clippy::disallowed_methods,
+    reason = "tests access the real file system and clock"
+)]
 
 use crate::common::{at, close, commit, commit_on, open};
 use maniac_base::{BranchId, PageNo, PageSource, Version};
@@ -11,7 +14,10 @@ fn a_snapshot_shows_its_version() {
     let dir = tempfile::tempdir().unwrap();
     let store = open(&dir);
     for n in 1..=40 {
-        assert_eq!(commit(&store, BranchId::MAIN, &[(1, n), (u32::from(n) + 1, n)]).unwrap(), Version(u64::from(n)));
+        assert_eq!(
+            commit(&store, BranchId::MAIN, &[(1, n), (u32::from(n) + 1, n)]).unwrap(),
+            Version(u64::from(n))
+        );
     }
     for n in 1..=40 {
         let mut expected: Vec<u8> = vec![n];
@@ -28,7 +34,10 @@ fn branches_share_the_past_and_nothing_else() {
     let dev = store.refs().create_branch("dev", "main", None).unwrap();
     commit(&store, dev.id, &[(2, 20)]).unwrap();
     commit(&store, BranchId::MAIN, &[(3, 30)]).unwrap();
-    let deep = store.refs().create_branch("deep", "dev", Some(VersionRef::Version(Version(2)))).unwrap();
+    let deep = store
+        .refs()
+        .create_branch("deep", "dev", Some(VersionRef::Version(Version(2))))
+        .unwrap();
     commit(&store, deep.id, &[(1, 9)]).unwrap();
     let head = store.head().0;
     assert_eq!(at(&store, BranchId::MAIN, head), [1, 1, 30]);
@@ -45,7 +54,17 @@ fn a_stale_base_is_refused() {
     let old = store.snapshot(BranchId::MAIN, Version(1)).unwrap();
     commit(&store, BranchId::MAIN, &[(1, 2)]).unwrap();
     let error = commit_on(old, &[(1, 3)], Durability::Full).unwrap_err();
-    assert!(matches!(error, StoreError::Stale { base: Version(1), head: Version(2), .. }), "{error}");
+    assert!(
+        matches!(
+            error,
+            StoreError::Stale {
+                base: Version(1),
+                head: Version(2),
+                ..
+            }
+        ),
+        "{error}"
+    );
     assert_eq!(at(&store, BranchId::MAIN, 2), [2]);
 }
 
@@ -92,11 +111,21 @@ fn large_entries_and_many_segments() {
     close(store);
     std::fs::remove_file(dir.path().join("s.maniac/HEAD")).unwrap();
     let store = open(&dir);
-    let expected: Vec<u8> = big.iter().map(|(no, fill)| if *no == 5 { 99 } else { *fill }).collect();
+    let expected: Vec<u8> = big
+        .iter()
+        .map(|(no, fill)| if *no == 5 { 99 } else { *fill })
+        .collect();
     assert!(at(&store, BranchId::MAIN, 2) == expected);
-    assert!(at(&store, BranchId::MAIN, 3) == big.iter().map(|(_, fill)| *fill).collect::<Vec<u8>>());
+    assert!(
+        at(&store, BranchId::MAIN, 3) == big.iter().map(|(_, fill)| *fill).collect::<Vec<u8>>()
+    );
     assert_eq!(at(&store, BranchId::MAIN, 4)[3..7], [4, 99, 98, 7]);
-    assert!(std::fs::read_dir(dir.path().join("s.maniac/log")).unwrap().count() >= 2);
+    assert!(
+        std::fs::read_dir(dir.path().join("s.maniac/log"))
+            .unwrap()
+            .count()
+            >= 2
+    );
 }
 
 #[test]
@@ -123,8 +152,15 @@ fn a_database_that_shrank_can_grow_again() {
     let mut transaction = Transaction::new(store.snapshot(BranchId::MAIN, Version(1)).unwrap());
     transaction.truncate(2);
     let (changed, payload) = (transaction.changed().unwrap(), Payload::default());
-    let shrink = Commit { transaction: &transaction, lock: &lock, changed: &changed, payload: &payload };
-    store.commit(&[shrink], Durability::Full, &mut |_, _| ()).unwrap();
+    let shrink = Commit {
+        transaction: &transaction,
+        lock: &lock,
+        changed: &changed,
+        payload: &payload,
+    };
+    store
+        .commit(&[shrink], Durability::Full, &mut |_, _| ())
+        .unwrap();
     lock.release();
     assert_eq!(at(&store, BranchId::MAIN, 2), [1, 2]);
     commit(&store, BranchId::MAIN, &[(4, 5)]).unwrap();
@@ -141,7 +177,9 @@ fn waiting_ends_with_a_commit() {
     });
     commit(&store, BranchId::MAIN, &[(1, 1)]).unwrap();
     assert_eq!(waiter.join().unwrap(), Version(1));
-    let never = store.wait(Version(1), Some(std::time::Duration::from_millis(10))).unwrap();
+    let never = store
+        .wait(Version(1), Some(std::time::Duration::from_millis(10)))
+        .unwrap();
     assert_eq!(never, Version(1));
 }
 
@@ -155,20 +193,40 @@ fn small_changes_take_few_bytes_and_every_version_reads_back() {
         page[usize::from(n) * 5] = n;
         let mut lock = store.write_lock(BranchId::MAIN).unwrap();
         lock.acquire().unwrap();
-        let mut transaction = Transaction::new(store.snapshot(BranchId::MAIN, store.head()).unwrap());
+        let mut transaction =
+            Transaction::new(store.snapshot(BranchId::MAIN, store.head()).unwrap());
         page[511] = n + 1;
         transaction.write(PageNo(1), &page).unwrap();
         let changed = transaction.changed().unwrap();
         let payload = Payload::default();
-        let commit = Commit { transaction: &transaction, lock: &lock, changed: &changed, payload: &payload };
-        store.commit(&[commit], Durability::Off, &mut |_, _| ()).unwrap();
+        let commit = Commit {
+            transaction: &transaction,
+            lock: &lock,
+            changed: &changed,
+            payload: &payload,
+        };
+        store
+            .commit(&[commit], Durability::Off, &mut |_, _| ())
+            .unwrap();
         pages.push(page);
     }
     for (n, page) in pages.iter().enumerate() {
-        let snapshot = store.snapshot(BranchId::MAIN, Version(n as u64 + 1)).unwrap();
-        assert!(*snapshot.page(PageNo(1)).unwrap() == page[..], "version {}", n + 1);
+        let snapshot = store
+            .snapshot(BranchId::MAIN, Version(n as u64 + 1))
+            .unwrap();
+        assert!(
+            *snapshot.page(PageNo(1)).unwrap() == page[..],
+            "version {}",
+            n + 1
+        );
     }
-    let sizes: Vec<u64> =
-        store.entries(BranchId::MAIN, Version(0)).unwrap().map(|entry| entry.unwrap().bytes).collect();
-    assert!(sizes[1] < 200 && sizes.iter().filter(|size| **size > 512).count() < 10, "{sizes:?}");
+    let sizes: Vec<u64> = store
+        .entries(BranchId::MAIN, Version(0))
+        .unwrap()
+        .map(|entry| entry.unwrap().bytes)
+        .collect();
+    assert!(
+        sizes[1] < 200 && sizes.iter().filter(|size| **size > 512).count() < 10,
+        "{sizes:?}"
+    );
 }

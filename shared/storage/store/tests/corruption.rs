@@ -1,6 +1,9 @@
 //! `Fsck` locates corruption, and `Rebuilder` repairs what can be derived from other files.
 
-#![allow(clippy::disallowed_methods, reason = "tests access the real file system and clock")]
+#![allow(
+    clippy::disallowed_methods,
+    reason = "tests access the real file system and clock"
+)]
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -10,8 +13,19 @@ use maniac_base::{BranchId, Version};
 use maniac_store::{FsckIssue, KeyChoice, Limits, OpenOptions, Retention, Store, fsck};
 
 fn small(path: &Path) -> Arc<Store> {
-    let limits = Limits { segment_bytes: 1000, ..Limits::default() };
-    Store::open(path, OpenOptions { create: true, limits, ..OpenOptions::default() }).unwrap()
+    let limits = Limits {
+        segment_bytes: 1000,
+        ..Limits::default()
+    };
+    Store::open(
+        path,
+        OpenOptions {
+            create: true,
+            limits,
+            ..OpenOptions::default()
+        },
+    )
+    .unwrap()
 }
 
 /// A closed store whose log has lost its beginning, with two checkpoints, a branch and a tag.
@@ -22,7 +36,10 @@ fn store(dir: &tempfile::TempDir, retention: Retention) -> PathBuf {
     for n in 1..=9u8 {
         commit(&store, BranchId::MAIN, &[(u32::from(n), n), (1, n)]).unwrap();
         if n == 4 {
-            store.refs().create_tag("four", BranchId::MAIN, None).unwrap();
+            store
+                .refs()
+                .create_tag("four", BranchId::MAIN, None)
+                .unwrap();
         }
         if n == 5 || n == 8 {
             store.checkpointer().run().unwrap().unwrap();
@@ -34,7 +51,9 @@ fn store(dir: &tempfile::TempDir, retention: Retention) -> PathBuf {
 const LAST: [u8; 9] = [9, 2, 3, 4, 5, 6, 7, 8, 9];
 
 fn files(path: &Path, dir: &str) -> Vec<PathBuf> {
-    let files = std::fs::read_dir(path.join(dir)).unwrap().map(|file| file.unwrap().path());
+    let files = std::fs::read_dir(path.join(dir))
+        .unwrap()
+        .map(|file| file.unwrap().path());
     let mut files: Vec<PathBuf> = files.collect();
     files.sort();
     files
@@ -77,7 +96,10 @@ fn each_changed_byte_is_found_where_it_is() {
     let dir = tempfile::tempdir().unwrap();
     let path = store(&dir, Retention::Versions(2));
     for folder in ["log", "catalog", "chunks"] {
-        assert!(!files(&path, folder).is_empty(), "{folder} has no file to corrupt");
+        assert!(
+            !files(&path, folder).is_empty(),
+            "{folder} has no file to corrupt"
+        );
         for file in files(&path, folder) {
             let sound = std::fs::read(&file).unwrap();
             let step = (sound.len() / 40).max(1) | 1;
@@ -90,9 +112,15 @@ fn each_changed_byte_is_found_where_it_is() {
                 // Unreferenced bytes are not checked, and a torn tail is not corruption.
                 let matters = named.is_some() || found.is_empty();
                 assert!(matters, "byte {at} of {}: {found:?}", name.display());
-                assert!(named.is_none_or(|issue| issue.offset.is_none_or(|offset| offset <= at as u64 + 4096)));
+                assert!(named.is_none_or(|issue| {
+                    issue.offset.is_none_or(|offset| offset <= at as u64 + 4096)
+                }));
                 let header = at < 56;
-                assert!(!header || named.is_some(), "byte {at} of the header of {}", name.display());
+                assert!(
+                    !header || named.is_some(),
+                    "byte {at} of the header of {}",
+                    name.display()
+                );
             }
         }
     }
@@ -135,14 +163,26 @@ fn a_corrupt_manifest_is_replaced_by_its_copy() {
     let dir = tempfile::tempdir().unwrap();
     let path = store(&dir, Retention::Versions(2));
     let mut manifests = [files(&path, "catalog"), files(&path, "chunks")].concat();
-    manifests.retain(|file| file.extension().is_some_and(|extension| extension == "manifest"));
-    assert!(!manifests.is_empty(), "the store has no manifest to corrupt");
+    manifests.retain(|file| {
+        file.extension()
+            .is_some_and(|extension| extension == "manifest")
+    });
+    assert!(
+        !manifests.is_empty(),
+        "the store has no manifest to corrupt"
+    );
     for file in manifests {
         flip(&file, 30);
         let found = look(&path);
-        assert!(found.len() == 1 && found[0].reason.contains("maniac_rebuild()"), "{found:?}");
+        assert!(
+            found.len() == 1 && found[0].reason.contains("maniac_rebuild()"),
+            "{found:?}"
+        );
         let store = small(&path);
-        assert_eq!(fills(&store.snapshot(BranchId::MAIN, store.head()).unwrap()).unwrap(), LAST);
+        assert_eq!(
+            fills(&store.snapshot(BranchId::MAIN, store.head()).unwrap()).unwrap(),
+            LAST
+        );
         assert_eq!(store.rebuilder().rebuild().unwrap(), 1);
         assert_eq!(look(&path), []);
     }
@@ -159,7 +199,10 @@ fn a_corrupt_pack_is_rebuilt_from_the_log() {
         let store = small(&path);
         assert!(store.rebuilder().rebuild().unwrap() > 0);
         assert_eq!(at(&store, BranchId::MAIN, store.head().0), LAST);
-        assert_eq!((at(&store, BranchId::MAIN, 3), store.fsck().check().unwrap()), (vec![2, 2], vec![]));
+        assert_eq!(
+            (at(&store, BranchId::MAIN, 3), store.fsck().check().unwrap()),
+            (vec![2, 2], vec![])
+        );
     }
 }
 
@@ -168,7 +211,10 @@ fn unrecoverable_corruption_is_reported() {
     let dir = tempfile::tempdir().unwrap();
     let path = store(&dir, Retention::Versions(0));
     small(&path).garbage_collector().collect().unwrap();
-    let pack = files(&path, "chunks").into_iter().find(|file| file.extension().unwrap() == "pack").unwrap();
+    let pack = files(&path, "chunks")
+        .into_iter()
+        .find(|file| file.extension().unwrap() == "pack")
+        .unwrap();
     // Some bytes of a pack are unreferenced, so search for one that matters.
     let found = (64..).step_by(100).find_map(|byte| {
         flip(&pack, byte);
@@ -179,9 +225,15 @@ fn unrecoverable_corruption_is_reported() {
         (!found.is_empty()).then_some(found)
     });
     let found = found.unwrap();
-    assert!(found[0].reason.contains(": page ") && found[0].reason.contains(" of branch \"main\""), "{found:?}");
+    assert!(
+        found[0].reason.contains(": page ") && found[0].reason.contains(" of branch \"main\""),
+        "{found:?}"
+    );
     let error = small(&path).rebuilder().rebuild().unwrap_err().to_string();
-    assert!(error.contains("that cannot be repaired") && error.contains(&found[0].reason), "{error}");
+    assert!(
+        error.contains("that cannot be repaired") && error.contains(&found[0].reason),
+        "{error}"
+    );
     // It has removed nothing.
     assert_eq!(look(&path), found);
 }
@@ -193,15 +245,27 @@ fn a_dry_run_lists_the_garbage() {
     let store = small(&path);
     let reported = store.garbage_collector().dry_run().unwrap();
     assert_eq!(
-        (store.garbage_collector().dry_run().unwrap(), store.fsck().check().unwrap()),
+        (
+            store.garbage_collector().dry_run().unwrap(),
+            store.fsck().check().unwrap()
+        ),
         (reported.clone(), vec![])
     );
     let went = store.garbage_collector().collect().unwrap();
     assert!(reported.bytes > 0 && !reported.files.is_empty());
-    let log = |files: &[PathBuf]| files.iter().filter(|file| file.starts_with("log")).cloned().collect::<Vec<_>>();
+    let log = |files: &[PathBuf]| {
+        files
+            .iter()
+            .filter(|file| file.starts_with("log"))
+            .cloned()
+            .collect::<Vec<_>>()
+    };
     assert_eq!(log(&reported.files), log(&went.files));
     assert_eq!(
-        (store.garbage_collector().dry_run().unwrap().files, store.garbage_collector().collect().unwrap().files),
+        (
+            store.garbage_collector().dry_run().unwrap().files,
+            store.garbage_collector().collect().unwrap().files
+        ),
         (vec![], vec![])
     );
     assert_eq!(at(&store, BranchId::MAIN, store.head().0), LAST);

@@ -1,6 +1,9 @@
 //! Encrypted stores: only the right key opens them, no plaintext is stored, and tampering is
 //! detected.
-#![allow(clippy::disallowed_methods, reason = "tests access the real file system and clock")]
+#![allow(
+    clippy::disallowed_methods,
+    reason = "tests access the real file system and clock"
+)]
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -10,7 +13,15 @@ use maniac_base::{BranchId, Version};
 use maniac_store::{KeyChoice, MasterKey, OpenOptions, Store, StoreError};
 
 /// What must not be found in any file: data, names, the key, its digits and the name of its file.
-const MARKS: [&[u8]; 7] = [b"rows", b"schema", b"secret-branch", b"renamed-branch", &[7; 8], b"07070707", b"/key"];
+const MARKS: [&[u8]; 7] = [
+    b"rows",
+    b"schema",
+    b"secret-branch",
+    b"renamed-branch",
+    &[7; 8],
+    b"07070707",
+    b"/key",
+];
 
 struct Fixture {
     dir: tempfile::TempDir,
@@ -37,7 +48,14 @@ impl Fixture {
     }
 
     fn open_at(&self, path: &Path) -> Result<Arc<Store>, StoreError> {
-        Store::open_with(path, OpenOptions { create: true, ..OpenOptions::default() }, &self.key())
+        Store::open_with(
+            path,
+            OpenOptions {
+                create: true,
+                ..OpenOptions::default()
+            },
+            &self.key(),
+        )
     }
 
     fn open(&self) -> Arc<Store> {
@@ -48,9 +66,15 @@ impl Fixture {
     fn fill(&self) {
         let store = self.open();
         commit(&store, BranchId::MAIN, &[(1, b'A'), (2, b'B'), (3, b'C')]).unwrap();
-        let branch = store.refs().create_branch("secret-branch", "main", None).unwrap();
+        let branch = store
+            .refs()
+            .create_branch("secret-branch", "main", None)
+            .unwrap();
         commit(&store, branch.id, &[(2, b'D')]).unwrap();
-        store.refs().rename_branch("secret-branch", "renamed-branch").unwrap();
+        store
+            .refs()
+            .rename_branch("secret-branch", "renamed-branch")
+            .unwrap();
         commit(&store, BranchId::MAIN, &[(3, b'E'), (4, b'F')]).unwrap();
         commit(&store, BranchId::MAIN, &[(1, b'G')]).unwrap();
     }
@@ -79,14 +103,21 @@ fn files(dir: &Path) -> Vec<PathBuf> {
     let mut found = Vec::new();
     for file in std::fs::read_dir(dir).unwrap() {
         let path = file.unwrap().path();
-        if path.is_dir() { found.extend(files(&path)) } else { found.push(path) }
+        if path.is_dir() {
+            found.extend(files(&path))
+        } else {
+            found.push(path)
+        }
     }
     found.sort();
     found
 }
 
 fn contents(dir: &Path) -> Vec<(PathBuf, Vec<u8>)> {
-    files(dir).into_iter().map(|path| (path.clone(), std::fs::read(path).unwrap())).collect()
+    files(dir)
+        .into_iter()
+        .map(|path| (path.clone(), std::fs::read(path).unwrap()))
+        .collect()
 }
 
 fn copy_all(from: &Path, to: &Path) {
@@ -110,7 +141,14 @@ fn only_its_key_opens_a_store() {
     fixture.fill();
     let before = contents(&fixture.path());
     let refused = |key: &KeyChoice| {
-        let opened = Store::open_with(&fixture.path(), OpenOptions { create: true, ..OpenOptions::default() }, key);
+        let opened = Store::open_with(
+            &fixture.path(),
+            OpenOptions {
+                create: true,
+                ..OpenOptions::default()
+            },
+            key,
+        );
         let error = opened.err().expect("no such key").to_string();
         assert_eq!(contents(&fixture.path()), before, "nothing is touched");
         assert!(error.contains("s.maniac"), "{error}");
@@ -118,29 +156,55 @@ fn only_its_key_opens_a_store() {
     };
     let id = MasterKey::parse(&[7; 32]).unwrap().id().to_string();
     let error = refused(&KeyChoice::None);
-    assert!(error.contains(&format!("is encrypted with key {id}")) && error.contains("keyfile="), "{error}");
+    assert!(
+        error.contains(&format!("is encrypted with key {id}")) && error.contains("keyfile="),
+        "{error}"
+    );
     let error = refused(&fixture.other_key());
-    assert!(error.contains(&id) && error.contains("other gave key"), "{error}");
+    assert!(
+        error.contains(&id) && error.contains("other gave key"),
+        "{error}"
+    );
     let error = refused(&KeyChoice::File("/nowhere/key".into()));
     assert!(error.contains("/nowhere/key cannot be read"), "{error}");
-    assert_eq!(at(&fixture.open(), BranchId::MAIN, 6), [b'G', b'B', b'E', b'F']);
+    assert_eq!(
+        at(&fixture.open(), BranchId::MAIN, 6),
+        [b'G', b'B', b'E', b'F']
+    );
 }
 
 #[test]
 fn a_plain_store_takes_no_key() {
     let fixture = Fixture::new();
-    let store =
-        Store::open_with(&fixture.path(), OpenOptions { create: true, ..OpenOptions::default() }, &KeyChoice::None)
-            .unwrap();
+    let store = Store::open_with(
+        &fixture.path(),
+        OpenOptions {
+            create: true,
+            ..OpenOptions::default()
+        },
+        &KeyChoice::None,
+    )
+    .unwrap();
     commit(&store, BranchId::MAIN, &[(1, 1)]).unwrap();
     // Also where the process has it open.
     let error = fixture.open_at(&fixture.path()).err().unwrap().to_string();
-    assert!(error.contains("is not encrypted, but the key file"), "{error}");
-    assert!(store.key_rotation().rekey(&MasterKey::parse(&[1; 32]).unwrap()).is_err());
+    assert!(
+        error.contains("is not encrypted, but the key file"),
+        "{error}"
+    );
+    assert!(
+        store
+            .key_rotation()
+            .rekey(&MasterKey::parse(&[1; 32]).unwrap())
+            .is_err()
+    );
     drop(store);
     let before = contents(&fixture.path());
     let error = fixture.open_at(&fixture.path()).err().unwrap().to_string();
-    assert!(error.contains("is not encrypted, but the key file"), "{error}");
+    assert!(
+        error.contains("is not encrypted, but the key file"),
+        "{error}"
+    );
     assert_eq!(contents(&fixture.path()), before, "nothing is touched");
 }
 
@@ -160,10 +224,16 @@ fn nothing_is_in_the_clear() {
     fixture.fill();
     for (path, bytes) in contents(&fixture.path()) {
         for mark in MARKS {
-            assert!(!bytes.windows(mark.len()).any(|piece| piece == mark), "{mark:?} in {}", path.display());
+            assert!(
+                !bytes.windows(mark.len()).any(|piece| piece == mark),
+                "{mark:?} in {}",
+                path.display()
+            );
         }
         // A page is 512 times the same letter.
-        let runs = bytes.windows(8).any(|piece| piece[0] != 0 && piece.iter().all(|byte| *byte == piece[0]));
+        let runs = bytes
+            .windows(8)
+            .any(|piece| piece[0] != 0 && piece.iter().all(|byte| *byte == piece[0]));
         assert!(!runs, "a page in {}", path.display());
     }
 }
@@ -184,8 +254,12 @@ fn the_same_content_is_never_encrypted_alike() {
     };
     let (one, other) = (segment("one"), segment("two"));
     let pieces = |bytes: &[u8]| -> Vec<[u8; 16]> {
-        let pieces = bytes.chunks_exact(16).map(|piece| piece.try_into().unwrap());
-        pieces.filter(|piece: &[u8; 16]| piece.iter().filter(|byte| **byte != 0).count() > 12).collect()
+        let pieces = bytes
+            .chunks_exact(16)
+            .map(|piece| piece.try_into().unwrap());
+        pieces
+            .filter(|piece: &[u8; 16]| piece.iter().filter(|byte| **byte != 0).count() > 12)
+            .collect()
     };
     let mut all = [pieces(&one), pieces(&other)].concat();
     assert!(all.len() > 100);
@@ -209,8 +283,13 @@ fn any_changed_byte_is_noticed_and_named() {
             let mut changed = bytes.clone();
             changed[place] ^= 0x04;
             std::fs::write(to.join(file), &changed).unwrap();
-            let read = fixture.open_at(&to).map_err(|error| error.to_string()).and_then(|store| read_all(&store));
-            let error = read.err().unwrap_or_else(|| panic!("byte {place} of {file} is changed unnoticed"));
+            let read = fixture
+                .open_at(&to)
+                .map_err(|error| error.to_string())
+                .and_then(|store| read_all(&store));
+            let error = read
+                .err()
+                .unwrap_or_else(|| panic!("byte {place} of {file} is changed unnoticed"));
             assert!(error.contains("changed"), "byte {place} of {file}: {error}");
             std::fs::remove_dir_all(&to).unwrap();
         }
@@ -232,7 +311,9 @@ fn tampering_is_detected_despite_valid_checksums() {
     let (page_end, body) = (frame + 512 + 16, frame + 512 + 16 + 8);
     let length = u64::from_le_bytes(bytes[entry + 8..][..8].try_into().unwrap()) as usize;
     let repaired = |mut bytes: Vec<u8>| {
-        let put = |bytes: &mut Vec<u8>, at: usize, sum: u64| bytes[at..at + 8].copy_from_slice(&sum.to_le_bytes());
+        let put = |bytes: &mut Vec<u8>, at: usize, sum: u64| {
+            bytes[at..at + 8].copy_from_slice(&sum.to_le_bytes())
+        };
         let sum = maniac_base::checksum(&bytes[entry..frame - 8]);
         put(&mut bytes, frame - 8, sum);
         let sum = maniac_base::checksum(&bytes[frame..page_end]);
@@ -244,13 +325,24 @@ fn tampering_is_detected_despite_valid_checksums() {
     assert_eq!(repaired(bytes.clone()), bytes, "the places are right");
     let parts = body..body + 6 + 16 + 4 + 16;
     // Time, branch, nonce and tag of the head; the page, its tag; the changesets.
-    for place in (entry + 40..entry + 52).chain(entry + 96..entry + 128).chain(frame..page_end).chain(parts) {
+    for place in (entry + 40..entry + 52)
+        .chain(entry + 96..entry + 128)
+        .chain(frame..page_end)
+        .chain(parts)
+    {
         let mut changed = bytes.clone();
         changed[place] ^= 1;
         std::fs::write(&path, repaired(changed)).unwrap();
-        let opened = fixture.open_at(&fixture.path()).map_err(|error| error.to_string());
-        let error = opened.and_then(|store| read_all(&store)).expect_err(&format!("byte {place}"));
-        assert!(error.contains("0001.wals is corrupt"), "byte {place}: {error}");
+        let opened = fixture
+            .open_at(&fixture.path())
+            .map_err(|error| error.to_string());
+        let error = opened
+            .and_then(|store| read_all(&store))
+            .expect_err(&format!("byte {place}"));
+        assert!(
+            error.contains("0001.wals is corrupt"),
+            "byte {place}: {error}"
+        );
     }
 }
 
@@ -258,9 +350,19 @@ fn tampering_is_detected_despite_valid_checksums() {
 fn misplaced_data_is_reported() {
     let fixture = Fixture::new();
     fixture.fill();
-    let (plain, other) = (fixture.dir.path().join("plain"), fixture.dir.path().join("two"));
-    let store =
-        Store::open_with(&plain, OpenOptions { create: true, ..OpenOptions::default() }, &KeyChoice::None).unwrap();
+    let (plain, other) = (
+        fixture.dir.path().join("plain"),
+        fixture.dir.path().join("two"),
+    );
+    let store = Store::open_with(
+        &plain,
+        OpenOptions {
+            create: true,
+            ..OpenOptions::default()
+        },
+        &KeyChoice::None,
+    )
+    .unwrap();
     commit(&store, BranchId::MAIN, &[(1, 1)]).unwrap();
     drop(store);
     let store = fixture.open_at(&other).unwrap();
@@ -269,21 +371,32 @@ fn misplaced_data_is_reported() {
     let with = |from: &Path, file: &str| {
         let to = copy_of(&fixture, "swapped");
         std::fs::copy(from.join(file), to.join(file)).unwrap();
-        let error = fixture.open_at(&to).map(|store| read_all(&store)).err().map(|error| error.to_string());
+        let error = fixture
+            .open_at(&to)
+            .map(|store| read_all(&store))
+            .err()
+            .map(|error| error.to_string());
         std::fs::remove_dir_all(&to).unwrap();
         error.unwrap_or_else(|| panic!("{file} of another store"))
     };
     let log = "log/0000000000000001.wals";
     assert!(with(&plain, log).contains("is not encrypted, and its store is encrypted"));
-    assert!(with(&other, log).contains("KEY is corrupt at byte 8: the file belongs to another store"));
-    assert!(with(&other, "KEY").contains("KEY is corrupt at byte 8: the file belongs to another store"));
+    assert!(
+        with(&other, log).contains("KEY is corrupt at byte 8: the file belongs to another store")
+    );
+    assert!(
+        with(&other, "KEY").contains("KEY is corrupt at byte 8: the file belongs to another store")
+    );
 
     let without = copy_of(&fixture, "without");
     std::fs::remove_file(without.join("KEY")).unwrap();
     for key in [fixture.key(), KeyChoice::None] {
         let opened = Store::open_with(&without, OpenOptions::default(), &key);
         let error = opened.err().unwrap().to_string();
-        assert!(error.contains("KEY is corrupt") && error.contains("missing"), "{error}");
+        assert!(
+            error.contains("KEY is corrupt") && error.contains("missing"),
+            "{error}"
+        );
     }
 }
 
@@ -293,20 +406,38 @@ fn checkpoints_are_encrypted() {
     let fixture = Fixture::new();
     fixture.fill();
     let store = fixture.open();
-    store.refs().create_tag("secret-tag", BranchId::MAIN, None).unwrap();
+    store
+        .refs()
+        .create_tag("secret-tag", BranchId::MAIN, None)
+        .unwrap();
     let whole = read_all(&store).unwrap();
-    assert_eq!(store.checkpointer().run().unwrap().unwrap().version, Version(7));
+    assert_eq!(
+        store.checkpointer().run().unwrap().unwrap().version,
+        Version(7)
+    );
     drop(store);
     assert_eq!(read_all(&fixture.open()).unwrap(), whole);
     for (path, bytes) in contents(&fixture.path()) {
-        for mark in MARKS.into_iter().chain([&b"secret-tag"[..], b"main", b"CHNK", b"NODE"]) {
-            assert!(!bytes.windows(mark.len()).any(|piece| piece == mark), "{mark:?} in {}", path.display());
+        for mark in MARKS
+            .into_iter()
+            .chain([&b"secret-tag"[..], b"main", b"CHNK", b"NODE"])
+        {
+            assert!(
+                !bytes.windows(mark.len()).any(|piece| piece == mark),
+                "{mark:?} in {}",
+                path.display()
+            );
         }
-        let runs = bytes.windows(8).any(|piece| piece[0] != 0 && piece.iter().all(|byte| *byte == piece[0]));
+        let runs = bytes
+            .windows(8)
+            .any(|piece| piece[0] != 0 && piece.iter().all(|byte| *byte == piece[0]));
         assert!(!runs, "a page in {}", path.display());
     }
     let (mut refused, mut passed_over) = (0, 0);
-    let rest: Vec<PathBuf> = ["chunks", "catalog"].iter().flat_map(|dir| files(&fixture.path().join(dir))).collect();
+    let rest: Vec<PathBuf> = ["chunks", "catalog"]
+        .iter()
+        .flat_map(|dir| files(&fixture.path().join(dir)))
+        .collect();
     assert_eq!(rest.len(), 3, "a pack, a manifest and its copy");
     for file in rest {
         let bytes = std::fs::read(&file).unwrap();
@@ -314,21 +445,34 @@ fn checkpoints_are_encrypted() {
             let mut changed = bytes.clone();
             changed[place] ^= 0x04;
             std::fs::write(&file, &changed).unwrap();
-            let read = fixture.open_at(&fixture.path()).map_err(|error| error.to_string());
+            let read = fixture
+                .open_at(&fixture.path())
+                .map_err(|error| error.to_string());
             match read.and_then(|store| read_all(&store)) {
                 Ok(read) => assert!(read == whole, "byte {place} of {}", file.display()),
                 Err(error) => {
-                    assert!(error.contains(".pack is corrupt"), "byte {place} of {}: {error}", file.display())
+                    assert!(
+                        error.contains(".pack is corrupt"),
+                        "byte {place} of {}: {error}",
+                        file.display()
+                    )
                 }
             }
-            match fixture.open().snapshot(BranchId::MAIN, Version(6)).map(|snapshot| fills(&snapshot)) {
+            match fixture
+                .open()
+                .snapshot(BranchId::MAIN, Version(6))
+                .map(|snapshot| fills(&snapshot))
+            {
                 Ok(Err(_)) => refused += 1,
                 _ => passed_over += 1,
             }
         }
         std::fs::write(&file, &bytes).unwrap();
     }
-    assert!(refused > 300 && passed_over > 100, "{refused} {passed_over}");
+    assert!(
+        refused > 300 && passed_over > 100,
+        "{refused} {passed_over}"
+    );
     assert_eq!(read_all(&fixture.open()).unwrap(), whole);
 }
 
@@ -349,13 +493,18 @@ fn a_pack_of_another_history_is_not_taken() {
         assert_eq!(files.len(), 3, "a pack, a manifest and its copy");
         files
     };
-    let (ours, theirs) = (should_continue(&fixture.path(), b'B'), should_continue(&other, b'C'));
+    let (ours, theirs) = (
+        should_continue(&fixture.path(), b'B'),
+        should_continue(&other, b'C'),
+    );
     for (from, to) in theirs.iter().zip(&ours) {
         let own = std::fs::read(to).unwrap();
         let foreign = std::fs::read(from).unwrap();
         assert_eq!(own.len(), foreign.len());
         std::fs::write(to, foreign).unwrap();
-        let read = fixture.open_at(&fixture.path()).map(|store| at(&store, BranchId::MAIN, 2));
+        let read = fixture
+            .open_at(&fixture.path())
+            .map(|store| at(&store, BranchId::MAIN, 2));
         // The log has what the checkpoint has.
         assert_eq!(read.unwrap(), *b"BB");
         std::fs::write(to, own).unwrap();
@@ -388,12 +537,20 @@ fn older_files_and_those_of_other_stores_are_noticed() {
                 continue;
             }
             std::fs::write(&place, foreign).unwrap();
-            let read = fixture.open_at(&fixture.path()).map_err(|error| error.to_string());
-            let read =
-                read.and_then(|store| store.snapshot(BranchId::MAIN, Version(2)).map_err(|error| error.to_string()));
+            let read = fixture
+                .open_at(&fixture.path())
+                .map_err(|error| error.to_string());
+            let read = read.and_then(|store| {
+                store
+                    .snapshot(BranchId::MAIN, Version(2))
+                    .map_err(|error| error.to_string())
+            });
             match read.and_then(|snapshot| fills(&snapshot)) {
                 Ok(read) => assert_eq!(read, now, "{} of {}", name.display(), from.display()),
-                Err(error) => assert!(error.contains("s.maniac") && error.contains("corrupt"), "{error}"),
+                Err(error) => assert!(
+                    error.contains("s.maniac") && error.contains("corrupt"),
+                    "{error}"
+                ),
             }
             std::fs::write(&place, own).unwrap();
         }
@@ -408,7 +565,10 @@ fn nonces(store: &Path) -> Vec<Vec<u8>> {
         match path.extension().and_then(|extension| extension.to_str()) {
             Some("manifest") if path.starts_with(store.join("chunks")) => {
                 let original = store.join("catalog").join(path.file_name().unwrap());
-                assert!(bytes == std::fs::read(original).unwrap(), "a copy has the same bytes");
+                assert!(
+                    bytes == std::fs::read(original).unwrap(),
+                    "a copy has the same bytes"
+                );
             }
             Some("pack" | "manifest") => found.push(bytes[32..48].to_vec()),
             Some("wals") => {
@@ -431,7 +591,9 @@ fn a_machine_that_was_rolled_back_repeats_no_nonce() {
     let fixture = Fixture::new();
     fixture.fill();
     let before = nonces(&fixture.path());
-    let histories: Vec<PathBuf> = (0..3).map(|n| fixture.dir.path().join(format!("history-{n}"))).collect();
+    let histories: Vec<PathBuf> = (0..3)
+        .map(|n| fixture.dir.path().join(format!("history-{n}")))
+        .collect();
     let mut all = before.clone();
     for (path, fill) in histories.iter().zip(b'X'..) {
         copy_all(&fixture.path(), path);
@@ -463,7 +625,9 @@ fn entries_do_not_move() {
     drop(store);
     let path = last_segment(&fixture.path());
     let mut bytes = std::fs::read(&path).unwrap();
-    let length = |bytes: &[u8], at: usize| u64::from_le_bytes(bytes[at + 8..][..8].try_into().unwrap()) as usize;
+    let length = |bytes: &[u8], at: usize| {
+        u64::from_le_bytes(bytes[at + 8..][..8].try_into().unwrap()) as usize
+    };
     let second = 64 + length(&bytes, 64);
     let third = second + length(&bytes, second);
     assert_eq!(length(&bytes, second), length(&bytes, third));
@@ -471,7 +635,10 @@ fn entries_do_not_move() {
     bytes[second..second + moved.len()].copy_from_slice(&moved);
     std::fs::write(&path, bytes).unwrap();
     let error = fixture.open_at(&fixture.path()).err().unwrap().to_string();
-    assert!(error.contains(&format!("corrupt at byte {second}")) && error.contains("elsewhere"), "{error}");
+    assert!(
+        error.contains(&format!("corrupt at byte {second}")) && error.contains("elsewhere"),
+        "{error}"
+    );
 }
 
 /// Without a `HEAD`, the log ends with the last whole entry, wherever it is cut off.
@@ -487,17 +654,25 @@ fn a_torn_tail_is_cut_off() {
     let bytes = std::fs::read(last_segment(&fixture.path())).unwrap();
     let used = bytes.iter().rposition(|byte| *byte != 0).unwrap() + 1;
     let length = |at: usize| u64::from_le_bytes(bytes[at + 8..][..8].try_into().unwrap()) as usize;
-    let ends: Vec<usize> = std::iter::successors(Some(64), |at| (*at < used).then(|| at + length(*at))).collect();
+    let ends: Vec<usize> =
+        std::iter::successors(Some(64), |at| (*at < used).then(|| at + length(*at))).collect();
     for cut in (64..=ends[3]).filter(|cut| cut % 4 == 0 || ends.contains(cut)) {
         let to = copy_of(&fixture, "torn");
         std::fs::write(last_segment(&to), &bytes[..cut]).unwrap();
         let store = fixture.open_at(&to).unwrap();
-        assert_eq!(store.head().0 as usize, ends[1..].iter().filter(|end| **end <= cut).count(), "cut at {cut}");
+        assert_eq!(
+            store.head().0 as usize,
+            ends[1..].iter().filter(|end| **end <= cut).count(),
+            "cut at {cut}"
+        );
         // The entry that replaces it at the same offset gets new ciphertext.
         if cut == ends[2] + 8 {
             commit(&store, BranchId::MAIN, &[(1, 3)]).unwrap();
             assert_eq!(read_all(&store).unwrap(), whole);
-            assert_ne!(std::fs::read(last_segment(&to)).unwrap()[ends[2]..ends[3]], bytes[ends[2]..ends[3]]);
+            assert_ne!(
+                std::fs::read(last_segment(&to)).unwrap()[ends[2]..ends[3]],
+                bytes[ends[2]..ends[3]]
+            );
         }
         drop(store);
         std::fs::remove_dir_all(&to).unwrap();
@@ -511,7 +686,9 @@ fn segments_and_backups_are_encrypted_too() {
     let fixture = Fixture::new();
     let store = fixture.open();
     commit(&store, BranchId::MAIN, &[(1, b'A')]).unwrap();
-    let pages: Vec<(u32, u8)> = (1..=131_000).map(|no| (no, b'a' + (no % 26) as u8)).collect();
+    let pages: Vec<(u32, u8)> = (1..=131_000)
+        .map(|no| (no, b'a' + (no % 26) as u8))
+        .collect();
     commit(&store, BranchId::MAIN, &pages).unwrap();
     commit(&store, BranchId::MAIN, &[(1, b'Z')]).unwrap();
     assert_eq!(files(&fixture.path().join("log")).len(), 3);
@@ -523,7 +700,9 @@ fn segments_and_backups_are_encrypted_too() {
         let store = fixture.open_at(path).unwrap();
         assert_eq!(at(&store, BranchId::MAIN, 3), whole);
         for (path, bytes) in contents(path) {
-            let runs = bytes.windows(8).any(|piece| piece[0] != 0 && piece.iter().all(|byte| *byte == piece[0]));
+            let runs = bytes
+                .windows(8)
+                .any(|piece| piece[0] != 0 && piece.iter().all(|byte| *byte == piece[0]));
             assert!(!runs, "a page in {}", path.display());
         }
     }

@@ -1,6 +1,9 @@
 //! Unsupported formats, entries without effect, and logs whose start is missing.
 
-#![allow(clippy::disallowed_methods, reason = "tests access the real file system and clock")]
+#![allow(
+    clippy::disallowed_methods,
+    reason = "tests access the real file system and clock"
+)]
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -51,13 +54,22 @@ fn files(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
         true => files(&path),
         false => BTreeMap::from([(path.clone(), std::fs::read(path).unwrap())]),
     };
-    std::fs::read_dir(dir).unwrap().flat_map(|entry| read(entry.unwrap().path())).collect()
+    std::fs::read_dir(dir)
+        .unwrap()
+        .flat_map(|entry| read(entry.unwrap().path()))
+        .collect()
 }
 
 fn refused(path: &Path, reason: &str) {
     let before = files(path);
-    let error = open_at(path).err().unwrap_or_else(|| panic!("{} opens", path.display())).to_string();
-    assert!(error.contains("needs a newer Maniac") && error.contains(reason), "{error}");
+    let error = open_at(path)
+        .err()
+        .unwrap_or_else(|| panic!("{} opens", path.display()))
+        .to_string();
+    assert!(
+        error.contains("needs a newer Maniac") && error.contains(reason),
+        "{error}"
+    );
     assert!(files(path) == before, "{} was touched", path.display());
 }
 
@@ -75,20 +87,42 @@ fn entries_of_an_unknown_kind_are_skipped_or_refused() {
                 "kind {kind}"
             );
             assert_eq!(at(&store, BranchId::MAIN, 3), [1, 2]);
-            let versions = store.entries(BranchId::MAIN, Version(0)).unwrap().map(|entry| entry.unwrap().version.0);
+            let versions = store
+                .entries(BranchId::MAIN, Version(0))
+                .unwrap()
+                .map(|entry| entry.unwrap().version.0);
             assert_eq!(versions.collect::<Vec<_>>(), [1, 2]);
-            assert_eq!(commit(&store, BranchId::MAIN, &[(2, 9)]).unwrap(), Version(4));
-            assert_eq!(store.checkpointer().run().unwrap(), None, "a checkpoint would lose what the entry says");
+            assert_eq!(
+                commit(&store, BranchId::MAIN, &[(2, 9)]).unwrap(),
+                Version(4)
+            );
+            assert_eq!(
+                store.checkpointer().run().unwrap(),
+                None,
+                "a checkpoint would lose what the entry says"
+            );
             drop(store);
             std::fs::remove_file(path.join("HEAD")).unwrap();
             assert_eq!(at(&open_at(&path).unwrap(), BranchId::MAIN, 4), [1, 9]);
         }
         for kind in [130, 200, 255] {
-            refused(&changed(&path, start, KIND, kind, with_head), &format!("an entry of kind {kind}"));
+            refused(
+                &changed(&path, start, KIND, kind, with_head),
+                &format!("an entry of kind {kind}"),
+            );
         }
-        refused(&changed(&path, start, FLAGS, 4 | 32, with_head), "an entry with flags 32");
-        refused(&changed(&path, start, FRAME_FORM, 7, with_head), "a page of form 7");
-        refused(&changed(&path, start, CHANGESET_FORM, 2, with_head), "a part of an entry of form 2");
+        refused(
+            &changed(&path, start, FLAGS, 4 | 32, with_head),
+            "an entry with flags 32",
+        );
+        refused(
+            &changed(&path, start, FRAME_FORM, 7, with_head),
+            "a page of form 7",
+        );
+        refused(
+            &changed(&path, start, CHANGESET_FORM, 2, with_head),
+            "a part of an entry of form 2",
+        );
     }
 }
 
@@ -103,9 +137,16 @@ fn a_torn_tail_is_kept_after_a_segment_with_an_unknown_entry() {
     let last = last_segment(&path);
     let torn = [std::fs::read(&last).unwrap(), vec![7; 50]].concat();
     for path in newer {
-        let first = std::fs::File::options().write(true).open(last_segment(&path)).unwrap();
+        let first = std::fs::File::options()
+            .write(true)
+            .open(last_segment(&path))
+            .unwrap();
         first
-            .set_len(std::fs::metadata(last.with_file_name(last_segment(&path).file_name().unwrap())).unwrap().len())
+            .set_len(
+                std::fs::metadata(last.with_file_name(last_segment(&path).file_name().unwrap()))
+                    .unwrap()
+                    .len(),
+            )
             .unwrap();
         std::fs::write(path.join("log").join(last.file_name().unwrap()), &torn).unwrap();
         refused(&path, "an entry of kind 200");
@@ -118,7 +159,10 @@ fn a_torn_entry_of_an_unknown_kind_is_cut_off() {
     let dir = tempfile::tempdir().unwrap();
     let (path, start) = store(dir.path());
     let path = changed(&path, start, KIND, 200, false);
-    let segment = std::fs::File::options().write(true).open(last_segment(&path)).unwrap();
+    let segment = std::fs::File::options()
+        .write(true)
+        .open(last_segment(&path))
+        .unwrap();
     segment.set_len(start as u64 + 200).unwrap();
     assert_eq!(at(&open_at(&path).unwrap(), BranchId::MAIN, 2), [1, 2]);
 }
@@ -137,7 +181,10 @@ fn a_newer_format_or_feature_is_refused_by_name() {
         std::fs::write(&segment, bytes).unwrap();
     };
     write(4, 7);
-    refused(&path, "written in format 7, and this one reads up to format 2");
+    refused(
+        &path,
+        "written in format 7, and this one reads up to format 2",
+    );
     write(41, 1);
     refused(&path, "features 0x100 of the format");
     write(4, 2);
@@ -152,16 +199,26 @@ fn each_file_of_another_format_is_refused_by_name() {
     let key = KeyChoice::File(dir.path().join("key"));
     std::fs::write(dir.path().join("key"), [7; 32]).unwrap();
     for (name, key) in [("plain", KeyChoice::None), ("sealed", key)] {
-        let options = || OpenOptions { create: true, ..OpenOptions::default() };
+        let options = || OpenOptions {
+            create: true,
+            ..OpenOptions::default()
+        };
         let open = |path: &Path| Store::open_with(path, options(), &key);
         let path = dir.path().join(name).with_extension("maniac");
         let store = open(&path).unwrap();
         commit(&store, BranchId::MAIN, &[(1, 1)]).unwrap();
         store.checkpointer().run().unwrap().unwrap();
         drop(store);
-        let directories = [path.clone(), path.join("log"), path.join("catalog"), path.join("chunks")];
-        let files =
-            directories.iter().flat_map(|dir| std::fs::read_dir(dir).unwrap()).map(|entry| entry.unwrap().path());
+        let directories = [
+            path.clone(),
+            path.join("log"),
+            path.join("catalog"),
+            path.join("chunks"),
+        ];
+        let files = directories
+            .iter()
+            .flat_map(|dir| std::fs::read_dir(dir).unwrap())
+            .map(|entry| entry.unwrap().path());
         let has_format = |file: &PathBuf| {
             let name = file.file_name().unwrap().to_str().unwrap();
             // The copy of a manifest is read only where that is lost.
@@ -172,25 +229,47 @@ fn each_file_of_another_format_is_refused_by_name() {
         };
         let files: Vec<PathBuf> = files.filter(has_format).collect();
         assert_eq!(files.len(), if name == "plain" { 3 } else { 4 });
-        let formats = [(1_u32, "has format 1, which precedes Maniac 0.1.0: export"), (99, "written in format 99")];
-        for (file, (format, reason)) in files.iter().flat_map(|file| formats.map(|format| (file, format))) {
+        let formats = [
+            (1_u32, "has format 1, which precedes Maniac 0.1.0: export"),
+            (99, "written in format 99"),
+        ];
+        for (file, (format, reason)) in files
+            .iter()
+            .flat_map(|file| formats.map(|format| (file, format)))
+        {
             let whole = std::fs::read(file).unwrap();
             let mut other = whole.clone();
             other[4..8].copy_from_slice(&format.to_le_bytes());
             // The header of a pack or a segment ends with a checksum of its own.
-            let has_header = file.extension().is_some_and(|extension| extension == "pack" || extension == "wals");
+            let has_header = file
+                .extension()
+                .is_some_and(|extension| extension == "pack" || extension == "wals");
             let end = if has_header { 64 } else { other.len() };
             let sum = checksum(&other[..end - 8]);
             other[end - 8..end].copy_from_slice(&sum.to_le_bytes());
             std::fs::write(file, &other).unwrap();
-            let error = open(&path).err().unwrap_or_else(|| panic!("{} is passed over", file.display()));
+            let error = open(&path)
+                .err()
+                .unwrap_or_else(|| panic!("{} is passed over", file.display()));
             assert_eq!(error.kind(), Kind::NewerFormat, "{error}");
             let (error, name) = (error.to_string(), file.strip_prefix(&path).unwrap());
-            assert!(error.contains(name.to_str().unwrap()) && error.contains(reason), "{error}");
-            assert!(std::fs::read(file).unwrap() == other, "{} was touched", file.display());
+            assert!(
+                error.contains(name.to_str().unwrap()) && error.contains(reason),
+                "{error}"
+            );
+            assert!(
+                std::fs::read(file).unwrap() == other,
+                "{} was touched",
+                file.display()
+            );
             if !file.ends_with("KEY") {
                 let issues = fsck(&path, OpenOptions::default(), &key).unwrap();
-                assert!(issues.iter().any(|issue| issue.file == name && issue.reason.contains(reason)), "{issues:?}");
+                assert!(
+                    issues
+                        .iter()
+                        .any(|issue| issue.file == name && issue.reason.contains(reason)),
+                    "{issues:?}"
+                );
             }
             std::fs::write(file, &whole).unwrap();
         }
@@ -205,10 +284,19 @@ fn a_transaction_on_a_stale_base_takes_its_version_and_does_nothing() {
     for with_head in [false, true] {
         let path = changed(&path, start, BASE, 1, with_head);
         let store = open_at(&path).unwrap();
-        assert_eq!((store.head(), store.refs().branch("main").unwrap().head), (Version(3), Version(2)));
+        assert_eq!(
+            (store.head(), store.refs().branch("main").unwrap().head),
+            (Version(3), Version(2))
+        );
         assert_eq!(at(&store, BranchId::MAIN, 3), [1, 2]);
-        assert_eq!(store.entries(BranchId::MAIN, Version(0)).unwrap().count(), 2);
-        assert_eq!(commit(&store, BranchId::MAIN, &[(2, 9)]).unwrap(), Version(4));
+        assert_eq!(
+            store.entries(BranchId::MAIN, Version(0)).unwrap().count(),
+            2
+        );
+        assert_eq!(
+            commit(&store, BranchId::MAIN, &[(2, 9)]).unwrap(),
+            Version(4)
+        );
         assert_eq!(at(&store, BranchId::MAIN, 4), [1, 9]);
     }
 }
@@ -230,37 +318,95 @@ fn a_log_whose_beginning_is_gone_opens() {
     drop(store);
     std::fs::remove_file(path.join("log/0000000000000001.wals")).unwrap();
     for with_head in [true, false] {
-        let path = copy(&path, &dir.path().join(format!("copy-{with_head}")), with_head);
+        let path = copy(
+            &path,
+            &dir.path().join(format!("copy-{with_head}")),
+            with_head,
+        );
         let store = open_at(&path).unwrap();
         assert_eq!(store.head(), Version(7));
         let main = store.snapshot(BranchId::MAIN, Version(7)).unwrap();
-        let first = |no| main.page(PageNo(no)).map(|page| page[0]).map_err(|error| error.to_string());
+        let first = |no| {
+            main.page(PageNo(no))
+                .map(|page| page[0])
+                .map_err(|error| error.to_string())
+        };
         assert_eq!((first(1), first(2), first(4200)), (Ok(3), Ok(5), Ok(3)));
         let error = first(5000).unwrap_err();
-        assert!(error.contains("it was written before version 5, where the log begins"), "{error}");
-        assert_eq!(store.snapshot(BranchId::MAIN, Version(5)).unwrap().page(PageNo(2)).unwrap()[0], 3);
+        assert!(
+            error.contains("it was written before version 5, where the log begins"),
+            "{error}"
+        );
+        assert_eq!(
+            store
+                .snapshot(BranchId::MAIN, Version(5))
+                .unwrap()
+                .page(PageNo(2))
+                .unwrap()[0],
+            3
+        );
         // Its number is all that is left of a branch, besides what was written since.
         assert_eq!(
-            store.refs().branches().unwrap().iter().map(|branch| &*branch.name).collect::<Vec<_>>(),
+            store
+                .refs()
+                .branches()
+                .unwrap()
+                .iter()
+                .map(|branch| &*branch.name)
+                .collect::<Vec<_>>(),
             ["main", "#1"]
         );
         let dev = store.snapshot(BranchId(1), Version(7)).unwrap();
         assert_eq!(dev.page(PageNo(2)).unwrap()[0], 4);
         assert!(dev.page(PageNo(1)).is_err());
         for too_early in [Version(4), Version(1)] {
-            let error = store.snapshot(BranchId::MAIN, too_early).err().unwrap().to_string();
+            let error = store
+                .snapshot(BranchId::MAIN, too_early)
+                .err()
+                .unwrap()
+                .to_string();
             assert!(error.contains("its history starts at 5"), "{error}");
         }
-        assert_eq!(commit(&store, BranchId::MAIN, &[(7, 6)]).unwrap(), Version(8));
-        assert!(store.checkpointer().run().unwrap_err().to_string().contains("where the log begins"));
-        assert!(store.snapshot(BranchId::MAIN, Version(8)).unwrap().page(PageNo(5000)).is_err());
+        assert_eq!(
+            commit(&store, BranchId::MAIN, &[(7, 6)]).unwrap(),
+            Version(8)
+        );
+        assert!(
+            store
+                .checkpointer()
+                .run()
+                .unwrap_err()
+                .to_string()
+                .contains("where the log begins")
+        );
+        assert!(
+            store
+                .snapshot(BranchId::MAIN, Version(8))
+                .unwrap()
+                .page(PageNo(5000))
+                .is_err()
+        );
         drop(store);
         std::fs::remove_file(path.join("HEAD")).unwrap();
         let store = open_at(&path).unwrap();
-        assert_eq!(store.snapshot(BranchId::MAIN, Version(8)).unwrap().page(PageNo(7)).unwrap()[0], 6);
+        assert_eq!(
+            store
+                .snapshot(BranchId::MAIN, Version(8))
+                .unwrap()
+                .page(PageNo(7))
+                .unwrap()[0],
+            6
+        );
         let backup = path.with_extension("backup");
         store.backup().create(&backup, &mut |_, _| true).unwrap();
         let store = open_at(&backup).unwrap();
-        assert_eq!(store.snapshot(BranchId::MAIN, Version(8)).unwrap().page(PageNo(7)).unwrap()[0], 6);
+        assert_eq!(
+            store
+                .snapshot(BranchId::MAIN, Version(8))
+                .unwrap()
+                .page(PageNo(7))
+                .unwrap()[0],
+            6
+        );
     }
 }

@@ -14,22 +14,33 @@ use maniac_disk::Open;
 use maniac_disk::sim::{Chances, Last, Sim, World};
 use maniac_log::SegmentInfo;
 use maniac_store::{
-    Commit, Compression, Durability, GivenKey, KeyChoice, Limits, MasterKey, Method, OpenOptions, Payload, Retention,
-    Store, StoreError, Transaction, VersionRef,
+    Commit, Compression, Durability, GivenKey, KeyChoice, Limits, MasterKey, Method, OpenOptions,
+    Payload, Retention, Store, StoreError, Transaction, VersionRef,
 };
 
 const PATH: &str = "/s.maniac";
 
 fn key(n: u8) -> GivenKey {
-    GivenKey { key: MasterKey::parse(&[n; 32]).unwrap(), from: format!("key {n}"), choice: KeyChoice::None }
+    GivenKey {
+        key: MasterKey::parse(&[n; 32]).unwrap(),
+        from: format!("key {n}"),
+        choice: KeyChoice::None,
+    }
 }
 
 fn open(world: &Arc<World>, key: Option<&GivenKey>) -> Result<Arc<Store>, StoreError> {
-    let limits = Limits { segment_bytes: 2_000, ..Limits::default() };
+    let limits = Limits {
+        segment_bytes: 2_000,
+        ..Limits::default()
+    };
     Store::open_on_with(
         Sim::process(world, 0),
         Path::new(PATH),
-        OpenOptions { create: true, limits, ..OpenOptions::default() },
+        OpenOptions {
+            create: true,
+            limits,
+            ..OpenOptions::default()
+        },
         key,
     )
 }
@@ -42,18 +53,38 @@ fn commit(store: &Arc<Store>, branch: BranchId, pages: &[u32], fill: u8) -> Vers
         transaction.write(PageNo(*no), &[fill; 512]).unwrap();
     }
     let (changed, payload) = (transaction.changed().unwrap(), Payload::default());
-    let commit = Commit { transaction: &transaction, lock: &lock, changed: &changed, payload: &payload };
-    store.commit(&[commit], Durability::Full, &mut |_, _| ()).unwrap()[0]
+    let commit = Commit {
+        transaction: &transaction,
+        lock: &lock,
+        changed: &changed,
+        payload: &payload,
+    };
+    store
+        .commit(&[commit], Durability::Full, &mut |_, _| ())
+        .unwrap()[0]
 }
 
 /// Creates a store with checkpoints, branches, a tag and much garbage.
 fn prepare(world: &Arc<World>, key: Option<&GivenKey>) {
     let store = open(world, key).unwrap();
-    store.settings().set_retention(Retention::Versions(4)).unwrap();
+    store
+        .settings()
+        .set_retention(Retention::Versions(4))
+        .unwrap();
     for n in 1..=12u8 {
-        commit(&store, BranchId::MAIN, &[1, u32::from(n), 70 + u32::from(n % 3)], n);
+        commit(
+            &store,
+            BranchId::MAIN,
+            &[1, u32::from(n), 70 + u32::from(n % 3)],
+            n,
+        );
         match n {
-            3 => drop(store.refs().create_tag("three", BranchId::MAIN, None).unwrap()),
+            3 => drop(
+                store
+                    .refs()
+                    .create_tag("three", BranchId::MAIN, None)
+                    .unwrap(),
+            ),
             5 => drop(store.refs().create_branch("dev", "main", None).unwrap()),
             4 | 8 => drop(store.checkpointer().run().unwrap().unwrap()),
             _ => (),
@@ -65,13 +96,26 @@ fn prepare(world: &Arc<World>, key: Option<&GivenKey>) {
 
 /// Returns the data that must survive: the heads of branches and the tagged versions.
 fn visible(store: &Arc<Store>) -> Vec<(String, Vec<u8>)> {
-    let heads = store.refs().branches().unwrap().into_iter().map(|branch| (branch.name, branch.id, branch.head));
-    let tags = store.refs().tags().unwrap().into_iter().map(|tag| (tag.name, tag.branch, tag.version));
+    let heads = store
+        .refs()
+        .branches()
+        .unwrap()
+        .into_iter()
+        .map(|branch| (branch.name, branch.id, branch.head));
+    let tags = store
+        .refs()
+        .tags()
+        .unwrap()
+        .into_iter()
+        .map(|tag| (tag.name, tag.branch, tag.version));
     let read = |(name, branch, version)| {
         let snapshot = store.snapshot(branch, version).unwrap();
         let pages = (1..=snapshot.page_count()).map(|no| {
             let page = snapshot.page(PageNo(no)).unwrap();
-            assert!(page.iter().all(|byte| *byte == page[0]), "page {no} of {name}");
+            assert!(
+                page.iter().all(|byte| *byte == page[0]),
+                "page {no} of {name}"
+            );
             page[0]
         });
         let pages = pages.collect();
@@ -99,7 +143,10 @@ fn interrupt(
             prepare(&world, keys);
             let expected = expected.get_or_insert_with(|| visible(&open(&world, keys).unwrap()));
             before(&world);
-            let chances = Chances { last_call: Some((call, last)), ..Chances::default() };
+            let chances = Chances {
+                last_call: Some((call, last)),
+                ..Chances::default()
+            };
             let run = |_| what(&open(&world, keys).unwrap()).unwrap();
             let ended = world.run(chances, vec![Box::new(run)]);
             let store = open_again(&world);
@@ -127,13 +174,20 @@ fn interrupt(
 #[test]
 fn a_commit_and_the_recovery_after_it() {
     let run = |world: &Arc<World>, last_call, what: &(dyn Fn() + Sync)| {
-        let chances = Chances { last_call: Some(last_call), ..Chances::default() };
+        let chances = Chances {
+            last_call: Some(last_call),
+            ..Chances::default()
+        };
         world.run(chances, vec![Box::new(|_| what())]).killed[0]
     };
     let main = |world: &Arc<World>| {
         let store = open(world, None).unwrap();
         assert_eq!(store.fsck().check().unwrap(), []);
-        visible(&store).into_iter().find(|(name, _)| name == "main").unwrap().1
+        visible(&store)
+            .into_iter()
+            .find(|(name, _)| name == "main")
+            .unwrap()
+            .1
     };
     let (mut outcomes, mut interrupted_recoveries) = (BTreeSet::new(), 0);
     for last in [Last::OfProcess, Last::OfMachine] {
@@ -141,9 +195,12 @@ fn a_commit_and_the_recovery_after_it() {
             for next_call in calls() {
                 let world = World::new(call + next_call);
                 commit(&open(&world, None).unwrap(), BranchId::MAIN, &[1, 2], 1);
-                let write = || _ = commit(&open(&world, None).unwrap(), BranchId::MAIN, &[1, 2, 3], 2);
+                let write =
+                    || _ = commit(&open(&world, None).unwrap(), BranchId::MAIN, &[1, 2, 3], 2);
                 let is_acknowledged = !run(&world, (call, last), &write);
-                let has_recovered = !run(&world, (next_call, Last::OfMachine), &|| drop(open(&world, None).unwrap()));
+                let has_recovered = !run(&world, (next_call, Last::OfMachine), &|| {
+                    drop(open(&world, None).unwrap())
+                });
                 let pages = main(&world);
                 assert!(
                     pages == [2, 2, 2] || pages == [1, 1] && !is_acknowledged,
@@ -164,7 +221,12 @@ fn a_commit_and_the_recovery_after_it() {
 
 #[test]
 fn a_checkpoint() {
-    interrupt(None, |_| (), |store| store.checkpointer().run().map(drop), |world| open(world, None).unwrap());
+    interrupt(
+        None,
+        |_| (),
+        |store| store.checkpointer().run().map(drop),
+        |world| open(world, None).unwrap(),
+    );
 }
 
 #[test]
@@ -180,13 +242,26 @@ fn a_checkpoint_of_an_encrypted_store() {
 
 /// Returns the number of compressed segments.
 fn compressed_segments(store: &Store) -> usize {
-    let info = |first| SegmentInfo::read(&**store.disk(), store.path(), first).unwrap().unwrap();
-    store.log().list().unwrap().into_iter().filter(|first| info(*first).is_compressed).count()
+    let info = |first| {
+        SegmentInfo::read(&**store.disk(), store.path(), first)
+            .unwrap()
+            .unwrap()
+    };
+    store
+        .log()
+        .list()
+        .unwrap()
+        .into_iter()
+        .filter(|first| info(*first).is_compressed)
+        .count()
 }
 
 /// Keeps all history from now on, and closes several segments that a checkpoint then follows.
 fn close_segments(store: &Arc<Store>) {
-    store.settings().set_retention(Retention::Versions(1000)).unwrap();
+    store
+        .settings()
+        .set_retention(Retention::Versions(1000))
+        .unwrap();
     let side = store.refs().create_branch("side", "main", None).unwrap().id;
     for fill in 100..106 {
         commit(store, side, &[1, 2], fill);
@@ -197,7 +272,13 @@ fn close_segments(store: &Arc<Store>) {
 
 /// Returns the first page of `main` at the versions that `prepare` retains.
 fn first_pages(store: &Arc<Store>) -> Vec<u8> {
-    let page = |version| store.snapshot(BranchId::MAIN, Version(version)).unwrap().page(PageNo(1)).unwrap()[0];
+    let page = |version| {
+        store
+            .snapshot(BranchId::MAIN, Version(version))
+            .unwrap()
+            .page(PageNo(1))
+            .unwrap()[0]
+    };
     (11..=15).map(page).collect()
 }
 
@@ -217,7 +298,12 @@ fn compressing_the_log() {
             assert_eq!(first_pages(&store), expected);
             store
         };
-        interrupt(key, |world| close_segments(&open(world, key).unwrap()), compress, open_again);
+        interrupt(
+            key,
+            |world| close_segments(&open(world, key).unwrap()),
+            compress,
+            open_again,
+        );
     }
 }
 
@@ -233,14 +319,28 @@ fn a_key_rotation_of_a_compressed_log() {
     interrupt(
         Some(&old),
         compress,
-        |store| store.key_rotation().rekey(&new.key).and_then(|()| store.key_rotation().reencrypt()),
-        |world| open(world, Some(&old)).or_else(|_| open(world, Some(&new))).unwrap(),
+        |store| {
+            store
+                .key_rotation()
+                .rekey(&new.key)
+                .and_then(|()| store.key_rotation().reencrypt())
+        },
+        |world| {
+            open(world, Some(&old))
+                .or_else(|_| open(world, Some(&new)))
+                .unwrap()
+        },
     );
 }
 
 #[test]
 fn garbage_collection() {
-    interrupt(None, |_| (), |store| store.garbage_collector().collect().map(drop), |world| open(world, None).unwrap());
+    interrupt(
+        None,
+        |_| (),
+        |store| store.garbage_collector().collect().map(drop),
+        |world| open(world, None).unwrap(),
+    );
 }
 
 /// Creates a sparse pack that still has some live data.
@@ -248,7 +348,12 @@ fn waste(world: &Arc<World>) {
     let store = open(world, None).unwrap();
     let wide = store.refs().create_branch("wide", "main", None).unwrap().id;
     for fill in 100..=250 {
-        commit(&store, wide, &[u32::from(fill), u32::from(fill) + 200], fill);
+        commit(
+            &store,
+            wide,
+            &[u32::from(fill), u32::from(fill) + 200],
+            fill,
+        );
     }
     store.checkpointer().run().unwrap().unwrap();
     store.refs().drop_branch("wide").unwrap();
@@ -261,8 +366,16 @@ fn copying_out_of_sparse_packs() {
     waste(&world);
     let store = open(&world, None).unwrap();
     store.garbage_collector().collect().unwrap();
-    assert!(store.status().unwrap().pack_bytes < 64 << 10, "the waste is enough for that");
-    interrupt(None, waste, |store| store.garbage_collector().collect().map(drop), |world| open(world, None).unwrap());
+    assert!(
+        store.status().unwrap().pack_bytes < 64 << 10,
+        "the waste is enough for that"
+    );
+    interrupt(
+        None,
+        waste,
+        |store| store.garbage_collector().collect().map(drop),
+        |world| open(world, None).unwrap(),
+    );
 }
 
 #[test]
@@ -272,25 +385,45 @@ fn compressing_with_a_dictionary() {
         // A dictionary is made for the largest branch, if that has enough pages.
         let wide = store.refs().create_branch("wide", "main", None).unwrap().id;
         commit(&store, wide, &(1..=200).collect::<Vec<_>>(), 7);
-        store.settings().set_compression(Compression { method: Method::Zstd, level: 1 }).unwrap();
+        store
+            .settings()
+            .set_compression(Compression {
+                method: Method::Zstd,
+                level: 1,
+            })
+            .unwrap();
     };
     let open_again = |world: &Arc<World>| {
         let store = open(world, None).unwrap();
         store.refs().drop_branch("wide").unwrap();
         store
     };
-    interrupt(None, compress, |store| store.checkpointer().run().map(drop), open_again);
+    interrupt(
+        None,
+        compress,
+        |store| store.checkpointer().run().map(drop),
+        open_again,
+    );
 }
 
 #[test]
 fn rebuilding_a_lost_catalog() {
-    let lose = |world: &Arc<World>| Sim::process(world, 0).remove_directory(Path::new("/s.maniac/catalog")).unwrap();
+    let lose = |world: &Arc<World>| {
+        Sim::process(world, 0)
+            .remove_directory(Path::new("/s.maniac/catalog"))
+            .unwrap()
+    };
     let open_again = |world: &Arc<World>| {
         let store = open(world, None).unwrap();
         store.rebuilder().rebuild().unwrap();
         store
     };
-    interrupt(None, lose, |store| store.rebuilder().rebuild().map(drop), open_again);
+    interrupt(
+        None,
+        lose,
+        |store| store.rebuilder().rebuild().map(drop),
+        open_again,
+    );
 }
 
 #[test]
@@ -299,7 +432,9 @@ fn rebuilding_a_corrupt_pack() {
         let (disk, dir) = (Sim::process(world, 0), Path::new("/s.maniac/chunks"));
         let mut packs = disk.list(dir).unwrap();
         packs.retain(|name| name.to_string_lossy().ends_with(".pack"));
-        let newest = disk.open(&dir.join(packs.iter().max().unwrap()), Open::Write).unwrap();
+        let newest = disk
+            .open(&dir.join(packs.iter().max().unwrap()), Open::Write)
+            .unwrap();
         let (mut byte, at) = ([0], 80);
         newest.read_exact_at(&mut byte, at).unwrap();
         newest.write_all_at(&[byte[0] ^ 1], at).unwrap();
@@ -310,7 +445,12 @@ fn rebuilding_a_corrupt_pack() {
         store.rebuilder().rebuild().unwrap();
         store
     };
-    interrupt(None, corrupt, |store| store.rebuilder().rebuild().map(drop), open_again);
+    interrupt(
+        None,
+        corrupt,
+        |store| store.rebuilder().rebuild().map(drop),
+        open_again,
+    );
 }
 
 #[test]
@@ -319,7 +459,12 @@ fn a_key_rotation() {
     interrupt(
         Some(&old),
         |_| (),
-        |store| store.key_rotation().rekey(&new.key).and_then(|()| store.key_rotation().reencrypt()),
+        |store| {
+            store
+                .key_rotation()
+                .rekey(&new.key)
+                .and_then(|()| store.key_rotation().reencrypt())
+        },
         // One of them opens it, and not the other.
         |world| match open(world, Some(&old)) {
             Ok(store) => {
@@ -343,14 +488,31 @@ fn a_key_rotation_during_writes() {
             if ends_segment {
                 writer.log().end_segment(0).unwrap();
             }
-            let chances = Chances { last_call: Some((call, Last::OfProcess)), ..Chances::default() };
-            let rekey = |_| open(&world, Some(&old)).unwrap().key_rotation().rekey(&new.key).unwrap();
+            let chances = Chances {
+                last_call: Some((call, Last::OfProcess)),
+                ..Chances::default()
+            };
+            let rekey = |_| {
+                open(&world, Some(&old))
+                    .unwrap()
+                    .key_rotation()
+                    .rekey(&new.key)
+                    .unwrap()
+            };
             let is_killed = world.run(chances, vec![Box::new(rekey)]).killed[0];
             let version = commit(&writer, BranchId::MAIN, &[1], 2);
             let log = writer.log();
             log.keys().unwrap().reload().unwrap();
-            let segment = log.list().unwrap().into_iter().rfind(|first| *first <= version).unwrap();
-            assert!(!log.rekeying().with_older_keys().unwrap().contains(&segment), "{ends_segment}, call {call}");
+            let segment = log
+                .list()
+                .unwrap()
+                .into_iter()
+                .rfind(|first| *first <= version)
+                .unwrap();
+            assert!(
+                !log.rekeying().with_older_keys().unwrap().contains(&segment),
+                "{ends_segment}, call {call}"
+            );
             if !is_killed {
                 assert!(call > 20 && Some(call) != calls().next(), "{call} calls");
                 break;
@@ -362,20 +524,43 @@ fn a_key_rotation_during_writes() {
 #[test]
 fn the_end_of_an_old_data_key() {
     let key = key(1);
-    let length = |world: &Arc<World>| Sim::process(world, 0).stat(Path::new("/s.maniac/KEY")).unwrap().length;
+    let length = |world: &Arc<World>| {
+        Sim::process(world, 0)
+            .stat(Path::new("/s.maniac/KEY"))
+            .unwrap()
+            .length
+    };
     let change = |world: &Arc<World>| {
         let store = open(world, Some(&key)).unwrap();
-        store.key_rotation().rekey(&key.key).and_then(|()| store.key_rotation().reencrypt()).unwrap();
+        store
+            .key_rotation()
+            .rekey(&key.key)
+            .and_then(|()| store.key_rotation().reencrypt())
+            .unwrap();
         drop(store);
-        world.run(Chances::default(), vec![Box::new(|_| Sim::process(world, 0).sleep(Duration::from_secs(61)))]);
+        world.run(
+            Chances::default(),
+            vec![Box::new(|_| {
+                Sim::process(world, 0).sleep(Duration::from_secs(61))
+            })],
+        );
     };
     let world = World::new(1);
     prepare(&world, Some(&key));
     change(&world);
     let with_both = length(&world);
-    open(&world, Some(&key)).unwrap().key_rotation().reencrypt().unwrap();
+    open(&world, Some(&key))
+        .unwrap()
+        .key_rotation()
+        .reencrypt()
+        .unwrap();
     assert!(length(&world) < with_both, "it is time for it to go");
-    interrupt(Some(&key), change, |store| store.key_rotation().reencrypt(), |world| open(world, Some(&key)).unwrap());
+    interrupt(
+        Some(&key),
+        change,
+        |store| store.key_rotation().reencrypt(),
+        |world| open(world, Some(&key)).unwrap(),
+    );
 }
 
 #[test]
@@ -384,7 +569,20 @@ fn a_tag_opens_whatever_was_collected() {
     prepare(&world, None);
     let store = open(&world, None).unwrap();
     store.garbage_collector().collect().unwrap();
-    assert!(matches!(store.snapshot(BranchId::MAIN, Version(2)).map(drop), Err(StoreError::HistoryPruned { .. })));
-    let at = store.refs().resolve(BranchId::MAIN, VersionRef::parse("three").unwrap()).unwrap();
-    assert_eq!(store.snapshot(BranchId::MAIN, at).unwrap().page(PageNo(1)).unwrap()[0], 3);
+    assert!(matches!(
+        store.snapshot(BranchId::MAIN, Version(2)).map(drop),
+        Err(StoreError::HistoryPruned { .. })
+    ));
+    let at = store
+        .refs()
+        .resolve(BranchId::MAIN, VersionRef::parse("three").unwrap())
+        .unwrap();
+    assert_eq!(
+        store
+            .snapshot(BranchId::MAIN, at)
+            .unwrap()
+            .page(PageNo(1))
+            .unwrap()[0],
+        3
+    );
 }

@@ -1,5 +1,8 @@
 //! Automatic checkpoints, triggered by the size and age of the log, and the pruning after them.
-#![allow(clippy::disallowed_methods, reason = "tests access the real file system and clock")]
+#![allow(
+    clippy::disallowed_methods,
+    reason = "tests access the real file system and clock"
+)]
 
 use std::path::Path;
 use std::sync::Arc;
@@ -12,18 +15,45 @@ use maniac_store::{Limits, OpenOptions, Retention, Store, StoreError, VersionRef
 const MAIN: BranchId = BranchId::MAIN;
 
 fn open_with(dir: &tempfile::TempDir, limits: Limits) -> Arc<Store> {
-    Store::open(&dir.path().join("s.maniac"), OpenOptions { create: true, limits, ..OpenOptions::default() }).unwrap()
+    Store::open(
+        &dir.path().join("s.maniac"),
+        OpenOptions {
+            create: true,
+            limits,
+            ..OpenOptions::default()
+        },
+    )
+    .unwrap()
 }
 
 /// How many files of a kind a folder of the store has.
 fn count(store: &Store, folder: &str, kind: &str) -> usize {
-    let files = std::fs::read_dir(store.path().join(folder)).into_iter().flatten();
-    files.filter(|file| file.as_ref().unwrap().path().extension().is_some_and(|found| found == kind)).count()
+    let files = std::fs::read_dir(store.path().join(folder))
+        .into_iter()
+        .flatten();
+    files
+        .filter(|file| {
+            file.as_ref()
+                .unwrap()
+                .path()
+                .extension()
+                .is_some_and(|found| found == kind)
+        })
+        .count()
 }
 
 #[test]
 fn a_long_log_gets_a_checkpoint() {
-    for limits in [Limits { entries: 8, ..Limits::default() }, Limits { bytes: 4000, ..Limits::default() }] {
+    for limits in [
+        Limits {
+            entries: 8,
+            ..Limits::default()
+        },
+        Limits {
+            bytes: 4000,
+            ..Limits::default()
+        },
+    ] {
         let dir = tempfile::tempdir().unwrap();
         let store = open_with(&dir, limits);
         for fill in 1..=8 {
@@ -36,17 +66,29 @@ fn a_long_log_gets_a_checkpoint() {
 #[test]
 fn a_store_with_few_commits_is_pruned_too() {
     let dir = tempfile::tempdir().unwrap();
-    let store = open_with(&dir, Limits { age_ms: 1, ..Limits::NEVER });
+    let store = open_with(
+        &dir,
+        Limits {
+            age_ms: 1,
+            ..Limits::NEVER
+        },
+    );
     commit(&store, MAIN, &[(1, 1)]).unwrap();
     // Otherwise a checkpoint right after the retention entry would still contain the first version.
     commit(&store, MAIN, &[(1, 4)]).unwrap();
-    store.settings().set_retention(Retention::Time(200)).unwrap();
+    store
+        .settings()
+        .set_retention(Retention::Time(200))
+        .unwrap();
     let mut fills = [2, 3].into_iter().cycle();
     eventually("the end of the first version", || {
         commit(&store, MAIN, &[(1, fills.next().unwrap())]).unwrap();
         store.replication_source().log_start().unwrap() > Version(1)
     });
-    assert!(matches!(store.snapshot(MAIN, Version(1)), Err(StoreError::HistoryPruned { .. })));
+    assert!(matches!(
+        store.snapshot(MAIN, Version(1)),
+        Err(StoreError::HistoryPruned { .. })
+    ));
 }
 
 #[test]
@@ -54,7 +96,12 @@ fn a_young_store_keeps_its_log_and_not_every_checkpoint() {
     let dir = tempfile::tempdir().unwrap();
     let store = open(&dir);
     for fill in 1..=20 {
-        commit(&store, MAIN, &(1..=600).map(|no| (no, fill)).collect::<Vec<_>>()).unwrap();
+        commit(
+            &store,
+            MAIN,
+            &(1..=600).map(|no| (no, fill)).collect::<Vec<_>>(),
+        )
+        .unwrap();
         store.checkpointer().run().unwrap().unwrap();
     }
     store.garbage_collector().collect().unwrap();
@@ -71,19 +118,34 @@ fn a_young_store_keeps_its_log_and_not_every_checkpoint() {
 fn history_is_pruned_in_small_steps() {
     let dir = tempfile::tempdir().unwrap();
     let store = open(&dir);
-    store.settings().set_retention(Retention::Versions(40)).unwrap();
+    store
+        .settings()
+        .set_retention(Retention::Versions(40))
+        .unwrap();
     for fill in 1..=120 {
         commit(&store, MAIN, &[(1, fill)]).unwrap();
         store.garbage_collector().collect().unwrap();
-        let (head, start) = (store.head().0, store.replication_source().log_start().unwrap().0);
-        assert!((head.min(40)..=45).contains(&(head - start)), "versions {start} to {head} are there");
+        let (head, start) = (
+            store.head().0,
+            store.replication_source().log_start().unwrap().0,
+        );
+        assert!(
+            (head.min(40)..=45).contains(&(head - start)),
+            "versions {start} to {head} are there"
+        );
     }
 }
 
 #[test]
 fn a_failed_checkpoint_is_reported_and_retried() {
     let dir = tempfile::tempdir().unwrap();
-    let store = open_with(&dir, Limits { bytes: 1, ..Limits::default() });
+    let store = open_with(
+        &dir,
+        Limits {
+            bytes: 1,
+            ..Limits::default()
+        },
+    );
     let in_the_way = store.path().join("chunks");
     std::fs::write(&in_the_way, "no directory").unwrap();
     let error = || store.status().unwrap().checkpoint_error;
@@ -99,23 +161,47 @@ fn a_failed_checkpoint_is_reported_and_retried() {
         error().is_none()
     });
     assert!(count(&store, "catalog", "manifest") > 0);
-    assert!(store.head().0 < 1000, "it is time that brings the next try, not the number of commits");
+    assert!(
+        store.head().0 < 1000,
+        "it is time that brings the next try, not the number of commits"
+    );
 }
 
 #[test]
 fn dropping_a_branch_frees_its_space() {
     let dir = tempfile::tempdir().unwrap();
     let store = open(&dir);
-    let at_rest = || store.garbage_collector().collect().and_then(|_| store.status()).unwrap().pack_bytes;
+    let at_rest = || {
+        store
+            .garbage_collector()
+            .collect()
+            .and_then(|_| store.status())
+            .unwrap()
+            .pack_bytes
+    };
     commit(&store, MAIN, &[(1, 0)]).unwrap();
-    store.settings().set_retention(Retention::Versions(0)).unwrap();
+    store
+        .settings()
+        .set_retention(Retention::Versions(0))
+        .unwrap();
     let before = at_rest();
     let dev = store.refs().create_branch("dev", "main", None).unwrap().id;
     // No two chunks are the same.
-    commit(&store, dev, &(1..=2000).map(|no| (no, (no % 251) as u8)).collect::<Vec<_>>()).unwrap();
+    commit(
+        &store,
+        dev,
+        &(1..=2000)
+            .map(|no| (no, (no % 251) as u8))
+            .collect::<Vec<_>>(),
+    )
+    .unwrap();
     assert!(at_rest() > before + 100_000);
     store.refs().drop_branch("dev").unwrap();
-    assert!(at_rest() < before + 10_000, "{} bytes, and {before} without the branch", at_rest());
+    assert!(
+        at_rest() < before + 10_000,
+        "{} bytes, and {before} without the branch",
+        at_rest()
+    );
     assert_eq!(at(&store, MAIN, store.head().0), [0]);
 }
 
@@ -123,12 +209,27 @@ fn dropping_a_branch_frees_its_space() {
 #[test]
 fn a_reader_switches_to_the_checkpoints_of_another_process() {
     let world = World::new(1);
-    let options = OpenOptions { create: true, ..OpenOptions::default() };
-    let [writer, reader] =
-        [0, 1].map(|n| Store::open_on_with(Sim::process(&world, n), Path::new("/s.maniac"), options, None).unwrap());
+    let options = OpenOptions {
+        create: true,
+        ..OpenOptions::default()
+    };
+    let [writer, reader] = [0, 1].map(|n| {
+        Store::open_on_with(
+            Sim::process(&world, n),
+            Path::new("/s.maniac"),
+            options,
+            None,
+        )
+        .unwrap()
+    });
     let mut sizes = Vec::new();
     for fill in 1..=30 {
-        commit(&writer, MAIN, &(1..=100).map(|no| (no, fill)).collect::<Vec<_>>()).unwrap();
+        commit(
+            &writer,
+            MAIN,
+            &(1..=100).map(|no| (no, fill)).collect::<Vec<_>>(),
+        )
+        .unwrap();
         sizes.push(reader.status().unwrap().index_bytes);
         writer.garbage_collector().collect().unwrap();
     }
@@ -139,16 +240,37 @@ fn a_reader_switches_to_the_checkpoints_of_another_process() {
 #[test]
 fn a_process_with_an_older_checkpoint_keeps_the_start_of_a_branch() {
     let world = World::new(1);
-    let options = OpenOptions { create: true, limits: Limits::NEVER, ..OpenOptions::default() };
-    let open = |process| Store::open_on_with(Sim::process(&world, process), Path::new("/s"), options, None).unwrap();
+    let options = OpenOptions {
+        create: true,
+        limits: Limits::NEVER,
+        ..OpenOptions::default()
+    };
+    let open = |process| {
+        Store::open_on_with(
+            Sim::process(&world, process),
+            Path::new("/s"),
+            options,
+            None,
+        )
+        .unwrap()
+    };
     let writer = open(0);
     let fork = commit(&writer, MAIN, &[(1, 1)]).unwrap();
     writer.garbage_collector().collect().unwrap();
     commit(&writer, MAIN, &[(1, 2)]).unwrap();
     let other = open(1);
     writer.checkpointer().run().unwrap();
-    let branch = writer.refs().create_branch("old", "main", Some(VersionRef::Version(fork))).unwrap();
-    writer.settings().set_retention(Retention::Versions(0)).unwrap();
+    let branch = writer
+        .refs()
+        .create_branch("old", "main", Some(VersionRef::Version(fork)))
+        .unwrap();
+    writer
+        .settings()
+        .set_retention(Retention::Versions(0))
+        .unwrap();
     other.checkpointer().compress_history(&|| true).unwrap();
-    assert_eq!(fills(&open(2).newest_snapshot(branch.id).unwrap().1).unwrap(), [1]);
+    assert_eq!(
+        fills(&open(2).newest_snapshot(branch.id).unwrap().1).unwrap(),
+        [1]
+    );
 }

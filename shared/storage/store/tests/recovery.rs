@@ -1,6 +1,9 @@
 //! Recovery truncates only a torn tail. A flipped byte is reported, and never returned as data.
 
-#![allow(clippy::disallowed_methods, reason = "tests access the real file system and clock")]
+#![allow(
+    clippy::disallowed_methods,
+    reason = "tests access the real file system and clock"
+)]
 
 use crate::common::{at, commit, commit_on, copy, fills, last_segment, open, open_at, strided};
 use maniac_base::{BranchId, Version};
@@ -13,7 +16,11 @@ fn three_versions(dir: &tempfile::TempDir) -> (std::path::PathBuf, [u64; 4]) {
     let mut ends = [64, 0, 0, 0];
     for n in 1..=3_u8 {
         commit(&store, BranchId::MAIN, &[(1, n), (n.into(), n)]).unwrap();
-        let entries: u64 = store.entries(BranchId::MAIN, Version(0)).unwrap().map(|entry| entry.unwrap().bytes).sum();
+        let entries: u64 = store
+            .entries(BranchId::MAIN, Version(0))
+            .unwrap()
+            .map(|entry| entry.unwrap().bytes)
+            .sum();
         ends[n as usize] = 64 + entries;
     }
     (path, ends)
@@ -26,14 +33,20 @@ fn a_tail_torn_at_any_byte_is_cut_off() {
     for cut in strided(ends[2]..ends[3] - 1).chain([ends[3] - 1]) {
         for zeroes in [false, true] {
             let path = copy(&path, &dir.path().join(format!("cut{cut}{zeroes}")), false);
-            let segment = std::fs::File::options().write(true).open(last_segment(&path)).unwrap();
+            let segment = std::fs::File::options()
+                .write(true)
+                .open(last_segment(&path))
+                .unwrap();
             segment.set_len(cut).unwrap();
             if zeroes {
                 segment.set_len(ends[3] + 4096).unwrap();
             }
             let store = open_at(&path).unwrap();
             assert_eq!(store.head(), Version(2), "cut at {cut}");
-            assert_eq!(commit(&store, BranchId::MAIN, &[(1, 9)]).unwrap(), Version(3));
+            assert_eq!(
+                commit(&store, BranchId::MAIN, &[(1, 9)]).unwrap(),
+                Version(3)
+            );
             drop(store);
             std::fs::remove_file(path.join("HEAD")).unwrap();
             assert_eq!(at(&open_at(&path).unwrap(), BranchId::MAIN, 3), [9, 2]);
@@ -42,17 +55,35 @@ fn a_tail_torn_at_any_byte_is_cut_off() {
 }
 
 /// With `with_head`, `HEAD` covers the last entry, so a flipped byte there is corruption too.
-fn flip_every_byte(with_head: bool, from: impl Fn(&[u64; 4]) -> u64, to: impl Fn(&[u64; 4]) -> u64) {
+fn flip_every_byte(
+    with_head: bool,
+    from: impl Fn(&[u64; 4]) -> u64,
+    to: impl Fn(&[u64; 4]) -> u64,
+) {
     let dir = tempfile::tempdir().unwrap();
     let (path, ends) = three_versions(&dir);
     let good = std::fs::read(last_segment(&path)).unwrap();
     let read = |path: &std::path::Path| -> Result<Vec<Vec<u8>>, String> {
         let store = open_at(path).map_err(|error| error.to_string())?;
-        let entries = store.entries(BranchId::MAIN, Version(0)).map_err(|error| error.to_string())?;
-        let entries: Vec<_> = entries.collect::<Result<_, StoreError>>().map_err(|error| error.to_string())?;
-        assert!(entries.iter().all(|entry| entry.changeset == b"rows" && entry.schema == b"schema"));
+        let entries = store
+            .entries(BranchId::MAIN, Version(0))
+            .map_err(|error| error.to_string())?;
+        let entries: Vec<_> = entries
+            .collect::<Result<_, StoreError>>()
+            .map_err(|error| error.to_string())?;
+        assert!(
+            entries
+                .iter()
+                .all(|entry| entry.changeset == b"rows" && entry.schema == b"schema")
+        );
         (1..=3)
-            .map(|n| fills(&store.snapshot(BranchId::MAIN, Version(n)).map_err(|error| error.to_string())?))
+            .map(|n| {
+                fills(
+                    &store
+                        .snapshot(BranchId::MAIN, Version(n))
+                        .map_err(|error| error.to_string())?,
+                )
+            })
             .collect()
     };
     for byte in strided(from(&ends)..to(&ends)) {
@@ -61,7 +92,12 @@ fn flip_every_byte(with_head: bool, from: impl Fn(&[u64; 4]) -> u64, to: impl Fn
         bytes[byte as usize] ^= 1 << (byte % 8);
         std::fs::write(last_segment(&path), &bytes).unwrap();
         let error = read(&path).expect_err(&format!("byte {byte} was flipped"));
-        assert!(error.contains(".wals") || error.contains("not a Maniac store") || error.contains("format"), "{error}");
+        assert!(
+            error.contains(".wals")
+                || error.contains("not a Maniac store")
+                || error.contains("format"),
+            "{error}"
+        );
     }
 }
 
@@ -73,7 +109,11 @@ fn unsynced_data_may_have_holes() {
     let store = open(&dir);
     commit(&store, BranchId::MAIN, &[(1, 1)]).unwrap();
     let end = |store: &std::sync::Arc<maniac_store::Store>| -> u64 {
-        64 + store.entries(BranchId::MAIN, Version(0)).unwrap().map(|entry| entry.unwrap().bytes).sum::<u64>()
+        64 + store
+            .entries(BranchId::MAIN, Version(0))
+            .unwrap()
+            .map(|entry| entry.unwrap().bytes)
+            .sum::<u64>()
     };
     let synced = end(&store);
     for n in 2..=4 {
@@ -81,12 +121,22 @@ fn unsynced_data_may_have_holes() {
         commit_on(base, &[(1, n as u8), (2, n as u8)], Durability::Off).unwrap();
     }
     drop(store);
-    let path = copy(&dir.path().join("s.maniac"), &dir.path().join("holes"), false);
-    let segment = std::fs::File::options().write(true).open(last_segment(&path)).unwrap();
+    let path = copy(
+        &dir.path().join("s.maniac"),
+        &dir.path().join("holes"),
+        false,
+    );
+    let segment = std::fs::File::options()
+        .write(true)
+        .open(last_segment(&path))
+        .unwrap();
     std::os::unix::fs::FileExt::write_all_at(&segment, &[0; 300], synced).unwrap();
     let store = open_at(&path).unwrap();
     assert_eq!(store.head(), Version(1));
-    assert_eq!(commit(&store, BranchId::MAIN, &[(1, 9)]).unwrap(), Version(2));
+    assert_eq!(
+        commit(&store, BranchId::MAIN, &[(1, 9)]).unwrap(),
+        Version(2)
+    );
     assert_eq!(at(&store, BranchId::MAIN, 2), [9]);
 }
 
@@ -98,7 +148,10 @@ fn a_copy_whose_head_is_newer_than_its_log_opens_where_the_log_ends() {
     for cut in (ends[2]..=ends[3]).step_by(8) {
         for zeroes in [false, true] {
             let path = copy(&path, &dir.path().join(format!("cut{cut}{zeroes}")), true);
-            let segment = std::fs::File::options().write(true).open(last_segment(&path)).unwrap();
+            let segment = std::fs::File::options()
+                .write(true)
+                .open(last_segment(&path))
+                .unwrap();
             segment.set_len(cut).unwrap();
             if zeroes {
                 segment.set_len(ends[3] + 4096).unwrap();
@@ -107,14 +160,22 @@ fn a_copy_whose_head_is_newer_than_its_log_opens_where_the_log_ends() {
             let inside_header = cut > ends[2] && cut < ends[2] + 96;
             let store = match open_at(&path) {
                 Err(error) if inside_header => {
-                    assert!(error.to_string().contains("but version 3 was durable"), "cut at {cut}: {error}");
+                    assert!(
+                        error.to_string().contains("but version 3 was durable"),
+                        "cut at {cut}: {error}"
+                    );
                     continue;
                 }
-                opened => opened.unwrap_or_else(|error| panic!("cut at {cut}, zeroes {zeroes}: {error}")),
+                opened => {
+                    opened.unwrap_or_else(|error| panic!("cut at {cut}, zeroes {zeroes}: {error}"))
+                }
             };
             let expected = if cut == ends[3] { 3 } else { 2 };
             assert_eq!(store.head(), Version(expected), "cut at {cut}");
-            assert_eq!(commit(&store, BranchId::MAIN, &[(1, 9)]).unwrap(), Version(expected + 1));
+            assert_eq!(
+                commit(&store, BranchId::MAIN, &[(1, 9)]).unwrap(),
+                Version(expected + 1)
+            );
         }
     }
 }
@@ -129,23 +190,47 @@ fn a_copy_ends_where_an_entry_was_not_written_yet() {
     let mut ends = vec![64];
     for n in 1..=40_u8 {
         commit(&store, BranchId::MAIN, &[(1, n), (2, n)]).unwrap();
-        ends.push(64 + store.entries(BranchId::MAIN, Version(0)).unwrap().map(|e| e.unwrap().bytes).sum::<u64>());
+        ends.push(
+            64 + store
+                .entries(BranchId::MAIN, Version(0))
+                .unwrap()
+                .map(|e| e.unwrap().bytes)
+                .sum::<u64>(),
+        );
     }
     drop(store);
     for page in 1..ends[39] / 4096 {
-        let (hole, last) = (page * 4096, ends.iter().rposition(|end| *end <= page * 4096).unwrap());
+        let (hole, last) = (
+            page * 4096,
+            ends.iter().rposition(|end| *end <= page * 4096).unwrap(),
+        );
         for from in [ends[last], hole] {
             let path = copy(&path, &dir.path().join(format!("hole{from}")), true);
-            let segment = std::fs::File::options().write(true).open(last_segment(&path)).unwrap();
+            let segment = std::fs::File::options()
+                .write(true)
+                .open(last_segment(&path))
+                .unwrap();
             let zeroes = vec![0; (hole + 4096 - from) as usize];
             std::os::unix::fs::FileExt::write_all_at(&segment, &zeroes, from).unwrap();
             let in_place = copy(&path, &dir.path().join(format!("in place{from}")), false);
-            let error = open_at(&in_place).err().expect("others came after it").to_string();
-            assert!(error.contains("the entry here is broken, but was durable"), "hole at {from}: {error}");
+            let error = open_at(&in_place)
+                .err()
+                .expect("others came after it")
+                .to_string();
+            assert!(
+                error.contains("the entry here is broken, but was durable"),
+                "hole at {from}: {error}"
+            );
             let store = open_at(&path).unwrap_or_else(|error| panic!("hole at {from}: {error}"));
             assert_eq!(store.head(), Version(last as u64), "hole at {from}");
-            assert_eq!(commit(&store, BranchId::MAIN, &[(1, 99)]).unwrap(), Version(last as u64 + 1));
-            assert_eq!(at(&store, BranchId::MAIN, last as u64 + 1), [99, last as u8]);
+            assert_eq!(
+                commit(&store, BranchId::MAIN, &[(1, 99)]).unwrap(),
+                Version(last as u64 + 1)
+            );
+            assert_eq!(
+                at(&store, BranchId::MAIN, last as u64 + 1),
+                [99, last as u8]
+            );
         }
     }
 }
@@ -172,10 +257,16 @@ fn a_partial_append_is_overwritten() {
         .open(path.join("HEAD"))
         .and_then(|file| std::os::unix::fs::FileExt::write_all_at(&file, &head, 0))
         .unwrap();
-    let segment = std::fs::File::options().write(true).open(last_segment(&path)).unwrap();
+    let segment = std::fs::File::options()
+        .write(true)
+        .open(last_segment(&path))
+        .unwrap();
     std::os::unix::fs::FileExt::write_all_at(&segment, &[0x4d; 700], ends[3]).unwrap();
     let store = open_at(&path).unwrap();
-    assert_eq!(commit(&store, BranchId::MAIN, &[(2, 7)]).unwrap(), Version(4));
+    assert_eq!(
+        commit(&store, BranchId::MAIN, &[(2, 7)]).unwrap(),
+        Version(4)
+    );
     drop(store);
     std::fs::remove_file(path.join("HEAD")).unwrap();
     assert_eq!(at(&open_at(&path).unwrap(), BranchId::MAIN, 4), [3, 7, 3]);
@@ -187,8 +278,17 @@ fn paths_that_are_not_stores_are_not_modified() {
     std::fs::write(dir.path().join("notes.txt"), "mine").unwrap();
     let error = open_at(dir.path()).err().unwrap().to_string();
     assert!(error.contains("holds notes.txt"), "{error}");
-    let error = open_at(&dir.path().join("notes.txt")).err().unwrap().to_string();
-    assert!(error.contains("it is a file, and a store is a directory"), "{error}");
-    let names: Vec<_> = std::fs::read_dir(dir.path()).unwrap().map(|file| file.unwrap().file_name()).collect();
+    let error = open_at(&dir.path().join("notes.txt"))
+        .err()
+        .unwrap()
+        .to_string();
+    assert!(
+        error.contains("it is a file, and a store is a directory"),
+        "{error}"
+    );
+    let names: Vec<_> = std::fs::read_dir(dir.path())
+        .unwrap()
+        .map(|file| file.unwrap().file_name())
+        .collect();
     assert_eq!(names, ["notes.txt"]);
 }

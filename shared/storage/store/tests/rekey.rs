@@ -1,6 +1,9 @@
 //! Key rotation applies at once to new opens and does not disturb open stores. Once it completes,
 //! the old key decrypts nothing, even with the old `KEY` file.
-#![allow(clippy::disallowed_methods, reason = "tests access the real file system and clock")]
+#![allow(
+    clippy::disallowed_methods,
+    reason = "tests access the real file system and clock"
+)]
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -15,13 +18,24 @@ const MAIN: BranchId = BranchId::MAIN;
 
 fn key(byte: u8) -> GivenKey {
     let key = MasterKey::parse(&[byte; 32]).unwrap();
-    GivenKey { key, from: format!("key {byte}"), choice: KeyChoice::None }
+    GivenKey {
+        key,
+        from: format!("key {byte}"),
+        choice: KeyChoice::None,
+    }
 }
 
 /// Opens a separate instance, as another process would.
 fn open(path: &Path, byte: u8) -> Result<Arc<Store>, StoreError> {
-    let limits = Limits { segment_bytes: 1, ..Limits::default() };
-    let options = OpenOptions { create: true, limits, ..OpenOptions::default() };
+    let limits = Limits {
+        segment_bytes: 1,
+        ..Limits::default()
+    };
+    let options = OpenOptions {
+        create: true,
+        limits,
+        ..OpenOptions::default()
+    };
     Store::open_on_with(Arc::new(Os), path, options, Some(&key(byte)))
 }
 
@@ -29,7 +43,11 @@ fn files(dir: &Path) -> Vec<PathBuf> {
     let mut found = Vec::new();
     for file in std::fs::read_dir(dir).unwrap() {
         let path = file.unwrap().path();
-        if path.is_dir() { found.extend(files(&path)) } else { found.push(path) }
+        if path.is_dir() {
+            found.extend(files(&path))
+        } else {
+            found.push(path)
+        }
     }
     found.sort();
     found
@@ -74,7 +92,11 @@ fn visible(store: &Arc<Store>) -> Vec<(String, u64, Vec<u8>)> {
 }
 
 fn old_bytes(store: &Arc<Store>) -> u64 {
-    store.status().unwrap().older_key_bytes.expect("the store is encrypted")
+    store
+        .status()
+        .unwrap()
+        .older_key_bytes
+        .expect("the store is encrypted")
 }
 
 #[test]
@@ -86,19 +108,38 @@ fn the_old_key_opens_nothing_in_the_end() {
     let whole = visible(&store);
     assert_eq!(old_bytes(&store), 0);
     // All of these have the store open, and the old key.
-    let (writer, reader, idle) = (open(&path, 1).unwrap(), open(&path, 1).unwrap(), open(&path, 1).unwrap());
+    let (writer, reader, idle) = (
+        open(&path, 1).unwrap(),
+        open(&path, 1).unwrap(),
+        open(&path, 1).unwrap(),
+    );
     let snapshot = reader.snapshot(MAIN, Version(3)).unwrap();
     let old_key = std::fs::read(path.join("KEY")).unwrap();
 
     store.key_rotation().rekey(&key(2).key).unwrap();
-    assert!(open(&path, 1).err().unwrap().to_string().contains("key 1 gave key"));
+    assert!(
+        open(&path, 1)
+            .err()
+            .unwrap()
+            .to_string()
+            .contains("key 1 gave key")
+    );
     let head = commit(&writer, MAIN, &[(1, b'w')]).unwrap();
     assert_eq!(at(&reader, MAIN, head.0)[0], b'w');
     store.key_rotation().reencrypt().unwrap();
     assert_eq!(old_bytes(&store), 0);
-    assert_eq!(fills(&snapshot).unwrap(), whole[2].2, "an open snapshot stays");
+    assert_eq!(
+        fills(&snapshot).unwrap(),
+        whole[2].2,
+        "an open snapshot stays"
+    );
     assert_eq!(old_bytes(&idle), 0);
-    for (who, store) in [("writer", writer), ("reader", reader), ("idle", idle), ("opened", open(&path, 2).unwrap())] {
+    for (who, store) in [
+        ("writer", writer),
+        ("reader", reader),
+        ("idle", idle),
+        ("opened", open(&path, 2).unwrap()),
+    ] {
         assert_eq!(visible(&store), whole, "{who}");
     }
 
@@ -107,7 +148,10 @@ fn the_old_key_opens_nothing_in_the_end() {
     copy(&path, &stolen);
     std::fs::write(stolen.join("KEY"), old_key).unwrap();
     let error = open(&stolen, 1).err().unwrap().to_string();
-    assert!(error.contains("encrypted with data key 1, which the store does not have"), "{error}");
+    assert!(
+        error.contains("encrypted with data key 1, which the store does not have"),
+        "{error}"
+    );
 }
 
 /// Each rotation adds a data key until re-encryption ends. An idle process can miss several.
@@ -139,7 +183,10 @@ fn empty_segments_get_the_new_key() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("s.maniac");
         let store = open(&path, 1).unwrap();
-        store.settings().set_retention(Retention::Versions(3)).unwrap();
+        store
+            .settings()
+            .set_retention(Retention::Versions(3))
+            .unwrap();
         for _ in 0..transactions {
             commit(&store, MAIN, &[(1, 1)]).unwrap();
             store.checkpointer().run().unwrap().unwrap();
@@ -173,7 +220,10 @@ fn a_store_opens_and_reports_its_status_during_pruning() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("s.maniac");
     let store = open(&path, 1).unwrap();
-    store.settings().set_retention(Retention::Versions(0)).unwrap();
+    store
+        .settings()
+        .set_retention(Retention::Versions(0))
+        .unwrap();
     std::thread::scope(|scope| {
         let writer = scope.spawn(|| {
             for fill in 1..=150 {
@@ -195,9 +245,13 @@ fn a_retention_set_during_key_rotation_is_kept() {
     let store = open(&dir.path().join("s.maniac"), 1).unwrap();
     commit(&store, MAIN, &[(1, 1)]).unwrap();
     std::thread::scope(|scope| {
-        let changes = scope.spawn(|| (2..20).for_each(|byte| store.key_rotation().rekey(&key(byte).key).unwrap()));
+        let changes = scope
+            .spawn(|| (2..20).for_each(|byte| store.key_rotation().rekey(&key(byte).key).unwrap()));
         for versions in (1000..).take_while(|_| !changes.is_finished()) {
-            store.settings().set_retention(Retention::Versions(versions)).unwrap();
+            store
+                .settings()
+                .set_retention(Retention::Versions(versions))
+                .unwrap();
             commit(&store, MAIN, &[(1, versions as u8)]).unwrap();
             assert_eq!(store.retention().unwrap(), Retention::Versions(versions));
         }

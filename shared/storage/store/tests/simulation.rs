@@ -13,7 +13,8 @@ use maniac_base::{BranchId, PageNo, PageSource, Version};
 use maniac_crypto::{GivenKey, KeyChoice, MasterKey};
 use maniac_disk::sim::{Chances, Sim, World, each_seed, each_seed_with_faults};
 use maniac_store::{
-    Commit, Durability, EntryKind, Limits, LogError, OpenOptions, Payload, Retention, Store, StoreError, Transaction,
+    Commit, Durability, EntryKind, Limits, LogError, OpenOptions, Payload, Retention, Store,
+    StoreError, Transaction,
 };
 
 const PATH: &str = "/s.maniac";
@@ -44,14 +45,19 @@ struct Ledger {
 
 fn key(byte: u8) -> GivenKey {
     let key = MasterKey::parse(&[byte; 32]).unwrap();
-    GivenKey { key, from: format!("key {byte}"), choice: KeyChoice::None }
+    GivenKey {
+        key,
+        from: format!("key {byte}"),
+        choice: KeyChoice::None,
+    }
 }
 
 impl Ledger {
     fn begin(&mut self, branch: BranchId, pages: &[PageNo], lengths: (u32, u32)) -> u64 {
         self.last += 1;
         self.lengths.insert(self.last, lengths);
-        self.transactions.insert(self.last, (branch, pages.to_vec(), Reported::Nothing));
+        self.transactions
+            .insert(self.last, (branch, pages.to_vec(), Reported::Nothing));
         self.last
     }
 
@@ -60,14 +66,27 @@ impl Ledger {
     }
 }
 
-fn open(world: &Arc<World>, process: usize, ledger: &Mutex<Ledger>) -> Result<Arc<Store>, StoreError> {
+fn open(
+    world: &Arc<World>,
+    process: usize,
+    ledger: &Mutex<Ledger>,
+) -> Result<Arc<Store>, StoreError> {
     // Small segments allow the log to be pruned.
     // Every other process writes all but the first page of a transaction to packs.
     let transaction_bytes = if process % 2 == 1 { 1 } else { u64::MAX };
-    let limits = Limits { segment_bytes: 2_000, transaction_bytes, ..Limits::default() };
-    let options = OpenOptions { create: true, limits, ..OpenOptions::default() };
-    let open =
-        |key: Option<&GivenKey>| Store::open_on_with(Sim::process(world, process), Path::new(PATH), options, key);
+    let limits = Limits {
+        segment_bytes: 2_000,
+        transaction_bytes,
+        ..Limits::default()
+    };
+    let options = OpenOptions {
+        create: true,
+        limits,
+        ..OpenOptions::default()
+    };
+    let open = |key: Option<&GivenKey>| {
+        Store::open_on_with(Sim::process(world, process), Path::new(PATH), options, key)
+    };
     let mut tried = Vec::new();
     loop {
         let keys = ledger.lock().unwrap().keys.clone();
@@ -95,7 +114,11 @@ fn change_key(world: &World, store: &Arc<Store>, ledger: &Mutex<Ledger>) -> Resu
         keys[keys.len() - 1]
     };
     store.key_rotation().rekey(&key(new).key)?;
-    if world.below(2) == 0 { store.key_rotation().reencrypt() } else { Ok(()) }
+    if world.below(2) == 0 {
+        store.key_rotation().reencrypt()
+    } else {
+        Ok(())
+    }
 }
 
 fn image(id: u64) -> [u8; 512] {
@@ -124,7 +147,10 @@ fn write(world: &Arc<World>, process: usize, ledger: &Mutex<Ledger>) -> Result<(
         }
         if world.below(20) == 0 {
             // Retain few versions, so that much is pruned.
-            match store.settings().set_retention(Retention::Versions(world.below(8))) {
+            match store
+                .settings()
+                .set_retention(Retention::Versions(world.below(8)))
+            {
                 Ok(()) | Err(StoreError::Log(LogError::Io { .. } | LogError::Lost { .. })) => (),
                 Err(error) => return Err(error),
             }
@@ -143,7 +169,10 @@ fn write(world: &Arc<World>, process: usize, ledger: &Mutex<Ledger>) -> Result<(
                 // Concurrent operations never look like corruption.
                 2 => store.fsck().check().map(|issues| assert_eq!(issues, [])),
                 3 => store.rebuilder().rebuild().map(drop),
-                4 | 5 => store.checkpointer().run().and_then(|_| store.checkpointer().compress_history(&|| true)),
+                4 | 5 => store
+                    .checkpointer()
+                    .run()
+                    .and_then(|_| store.checkpointer().compress_history(&|| true)),
                 _ => store.checkpointer().run().map(drop),
             };
             match done {
@@ -160,13 +189,22 @@ fn write(world: &Arc<World>, process: usize, ledger: &Mutex<Ledger>) -> Result<(
         store.appender().publish_abandoned(branch)?;
         let base = store.appender().snapshot_to_write(branch)?;
         assert!(base.version() >= Version(0));
-        let mut pages: Vec<PageNo> = (0..1 + world.below(3)).map(|_| PageNo(1 + world.below(PAGES) as u32)).collect();
+        let mut pages: Vec<PageNo> = (0..1 + world.below(3))
+            .map(|_| PageNo(1 + world.below(PAGES) as u32))
+            .collect();
         pages.sort_unstable();
         pages.dedup();
         // The database shrinks, and grows by pages that are not written.
         let length = pages[pages.len() - 1].0.max(1 + world.below(PAGES) as u32);
-        let id = ledger.lock().unwrap().begin(branch, &pages, (base.page_count(), length));
-        let durability = if world.below(4) == 0 { Durability::Off } else { Durability::Full };
+        let id = ledger
+            .lock()
+            .unwrap()
+            .begin(branch, &pages, (base.page_count(), length));
+        let durability = if world.below(4) == 0 {
+            Durability::Off
+        } else {
+            Durability::Full
+        };
         let outcome = (|| {
             let mut transaction = Transaction::new(base);
             for page in &pages {
@@ -174,17 +212,34 @@ fn write(world: &Arc<World>, process: usize, ledger: &Mutex<Ledger>) -> Result<(
             }
             transaction.truncate(length);
             let changed = transaction.changed()?;
-            let payload = Payload { changeset: id.to_le_bytes().to_vec(), ..Payload::default() };
-            let commit = Commit { transaction: &transaction, lock: &lock, changed: &changed, payload: &payload };
+            let payload = Payload {
+                changeset: id.to_le_bytes().to_vec(),
+                ..Payload::default()
+            };
+            let commit = Commit {
+                transaction: &transaction,
+                lock: &lock,
+                changed: &changed,
+                payload: &payload,
+            };
             store.commit(&[commit], durability, &mut |_, _| ())
         })();
         lock.release();
         match outcome {
-            Ok(versions) => ledger.lock().unwrap().report(id, Reported::Committed(versions[0], durability)),
+            Ok(versions) => ledger
+                .lock()
+                .unwrap()
+                .report(id, Reported::Committed(versions[0], durability)),
             Err(error) => {
-                ledger.lock().unwrap().report(id, Reported::Failed(error.to_string()));
+                ledger
+                    .lock()
+                    .unwrap()
+                    .report(id, Reported::Failed(error.to_string()));
                 // The disk has failed; the next one tries again.
-                if !matches!(error, StoreError::Log(LogError::Io { .. } | LogError::Lost { .. })) {
+                if !matches!(
+                    error,
+                    StoreError::Log(LogError::Io { .. } | LogError::Lost { .. })
+                ) {
                     return Err(error);
                 }
             }
@@ -210,7 +265,12 @@ fn check(world: &Arc<World>, shared: &Mutex<Ledger>, stopped: bool) {
     let mut oldest = Version(0);
     for branch in store.refs().branches().unwrap() {
         let mut visible: HashMap<PageNo, u64> = HashMap::new();
-        let entries = |after| store.entries(branch.id, after).unwrap().collect::<Result<Vec<_>, StoreError>>();
+        let entries = |after| {
+            store
+                .entries(branch.id, after)
+                .unwrap()
+                .collect::<Result<Vec<_>, StoreError>>()
+        };
         let entries = match entries(Version(0)) {
             Err(StoreError::HistoryPruned { oldest: first, .. }) => {
                 oldest = first;
@@ -234,17 +294,34 @@ fn check(world: &Arc<World>, shared: &Mutex<Ledger>, stopped: bool) {
             let (of, pages, _) = &ledger.transactions[&id];
             let (before, length) = ledger.lengths[&id];
             let new = || (before + 1..=length).map(PageNo);
-            let stored: BTreeSet<PageNo> = pages.iter().copied().chain(new()).filter(|_| !entry.fast_forward).collect();
-            assert_eq!((*of, &Vec::from_iter(stored)), (entry.branch, &entry.pages), "version {}", entry.version);
+            let stored: BTreeSet<PageNo> = pages
+                .iter()
+                .copied()
+                .chain(new())
+                .filter(|_| !entry.fast_forward)
+                .collect();
+            assert_eq!(
+                (*of, &Vec::from_iter(stored)),
+                (entry.branch, &entry.pages),
+                "version {}",
+                entry.version
+            );
             visible.retain(|page, _| page.0 <= length);
             // The image of 0 is zeroes.
             visible.extend(new().map(|page| (page, 0)));
             visible.extend(pages.iter().map(|page| (*page, id)));
             found.insert(id, entry.version);
             let snapshot = store.snapshot(branch.id, entry.version).unwrap();
-            assert_eq!((snapshot.version(), snapshot.page_count()), (entry.version, length));
+            assert_eq!(
+                (snapshot.version(), snapshot.page_count()),
+                (entry.version, length)
+            );
             for (page, id) in &visible {
-                assert!(snapshot.page(*page).unwrap()[..] == image(*id), "page {page} of version {}", entry.version);
+                assert!(
+                    snapshot.page(*page).unwrap()[..] == image(*id),
+                    "page {page} of version {}",
+                    entry.version
+                );
             }
         }
     }
@@ -253,12 +330,20 @@ fn check(world: &Arc<World>, shared: &Mutex<Ledger>, stopped: bool) {
             Reported::Committed(_, durability) if stopped && *durability != Durability::Full => (),
             Reported::Committed(version, _) if *version <= oldest => (),
             Reported::Committed(version, _) => {
-                assert_eq!(found.get(id), Some(version), "transaction {id} on branch {branch} is gone");
+                assert_eq!(
+                    found.get(id),
+                    Some(version),
+                    "transaction {id} on branch {branch} is gone"
+                );
             }
             // A failed commit can survive a power loss if its truncation was not durable yet.
             Reported::Failed(_) if stopped => (),
             Reported::Failed(reason) => {
-                assert_eq!(found.get(id), None, "transaction {id} on branch {branch} is there: {reason}");
+                assert_eq!(
+                    found.get(id),
+                    None,
+                    "transaction {id} on branch {branch} is there: {reason}"
+                );
             }
             Reported::Nothing => (),
         }
@@ -283,8 +368,15 @@ fn check(world: &Arc<World>, shared: &Mutex<Ledger>, stopped: bool) {
 
 fn case(seed: u64) -> u64 {
     let world = World::new(seed);
-    let keys = if seed.is_multiple_of(3) { vec![1] } else { Vec::new() };
-    let shared = Mutex::new(Ledger { keys, ..Ledger::default() });
+    let keys = if seed.is_multiple_of(3) {
+        vec![1]
+    } else {
+        Vec::new()
+    };
+    let shared = Mutex::new(Ledger {
+        keys,
+        ..Ledger::default()
+    });
     for _ in 0..3 {
         let chances = Chances {
             kill: [0, 0, 800, 3_000][world.below(4) as usize],
@@ -298,7 +390,10 @@ fn case(seed: u64) -> u64 {
             let (world, shared) = (&world, &shared);
             Box::new(move |n| {
                 if let Err(error) = write(world, n, shared) {
-                    let by_disk = matches!(error, StoreError::Log(LogError::Io { .. } | LogError::Lost { .. }));
+                    let by_disk = matches!(
+                        error,
+                        StoreError::Log(LogError::Io { .. } | LogError::Lost { .. })
+                    );
                     assert!(by_disk, "{error}");
                 }
             }) as Box<dyn FnOnce(usize) + Send>
@@ -329,16 +424,26 @@ fn writers_are_served_in_arrival_order() {
         let write = |process: usize| {
             let disk = Sim::process(&world, process);
             disk.sleep(Duration::from_millis(47) * process as u32);
-            let mut lock = open(&world, process, &ledger).unwrap().write_lock(BranchId::MAIN).unwrap();
+            let mut lock = open(&world, process, &ledger)
+                .unwrap()
+                .write_lock(BranchId::MAIN)
+                .unwrap();
             while !lock.try_acquire().unwrap() {
                 lock.ticket().wait(Duration::from_secs(10), &|| false);
             }
             served.lock().unwrap().push(process);
             // The first writer holds the lock until all others wait.
-            disk.sleep(Duration::from_millis(if process == 0 { 600 } else { world.below(30) }));
+            disk.sleep(Duration::from_millis(if process == 0 {
+                600
+            } else {
+                world.below(30)
+            }));
             lock.release();
         };
-        world.run(Chances::default(), (0..9).map(|_| Box::new(write) as _).collect());
+        world.run(
+            Chances::default(),
+            (0..9).map(|_| Box::new(write) as _).collect(),
+        );
         assert_eq!(*served.lock().unwrap(), Vec::from_iter(0..9));
         world.calls()
     });

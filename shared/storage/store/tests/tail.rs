@@ -9,8 +9,8 @@ use crate::common::{commit, fills, open};
 use maniac_base::{BranchId, PageNo, Term, Version};
 use maniac_log::{EntryCopy, ReplicaState, TruncationCount};
 use maniac_store::{
-    Acknowledged, Cluster, Commit, Durability, Lease, OnWritten, Payload, Store, StoreError, Transaction,
-    WRITERS_PER_ROUND,
+    Acknowledged, Cluster, Commit, Durability, Lease, OnWritten, Payload, Store, StoreError,
+    Transaction, WRITERS_PER_ROUND,
 };
 
 /// Writes an entry, notes whether the next writer could begin then, and commits all that is
@@ -30,8 +30,13 @@ impl Cluster for Leader {
     ) -> Result<Acknowledged, StoreError> {
         let version = append(store, entry.clone());
         written(version);
-        self.was_free.store(store.write_lock(BranchId::MAIN)?.try_acquire()?, SeqCst);
-        assert_eq!(newest(store), logged(store), "the next writer's page is not that of the log");
+        self.was_free
+            .store(store.write_lock(BranchId::MAIN)?.try_acquire()?, SeqCst);
+        assert_eq!(
+            newest(store),
+            logged(store),
+            "the next writer's page is not that of the log"
+        );
         Ok(Acknowledged::Committed(version))
     }
 
@@ -39,7 +44,13 @@ impl Cluster for Leader {
         Duration::ZERO
     }
 
-    fn lease(&self, _: &Arc<Store>, _: BranchId, _: Duration, _: Duration) -> Result<Option<Lease>, StoreError> {
+    fn lease(
+        &self,
+        _: &Arc<Store>,
+        _: BranchId,
+        _: Duration,
+        _: Duration,
+    ) -> Result<Option<Lease>, StoreError> {
         Ok(Some(Box::new(())))
     }
 
@@ -56,8 +67,16 @@ impl Cluster for Leader {
 fn node(dir: &tempfile::TempDir) -> (Arc<Store>, Arc<AtomicBool>) {
     let (store, was_free) = (open(dir), Arc::new(AtomicBool::new(false)));
     commit(&store, BranchId::MAIN, &[(1, 0)]).unwrap();
-    store.log().replica().save_state(&ReplicaState::default()).unwrap();
-    store.cluster_or_init(|| Box::new(Leader { was_free: was_free.clone() }));
+    store
+        .log()
+        .replica()
+        .save_state(&ReplicaState::default())
+        .unwrap();
+    store.cluster_or_init(|| {
+        Box::new(Leader {
+            was_free: was_free.clone(),
+        })
+    });
     (store, was_free)
 }
 
@@ -65,12 +84,18 @@ fn node(dir: &tempfile::TempDir) -> (Arc<Store>, Arc<AtomicBool>) {
 fn with_change<T>(store: &Arc<Store>, byte: u8, take: impl FnOnce(Commit<'_>) -> T) -> T {
     let mut lock = store.write_lock(BranchId::MAIN).unwrap();
     lock.acquire().unwrap();
-    let mut transaction = Transaction::new(store.appender().snapshot_to_write(BranchId::MAIN).unwrap());
+    let mut transaction =
+        Transaction::new(store.appender().snapshot_to_write(BranchId::MAIN).unwrap());
     let mut page = [0; 512];
     page[0] = byte;
     transaction.write(PageNo(1), &page).unwrap();
     let changed = transaction.changed().unwrap();
-    take(Commit { transaction: &transaction, lock: &lock, changed: &changed, payload: &Payload::default() })
+    take(Commit {
+        transaction: &transaction,
+        lock: &lock,
+        changed: &changed,
+        payload: &Payload::default(),
+    })
 }
 
 fn proposal(store: &Arc<Store>, byte: u8) -> EntryCopy {
@@ -78,7 +103,13 @@ fn proposal(store: &Arc<Store>, byte: u8) -> EntryCopy {
 }
 
 fn append(store: &Store, entry: EntryCopy) -> Version {
-    store.log().replica().append_copies(store.last_written(), &[(Term(1), entry)], 0).unwrap().end.version
+    store
+        .log()
+        .replica()
+        .append_copies(store.last_written(), &[(Term(1), entry)], 0)
+        .unwrap()
+        .end
+        .version
 }
 
 /// The first byte as the next writer finds it.
@@ -88,7 +119,10 @@ fn newest(store: &Arc<Store>) -> u8 {
 
 /// Commits all that is written, and gives the first byte as a reader finds it.
 fn logged(store: &Arc<Store>) -> u8 {
-    store.log().replica().publish_committed(store.last_written());
+    store
+        .log()
+        .replica()
+        .publish_committed(store.last_written());
     fills(&store.newest_snapshot(BranchId::MAIN).unwrap().1).unwrap()[0]
 }
 
@@ -118,8 +152,16 @@ fn the_last_of_many_writers_keeps_no_lock_while_it_waits() {
     for (ahead, is_free) in [(WRITERS_PER_ROUND - 1, false), (WRITERS_PER_ROUND, true)] {
         let dir = tempfile::tempdir().unwrap();
         let (store, was_free) = node_with_tail(&dir, ahead);
-        with_change(&store, 99, |commit| store.commit(&[commit], Durability::Full, &mut |_, _| ()).unwrap());
-        assert_eq!((was_free.load(SeqCst), newest(&store)), (is_free, 99), "behind {ahead} others");
+        with_change(&store, 99, |commit| {
+            store
+                .commit(&[commit], Durability::Full, &mut |_, _| ())
+                .unwrap()
+        });
+        assert_eq!(
+            (was_free.load(SeqCst), newest(&store)),
+            (is_free, 99),
+            "behind {ahead} others"
+        );
     }
 }
 
@@ -129,10 +171,18 @@ fn a_writer_leaves_no_page_in_the_entry_that_has_replaced_its_own() {
     let (store, _) = node_with_tail(&dir, WRITERS_PER_ROUND);
     let other = proposal(&store, 77);
     let mut replace = |versions: &[Version], _| {
-        store.log().replica().truncate_after(Version(versions[0].0 - 1)).unwrap();
+        store
+            .log()
+            .replica()
+            .truncate_after(Version(versions[0].0 - 1))
+            .unwrap();
         append(&store, other.clone());
     };
-    with_change(&store, 99, |commit| store.commit(&[commit], Durability::Full, &mut replace).unwrap_err());
+    with_change(&store, 99, |commit| {
+        store
+            .commit(&[commit], Durability::Full, &mut replace)
+            .unwrap_err()
+    });
     assert_eq!(newest(&store), 77);
 }
 
@@ -141,8 +191,11 @@ fn a_dead_writer_in_the_queue_does_not_hide_an_abandoned_commit() {
     let dir = tempfile::tempdir().unwrap();
     let store = open(&dir);
     commit(&store, BranchId::MAIN, &[(1, 0)]).unwrap();
-    let die =
-        || with_change(&store, 1, |commit| store.commit(&[commit], Durability::Full, &mut |_, _| panic!("killed")));
+    let die = || {
+        with_change(&store, 1, |commit| {
+            store.commit(&[commit], Durability::Full, &mut |_, _| panic!("killed"))
+        })
+    };
     assert!(std::panic::catch_unwind(std::panic::AssertUnwindSafe(die)).is_err());
     assert!(store.head() < store.last_written());
     // This is the slot of a sleeping writer that has not become stale yet. See docs/format.md.

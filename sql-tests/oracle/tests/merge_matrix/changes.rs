@@ -11,11 +11,18 @@ pub struct Change {
 }
 
 pub fn change(name: &str, sql: impl Into<String>) -> Change {
-    Change { name: name.to_owned(), sql: sql.into(), replaces: false }
+    Change {
+        name: name.to_owned(),
+        sql: sql.into(),
+        replaces: false,
+    }
 }
 
 pub fn replacing(name: &str, sql: impl Into<String>) -> Change {
-    Change { replaces: true, ..change(name, sql) }
+    Change {
+        replaces: true,
+        ..change(name, sql)
+    }
 }
 
 /// A table `t` with the columns id, a, b and c, and what is around it.
@@ -38,27 +45,42 @@ pub struct Table {
 
 const INDEX: &str = "CREATE INDEX t_a ON t(a);";
 const VIEW: &str = "CREATE VIEW v AS SELECT id, a FROM t;";
-const TRIGGER: &str =
-    "CREATE TRIGGER g AFTER UPDATE OF a ON t BEGIN INSERT INTO log(what) VALUES ('log.' || new.a); END;";
+const TRIGGER: &str = "CREATE TRIGGER g AFTER UPDATE OF a ON t BEGIN INSERT INTO log(what) VALUES ('log.' || new.a); END;";
 
 impl Table {
     fn id(&self, number: &str) -> String {
-        if self.text_ids { format!("'k{number}'") } else { number.to_owned() }
+        if self.text_ids {
+            format!("'k{number}'")
+        } else {
+            number.to_owned()
+        }
     }
 
     fn create_as(&self, name: &str) -> String {
-        let Table { id, columns, further, options, .. } = self;
+        let Table {
+            id,
+            columns,
+            further,
+            options,
+            ..
+        } = self;
         format!("CREATE TABLE {name}({id}, {columns}{further}){options};")
     }
 
     fn row(&self, number: &str, row: &str, by: &str) -> String {
         let id = self.id(number);
-        format!("INSERT INTO t(id, a, b, c) VALUES ({id}, 'a:{row}:{by}', 'b:{row}:{by}', 'c:{row}:{by}');")
+        format!(
+            "INSERT INTO t(id, a, b, c) VALUES ({id}, 'a:{row}:{by}', 'b:{row}:{by}', 'c:{row}:{by}');"
+        )
     }
 
     /// Gives a row another id. Where that is its key, it is another row from then on, and says so.
     fn moved(&self, to: &str, from: &str, row: &str) -> String {
-        let row = if self.keyed { row.to_owned() } else { format!("r{from}") };
+        let row = if self.keyed {
+            row.to_owned()
+        } else {
+            format!("r{from}")
+        };
         format!(
             "UPDATE t SET id = {}, a = 'a:{row}:{{s}}', b = 'b:{row}:{{s}}', c = 'c:{row}:{{s}}' WHERE id = {}",
             self.id(to),
@@ -68,7 +90,9 @@ impl Table {
 
     /// What all branches start from. A row that is gone leaves a gap among the rowids.
     pub fn base(&self) -> String {
-        let rows: String = ["1", "2", "9", "3", "4"].map(|n| self.row(n, &format!("r{n}"), "base")).concat();
+        let rows: String = ["1", "2", "9", "3", "4"]
+            .map(|n| self.row(n, &format!("r{n}"), "base"))
+            .concat();
         format!(
             "{} {rows} DELETE FROM t WHERE id = {}; CREATE TABLE log(what); INSERT INTO log VALUES ('log:r1:base');
              CREATE TABLE child(id INTEGER PRIMARY KEY, t REFERENCES t(id), note);
@@ -104,22 +128,50 @@ impl Table {
         vec![
             change("insert", self.row("{n}0", "n{s}", "{s}")),
             change("insert one key", self.row("50", "n", "{s}")),
-            change("update a", format!("UPDATE t SET a = 'a:r1:{{s}}' {}", at("1"))),
-            change("update c", format!("UPDATE t SET c = 'c:r1:{{s}}' {}", at("1"))),
-            change("set c to null", format!("UPDATE t SET c = NULL {}", at("2"))),
-            change("insert without c", format!("INSERT INTO t(id, a) VALUES ({}, 'a:n{{s}}:{{s}}')", self.id("{n}1"))),
-            change("update another", format!("UPDATE t SET b = 'b:r3:{{s}}' {}", at("3"))),
+            change(
+                "update a",
+                format!("UPDATE t SET a = 'a:r1:{{s}}' {}", at("1")),
+            ),
+            change(
+                "update c",
+                format!("UPDATE t SET c = 'c:r1:{{s}}' {}", at("1")),
+            ),
+            change(
+                "set c to null",
+                format!("UPDATE t SET c = NULL {}", at("2")),
+            ),
+            change(
+                "insert without c",
+                format!(
+                    "INSERT INTO t(id, a) VALUES ({}, 'a:n{{s}}:{{s}}')",
+                    self.id("{n}1")
+                ),
+            ),
+            change(
+                "update another",
+                format!("UPDATE t SET b = 'b:r3:{{s}}' {}", at("3")),
+            ),
             change(
                 "update b to that of another",
-                format!("UPDATE t SET b = 'same' {} OR id = {}", at("2"), self.id("3")),
+                format!(
+                    "UPDATE t SET b = 'same' {} OR id = {}",
+                    at("2"),
+                    self.id("3")
+                ),
             ),
-            change("update all", "UPDATE t SET c = 'c:' || substr(c, 3, 2) || ':{s}'"),
+            change(
+                "update all",
+                "UPDATE t SET c = 'c:' || substr(c, 3, 2) || ':{s}'",
+            ),
             change("update key", self.moved("6{n}", "2", "m{s}")),
             change("update to one key", self.moved("70", "{n}", "m")),
             change("delete", format!("DELETE FROM t {}", at("1"))),
             change("delete another", format!("DELETE FROM t {}", at("4"))),
             change("delete all", "DELETE FROM t"),
-            change("insert a child", "INSERT INTO child VALUES ({n}0, NULL, 'note:n{s}:{s}')"),
+            change(
+                "insert a child",
+                "INSERT INTO child VALUES ({n}0, NULL, 'note:n{s}:{s}')",
+            ),
             change("delete children", "DELETE FROM child"),
         ]
     }
@@ -127,16 +179,28 @@ impl Table {
     fn column_changes(&self) -> Vec<Change> {
         let mut changes = vec![
             change("add column", "ALTER TABLE t ADD COLUMN n TEXT DEFAULT 'n'"),
-            change("add column of this side", "ALTER TABLE t ADD COLUMN n{s} TEXT DEFAULT 'n'"),
-            change("add column defined by this side", "ALTER TABLE t ADD COLUMN n TEXT DEFAULT 'n{s}'"),
+            change(
+                "add column of this side",
+                "ALTER TABLE t ADD COLUMN n{s} TEXT DEFAULT 'n'",
+            ),
+            change(
+                "add column defined by this side",
+                "ALTER TABLE t ADD COLUMN n TEXT DEFAULT 'n{s}'",
+            ),
             change(
                 "add column and fill it",
                 "ALTER TABLE t ADD COLUMN n; UPDATE t SET n = 'n:' || substr(c, 3, 2) || ':{s}'",
             ),
-            change("add column with a reference", "ALTER TABLE t ADD COLUMN n REFERENCES child(id)"),
+            change(
+                "add column with a reference",
+                "ALTER TABLE t ADD COLUMN n REFERENCES child(id)",
+            ),
             change("rename column a", "ALTER TABLE t RENAME COLUMN a TO a2"),
             change("rename column b", "ALTER TABLE t RENAME COLUMN b TO b2"),
-            change("rename column b as this side", "ALTER TABLE t RENAME COLUMN b TO b{s}"),
+            change(
+                "rename column b as this side",
+                "ALTER TABLE t RENAME COLUMN b TO b{s}",
+            ),
             change("rename column id", "ALTER TABLE t RENAME COLUMN id TO key"),
         ];
         if !self.fixed {
@@ -154,7 +218,13 @@ impl Table {
     }
 
     fn table_changes(&self) -> Vec<Change> {
-        let Table { id, columns, further, options, .. } = self;
+        let Table {
+            id,
+            columns,
+            further,
+            options,
+            ..
+        } = self;
         let all = "id, a, b, c";
         vec![
             change("rename table", "ALTER TABLE t RENAME TO t2"),
@@ -259,20 +329,47 @@ impl Table {
 fn objects() -> Vec<Change> {
     vec![
         change("create index", "CREATE INDEX i ON t(b)"),
-        change("create index of this side", "CREATE INDEX i ON t(b) WHERE b <> '{s}'"),
+        change(
+            "create index of this side",
+            "CREATE INDEX i ON t(b) WHERE b <> '{s}'",
+        ),
         change("create unique index", "CREATE UNIQUE INDEX u ON t(b)"),
-        change("create index on an expression", "CREATE INDEX i ON t(upper(c))"),
+        change(
+            "create index on an expression",
+            "CREATE INDEX i ON t(upper(c))",
+        ),
         change("drop index", "DROP INDEX t_a"),
-        change("change index", "DROP INDEX t_a; CREATE INDEX t_a ON t(a, b)"),
-        change("respace index", "DROP INDEX t_a; CREATE  INDEX t_a\n ON t ( a )"),
+        change(
+            "change index",
+            "DROP INDEX t_a; CREATE INDEX t_a ON t(a, b)",
+        ),
+        change(
+            "respace index",
+            "DROP INDEX t_a; CREATE  INDEX t_a\n ON t ( a )",
+        ),
         change("create view", "CREATE VIEW w AS SELECT b, c FROM t"),
-        change("create view of this side", "CREATE VIEW w AS SELECT '{s}' FROM t"),
+        change(
+            "create view of this side",
+            "CREATE VIEW w AS SELECT '{s}' FROM t",
+        ),
         change("create view of a view", "CREATE VIEW w AS SELECT id FROM v"),
-        change("create view of all columns", "CREATE VIEW w AS SELECT * FROM t"),
+        change(
+            "create view of all columns",
+            "CREATE VIEW w AS SELECT * FROM t",
+        ),
         change("drop view", "DROP VIEW v"),
-        change("change view", "DROP VIEW v; CREATE VIEW v AS SELECT id, a, c FROM t"),
-        change("respace view", "DROP VIEW v; CREATE VIEW v AS\n  SELECT id,a FROM t"),
-        change("create trigger", "CREATE TRIGGER h AFTER DELETE ON t BEGIN INSERT INTO log VALUES (old.c); END"),
+        change(
+            "change view",
+            "DROP VIEW v; CREATE VIEW v AS SELECT id, a, c FROM t",
+        ),
+        change(
+            "respace view",
+            "DROP VIEW v; CREATE VIEW v AS\n  SELECT id,a FROM t",
+        ),
+        change(
+            "create trigger",
+            "CREATE TRIGGER h AFTER DELETE ON t BEGIN INSERT INTO log VALUES (old.c); END",
+        ),
         change(
             "create trigger of this side",
             "CREATE TRIGGER h AFTER DELETE ON t BEGIN INSERT INTO log VALUES ('{s}' || old.b); END",
@@ -282,8 +379,20 @@ fn objects() -> Vec<Change> {
             "CREATE TRIGGER h INSTEAD OF DELETE ON v BEGIN DELETE FROM t WHERE id = old.id; END",
         ),
         change("drop trigger", "DROP TRIGGER g"),
-        change("change trigger", format!("DROP TRIGGER g; {}", TRIGGER.replace("UPDATE OF a", "UPDATE"))),
-        change("respace trigger", format!("DROP TRIGGER g; {}", TRIGGER.replace(" BEGIN ", "\nBEGIN\n  "))),
+        change(
+            "change trigger",
+            format!(
+                "DROP TRIGGER g; {}",
+                TRIGGER.replace("UPDATE OF a", "UPDATE")
+            ),
+        ),
+        change(
+            "respace trigger",
+            format!(
+                "DROP TRIGGER g; {}",
+                TRIGGER.replace(" BEGIN ", "\nBEGIN\n  ")
+            ),
+        ),
     ]
 }
 

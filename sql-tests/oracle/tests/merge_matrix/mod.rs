@@ -42,12 +42,16 @@ fn load() {
     static LOADED: Once = Once::new();
     LOADED.call_once(|| {
         let default = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../dist");
-        let extension = std::env::var_os("MANIAC_DIST").map_or(default, PathBuf::from).join("maniac");
+        let extension = std::env::var_os("MANIAC_DIST")
+            .map_or(default, PathBuf::from)
+            .join("maniac");
         let loader = Connection::open_in_memory().unwrap();
         // SAFETY: the extension is ours, built from this checkout.
         unsafe {
             loader.load_extension_enable().unwrap();
-            loader.load_extension(extension, None::<&str>).expect("`make build` comes first");
+            loader
+                .load_extension(extension, None::<&str>)
+                .expect("`make build` comes first");
         }
     });
 }

@@ -27,8 +27,13 @@ impl Values {
     pub fn read(db: &Connection) -> Values {
         let mut values = BTreeSet::new();
         for (table, _) in tables(db) {
-            let cells = rows(db, &table).unwrap().into_iter().flatten().map(|(_, value)| value);
-            values.extend(cells.filter(|cell| cell.split(':').count() == 3 && !cell.ends_with('!')));
+            let cells = rows(db, &table)
+                .unwrap()
+                .into_iter()
+                .flatten()
+                .map(|(_, value)| value);
+            values
+                .extend(cells.filter(|cell| cell.split(':').count() == 3 && !cell.ends_with('!')));
         }
         Values(values)
     }
@@ -39,7 +44,11 @@ impl Values {
 
     /// The values of the row that this one is in.
     fn row<'v>(&'v self, of: &str) -> BTreeSet<&'v str> {
-        self.0.iter().filter(|value| part(value, 1) == part(of, 1)).map(String::as_str).collect()
+        self.0
+            .iter()
+            .filter(|value| part(value, 1) == part(of, 1))
+            .map(String::as_str)
+            .collect()
     }
 }
 
@@ -52,12 +61,26 @@ pub struct Side<'m> {
 
 /// What is missing of the values that one side added and the other did not touch, and what is back
 /// although one side removed it.
-pub fn faults(base: &Values, left: &Side<'_>, right: &Side<'_>, winner: Winner, merged: &Values) -> Vec<String> {
+pub fn faults(
+    base: &Values,
+    left: &Side<'_>,
+    right: &Side<'_>,
+    winner: Winner,
+    merged: &Values,
+) -> Vec<String> {
     let mut faults = Vec::new();
-    for (side, other, wins) in [(left, right, winner == Winner::Left), (right, left, winner == Winner::Right)] {
+    for (side, other, wins) in [
+        (left, right, winner == Winner::Left),
+        (right, left, winner == Winner::Right),
+    ] {
         let settled = winner != Winner::Neither && !wins;
         let replaced = left.replaces || right.replaces;
-        for value in side.values.0.difference(&base.0).filter(|value| !merged.0.contains(*value)) {
+        for value in side
+            .values
+            .0
+            .difference(&base.0)
+            .filter(|value| !merged.0.contains(*value))
+        {
             let touched = base.row(value) != other.values.row(value);
             let dropped = base.has_column(value) && !other.values.has_column(value);
             // A column that both sides added, each in its own way, is the winner's.
@@ -67,7 +90,11 @@ pub fn faults(base: &Values, left: &Side<'_>, right: &Side<'_>, winner: Winner, 
                 faults.push(format!("lost: {value}"));
             }
         }
-        for value in base.0.difference(&side.values.0).filter(|value| merged.0.contains(*value)) {
+        for value in base
+            .0
+            .difference(&side.values.0)
+            .filter(|value| merged.0.contains(*value))
+        {
             let touched = base.row(value) != other.values.row(value);
             let dropped = base.has_column(value) && !side.values.has_column(value);
             if !(settled && (touched || dropped || replaced)) {
@@ -77,9 +104,20 @@ pub fn faults(base: &Values, left: &Side<'_>, right: &Side<'_>, winner: Winner, 
     }
     let kept = |value: &&String| left.values.0.contains(*value) && right.values.0.contains(*value);
     faults.extend(
-        base.0.iter().filter(kept).filter(|value| !merged.0.contains(*value)).map(|value| format!("gone: {value}")),
+        base.0
+            .iter()
+            .filter(kept)
+            .filter(|value| !merged.0.contains(*value))
+            .map(|value| format!("gone: {value}")),
     );
-    let unknown = |value: &&String| !left.values.0.contains(*value) && !right.values.0.contains(*value);
-    faults.extend(merged.0.iter().filter(unknown).map(|value| format!("from nowhere: {value}")));
+    let unknown =
+        |value: &&String| !left.values.0.contains(*value) && !right.values.0.contains(*value);
+    faults.extend(
+        merged
+            .0
+            .iter()
+            .filter(unknown)
+            .map(|value| format!("from nowhere: {value}")),
+    );
     faults
 }

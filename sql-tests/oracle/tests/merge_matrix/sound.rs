@@ -8,16 +8,27 @@ use super::state::{column, columns, query, tables};
 /// What is wrong with the connection's database; the schema changes are undone.
 pub fn faults(db: &Connection) -> Vec<String> {
     let mut faults = Vec::new();
-    let check = |sql: String| db.execute_batch(&sql).err().map(|error| format!("{sql}: {error}"));
+    let check = |sql: String| {
+        db.execute_batch(&sql)
+            .err()
+            .map(|error| format!("{sql}: {error}"))
+    };
     for (table, module) in tables(db) {
         let name = quote(&table);
         match module.as_deref() {
             Some("fts5") => {
-                faults.extend(check(format!("INSERT INTO {name}({name}, rank) VALUES ('integrity-check', 1)")));
+                faults.extend(check(format!(
+                    "INSERT INTO {name}({name}, rank) VALUES ('integrity-check', 1)"
+                )));
             }
-            Some("fts4") => faults.extend(check(format!("INSERT INTO {name}({name}) VALUES ('integrity-check')"))),
+            Some("fts4") => faults.extend(check(format!(
+                "INSERT INTO {name}({name}) VALUES ('integrity-check')"
+            ))),
             Some("rtree" | "rtree_i32") => {
-                let found = query(db, "SELECT rtreecheck(?1)", [&table]).unwrap().concat().concat();
+                let found = query(db, "SELECT rtreecheck(?1)", [&table])
+                    .unwrap()
+                    .concat()
+                    .concat();
                 if found != "ok" {
                     faults.push(format!("index {table}: {found}"));
                 }
@@ -42,7 +53,10 @@ pub fn faults(db: &Connection) -> Vec<String> {
 /// Statements that fire each trigger and foreign key action.
 fn compile(db: &Connection, table: &str, faults: &mut Vec<String>) {
     let names: Vec<String> = columns(db, table).iter().map(|name| quote(name)).collect();
-    let sets: Vec<String> = names.iter().map(|name| format!("{name} = {name}")).collect();
+    let sets: Vec<String> = names
+        .iter()
+        .map(|name| format!("{name} = {name}"))
+        .collect();
     let (table, list) = (quote(table), names.join(", "));
     for sql in [
         format!("INSERT INTO {table}({list}) SELECT {list} FROM {table}"),
@@ -50,7 +64,9 @@ fn compile(db: &Connection, table: &str, faults: &mut Vec<String>) {
         format!("UPDATE {table} SET {}", sets.join(", ")),
     ] {
         match db.prepare(&sql) {
-            Err(error) if !error.to_string().contains("cannot modify") => faults.push(format!("{sql}: {error}")),
+            Err(error) if !error.to_string().contains("cannot modify") => {
+                faults.push(format!("{sql}: {error}"))
+            }
             _ => {}
         }
     }
@@ -58,15 +74,23 @@ fn compile(db: &Connection, table: &str, faults: &mut Vec<String>) {
 
 /// What an application may do next with any table.
 fn alter(db: &Connection, table: &str, faults: &mut Vec<String>) {
-    let (Some(last), name) = (columns(db, table).pop(), quote(table)) else { return };
+    let (Some(last), name) = (columns(db, table).pop(), quote(table)) else {
+        return;
+    };
     db.execute_batch("SAVEPOINT probe").unwrap();
     for sql in [
         format!("ALTER TABLE {name} RENAME TO probed"),
         "ALTER TABLE probed ADD COLUMN probe DEFAULT 1".into(),
         "ALTER TABLE probed RENAME COLUMN probe TO \"probed too\"".into(),
         "ALTER TABLE probed DROP COLUMN \"probed too\"".into(),
-        format!("ALTER TABLE probed RENAME COLUMN {} TO probed_column", quote(&last)),
-        format!("ALTER TABLE probed RENAME COLUMN probed_column TO {}", quote(&last)),
+        format!(
+            "ALTER TABLE probed RENAME COLUMN {} TO probed_column",
+            quote(&last)
+        ),
+        format!(
+            "ALTER TABLE probed RENAME COLUMN probed_column TO {}",
+            quote(&last)
+        ),
         format!("ALTER TABLE probed RENAME TO {name}"),
     ] {
         if let Err(error) = db.execute_batch(&sql) {
@@ -74,5 +98,6 @@ fn alter(db: &Connection, table: &str, faults: &mut Vec<String>) {
             break;
         }
     }
-    db.execute_batch("ROLLBACK TO probe; RELEASE probe").unwrap();
+    db.execute_batch("ROLLBACK TO probe; RELEASE probe")
+        .unwrap();
 }

@@ -23,19 +23,40 @@ const PLAIN: Table = Table {
 };
 
 fn of_table(name: &'static str, table: &Table) -> World {
-    World { name, base: table.base(), changes: table.changes(), foreign_keys: false, stride: 631 }
+    World {
+        name,
+        base: table.base(),
+        changes: table.changes(),
+        foreign_keys: false,
+        stride: 631,
+    }
 }
 
 pub fn rowid_table() -> World {
-    World { stride: 211, ..of_table("rowid_table", &PLAIN) }
+    World {
+        stride: 211,
+        ..of_table("rowid_table", &PLAIN)
+    }
 }
 
 pub fn keyless_table() -> World {
-    of_table("keyless_table", &Table { id: "id", keyed: false, ..PLAIN })
+    of_table(
+        "keyless_table",
+        &Table {
+            id: "id",
+            keyed: false,
+            ..PLAIN
+        },
+    )
 }
 
 pub fn without_rowid_table() -> World {
-    let table = Table { id: "id TEXT PRIMARY KEY", options: " WITHOUT ROWID", text_ids: true, ..PLAIN };
+    let table = Table {
+        id: "id TEXT PRIMARY KEY",
+        options: " WITHOUT ROWID",
+        text_ids: true,
+        ..PLAIN
+    };
     of_table("without_rowid_table", &table)
 }
 
@@ -48,8 +69,14 @@ pub fn nocase_table() -> World {
         ..PLAIN
     };
     let mut world = of_table("nocase_table", &table);
-    world.changes.push(replacing("spell key anew", "UPDATE t SET id = 'K1' WHERE id = 'k1'"));
-    world.changes.push(replacing("spell all keys anew", "UPDATE t SET id = upper(id)"));
+    world.changes.push(replacing(
+        "spell key anew",
+        "UPDATE t SET id = 'K1' WHERE id = 'k1'",
+    ));
+    world.changes.push(replacing(
+        "spell all keys anew",
+        "UPDATE t SET id = upper(id)",
+    ));
     // Values that move to another row don't say of which they are. So the swap marks both rows in
     // another column.
     world.base.push_str(
@@ -58,21 +85,40 @@ pub fn nocase_table() -> World {
     let swap = "UPDATE t SET a = 'x' WHERE id = 'k8'; UPDATE t SET a = 'eight', b = 'b:r9:swap' WHERE id = 'k9'; \
                 UPDATE t SET a = 'nine', b = 'b:r8:swap' WHERE id = 'k8'";
     world.changes.push(change("swap unique values", swap));
-    world.changes.push(change("update one of them", "UPDATE t SET a = 'a:r8:{s}' WHERE id = 'k8'"));
+    world.changes.push(change(
+        "update one of them",
+        "UPDATE t SET a = 'a:r8:{s}' WHERE id = 'k8'",
+    ));
     world
 }
 
 pub fn autoincrement_table() -> World {
-    let mut world = of_table("autoincrement_table", &Table { id: "id INTEGER PRIMARY KEY AUTOINCREMENT", ..PLAIN });
+    let mut world = of_table(
+        "autoincrement_table",
+        &Table {
+            id: "id INTEGER PRIMARY KEY AUTOINCREMENT",
+            ..PLAIN
+        },
+    );
     let gone = "INSERT INTO t(id, a) VALUES ({n}00, 'gone'); DELETE FROM t WHERE a = 'gone'";
     world.changes.push(change("use a key up", gone));
-    world.changes.push(change("set the counter", "UPDATE sqlite_sequence SET seq = {n}000"));
+    world.changes.push(change(
+        "set the counter",
+        "UPDATE sqlite_sequence SET seq = {n}000",
+    ));
     world
 }
 
 pub fn generated_columns() -> World {
     let further = ", g TEXT AS (c || '!') STORED, h AS (upper(b))";
-    of_table("generated_columns", &Table { further, fixed: true, ..PLAIN })
+    of_table(
+        "generated_columns",
+        &Table {
+            further,
+            fixed: true,
+            ..PLAIN
+        },
+    )
 }
 
 pub fn foreign_keys() -> World {
@@ -86,32 +132,68 @@ pub fn foreign_keys() -> World {
         INSERT INTO coded VALUES (1, 'one', 'a:c1:base');
         INSERT INTO tree VALUES (1, NULL, 'a:t1:base'), (2, 1, 'a:t2:base');";
     let mut changes = vec![
-        change("insert parent", "INSERT INTO p VALUES ({n}0, 'code {s}', 'a:n{s}:{s}')"),
+        change(
+            "insert parent",
+            "INSERT INTO p VALUES ({n}0, 'code {s}', 'a:n{s}:{s}')",
+        ),
         change(
             "insert both",
             "INSERT INTO p VALUES ({n}0, 'code {s}', 'a:n{s}:{s}'); INSERT INTO kid VALUES ({n}0, {n}0, 'a:m{s}:{s}')",
         ),
-        change("insert child of 3", "INSERT INTO kid VALUES ({n}0, 3, 'a:n{s}:{s}')"),
-        change("insert child of code", "INSERT INTO coded VALUES ({n}0, 'three', 'a:n{s}:{s}')"),
-        change("delete parent without children", "DELETE FROM p WHERE id = 3"),
+        change(
+            "insert child of 3",
+            "INSERT INTO kid VALUES ({n}0, 3, 'a:n{s}:{s}')",
+        ),
+        change(
+            "insert child of code",
+            "INSERT INTO coded VALUES ({n}0, 'three', 'a:n{s}:{s}')",
+        ),
+        change(
+            "delete parent without children",
+            "DELETE FROM p WHERE id = 3",
+        ),
         change("delete parent", "DELETE FROM p WHERE id = 1"),
-        replacing("update parent's key", "UPDATE p SET id = {n}00 WHERE id = 2"),
-        change("update parent's code", "UPDATE p SET code = 'drei', a = 'a:p3:{s}' WHERE id = 3"),
+        replacing(
+            "update parent's key",
+            "UPDATE p SET id = {n}00 WHERE id = 2",
+        ),
+        change(
+            "update parent's code",
+            "UPDATE p SET code = 'drei', a = 'a:p3:{s}' WHERE id = 3",
+        ),
         change("update parent", "UPDATE p SET a = 'a:p3:{s}' WHERE id = 3"),
-        change("update child", "UPDATE kid SET p = 3, a = 'a:k1:{s}' WHERE id = 1"),
+        change(
+            "update child",
+            "UPDATE kid SET p = 3, a = 'a:k1:{s}' WHERE id = 1",
+        ),
         change("delete child", "DELETE FROM kid WHERE id = 2"),
-        change("insert into tree", "INSERT INTO tree VALUES ({n}0, 2, 'a:n{s}:{s}')"),
+        change(
+            "insert into tree",
+            "INSERT INTO tree VALUES ({n}0, 2, 'a:n{s}:{s}')",
+        ),
         change("cut the tree", "DELETE FROM tree WHERE id = 2"),
         replacing("drop children", "DROP TABLE kid"),
         replacing("drop coded", "DROP TABLE coded"),
         replacing("drop all", "DROP TABLE kid; DROP TABLE coded; DROP TABLE p"),
         change("rename parent", "ALTER TABLE p RENAME TO parent"),
-        change("rename parent's key", "ALTER TABLE p RENAME COLUMN id TO key"),
-        change("rename parent's code", "ALTER TABLE p RENAME COLUMN code TO name"),
+        change(
+            "rename parent's key",
+            "ALTER TABLE p RENAME COLUMN id TO key",
+        ),
+        change(
+            "rename parent's code",
+            "ALTER TABLE p RENAME COLUMN code TO name",
+        ),
         change("rename child", "ALTER TABLE kid RENAME TO kind"),
-        change("rename reference", "ALTER TABLE kid RENAME COLUMN p TO parent"),
+        change(
+            "rename reference",
+            "ALTER TABLE kid RENAME COLUMN p TO parent",
+        ),
         change("drop reference", "ALTER TABLE kid DROP COLUMN p"),
-        change("add reference", "ALTER TABLE tree ADD COLUMN p REFERENCES p(id)"),
+        change(
+            "add reference",
+            "ALTER TABLE tree ADD COLUMN p REFERENCES p(id)",
+        ),
         change(
             "add reference and fill it",
             "ALTER TABLE tree ADD COLUMN p REFERENCES p(id); UPDATE tree SET p = 3, a = 'a:t' || id || ':{s}'",
@@ -127,20 +209,37 @@ pub fn foreign_keys() -> World {
         ),
     ];
     changes.extend(database());
-    World { name: "foreign_keys", base: base.into(), changes, foreign_keys: true, stride: 23 }
+    World {
+        name: "foreign_keys",
+        base: base.into(),
+        changes,
+        foreign_keys: true,
+        stride: 23,
+    }
 }
 
 /// Changes of a full-text index with its own content.
 fn documents(module: &str) -> Vec<Change> {
     let id = if module == "fts4" { "docid" } else { "rowid" };
     let mut changes = vec![
-        change("insert", "INSERT INTO d(title, body) VALUES ('t:n{s}:{s}', 'b:n{s}:{s}')"),
-        change("insert one id", "INSERT INTO d(rowid, title, body) VALUES (50, 't:n{s}:{s}', 'b:n{s}:{s}')"),
+        change(
+            "insert",
+            "INSERT INTO d(title, body) VALUES ('t:n{s}:{s}', 'b:n{s}:{s}')",
+        ),
+        change(
+            "insert one id",
+            "INSERT INTO d(rowid, title, body) VALUES (50, 't:n{s}:{s}', 'b:n{s}:{s}')",
+        ),
         change("update", "UPDATE d SET body = 'b:r1:{s}' WHERE rowid = 1"),
-        change("update another", "UPDATE d SET title = 't:r2:{s}' WHERE rowid = 2"),
+        change(
+            "update another",
+            "UPDATE d SET title = 't:r2:{s}' WHERE rowid = 2",
+        ),
         change(
             "update id",
-            format!("UPDATE d SET {id} = {{n}}00, title = 't:m{{s}}:{{s}}', body = 'b:m{{s}}:{{s}}' WHERE rowid = 3"),
+            format!(
+                "UPDATE d SET {id} = {{n}}00, title = 't:m{{s}}:{{s}}', body = 'b:m{{s}}:{{s}}' WHERE rowid = 3"
+            ),
         ),
         change("delete", "DELETE FROM d WHERE rowid = 1"),
         change("delete another", "DELETE FROM d WHERE rowid = 4"),
@@ -152,7 +251,9 @@ fn documents(module: &str) -> Vec<Change> {
         replacing("drop", "DROP TABLE d"),
         replacing(
             "drop and create with other columns",
-            format!("DROP TABLE d; CREATE VIRTUAL TABLE d USING {module}(z); INSERT INTO d VALUES ('z:n{{s}}:{{s}}')"),
+            format!(
+                "DROP TABLE d; CREATE VIRTUAL TABLE d USING {module}(z); INSERT INTO d VALUES ('z:n{{s}}:{{s}}')"
+            ),
         ),
         replacing(
             "drop and create as it was",
@@ -171,7 +272,9 @@ fn documents(module: &str) -> Vec<Change> {
         change("create view", "CREATE VIEW w AS SELECT title FROM d"),
         change(
             "create another",
-            format!("CREATE VIRTUAL TABLE e USING {module}(x); INSERT INTO e VALUES ('x:n{{s}}:{{s}}')"),
+            format!(
+                "CREATE VIRTUAL TABLE e USING {module}(x); INSERT INTO e VALUES ('x:n{{s}}:{{s}}')"
+            ),
         ),
         replacing(
             "create a table of that name",
@@ -188,19 +291,32 @@ fn documents(module: &str) -> Vec<Change> {
 }
 
 fn of_documents(name: &'static str, module: &str) -> World {
-    let rows =
-        (1..=4).map(|n| format!("INSERT INTO d(rowid, title, body) VALUES ({n}, 't:r{n}:base', 'b:r{n}:base');"));
+    let rows = (1..=4).map(|n| {
+        format!("INSERT INTO d(rowid, title, body) VALUES ({n}, 't:r{n}:base', 'b:r{n}:base');")
+    });
     let base = format!(
         "CREATE VIRTUAL TABLE d USING {module}(title, body); CREATE TABLE log(what); {}",
         rows.collect::<String>()
     );
-    World { name, base, changes: documents(module), foreign_keys: false, stride: 29 }
+    World {
+        name,
+        base,
+        changes: documents(module),
+        foreign_keys: false,
+        stride: 29,
+    }
 }
 
 pub fn fts5_documents() -> World {
     let mut world = of_documents("fts5_documents", "fts5");
-    world.changes.push(change("set", "INSERT INTO d(d, rank) VALUES ('automerge', {n} + 1)"));
-    world.changes.push(change("set one", "INSERT INTO d(d, rank) VALUES ('usermerge', 5)"));
+    world.changes.push(change(
+        "set",
+        "INSERT INTO d(d, rank) VALUES ('automerge', {n} + 1)",
+    ));
+    world.changes.push(change(
+        "set one",
+        "INSERT INTO d(d, rank) VALUES ('usermerge', 5)",
+    ));
     world
 }
 
@@ -223,29 +339,55 @@ pub fn fts5_of_a_table() -> World {
         change("insert", "INSERT INTO t VALUES ({n}0, 'b:n{s}:{s}', 1)"),
         change("insert one key", "INSERT INTO t VALUES (50, 'b:n:{s}', 1)"),
         change("update", "UPDATE t SET body = 'b:r1:{s}' WHERE id = 1"),
-        change("update another", "UPDATE t SET body = 'b:r2:{s}' WHERE id = 2"),
-        change("update another column", "UPDATE t SET other = 'o:r1:{s}' WHERE id = 1"),
-        change("update key", "UPDATE t SET id = {n}00, body = 'b:m{s}:{s}', other = 'o:m{s}:{s}' WHERE id = 3"),
+        change(
+            "update another",
+            "UPDATE t SET body = 'b:r2:{s}' WHERE id = 2",
+        ),
+        change(
+            "update another column",
+            "UPDATE t SET other = 'o:r1:{s}' WHERE id = 1",
+        ),
+        change(
+            "update key",
+            "UPDATE t SET id = {n}00, body = 'b:m{s}:{s}', other = 'o:m{s}:{s}' WHERE id = 3",
+        ),
         change("delete", "DELETE FROM t WHERE id = 1"),
         change("delete all", "DELETE FROM t"),
         change("rebuild", "INSERT INTO d(d) VALUES ('rebuild')"),
         change("optimize", "INSERT INTO d(d) VALUES ('optimize')"),
-        change("set", "INSERT INTO d(d, rank) VALUES ('automerge', {n} + 1)"),
-        replacing("drop index", "DROP TRIGGER d_i; DROP TRIGGER d_d; DROP TRIGGER d_u; DROP TABLE d"),
+        change(
+            "set",
+            "INSERT INTO d(d, rank) VALUES ('automerge', {n} + 1)",
+        ),
+        replacing(
+            "drop index",
+            "DROP TRIGGER d_i; DROP TRIGGER d_d; DROP TRIGGER d_u; DROP TABLE d",
+        ),
         replacing(
             "rename index",
             format!(
                 "DROP TRIGGER d_i; DROP TRIGGER d_d; DROP TRIGGER d_u; ALTER TABLE d RENAME TO d2; {}",
-                triggers.replace("INTO d(d,", "INTO d2(d2,").replace("INTO d(", "INTO d2("),
+                triggers
+                    .replace("INTO d(d,", "INTO d2(d2,")
+                    .replace("INTO d(", "INTO d2("),
             ),
         ),
-        replacing("drop and create as it was", format!("DROP TABLE d; {create} INSERT INTO d(d) VALUES ('rebuild')")),
+        replacing(
+            "drop and create as it was",
+            format!("DROP TABLE d; {create} INSERT INTO d(d) VALUES ('rebuild')"),
+        ),
         change("add column", "ALTER TABLE t ADD COLUMN n{s} DEFAULT 1"),
-        change("rename another column", "ALTER TABLE t RENAME COLUMN other TO more"),
+        change(
+            "rename another column",
+            "ALTER TABLE t RENAME COLUMN other TO more",
+        ),
         change("drop another column", "ALTER TABLE t DROP COLUMN other"),
         change(
             "create with other spaces",
-            format!("DROP TABLE d; {} INSERT INTO d(d) VALUES ('rebuild')", create.replace(", ", ",  ")),
+            format!(
+                "DROP TABLE d; {} INSERT INTO d(d) VALUES ('rebuild')",
+                create.replace(", ", ",  ")
+            ),
         ),
         replacing("drop all", "DROP TABLE t; DROP TABLE d"),
         change("create view", "CREATE VIEW w AS SELECT other FROM t"),
@@ -266,7 +408,13 @@ pub fn fts5_of_a_table() -> World {
         ),
     ];
     changes.extend(database());
-    World { name: "fts5_of_a_table", base, changes, foreign_keys: false, stride: 29 }
+    World {
+        name: "fts5_of_a_table",
+        base,
+        changes,
+        foreign_keys: false,
+        stride: 29,
+    }
 }
 
 pub fn fts5_contentless() -> World {
@@ -274,11 +422,20 @@ pub fn fts5_contentless() -> World {
     let rows = "CREATE TABLE t(x); INSERT INTO d(rowid, body) VALUES (1, 'one'), (2, 'two'), (3, 'three');";
     let base = format!("{create} {rows}");
     let mut changes = vec![
-        change("insert", "INSERT INTO d(rowid, body) VALUES ({n}0, 'fresh {s}')"),
-        change("update", "UPDATE d SET body = 'changed {s}' WHERE rowid = 1"),
+        change(
+            "insert",
+            "INSERT INTO d(rowid, body) VALUES ({n}0, 'fresh {s}')",
+        ),
+        change(
+            "update",
+            "UPDATE d SET body = 'changed {s}' WHERE rowid = 1",
+        ),
         change("delete", "DELETE FROM d WHERE rowid = 2"),
         change("optimize", "INSERT INTO d(d) VALUES ('optimize')"),
-        change("set", "INSERT INTO d(d, rank) VALUES ('automerge', {n} + 1)"),
+        change(
+            "set",
+            "INSERT INTO d(d, rank) VALUES ('automerge', {n} + 1)",
+        ),
         replacing("rename", "ALTER TABLE d RENAME TO d2"),
         replacing("drop", "DROP TABLE d"),
         replacing(
@@ -292,20 +449,42 @@ pub fn fts5_contentless() -> World {
         change("insert a row", "INSERT INTO t VALUES ('x:n{s}:{s}')"),
     ];
     changes.extend(database());
-    World { name: "fts5_contentless", base, changes, foreign_keys: false, stride: 29 }
+    World {
+        name: "fts5_contentless",
+        base,
+        changes,
+        foreign_keys: false,
+        stride: 29,
+    }
 }
 
 pub fn rtree() -> World {
     let rows = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 200)
                 SELECT i, i, i + 1, 'n:r' || i || ':base' FROM n";
-    let base = format!("CREATE VIRTUAL TABLE d USING rtree(id, a, b, +name TEXT); INSERT INTO d {rows};");
+    let base =
+        format!("CREATE VIRTUAL TABLE d USING rtree(id, a, b, +name TEXT); INSERT INTO d {rows};");
     let mut changes = vec![
-        change("insert", "INSERT INTO d VALUES ({n}000, 5, 6, 'n:n{s}:{s}')"),
-        change("insert one id", "INSERT INTO d VALUES (5000, 5, {n}0, 'n:n:{s}')"),
+        change(
+            "insert",
+            "INSERT INTO d VALUES ({n}000, 5, 6, 'n:n{s}:{s}')",
+        ),
+        change(
+            "insert one id",
+            "INSERT INTO d VALUES (5000, 5, {n}0, 'n:n:{s}')",
+        ),
         change("update", "UPDATE d SET name = 'n:r1:{s}' WHERE id = 1"),
-        change("move", "UPDATE d SET a = a - {n}0, name = 'n:r1:{s}' WHERE id = 1"),
-        change("move another", "UPDATE d SET b = b + 10, name = 'n:r150:{s}' WHERE id = 150"),
-        change("update id", "UPDATE d SET id = {n}000, name = 'n:m{s}:{s}' WHERE id = 3"),
+        change(
+            "move",
+            "UPDATE d SET a = a - {n}0, name = 'n:r1:{s}' WHERE id = 1",
+        ),
+        change(
+            "move another",
+            "UPDATE d SET b = b + 10, name = 'n:r150:{s}' WHERE id = 150",
+        ),
+        change(
+            "update id",
+            "UPDATE d SET id = {n}000, name = 'n:m{s}:{s}' WHERE id = 3",
+        ),
         change("delete", "DELETE FROM d WHERE id = 1"),
         change("delete many", "DELETE FROM d WHERE id BETWEEN 20 AND 120"),
         change("delete all", "DELETE FROM d"),
@@ -320,8 +499,17 @@ pub fn rtree() -> World {
             "DROP TABLE d; CREATE VIRTUAL TABLE d USING rtree(id, a, b, +name TEXT); INSERT INTO d VALUES ({n}, 1, 2, 'n:n{s}:{s}')",
         ),
         change("create view", "CREATE VIEW w AS SELECT name FROM d"),
-        change("create another", "CREATE VIRTUAL TABLE e USING rtree_i32(id, a, b); INSERT INTO e VALUES ({n}, 1, 2)"),
+        change(
+            "create another",
+            "CREATE VIRTUAL TABLE e USING rtree_i32(id, a, b); INSERT INTO e VALUES ({n}, 1, 2)",
+        ),
     ];
     changes.extend(database());
-    World { name: "rtree", base, changes, foreign_keys: false, stride: 29 }
+    World {
+        name: "rtree",
+        base,
+        changes,
+        foreign_keys: false,
+        stride: 29,
+    }
 }

@@ -19,7 +19,14 @@ from sqlalchemy import (
     text,
 )
 from sqlalchemy.exc import IntegrityError, OperationalError
-from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column, relationship, selectinload
+from sqlalchemy.orm import (
+    DeclarativeBase,
+    Mapped,
+    Session,
+    mapped_column,
+    relationship,
+    selectinload,
+)
 
 URL = "sqlite:///file:shop.maniac?vfs=maniac&uri=true"
 
@@ -32,7 +39,9 @@ class Customer(Base):
     __tablename__ = "customer"
     id: Mapped[int] = mapped_column(primary_key=True)
     name: Mapped[str] = mapped_column(String(30), unique=True)
-    orders: Mapped[list["Order"]] = relationship(back_populates="customer", cascade="all, delete-orphan")
+    orders: Mapped[list["Order"]] = relationship(
+        back_populates="customer", cascade="all, delete-orphan"
+    )
 
 
 class Order(Base):
@@ -50,7 +59,12 @@ engine = create_engine(URL)
 
 @event.listens_for(engine, "connect")
 def pragmas(connection, _):
-    for pragma in ["foreign_keys = ON", "journal_mode = WAL", "synchronous = NORMAL", "busy_timeout = 5000"]:
+    for pragma in [
+        "foreign_keys = ON",
+        "journal_mode = WAL",
+        "synchronous = NORMAL",
+        "busy_timeout = 5000",
+    ]:
         connection.execute("PRAGMA " + pragma)
 
 
@@ -79,7 +93,9 @@ with Session(engine) as session:
     session.flush()
     session.rollback()
     print("names:", session.scalars(select(Customer.name).order_by(Customer.id)).all())
-    ann = session.scalars(select(Customer).where(Customer.name == "ann").options(selectinload(Customer.orders))).one()
+    ann = session.scalars(
+        select(Customer).where(Customer.name == "ann").options(selectinload(Customer.orders))
+    ).one()
     print("orders:", [(order.cents, order.meta, order.made is not None) for order in ann.orders])
     session.delete(ann)
     session.commit()
@@ -91,13 +107,23 @@ with Session(engine) as session:
         print("foreign key:", error.orig)
 
 with engine.connect() as connection:
-    print("pragmas:", scalar(connection, "PRAGMA journal_mode"), scalar(connection, "PRAGMA foreign_keys"))
-    rows = connection.execute(insert(Customer).returning(Customer.id), [{"name": "x"}, {"name": "y"}])
+    print(
+        "pragmas:",
+        scalar(connection, "PRAGMA journal_mode"),
+        scalar(connection, "PRAGMA foreign_keys"),
+    )
+    rows = connection.execute(
+        insert(Customer).returning(Customer.id), [{"name": "x"}, {"name": "y"}]
+    )
     print("returning:", rows.scalars().all())
     connection.commit()
 schema = inspect(engine)
-print("reflected:", schema.get_table_names(), schema.get_foreign_keys("orders")[0]["referred_table"],
-      schema.get_unique_constraints("customer")[0]["column_names"])
+print(
+    "reflected:",
+    schema.get_table_names(),
+    schema.get_foreign_keys("orders")[0]["referred_table"],
+    schema.get_unique_constraints("customer")[0]["column_names"],
+)
 for level in ["SERIALIZABLE", "READ UNCOMMITTED", "AUTOCOMMIT"]:
     with engine.connect().execution_options(isolation_level=level) as connection:
         print(f"{level}:", scalar(connection, "SELECT count(*) FROM customer"))
@@ -117,7 +143,9 @@ first.close()
 second.close()
 
 with engine.begin() as connection:
-    Operations(MigrationContext.configure(connection)).add_column("customer", Column("city", String, server_default="Wien"))
+    Operations(MigrationContext.configure(connection)).add_column(
+        "customer", Column("city", String, server_default="Wien")
+    )
 with engine.begin() as connection:
     # Another table in its place, with the rows of the old one.
     with Operations(MigrationContext.configure(connection)).batch_alter_table("customer") as batch:

@@ -27,13 +27,16 @@ class Order(models.Model):
         constraints = [models.CheckConstraint(condition=models.Q(cents__gt=0), name="positive")]
 """
 
-LATER = MODELS.replace("max_length=30, unique=True", "max_length=60, unique=True, null=True").replace(
-    "cents = models.PositiveIntegerField()",
-    "cents = models.BigIntegerField(default=1)\n    city = models.CharField(max_length=9, default='Wien', db_index=True)",
-) + """
+LATER = (
+    MODELS.replace("max_length=30, unique=True", "max_length=60, unique=True, null=True").replace(
+        "cents = models.PositiveIntegerField()",
+        "cents = models.BigIntegerField(default=1)\n    city = models.CharField(max_length=9, default='Wien', db_index=True)",
+    )
+    + """
 class Tag(models.Model):
     orders = models.ManyToManyField(Order)
 """
+)
 
 
 def database(name, **options):
@@ -97,7 +100,10 @@ if first:
         print(error)
     refused("check", customer=ann, cents=0)
     refused("foreign key", customer_id=99, cents=1)
-    print(list(Customer.objects.order_by("id").values_list("name", "meta__a")), Order.objects.filter(made__year__gt=2000).count())
+    print(
+        list(Customer.objects.order_by("id").values_list("name", "meta__a")),
+        Order.objects.filter(made__year__gt=2000).count(),
+    )
     print(sql("PRAGMA journal_mode"), sql("PRAGMA foreign_keys"))
 else:
     from shop.models import Tag

@@ -6,9 +6,14 @@ from django.core.exceptions import ImproperlyConfigured
 from django.db import connection, connections
 
 DATABASE = {"ENGINE": "sqlite_maniac.django", "NAME": None}
-settings.configure(DATABASES={"default": DATABASE, "named": {**DATABASE, "TEST": {"NAME": "own.maniac"}}})
+settings.configure(
+    DATABASES={"default": DATABASE, "named": {**DATABASE, "TEST": {"NAME": "own.maniac"}}}
+)
 print(*(each.creation._get_test_db_name() for each in connections.all()))
-for call in connection.cursor, lambda: connection.client.settings_to_cmd_args_env(connection.settings_dict, []):
+for call in (
+    connection.cursor,
+    lambda: connection.client.settings_to_cmd_args_env(connection.settings_dict, []),
+):
     try:
         call()
     except ImproperlyConfigured as error:

@@ -68,14 +68,20 @@ def django():
     rename = m.RenameField("person", "city", "town")
     return {
         "rename": run(rename),
-        "rename the table": run(m.AlterModelTable("person", "people"), m.AddField("person", "note", text())),
+        "rename the table": run(
+            m.AlterModelTable("person", "people"), m.AddField("person", "note", text())
+        ),
         "rename and retype": run(rename, m.AlterField("person", "town", text(99))),
         "rename and reuse the name": run(rename, m.AddField("person", "city", text())),
-        "swap": run(rename, m.RenameField("person", "name", "city"), m.RenameField("person", "town", "name")),
+        "swap": run(
+            rename, m.RenameField("person", "name", "city"), m.RenameField("person", "town", "name")
+        ),
         "retype": run(m.AlterField("person", "age", text())),
         "drop and add": run(m.RemoveField("person", "city"), m.AddField("person", "job", text())),
         "add NOT NULL": run(m.AddField("person", "vip", models.BooleanField(default=False))),
-        "backfill": run(m.AddField("person", "tag", text()), m.RunSQL("UPDATE person SET tag = upper(name)")),
+        "backfill": run(
+            m.AddField("person", "tag", text()), m.RunSQL("UPDATE person SET tag = upper(name)")
+        ),
         "add UNIQUE": run(m.AlterField("person", "name", text(unique=True))),
     }
 
@@ -87,16 +93,25 @@ def alembic():
 
     def run(change):
         def migrate(uri):
-            with connect(uri) as db, sa.create_engine("sqlite://", creator=lambda: db).begin() as connection:
-                with Operations(MigrationContext.configure(connection)).batch_alter_table("person") as batch:
+            with (
+                connect(uri) as db,
+                sa.create_engine("sqlite://", creator=lambda: db).begin() as connection,
+            ):
+                with Operations(MigrationContext.configure(connection)).batch_alter_table(
+                    "person"
+                ) as batch:
                     change(batch)
 
         return migrate
 
     return {
         "rename": run(lambda batch: batch.alter_column("city", new_column_name="town")),
-        "rename and retype": run(lambda batch: batch.alter_column("age", new_column_name="years", type_=sa.Text)),
-        "drop and add": run(lambda batch: [batch.drop_column("city"), batch.add_column(sa.Column("job", sa.Text))]),
+        "rename and retype": run(
+            lambda batch: batch.alter_column("age", new_column_name="years", type_=sa.Text)
+        ),
+        "drop and add": run(
+            lambda batch: [batch.drop_column("city"), batch.add_column(sa.Column("job", sa.Text))]
+        ),
     }
 
 
@@ -107,7 +122,9 @@ def rails():
 
     return {
         "rename the table": run("rename_table :person, :people"),
-        "add with a default": run("add_column :person, :vip, :boolean, default: false, null: false"),
+        "add with a default": run(
+            "add_column :person, :vip, :boolean, default: false, null: false"
+        ),
         "change a default": run("change_column_default :person, :city, 'Bern'"),
         "rename": run("rename_column :person, :city, :town"),
         "retype": run("change_column :person, :age, :string"),
@@ -127,15 +144,22 @@ def sqlite_utils():
 
     return {
         "rename": run(rename={"city": "town"}),
-        "rename and reorder": run(rename={"city": "town", "name": "title"}, column_order=["id", "city"]),
+        "rename and reorder": run(
+            rename={"city": "town", "name": "title"}, column_order=["id", "city"]
+        ),
         "rename beside a drop": run(rename={"city": "town"}, drop={"age"}),
     }
 
 
 def content(db):
-    tables = db.execute("SELECT name FROM sqlite_schema WHERE type = 'table' AND name NOT LIKE 'sqlite%'").fetchall()
+    tables = db.execute(
+        "SELECT name FROM sqlite_schema WHERE type = 'table' AND name NOT LIKE 'sqlite%'"
+    ).fetchall()
     cursors = {name: db.execute(f"SELECT * FROM {name} ORDER BY id") for (name,) in tables}
-    return {name: ([column[0] for column in rows.description], rows.fetchall()) for name, rows in cursors.items()}
+    return {
+        name: ([column[0] for column in rows.description], rows.fetchall())
+        for name, rows in cursors.items()
+    }
 
 
 def values(tables):
@@ -145,7 +169,9 @@ def values(tables):
 
 def merges(db, policy, renames=None):
     try:
-        return db.execute("SELECT maniac_merge('migrated', ?, ?)", [policy, json.dumps(renames or {})]).fetchall()
+        return db.execute(
+            "SELECT maniac_merge('migrated', ?, ?)", [policy, json.dumps(renames or {})]
+        ).fetchall()
     except sqlite3.Error as error:
         assert "nothing changed" in str(error), error
 
@@ -166,7 +192,15 @@ for number, (name, migrate) in enumerate(globals()[sys.argv[1]]().items()):
         else:
             merges(main, "ours")
             if name == "backfill":
-                assert main.execute("SELECT tag FROM person ORDER BY id").fetchall() == [("ADA",), ("BO",), (None,)]
+                assert main.execute("SELECT tag FROM person ORDER BY id").fetchall() == [
+                    ("ADA",),
+                    ("BO",),
+                    (None,),
+                ]
                 main.execute("ALTER TABLE person DROP COLUMN tag")
-            assert values(content(main)) == values(before), (name, "'ours' has changed our rows", content(main))
+            assert values(content(main)) == values(before), (
+                name,
+                "'ours' has changed our rows",
+                content(main),
+            )
             print(f"{name}: refused")

@@ -27,7 +27,9 @@ REFUSED = "UPDATE large SET i = i + (SELECT count(*) FROM large)"
 
 
 def connect(path, timeout=0):
-    return (sqlite_maniac if path == STORE else sqlite3).connect(path, isolation_level=None, timeout=timeout)
+    return (sqlite_maniac if path == STORE else sqlite3).connect(
+        path, isolation_level=None, timeout=timeout
+    )
 
 
 def sql(statement, path=STORE):
@@ -47,7 +49,11 @@ def content(path=STORE):
         found = {}
         for kind, name, text in db.execute("SELECT type, name, sql FROM sqlite_master").fetchall():
             columns = "app, name" if name == "django_migrations" else "*"
-            found[name] = text, kind == "table" and sorted(map(repr, db.execute(f'SELECT {columns} FROM "{name}"')))
+            found[name] = (
+                text,
+                kind == "table"
+                and sorted(map(repr, db.execute(f'SELECT {columns} FROM "{name}"'))),
+            )
         return found
 
 
@@ -68,7 +74,10 @@ def in_child(command, hook=lambda statement: None, output="output"):
         return os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1]), pathlib.Path(output).read_text()
     sys.stdout = sys.stderr = open(output, "w", buffering=1)
     os.dup2(sys.stderr.fileno(), 2)
-    engine.query = step.query = lambda db, statement, *values: (hook(statement), draft.query(db, statement, *values))[1]
+    engine.query = step.query = lambda db, statement, *values: (
+        hook(statement),
+        draft.query(db, statement, *values),
+    )[1]
     try:
         command()
         os._exit(0)
@@ -120,10 +129,18 @@ class Tool:
 
         ours, theirs = multiprocessing.Pipe()
         other = multiprocessing.get_context("fork").Process(
-            target=lambda: (theirs.recv(), theirs.send(in_child(lambda: self.command(STORE, target), assert_locked, "other"))), daemon=True
+            target=lambda: (
+                theirs.recv(),
+                theirs.send(in_child(lambda: self.command(STORE, target), assert_locked, "other")),
+            ),
+            daemon=True,
         )
         other.start()
-        output = self.run(target, lambda statement: "database_list" in statement and (ours.send(0), print(ours.recv())), code=1)
+        output = self.run(
+            target,
+            lambda statement: "database_list" in statement and (ours.send(0), print(ours.recv())),
+            code=1,
+        )
         assert "Another command has migrated" in output and "ran online" in output, output
         assert retained()[0].endswith(target)
         self.run(target, path=PLAIN)

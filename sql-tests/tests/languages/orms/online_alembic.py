@@ -11,7 +11,9 @@ REVISIONS, EVENTS = {}, {}
 
 
 def alembic(path, target):
-    url = f"sqlite+maniac:///{path}?online_migrations=true" if path == STORE else f"sqlite:///{path}"
+    url = (
+        f"sqlite+maniac:///{path}?online_migrations=true" if path == STORE else f"sqlite:///{path}"
+    )
     ini = pathlib.Path("alembic.ini")
     ini.write_text(re.sub(r"sqlalchemy.url = .*", f"sqlalchemy.url = {url}", ini.read_text()))
     for name, listener in EVENTS.items():
@@ -22,7 +24,9 @@ def alembic(path, target):
 def define(name, *up, down=()):
     """Appends a revision, or replaces the last one. An operation is a function or SQL."""
     previous = [None, *(other for other in REVISIONS if other != name)][-1]
-    runner = lambda operations: lambda: [each() if callable(each) else op.execute(each) for each in operations]
+    runner = lambda operations: (
+        lambda: [each() if callable(each) else op.execute(each) for each in operations]
+    )
     REVISIONS[name] = name, previous, runner(up), runner(down)
     source = f"import __main__\nrevision, down_revision, upgrade, downgrade = __main__.REVISIONS['{name}']"
     pathlib.Path(f"scripts/versions/{name}.py").write_text(source)
@@ -43,7 +47,9 @@ def require(name):
 
 
 def create():
-    book = op.create_table("book", sa.Column("id", sa.Integer, primary_key=True), sa.Column("cover", sa.LargeBinary))
+    book = op.create_table(
+        "book", sa.Column("id", sa.Integer, primary_key=True), sa.Column("cover", sa.LargeBinary)
+    )
     op.bulk_insert(book, [{"id": 1, "cover": b"\xff\0"}, {"id": 2, "cover": None}])
     op.execute("CREATE TABLE review(book REFERENCES book(id) ON DELETE CASCADE)")
 
@@ -65,32 +71,56 @@ tool.migrates(define("first", create), "Revision first: ran online as alembic/fi
 both("INSERT INTO review VALUES (1), (2)")
 
 # The batch operation reflects a column that only the same revision has added.
-tool.run(define("stock", add("stock"), require("stock"), down=[lambda: op.drop_column("book", "stock")]))
+tool.run(
+    define("stock", add("stock"), require("stock"), down=[lambda: op.drop_column("book", "stock")])
+)
 assert retained() == ["alembic/stock"]
 both("UPDATE book SET cover = x'01' WHERE id = 1")
 sql("SELECT maniac_migration_rollback('alembic/stock')")
 assert_equals_plain()
 tool.survives_kills("stock")
-tool.migrates("downgrade first", "as alembic/stock.backwards", write="INSERT INTO book VALUES (3, NULL, 5)")
+tool.migrates(
+    "downgrade first", "as alembic/stock.backwards", write="INSERT INTO book VALUES (3, NULL, 5)"
+)
 tool.migrates("stock", "online", write="UPDATE book SET cover = x'03' WHERE id = 3")
 tool.yields_to_another_command(define("once", "UPDATE book SET stock = stock * 2"))
 
 tool.fails(define("python", add("a"), require("cover")), "NOT NULL constraint failed")
 tool.fails(define("python", add("a"), bump, lambda: 1 / 0), "ZeroDivisionError")
-tool.fails(define("python", add("a"), lambda: op.get_bind().connection.rollback()), "rolled back its transaction")
+tool.fails(
+    define("python", add("a"), lambda: op.get_bind().connection.rollback()),
+    "rolled back its transaction",
+)
 tool.survives_kills(define("python", add("a"), bump, require("a")))
 assert retained() == []
 
 # A query that returns no column of a table still needs its rows.
-join = lambda: op.execute(f"UPDATE book SET a = {op.get_bind().scalar(sa.text('SELECT count(*) FROM book JOIN book b USING (cover)'))}")
+join = lambda: op.execute(
+    f"UPDATE book SET a = {op.get_bind().scalar(sa.text('SELECT count(*) FROM book JOIN book b USING (cover)'))}"
+)
 define("before", add("b"))
 define("join", join)
-tool.migrates(define("after", add("c")), "before: ran online", "join: blocks writers: its Python", "after: ran online")
-script = lambda: op.get_bind().connection.driver_connection.executescript("UPDATE book SET d = ';'; UPDATE book SET a = d")
+tool.migrates(
+    define("after", add("c")),
+    "before: ran online",
+    "join: blocks writers: its Python",
+    "after: ran online",
+)
+script = lambda: op.get_bind().connection.driver_connection.executescript(
+    "UPDATE book SET d = ';'; UPDATE book SET a = d"
+)
 tool.migrates(define("driver", add("d"), script), "blocks writers")
 both(LARGE)
-tool.migrates(define("refused", REFUSED, "DELETE FROM large WHERE i > 20005"), "blocks writers", "cannot run online")
-tool.migrates(define("parts", add("e"), without_transaction, add("f")), "one part ran online", "blocks writers")
+tool.migrates(
+    define("refused", REFUSED, "DELETE FROM large WHERE i > 20005"),
+    "blocks writers",
+    "cannot run online",
+)
+tool.migrates(
+    define("parts", add("e"), without_transaction, add("f")),
+    "one part ran online",
+    "blocks writers",
+)
 assert retained() == []
 tool.migrates("stamp refused")
 tool.migrates("stamp head")
@@ -99,20 +129,33 @@ tool.migrates("stamp head")
 EVENTS["connect"] = lambda db, _: db.execute("PRAGMA foreign_keys = ON")
 off, on = "PRAGMA foreign_keys = OFF", "PRAGMA foreign_keys = ON"
 tool.migrates(define("pragma", off, require("b"), on), "as alembic/pragma")
-tool.migrates(define("late_pragma", "SELECT * FROM book", off, require("c"), on), "blocks writers", "ran online")
+tool.migrates(
+    define("late_pragma", "SELECT * FROM book", off, require("c"), on),
+    "blocks writers",
+    "ran online",
+)
 assert sql("SELECT * FROM review") == [(1,), (2,)]
-tool.migrates(define("cascade", "DELETE FROM book WHERE id = 2"), "ran online", write="INSERT INTO review VALUES (2)")
+tool.migrates(
+    define("cascade", "DELETE FROM book WHERE id = 2"),
+    "ran online",
+    write="INSERT INTO review VALUES (2)",
+)
 assert sql("SELECT * FROM review") == [(1,)]
 
 # SQLAlchemy's manual recommends these listeners for transactional DDL.
-EVENTS.update(connect=lambda db, _: setattr(db, "isolation_level", None), begin=lambda db: db.exec_driver_sql("BEGIN"))
+EVENTS.update(
+    connect=lambda db, _: setattr(db, "isolation_level", None),
+    begin=lambda db: db.exec_driver_sql("BEGIN"),
+)
 define("begin", require("e"))
 tool.migrates(define("again", require("f")), "as alembic/begin", "as alembic/again")
 
 del EVENTS["connect"], EVENTS["begin"]
 environment = pathlib.Path("scripts/env.py")
 assert "connectable.connect()" in environment.read_text()
-environment.write_text(environment.read_text().replace("connectable.connect()", "connectable.begin()"))
+environment.write_text(
+    environment.read_text().replace("connectable.connect()", "connectable.begin()")
+)
 tool.migrates(define("outer", add("g")), "as alembic/outer")
 EVENTS["begin"] = lambda db: db.exec_driver_sql("BEGIN")
 tool.migrates(define("open", add("h")), "blocks writers: the caller")

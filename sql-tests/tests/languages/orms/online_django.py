@@ -9,14 +9,28 @@ from django.conf import settings
 from django.core.management import call_command
 from django.db import migrations as m
 from django.db import models, transaction
-from online import LARGE, PLAIN, REFUSED, STORE, Tool, assert_equals_plain, before, both, retained, sql
+from online import (
+    LARGE,
+    PLAIN,
+    REFUSED,
+    STORE,
+    Tool,
+    assert_equals_plain,
+    before,
+    both,
+    retained,
+    sql,
+)
 
 MIGRATIONS = {}
 
 
 def migrate(path, target):
     ours = {"ENGINE": "sqlite_maniac.django", "OPTIONS": {"online_migrations": True}}
-    database = {"NAME": path, **(ours if path == STORE else {"ENGINE": "django.db.backends.sqlite3"})}
+    database = {
+        "NAME": path,
+        **(ours if path == STORE else {"ENGINE": "django.db.backends.sqlite3"}),
+    }
     settings.configure(DATABASES={"default": database}, INSTALLED_APPS=["shop"], DEBUG=True)
     sys.path.insert(0, ".")
     django.setup()
@@ -26,13 +40,21 @@ def migrate(path, target):
 def define(name, *operations, **attributes):
     """Appends a migration, or replaces the last one."""
     dependencies = [("shop", other) for other in MIGRATIONS if other != name][-1:]
-    MIGRATIONS[name] = type("Migration", (m.Migration,), dict(operations=operations, dependencies=dependencies, **attributes))
-    pathlib.Path(f"shop/migrations/{name}.py").write_text(f"import __main__\nMigration = __main__.MIGRATIONS['{name}']")
+    MIGRATIONS[name] = type(
+        "Migration",
+        (m.Migration,),
+        dict(operations=operations, dependencies=dependencies, **attributes),
+    )
+    pathlib.Path(f"shop/migrations/{name}.py").write_text(
+        f"import __main__\nMigration = __main__.MIGRATIONS['{name}']"
+    )
     return name
 
 
 def python(function):
-    return m.RunPython(lambda apps, editor: function(apps.get_model("shop", "Book").objects), m.RunPython.noop)
+    return m.RunPython(
+        lambda apps, editor: function(apps.get_model("shop", "Book").objects), m.RunPython.noop
+    )
 
 
 def add(name):
@@ -54,8 +76,16 @@ for package in "shop", "shop/migrations":
     pathlib.Path(package, "__init__.py").touch()
 tool = Tool(migrate)
 key = "id", models.AutoField(primary_key=True)
-fields = [key, ("title", models.TextField(null=True)), ("price", models.FloatField()), ("shelf", models.IntegerField(null=True))]
-tool.migrates(define("first", m.CreateModel("Shelf", [key]), m.CreateModel("Book", fields)), "(ran online as django/shop.first) OK")
+fields = [
+    key,
+    ("title", models.TextField(null=True)),
+    ("price", models.FloatField()),
+    ("shelf", models.IntegerField(null=True)),
+]
+tool.migrates(
+    define("first", m.CreateModel("Shelf", [key]), m.CreateModel("Book", fields)),
+    "(ran online as django/shop.first) OK",
+)
 both("INSERT INTO shop_book VALUES (1, 'Dune', 9.5, 7), (2, NULL, 9.5, NULL)")
 
 # The bookkeeping follows a rollback, also where Django defers an index and records after its commit.
@@ -66,28 +96,62 @@ sql("SELECT maniac_migration_rollback('django/shop.stock')")
 both("UPDATE sqlite_sequence SET seq = 10 WHERE name = 'django_migrations'")
 assert_equals_plain()
 tool.survives_kills("stock")
-tool.migrates("first", "as django/shop.stock.backwards", write="INSERT INTO shop_book VALUES (3, 'Emma', 4, NULL, 5)")
+tool.migrates(
+    "first",
+    "as django/shop.stock.backwards",
+    write="INSERT INTO shop_book VALUES (3, 'Emma', 4, NULL, 5)",
+)
 tool.migrates("stock", "online", write="DELETE FROM shop_book WHERE id = 3")
 
 # Django finds the name of the constraint that the same migration has created.
 unique = [m.AlterUniqueTogether("Book", value) for value in ({("title", "price")}, set())]
-update = m.RunSQL([("UPDATE shop_book SET title = title || '?%%' || %s, price = price-%s -- ?", ["it's ?", -0.1])], "")
-tool.migrates(define("inspect", *unique, update, python(id)), "online", write="INSERT INTO shop_book VALUES (4, 'Ada', 1, NULL, 1)")
+update = m.RunSQL(
+    [
+        (
+            "UPDATE shop_book SET title = title || '?%%' || %s, price = price-%s -- ?",
+            ["it's ?", -0.1],
+        )
+    ],
+    "",
+)
+tool.migrates(
+    define("inspect", *unique, update, python(id)),
+    "online",
+    write="INSERT INTO shop_book VALUES (4, 'Ada', 1, NULL, 1)",
+)
 
 # No writer gets between a backfill and the removal of its source.
 fill = python(lambda books: books.update(cents=models.F("cents") + models.F("price") * 100))
 tool.fails(define("cents", add("cents"), fill, python(lambda _: 1 / 0)), "ZeroDivisionError")
-tool.fails(define("cents", add("cents"), fill, python(lambda _: sql("DELETE FROM shop_book"))), "database is locked")
-tool.fails(define("cents", add("cents"), python(lambda _: transaction.set_rollback(True))), "TransactionManagementError")
+tool.fails(
+    define("cents", add("cents"), fill, python(lambda _: sql("DELETE FROM shop_book"))),
+    "database is locked",
+)
+tool.fails(
+    define("cents", add("cents"), python(lambda _: transaction.set_rollback(True))),
+    "TransactionManagementError",
+)
 tool.survives_kills(define("cents", add("cents"), fill, m.RemoveField("Book", "price")))
 assert retained() == []
 bump = python(lambda books: books.update(stock=models.F("stock") + 1))
 tool.migrates(define("bump", bump), "blocks writers: its Python code")
-tool.migrates(define("search", m.RunSQL("CREATE VIRTUAL TABLE search USING fts5(title)")), "ran online")
+tool.migrates(
+    define("search", m.RunSQL("CREATE VIRTUAL TABLE search USING fts5(title)")), "ran online"
+)
 both(LARGE)
-tool.migrates(define("refused", m.RunSQL([REFUSED, "DELETE FROM large WHERE i > 20005"])), "blocks writers", "cannot run online")
-tool.migrates(define("hash", m.RunSQL("UPDATE shop_book SET title = MD5(title)")), "blocks writers: it calls md5()")
-tool.migrates(define("nul", m.RunSQL([("UPDATE shop_book SET title = %s WHERE id = 4", ["a\0b"])])), "blocks writers: a parameter")
+tool.migrates(
+    define("refused", m.RunSQL([REFUSED, "DELETE FROM large WHERE i > 20005"])),
+    "blocks writers",
+    "cannot run online",
+)
+tool.migrates(
+    define("hash", m.RunSQL("UPDATE shop_book SET title = MD5(title)")),
+    "blocks writers: it calls md5()",
+)
+tool.migrates(
+    define("nul", m.RunSQL([("UPDATE shop_book SET title = %s WHERE id = 4", ["a\0b"])])),
+    "blocks writers: a parameter",
+)
 
 # Rows that a new constraint rejects fail the migration.
 duplicate = m.AlterField("Book", "cents", models.IntegerField(unique=True))
@@ -108,10 +172,22 @@ tool.yields_to_another_command(define("once", m.RunSQL("UPDATE shop_book SET cen
 
 # A rebuild would drop the column that another connection has added since the introspection.
 sql(late := "ALTER TABLE shop_book ADD COLUMN late", PLAIN)
-tool.fails(define("parts", add("a")), "Another connection has changed the schema", before("_start", late))
+tool.fails(
+    define("parts", add("a")), "Another connection has changed the schema", before("_start", late)
+)
 
-parts = define("parts", add("a"), bump, python(lambda books: books.filter(id=4).delete()), add("b"), atomic=False)
-tool.migrates(parts, "(one part ran online) (blocks writers: its Python code reads or writes rows) (one part ran online) OK")
+parts = define(
+    "parts",
+    add("a"),
+    bump,
+    python(lambda books: books.filter(id=4).delete()),
+    add("b"),
+    atomic=False,
+)
+tool.migrates(
+    parts,
+    "(one part ran online) (blocks writers: its Python code reads or writes rows) (one part ran online) OK",
+)
 assert retained() == []
 tool.migrates(define("whole", add("c"), atomic=False), "as django/shop.whole")
 tool.migrates("parts", "as django/shop.whole.backwards")
@@ -120,10 +196,17 @@ on_commit = python(lambda books: transaction.on_commit(lambda: books.update(d=9)
 tool.migrates(define("callback", add("d"), on_commit), "online")
 
 # Only the tables whose definitions need a function of Django block.
-index = m.AddIndex("Shelf", models.Index(models.functions.MD5(models.functions.Cast("id", models.TextField())), name="hashed"))
+index = m.AddIndex(
+    "Shelf",
+    models.Index(
+        models.functions.MD5(models.functions.Cast("id", models.TextField())), name="hashed"
+    ),
+)
 tool.run(define("function", index))
 assert "ran online" in tool.run(define("elsewhere", add("f")))
-assert "blocks writers" in tool.run(define("there", m.AddField("Shelf", "n", models.IntegerField(default=1))))
+assert "blocks writers" in tool.run(
+    define("there", m.AddField("Shelf", "n", models.IntegerField(default=1)))
+)
 assert "blocks writers: the replay" in tool.run(define("replay", add("g")), write_shelf)
 sql("INSERT INTO shop_shelf VALUES (9)", PLAIN)
 tool.run(define("no_function", m.RemoveIndex("Shelf", "hashed")))

@@ -27,13 +27,21 @@ TABLES = "auth_user", "taggit_tag", "wagtailredirects_redirect", "wagtailembeds_
 def position(db):
     """Counts the applied migrations. Plain Django records squashed ones later."""
     exists = db.execute("PRAGMA table_info(django_migrations)").fetchall()
-    return db.execute("SELECT count(*) FROM django_migrations WHERE name NOT LIKE '%squashed%'").fetchall()[0][0] if exists else 0
+    return (
+        db.execute(
+            "SELECT count(*) FROM django_migrations WHERE name NOT LIKE '%squashed%'"
+        ).fetchall()[0][0]
+        if exists
+        else 0
+    )
 
 
 def statements(db, n):
     """Yields writes that suit the current schema."""
     table, values = TABLES[n % len(TABLES)], {"bool": "1", "datetime": "'2020-01-01 00:00:00'"}
-    if columns := db.execute('SELECT name, type FROM pragma_table_info(?) WHERE "notnull" AND NOT pk', [table]).fetchall():
+    if columns := db.execute(
+        'SELECT name, type FROM pragma_table_info(?) WHERE "notnull" AND NOT pk', [table]
+    ).fetchall():
         row = {f'"{name}"': values.get(kind, f"'{n}'") for name, kind in columns}
         yield f"INSERT INTO {table}({', '.join(row)}) VALUES ({', '.join(row.values())})"
         yield f"DELETE FROM {table} WHERE id = {n // 20}"
@@ -44,12 +52,18 @@ def statements(db, n):
 def write():
     db, writes, replayed = connect(STORE, timeout=300), collections.defaultdict(list), set()
     parent = os.getppid()
-    for n in itertools.takewhile(lambda _: not os.path.exists("stop") and os.getppid() == parent, itertools.count()):
+    for n in itertools.takewhile(
+        lambda _: not os.path.exists("stop") and os.getppid() == parent, itertools.count()
+    ):
         db.execute("BEGIN IMMEDIATE")
         for statement in statements(db, n):
             db.execute(statement)
             writes[position(db)].append(statement)
-        replayed.update(db.execute("SELECT name FROM maniac_branches WHERE name GLOB 'maniac/migration/*' AND commits = 0"))
+        replayed.update(
+            db.execute(
+                "SELECT name FROM maniac_branches WHERE name GLOB 'maniac/migration/*' AND commits = 0"
+            )
+        )
         db.execute("COMMIT")
         time.sleep(0.01)
     assert replayed, "no write has overlapped a script"
@@ -69,7 +83,11 @@ def migrate(database):
 
 
 def migrate_plain():
-    db, writes, apply = connect(PLAIN), json.loads(pathlib.Path("writes.json").read_text()), MigrationExecutor.apply_migration
+    db, writes, apply = (
+        connect(PLAIN),
+        json.loads(pathlib.Path("writes.json").read_text()),
+        MigrationExecutor.apply_migration,
+    )
 
     def apply_and_write(*arguments, **options):
         state = apply(*arguments, **options)
@@ -82,10 +100,16 @@ def migrate_plain():
 
 
 def main():
-    subprocess.run([sys.executable, "-m", "wagtail.bin.wagtail", "start", "cms", "."], check=True, capture_output=True)
+    subprocess.run(
+        [sys.executable, "-m", "wagtail.bin.wagtail", "start", "cms", "."],
+        check=True,
+        capture_output=True,
+    )
     writer = subprocess.Popen([sys.executable, __file__, "write"])
     options = {"online_migrations": True, "timeout": 300}
-    status, output = in_child(lambda: migrate({"ENGINE": "sqlite_maniac.django", "NAME": STORE, "OPTIONS": options}))
+    status, output = in_child(
+        lambda: migrate({"ENGINE": "sqlite_maniac.django", "NAME": STORE, "OPTIONS": options})
+    )
     pathlib.Path("output").rename("stop")
     assert (writer.wait(), status) == (0, 0), output
     status, plain_output = in_child(migrate_plain)
@@ -94,7 +118,11 @@ def main():
     texts = "ran online as", "blocks writers", "blocks writers: its Python"
     online, blocking, python = (sum(text in line for line in output.splitlines()) for text in texts)
     print(f"{online} online, {python} blocking in Python, {blocking - python} refused")
-    assert online + blocking == plain_output.count("Applying") and online >= 150 and len(retained()) <= 1, output
+    assert (
+        online + blocking == plain_output.count("Applying")
+        and online >= 150
+        and len(retained()) <= 1
+    ), output
 
 
 write() if sys.argv[1:] else main()

@@ -13,7 +13,9 @@ class Module:
     """Keeps the rows of its only table, v, in v_rows. It also serves as that table."""
 
     def Create(self, db, *_):
-        db.execute("CREATE TABLE v_rows(x TEXT PRIMARY KEY); CREATE INDEX v_index ON v_rows(length(x))")
+        db.execute(
+            "CREATE TABLE v_rows(x TEXT PRIMARY KEY); CREATE INDEX v_index ON v_rows(length(x))"
+        )
         db.execute("INSERT INTO v_rows VALUES ('initial')")
         return self.Connect(db)
 

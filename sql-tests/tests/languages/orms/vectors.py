@@ -11,14 +11,18 @@ CREATE = "CREATE VIRTUAL TABLE v USING vec0(e float[2], label text, +note text, 
 
 
 def connect(branch):
-    db = sqlite3.connect(f"file:shop.maniac?vfs=maniac&branch={branch}", uri=True, isolation_level=None)
+    db = sqlite3.connect(
+        f"file:shop.maniac?vfs=maniac&branch={branch}", uri=True, isolation_level=None
+    )
     db.enable_load_extension(True)
     sqlite_vec.load(db)
     return db
 
 
 def content(db):
-    tables = db.execute("SELECT name FROM sqlite_schema WHERE name LIKE 'v_%' AND type = 'table'").fetchall()
+    tables = db.execute(
+        "SELECT name FROM sqlite_schema WHERE name LIKE 'v_%' AND type = 'table'"
+    ).fetchall()
     return {name: db.execute(f"SELECT _rowid_, * FROM {name}").fetchall() for (name,) in tables}
 
 
@@ -29,7 +33,8 @@ for change in (
     CREATE + FILL.format(1, 40) + "DELETE FROM v WHERE rowid <= 16",
     "DROP TABLE v",
     CREATE + FILL.format(1, 8),
-    FILL.format(9, 40) + "DELETE FROM v WHERE rowid <= 8; UPDATE v SET e = '[99, 99]' WHERE rowid = 9",
+    FILL.format(9, 40)
+    + "DELETE FROM v WHERE rowid <= 8; UPDATE v SET e = '[99, 99]' WHERE rowid = 9",
 ):
     dev.executescript(change)
     (before,) = main.execute("SELECT maniac_head()").fetchone()
@@ -38,7 +43,10 @@ for change in (
 print(main.execute("SELECT rowid, note FROM v WHERE e MATCH '[20, 20]' AND k = 1").fetchall())
 
 main.execute("SELECT maniac_branch_create('old', 'main', ?)", [before]).fetchall()
-changeset, old = main.execute("SELECT maniac_changeset(?, maniac_head())", [before]).fetchone(), connect("old")
+changeset, old = (
+    main.execute("SELECT maniac_changeset(?, maniac_head())", [before]).fetchone(),
+    connect("old"),
+)
 try:
     old.execute("SELECT maniac_apply(?)", changeset).fetchall()
 except sqlite3.Error:

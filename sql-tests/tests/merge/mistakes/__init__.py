@@ -77,7 +77,7 @@ class Program:
         """Returns the schema and all rows as a multiset, without ids and the order of columns."""
         with contextlib.closing(connect(self.file)) as db:
             lines = [f"schema {row}" for query in SCHEMA.split(";") for row in db.execute(query)]
-            for table, in db.execute(TABLES).fetchall():
+            for (table,) in db.execute(TABLES).fetchall():
                 if table not in self.ignored:
                     lines += [f"{table} {row}" for row in self.rows(db, table)]
         return collections.Counter(lines)
@@ -90,18 +90,26 @@ class Program:
 
     def rows(self, db, table):
         def label(parent, key):
-            found = db.execute(f'SELECT {self.labels[parent]} FROM "{parent}" WHERE rowid = ?', [key]).fetchone()
+            found = db.execute(
+                f'SELECT {self.labels[parent]} FROM "{parent}" WHERE rowid = ?', [key]
+            ).fetchone()
             return found or f"no {parent} {key}"
 
-        parents = dict(db.execute('SELECT "from", "table" FROM pragma_foreign_key_list(?)', [table]))
-        primary_key = db.execute("SELECT name, upper(type) FROM pragma_table_info(?) WHERE pk", [table]).fetchall()
+        parents = dict(
+            db.execute('SELECT "from", "table" FROM pragma_foreign_key_list(?)', [table])
+        )
+        primary_key = db.execute(
+            "SELECT name, upper(type) FROM pragma_table_info(?) WHERE pk", [table]
+        ).fetchall()
         cursor = db.execute(f'SELECT * FROM "{table}"')
         for values in cursor:
             row = {}
             for (column, *_), value in sorted(zip(cursor.description, values)):
                 if parent := self.references.get(f"{table}.{column}", parents.get(column)):
                     row[column] = None if value is None else label(parent, value)
-                elif primary_key != [(column, "INTEGER")] and f"{table}.{column}" not in self.ignored:
+                elif (
+                    primary_key != [(column, "INTEGER")] and f"{table}.{column}" not in self.ignored
+                ):
                     row[column] = value
             self.resolve(table, row, label)
             yield row

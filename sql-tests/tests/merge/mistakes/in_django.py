@@ -10,18 +10,29 @@ from django.utils import timezone
 
 from . import Program
 
-settings.configure(DATABASES={"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": Program.file}})
+settings.configure(
+    DATABASES={"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": Program.file}}
+)
 django.setup()
 
 
 def model(title, **fields):
-    fields = {"id": models.AutoField(primary_key=True), **fields, "updated_at": models.DateTimeField(auto_now=True)}
+    fields = {
+        "id": models.AutoField(primary_key=True),
+        **fields,
+        "updated_at": models.DateTimeField(auto_now=True),
+    }
     return migrations.CreateModel(title, list(fields.items()))
 
 
 MODELS = [
     model("Customer", name=models.TextField(unique=True), country=models.TextField(default="NL")),
-    model("Product", name=models.TextField(), price=models.IntegerField(), stock=models.PositiveIntegerField()),
+    model(
+        "Product",
+        name=models.TextField(),
+        price=models.IntegerField(),
+        stock=models.PositiveIntegerField(),
+    ),
     model(
         "Order",
         customer=models.ForeignKey("shop.Customer", models.CASCADE),
@@ -53,7 +64,9 @@ class App(Program):
         for record in MigrationExecutor(connection).recorder.migration_qs.order_by("id"):
             self.state = self.migrations[record.name].mutate_state(self.state)
         self.order("zoe", "coffee", 1)
-        return self.objects("Order").values_list("customer__name", "customer__country", "product__name", "quantity")
+        return self.objects("Order").values_list(
+            "customer__name", "customer__country", "product__name", "quantity"
+        )
 
     def stop(self):
         connection.close()
@@ -109,7 +122,9 @@ def deleted_before_a_required_field(app, mistake):
 
 def bad_data_migration(app, mistake):
     def convert(apps, editor):
-        apps.get_model("shop", "Product").objects.update(name=Upper("name"), price=models.F("price") * 100)
+        apps.get_model("shop", "Product").objects.update(
+            name=Upper("name"), price=models.F("price") * 100
+        )
 
     mistake(lambda: app.migrate("cents", migrations.RunPython(convert)))
     app.objects("Product").create(name="milk", price=2, stock=10)

@@ -26,7 +26,11 @@ class App(Program):
     def use(self):
         self.post("/soup", "zoe")
         for uri in "/bread", "/soup", "/cake":
-            yield uri, self.comments.count(uri), sorted(comment["text"] for comment in self.comments.fetch(uri))
+            yield (
+                uri,
+                self.comments.count(uri),
+                sorted(comment["text"] for comment in self.comments.fetch(uri)),
+            )
 
     def resolve(self, table, row, label):
         if "voters" in row:
@@ -39,7 +43,13 @@ class App(Program):
 
 
 def comment(author, **fields):
-    return dict(text=f"Thanks from {author}", author=author, email=f"{author}@example.org", remote_addr="::1", **fields)
+    return dict(
+        text=f"Thanks from {author}",
+        author=author,
+        email=f"{author}@example.org",
+        remote_addr="::1",
+        **fields,
+    )
 
 
 def deleted_last_comment_of_a_thread(app, mistake):
@@ -66,8 +76,12 @@ def stuffed_votes(app, mistake):
 
 
 def imported_another_blog(app, mistake):
-    comments = [comment(f"guest{n}", id=n, website=None, created="2020-01-01 12:00:00") for n in range(3)]
-    mistake(lambda: Generic(app.db, None).insert({"id": "/cars", "title": "Cars", "comments": comments}))
+    comments = [
+        comment(f"guest{n}", id=n, website=None, created="2020-01-01 12:00:00") for n in range(3)
+    ]
+    mistake(
+        lambda: Generic(app.db, None).insert({"id": "/cars", "title": "Cars", "comments": comments})
+    )
     app.post("/cake", "gus", parent=app.post("/cake", "fay"))
 
 

@@ -17,7 +17,10 @@ def objective(trial):
 
 
 class App(Program):
-    labels = {"studies": "study_name", "trials": "(SELECT study_name FROM studies WHERE study_id = trials.study_id), number"}
+    labels = {
+        "studies": "study_name",
+        "trials": "(SELECT study_name FROM studies WHERE study_id = trials.study_id), number",
+    }
     # These come from `datetime.now`, which cannot be patched.
     ignored = "trials.datetime_start", "trials.datetime_complete"
 
@@ -36,7 +39,9 @@ class App(Program):
 
     def study(self, name):
         sampler = optuna.samplers.RandomSampler(seed=sum(name.encode()) + self.now.day)
-        return optuna.create_study(storage=self.storage, study_name=name, sampler=sampler, load_if_exists=True)
+        return optuna.create_study(
+            storage=self.storage, study_name=name, sampler=sampler, load_if_exists=True
+        )
 
     def optimize(self, name, trials=1, function=objective):
         study = self.study(name)
@@ -68,7 +73,11 @@ def failed_a_running_trial(app, mistake):
 
 
 def overwrote_attributes(app, mistake):
-    mistake(lambda: [app.study(name).set_user_attr("data", "test.csv") for name in ("forest", "network")])
+    mistake(
+        lambda: [
+            app.study(name).set_user_attr("data", "test.csv") for name in ("forest", "network")
+        ]
+    )
     app.optimize("forest").set_user_attr("owner", "ann")
 
 

@@ -24,26 +24,40 @@ class App(Program):
     clocks = ("roundup.date.utcnow",)
     labels = {"_issue": "_title"}
     # Only issues get other ids in a replay.
-    references = {f"issue_{table}.nodeid": "_issue" for table in ("_journal", "keyword", "nosy", "messages")}
+    references = {
+        f"issue_{table}.nodeid": "_issue" for table in ("_journal", "keyword", "nosy", "messages")
+    }
     # The next id differs from the replay's. If it is too low, `use` fails.
     ignored = ("ids.num",)
 
     def start(self):
         home = os.path.abspath("site")
-        init.install(home, str(ROOT / ".venv/hosts/programs/share/roundup/templates/classic"), SETTINGS)
+        init.install(
+            home, str(ROOT / ".venv/hosts/programs/share/roundup/templates/classic"), SETTINGS
+        )
         tracker = instance.open(home)
-        tracker.init(password.Password("admin", scheme="plaintext", config=configuration.CoreConfig()))
+        tracker.init(
+            password.Password("admin", scheme="plaintext", config=configuration.CoreConfig())
+        )
         self.db = tracker.open("admin")
         self.bob = self.db.user.create(username="bob", roles="User")
         self.db.keyword.create(name="customer")
-        self.issues = [self.report(title) for title in ("Login fails", "Export is slow", "Printer jams")]
+        self.issues = [
+            self.report(title) for title in ("Login fails", "Export is slow", "Printer jams")
+        ]
 
     def use(self):
         self.db.clearCache()
         for title in "Login is slow", "Backup fails", "Scanner jams":
             self.report(title)
         for word in "login slow printer mail offer report".split():
-            yield word, sorted(self.db.issue.get(key, "title") for key in self.db.indexer.search([word], self.db.issue))
+            yield (
+                word,
+                sorted(
+                    self.db.issue.get(key, "title")
+                    for key in self.db.indexer.search([word], self.db.issue)
+                ),
+            )
 
     def stop(self):
         self.db.close()
@@ -52,7 +66,9 @@ class App(Program):
         if table == "__fts" and row["_class"] == "issue":
             row["_itemid"] = label("_issue", row["_itemid"])
         if table.endswith("__journal"):
-            row["params"] = re.sub(r"'issue', '(\d+)'", lambda link: str(label("_issue", link[1])), row["params"])
+            row["params"] = re.sub(
+                r"'issue', '(\d+)'", lambda link: str(label("_issue", link[1])), row["params"]
+            )
 
     def commit(self, change, *arguments, **fields):
         result = change(*arguments, **fields)

@@ -24,7 +24,13 @@ class App(Program):
         self.db.execute("INSERT INTO notes_fts(notes_fts, rank) VALUES ('integrity-check', 1)")
         self.db.conn.commit()
         for word in "flour water salt sugar eggs leek rice rye invoice".split():
-            yield word, sorted((note["title"], note["rank"]) for note in self.notes.search(word, include_rank=True))
+            yield (
+                word,
+                sorted(
+                    (note["title"], note["rank"])
+                    for note in self.notes.search(word, include_rank=True)
+                ),
+            )
 
     def stop(self):
         self.db.close()

@@ -35,7 +35,9 @@ class App(Program):
     def use(self):
         self.report("Login is slow")
         for word in "slow", "confirmed", "printer":
-            for result in TicketModule(self.env).get_search_results(MockRequest(self.env), [word], ["ticket"]):
+            for result in TicketModule(self.env).get_search_results(
+                MockRequest(self.env), [word], ["ticket"]
+            ):
                 yield word, result[2:]
 
     def stop(self):
@@ -48,12 +50,14 @@ class App(Program):
 
     def report(self, summary):
         ticket = Ticket(self.env)
-        ticket.populate(dict(summary=summary, description=summary, status="new", milestone="milestone1"))
+        ticket.populate(
+            dict(summary=summary, description=summary, status="new", milestone="milestone1")
+        )
         ticket["customer"] = f"{summary.split()[0]} Ltd"
         ticket.insert()
 
     def ticket(self, summary):
-        found, = Query.from_string(self.env, f"summary={summary}").execute()
+        (found,) = Query.from_string(self.env, f"summary={summary}").execute()
         return Ticket(self.env, found["id"])
 
     def edit(self, summary, comment, **fields):
@@ -107,4 +111,10 @@ def deleted_milestone(app, mistake):
     PermissionSystem(app.env).grant_permission("eve", "TICKET_ADMIN")
 
 
-SCENARIOS = deleted_newest_ticket, deleted_older_ticket, batch_edit, deleted_wiki_page, deleted_milestone
+SCENARIOS = (
+    deleted_newest_ticket,
+    deleted_older_ticket,
+    batch_edit,
+    deleted_wiki_page,
+    deleted_milestone,
+)

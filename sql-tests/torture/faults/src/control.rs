@@ -48,7 +48,9 @@ pub struct Fault {
 /// The directory that is watched.
 pub fn store() -> Option<&'static Path> {
     static STORE: OnceLock<Option<PathBuf>> = OnceLock::new();
-    STORE.get_or_init(|| std::env::var_os("FAULTS_STORE").map(PathBuf::from)).as_deref()
+    STORE
+        .get_or_init(|| std::env::var_os("FAULTS_STORE").map(PathBuf::from))
+        .as_deref()
 }
 
 fn words() -> Option<&'static Words> {
@@ -59,7 +61,14 @@ fn words() -> Option<&'static Words> {
         // SAFETY: a new mapping, which is never removed.
         let map = unsafe {
             let access = libc::PROT_READ | libc::PROT_WRITE;
-            libc::mmap(std::ptr::null_mut(), size_of::<Words>(), access, libc::MAP_SHARED, file.as_raw_fd(), 0)
+            libc::mmap(
+                std::ptr::null_mut(),
+                size_of::<Words>(),
+                access,
+                libc::MAP_SHARED,
+                file.as_raw_fd(),
+                0,
+            )
         };
         (map != libc::MAP_FAILED).then_some(map as usize)
     });
@@ -71,7 +80,9 @@ fn words() -> Option<&'static Words> {
 pub fn next(call: Call) -> Option<Fault> {
     let words = words()?;
     if matches!(call, Call::Sync) {
-        std::thread::sleep(std::time::Duration::from_millis(words.slower_ms.load(SeqCst)));
+        std::thread::sleep(std::time::Duration::from_millis(
+            words.slower_ms.load(SeqCst),
+        ));
     }
     let counted = words.counted.load(SeqCst);
     // SAFETY: neither call has arguments, or can fail.
@@ -81,10 +92,14 @@ pub fn next(call: Call) -> Option<Fault> {
     }
     let number = words.seen.fetch_add(1, SeqCst) + 1;
     let (fail_at, flags) = (words.fail_at.load(SeqCst), words.flags.load(SeqCst));
-    let fails = fail_at != 0 && (number == fail_at || (number > fail_at && flags & PERSISTENT != 0));
+    let fails =
+        fail_at != 0 && (number == fail_at || (number > fail_at && flags & PERSISTENT != 0));
     fails.then(|| {
         words.failed.fetch_add(1, SeqCst);
         // Only the first one is cut short: a disk that is full takes nothing more.
-        Fault { errno: words.errno.load(SeqCst) as c_int, short: flags & SHORT != 0 && number == fail_at }
+        Fault {
+            errno: words.errno.load(SeqCst) as c_int,
+            short: flags & SHORT != 0 && number == fail_at,
+        }
     })
 }

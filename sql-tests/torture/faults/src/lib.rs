@@ -33,7 +33,9 @@ fn watched(fd: c_int) -> Option<PathBuf> {
 
 unsafe fn path_of<'a>(path: *const c_char) -> &'a Path {
     // SAFETY: the caller of a libc function hands over a C string.
-    Path::new(OsStr::from_bytes(unsafe { CStr::from_ptr(path) }.to_bytes()))
+    Path::new(OsStr::from_bytes(
+        unsafe { CStr::from_ptr(path) }.to_bytes(),
+    ))
 }
 
 fn fail(errno: c_int) -> c_int {
@@ -48,12 +50,16 @@ unsafe fn write_at(fd: c_int, bytes: *const c_void, count: usize, offset: Option
         // SAFETY: the arguments are the caller's, with at most as many bytes.
         unsafe {
             match offset {
-                Some(offset) => libc::syscall(libc::SYS_pwrite64, fd, bytes, count, offset) as isize,
+                Some(offset) => {
+                    libc::syscall(libc::SYS_pwrite64, fd, bytes, count, offset) as isize
+                }
                 None => libc::syscall(libc::SYS_write, fd, bytes, count) as isize,
             }
         }
     };
-    let Some(path) = watched(fd) else { return write(count) };
+    let Some(path) = watched(fd) else {
+        return write(count);
+    };
     let mut count = count;
     match control::next(Call::Write) {
         // A full disk takes what fits; the rest of the bytes meets the error at the next call.
@@ -70,7 +76,13 @@ unsafe fn write_at(fd: c_int, bytes: *const c_void, count: usize, offset: Option
     if done > 0 {
         // SAFETY: the caller's buffer has `count` bytes.
         let now = unsafe { std::slice::from_raw_parts(bytes.cast::<u8>(), done as usize) };
-        notes::add(&Note::Write { path: &path, offset: at as u64, length, before: &before, now });
+        notes::add(&Note::Write {
+            path: &path,
+            offset: at as u64,
+            length,
+            before: &before,
+            now,
+        });
     }
     done
 }
@@ -86,7 +98,12 @@ pub unsafe extern "C" fn write(fd: c_int, bytes: *const c_void, count: usize) ->
 /// # Safety
 /// As libc's.
 #[unsafe(no_mangle)]
-pub unsafe extern "C" fn pwrite(fd: c_int, bytes: *const c_void, count: usize, offset: i64) -> isize {
+pub unsafe extern "C" fn pwrite(
+    fd: c_int,
+    bytes: *const c_void,
+    count: usize,
+    offset: i64,
+) -> isize {
     // SAFETY: by the caller's word.
     unsafe { write_at(fd, bytes, count, Some(offset)) }
 }
@@ -94,7 +111,12 @@ pub unsafe extern "C" fn pwrite(fd: c_int, bytes: *const c_void, count: usize, o
 /// # Safety
 /// As libc's.
 #[unsafe(no_mangle)]
-pub unsafe extern "C" fn pwrite64(fd: c_int, bytes: *const c_void, count: usize, offset: i64) -> isize {
+pub unsafe extern "C" fn pwrite64(
+    fd: c_int,
+    bytes: *const c_void,
+    count: usize,
+    offset: i64,
+) -> isize {
     // SAFETY: by the caller's word.
     unsafe { write_at(fd, bytes, count, Some(offset)) }
 }
@@ -102,7 +124,9 @@ pub unsafe extern "C" fn pwrite64(fd: c_int, bytes: *const c_void, count: usize,
 fn sync(fd: c_int, call: libc::c_long) -> c_int {
     // SAFETY: any descriptor may be asked for.
     let sync = || unsafe { libc::syscall(call, fd) as c_int };
-    let Some(path) = watched(fd) else { return sync() };
+    let Some(path) = watched(fd) else {
+        return sync();
+    };
     if let Some(fault) = control::next(Call::Sync) {
         return fail(fault.errno);
     }
@@ -127,7 +151,9 @@ pub extern "C" fn fdatasync(fd: c_int) -> c_int {
 fn truncate(fd: c_int, to: i64) -> c_int {
     // SAFETY: any descriptor may be asked for.
     let truncate = || unsafe { libc::syscall(libc::SYS_ftruncate, fd, to) as c_int };
-    let Some(path) = watched(fd) else { return truncate() };
+    let Some(path) = watched(fd) else {
+        return truncate();
+    };
     if let Some(fault) = control::next(Call::Truncate) {
         return fail(fault.errno);
     }
@@ -136,7 +162,12 @@ fn truncate(fd: c_int, to: i64) -> c_int {
     let before = notes::bytes_of(fd, to as u64, length.saturating_sub(to as u64) as usize);
     let done = truncate();
     if done == 0 {
-        notes::add(&Note::Truncate { path: &path, length, to: to as u64, before: &before });
+        notes::add(&Note::Truncate {
+            path: &path,
+            length,
+            to: to as u64,
+            before: &before,
+        });
     }
     done
 }

@@ -24,17 +24,39 @@ use std::path::Path;
 use std::sync::{Mutex, MutexGuard, OnceLock};
 
 pub enum Note<'a> {
-    Write { path: &'a Path, offset: u64, length: u64, before: &'a [u8], now: &'a [u8] },
-    Truncate { path: &'a Path, length: u64, to: u64, before: &'a [u8] },
-    Rename { from: &'a Path, to: &'a Path },
-    Sync { path: &'a Path },
+    Write {
+        path: &'a Path,
+        offset: u64,
+        length: u64,
+        before: &'a [u8],
+        now: &'a [u8],
+    },
+    Truncate {
+        path: &'a Path,
+        length: u64,
+        to: u64,
+        before: &'a [u8],
+    },
+    Rename {
+        from: &'a Path,
+        to: &'a Path,
+    },
+    Sync {
+        path: &'a Path,
+    },
 }
 
 fn file() -> Option<&'static File> {
     static FILE: OnceLock<Option<File>> = OnceLock::new();
     let open = || {
         let path = std::env::var_os("FAULTS_NOTES")?;
-        File::options().read(true).write(true).create(true).truncate(false).open(path).ok()
+        File::options()
+            .read(true)
+            .write(true)
+            .create(true)
+            .truncate(false)
+            .open(path)
+            .ok()
     };
     FILE.get_or_init(open).as_ref()
 }
@@ -45,7 +67,9 @@ pub struct Guard(#[allow(dead_code)] MutexGuard<'static, ()>, Option<c_int>);
 
 pub fn lock() -> Guard {
     static THREADS: Mutex<()> = Mutex::new(());
-    let threads = THREADS.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+    let threads = THREADS
+        .lock()
+        .unwrap_or_else(std::sync::PoisonError::into_inner);
     let fd = file().map(File::as_raw_fd);
     if let Some(fd) = fd {
         // SAFETY: an open descriptor. An interrupted wait would show as notes in disorder, and no
@@ -68,7 +92,11 @@ pub fn length_of(fd: c_int) -> u64 {
     // SAFETY: all zeroes is a `stat`, and the call fills it.
     unsafe {
         let mut stat: libc::stat = std::mem::zeroed();
-        if libc::fstat(fd, &mut stat) == 0 { stat.st_size as u64 } else { 0 }
+        if libc::fstat(fd, &mut stat) == 0 {
+            stat.st_size as u64
+        } else {
+            0
+        }
     }
 }
 
@@ -78,7 +106,9 @@ pub fn bytes_of(fd: c_int, offset: u64, count: usize) -> Vec<u8> {
         return Vec::new();
     }
     // A file that is only written to cannot be read through its own descriptor.
-    let Ok(readable) = File::open(format!("/proc/self/fd/{fd}")) else { return Vec::new() };
+    let Ok(readable) = File::open(format!("/proc/self/fd/{fd}")) else {
+        return Vec::new();
+    };
     let mut bytes = vec![0; count];
     let read = std::os::unix::fs::FileExt::read_at(&readable, &mut bytes, offset).unwrap_or(0);
     bytes.truncate(read);
@@ -87,7 +117,9 @@ pub fn bytes_of(fd: c_int, offset: u64, count: usize) -> Vec<u8> {
 
 /// Links the file that a rename is about to replace as `NOTES.NAME`, so that it can be restored.
 pub fn keep_replaced(path: &Path) {
-    let (Some(notes), Some(name)) = (std::env::var_os("FAULTS_NOTES"), path.file_name()) else { return };
+    let (Some(notes), Some(name)) = (std::env::var_os("FAULTS_NOTES"), path.file_name()) else {
+        return;
+    };
     let kept = Path::new(&notes).with_added_extension(name);
     // Usually neither an earlier link nor a replaced file exists.
     let _ = std::fs::remove_file(&kept);
@@ -98,18 +130,40 @@ pub fn add(note: &Note<'_>) {
     let Some(file) = file() else { return };
     let name = |path: &Path| path.as_os_str().as_bytes().to_vec();
     let (head, parts) = match note {
-        Note::Write { path, offset, length, before, now } => {
+        Note::Write {
+            path,
+            offset,
+            length,
+            before,
+            now,
+        } => {
             let path = name(path);
-            let head = format!("W {} {offset} {length} {} {}", path.len(), before.len(), now.len());
+            let head = format!(
+                "W {} {offset} {length} {} {}",
+                path.len(),
+                before.len(),
+                now.len()
+            );
             (head, [path, before.to_vec(), now.to_vec()])
         }
-        Note::Truncate { path, length, to, before } => {
+        Note::Truncate {
+            path,
+            length,
+            to,
+            before,
+        } => {
             let path = name(path);
-            (format!("T {} {length} {to} {}", path.len(), before.len()), [path, before.to_vec(), Vec::new()])
+            (
+                format!("T {} {length} {to} {}", path.len(), before.len()),
+                [path, before.to_vec(), Vec::new()],
+            )
         }
         Note::Rename { from, to } => {
             let (from, to) = (name(from), name(to));
-            (format!("R {} {}", from.len(), to.len()), [from, to, Vec::new()])
+            (
+                format!("R {} {}", from.len(), to.len()),
+                [from, to, Vec::new()],
+            )
         }
         Note::Sync { path } => {
             let path = name(path);
@@ -138,7 +192,15 @@ fn write_at(file: &File, bytes: &[u8], offset: u64) -> bool {
     while done < bytes.len() {
         let (rest, at) = (&bytes[done..], offset + done as u64);
         // SAFETY: the bytes are there; the system call goes past this shim.
-        let wrote = unsafe { libc::syscall(libc::SYS_pwrite64, file.as_raw_fd(), rest.as_ptr(), rest.len(), at) };
+        let wrote = unsafe {
+            libc::syscall(
+                libc::SYS_pwrite64,
+                file.as_raw_fd(),
+                rest.as_ptr(),
+                rest.len(),
+                at,
+            )
+        };
         if wrote <= 0 {
             return false;
         }

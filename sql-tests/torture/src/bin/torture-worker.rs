@@ -11,13 +11,36 @@ fn main() -> ExitCode {
     let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
     let outcome = match arguments.as_slice() {
         ["host", _extension] => maniac_torture::serve::serve(),
-        ["write", store, branch, other, first, synchronous, large, rekeys] => {
+        [
+            "write",
+            store,
+            branch,
+            other,
+            first,
+            synchronous,
+            large,
+            rekeys,
+        ] => {
             let first = first.parse().expect("a number");
-            let (large, rekeys) = (large.parse().expect("a number"), rekeys.parse().expect("a number"));
-            Writer { store: Path::new(store), branch, other, first, synchronous, large, rekeys }.run()
+            let (large, rekeys) = (
+                large.parse().expect("a number"),
+                rekeys.parse().expect("a number"),
+            );
+            Writer {
+                store: Path::new(store),
+                branch,
+                other,
+                first,
+                synchronous,
+                large,
+                rekeys,
+            }
+            .run()
         }
         ["read", store] => maniac_torture::ledger::read(Path::new(store)),
-        ["tend", store, seed] => maniac_torture::ledger::tend(Path::new(store), seed.parse().expect("a number")),
+        ["tend", store, seed] => {
+            maniac_torture::ledger::tend(Path::new(store), seed.parse().expect("a number"))
+        }
         ["big", gigabytes] => maniac_torture::big::run(gigabytes.parse().expect("a number")),
         other => Err(format!("nothing to do for {other:?}")),
     };

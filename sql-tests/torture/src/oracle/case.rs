@@ -46,17 +46,30 @@ pub fn run_case(seed: u64, steps: u64) -> Result<CaseStats, String> {
     let mut history: Vec<(usize, Step)> = Vec::new();
     let mut stats = CaseStats::default();
     let failed = |history: &[(usize, Step)], what: String| {
-        let mut text = format!("seed {seed}, {settings:?}, step {}: {what}\nlast steps:\n", history.len());
+        let mut text = format!(
+            "seed {seed}, {settings:?}, step {}: {what}\nlast steps:\n",
+            history.len()
+        );
         let from = history.len().saturating_sub(25);
-        history[from..].iter().for_each(|(at, step)| writeln!(text, "  {at}: {step:?}").expect("text grows"));
+        history[from..]
+            .iter()
+            .for_each(|(at, step)| writeln!(text, "  {at}: {step:?}").expect("text grows"));
         text
     };
 
-    let mut beginning = Statements { dice: &mut dice, settings: &settings }.beginning().into_iter();
+    let mut beginning = Statements {
+        dice: &mut dice,
+        settings: &settings,
+    }
+    .beginning()
+    .into_iter();
     let mut at = 0;
     // Half of the cases keep no past, and have their log removed again and again.
-    let collector =
-        seed.is_multiple_of(2).then(|| Engine::Maniac.open(directory.path(), "main").expect("the store opens"));
+    let collector = seed.is_multiple_of(2).then(|| {
+        Engine::Maniac
+            .open(directory.path(), "main")
+            .expect("the store opens")
+    });
     for n in 0..steps {
         let step = match beginning.next() {
             Some(sql) => Step::Sql(sql.replacen("TABLE", "TABLE IF NOT EXISTS", 1)),
@@ -69,18 +82,28 @@ pub fn run_case(seed: u64, steps: u64) -> Result<CaseStats, String> {
             }
         };
         history.push((at, step.clone()));
-        let (stock, maniac) = pairs[at].both(|connection| step.run(connection, &settings, directory.path()));
+        let (stock, maniac) =
+            pairs[at].both(|connection| step.run(connection, &settings, directory.path()));
         stats.steps += 1;
         stats.errors += u64::from(stock.iter().any(Answer::is_error));
         same(&stock, &maniac).map_err(|what| failed(&history, what))?;
         // A backup into the database removes most tables, and the later steps would mostly fail.
         if matches!(step, Step::BackupIn { .. }) && !stock.iter().any(Answer::is_error) {
-            beginning = Statements { dice: &mut dice, settings: &settings }.beginning().into_iter();
+            beginning = Statements {
+                dice: &mut dice,
+                settings: &settings,
+            }
+            .beginning()
+            .into_iter();
         }
         let (stock, maniac) = pairs[at].both(|connection| counters(connection));
         same(&[stock], &[maniac]).map_err(|what| failed(&history, format!("counters: {what}")))?;
-        if let Some(collector) = collector.as_ref().filter(|_| n % COLLECT_EVERY == COLLECT_EVERY - 1) {
-            let collected = collector.query_row("SELECT maniac_retain(0), maniac_gc()", (), |_| Ok(()));
+        if let Some(collector) = collector
+            .as_ref()
+            .filter(|_| n % COLLECT_EVERY == COLLECT_EVERY - 1)
+        {
+            let collected =
+                collector.query_row("SELECT maniac_retain(0), maniac_gc()", (), |_| Ok(()));
             collected.map_err(|error| failed(&history, format!("maniac_gc: {error}")))?;
         }
         if n % LOOK_EVERY == LOOK_EVERY - 1 {
@@ -93,7 +116,8 @@ pub fn run_case(seed: u64, steps: u64) -> Result<CaseStats, String> {
     }
     drop((pairs, collector));
     let mut pairs = open(&settings, directory.path());
-    look(&mut pairs, &settings).map_err(|what| failed(&history, format!("after opening again: {what}")))?;
+    look(&mut pairs, &settings)
+        .map_err(|what| failed(&history, format!("after opening again: {what}")))?;
     let (_, maniac) = pairs[0].both(|connection| run(connection, "PRAGMA integrity_check"));
     let ok = Answer::Rows(vec![vec!["ok".to_string().into()]]);
     if maniac != ok {
@@ -107,37 +131,71 @@ fn open(settings: &Settings, directory: &Path) -> Vec<Pair> {
         let connection = engine.open(directory, "main").expect("the database opens");
         let mut sql = settings.connecting();
         // Set before anything is read, and without effect once there is a database.
-        write!(sql, "PRAGMA encoding = '{}'; {}", settings.encoding, settings.creating("main")).expect("text grows");
+        write!(
+            sql,
+            "PRAGMA encoding = '{}'; {}",
+            settings.encoding,
+            settings.creating("main")
+        )
+        .expect("text grows");
         connection.execute_batch(&sql).expect("the settings");
         if settings.attached {
-            let attach =
-                format!("ATTACH '{}' AS other; {}", engine.uri(directory, "other"), settings.creating("other"));
-            connection.execute_batch(&attach).expect("the attached database");
+            let attach = format!(
+                "ATTACH '{}' AS other; {}",
+                engine.uri(directory, "other"),
+                settings.creating("other")
+            );
+            connection
+                .execute_batch(&attach)
+                .expect("the attached database");
         }
         // Snapshots of a WAL file behave as a store's; a rollback journal blocks writers while a
         // reader is active.
         if settings.connections > 1 {
-            let databases: &[&str] = if settings.attached { &["main", "other"] } else { &["main"] };
+            let databases: &[&str] = if settings.attached {
+                &["main", "other"]
+            } else {
+                &["main"]
+            };
             for database in databases {
                 let sql = format!("PRAGMA {database}.journal_mode = WAL");
-                connection.query_row(&sql, (), |_| Ok(())).expect("WAL mode");
+                connection
+                    .query_row(&sql, (), |_| Ok(()))
+                    .expect("WAL mode");
                 // Switching to WAL has written a plain file's first page; a store's comes with its
                 // first transaction.
                 let empty = format!("SELECT count(*) FROM {database}.sqlite_schema");
-                if connection.query_row(&empty, (), |row| row.get::<_, i64>(0)).expect("a count") == 0 {
-                    connection.execute_batch(&format!("PRAGMA {database}.user_version = 1")).expect("a first page");
+                if connection
+                    .query_row(&empty, (), |row| row.get::<_, i64>(0))
+                    .expect("a count")
+                    == 0
+                {
+                    connection
+                        .execute_batch(&format!("PRAGMA {database}.user_version = 1"))
+                        .expect("a first page");
                 }
             }
         }
-        connection.busy_timeout(std::time::Duration::ZERO).expect("no waiting");
+        connection
+            .busy_timeout(std::time::Duration::ZERO)
+            .expect("no waiting");
         connection
     };
-    (0..settings.connections).map(|_| Pair { stock: open(Engine::Stock), maniac: open(Engine::Maniac) }).collect()
+    (0..settings.connections)
+        .map(|_| Pair {
+            stock: open(Engine::Stock),
+            maniac: open(Engine::Maniac),
+        })
+        .collect()
 }
 
 /// Compares all that each connection sees.
 fn look(pairs: &mut [Pair], settings: &Settings) -> Result<(), String> {
-    let databases: &[&str] = if settings.attached { &["main", "other", "temp"] } else { &["main", "temp"] };
+    let databases: &[&str] = if settings.attached {
+        &["main", "other", "temp"]
+    } else {
+        &["main", "temp"]
+    };
     for pair in pairs {
         for database in databases {
             let (stock, maniac) = pair.both(|connection| content(connection, database));
@@ -148,9 +206,19 @@ fn look(pairs: &mut [Pair], settings: &Settings) -> Result<(), String> {
 }
 
 pub(super) fn same(stock: &[Answer], maniac: &[Answer]) -> Result<(), String> {
-    match stock.iter().zip(maniac).find(|(stock, maniac)| stock != maniac) {
-        Some((stock, maniac)) => Err(format!("\n  SQLite: {}\n  Maniac: {}", short(stock), short(maniac))),
-        None if stock.len() != maniac.len() => Err(format!("\n  SQLite: {stock:.0?}\n  Maniac: {maniac:.0?}")),
+    match stock
+        .iter()
+        .zip(maniac)
+        .find(|(stock, maniac)| stock != maniac)
+    {
+        Some((stock, maniac)) => Err(format!(
+            "\n  SQLite: {}\n  Maniac: {}",
+            short(stock),
+            short(maniac)
+        )),
+        None if stock.len() != maniac.len() => {
+            Err(format!("\n  SQLite: {stock:.0?}\n  Maniac: {maniac:.0?}"))
+        }
         None => Ok(()),
     }
 }

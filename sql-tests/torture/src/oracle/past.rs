@@ -52,7 +52,11 @@ struct Case<'a> {
 /// Runs so many steps.
 pub fn run_past(seed: u64, steps: u64) -> Result<CaseStats, String> {
     let mut dice = Dice::seeded(seed);
-    let settings = Settings { connections: 1, attached: false, ..Settings::random(&mut dice) };
+    let settings = Settings {
+        connections: 1,
+        attached: false,
+        ..Settings::random(&mut dice)
+    };
     let directory = scratch();
     let (lines, tags) = (Vec::new(), BTreeMap::new());
     let encrypted = dice.below(3) == 0;
@@ -72,7 +76,11 @@ pub fn run_past(seed: u64, steps: u64) -> Result<CaseStats, String> {
     let failed = |n: u64, what: String| format!("seed {seed}, step {n}: {what}");
     let first = case.line("main", None);
     case.lines.push(first);
-    let beginning = Statements { dice: &mut case.dice, settings: &case.settings }.beginning();
+    let beginning = Statements {
+        dice: &mut case.dice,
+        settings: &case.settings,
+    }
+    .beginning();
     for sql in beginning {
         case.statement(0, &sql).map_err(|what| failed(0, what))?;
     }
@@ -82,13 +90,16 @@ pub fn run_past(seed: u64, steps: u64) -> Result<CaseStats, String> {
         case.stats.steps += 1;
     }
     for (line, version) in case.all() {
-        case.look(line, version).map_err(|what| failed(steps, format!("at the end: {what}")))?;
+        case.look(line, version)
+            .map_err(|what| failed(steps, format!("at the end: {what}")))?;
     }
     Ok(case.stats)
 }
 
 fn number(connection: &Connection, sql: &str) -> i64 {
-    connection.query_row(sql, (), |row| row.get(0)).expect("a number")
+    connection
+        .query_row(sql, (), |row| row.get(0))
+        .expect("a number")
 }
 
 fn changes_of(version: i64) -> String {
@@ -98,8 +109,15 @@ fn changes_of(version: i64) -> String {
 impl Case<'_> {
     fn uri(&self, name: &str, more: &str) -> String {
         let key = self.directory.join("key");
-        let key = if self.encrypted { format!("&keyfile={}", key.display()) } else { String::new() };
-        format!("{}&branch={name}{key}{more}", Engine::Maniac.uri(self.directory, "all"))
+        let key = if self.encrypted {
+            format!("&keyfile={}", key.display())
+        } else {
+            String::new()
+        };
+        format!(
+            "{}&branch={name}{key}{more}",
+            Engine::Maniac.uri(self.directory, "all")
+        )
     }
 
     /// Opens a branch and its plain file, which is a copy if there is one to continue from.
@@ -109,23 +127,42 @@ impl Case<'_> {
             fs::copy(from, &file).expect("a plain file can be copied");
         }
         // The extension is there from now on.
-        drop(Engine::Maniac.open(self.directory, "other").expect("another store"));
+        drop(
+            Engine::Maniac
+                .open(self.directory, "other")
+                .expect("another store"),
+        );
         let open = |uri: String| {
             let connection = Connection::open(uri).expect("the database opens");
             let mut sql = self.settings.connecting();
             if from.is_none() {
-                sql += &format!("PRAGMA encoding = '{}'; {}", self.settings.encoding, self.settings.creating("main"));
+                sql += &format!(
+                    "PRAGMA encoding = '{}'; {}",
+                    self.settings.encoding,
+                    self.settings.creating("main")
+                );
             }
             connection.execute_batch(&sql).expect("the settings");
             connection
         };
-        let (stock, maniac) = (open(format!("file:{}", file.display())), open(self.uri(name, "")));
-        Line { name: name.to_owned(), stock, maniac, past: BTreeMap::new(), changes: BTreeMap::new() }
+        let (stock, maniac) = (
+            open(format!("file:{}", file.display())),
+            open(self.uri(name, "")),
+        );
+        Line {
+            name: name.to_owned(),
+            stock,
+            maniac,
+            past: BTreeMap::new(),
+            changes: BTreeMap::new(),
+        }
     }
 
     /// Every version that there is a copy of.
     fn all(&self) -> Vec<(usize, i64)> {
-        let of = |(n, line): (usize, &Line)| line.past.keys().map(move |at| (n, *at)).collect::<Vec<_>>();
+        let of = |(n, line): (usize, &Line)| {
+            line.past.keys().map(move |at| (n, *at)).collect::<Vec<_>>()
+        };
         self.lines.iter().enumerate().flat_map(of).collect()
     }
 
@@ -151,16 +188,21 @@ impl Case<'_> {
             4 | 5 => self.ask("main", "SELECT maniac_checkpoint()").map(drop),
             6 => self.ask("main", "SELECT maniac_gc()").map(drop),
             7..=9 => self.look(line, version),
-            10 if self.encrypted && self.dice.below(2) == 0 => {
-                self.ask("main", &format!("SELECT maniac_rekey('{KEY}')")).map(drop)
-            }
+            10 if self.encrypted && self.dice.below(2) == 0 => self
+                .ask("main", &format!("SELECT maniac_rekey('{KEY}')"))
+                .map(drop),
             10 => {
                 let method = ["none", "lz4", "zstd"][self.dice.below(3) as usize];
-                self.ask("main", &format!("SELECT maniac_compress('{method}')")).map(drop)
+                self.ask("main", &format!("SELECT maniac_compress('{method}')"))
+                    .map(drop)
             }
             11 if self.dice.below(3) == 0 => self.drop_youngest(),
             _ => {
-                let sql = Statements { dice: &mut self.dice, settings: &self.settings }.next();
+                let sql = Statements {
+                    dice: &mut self.dice,
+                    settings: &self.settings,
+                }
+                .next();
                 self.statement(n, &sql)
             }
         }
@@ -182,11 +224,17 @@ impl Case<'_> {
         same(&[stock], &[maniac]).map_err(|what| format!("{sql} on {}: {what}", line.name))?;
         if line.stock.is_autocommit() {
             let version = number(&line.maniac, "SELECT maniac_head()");
-            if line.past.last_key_value().is_none_or(|(last, _)| *last < version) {
+            if line
+                .past
+                .last_key_value()
+                .is_none_or(|(last, _)| *last < version)
+            {
                 let copy = self.directory.join(format!("{}-{version}.past", line.name));
-                fs::copy(self.directory.join(format!("{}.db", line.name)), &copy).expect("a plain file can be copied");
+                fs::copy(self.directory.join(format!("{}.db", line.name)), &copy)
+                    .expect("a plain file can be copied");
                 line.past.insert(version, copy);
-                line.changes.insert(version, run(&line.maniac, &changes_of(version)));
+                line.changes
+                    .insert(version, run(&line.maniac, &changes_of(version)));
             }
         }
         Ok(())
@@ -195,22 +243,37 @@ impl Case<'_> {
     /// What the newest retention leaves to the next checkpoint, or has left to the last one.
     fn forget(&mut self) {
         if let Some(retained) = self.retained {
-            let newest = number(&self.lines[0].maniac, "SELECT latest_version FROM maniac_store");
+            let newest = number(
+                &self.lines[0].maniac,
+                "SELECT latest_version FROM maniac_store",
+            );
             self.kept_from = self.kept_from.max(newest - retained);
         }
     }
 
     /// Whether a version must be there.
     fn is_kept(&self, line: usize, version: i64) -> bool {
-        let next = self.lines[line].past.range(version + 1..).next().map(|(next, _)| *next);
-        next.is_none_or(|next| next > self.kept_from) || self.tags.values().any(|tag| *tag == (line, version))
+        let next = self.lines[line]
+            .past
+            .range(version + 1..)
+            .next()
+            .map(|(next, _)| *next);
+        next.is_none_or(|next| next > self.kept_from)
+            || self.tags.values().any(|tag| *tag == (line, version))
     }
 
     fn branch(&mut self, from: usize, version: i64) -> Result<(), String> {
         self.made += 1;
         let (name, of) = (format!("b{}", self.made), self.lines[from].name.clone());
-        match self.ask(&of, &format!("SELECT maniac_branch_create('{name}', '{of}', {version})")) {
-            Err(error) if self.is_kept(from, version) || !error.contains("is no longer retained") => Err(error),
+        match self.ask(
+            &of,
+            &format!("SELECT maniac_branch_create('{name}', '{of}', {version})"),
+        ) {
+            Err(error)
+                if self.is_kept(from, version) || !error.contains("is no longer retained") =>
+            {
+                Err(error)
+            }
             Err(_) => Ok(()),
             Ok(_) => {
                 let copy = self.lines[from].past[&version].clone();
@@ -229,14 +292,22 @@ impl Case<'_> {
             return Ok(());
         }
         let name = self.lines.remove(last).name;
-        self.ask("main", &format!("SELECT maniac_branch_drop('{name}')")).map(drop)
+        self.ask("main", &format!("SELECT maniac_branch_drop('{name}')"))
+            .map(drop)
     }
 
     fn tag(&mut self, line: usize, version: i64) -> Result<(), String> {
         self.made += 1;
         let name = format!("t{}", self.made);
-        match self.ask(&self.lines[line].name, &format!("SELECT maniac_tag('{name}', {version})")) {
-            Err(error) if self.is_kept(line, version) || !error.contains("is no longer retained") => Err(error),
+        match self.ask(
+            &self.lines[line].name,
+            &format!("SELECT maniac_tag('{name}', {version})"),
+        ) {
+            Err(error)
+                if self.is_kept(line, version) || !error.contains("is no longer retained") =>
+            {
+                Err(error)
+            }
             Err(_) => Ok(()),
             Ok(_) => {
                 self.tags.insert(name, (line, version));
@@ -248,7 +319,11 @@ impl Case<'_> {
     /// Compares a version with the copy of then; by its tag, if it has one.
     fn look(&self, n: usize, version: i64) -> Result<(), String> {
         let line = &self.lines[n];
-        let tag = self.tags.iter().find(|(_, at)| **at == (n, version)).map(|(name, _)| name.clone());
+        let tag = self
+            .tags
+            .iter()
+            .find(|(_, at)| **at == (n, version))
+            .map(|(name, _)| name.clone());
         let at = tag.unwrap_or_else(|| version.to_string());
         let what = format!("{} at {at}", line.name);
         let maniac = match Connection::open(self.uri(&line.name, &format!("&at={at}"))) {
@@ -256,11 +331,17 @@ impl Case<'_> {
             Err(_) if !self.is_kept(n, version) => return Ok(()),
             Err(error) => return Err(format!("{what}: {error}")),
         };
-        if let Some(then) = line.changes.get(&version).filter(|_| version > self.kept_from) {
+        if let Some(then) = line
+            .changes
+            .get(&version)
+            .filter(|_| version > self.kept_from)
+        {
             let now = self.ask(&line.name, &changes_of(version))?;
-            same(std::slice::from_ref(then), &now).map_err(|difference| format!("changes of {what}: {difference}"))?;
+            same(std::slice::from_ref(then), &now)
+                .map_err(|difference| format!("changes of {what}: {difference}"))?;
         }
         let stock = Connection::open(&line.past[&version]).expect("the copy opens");
-        same(&content(&stock, "main"), &content(&maniac, "main")).map_err(|difference| format!("{what}: {difference}"))
+        same(&content(&stock, "main"), &content(&maniac, "main"))
+            .map_err(|difference| format!("{what}: {difference}"))
     }
 }

@@ -23,7 +23,10 @@ fn pick<T: Copy>(dice: &mut Dice, from: &[T]) -> T {
 impl Settings {
     pub fn random(dice: &mut Dice) -> Settings {
         Settings {
-            page_size: pick(dice, &[512, 1024, 2048, 4096, 4096, 8192, 16384, 32768, 65536]),
+            page_size: pick(
+                dice,
+                &[512, 1024, 2048, 4096, 4096, 8192, 16384, 32768, 65536],
+            ),
             encoding: pick(dice, &["UTF-8", "UTF-8", "UTF-16le", "UTF-16be"]),
             auto_vacuum: pick(dice, &["NONE", "NONE", "FULL", "INCREMENTAL"]),
             cache_size: pick(dice, &[1, 5, 10, 30, 200, -2000]),
@@ -36,7 +39,10 @@ impl Settings {
 
     /// What the first connection runs before there is a database.
     pub fn creating(&self, schema: &str) -> String {
-        format!("PRAGMA {schema}.page_size = {}; PRAGMA {schema}.auto_vacuum = {};", self.page_size, self.auto_vacuum)
+        format!(
+            "PRAGMA {schema}.page_size = {}; PRAGMA {schema}.auto_vacuum = {};",
+            self.page_size, self.auto_vacuum
+        )
     }
 
     /// What each connection runs.

@@ -47,7 +47,11 @@ impl Statements<'_> {
             4 => format!("'Grün {} \u{1F33F}'", self.below(60)),
             5 => format!("zeroblob({})", self.length()),
             6 => format!("x'{:02x}{:02x}'", self.below(256), self.below(256)),
-            _ => format!("printf('%.{}c', '{}')", self.length() + 1, self.pick(&["a", "b", "é"])),
+            _ => format!(
+                "printf('%.{}c', '{}')",
+                self.length() + 1,
+                self.pick(&["a", "b", "é"])
+            ),
         }
     }
 
@@ -74,24 +78,42 @@ impl Statements<'_> {
             80..=88 => self.full_text(),
             89..=91 => self.boxes(),
             92..=96 => self.pragma(),
-            97 => self.pick(&["VACUUM", "VACUUM", "ANALYZE", "REINDEX"]).into(),
+            97 => self
+                .pick(&["VACUUM", "VACUUM", "ANALYZE", "REINDEX"])
+                .into(),
             _ => self.upsert(),
         }
     }
 
     pub fn insert(&mut self) -> String {
-        let or = self.pick(&["", "", "", " OR REPLACE", " OR IGNORE", " OR FAIL", " OR ROLLBACK", " OR ABORT"]);
+        let or = self.pick(&[
+            "",
+            "",
+            "",
+            " OR REPLACE",
+            " OR IGNORE",
+            " OR FAIL",
+            " OR ROLLBACK",
+            " OR ABORT",
+        ]);
         let (table, key) = (self.table(), self.key());
         let (b, c, d) = (self.value(), self.value(), self.value());
         match self.below(6) {
-            0 => format!("INSERT{or} INTO {table}(b, c, d) VALUES ({b}, {c}, {d}), ({c}, {b}, {d})"),
+            0 => {
+                format!("INSERT{or} INTO {table}(b, c, d) VALUES ({b}, {c}, {d}), ({c}, {b}, {d})")
+            }
             _ => format!("INSERT{or} INTO {table}(a, b, c, d) VALUES ({key}, {b}, {c}, {d})"),
         }
     }
 
     fn insert_many(&mut self) -> String {
         let or = self.pick(&["", " OR REPLACE", " OR IGNORE", " OR FAIL", " OR ROLLBACK"]);
-        let (table, first, count, width) = (self.table(), self.below(400), 1 + self.below(250), 1 + self.below(60));
+        let (table, first, count, width) = (
+            self.table(),
+            self.below(400),
+            1 + self.below(250),
+            1 + self.below(60),
+        );
         let value = self.value();
         format!(
             "WITH RECURSIVE n(i) AS (SELECT {first} UNION ALL SELECT i + 1 FROM n WHERE i < {first} + {count}) \
@@ -113,7 +135,14 @@ impl Statements<'_> {
     }
 
     fn update(&mut self) -> String {
-        let or = self.pick(&["", "", " OR REPLACE", " OR IGNORE", " OR ROLLBACK", " OR FAIL"]);
+        let or = self.pick(&[
+            "",
+            "",
+            " OR REPLACE",
+            " OR IGNORE",
+            " OR ROLLBACK",
+            " OR FAIL",
+        ]);
         let (table, condition, value) = (self.table(), self.condition(), self.value());
         let set = match self.below(5) {
             0 => format!("a = a + {}", self.below(40)),
@@ -139,10 +168,14 @@ impl Statements<'_> {
         let (table, other, condition) = (self.table(), self.table(), self.condition());
         match self.below(5) {
             0 => format!("SELECT a, b, c, length(d) FROM {table} WHERE {condition} ORDER BY a"),
-            1 => format!("SELECT count(*), sum(length(b)), max(c), min(a) FROM {table} WHERE {condition}"),
+            1 => format!(
+                "SELECT count(*), sum(length(b)), max(c), min(a) FROM {table} WHERE {condition}"
+            ),
             2 => format!("SELECT c, count(*) FROM {table} GROUP BY c ORDER BY 1, 2"),
             3 => {
-                format!("SELECT x.a, y.b FROM {table} AS x JOIN {other} AS y ON x.c = y.c WHERE x.a < 40 ORDER BY 1, 2")
+                format!(
+                    "SELECT x.a, y.b FROM {table} AS x JOIN {other} AS y ON x.c = y.c WHERE x.a < 40 ORDER BY 1, 2"
+                )
             }
             _ => format!("SELECT * FROM {table} ORDER BY b DESC, a LIMIT 30"),
         }
@@ -175,12 +208,18 @@ impl Statements<'_> {
                 let unique = self.pick(&["", "", " UNIQUE"]);
                 let on = self.pick(&["b", "c, b", "length(d)", "c DESC", "d"]);
                 let only = self.pick(&["", "", " WHERE c > 10"]);
-                format!("CREATE{unique} INDEX i{n} ON {}({on}){only}", table.trim_start_matches("main."))
+                format!(
+                    "CREATE{unique} INDEX i{n} ON {}({on}){only}",
+                    table.trim_start_matches("main.")
+                )
             }
             8 => format!("DROP INDEX i{n}"),
             9 => format!("ALTER TABLE {table} ADD COLUMN z{n} DEFAULT 'default {n}'"),
             10 => format!("ALTER TABLE {table} DROP COLUMN z{n}"),
-            11 => format!("ALTER TABLE {table} RENAME COLUMN z{n} TO z{}", self.below(4)),
+            11 => format!(
+                "ALTER TABLE {table} RENAME COLUMN z{n} TO z{}",
+                self.below(4)
+            ),
             12 => format!("ALTER TABLE {table} RENAME TO t{n}"),
             13 => format!(
                 "CREATE TRIGGER g{n} AFTER {} ON {} BEGIN \
@@ -202,7 +241,11 @@ impl Statements<'_> {
 
     /// What there is before the random part starts.
     pub fn beginning(&mut self) -> Vec<String> {
-        let databases: &[&str] = if self.settings.attached { &["", "other."] } else { &[""] };
+        let databases: &[&str] = if self.settings.attached {
+            &["", "other."]
+        } else {
+            &[""]
+        };
         let mut all = Vec::new();
         for schema in databases {
             all.extend((0..4).map(|n| self.row_table(&format!("{schema}t{n}"))));
@@ -214,7 +257,11 @@ impl Statements<'_> {
     }
 
     fn create_table(&mut self) -> String {
-        let schema = if self.settings.attached && self.below(3) == 0 { "other." } else { "" };
+        let schema = if self.settings.attached && self.below(3) == 0 {
+            "other."
+        } else {
+            ""
+        };
         let n = self.below(4);
         if self.below(4) == 0 {
             self.key_table(&format!("{schema}w{}", n % 2))
@@ -224,23 +271,50 @@ impl Statements<'_> {
     }
 
     fn columns(&mut self) -> [&'static str; 3] {
-        let b = self.pick(&["b TEXT", "b TEXT COLLATE NOCASE", "b", "b TEXT UNIQUE", "b TEXT NOT NULL"]);
-        let c = self.pick(&["c", "c INTEGER CHECK (c < 100)", "c REAL DEFAULT 3.5", "c REFERENCES t0(a)"]);
-        let d = self.pick(&["d", "d BLOB", "d, e AS (c || 'v')", "d, e AS (length(d)) STORED", "d, UNIQUE (c, b)"]);
+        let b = self.pick(&[
+            "b TEXT",
+            "b TEXT COLLATE NOCASE",
+            "b",
+            "b TEXT UNIQUE",
+            "b TEXT NOT NULL",
+        ]);
+        let c = self.pick(&[
+            "c",
+            "c INTEGER CHECK (c < 100)",
+            "c REAL DEFAULT 3.5",
+            "c REFERENCES t0(a)",
+        ]);
+        let d = self.pick(&[
+            "d",
+            "d BLOB",
+            "d, e AS (c || 'v')",
+            "d, e AS (length(d)) STORED",
+            "d, UNIQUE (c, b)",
+        ]);
         [b, c, d]
     }
 
     fn row_table(&mut self, name: &str) -> String {
         let [b, c, d] = self.columns();
         let key = "a INTEGER PRIMARY KEY";
-        let a = self.pick(&[key, key, "a INTEGER PRIMARY KEY AUTOINCREMENT", "a", "a UNIQUE"]);
+        let a = self.pick(&[
+            key,
+            key,
+            "a INTEGER PRIMARY KEY AUTOINCREMENT",
+            "a",
+            "a UNIQUE",
+        ]);
         format!("CREATE TABLE {name}({a}, {b}, {c}, {d})")
     }
 
     fn key_table(&mut self, name: &str) -> String {
         let [b, c, d] = self.columns();
         let a = self.pick(&["a INTEGER", "a", "a TEXT"]);
-        let key = self.pick(&["PRIMARY KEY (a)", "PRIMARY KEY (c, a)", "PRIMARY KEY (a, b DESC)"]);
+        let key = self.pick(&[
+            "PRIMARY KEY (a)",
+            "PRIMARY KEY (c, a)",
+            "PRIMARY KEY (a, b DESC)",
+        ]);
         let d = d.split(", UNIQUE").next().expect("the first part");
         format!("CREATE TABLE {name}({a}, {b}, {c}, {d}, {key}) WITHOUT ROWID")
     }
@@ -248,10 +322,16 @@ impl Statements<'_> {
     fn full_text(&mut self) -> String {
         match self.below(8) {
             0 => "CREATE VIRTUAL TABLE f0 USING fts5(b, c)".into(),
-            1 => format!("SELECT rowid, b FROM f0 WHERE f0 MATCH 'w{}'", self.below(20)),
+            1 => format!(
+                "SELECT rowid, b FROM f0 WHERE f0 MATCH 'w{}'",
+                self.below(20)
+            ),
             2 => format!("DELETE FROM f0 WHERE rowid = {}", self.below(60)),
             3 => self
-                .pick(&["INSERT INTO f0(f0) VALUES ('optimize')", "INSERT INTO f0(f0) VALUES ('integrity-check')"])
+                .pick(&[
+                    "INSERT INTO f0(f0) VALUES ('optimize')",
+                    "INSERT INTO f0(f0) VALUES ('integrity-check')",
+                ])
                 .into(),
             4 if self.below(5) == 0 => "DROP TABLE f0".into(),
             _ => format!(
@@ -271,7 +351,9 @@ impl Statements<'_> {
             1 => format!("SELECT id FROM r0 WHERE x0 < {at} AND y1 > {at} ORDER BY id"),
             2 => format!("DELETE FROM r0 WHERE id < {id} / 3"),
             3 => format!("UPDATE r0 SET x1 = x1 + 5 WHERE id = {id}"),
-            _ => format!("INSERT OR REPLACE INTO r0 VALUES ({id}, {at}, {at} + 10, {id}, {id} + 3)"),
+            _ => {
+                format!("INSERT OR REPLACE INTO r0 VALUES ({id}, {at}, {at} + 10, {id}, {id} + 3)")
+            }
         }
     }
 

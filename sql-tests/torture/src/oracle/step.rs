@@ -56,11 +56,18 @@ impl Step {
         match statements.dice.below(60) {
             0 | 1 => {
                 let (select, statement) = (statements.select(), statements.next());
-                Step::Between { select, rows: statements.dice.below(6), statement }
+                Step::Between {
+                    select,
+                    rows: statements.dice.below(6),
+                    statement,
+                }
             }
             2 => {
                 let statement = statements.next();
-                Step::Interrupted { statement, steps: 1 + statements.dice.below(400) as i32 }
+                Step::Interrupted {
+                    statement,
+                    steps: 1 + statements.dice.below(400) as i32,
+                }
             }
             3 | 4 => {
                 let table = statements.table();
@@ -79,35 +86,68 @@ impl Step {
             }
             5 => {
                 let statement = (statements.dice.below(3) == 0).then(|| statements.insert());
-                Step::BackupOut { pages: 1 + statements.dice.below(20) as i32, statement }
+                Step::BackupOut {
+                    pages: 1 + statements.dice.below(20) as i32,
+                    statement,
+                }
             }
-            6 if statements.dice.below(4) == 0 => {
-                Step::BackupIn { pages: 1 + statements.dice.below(20) as i32, rows: statements.dice.below(400) }
-            }
-            7 if statements.dice.below(2) == 0 => Step::VacuumInto { vfs: statements.pick(&["?vfs=unix", ""]) },
+            6 if statements.dice.below(4) == 0 => Step::BackupIn {
+                pages: 1 + statements.dice.below(20) as i32,
+                rows: statements.dice.below(400),
+            },
+            7 if statements.dice.below(2) == 0 => Step::VacuumInto {
+                vfs: statements.pick(&["?vfs=unix", ""]),
+            },
             _ => Step::Sql(statements.next()),
         }
     }
 
     /// Does it on one connection. `scratch` is a directory for copies.
-    pub fn run(&self, connection: &mut Connection, settings: &Settings, scratch: &Path) -> Vec<Answer> {
+    pub fn run(
+        &self,
+        connection: &mut Connection,
+        settings: &Settings,
+        scratch: &Path,
+    ) -> Vec<Answer> {
         match self {
             Step::Sql(sql) => vec![answer::run(connection, sql)],
-            Step::Between { select, rows, statement } => between(connection, select, *rows, statement),
+            Step::Between {
+                select,
+                rows,
+                statement,
+            } => between(connection, select, *rows, statement),
             Step::Interrupted { statement, steps } => {
                 let hook = connection.progress_handler(*steps, Some(|| true));
                 let answer = answer::run(connection, statement);
                 let unhook = connection.progress_handler(0, None::<fn() -> bool>);
                 vec![Answer::of(hook), answer, Answer::of(unhook)]
             }
-            Step::Blob { table, column, row, offset, bytes, statement } => {
-                write_blob(connection, (table, column, *row), *offset, bytes, statement.as_deref())
+            Step::Blob {
+                table,
+                column,
+                row,
+                offset,
+                bytes,
+                statement,
+            } => write_blob(
+                connection,
+                (table, column, *row),
+                *offset,
+                bytes,
+                statement.as_deref(),
+            ),
+            Step::BackupOut { pages, statement } => {
+                backup_out(connection, *pages, statement.as_deref(), scratch)
             }
-            Step::BackupOut { pages, statement } => backup_out(connection, *pages, statement.as_deref(), scratch),
-            Step::BackupIn { pages, rows } => backup_in(connection, *pages, *rows, settings, scratch),
+            Step::BackupIn { pages, rows } => {
+                backup_in(connection, *pages, *rows, settings, scratch)
+            }
             Step::VacuumInto { vfs } => {
                 let copy = scratch.join("into.db");
-                let answer = answer::run(connection, &format!("VACUUM INTO 'file:{}{vfs}'", copy.display()));
+                let answer = answer::run(
+                    connection,
+                    &format!("VACUUM INTO 'file:{}{vfs}'", copy.display()),
+                );
                 let mut answers = vec![answer];
                 if !answers[0].is_error() {
                     answers.extend(whole(&copy));
@@ -190,12 +230,18 @@ fn copy(from: &Connection, to: &mut Connection, pages: i32, between: impl FnOnce
     }
 }
 
-fn backup_out(connection: &Connection, pages: i32, statement: Option<&str>, scratch: &Path) -> Vec<Answer> {
+fn backup_out(
+    connection: &Connection,
+    pages: i32,
+    statement: Option<&str>,
+    scratch: &Path,
+) -> Vec<Answer> {
     let path = scratch.join("copy.db");
     let mut answers = Vec::new();
     let copied = {
         let mut to = Connection::open(&path).expect("a new plain file");
-        let between = || answers.extend(statement.map(|statement| answer::run(connection, statement)));
+        let between =
+            || answers.extend(statement.map(|statement| answer::run(connection, statement)));
         copy(connection, &mut to, pages, between)
     };
     answers.push(copied);
@@ -206,7 +252,13 @@ fn backup_out(connection: &Connection, pages: i32, statement: Option<&str>, scra
     answers
 }
 
-fn backup_in(connection: &mut Connection, pages: i32, rows: u64, settings: &Settings, scratch: &Path) -> Vec<Answer> {
+fn backup_in(
+    connection: &mut Connection,
+    pages: i32,
+    rows: u64,
+    settings: &Settings,
+    scratch: &Path,
+) -> Vec<Answer> {
     let path = scratch.join("source.db");
     let copied = {
         let from = Connection::open(&path).expect("a new plain file");
@@ -230,7 +282,8 @@ fn backup_in(connection: &mut Connection, pages: i32, rows: u64, settings: &Sett
 /// What a copied file holds, through a connection of its own.
 fn whole(path: &Path) -> Vec<Answer> {
     let vfs = if path.is_dir() { "maniac" } else { "unix" };
-    let connection = Connection::open(format!("file:{}?vfs={vfs}", path.display())).expect("the copy opens");
+    let connection =
+        Connection::open(format!("file:{}?vfs={vfs}", path.display())).expect("the copy opens");
     super::compare::content(&connection, "main")
 }
 

@@ -16,7 +16,13 @@ use crate::outcome::Applied;
 ///
 /// # Errors
 /// `TableMismatch`, or `Host` if the changeset is malformed or a statement fails.
-pub fn apply(db: &Connection, vfs: &dyn Vfs, schema: &str, changeset: &[u8], policy: Policy) -> Result<Applied> {
+pub fn apply(
+    db: &Connection,
+    vfs: &dyn Vfs,
+    schema: &str,
+    changeset: &[u8],
+    policy: Policy,
+) -> Result<Applied> {
     // Validate the whole changeset before applying any of it.
     for item in Reader::new(changeset) {
         item?;
@@ -29,7 +35,11 @@ pub fn apply(db: &Connection, vfs: &dyn Vfs, schema: &str, changeset: &[u8], pol
     let changeset = &translated.changeset;
     let tables = Vec::from_iter(changeset.tables());
     let dangling = || Violations::find(db, schema, &tables);
-    let earlier = if guard.foreign_keys() { dangling()? } else { Default::default() };
+    let earlier = if guard.foreign_keys() {
+        dangling()?
+    } else {
+        Default::default()
+    };
     let mut engine = Engine::new(db, schema, policy);
     engine.run(changeset)?;
     let (rows, mut conflicts) = (engine.rows, std::mem::take(&mut engine.conflicts));
@@ -50,5 +60,10 @@ pub fn apply(db: &Connection, vfs: &dyn Vfs, schema: &str, changeset: &[u8], pol
     if !rolled_back {
         atomic.commit()?;
     }
-    Ok(Applied { rows, conflicts, rolled_back, ..Applied::default() })
+    Ok(Applied {
+        rows,
+        conflicts,
+        rolled_back,
+        ..Applied::default()
+    })
 }

@@ -39,7 +39,10 @@ fn row_of(header: &TableHeader<'_>, change: &Change<'_>) -> Vec<u8> {
 fn repeated_rows(sources: &[&Spool]) -> Result<HashMap<Vec<u8>, usize>> {
     // One changeset updates a row at most once.
     if let [source] = sources
-        && source.sections().iter().all(|section| section.updates == section.rows)
+        && source
+            .sections()
+            .iter()
+            .all(|section| section.updates == section.rows)
     {
         return Ok(HashMap::new());
     }
@@ -53,7 +56,9 @@ fn repeated_rows(sources: &[&Spool]) -> Result<HashMap<Vec<u8>, usize>> {
     }
     for source in sources {
         source.for_each(&mut |header, change| {
-            counts.entry(row_of(&header, &change)).and_modify(|count| *count += 1);
+            counts
+                .entry(row_of(&header, &change))
+                .and_modify(|count| *count += 1);
         })?;
     }
     counts.retain(|_, count| *count > 1);
@@ -65,14 +70,19 @@ fn sorted(sources: &[&Spool]) -> Result<Spool> {
     // Adjacent changes with the same table, rank of the operation, and source.
     let mut runs: Vec<([usize; 3], Range<usize>)> = Vec::new();
     let (mut headers, mut tables) = (Vec::new(), HashMap::new());
-    for (source, piece) in sources.iter().enumerate().flat_map(|(n, spool)| spool.pieces().map(move |piece| (n, piece)))
+    for (source, piece) in sources
+        .iter()
+        .enumerate()
+        .flat_map(|(n, spool)| spool.pieces().map(move |piece| (n, piece)))
     {
         let bytes = sources[source].read(piece.clone())?;
         let (mut reader, mut table, mut start) = (Reader::new(&bytes), 0, 0);
         while let Some(item) = reader.next().transpose()? {
             let range = std::mem::replace(&mut start, reader.offset())..reader.offset();
             let Item::Change(change) = item else {
-                table = *tables.entry(bytes[range.clone()].to_vec()).or_insert(headers.len());
+                table = *tables
+                    .entry(bytes[range.clone()].to_vec())
+                    .or_insert(headers.len());
                 headers.extend((table == headers.len()).then(|| bytes[range].to_vec()));
                 continue;
             };
@@ -81,9 +91,14 @@ fn sorted(sources: &[&Spool]) -> Result<Spool> {
                 Op::Update => 1,
                 Op::Insert => 2,
             };
-            let (order, range) = ([table, rank, source], piece.start + range.start..piece.start + range.end);
+            let (order, range) = (
+                [table, rank, source],
+                piece.start + range.start..piece.start + range.end,
+            );
             match runs.last_mut() {
-                Some((known, run)) if *known == order && run.end == range.start => run.end = range.end,
+                Some((known, run)) if *known == order && run.end == range.start => {
+                    run.end = range.end
+                }
                 _ => runs.push((order, range)),
             }
         }

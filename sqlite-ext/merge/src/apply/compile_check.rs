@@ -40,12 +40,20 @@ pub type CompileErrors = BTreeMap<ObjectKey, CompileError>;
 pub fn compile_errors(db: &Connection) -> Result<CompileErrors> {
     let mut compile_errors = CompileErrors::new();
     for strict in [false, true] {
-        let quotes = if strict { vec![(DbConfig::SQLITE_DBCONFIG_DQS_DML, false)] } else { Vec::new() };
+        let quotes = if strict {
+            vec![(DbConfig::SQLITE_DBCONFIG_DQS_DML, false)]
+        } else {
+            Vec::new()
+        };
         let _settings = Settings::set(db, &quotes)?;
         for (object, error) in broken(db)? {
             let compile_error = compile_errors.entry(object.key()).or_default();
             compile_error.name = object.name;
-            *(if strict { &mut compile_error.strict } else { &mut compile_error.plain }) = Some(error);
+            *(if strict {
+                &mut compile_error.strict
+            } else {
+                &mut compile_error.plain
+            }) = Some(error);
         }
     }
     Ok(compile_errors)
@@ -63,7 +71,10 @@ fn broken(db: &Connection) -> Result<Vec<(SchemaObject, String)>> {
     }
     let mut broken = Vec::new();
     for view in views {
-        let error = compile(db, &format!("SELECT * FROM main.{}", quote_identifier(&view.name)));
+        let error = compile(
+            db,
+            &format!("SELECT * FROM main.{}", quote_identifier(&view.name)),
+        );
         broken.extend(error.map(|error| (view, error)));
     }
     for table in tables {
@@ -78,8 +89,11 @@ fn broken(db: &Connection) -> Result<Vec<(SchemaObject, String)>> {
         broken.extend(error.map(|error| (table, error)));
     }
     broken.extend(broken_triggers(db, triggers)?);
-    let known =
-        |object: &SchemaObject| broken.iter().any(|(other, _)| other.kind == object.kind && other.name == object.name);
+    let known = |object: &SchemaObject| {
+        broken
+            .iter()
+            .any(|(other, _)| other.kind == object.kind && other.name == object.name)
+    };
     if let Some(found) = alter_error(db)?.filter(|(object, _)| !known(object)) {
         broken.push(found);
     }
@@ -96,21 +110,34 @@ fn alter_error(db: &Connection) -> Result<Option<(SchemaObject, String)>> {
     // ALTER TABLE would resolve a name to the TEMP table that shadows it, so check a copy instead.
     let scratch = Scratch::new(&objects)?;
     let found = first_alter_error(&scratch.0, objects)?;
-    Ok(found.filter(|(_, why)| !matches!(Cause::of(why), Some(Cause::MissingTable | Cause::MissingModule))))
+    Ok(found.filter(|(_, why)| {
+        !matches!(
+            Cause::of(why),
+            Some(Cause::MissingTable | Cause::MissingModule)
+        )
+    }))
 }
 
 fn is_shadowed(db: &Connection) -> Result<bool> {
     let sql = "SELECT count(*) FROM temp.sqlite_master WHERE type IN ('table', 'view') \
                AND lower(name) IN (SELECT lower(name) FROM main.sqlite_master)";
-    db.query_row(sql, (), |row| row.get::<_, u32>(0)).map(|count| count > 0)
+    db.query_row(sql, (), |row| row.get::<_, u32>(0))
+        .map(|count| count > 0)
 }
 
-fn first_alter_error(db: &Connection, objects: Vec<SchemaObject>) -> Result<Option<(SchemaObject, String)>> {
+fn first_alter_error(
+    db: &Connection,
+    objects: Vec<SchemaObject>,
+) -> Result<Option<(SchemaObject, String)>> {
     let _settings = Settings::set(db, &[(DbConfig::SQLITE_DBCONFIG_LEGACY_ALTER_TABLE, false)])?;
     db.execute_batch("SAVEPOINT maniac_check; CREATE TABLE main.maniac_check_table(x)")?;
-    let error = db.execute_batch("ALTER TABLE main.maniac_check_table RENAME TO maniac_checked_table").err();
+    let error = db
+        .execute_batch("ALTER TABLE main.maniac_check_table RENAME TO maniac_checked_table")
+        .err();
     db.execute_batch("ROLLBACK TO maniac_check; RELEASE maniac_check")?;
-    let Some(message) = error.map(|error| error.to_string()) else { return Ok(None) };
+    let Some(message) = error.map(|error| error.to_string()) else {
+        return Ok(None);
+    };
     // Errors in TEMP objects do not match here. They do not affect other connections.
     let blamed = |object: SchemaObject| {
         error_in_object(&message, &object.kind, &object.name).map(|why| (object, why.to_owned()))
@@ -122,7 +149,12 @@ fn objects(db: &Connection) -> Result<Vec<SchemaObject>> {
     let sql = "SELECT type, name, tbl_name, sql FROM main.sqlite_master WHERE sql IS NOT NULL ORDER BY rowid";
     let mut found = db.prepare(sql)?;
     let object = |row: &rusqlite::Row<'_>| {
-        Ok(SchemaObject { kind: row.get(0)?, name: row.get(1)?, table: row.get(2)?, sql: row.get(3)? })
+        Ok(SchemaObject {
+            kind: row.get(0)?,
+            name: row.get(1)?,
+            table: row.get(2)?,
+            sql: row.get(3)?,
+        })
     };
     found.query_map((), object)?.collect()
 }
@@ -134,36 +166,57 @@ fn compile(db: &Connection, statement: &str) -> Option<String> {
 
 fn has_parents(db: &Connection, table: &str) -> bool {
     let count = "SELECT count(*) FROM main.pragma_foreign_key_list(?1, 'main')";
-    db.query_row(count, [table], |row| row.get::<_, u32>(0)).is_ok_and(|count| count > 0)
+    db.query_row(count, [table], |row| row.get::<_, u32>(0))
+        .is_ok_and(|count| count > 0)
 }
 
 /// Returns an INSERT, a DELETE and an UPDATE, which together fire all triggers of a table or view.
 fn statements(db: &Connection, table: &str) -> impl Iterator<Item = String> {
     let columns = || {
-        let mut found = db.prepare("SELECT name FROM main.pragma_table_xinfo(?1, 'main') WHERE hidden = 0")?;
+        let mut found =
+            db.prepare("SELECT name FROM main.pragma_table_xinfo(?1, 'main') WHERE hidden = 0")?;
         let names = found.query_map([table], |row| row.get::<_, String>(0))?;
         names.collect::<Result<Vec<String>>>()
     };
     let columns = columns().unwrap_or_default();
-    let sets: Vec<String> = columns.iter().map(|column| format!("{0} = {0}", quote_identifier(column))).collect();
+    let sets: Vec<String> = columns
+        .iter()
+        .map(|column| format!("{0} = {0}", quote_identifier(column)))
+        .collect();
     let table = quote_identifier(table);
     let update = (!sets.is_empty()).then(|| format!("UPDATE main.{table} SET {}", sets.join(", ")));
-    [format!("INSERT INTO main.{table} DEFAULT VALUES"), format!("DELETE FROM main.{table}")].into_iter().chain(update)
+    [
+        format!("INSERT INTO main.{table} DEFAULT VALUES"),
+        format!("DELETE FROM main.{table}"),
+    ]
+    .into_iter()
+    .chain(update)
 }
 
 /// Returns the first error in compiling the statements that fire a table's triggers.
 fn trigger_error(db: &Connection, table: &str) -> Option<String> {
     let fails = |statement: String| compile(db, &statement);
     // A view rejects every operation for which it has no trigger. That is not a trigger's fault.
-    statements(db, table).filter_map(fails).find(|error| Cause::of(error) != Some(Cause::ReadOnlyView))
+    statements(db, table)
+        .filter_map(fails)
+        .find(|error| Cause::of(error) != Some(Cause::ReadOnlyView))
 }
 
-fn broken_triggers(db: &Connection, triggers: Vec<SchemaObject>) -> Result<Vec<(SchemaObject, String)>> {
+fn broken_triggers(
+    db: &Connection,
+    triggers: Vec<SchemaObject>,
+) -> Result<Vec<(SchemaObject, String)>> {
     let _settings = Settings::set(db, &[(DbConfig::SQLITE_DBCONFIG_ENABLE_TRIGGER, true)])?;
-    let mut tables: Vec<&str> = triggers.iter().map(|trigger| trigger.table.as_str()).collect();
+    let mut tables: Vec<&str> = triggers
+        .iter()
+        .map(|trigger| trigger.table.as_str())
+        .collect();
     tables.sort_unstable();
     tables.dedup();
-    if !tables.iter().any(|table| trigger_error(db, table).is_some()) {
+    if !tables
+        .iter()
+        .any(|table| trigger_error(db, table).is_some())
+    {
         return Ok(Vec::new());
     }
     // The error does not name the trigger, so test the triggers one at a time.
@@ -174,8 +227,12 @@ fn broken_triggers(db: &Connection, triggers: Vec<SchemaObject>) -> Result<Vec<(
 }
 
 fn one_by_one(db: &Connection, triggers: Vec<SchemaObject>) -> Result<Vec<(SchemaObject, String)>> {
-    let drop =
-        |trigger: &SchemaObject| db.execute_batch(&format!("DROP TRIGGER main.{}", quote_identifier(&trigger.name)));
+    let drop = |trigger: &SchemaObject| {
+        db.execute_batch(&format!(
+            "DROP TRIGGER main.{}",
+            quote_identifier(&trigger.name)
+        ))
+    };
     triggers.iter().try_for_each(drop)?;
     let mut broken = Vec::new();
     for trigger in triggers {

@@ -77,16 +77,33 @@ struct Deferred {
 }
 
 impl Deferred {
-    fn new(Step { table, header, change, appends, rowid, replaced }: Step<'_>) -> Deferred {
+    fn new(
+        Step {
+            table,
+            header,
+            change,
+            appends,
+            rowid,
+            replaced,
+        }: Step<'_>,
+    ) -> Deferred {
         let mut writer = Writer::new();
         writer.table(&header);
         writer.change(&change);
-        Deferred { table, changeset: writer.take(), appends, rowid, replaced }
+        Deferred {
+            table,
+            changeset: writer.take(),
+            appends,
+            rowid,
+            replaced,
+        }
     }
 
     fn step(&self) -> Step<'_> {
         let mut items = Reader::new(&self.changeset);
-        let (Some(Ok(Item::Table(header))), Some(Ok(Item::Change(change)))) = (items.next(), items.next()) else {
+        let (Some(Ok(Item::Table(header))), Some(Ok(Item::Change(change)))) =
+            (items.next(), items.next())
+        else {
             unreachable!("both items have been parsed before");
         };
         Step {
@@ -129,7 +146,9 @@ impl<'c> Engine<'c> {
     }
 
     fn apply(&mut self, changeset: &Spool, appends: bool) -> Result<()> {
-        changeset.pieces().try_for_each(|piece| self.apply_piece(&changeset.read(piece)?, appends))?;
+        changeset
+            .pieces()
+            .try_for_each(|piece| self.apply_piece(&changeset.read(piece)?, appends))?;
         self.insert_respelled()?;
         Ok(self.retry_deferred()?)
     }
@@ -144,16 +163,35 @@ impl<'c> Engine<'c> {
                     (at, updates) = (Some((Rc::new(table), header)), CheckedUpdates::default());
                 }
                 Item::Change(change) => {
-                    let Some((table, header)) = at.clone() else { continue };
-                    let refused = |error| HostError::from(error).context(format!("table {}", table.name));
-                    if updates.run(self.statements.db, &table, &change).map_err(refused)? {
+                    let Some((table, header)) = at.clone() else {
+                        continue;
+                    };
+                    let refused =
+                        |error| HostError::from(error).context(format!("table {}", table.name));
+                    if updates
+                        .run(self.statements.db, &table, &change)
+                        .map_err(refused)?
+                    {
                         self.rows += 1;
                         continue;
                     }
                     let rowids = self.rowids.filter(|_| change.op == Op::Insert);
-                    let rowid = rowids.map_or(Ok(None), |rowids| rowids.of(&header, change.keyed()))?;
-                    let step = Step { table: table.clone(), header, change, appends, rowid, replaced: None };
-                    if appends { self.write_or_defer(step) } else { self.step(step, true) }.map_err(refused)?;
+                    let rowid =
+                        rowids.map_or(Ok(None), |rowids| rowids.of(&header, change.keyed()))?;
+                    let step = Step {
+                        table: table.clone(),
+                        header,
+                        change,
+                        appends,
+                        rowid,
+                        replaced: None,
+                    };
+                    if appends {
+                        self.write_or_defer(step)
+                    } else {
+                        self.step(step, true)
+                    }
+                    .map_err(refused)?;
                 }
             }
         }
@@ -161,18 +199,30 @@ impl<'c> Engine<'c> {
     }
 
     fn insert_respelled(&mut self) -> Result<()> {
-        Ok(std::mem::take(&mut self.respelled).into_iter().try_for_each(|insert| self.step(insert.step(), false))?)
+        Ok(std::mem::take(&mut self.respelled)
+            .into_iter()
+            .try_for_each(|insert| self.step(insert.step(), false))?)
     }
 
     fn step(&mut self, mut step: Step<'_>, may_defer: bool) -> rusqlite::Result<()> {
-        let mut current = step.table.current(&mut self.statements, step.change.keyed())?;
-        if let (Some(declared), Some(record), false) = (&step.table.null_key, &current, self.by_hidden_rowid) {
+        let mut current = step
+            .table
+            .current(&mut self.statements, step.change.keyed())?;
+        if let (Some(declared), Some(record), false) =
+            (&step.table.null_key, &current, self.by_hidden_rowid)
+        {
             // The change is for a row with NULL in its key, but this rowid may now belong to a row
             // without.
-            let record = Record::parse(record, step.header.columns()).unwrap_or(step.change.keyed());
-            if !record.fields().enumerate().any(|(n, field)| declared.contains(&n) && field.is_null()) {
+            let record =
+                Record::parse(record, step.header.columns()).unwrap_or(step.change.keyed());
+            if !record
+                .fields()
+                .enumerate()
+                .any(|(n, field)| declared.contains(&n) && field.is_null())
+            {
                 if step.change.op == Op::Insert {
-                    step.table.reassign_rowid(&mut self.statements, step.change.keyed())?;
+                    step.table
+                        .reassign_rowid(&mut self.statements, step.change.keyed())?;
                 }
                 current = None;
             }
@@ -187,7 +237,10 @@ impl<'c> Engine<'c> {
             (_, None) => Some(Kind::NotFound),
             (_, Some(_)) if self.reshaped.contains(&step.table.name) => None,
             (_, Some(now)) if step.expects(now) => None,
-            (_, Some(_)) => (!step.table.holds(&mut self.statements, step.change.keyed())?).then_some(Kind::Data),
+            (_, Some(_)) => (!step
+                .table
+                .holds(&mut self.statements, step.change.keyed())?)
+            .then_some(Kind::Data),
         };
         if let Some(kind) = kind {
             let resolution = match self.policy {
@@ -199,7 +252,9 @@ impl<'c> Engine<'c> {
                 return Ok(());
             }
             if kind == Kind::Conflict {
-                let row = step.table.remove(&mut self.statements, step.change.keyed())?;
+                let row = step
+                    .table
+                    .remove(&mut self.statements, step.change.keyed())?;
                 step.replaced = row.map(|row| (row, self.conflicts.len() - 1));
             }
         }
@@ -235,7 +290,9 @@ impl<'c> Engine<'c> {
                 self.write_or_defer(step)?;
             }
             let is_stuck = self.deferred.len() == waiting.len();
-            if self.deferred.is_empty() || (is_stuck || pass == SLOW_PASSES) && self.write_together()? {
+            if self.deferred.is_empty()
+                || (is_stuck || pass == SLOW_PASSES) && self.write_together()?
+            {
                 return Ok(());
             } else if is_stuck {
                 break;
@@ -254,13 +311,23 @@ impl<'c> Engine<'c> {
             }
             return self.retry_deferred();
         }
-        for step in std::mem::take(&mut self.deferred).iter().map(Deferred::step) {
+        for step in std::mem::take(&mut self.deferred)
+            .iter()
+            .map(Deferred::step)
+        {
             if let Some(rejected) = self.rejected.as_mut().filter(|_| !step.table.is_virtual) {
-                if step.appends { &mut rejected.appended } else { &mut rejected.changes }
-                    .push(&step.header, &step.change);
+                if step.appends {
+                    &mut rejected.appended
+                } else {
+                    &mut rejected.changes
+                }
+                .push(&step.header, &step.change);
                 continue;
             }
-            let current = step.table.current(&mut self.statements, step.change.keyed())?.filter(|_| !step.appends);
+            let current = step
+                .table
+                .current(&mut self.statements, step.change.keyed())?
+                .filter(|_| !step.appends);
             let violation = match self.write(&step, false) {
                 Err(error) if is_constraint(&error) => error.to_string(),
                 written => {
@@ -296,13 +363,21 @@ impl<'c> Engine<'c> {
             self.deferred = deferred;
         }
         db.execute_batch("RELEASE maniac_settle")?;
-        together.map(|()| true).or_else(|error| if is_constraint(&error) { Ok(false) } else { Err(error) })
+        together.map(|()| true).or_else(|error| {
+            if is_constraint(&error) {
+                Ok(false)
+            } else {
+                Err(error)
+            }
+        })
     }
 
     /// Restores the row that an insert was to replace, unless another row has since taken its
     /// unique values.
     fn restore_replaced(&mut self, step: &Step<'_>) -> rusqlite::Result<()> {
-        let Some((row, conflict)) = &step.replaced else { return Ok(()) };
+        let Some((row, conflict)) = &step.replaced else {
+            return Ok(());
+        };
         match step.table.restore(&mut self.statements, row) {
             Ok(_) => self.conflicts[*conflict].resolution = Resolution::Omitted,
             Err(error) if is_constraint(&error) => {}
@@ -315,7 +390,9 @@ impl<'c> Engine<'c> {
     fn together(&mut self, steps: &[Step<'_>]) -> rusqlite::Result<()> {
         let mut rows = Vec::new();
         for step in steps {
-            let (Some(old), Some(new)) = (step.change.old, step.change.new) else { continue };
+            let (Some(old), Some(new)) = (step.change.old, step.change.new) else {
+                continue;
+            };
             if let Some(mut row) = step.table.remove(&mut self.statements, old)? {
                 row.known = step.overlaid(&row.known, new);
                 rows.push((&step.table, row));
@@ -327,29 +404,54 @@ impl<'c> Engine<'c> {
         let before = self.rows;
         let mut inserts = steps.iter().filter(|step| step.change.op == Op::Insert);
         let inserted = inserts.try_for_each(|step| self.write(step, false));
-        self.rows = if inserted.is_ok() { self.rows + rows.len() as u64 } else { before };
+        self.rows = if inserted.is_ok() {
+            self.rows + rows.len() as u64
+        } else {
+            before
+        };
         inserted
     }
 
-    fn report(&mut self, step: &Step<'_>, kind: Kind, current: Option<&[u8]>, resolution: Resolution) {
-        let decoded = row(&step.table.name, &step.table.names, &step.header, &step.change);
+    fn report(
+        &mut self,
+        step: &Step<'_>,
+        kind: Kind,
+        current: Option<&[u8]>,
+        resolution: Resolution,
+    ) {
+        let decoded = row(
+            &step.table.name,
+            &step.table.names,
+            &step.header,
+            &step.change,
+        );
         let current = current.map(|record| step.table.json(record));
-        self.conflicts.push(Conflict { resolution, ..Conflict::of_change(kind, decoded, current) });
+        self.conflicts.push(Conflict {
+            resolution,
+            ..Conflict::of_change(kind, decoded, current)
+        });
     }
 }
 
 impl Step<'_> {
     /// Returns true if the row has exactly the change's old values, compared bytewise.
     fn expects(&self, current: &[u8]) -> bool {
-        let (Some(old), Ok(now)) = (self.change.old, Record::parse(current, self.header.columns())) else {
+        let (Some(old), Ok(now)) = (
+            self.change.old,
+            Record::parse(current, self.header.columns()),
+        ) else {
             return false;
         };
-        old.fields().zip(now.fields()).all(|(old, now)| !old.is_defined() || old == now)
+        old.fields()
+            .zip(now.fields())
+            .all(|(old, now)| !old.is_defined() || old == now)
     }
 
     /// Returns true if a row's key equals the change's key, but has other bytes.
     fn respells(&self, current: &[u8]) -> bool {
-        let Ok(now) = Record::parse(current, self.header.columns()) else { return false };
+        let Ok(now) = Record::parse(current, self.header.columns()) else {
+            return false;
+        };
         now.fields()
             .zip(self.change.keyed().fields())
             .enumerate()
@@ -358,9 +460,17 @@ impl Step<'_> {
 
     /// Returns the row with the change's new values applied.
     fn overlaid(&self, current: &[u8], new: Record<'_>) -> Vec<u8> {
-        let Ok(current) = Record::parse(current, self.header.columns()) else { return new.bytes().to_vec() };
+        let Ok(current) = Record::parse(current, self.header.columns()) else {
+            return new.bytes().to_vec();
+        };
         let fields = current.fields().zip(new.fields());
-        let chosen = fields.map(|(now, new)| if new.is_defined() { new.bytes() } else { now.bytes() });
+        let chosen = fields.map(|(now, new)| {
+            if new.is_defined() {
+                new.bytes()
+            } else {
+                now.bytes()
+            }
+        });
         chosen.flatten().copied().collect()
     }
 }

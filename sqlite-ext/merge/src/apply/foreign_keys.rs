@@ -31,40 +31,73 @@ impl Violations {
     /// Applies table renames, given as pairs of old and new name.
     pub fn renamed(self, names: &[(String, String)]) -> Violations {
         let name = |name: String| {
-            let renamed = names.iter().find(|(old, _)| old.eq_ignore_ascii_case(&name));
+            let renamed = names
+                .iter()
+                .find(|(old, _)| old.eq_ignore_ascii_case(&name));
             renamed.map_or(name, |(_, new)| new.clone())
         };
         let violations = self.0.into_iter();
-        Violations(violations.map(|((table, rowid, parent), n)| ((name(table), rowid, name(parent)), n)).collect())
+        Violations(
+            violations
+                .map(|((table, rowid, parent), n)| ((name(table), rowid, name(parent)), n))
+                .collect(),
+        )
     }
 
     /// Returns the violations that are not in `earlier`, as conflicts.
     pub fn since(self, earlier: &Violations) -> Vec<Conflict> {
-        let is_new = |(violation, count): &(Violation, usize)| earlier.0.get(violation).is_none_or(|old| old < count);
-        self.0.into_iter().filter(is_new).map(|(violation, _)| conflict(violation)).collect()
+        let is_new = |(violation, count): &(Violation, usize)| {
+            earlier.0.get(violation).is_none_or(|old| old < count)
+        };
+        self.0
+            .into_iter()
+            .filter(is_new)
+            .map(|(violation, _)| conflict(violation))
+            .collect()
     }
 }
 
 /// Describes the keys from or to the `touched` tables whose parent columns do not exist.
 pub fn invalid_keys(db: &Connection, tables: &Schema, touched: &[String]) -> Result<Vec<String>> {
     let is_touched = |name: &str| touched.iter().any(|table| table.eq_ignore_ascii_case(name));
-    let describe = |ForeignKey { child, parent, columns, .. }| {
+    let describe = |ForeignKey {
+                        child,
+                        parent,
+                        columns,
+                        ..
+                    }| {
         let exists = |(_, to): &(_, Option<String>)| {
-            tables.table(&parent).zip(to.as_ref()).is_some_and(|(table, to)| table.position(to).is_some())
+            tables
+                .table(&parent)
+                .zip(to.as_ref())
+                .is_some_and(|(table, to)| table.position(to).is_some())
         };
         let from = Vec::from_iter(columns.iter().map(|(from, _)| &from[..])).join(", ");
         let is_invalid = (is_touched(&child) || is_touched(&parent)) && !columns.iter().all(exists);
         is_invalid.then(|| format!("{child}({from}) REFERENCES {parent}"))
     };
-    Ok(ForeignKey::all(db, "main")?.into_iter().filter_map(describe).collect())
+    Ok(ForeignKey::all(db, "main")?
+        .into_iter()
+        .filter_map(describe)
+        .collect())
 }
 
-fn check(db: &Connection, schema: &str, is_touched: impl Fn(&str) -> bool) -> Result<BTreeMap<Violation, usize>> {
+fn check(
+    db: &Connection,
+    schema: &str,
+    is_touched: impl Fn(&str) -> bool,
+) -> Result<BTreeMap<Violation, usize>> {
     let (keys, mut found) = (ForeignKey::all(db, schema)?, BTreeMap::new());
     let tables = keys.chunk_by(|one, next| one.child == next.child);
-    for keys in tables.filter(|keys| keys.iter().any(|key| is_touched(&key.child) || is_touched(&key.parent))) {
-        let pragma =
-            format!("PRAGMA {}.foreign_key_check({})", quote_identifier(schema), quote_identifier(&keys[0].child));
+    for keys in tables.filter(|keys| {
+        keys.iter()
+            .any(|key| is_touched(&key.child) || is_touched(&key.parent))
+    }) {
+        let pragma = format!(
+            "PRAGMA {}.foreign_key_check({})",
+            quote_identifier(schema),
+            quote_identifier(&keys[0].child)
+        );
         let mut count = |violation| *found.entry(violation).or_default() += 1;
         match db.prepare(&pragma) {
             // SQLite checks none of a table's keys if one refers to columns that are not unique.
@@ -73,7 +106,9 @@ fn check(db: &Connection, schema: &str, is_touched: impl Fn(&str) -> bool) -> Re
                     orphans(db, schema, key)?.into_iter().for_each(&mut count);
                 }
             }
-            check => check?.query_map((), |row| row.try_into())?.try_for_each(|row| row.map(&mut count))?,
+            check => check?
+                .query_map((), |row| row.try_into())?
+                .try_for_each(|row| row.map(&mut count))?,
         }
     }
     Ok(found)
@@ -81,9 +116,11 @@ fn check(db: &Connection, schema: &str, is_touched: impl Fn(&str) -> bool) -> Re
 
 /// Checks one key with a join. Logs a warning if the parent lacks the referenced columns.
 fn orphans(db: &Connection, schema: &str, key: &ForeignKey) -> rusqlite::Result<Vec<Violation>> {
-    let [child, parent] =
-        [&key.child, &key.parent].map(|table| format!("{}.{}", quote_identifier(schema), quote_identifier(table)));
-    let rowid = db.prepare(&format!("SELECT _rowid_ FROM {child}")).map_or("NULL", |_| "CAST(c._rowid_ AS INTEGER)");
+    let [child, parent] = [&key.child, &key.parent]
+        .map(|table| format!("{}.{}", quote_identifier(schema), quote_identifier(table)));
+    let rowid = db
+        .prepare(&format!("SELECT _rowid_ FROM {child}"))
+        .map_or("NULL", |_| "CAST(c._rowid_ AS INTEGER)");
     let (mut refers, mut matches) = (Vec::new(), Vec::new());
     for (from, to) in &key.columns {
         let [from, to] = [from, to.as_deref().unwrap_or_default()].map(quote_identifier);
@@ -93,9 +130,9 @@ fn orphans(db: &Connection, schema: &str, key: &ForeignKey) -> rusqlite::Result<
     }
     let (refers, matches) = (refers.join(" AND "), matches.join(" AND "));
     let select = format!("SELECT ?1, {rowid}, ?2 FROM {child} c");
-    let mut query = match db
-        .prepare(&format!("{select} LEFT JOIN {parent} p ON {matches} WHERE {refers} AND ({matches}) IS NULL"))
-    {
+    let mut query = match db.prepare(&format!(
+        "{select} LEFT JOIN {parent} p ON {matches} WHERE {refers} AND ({matches}) IS NULL"
+    )) {
         Err(error) if Cause::of(&error) == Some(Cause::MissingTable) => {
             db.prepare(&format!("{select} WHERE {refers}"))?
         }
@@ -105,7 +142,9 @@ fn orphans(db: &Connection, schema: &str, key: &ForeignKey) -> rusqlite::Result<
         }
         query => query?,
     };
-    query.query_map([&key.child, &key.parent], |row| row.try_into())?.collect()
+    query
+        .query_map([&key.child, &key.parent], |row| row.try_into())?
+        .collect()
 }
 
 pub fn conflict((table, rowid, parent): Violation) -> Conflict {
@@ -113,6 +152,11 @@ pub fn conflict((table, rowid, parent): Violation) -> Conflict {
     let current = Some(format!("refers to no row of {parent}"));
     Conflict {
         current,
-        ..Conflict::new(Kind::ForeignKey, &table, key, Some(format!("the row would refer to no row of {parent}")))
+        ..Conflict::new(
+            Kind::ForeignKey,
+            &table,
+            key,
+            Some(format!("the row would refer to no row of {parent}")),
+        )
     }
 }

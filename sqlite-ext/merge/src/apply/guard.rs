@@ -36,8 +36,14 @@ pub struct Settings<'c> {
 }
 
 impl<'c> Settings<'c> {
-    pub fn set(db: &'c Connection, settings: &[(DbConfig, bool)]) -> rusqlite::Result<Settings<'c>> {
-        let mut set = Settings { db, earlier: Vec::new() };
+    pub fn set(
+        db: &'c Connection,
+        settings: &[(DbConfig, bool)],
+    ) -> rusqlite::Result<Settings<'c>> {
+        let mut set = Settings {
+            db,
+            earlier: Vec::new(),
+        };
         for &(config, value) in settings {
             set.earlier.push((config, db.db_config(config)?));
             db.set_db_config(config, value)?;
@@ -68,10 +74,17 @@ impl<'c> SettingsGuard<'c> {
     pub fn new(db: &'c Connection) -> Result<SettingsGuard<'c>> {
         let last_insert_rowid = db.last_insert_rowid();
         let settings = Settings::set(db, &CONFIGURATION)?;
-        let mut guard = SettingsGuard { db, settings, flags: Vec::new(), last_insert_rowid };
+        let mut guard = SettingsGuard {
+            db,
+            settings,
+            flags: Vec::new(),
+            last_insert_rowid,
+        };
         for (flag, wanted) in FLAGS {
             // A host that was built without this pragma returns no row.
-            let on = db.query_row(&format!("PRAGMA {flag}"), (), |row| row.get::<_, bool>(0)).unwrap_or(wanted);
+            let on = db
+                .query_row(&format!("PRAGMA {flag}"), (), |row| row.get::<_, bool>(0))
+                .unwrap_or(wanted);
             if on != wanted {
                 guard.flags.push((flag, on));
                 db.execute_batch(&format!("PRAGMA {flag} = {wanted}"))?;
@@ -82,7 +95,10 @@ impl<'c> SettingsGuard<'c> {
 
     /// Returns true if the connection enforced foreign keys before the guard was created.
     pub fn foreign_keys(&self) -> bool {
-        self.settings.earlier.iter().any(|setting| matches!(setting, (DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY, true)))
+        self.settings
+            .earlier
+            .iter()
+            .any(|setting| matches!(setting, (DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY, true)))
     }
 }
 

@@ -22,11 +22,20 @@ pub struct Side<'s> {
 }
 
 /// Lists the rows of `loser` that survive the merge and refer to a row that does not.
-pub fn misplaced_rows(plan: &MergePlan, loser: &Side<'_>, winner: &Side<'_>) -> rusqlite::Result<Vec<Conflict>> {
-    let conflicting: BTreeSet<_> = plan.conflicts.iter().map(|row| (&row.table, &row.key)).collect();
+pub fn misplaced_rows(
+    plan: &MergePlan,
+    loser: &Side<'_>,
+    winner: &Side<'_>,
+) -> rusqlite::Result<Vec<Conflict>> {
+    let conflicting: BTreeSet<_> = plan
+        .conflicts
+        .iter()
+        .map(|row| (&row.table, &row.key))
+        .collect();
     let winning = references(winner, &plan.collisions)?;
     let losing = references(loser, &plan.collisions)?.into_iter();
-    let misplaced = losing.filter(|row| !winning.contains(row) && !conflicting.contains(&(&row.0, &row.1)));
+    let misplaced =
+        losing.filter(|row| !winning.contains(row) && !conflicting.contains(&(&row.0, &row.1)));
     let conflicts = misplaced.map(|(table, key, collision)| {
         let parent = (loser.table)(&plan.collisions[collision]);
         let reason = format!("both branches inserted the key that it refers to into \"{parent}\"; give that row another key on one branch");
@@ -36,33 +45,56 @@ pub fn misplaced_rows(plan: &MergePlan, loser: &Side<'_>, winner: &Side<'_>) -> 
 }
 
 /// Returns the table and key of each row that refers to a collision, and the collision's index.
-fn references(side: &Side<'_>, collisions: &[KeyCollision]) -> rusqlite::Result<BTreeSet<(String, String, usize)>> {
+fn references(
+    side: &Side<'_>,
+    collisions: &[KeyCollision],
+) -> rusqlite::Result<BTreeSet<(String, String, usize)>> {
     let mut found = BTreeSet::new();
     for parent in collisions.iter().map(side.table).collect::<BTreeSet<_>>() {
         let parent_key = key_columns(side.db, parent, "pk")?;
-        let is_parent: Vec<String> =
-            parent_key.iter().map(|column| format!("p.{} = ?", quote_identifier(column))).collect();
-        for ForeignKey { child, columns, .. } in side.keys.iter().filter(|key| key.parent.eq_ignore_ascii_case(parent))
+        let is_parent: Vec<String> = parent_key
+            .iter()
+            .map(|column| format!("p.{} = ?", quote_identifier(column)))
+            .collect();
+        for ForeignKey { child, columns, .. } in side
+            .keys
+            .iter()
+            .filter(|key| key.parent.eq_ignore_ascii_case(parent))
         {
             let equal = |(position, (from, to)): (usize, &(String, Option<String>))| {
                 let to = to.as_ref().or(parent_key.get(position))?;
-                Some(format!("p.{} = c.{}", quote_identifier(to), quote_identifier(from)))
+                Some(format!(
+                    "p.{} = c.{}",
+                    quote_identifier(to),
+                    quote_identifier(from)
+                ))
             };
             let join: Vec<String> = columns.iter().enumerate().filter_map(equal).collect();
             let key = key_columns(side.db, child, "cid")?;
-            let selected: Vec<String> = key.iter().map(|column| format!("c.{}", quote_identifier(column))).collect();
-            let (selected, condition) = (selected.join(", "), [&join[..], &is_parent].concat().join(" AND "));
+            let selected: Vec<String> = key
+                .iter()
+                .map(|column| format!("c.{}", quote_identifier(column)))
+                .collect();
+            let (selected, condition) = (
+                selected.join(", "),
+                [&join[..], &is_parent].concat().join(" AND "),
+            );
             let (parents, children) = (quote_identifier(parent), quote_identifier(child));
-            let mut query = side
-                .db
-                .prepare(&format!("SELECT {selected} FROM main.{parents} p, main.{children} c WHERE {condition}"))?;
-            for (n, collision) in
-                collisions.iter().enumerate().filter(|(_, collision)| (side.table)(collision) == parent)
+            let mut query = side.db.prepare(&format!(
+                "SELECT {selected} FROM main.{parents} p, main.{children} c WHERE {condition}"
+            ))?;
+            for (n, collision) in collisions
+                .iter()
+                .enumerate()
+                .filter(|(_, collision)| (side.table)(collision) == parent)
             {
-                let mut rows = query.query(params_from_iter(collision.key.iter().map(sql_value)))?;
+                let mut rows =
+                    query.query(params_from_iter(collision.key.iter().map(sql_value)))?;
                 while let Some(row) = rows.next()? {
                     let mut json = JsonObject::default();
-                    key.iter().enumerate().for_each(|(at, name)| json.add(name, &base_value(row.get_ref_unwrap(at))));
+                    key.iter()
+                        .enumerate()
+                        .for_each(|(at, name)| json.add(name, &base_value(row.get_ref_unwrap(at))));
                     found.insert((child.clone(), json.finish(), n));
                 }
             }
@@ -74,6 +106,10 @@ fn references(side: &Side<'_>, collisions: &[KeyCollision]) -> rusqlite::Result<
 /// Returns the columns of a table's primary key, or all columns if it has none.
 fn key_columns(db: &Connection, table: &str, order: &str) -> rusqlite::Result<Vec<String>> {
     let columns = "main.pragma_table_info(?1, 'main')";
-    let sql = format!("SELECT name FROM {columns} WHERE pk OR NOT (SELECT max(pk) FROM {columns}) ORDER BY {order}");
-    db.prepare(&sql)?.query_map([table], |row| row.get(0))?.collect()
+    let sql = format!(
+        "SELECT name FROM {columns} WHERE pk OR NOT (SELECT max(pk) FROM {columns}) ORDER BY {order}"
+    );
+    db.prepare(&sql)?
+        .query_map([table], |row| row.get(0))?
+        .collect()
 }

@@ -26,33 +26,63 @@ struct WatchedKey {
 
 impl KeyWatch {
     /// Starts collecting. Returns `None` if the plan or one of the keys needs the full check.
-    pub fn begin(db: &Connection, plan: &MergePlan, touched: &[String]) -> Result<Option<KeyWatch>> {
+    pub fn begin(
+        db: &Connection,
+        plan: &MergePlan,
+        touched: &[String],
+    ) -> Result<Option<KeyWatch>> {
         if !plan.allows_temp_triggers {
             return Ok(None);
         }
         let is_touched = |name: &str| touched.iter().any(|table| table.eq_ignore_ascii_case(name));
         let (mut watch, mut setup) = (KeyWatch::default(), String::new());
-        for key in
-            ForeignKey::all(db, "main")?.into_iter().filter(|key| is_touched(&key.child) || is_touched(&key.parent))
+        for key in ForeignKey::all(db, "main")?
+            .into_iter()
+            .filter(|key| is_touched(&key.child) || is_touched(&key.parent))
         {
-            let from = plain_columns(&plan.tables, &key.child, key.columns.iter().map(|(from, _)| Some(from)));
-            let to = plain_columns(&plan.tables, &key.parent, key.columns.iter().map(|(_, to)| to.as_ref()));
-            let (Some(from), Some(to)) = (from, to) else { return Ok(None) };
+            let from = plain_columns(
+                &plan.tables,
+                &key.child,
+                key.columns.iter().map(|(from, _)| Some(from)),
+            );
+            let to = plain_columns(
+                &plan.tables,
+                &key.parent,
+                key.columns.iter().map(|(_, to)| to.as_ref()),
+            );
+            let (Some(from), Some(to)) = (from, to) else {
+                return Ok(None);
+            };
             // IN would not convert a child's number to its parent's text.
-            if from.iter().zip(&to).any(|(from, to)| to.affinity == Affinity::Text && from.affinity != to.affinity) {
+            if from
+                .iter()
+                .zip(&to)
+                .any(|(from, to)| to.affinity == Affinity::Text && from.affinity != to.affinity)
+            {
                 return Ok(None);
             }
-            let [from, to] =
-                [from, to].map(|columns| Vec::from_iter(columns.iter().map(|column| quote_identifier(&column.name))));
-            let [child, parent] = [&key.child, &key.parent].map(|name| format!("main.{}", quote_identifier(name)));
-            let of = |row: &str, columns: &[String]| format!("{row}.{}", columns.join(&format!(", {row}.")));
+            let [from, to] = [from, to].map(|columns| {
+                Vec::from_iter(columns.iter().map(|column| quote_identifier(&column.name)))
+            });
+            let [child, parent] =
+                [&key.child, &key.parent].map(|name| format!("main.{}", quote_identifier(name)));
+            let of = |row: &str, columns: &[String]| {
+                format!("{row}.{}", columns.join(&format!(", {row}.")))
+            };
             // The table has the parent's affinities, as SQLite's own comparison does.
             let values = format!("maniac_keys_{}", watch.keys.len());
-            setup += &format!("CREATE TEMP TABLE {values} AS SELECT {} FROM {parent} WHERE 0;", to.join(", "));
-            for (name, table, columns, event, row) in
-                [(&key.child, &child, &from, "INSERT", "new"), (&key.parent, &parent, &to, "DELETE", "old")]
-            {
-                let events = [event.to_owned(), format!("UPDATE OF {}", columns.join(", "))];
+            setup += &format!(
+                "CREATE TEMP TABLE {values} AS SELECT {} FROM {parent} WHERE 0;",
+                to.join(", ")
+            );
+            for (name, table, columns, event, row) in [
+                (&key.child, &child, &from, "INSERT", "new"),
+                (&key.parent, &parent, &to, "DELETE", "old"),
+            ] {
+                let events = [
+                    event.to_owned(),
+                    format!("UPDATE OF {}", columns.join(", ")),
+                ];
                 for (n, event) in events.iter().enumerate().filter(|_| is_touched(name)) {
                     setup += &format!(
                         "CREATE TEMP TRIGGER {values}_{row}{n} AFTER {event} ON {table} \
@@ -63,7 +93,10 @@ impl KeyWatch {
                 }
             }
             watch.cleanup += &format!("DROP TABLE temp.{values};");
-            let has_rowid = plan.tables.table(&key.child).is_some_and(|table| !table.without_rowid);
+            let has_rowid = plan
+                .tables
+                .table(&key.child)
+                .is_some_and(|table| !table.without_rowid);
             let prune = format!(
                 "DELETE FROM temp.{values} WHERE {} ISNULL OR EXISTS (SELECT 1 FROM {parent} p WHERE ({}) = ({}))",
                 to.join(" ISNULL OR "),
@@ -73,10 +106,18 @@ impl KeyWatch {
             // A limit of 0 saves the scan of a table that has no index on the key.
             let orphans = format!(
                 "SELECT {} FROM {child} c WHERE ({}) IN temp.{values} LIMIT -EXISTS (SELECT 1 FROM temp.{values})",
-                if has_rowid { "CAST(c._rowid_ AS INTEGER)" } else { "NULL" },
+                if has_rowid {
+                    "CAST(c._rowid_ AS INTEGER)"
+                } else {
+                    "NULL"
+                },
                 of("c", &from)
             );
-            watch.keys.push(WatchedKey { key, prune, orphans });
+            watch.keys.push(WatchedKey {
+                key,
+                prune,
+                orphans,
+            });
         }
         db.execute_batch(&setup).map(|()| Some(watch))
     }
@@ -84,7 +125,12 @@ impl KeyWatch {
     /// Returns the rows that the changes have left without a parent row.
     pub fn finish(self, db: &Connection) -> Result<Vec<Conflict>> {
         let mut conflicts = Vec::new();
-        for WatchedKey { key, prune, orphans } in self.keys {
+        for WatchedKey {
+            key,
+            prune,
+            orphans,
+        } in self.keys
+        {
             db.execute_batch(&prune)?;
             for rowid in db.prepare(&orphans)?.query_map([], |row| row.get(0))? {
                 conflicts.push(conflict((key.child.clone(), rowid?, key.parent.clone())));
@@ -103,7 +149,8 @@ fn plain_columns<'k>(
     let table = schema.table(table).filter(|table| table.is_tracked())?;
     let find = |name: &String| {
         let column = &table.columns[table.position(name)?];
-        (column.collation == Collation::Binary && column.generated == Generated::No).then_some(column)
+        (column.collation == Collation::Binary && column.generated == Generated::No)
+            .then_some(column)
     };
     names.map(|name| find(name?)).collect()
 }

@@ -29,7 +29,9 @@ pub struct Objects<'m> {
 }
 
 fn find<'m>(objects: &'m [SchemaObject], sought: &ObjectKey) -> Option<&'m SchemaObject> {
-    objects.iter().find(|object| object.kind == sought.0 && object.name.eq_ignore_ascii_case(&sought.1))
+    objects
+        .iter()
+        .find(|object| object.kind == sought.0 && object.name.eq_ignore_ascii_case(&sought.1))
 }
 
 fn scratch<'s>(cell: &'s OnceCell<Scratch>, objects: &[SchemaObject]) -> Result<&'s Scratch> {
@@ -42,8 +44,16 @@ fn scratch<'s>(cell: &'s OnceCell<Scratch>, objects: &[SchemaObject]) -> Result<
 impl<'m> Objects<'m> {
     /// Records the state of the schema. Must be called before the plan is executed.
     pub fn new(db: &'m Connection, plan: &'m MergePlan, policy: Policy) -> Result<Objects<'m>> {
-        let before = if plan.changes_schema() { compile_errors(db)? } else { CompileErrors::new() };
-        let wanted = plan.objects.iter().map(|object| (object.key(), object)).collect();
+        let before = if plan.changes_schema() {
+            compile_errors(db)?
+        } else {
+            CompileErrors::new()
+        };
+        let wanted = plan
+            .objects
+            .iter()
+            .map(|object| (object.key(), object))
+            .collect();
         Ok(Objects {
             db,
             plan,
@@ -68,7 +78,10 @@ impl<'m> Objects<'m> {
             let mut changed = false;
             for (object, (name, why)) in &problems {
                 if self.fall_back(object)? {
-                    resolved.push(self.with_texts(object, Conflict::of_object(&object.0, name, why, self.policy)));
+                    resolved.push(self.with_texts(
+                        object,
+                        Conflict::of_object(&object.0, name, why, self.policy),
+                    ));
                     changed = true;
                 }
             }
@@ -82,8 +95,13 @@ impl<'m> Objects<'m> {
     }
 
     fn with_texts(&self, sought: &ObjectKey, conflict: Conflict) -> Conflict {
-        let text = |objects: &[SchemaObject]| find(objects, sought).map(|object| object.sql.clone());
-        Conflict { current: text(&self.plan.ours), new: text(&self.plan.theirs), ..conflict }
+        let text =
+            |objects: &[SchemaObject]| find(objects, sought).map(|object| object.sql.clone());
+        Conflict {
+            current: text(&self.plan.ours),
+            new: text(&self.plan.theirs),
+            ..conflict
+        }
     }
 
     /// Creates the missing objects, and returns the name and error of each broken one.
@@ -111,8 +129,11 @@ impl<'m> Objects<'m> {
     }
 
     fn exists(&self, object: &SchemaObject) -> Result<bool> {
-        let sought = "SELECT count(*) FROM main.sqlite_master WHERE type = ?1 AND name = ?2 COLLATE NOCASE";
-        let count: u32 = self.db.query_row(sought, [&object.kind, &object.name], |row| row.get(0))?;
+        let sought =
+            "SELECT count(*) FROM main.sqlite_master WHERE type = ?1 AND name = ?2 COLLATE NOCASE";
+        let count: u32 = self
+            .db
+            .query_row(sought, [&object.kind, &object.name], |row| row.get(0))?;
         Ok(count > 0)
     }
 
@@ -120,7 +141,11 @@ impl<'m> Objects<'m> {
         if object.kind != "index" {
             return Ok(self.db.execute_batch(&in_main(&object.sql)));
         }
-        let origin = if self.is_ours(sought, &object.sql) { self.ours()? } else { self.theirs()? };
+        let origin = if self.is_ours(sought, &object.sql) {
+            self.ours()?
+        } else {
+            self.theirs()?
+        };
         Ok(create_index(self.db, &object.sql, origin)?)
     }
 
@@ -137,12 +162,23 @@ impl<'m> Objects<'m> {
     }
 
     /// Returns the object's compile error if the merge caused it.
-    fn new_error(&self, object: &ObjectKey, compile_error: &CompileError) -> Result<Option<String>> {
+    fn new_error(
+        &self,
+        object: &ObjectKey,
+        compile_error: &CompileError,
+    ) -> Result<Option<String>> {
         let before = self.before.get(object).cloned().unwrap_or_default();
-        if let Some(plain) = compile_error.plain.as_ref().filter(|plain| before.plain.as_ref() != Some(*plain)) {
+        if let Some(plain) = compile_error
+            .plain
+            .as_ref()
+            .filter(|plain| before.plain.as_ref() != Some(*plain))
+        {
             // Functions, collations and modules are registered per connection, so another one may
             // have them.
-            if matches!(Cause::of(plain), Some(Cause::MissingFunction | Cause::MissingModule)) {
+            if matches!(
+                Cause::of(plain),
+                Some(Cause::MissingFunction | Cause::MissingModule)
+            ) {
                 return Ok(None);
             }
             // SQLite allows a foreign key to refer to a table that does not exist yet.
@@ -154,36 +190,56 @@ impl<'m> Objects<'m> {
                     .is_some_and(|compile_error| compile_error.plain.as_ref() == Some(plain));
             return Ok((!tolerated).then(|| plain.clone()));
         }
-        let Some(strict) =
-            compile_error.strict.as_ref().filter(|_| compile_error.plain.is_none() && before.strict.is_none())
+        let Some(strict) = compile_error
+            .strict
+            .as_ref()
+            .filter(|_| compile_error.plain.is_none() && before.strict.is_none())
         else {
             return Ok(None);
         };
         // Either the double-quoted name was always a string literal, or the merge removed its
         // column.
-        let ours = self.wanted.get(object).is_none_or(|wanted| self.is_ours(object, &wanted.sql));
+        let ours = self
+            .wanted
+            .get(object)
+            .is_none_or(|wanted| self.is_ours(object, &wanted.sql));
         let always = !ours
-            && self.theirs()?.compile_errors()?.get(object).is_some_and(|compile_error| compile_error.strict.is_some());
+            && self
+                .theirs()?
+                .compile_errors()?
+                .get(object)
+                .is_some_and(|compile_error| compile_error.strict.is_some());
         Ok((!always).then(|| strict.clone()))
     }
 
     /// Switches to the next untried definition of an object: the preferred side's, then the
     /// other's. Returns false if none is left.
     fn fall_back(&mut self, object: &ObjectKey) -> Result<bool> {
-        let (ours, theirs) = (find(&self.plan.ours, object), find(&self.plan.theirs, object));
+        let (ours, theirs) = (
+            find(&self.plan.ours, object),
+            find(&self.plan.theirs, object),
+        );
         let (preferred, other) = match self.policy {
             Policy::Abort => return Ok(false),
             Policy::Ours => (ours, theirs),
             Policy::Theirs => (theirs, ours),
         };
-        let Some(failed) = self.wanted.get(object).copied() else { return Ok(false) };
+        let Some(failed) = self.wanted.get(object).copied() else {
+            return Ok(false);
+        };
         self.failed.insert((object.clone(), failed.sql.clone()));
         let untried = |side: &Option<&SchemaObject>| {
             side.is_none_or(|side| !self.failed.contains(&(object.clone(), side.sql.clone())))
         };
         let mut sides = [Some(preferred), other.map(Some)].into_iter().flatten();
-        let Some(instead) = sides.find(untried) else { return Ok(false) };
-        let drop = format!("DROP {} IF EXISTS main.{}", object.0, quote_identifier(&failed.name));
+        let Some(instead) = sides.find(untried) else {
+            return Ok(false);
+        };
+        let drop = format!(
+            "DROP {} IF EXISTS main.{}",
+            object.0,
+            quote_identifier(&failed.name)
+        );
         self.db.execute_batch(&drop)?;
         match instead {
             Some(instead) => self.wanted.insert(object.clone(), instead),

@@ -26,7 +26,10 @@ impl Drop for Savepoint<'_> {
     fn drop(&mut self) {
         if !self.kept && !self.db.is_autocommit() {
             // If this fails, the enclosing transaction is rolled back as a whole.
-            if let Err(error) = self.db.execute_batch("ROLLBACK TO maniac_trial; RELEASE maniac_trial") {
+            if let Err(error) = self
+                .db
+                .execute_batch("ROLLBACK TO maniac_trial; RELEASE maniac_trial")
+            {
                 tracing::debug!(code = ?error.sqlite_error_code(), "cannot roll back a savepoint");
             }
         }

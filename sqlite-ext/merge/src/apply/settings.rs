@@ -7,7 +7,11 @@ use crate::planner::MergePlan;
 
 /// Writes the merged values. Must be called after all rows are applied.
 pub fn finish(db: &Connection, plan: &MergePlan, policy: Policy) -> rusqlite::Result<()> {
-    let conflicting = if policy == Policy::Theirs { &plan.conflicting_numbers[..] } else { &[] };
+    let conflicting = if policy == Policy::Theirs {
+        &plan.conflicting_numbers[..]
+    } else {
+        &[]
+    };
     for (name, number) in plan.numbers.iter().chain(conflicting) {
         db.execute_batch(&format!("PRAGMA main.{name} = {number}"))?;
     }

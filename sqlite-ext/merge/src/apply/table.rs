@@ -21,7 +21,10 @@ pub struct Statements<'c> {
 
 impl<'c> Statements<'c> {
     pub fn new(db: &'c Connection) -> Statements<'c> {
-        Statements { db, known: HashMap::new() }
+        Statements {
+            db,
+            known: HashMap::new(),
+        }
     }
 
     /// Returns a statement with its parameters bound.
@@ -41,7 +44,11 @@ impl<'c> Statements<'c> {
     }
 
     /// Runs a statement and returns the number of changed rows.
-    pub fn run<'v>(&mut self, sql: &str, values: impl IntoIterator<Item = Value<'v>>) -> rusqlite::Result<usize> {
+    pub fn run<'v>(
+        &mut self,
+        sql: &str,
+        values: impl IntoIterator<Item = Value<'v>>,
+    ) -> rusqlite::Result<usize> {
         self.bound(sql, values)?.raw_execute()
     }
 
@@ -54,7 +61,9 @@ impl<'c> Statements<'c> {
         let statement = self.bound(sql, values)?;
         let columns = statement.column_count();
         let mut rows = statement.raw_query();
-        let Some(row) = rows.next()? else { return Ok(None) };
+        let Some(row) = rows.next()? else {
+            return Ok(None);
+        };
         let mut record = Vec::new();
         for n in 0..columns {
             push_value(&mut record, &base_value(row.get_ref(n)?));
@@ -64,19 +73,28 @@ impl<'c> Statements<'c> {
 }
 
 fn is_virtual(db: &Connection, schema: &str, table: &str) -> Result<bool> {
-    let sql =
-        "SELECT count(*) FROM {}.sqlite_master WHERE type = 'table' AND name = ?1 COLLATE NOCASE AND rootpage = 0";
-    let found = db.query_row(&sql.replace("{}", &quote_identifier(schema)), [table], |row| row.get::<_, u32>(0));
+    let sql = "SELECT count(*) FROM {}.sqlite_master WHERE type = 'table' AND name = ?1 COLLATE NOCASE AND rootpage = 0";
+    let found = db.query_row(
+        &sql.replace("{}", &quote_identifier(schema)),
+        [table],
+        |row| row.get::<_, u32>(0),
+    );
     Ok(found.map(|count| count > 0)?)
 }
 
 /// Returns the primary key's collations by column name. They may differ from those of the columns.
-fn key_collations(db: &Connection, schema: &str, table: &str) -> rusqlite::Result<HashMap<String, String>> {
+fn key_collations(
+    db: &Connection,
+    schema: &str,
+    table: &str,
+) -> rusqlite::Result<HashMap<String, String>> {
     let mut parts = db.prepare(
         "SELECT x.name, x.coll FROM main.pragma_index_list(?1, ?2) i, main.pragma_index_xinfo(i.name, ?2) x \
          WHERE i.origin = 'pk' AND x.key",
     )?;
-    parts.query_map((table, schema), |row| Ok((row.get(0)?, row.get(1)?)))?.collect()
+    parts
+        .query_map((table, schema), |row| Ok((row.get(0)?, row.get(1)?)))?
+        .collect()
 }
 
 /// Returns the conflict clause. `OR ABORT` is explicit, because a table's own `ON CONFLICT` clause
@@ -111,24 +129,42 @@ pub struct TargetTable {
 impl TargetTable {
     pub fn find(db: &Connection, schema: &str, header: &TableHeader<'_>) -> Result<TargetTable> {
         let target = Target::of(header);
-        let refuse = |reason| Err(MergeError::TableMismatch { table: target.table.to_owned(), reason });
+        let refuse = |reason| {
+            Err(MergeError::TableMismatch {
+                table: target.table.to_owned(),
+                reason,
+            })
+        };
         if target.table.to_ascii_lowercase().starts_with("sqlite_") {
             return refuse("changes to SQLite's internal tables cannot be applied");
         }
-        let mut found =
-            db.prepare("SELECT name, pk FROM main.pragma_table_xinfo(?1, ?2) WHERE hidden = 0 ORDER BY cid")?;
-        let rows = found.query_map((target.table, schema), |row| Ok((row.get::<_, String>(0)?, row.get::<_, u8>(1)?)));
+        let mut found = db.prepare(
+            "SELECT name, pk FROM main.pragma_table_xinfo(?1, ?2) WHERE hidden = 0 ORDER BY cid",
+        )?;
+        let rows = found.query_map((target.table, schema), |row| {
+            Ok((row.get::<_, String>(0)?, row.get::<_, u8>(1)?))
+        });
         let mut columns: Vec<(String, u8)> = rows.and_then(Iterator::collect)?;
         if columns.is_empty() {
             return refuse("there is no such table here");
         }
-        let free = |name: &&str| !columns.iter().any(|(column, _)| column.eq_ignore_ascii_case(name));
+        let free = |name: &&str| {
+            !columns
+                .iter()
+                .any(|(column, _)| column.eq_ignore_ascii_case(name))
+        };
         let rowid = ROWID_NAMES.into_iter().find(free).map(str::to_owned);
-        let quoted = format!("{}.{}", quote_identifier(schema), quote_identifier(target.table));
+        let quoted = format!(
+            "{}.{}",
+            quote_identifier(schema),
+            quote_identifier(target.table)
+        );
         let has_rowid = |name: &String| db.prepare(&format!("SELECT {name} FROM {quoted}")).is_ok();
         let rowid = rowid.filter(has_rowid);
         let declared: Vec<usize> = (0..columns.len()).filter(|&n| columns[n].1 != 0).collect();
-        let null_key = target.null_key.then(|| declared.iter().map(|n| n + 1).collect());
+        let null_key = target
+            .null_key
+            .then(|| declared.iter().map(|n| n + 1).collect());
         let is_virtual = is_virtual(db, schema, target.table)?;
         if declared.is_empty() && header.columns() == columns.len() && is_virtual {
             // The first column of an R-Tree is its key, although it is not declared as one.
@@ -142,23 +178,41 @@ impl TargetTable {
         }
         // Columns that the changeset lacks take their defaults.
         let same_key = header.columns() <= columns.len()
-            && columns.iter().enumerate().all(|(n, (_, position))| header.key.get(n).unwrap_or(&0) == position);
+            && columns
+                .iter()
+                .enumerate()
+                .all(|(n, (_, position))| header.key.get(n).unwrap_or(&0) == position);
         if !same_key {
             return refuse("its columns or its key do not match the changeset");
         }
         let rowid = rowid.filter(|rowid| columns[0].0 != *rowid);
         let further = columns.split_off(header.columns());
         let collations = key_collations(db, schema, target.table)?;
-        let collate =
-            |name: &String| collations.get(name).map(|collation| format!(" COLLATE {}", quote_identifier(collation)));
-        let key = columns.iter().enumerate().filter(|(_, (_, position))| *position != 0);
+        let collate = |name: &String| {
+            collations
+                .get(name)
+                .map(|collation| format!(" COLLATE {}", quote_identifier(collation)))
+        };
+        let key = columns
+            .iter()
+            .enumerate()
+            .filter(|(_, (_, position))| *position != 0);
         Ok(TargetTable {
             name: target.table.to_owned(),
             quoted,
-            key: key.map(|(n, (name, _))| (n, collate(name).unwrap_or_default())).collect(),
-            columns: columns.iter().map(|(name, _)| quote_identifier(name)).collect(),
+            key: key
+                .map(|(n, (name, _))| (n, collate(name).unwrap_or_default()))
+                .collect(),
+            columns: columns
+                .iter()
+                .map(|(name, _)| quote_identifier(name))
+                .collect(),
             names: columns.into_iter().map(|(name, _)| name).collect(),
-            rest: further.iter().map(|(name, _)| quote_identifier(name)).chain(rowid).collect(),
+            rest: further
+                .iter()
+                .map(|(name, _)| quote_identifier(name))
+                .chain(rowid)
+                .collect(),
             null_key,
             is_virtual,
         })
@@ -167,46 +221,86 @@ impl TargetTable {
     /// Returns a ` WHERE` clause on the key, with parameters numbered from `first`.
     fn by_key(&self, first: usize) -> String {
         let parts = self.key.iter().zip(first..);
-        let parts = parts.map(|((column, collate), n)| format!("{} = ?{n}{collate}", self.columns[*column]));
+        let parts = parts
+            .map(|((column, collate), n)| format!("{} = ?{n}{collate}", self.columns[*column]));
         format!(" WHERE {}", parts.collect::<Vec<_>>().join(" AND "))
     }
 
     fn key_values<'c>(&self, record: Record<'c>) -> impl Iterator<Item = Value<'c>> {
-        defined(record).filter(|(n, _)| self.key.iter().any(|(column, _)| column == n)).map(|(_, value)| value)
+        defined(record)
+            .filter(|(n, _)| self.key.iter().any(|(column, _)| column == n))
+            .map(|(_, value)| value)
     }
 
     /// Returns the current row with this record's key.
-    pub fn current(&self, statements: &mut Statements<'_>, keyed: Record<'_>) -> rusqlite::Result<Option<Vec<u8>>> {
-        let sql = format!("SELECT {} FROM {}{}", self.columns.join(", "), self.quoted, self.by_key(1));
+    pub fn current(
+        &self,
+        statements: &mut Statements<'_>,
+        keyed: Record<'_>,
+    ) -> rusqlite::Result<Option<Vec<u8>>> {
+        let sql = format!(
+            "SELECT {} FROM {}{}",
+            self.columns.join(", "),
+            self.quoted,
+            self.by_key(1)
+        );
         statements.record(&sql, self.key_values(keyed))
     }
 
     /// Returns true if the row has a record's values, compared by `IS` as the session extension
     /// does.
-    pub fn holds(&self, statements: &mut Statements<'_>, old: Record<'_>) -> rusqlite::Result<bool> {
-        let others = || defined(old).filter(|(n, _)| self.key.iter().all(|(column, _)| column != n));
-        let tests: String = others().map(|(n, _)| format!(" AND {} IS ?", self.columns[n])).collect();
+    pub fn holds(
+        &self,
+        statements: &mut Statements<'_>,
+        old: Record<'_>,
+    ) -> rusqlite::Result<bool> {
+        let others =
+            || defined(old).filter(|(n, _)| self.key.iter().all(|(column, _)| column != n));
+        let tests: String = others()
+            .map(|(n, _)| format!(" AND {} IS ?", self.columns[n]))
+            .collect();
         let sql = format!("SELECT 1 FROM {}{}{tests}", self.quoted, self.by_key(1));
-        Ok(statements.record(&sql, self.key_values(old).chain(others().map(|(_, value)| value)))?.is_some())
+        Ok(statements
+            .record(
+                &sql,
+                self.key_values(old).chain(others().map(|(_, value)| value)),
+            )?
+            .is_some())
     }
 
     /// Returns an UPDATE of the row that has exactly the old values, if one statement can check that.
     /// Its parameters are the defined values of `new` and then of `old`.
     fn checked_update(&self, old: Record<'_>, new: Record<'_>) -> Option<String> {
         let sets = Vec::from_iter(defined(new).map(|(n, _)| format!("{} = ?", self.columns[n])));
-        let tests = Vec::from_iter(defined(old).map(|(n, _)| match self.key.iter().find(|(column, _)| *column == n) {
-            Some((_, collate)) => format!("{} = ?{collate}", self.columns[n]),
-            None => format!("+{} IS ? COLLATE BINARY", self.columns[n]),
+        let tests = Vec::from_iter(defined(old).map(|(n, _)| {
+            match self.key.iter().find(|(column, _)| *column == n) {
+                Some((_, collate)) => format!("{} = ?{collate}", self.columns[n]),
+                None => format!("+{} IS ? COLLATE BINARY", self.columns[n]),
+            }
         }));
         (!self.is_virtual
             && self.null_key.is_none()
             && !sets.is_empty()
             && self.key_values(old).count() == self.key.len())
-        .then(|| format!("UPDATE OR ABORT {} SET {} WHERE {}", self.quoted, sets.join(", "), tests.join(" AND ")))
+        .then(|| {
+            format!(
+                "UPDATE OR ABORT {} SET {} WHERE {}",
+                self.quoted,
+                sets.join(", "),
+                tests.join(" AND ")
+            )
+        })
     }
 
-    pub fn delete(&self, statements: &mut Statements<'_>, keyed: Record<'_>) -> rusqlite::Result<usize> {
-        statements.run(&format!("DELETE FROM {}{}", self.quoted, self.by_key(1)), self.key_values(keyed))
+    pub fn delete(
+        &self,
+        statements: &mut Statements<'_>,
+        keyed: Record<'_>,
+    ) -> rusqlite::Result<usize> {
+        statements.run(
+            &format!("DELETE FROM {}{}", self.quoted, self.by_key(1)),
+            self.key_values(keyed),
+        )
     }
 
     /// Inserts a row. `or_replace` deletes the rows that it conflicts with.
@@ -217,12 +311,25 @@ impl TargetTable {
         rowid: Option<PreferredRowid>,
         or_replace: bool,
     ) -> rusqlite::Result<usize> {
-        let Some(rowid) = rowid else { return self.insert_into(statements, &self.columns, new.values(), or_replace) };
-        let (table, columns, marks) = (&self.quoted, self.columns.join(", "), ", ?".repeat(self.columns.len()));
+        let Some(rowid) = rowid else {
+            return self.insert_into(statements, &self.columns, new.values(), or_replace);
+        };
+        let (table, columns, marks) = (
+            &self.quoted,
+            self.columns.join(", "),
+            ", ?".repeat(self.columns.len()),
+        );
         let (resolution, value) = (resolution(or_replace), rowid.expression(table, "?1"));
-        let sql = format!("INSERT {resolution} INTO {table}({}, {columns}) VALUES({value}{marks})", rowid.column);
-        statements
-            .run(&sql, [Value::Integer(rowid.value)].into_iter().chain(new.values().map(Option::unwrap_or_default)))
+        let sql = format!(
+            "INSERT {resolution} INTO {table}({}, {columns}) VALUES({value}{marks})",
+            rowid.column
+        );
+        statements.run(
+            &sql,
+            [Value::Integer(rowid.value)]
+                .into_iter()
+                .chain(new.values().map(Option::unwrap_or_default)),
+        )
     }
 
     /// Inserts a row and lets SQLite choose its first column, the rowid.
@@ -232,7 +339,12 @@ impl TargetTable {
         new: Record<'_>,
         or_replace: bool,
     ) -> rusqlite::Result<usize> {
-        self.insert_into(statements, &self.columns[1..], new.values().skip(1), or_replace)
+        self.insert_into(
+            statements,
+            &self.columns[1..],
+            new.values().skip(1),
+            or_replace,
+        )
     }
 
     fn insert_into<'v>(
@@ -243,7 +355,11 @@ impl TargetTable {
         or_replace: bool,
     ) -> rusqlite::Result<usize> {
         let (resolution, marks) = (resolution(or_replace), vec!["?"; columns.len()].join(", "));
-        let sql = format!("INSERT {resolution} INTO {}({}) VALUES({marks})", self.quoted, columns.join(", "));
+        let sql = format!(
+            "INSERT {resolution} INTO {}({}) VALUES({marks})",
+            self.quoted,
+            columns.join(", ")
+        );
         statements.run(&sql, values.map(Option::unwrap_or_default))
     }
 
@@ -260,34 +376,67 @@ impl TargetTable {
             sets.push(format!("{} = ?{}", self.columns[n], values.len()));
         }
         let row = self.by_key(values.len() + 1);
-        let sql = format!("UPDATE {} {} SET {}{row}", resolution(or_replace), self.quoted, sets.join(", "));
+        let sql = format!(
+            "UPDATE {} {} SET {}{row}",
+            resolution(or_replace),
+            self.quoted,
+            sets.join(", ")
+        );
         values.extend(self.key_values(old));
         statements.run(&sql, values)
     }
 
     /// Removes and returns a row, if it exists, so that [`TargetTable::restore`] can restore it.
-    pub fn remove(&self, statements: &mut Statements<'_>, keyed: Record<'_>) -> rusqlite::Result<Option<RemovedRow>> {
-        let Some(known) = self.current(statements, keyed)? else { return Ok(None) };
+    pub fn remove(
+        &self,
+        statements: &mut Statements<'_>,
+        keyed: Record<'_>,
+    ) -> rusqlite::Result<Option<RemovedRow>> {
+        let Some(known) = self.current(statements, keyed)? else {
+            return Ok(None);
+        };
         let mut rest = None;
         if !self.rest.is_empty() {
-            let sql = format!("SELECT {} FROM {}{}", self.rest.join(", "), self.quoted, self.by_key(1));
+            let sql = format!(
+                "SELECT {} FROM {}{}",
+                self.rest.join(", "),
+                self.quoted,
+                self.by_key(1)
+            );
             rest = statements.record(&sql, self.key_values(keyed))?;
         }
         self.delete(statements, keyed)?;
-        Ok(Some(RemovedRow { known, rest: rest.unwrap_or_default() }))
+        Ok(Some(RemovedRow {
+            known,
+            rest: rest.unwrap_or_default(),
+        }))
     }
 
-    pub fn restore(&self, statements: &mut Statements<'_>, row: &RemovedRow) -> rusqlite::Result<usize> {
-        let (columns, bytes) = ([&self.columns[..], &self.rest].concat(), [&row.known[..], &row.rest].concat());
-        let record = Record::parse(&bytes, columns.len()).expect("a record that was made of these columns");
+    pub fn restore(
+        &self,
+        statements: &mut Statements<'_>,
+        row: &RemovedRow,
+    ) -> rusqlite::Result<usize> {
+        let (columns, bytes) = (
+            [&self.columns[..], &self.rest].concat(),
+            [&row.known[..], &row.rest].concat(),
+        );
+        let record =
+            Record::parse(&bytes, columns.len()).expect("a record that was made of these columns");
         self.insert_into(statements, &columns, record.values(), false)
     }
 
     /// Moves a row to an unused rowid. This is safe because the row is identified by its declared
     /// key.
-    pub fn reassign_rowid(&self, statements: &mut Statements<'_>, keyed: Record<'_>) -> rusqlite::Result<usize> {
+    pub fn reassign_rowid(
+        &self,
+        statements: &mut Statements<'_>,
+        keyed: Record<'_>,
+    ) -> rusqlite::Result<usize> {
         let (table, rowid) = (&self.quoted, &self.columns[0]);
-        let sql = format!("UPDATE {table} SET {rowid} = (SELECT max({rowid}) + 1 FROM {table}) WHERE {rowid} = ?1");
+        let sql = format!(
+            "UPDATE {table} SET {rowid} = (SELECT max({rowid}) + 1 FROM {table}) WHERE {rowid} = ?1"
+        );
         statements.run(&sql, self.key_values(keyed))
     }
 
@@ -310,19 +459,36 @@ pub struct CheckedUpdates<'c> {
 
 impl<'c> CheckedUpdates<'c> {
     /// Returns false if nothing has changed, and the change needs a closer look.
-    pub fn run(&mut self, db: &'c Connection, table: &TargetTable, change: &Change<'_>) -> rusqlite::Result<bool> {
-        let (Some(old), Some(new)) = (change.old, change.new) else { return Ok(false) };
+    pub fn run(
+        &mut self,
+        db: &'c Connection,
+        table: &TargetTable,
+        change: &Change<'_>,
+    ) -> rusqlite::Result<bool> {
+        let (Some(old), Some(new)) = (change.old, change.new) else {
+            return Ok(false);
+        };
         self.mask.clear();
-        self.mask.extend(new.fields().chain(old.fields()).map(|field| u8::from(field.is_defined())));
+        self.mask.extend(
+            new.fields()
+                .chain(old.fields())
+                .map(|field| u8::from(field.is_defined())),
+        );
         if !self.statements.contains_key(&self.mask) {
             // With very many columns, the statement exceeds SQLite's limits.
-            let statement = match table.checked_update(old, new).map(|sql| db.prepare(&sql)).transpose() {
+            let statement = match table
+                .checked_update(old, new)
+                .map(|sql| db.prepare(&sql))
+                .transpose()
+            {
                 Err(error) if is_refusal(&error) => None,
                 statement => statement?,
             };
             self.statements.insert(self.mask.clone(), statement);
         }
-        let Some(Some(statement)) = self.statements.get_mut(&self.mask) else { return Ok(false) };
+        let Some(Some(statement)) = self.statements.get_mut(&self.mask) else {
+            return Ok(false);
+        };
         for (n, value) in new.values().chain(old.values()).flatten().enumerate() {
             statement.raw_bind_parameter(n + 1, sql_value(&value))?;
         }

@@ -17,14 +17,24 @@ use crate::virtual_tables::translate::{ShadowChanges, Translated};
 /// Returns a conflict for each virtual table whose module this connection lacks.
 pub fn refused(db: &Connection, plan: &MergePlan) -> Vec<Conflict> {
     let mut refused = Vec::new();
-    let needed =
-        plan.indexes.iter().filter(|index| !matches!(index.step, IndexStep::Reread | IndexStep::RebuildAfterConflicts));
+    let needed = plan.indexes.iter().filter(|index| {
+        !matches!(
+            index.step,
+            IndexStep::Reread | IndexStep::RebuildAfterConflicts
+        )
+    });
     for table in needed.map(|index| &index.table).collect::<BTreeSet<_>>() {
         let prepared = db.prepare(&format!("SELECT 1 FROM main.{}", quote_identifier(table)));
         if let Err(error) = prepared
-            && matches!(Cause::of(&error), Some(Cause::MissingModule | Cause::MissingTokenizer))
+            && matches!(
+                Cause::of(&error),
+                Some(Cause::MissingModule | Cause::MissingTokenizer)
+            )
         {
-            refused.push(Conflict::of_virtual_table(table, &format!("{error}; merge on a connection that has it")));
+            refused.push(Conflict::of_virtual_table(
+                table,
+                &format!("{error}; merge on a connection that has it"),
+            ));
         }
     }
     refused
@@ -32,13 +42,20 @@ pub fn refused(db: &Connection, plan: &MergePlan) -> Vec<Conflict> {
 
 /// Reconfigures, rebuilds and reloads virtual tables, in that order, after all rows are applied.
 pub fn finish(db: &Connection, schema: &str, indexes: &[Index], has_conflicts: bool) -> Result<()> {
-    for wanted in [IndexStep::Configure, IndexStep::Rebuild, IndexStep::Reread, IndexStep::RebuildAfterConflicts] {
+    for wanted in [
+        IndexStep::Configure,
+        IndexStep::Rebuild,
+        IndexStep::Reread,
+        IndexStep::RebuildAfterConflicts,
+    ] {
         for index in indexes.iter().filter(|index| index.step == wanted) {
             let done = match wanted {
                 IndexStep::Configure => configure(db, schema, &index.table),
                 IndexStep::Rebuild => rebuild(db, schema, &index.table),
                 IndexStep::Reread => reread(db, schema, &index.table),
-                IndexStep::RebuildAfterConflicts if has_conflicts => rebuild(db, schema, &index.table),
+                IndexStep::RebuildAfterConflicts if has_conflicts => {
+                    rebuild(db, schema, &index.table)
+                }
                 IndexStep::Write | IndexStep::RebuildAfterConflicts => Ok(()),
             };
             done.map_err(|error| HostError::from(error).context(format!("table {}", index.table)))?;
@@ -51,29 +68,45 @@ pub fn finish(db: &Connection, schema: &str, indexes: &[Index], has_conflicts: b
 fn configure(db: &Connection, schema: &str, table: &str) -> rusqlite::Result<()> {
     let (schema, name) = (quote_identifier(schema), quote_identifier(table));
     let stored = quote_identifier(&format!("{table}_config"));
-    let mut settings = db.prepare(&format!("SELECT k, v FROM {schema}.{stored} WHERE k <> 'version'"))?;
+    let mut settings = db.prepare(&format!(
+        "SELECT k, v FROM {schema}.{stored} WHERE k <> 'version'"
+    ))?;
     let settings = settings.query_map((), |row| Ok((row.get::<_, String>(0)?, row.get(1)?)))?;
     for setting in settings.collect::<rusqlite::Result<Vec<(String, rusqlite::types::Value)>>>()? {
-        let set = db.execute(&format!("INSERT INTO {schema}.{name}({name}, rank) VALUES (?1, ?2)"), setting);
+        let set = db.execute(
+            &format!("INSERT INTO {schema}.{name}({name}, rank) VALUES (?1, ?2)"),
+            setting,
+        );
         // A setting that this version of FTS5 does not know stays stored for later versions.
         let unknown = |error: &rusqlite::Error| {
-            error.sqlite_error().is_some_and(|error| error.extended_code == rusqlite::ffi::SQLITE_ERROR)
+            error
+                .sqlite_error()
+                .is_some_and(|error| error.extended_code == rusqlite::ffi::SQLITE_ERROR)
         };
-        set.map(drop).or_else(|error| if unknown(&error) { Ok(()) } else { Err(error) })?;
+        set.map(drop)
+            .or_else(|error| if unknown(&error) { Ok(()) } else { Err(error) })?;
     }
     Ok(())
 }
 
 fn rebuild(db: &Connection, schema: &str, table: &str) -> rusqlite::Result<()> {
     let (schema, name) = (quote_identifier(schema), quote_identifier(table));
-    db.execute_batch(&format!("INSERT INTO {schema}.{name}({name}) VALUES ('rebuild')"))
+    db.execute_batch(&format!(
+        "INSERT INTO {schema}.{name}({name}) VALUES ('rebuild')"
+    ))
 }
 
 /// Makes a module discard its cached index, by rolling back a savepoint with an empty write to the
 /// table. If the module is not loaded, there is no cache.
 fn reread(db: &Connection, schema: &str, table: &str) -> rusqlite::Result<()> {
-    let nothing = format!("DELETE FROM {}.{} WHERE 0", quote_identifier(schema), quote_identifier(table));
-    let Ok(mut nothing) = db.prepare(&nothing) else { return Ok(()) };
+    let nothing = format!(
+        "DELETE FROM {}.{} WHERE 0",
+        quote_identifier(schema),
+        quote_identifier(table)
+    );
+    let Ok(mut nothing) = db.prepare(&nothing) else {
+        return Ok(());
+    };
     db.execute_batch("SAVEPOINT maniac_reread")?;
     // A table that rejects DELETE cannot be reset this way, and is skipped.
     let _ = nothing.raw_execute();
@@ -94,7 +127,14 @@ fn schema_rows(db: &Connection, schema: &str) -> rusqlite::Result<Vec<SchemaRow>
     let mut rows = db.prepare(&sql.replace("{}", &quote_identifier(schema)))?;
     let rows = rows.query_map((), |row| {
         let (rowid, kind, name) = (row.get(0)?, row.get(1)?, row.get(2)?);
-        Ok(SchemaRow { rowid, kind, name, table_name: row.get(3)?, root: row.get(4)?, sql: row.get(5)? })
+        Ok(SchemaRow {
+            rowid,
+            kind,
+            name,
+            table_name: row.get(3)?,
+            root: row.get(4)?,
+            sql: row.get(5)?,
+        })
     })?;
     rows.collect()
 }
@@ -116,13 +156,25 @@ struct RawIndex<'c> {
 
 impl<'c> RawIndexes<'c> {
     /// Records the state of the indexes. Must be called before any change is applied.
-    pub fn before(db: &'c Connection, schema: &'c str, translated: &'c Translated) -> RawIndexes<'c> {
+    pub fn before(
+        db: &'c Connection,
+        schema: &'c str,
+        translated: &'c Translated,
+    ) -> RawIndexes<'c> {
         let index = |raw: &'c ShadowChanges| {
             let compared = matches!(raw.module.as_str(), "fts3" | "fts4");
             let complete = raw.content.is_some() && is_complete(db, schema, raw);
-            RawIndex { raw, complete, checked: !compared || passes_integrity_check(db, schema, raw) }
+            RawIndex {
+                raw,
+                complete,
+                checked: !compared || passes_integrity_check(db, schema, raw),
+            }
         };
-        RawIndexes { db, schema, indexes: translated.raw.iter().map(index).collect() }
+        RawIndexes {
+            db,
+            schema,
+            indexes: translated.raw.iter().map(index).collect(),
+        }
     }
 
     /// Removes the conflicts in shadow tables, and returns the virtual tables that they belong to.
@@ -130,7 +182,11 @@ impl<'c> RawIndexes<'c> {
         let mut torn = BTreeSet::new();
         for RawIndex { raw, .. } in &self.indexes {
             let before = conflicts.len();
-            conflicts.retain(|conflict| !raw.storage.iter().any(|name| conflict.table.eq_ignore_ascii_case(name)));
+            conflicts.retain(|conflict| {
+                !raw.storage
+                    .iter()
+                    .any(|name| conflict.table.eq_ignore_ascii_case(name))
+            });
             if conflicts.len() < before {
                 torn.insert(raw.table.as_str());
             }
@@ -142,9 +198,16 @@ impl<'c> RawIndexes<'c> {
     /// the changes are rolled back anyway, only collects the conflicts.
     pub fn repair(&self, torn: &BTreeSet<&str>, rolled_back: bool) -> Result<Vec<Conflict>> {
         let mut refused = Vec::new();
-        for RawIndex { raw, complete, checked } in &self.indexes {
+        for RawIndex {
+            raw,
+            complete,
+            checked,
+        } in &self.indexes
+        {
             let is_torn = torn.contains(raw.table.as_str()) || raw.is_renumbered;
-            if !is_torn && (rolled_back || !checked || passes_integrity_check(self.db, self.schema, raw)) {
+            if !is_torn
+                && (rolled_back || !checked || passes_integrity_check(self.db, self.schema, raw))
+            {
                 continue;
             }
             if !complete {
@@ -152,8 +215,12 @@ impl<'c> RawIndexes<'c> {
                     true if raw.content.is_none() => {
                         "its module relies on rowids that are not in a changeset; merge the branch instead"
                     }
-                    true => "it indexes some of the rows of a table whose rowids are not in a changeset",
-                    false => "its content was changed here too, and can't be merged with that of a changeset",
+                    true => {
+                        "it indexes some of the rows of a table whose rowids are not in a changeset"
+                    }
+                    false => {
+                        "its content was changed here too, and can't be merged with that of a changeset"
+                    }
                 };
                 refused.push(Conflict::of_virtual_table(&raw.table, reason));
             } else if !rolled_back {
@@ -166,11 +233,19 @@ impl<'c> RawIndexes<'c> {
 
 /// Returns true unless an external-content index is known to differ from its table's set of rows.
 fn is_complete(db: &Connection, schema: &str, raw: &ShadowChanges) -> bool {
-    let Some((content, rowid)) = &raw.content else { return false };
+    let Some((content, rowid)) = &raw.content else {
+        return false;
+    };
     let id = if raw.module == "fts5" { "id" } else { "docid" };
-    let sizes = format!("{}.{}", quote_identifier(schema), quote_identifier(&format!("{}_docsize", raw.table)));
-    let (content, rowid) =
-        (format!("{}.{}", quote_identifier(schema), quote_identifier(content)), quote_identifier(rowid));
+    let sizes = format!(
+        "{}.{}",
+        quote_identifier(schema),
+        quote_identifier(&format!("{}_docsize", raw.table))
+    );
+    let (content, rowid) = (
+        format!("{}.{}", quote_identifier(schema), quote_identifier(content)),
+        quote_identifier(rowid),
+    );
     let sql = format!(
         "SELECT (SELECT count(*) FROM {sizes}) = (SELECT count(*) FROM {content}) AND NOT EXISTS \
          (SELECT 1 FROM {sizes} WHERE {id} NOT IN (SELECT {rowid} FROM {content}))"
@@ -182,15 +257,23 @@ fn is_complete(db: &Connection, schema: &str, raw: &ShadowChanges) -> bool {
 /// Runs the module's integrity check. Returns true if the module is not loaded.
 fn passes_integrity_check(db: &Connection, schema: &str, raw: &ShadowChanges) -> bool {
     let (quoted, name) = (quote_identifier(schema), quote_identifier(&raw.table));
-    if db.prepare(&format!("SELECT 1 FROM {quoted}.{name}")).is_err() {
+    if db
+        .prepare(&format!("SELECT 1 FROM {quoted}.{name}"))
+        .is_err()
+    {
         return true;
     }
     match raw.module.as_str() {
         "rtree" | "rtree_i32" | "geopoly" => {
-            let checked =
-                db.query_row("SELECT rtreecheck(?1, ?2)", [schema, &raw.table], |row| row.get::<_, String>(0));
+            let checked = db.query_row("SELECT rtreecheck(?1, ?2)", [schema, &raw.table], |row| {
+                row.get::<_, String>(0)
+            });
             checked.is_ok_and(|found| found == "ok")
         }
-        _ => db.execute_batch(&format!("INSERT INTO {quoted}.{name}({name}) VALUES ('integrity-check')")).is_ok(),
+        _ => db
+            .execute_batch(&format!(
+                "INSERT INTO {quoted}.{name}({name}) VALUES ('integrity-check')"
+            ))
+            .is_ok(),
     }
 }

@@ -25,14 +25,23 @@ const MAX_ATTEMPTS: usize = 5;
 ///
 /// # Errors
 /// `Sync` if the fetch fails, or an error of [`merge`](crate::merge()).
-pub fn pull(db: &Connection, main: &Branch, origin: &Origin<'_>, options: &Options) -> Result<Merged> {
+pub fn pull(
+    db: &Connection,
+    main: &Branch,
+    origin: &Origin<'_>,
+    options: &Options,
+) -> Result<Merged> {
     let tracking = origin.fetch().map_err(MergeError::Sync)?;
     let may_repeat = origin.has_commits_of_copy().map_err(MergeError::Sync)?;
     let renumbers = match options.renumbers {
         Renumbers::Declared if may_repeat => Renumbers::Nothing,
         asked => asked,
     };
-    let options = Options { renumbers, may_repeat, ..options.clone() };
+    let options = Options {
+        renumbers,
+        may_repeat,
+        ..options.clone()
+    };
     let merged = merge_fetched(db, main, &tracking, &options, origin.should_continue)?;
     if !options.is_dry_run && !merged.applied.rolled_back {
         origin.finish_pull().map_err(MergeError::Sync)?;
@@ -50,7 +59,11 @@ fn merge_fetched(
     let head = main.head()?;
     let (divergence, source) = (divergence(tracking, &head)?, tracking.snapshot.version());
     if !divergence.has_incoming {
-        return Ok(Merged { ancestor: source, source, ..Merged::default() });
+        return Ok(Merged {
+            ancestor: source,
+            source,
+            ..Merged::default()
+        });
     }
     if !divergence.has_outgoing
         && !options.is_dry_run
@@ -60,7 +73,12 @@ fn merge_fetched(
         if writer.head().version() == head.version() {
             let ancestor = head.merge_bases(&tracking.snapshot)?.newest.version();
             writer.fast_forward(&content)?;
-            return Ok(Merged { ancestor, source, is_fast_forward: true, ..Merged::default() });
+            return Ok(Merged {
+                ancestor,
+                source,
+                is_fast_forward: true,
+                ..Merged::default()
+            });
         }
     }
     merge_rows(db, main, Incoming::Origin, options)
@@ -83,13 +101,21 @@ pub fn push(main: &Branch, origin: &Origin<'_>) -> Result<bool> {
         head = main.head()?;
     }
     // A local table that was renamed would be published.
-    if let Some(((table, column, _), reason)) = Rules::read(&head)?.mismatches(&*schema_of(&head)?).next() {
+    if let Some(((table, column, _), reason)) =
+        Rules::read(&head)?.mismatches(&*schema_of(&head)?).next()
+    {
         return Err(bad_rule(table, column, reason));
     }
-    let earlier = if tracking.commits() > 0 { milestones(&tracking.snapshot, &head)? } else { Vec::new() };
+    let earlier = if tracking.commits() > 0 {
+        milestones(&tracking.snapshot, &head)?
+    } else {
+        Vec::new()
+    };
     for (state, is_upgrade) in earlier {
         if divergence(&tracking, &state)?.has_outgoing {
-            origin.push(&tracking, &LocalRows::of(&state)?.remove(main)?, is_upgrade).map_err(MergeError::Sync)?;
+            origin
+                .push(&tracking, &LocalRows::of(&state)?.remove(main)?, is_upgrade)
+                .map_err(MergeError::Sync)?;
             tracking = origin.fetch().map_err(MergeError::Sync)?;
         }
         match divergence(&tracking, &head)? {
@@ -98,20 +124,38 @@ pub fn push(main: &Branch, origin: &Origin<'_>) -> Result<bool> {
             _ => {}
         }
     }
-    origin.push(&tracking, &LocalRows::of(&head)?.remove(main)?, false).map(|()| true).map_err(MergeError::Sync)
+    origin
+        .push(&tracking, &LocalRows::of(&head)?.remove(main)?, false)
+        .map(|()| true)
+        .map_err(MergeError::Sync)
 }
 
 /// Pulls and pushes on a connection of its own, and repeats both if another clone pushes first.
 ///
 /// # Errors
 /// `Conflicts`, `Sync` if the push fails, or an error of [`pull`].
-pub fn sync(main: &Branch, options: &Options, foreign_keys: bool, should_continue: &dyn Fn() -> bool) -> Result<()> {
+pub fn sync(
+    main: &Branch,
+    options: &Options,
+    foreign_keys: bool,
+    should_continue: &dyn Fn() -> bool,
+) -> Result<()> {
     let db = private_connection::to_branch(&main.store, main.id)?;
     db.set_db_config(SQLITE_DBCONFIG_ENABLE_FKEY, foreign_keys)?;
     // The connection that has started the sync may be closing while it holds the write lock.
     db.busy_timeout(Duration::from_secs(1))?;
-    let open = |location| Origin::open(main.vfs.process(), &main.store, location, should_continue, &|_, _| ());
-    let origin = Location::of(&main.store).and_then(open).map_err(MergeError::Sync)?;
+    let open = |location| {
+        Origin::open(
+            main.vfs.process(),
+            &main.store,
+            location,
+            should_continue,
+            &|_, _| (),
+        )
+    };
+    let origin = Location::of(&main.store)
+        .and_then(open)
+        .map_err(MergeError::Sync)?;
     let mut attempts = 0;
     loop {
         pull(&db, main, &origin, options)?.outcome()?;

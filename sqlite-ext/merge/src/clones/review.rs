@@ -25,16 +25,43 @@ pub fn keep_for_review(db: &Connection, ours: &Snapshot, conflicts: &[Conflict])
         return Ok(());
     }
     let rules = Rules::known(ours)?;
-    let needs_tag = conflicts
-        .iter()
-        .any(|conflict| rules.is_local(&conflict.table) || !matches!(conflict.kind, Kind::Both | Kind::ForeignKey));
-    let tag = needs_tag.then(|| tag_before_pull(ours.store(), ours.version())).transpose()?;
+    let needs_tag = conflicts.iter().any(|conflict| {
+        rules.is_local(&conflict.table) || !matches!(conflict.kind, Kind::Both | Kind::ForeignKey)
+    });
+    let tag = needs_tag
+        .then(|| tag_before_pull(ours.store(), ours.version()))
+        .transpose()?;
     db.execute_batch(CREATE_LOG)?;
     let mut insert = db.prepare(INSERT_LOG)?;
-    for Conflict { table, kind, key, old, new, current, resolution, reason, .. } in conflicts {
+    for Conflict {
+        table,
+        kind,
+        key,
+        old,
+        new,
+        current,
+        resolution,
+        reason,
+        ..
+    } in conflicts
+    {
         let values = [Some(key), old.as_ref(), new.as_ref(), current.as_ref()];
-        let [key, old, new, current] = if rules.is_local(table) { [None; 4] } else { values };
-        insert.execute((table, kind.name(), key, old, new, current, resolution.name(), reason, &tag))?;
+        let [key, old, new, current] = if rules.is_local(table) {
+            [None; 4]
+        } else {
+            values
+        };
+        insert.execute((
+            table,
+            kind.name(),
+            key,
+            old,
+            new,
+            current,
+            resolution.name(),
+            reason,
+            &tag,
+        ))?;
     }
     Ok(())
 }
@@ -42,7 +69,9 @@ pub fn keep_for_review(db: &Connection, ours: &Snapshot, conflicts: &[Conflict])
 fn tag_before_pull(store: &Arc<Store>, version: Version) -> Result<String> {
     let name = format!("before-pull-{version}");
     if store.refs().tags()?.iter().all(|tag| tag.name != name) {
-        store.refs().create_tag(&name, BranchId::MAIN, Some(VersionRef::Version(version)))?;
+        store
+            .refs()
+            .create_tag(&name, BranchId::MAIN, Some(VersionRef::Version(version)))?;
     }
     Ok(name)
 }

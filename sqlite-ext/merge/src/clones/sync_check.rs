@@ -11,12 +11,33 @@ use crate::counters::Counters;
 use crate::error::Result;
 use crate::rules::{Rule, Rules};
 use crate::schema_cache::schema_of;
-use crate::virtual_tables::content::{undeclared_indexes, unmaintained_indexes, unmergeable_tables};
+use crate::virtual_tables::content::{
+    undeclared_indexes, unmaintained_indexes, unmergeable_tables,
+};
 
 /// The name of a column with the time of a row's last change has one of these words. The rest of
 /// the name is one of `TIME_AFFIXES`, apart from underscores.
-const CHANGE_WORDS: [&str; 6] = ["updated", "update", "modified", "modification", "changed", "edited"];
-const TIME_AFFIXES: [&str; 11] = ["", "at", "on", "ts", "ms", "time", "date", "unix", "timestamp", "last", "lastat"];
+const CHANGE_WORDS: [&str; 6] = [
+    "updated",
+    "update",
+    "modified",
+    "modification",
+    "changed",
+    "edited",
+];
+const TIME_AFFIXES: [&str; 11] = [
+    "",
+    "at",
+    "on",
+    "ts",
+    "ms",
+    "time",
+    "date",
+    "unix",
+    "timestamp",
+    "last",
+    "lastat",
+];
 
 /// A cause of conflicts between unrelated edits.
 pub struct SyncWarning {
@@ -42,7 +63,13 @@ pub fn sync_check(snapshot: &Snapshot) -> Result<Vec<SyncWarning>> {
         rules: &rules,
         warnings: Vec::new(),
     };
-    let tables = Vec::from_iter(schema.tables.iter().map(AsRef::as_ref).filter(|table| is_application_table(table)));
+    let tables = Vec::from_iter(
+        schema
+            .tables
+            .iter()
+            .map(AsRef::as_ref)
+            .filter(|table| is_application_table(table)),
+    );
     check.references(&schema);
     for table in tables.iter().filter(|table| !rules.is_local(&table.name)) {
         check.primary_key(table);
@@ -50,17 +77,25 @@ pub fn sync_check(snapshot: &Snapshot) -> Result<Vec<SyncWarning>> {
         check.columns(table);
     }
     check.virtual_tables(&schema);
-    check.warnings.sort_by(|one, other| one.target.cmp(&other.target));
+    check
+        .warnings
+        .sort_by(|one, other| one.target.cmp(&other.target));
     Ok(check.warnings)
 }
 
 fn is_time_of_change(column: &str) -> bool {
     let name = column.to_ascii_lowercase().replace('_', "");
-    CHANGE_WORDS.iter().any(|word| name.contains(word) && TIME_AFFIXES.contains(&name.replace(word, "").as_str()))
+    CHANGE_WORDS
+        .iter()
+        .any(|word| name.contains(word) && TIME_AFFIXES.contains(&name.replace(word, "").as_str()))
 }
 
 fn declaration(target: &str, rule: &Rule) -> String {
-    format!("SELECT maniac_merge_rule({}, {})", quote_literal(target), quote_literal(&rule.to_string()))
+    format!(
+        "SELECT maniac_merge_rule({}, {})",
+        quote_literal(target),
+        quote_literal(&rule.to_string())
+    )
 }
 
 struct Check<'c> {
@@ -72,12 +107,22 @@ struct Check<'c> {
 
 impl Check<'_> {
     fn warn(&mut self, target: &str, problem: &str, remedy: &str) {
-        self.warnings.push(SyncWarning { target: target.into(), problem: problem.into(), remedy: remedy.into() });
+        self.warnings.push(SyncWarning {
+            target: target.into(),
+            problem: problem.into(),
+            remedy: remedy.into(),
+        });
     }
 
     fn is_reference(&self, table: &Table, column: usize) -> bool {
-        let name = (table.name.to_ascii_lowercase(), table.columns[column].name.to_ascii_lowercase());
-        self.constraints.foreign_keys.iter().any(|key| key.child == name)
+        let name = (
+            table.name.to_ascii_lowercase(),
+            table.columns[column].name.to_ascii_lowercase(),
+        );
+        self.constraints
+            .foreign_keys
+            .iter()
+            .any(|key| key.child == name)
     }
 
     fn references(&mut self, schema: &Schema) {
@@ -89,9 +134,15 @@ impl Check<'_> {
                 && !self.counters.has(&table.name, &column.name)
             {
                 let (target, parent) = (format!("{}.{}", table.name, column.name), &parent.name);
-                let problem = format!("It has no foreign key, so it will not follow a row of {parent} to another id.");
+                let problem = format!(
+                    "It has no foreign key, so it will not follow a row of {parent} to another id."
+                );
                 let rule = declaration(&target, &Rule::References(parent.clone()));
-                self.warn(&target, &problem, &format!("If it holds such ids, run {rule}."));
+                self.warn(
+                    &target,
+                    &problem,
+                    &format!("If it holds such ids, run {rule}."),
+                );
             }
         }
     }
@@ -101,37 +152,66 @@ impl Check<'_> {
             return;
         }
         let renumber = declaration(&table.name, &Rule::Renumber);
-        if table.rowid_alias.is_some_and(|id| !self.is_reference(table, id)) {
-            let remedy = format!("Use UUIDs or, if only foreign keys hold the ids, run {renumber}.");
-            self.warn(&table.name, "Two clones give their new rows the same id.", &remedy);
+        if table
+            .rowid_alias
+            .is_some_and(|id| !self.is_reference(table, id))
+        {
+            let remedy =
+                format!("Use UUIDs or, if only foreign keys hold the ids, run {renumber}.");
+            self.warn(
+                &table.name,
+                "Two clones give their new rows the same id.",
+                &remedy,
+            );
         } else if let [part] = &table.key[..]
             && table.columns[part.column].affinity == Affinity::Integer
             && !self.is_reference(table, part.column)
         {
             let remedy = "Use UUIDs, or a range of ids for each clone. Only an INTEGER PRIMARY KEY can be renumbered.";
-            self.warn(&table.name, "Two clones can give their new rows the same id.", remedy);
+            self.warn(
+                &table.name,
+                "Two clones can give their new rows the same id.",
+                remedy,
+            );
         }
     }
 
     fn unique_keys(&mut self, table: &Table) {
-        let primary = Vec::from_iter(table.key.iter().map(|part| table.columns[part.column].name.to_ascii_lowercase()));
-        let keys = self.constraints.unique_keys.iter().filter(|(name, _)| name.eq_ignore_ascii_case(&table.name));
+        let primary = Vec::from_iter(
+            table
+                .key
+                .iter()
+                .map(|part| table.columns[part.column].name.to_ascii_lowercase()),
+        );
+        let keys = self
+            .constraints
+            .unique_keys
+            .iter()
+            .filter(|(name, _)| name.eq_ignore_ascii_case(&table.name));
         let identity = self.rules.identity(&table.name).unwrap_or_default();
         let keys = keys
             .map(|(_, key)| key.clone())
             .filter(|key| *key != primary && !key.iter().all(|name| identity.contains(name)));
         for mut key in Vec::from_iter(keys) {
-            key.iter_mut().filter(|name| name.is_empty()).for_each(|name| *name = "COLUMN".into());
-            let problem = format!("Two clones can insert the same value of the unique key ({}).", key.join(", "));
+            key.iter_mut()
+                .filter(|name| name.is_empty())
+                .for_each(|name| *name = "COLUMN".into());
+            let problem = format!(
+                "Two clones can insert the same value of the unique key ({}).",
+                key.join(", ")
+            );
             let rule = declaration(&table.name, &Rule::IdentifiedBy(key));
-            let remedy = format!("A policy drops one row with its children. If both mean the same thing, run {rule}.");
+            let remedy = format!(
+                "A policy drops one row with its children. If both mean the same thing, run {rule}."
+            );
             self.warn(&table.name, &problem, &remedy);
         }
     }
 
     fn columns(&mut self, table: &Table) {
         for name in table.columns.iter().map(|column| &column.name) {
-            let (problem, rule) = if self.counters.has(&table.name, name) && self.rules.own(&table.name, name).is_none()
+            let (problem, rule) = if self.counters.has(&table.name, name)
+                && self.rules.own(&table.name, name).is_none()
             {
                 ("A trigger counts in this column on each clone.", Rule::Sum)
             } else if is_time_of_change(name) && self.rules.of_column(&table.name, name).is_none() {
@@ -141,14 +221,19 @@ impl Check<'_> {
             };
             if rule.check(table, name).is_ok() {
                 let target = format!("{}.{name}", table.name);
-                self.warn(&target, problem, &format!("Run {}.", declaration(&target, &rule)));
+                self.warn(
+                    &target,
+                    problem,
+                    &format!("Run {}.", declaration(&target, &rule)),
+                );
             }
         }
     }
 
     fn virtual_tables(&mut self, schema: &Schema) {
         for name in unmaintained_indexes(schema) {
-            let problem = "No trigger maintains this index, so it conflicts if it lacks rows of its table.";
+            let problem =
+                "No trigger maintains this index, so it conflicts if it lacks rows of its table.";
             self.warn(
                 &name,
                 problem,
@@ -156,13 +241,25 @@ impl Check<'_> {
             );
         }
         for (index, table) in undeclared_indexes(schema, self.rules) {
-            let rule = declaration(table.as_deref().unwrap_or("TABLE"), &Rule::IndexedBy(index.clone(), None));
-            let problem = "No trigger or rule ties this index to a table, so it does not follow merged rows.";
-            self.warn(&index, problem, &format!("If it has the rowids of a table, run {rule}."));
+            let rule = declaration(
+                table.as_deref().unwrap_or("TABLE"),
+                &Rule::IndexedBy(index.clone(), None),
+            );
+            let problem =
+                "No trigger or rule ties this index to a table, so it does not follow merged rows.";
+            self.warn(
+                &index,
+                problem,
+                &format!("If it has the rowids of a table, run {rule}."),
+            );
         }
         for name in unmergeable_tables(schema) {
             let problem = "No policy can merge two clones' changes of this virtual table.";
-            self.warn(&name, problem, "Write to it on one clone only, or keep it in another database.");
+            self.warn(
+                &name,
+                problem,
+                "Write to it on one clone only, or keep it in another database.",
+            );
         }
     }
 }

@@ -4,34 +4,64 @@ use maniac_sqlite_format::{ROWID_NAMES, Table, Token, TokenKind, tokens};
 
 use crate::trigger::Write;
 
-const AGGREGATES: [&str; 9] =
-    ["count", "sum", "total", "avg", "min", "max", "group_concat", "json_group_array", "json_group_object"];
+const AGGREGATES: [&str; 9] = [
+    "count",
+    "sum",
+    "total",
+    "avg",
+    "min",
+    "max",
+    "group_concat",
+    "json_group_array",
+    "json_group_object",
+];
 
 /// Returns the lower-case columns of `table` that a statement computes from their old values, or as
 /// an aggregate of other rows. `is_own_row` is the result of [`writes_own_row`].
 pub fn counted_columns(write: &Write, table: &Table, is_own_row: bool) -> Vec<String> {
     let counts = |column: &str, value: &[Token<'_>]| match is_aggregate(value) {
         true => !is_own_row,
-        false => value.iter().any(|token| matches!(token.text, "+" | "-" | "*")) && reads(value, column, is_own_row),
+        false => {
+            value
+                .iter()
+                .any(|token| matches!(token.text, "+" | "-" | "*"))
+                && reads(value, column, is_own_row)
+        }
     };
-    let query = Vec::from_iter(tokens(&write.query).into_iter().flatten().skip_while(|token| !token.is("select")));
+    let query = Vec::from_iter(
+        tokens(&write.query)
+            .into_iter()
+            .flatten()
+            .skip_while(|token| !token.is("select")),
+    );
     if write.replaces {
-        let columns = table.changeset_columns().filter(|(n, _)| table.key_position(*n) == 0);
+        let columns = table
+            .changeset_columns()
+            .filter(|(n, _)| table.key_position(*n) == 0);
         return columns
             .map(|(_, column)| column.name.to_ascii_lowercase())
             .filter(|name| counts(name, &query))
             .collect();
     }
     // The value of an upsert may come from its query.
-    let is_counted =
-        |column: &str, value: &str| is_aggregate(&query) || counts(column, &tokens(value).unwrap_or_default());
-    write.assignments.iter().filter(|(name, value)| is_counted(name, value)).map(|(name, _)| name.clone()).collect()
+    let is_counted = |column: &str, value: &str| {
+        is_aggregate(&query) || counts(column, &tokens(value).unwrap_or_default())
+    };
+    write
+        .assignments
+        .iter()
+        .filter(|(name, value)| is_counted(name, value))
+        .map(|(name, _)| name.clone())
+        .collect()
 }
 
 /// Returns true if a statement only changes the row of `fired_by` that has fired its trigger.
 pub fn writes_own_row(write: &Write, table: &Table, fired_by: &str) -> bool {
     let same = &write.matched_columns;
-    let mut key = table.key.iter().map(|part| table.columns[part.column].name.to_ascii_lowercase());
+    let mut key = table
+        .key
+        .iter()
+        .map(|part| table.columns[part.column].name.to_ascii_lowercase());
     table.name.eq_ignore_ascii_case(fired_by)
         && (same.iter().any(|name| ROWID_NAMES.contains(&name.as_str()))
             || !same.is_empty() && key.all(|name| same.contains(&name)))
@@ -40,7 +70,9 @@ pub fn writes_own_row(write: &Write, table: &Table, fired_by: &str) -> bool {
 /// Returns true if an expression mentions the column, other than as that of another table's row.
 fn reads(value: &[Token<'_>], column: &str, is_own_row: bool) -> bool {
     let is_row = |token: &Token<'_>| matches!(name(token).as_deref(), Some("new" | "old"));
-    let is_foreign = |n: usize| !is_own_row && matches!(&value[..n], [.., row, dot] if dot.is_sign(".") && is_row(row));
+    let is_foreign = |n: usize| {
+        !is_own_row && matches!(&value[..n], [.., row, dot] if dot.is_sign(".") && is_row(row))
+    };
     (0..value.len()).any(|n| name(&value[n]).as_deref() == Some(column) && !is_foreign(n))
 }
 
@@ -52,11 +84,15 @@ fn is_aggregate(value: &[Token<'_>]) -> bool {
 
 /// Returns the words and the quoted names in lower case.
 pub fn names(sql: &str) -> impl Iterator<Item = String> {
-    tokens(sql).into_iter().flatten().filter_map(|token| name(&token))
+    tokens(sql)
+        .into_iter()
+        .flatten()
+        .filter_map(|token| name(&token))
 }
 
 fn name(token: &Token<'_>) -> Option<String> {
-    matches!(token.kind, TokenKind::Word | TokenKind::Name).then(|| token.unquoted().to_ascii_lowercase())
+    matches!(token.kind, TokenKind::Word | TokenKind::Name)
+        .then(|| token.unquoted().to_ascii_lowercase())
 }
 
 #[cfg(test)]
@@ -66,19 +102,54 @@ mod tests {
 
     #[test]
     fn increments_and_aggregates_count() {
-        let table = Table::from_sql("t", "CREATE TABLE t(id INTEGER PRIMARY KEY, n, m)", Default::default()).unwrap();
+        let table = Table::from_sql(
+            "t",
+            "CREATE TABLE t(id INTEGER PRIMARY KEY, n, m)",
+            Default::default(),
+        )
+        .unwrap();
         for (fired_by, statement, expected) in [
-            ("u", "UPDATE t SET n = n + 1, m = new.m + 1 WHERE id = new.id", "n"),
+            (
+                "u",
+                "UPDATE t SET n = n + 1, m = new.m + 1 WHERE id = new.id",
+                "n",
+            ),
             ("t", "UPDATE t SET m = old.m + 1 WHERE id = new.id", "m"),
-            ("u", "UPDATE t SET (n, m) = (SELECT count(*), sum(a) FROM u)", "n m"),
-            ("u", "UPDATE t SET n = c, m = new.m FROM (SELECT count(*) AS c FROM u WHERE a = new.a)", "n"),
-            ("t", "UPDATE t SET n = (SELECT max(n) FROM t) WHERE rowid = new.rowid", ""),
-            ("u", "INSERT INTO t VALUES (1, 1, 1) ON CONFLICT DO UPDATE SET n = n + 1, m = 1", "n"),
-            ("u", "INSERT INTO t(n) SELECT sum(a) FROM u WHERE 1 ON CONFLICT DO UPDATE SET n = excluded.n", "n"),
-            ("u", "REPLACE INTO t VALUES (1, (SELECT n FROM t) + 1, 0)", "n"),
+            (
+                "u",
+                "UPDATE t SET (n, m) = (SELECT count(*), sum(a) FROM u)",
+                "n m",
+            ),
+            (
+                "u",
+                "UPDATE t SET n = c, m = new.m FROM (SELECT count(*) AS c FROM u WHERE a = new.a)",
+                "n",
+            ),
+            (
+                "t",
+                "UPDATE t SET n = (SELECT max(n) FROM t) WHERE rowid = new.rowid",
+                "",
+            ),
+            (
+                "u",
+                "INSERT INTO t VALUES (1, 1, 1) ON CONFLICT DO UPDATE SET n = n + 1, m = 1",
+                "n",
+            ),
+            (
+                "u",
+                "INSERT INTO t(n) SELECT sum(a) FROM u WHERE 1 ON CONFLICT DO UPDATE SET n = excluded.n",
+                "n",
+            ),
+            (
+                "u",
+                "REPLACE INTO t VALUES (1, (SELECT n FROM t) + 1, 0)",
+                "n",
+            ),
             ("u", "INSERT INTO t(n) SELECT count(*) FROM u", ""),
         ] {
-            let trigger = Trigger::read(&format!("CREATE TRIGGER g AFTER UPDATE ON {fired_by} BEGIN {statement}; END"));
+            let trigger = Trigger::read(&format!(
+                "CREATE TRIGGER g AFTER UPDATE ON {fired_by} BEGIN {statement}; END"
+            ));
             let write = &trigger.writes[0];
             let columns = counted_columns(write, &table, writes_own_row(write, &table, fired_by));
             assert_eq!(columns.join(" "), expected, "{statement}");

@@ -35,18 +35,31 @@ impl Counter {
         for (row, trigger) in Trigger::all(schema) {
             let fired_by = row.table_name.to_ascii_lowercase();
             for write in &trigger.writes {
-                let Some(table) = schema.table(&write.table).filter(|table| table.kind == TableKind::Ordinary) else {
+                let Some(table) = schema
+                    .table(&write.table)
+                    .filter(|table| table.kind == TableKind::Ordinary)
+                else {
                     continue;
                 };
                 let is_own_row = writes_own_row(write, table, &fired_by);
                 for column in counted_columns(write, table, is_own_row) {
                     let counter = counters.entry((write.table.clone(), column)).or_default();
                     // A row's own revision number counts events, which no rows record.
-                    for part in trigger.when.iter().chain([&write.sql]).filter(|_| !is_own_row) {
-                        let read =
-                            names(part).skip_while(|name| name != "from").filter(|name| schema.table(name).is_some());
-                        counter.joined.extend(read.filter(|name| *name != fired_by && *name != write.table));
-                        counter.sources.extend(counter.joined.iter().chain([&fired_by]).cloned());
+                    for part in trigger
+                        .when
+                        .iter()
+                        .chain([&write.sql])
+                        .filter(|_| !is_own_row)
+                    {
+                        let read = names(part)
+                            .skip_while(|name| name != "from")
+                            .filter(|name| schema.table(name).is_some());
+                        counter
+                            .joined
+                            .extend(read.filter(|name| *name != fired_by && *name != write.table));
+                        counter
+                            .sources
+                            .extend(counter.joined.iter().chain([&fired_by]).cloned());
                         counter.names.extend(names(part));
                     }
                 }
@@ -63,20 +76,28 @@ pub struct Counters(BTreeMap<Name, (Counter, bool)>);
 impl Counters {
     /// Returns the counters of one schema.
     pub fn of(schema: &Schema) -> Counters {
-        Counters(Counter::all(schema).into_iter().map(|(name, counter)| (name, (counter, false))).collect())
+        Counters(
+            Counter::all(schema)
+                .into_iter()
+                .map(|(name, counter)| (name, (counter, false)))
+                .collect(),
+        )
     }
 
     /// Finds the counters in the schemas of the base, of ours and of theirs. `edited` has the tables
     /// that we and that they have changed.
     pub fn find(schemas: [&Schema; 3], edited: [&HashSet<String>; 2]) -> Counters {
-        let ([base, mut ours, mut theirs], mut found) = (schemas.map(Counter::all), BTreeMap::new());
+        let ([base, mut ours, mut theirs], mut found) =
+            (schemas.map(Counter::all), BTreeMap::new());
         for name in BTreeSet::from_iter(ours.keys().chain(theirs.keys()).cloned()) {
             let (ours, theirs) = (ours.remove(&name), theirs.remove(&name));
-            let [is_new_here, is_new_there] = [&ours, &theirs].map(|side| side.as_ref() != base.get(&name));
+            let [is_new_here, is_new_there] =
+                [&ours, &theirs].map(|side| side.as_ref() != base.get(&name));
             // The merge drops the triggers that one side has dropped.
             let counter = if is_new_there { theirs } else { ours }.unwrap_or_default();
-            let changes =
-                |inputs: &BTreeSet<String>| edited.map(|side| inputs.iter().any(|table| side.contains(table)));
+            let changes = |inputs: &BTreeSet<String>| {
+                edited.map(|side| inputs.iter().any(|table| side.contains(table)))
+            };
             let [here, there] = changes(&counter.sources);
             let overlaps = here && is_new_there
                 || there && is_new_here
@@ -92,7 +113,8 @@ impl Counters {
 
     /// Returns true if a trigger counts in the column.
     pub fn has(&self, table: &str, column: &str) -> bool {
-        self.0.contains_key(&(table.to_ascii_lowercase(), column.to_ascii_lowercase()))
+        self.0
+            .contains_key(&(table.to_ascii_lowercase(), column.to_ascii_lowercase()))
     }
 
     /// Notes a row that both sides have changed. For each side, `updated` has the lower-case columns
@@ -102,9 +124,14 @@ impl Counters {
         // A row may survive its deletion, whichever column the other side has updated.
         let may_survive = updated.iter().flatten().count() == 1;
         for ((own, column), (counter, overlaps)) in &mut self.0 {
-            let is_read = |name: &String| counter.names.contains(name) && (own, column) != (&table, name);
+            let is_read =
+                |name: &String| counter.names.contains(name) && (own, column) != (&table, name);
             *overlaps |= counter.sources.contains(&table)
-                && (may_survive || updated.iter().flatten().all(|names| names.iter().any(is_read)))
+                && (may_survive
+                    || updated
+                        .iter()
+                        .flatten()
+                        .all(|names| names.iter().any(is_read)))
                 || *own == table && !counter.sources.is_empty() && may_survive;
         }
     }
@@ -112,17 +139,24 @@ impl Counters {
     /// Returns a conflict for each counter that may be wrong after the `resolved` conflicts.
     pub fn conflicts(&self, resolved: &[Conflict], rules: &Rules, policy: Policy) -> Vec<Conflict> {
         // `note_shared_row` has seen the conflicts between two changes, but not those of an upgrade.
-        let others = resolved.iter().filter(|conflict| conflict.kind != Kind::Both || conflict.op.is_none());
-        let affected = BTreeSet::from_iter(others.map(|conflict| conflict.table.to_ascii_lowercase()));
+        let others = resolved
+            .iter()
+            .filter(|conflict| conflict.kind != Kind::Both || conflict.op.is_none());
+        let affected =
+            BTreeSet::from_iter(others.map(|conflict| conflict.table.to_ascii_lowercase()));
         let mut doubtful = BTreeSet::<&Name>::new();
         // A counter may add up another one, so each pass can find further ones.
-        for (name @ (table, column), (Counter { sources, names, .. }, overlaps)) in self.0.iter().flat_map(|_| &self.0)
+        for (name @ (table, column), (Counter { sources, names, .. }, overlaps)) in
+            self.0.iter().flat_map(|_| &self.0)
         {
             let tables = || sources.iter().chain([table]);
             let is_affected = !sources.is_empty() && tables().any(|name| affected.contains(name))
-                || doubtful.iter().any(|(table, column)| sources.contains(table) && names.contains(column));
+                || doubtful
+                    .iter()
+                    .any(|(table, column)| sources.contains(table) && names.contains(column));
             let is_summed = || {
-                matches!(rules.own(table, column), None | Some(Rule::Sum)) && !tables().any(|name| rules.is_local(name))
+                matches!(rules.own(table, column), None | Some(Rule::Sum))
+                    && !tables().any(|name| rules.is_local(name))
             };
             doubtful.extend(((*overlaps || is_affected) && is_summed()).then_some(name));
         }

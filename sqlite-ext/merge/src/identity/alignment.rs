@@ -49,7 +49,10 @@ pub struct Aligner<'a> {
 }
 
 fn unmatched(table: &str, reason: String) -> MergeError {
-    MergeError::UnmatchedRows { table: table.to_owned(), reason }
+    MergeError::UnmatchedRows {
+        table: table.to_owned(),
+        reason,
+    }
 }
 
 impl Aligner<'_> {
@@ -64,10 +67,17 @@ impl Aligner<'_> {
             return Ok(alignment);
         }
         self.check_renames()?;
-        let [ours, theirs] = self.sides.map(|side| changes(&self.base.snapshot, &side.snapshot));
+        let [ours, theirs] = self
+            .sides
+            .map(|side| changes(&self.base.snapshot, &side.snapshot));
         let (changes, schema) = ([ours?.0, theirs?.0], schema_of(&self.base.snapshot)?);
-        for table in tables_with_ids(&schema).filter(|table| tables.contains(&table.name.to_ascii_lowercase())) {
-            if changes.iter().any(|changes| changes.tables().contains(&table.name.to_ascii_lowercase())) {
+        for table in tables_with_ids(&schema)
+            .filter(|table| tables.contains(&table.name.to_ascii_lowercase()))
+        {
+            if changes
+                .iter()
+                .any(|changes| changes.tables().contains(&table.name.to_ascii_lowercase()))
+            {
                 self.align(&table.name, &changes, &mut alignment)?;
             }
         }
@@ -77,14 +87,28 @@ impl Aligner<'_> {
     /// Fails if rows of a renamed table have moved, because the ledger knows a table by its name.
     fn check_renames(&self) -> Result<()> {
         for side in self.sides {
-            let pairs = match_tables(&*schema_of(&self.base.snapshot)?, &*schema_of(&side.snapshot)?);
-            for (old, new) in
-                pairs.into_iter().filter_map(|pair| pair.old.zip(pair.new)).filter(|(old, new)| old.name != new.name)
+            let pairs = match_tables(
+                &*schema_of(&self.base.snapshot)?,
+                &*schema_of(&side.snapshot)?,
+            );
+            for (old, new) in pairs
+                .into_iter()
+                .filter_map(|pair| pair.old.zip(pair.new))
+                .filter(|(old, new)| old.name != new.name)
             {
-                let Some(rows) = RowsById::open(&self.base.snapshot, &old.name)? else { continue };
-                for (name, side) in self.sides.iter().flat_map(|side| [(&old.name, side), (&new.name, side)]) {
+                let Some(rows) = RowsById::open(&self.base.snapshot, &old.name)? else {
+                    continue;
+                };
+                for (name, side) in self
+                    .sides
+                    .iter()
+                    .flat_map(|side| [(&old.name, side), (&new.name, side)])
+                {
                     let ids = Tracer::new(self.ledger, name, true).changed_ids(self.base, side)?;
-                    if ids.into_iter().try_fold(false, |found, id| Result::Ok(found || rows.has(id)?))? {
+                    if ids
+                        .into_iter()
+                        .try_fold(false, |found, id| Result::Ok(found || rows.has(id)?))?
+                    {
                         let reason = format!(
                             "it was renamed to {} beside a renumbering; rename it back for this merge",
                             new.name
@@ -98,27 +122,43 @@ impl Aligner<'_> {
     }
 
     fn align(&self, table: &str, changes: &[Spool; 2], out: &mut Alignment) -> Result<()> {
-        let [base, ours, theirs] =
-            [self.base, self.sides[OURS], self.sides[THEIRS]].map(|node| RowsById::open(&node.snapshot, table));
-        let (Some(base), Some(ours), Some(theirs)) = (base?, ours?, theirs?) else { return Ok(()) };
-        let (rows, tracer, mut suspects) = ([ours, theirs], Tracer::new(self.ledger, table, true), BTreeSet::new());
+        let [base, ours, theirs] = [self.base, self.sides[OURS], self.sides[THEIRS]]
+            .map(|node| RowsById::open(&node.snapshot, table));
+        let (Some(base), Some(ours), Some(theirs)) = (base?, ours?, theirs?) else {
+            return Ok(());
+        };
+        let (rows, tracer, mut suspects) = (
+            [ours, theirs],
+            Tracer::new(self.ledger, table, true),
+            BTreeSet::new(),
+        );
         for side in [OURS, THEIRS] {
             // A row that has taken the id of another one looks like an update.
             let updated = changed_ids(&changes[side], table, Op::Update)?;
             if let Some(counter) = rows[1 - side].counter()? {
-                for &id in
-                    changed_ids(&changes[side], table, Op::Insert)?.iter().chain(&updated).filter(|id| **id <= counter)
+                for &id in changed_ids(&changes[side], table, Op::Insert)?
+                    .iter()
+                    .chain(&updated)
+                    .filter(|id| **id <= counter)
                 {
-                    out.freed[1 - side].extend((!rows[1 - side].has(id)?).then(|| (table.to_owned(), id)));
+                    out.freed[1 - side]
+                        .extend((!rows[1 - side].has(id)?).then(|| (table.to_owned(), id)));
                 }
             }
-            suspects.extend(updated.into_iter().chain(tracer.changed_ids(self.base, self.sides[side])?));
+            suspects.extend(
+                updated
+                    .into_iter()
+                    .chain(tracer.changed_ids(self.base, self.sides[side])?),
+            );
         }
         let source = &rows[THEIRS].snapshot;
         if is_origin(source, source.branch()) && base.counter()?.is_some() {
             let deleted = BTreeSet::from_iter(changed_ids(&changes[THEIRS], table, Op::Delete)?);
             if !deleted.is_empty() {
-                out.deleted.push((table.to_owned(), tracer.never_reused(&base.snapshot, source, &deleted)?));
+                out.deleted.push((
+                    table.to_owned(),
+                    tracer.never_reused(&base.snapshot, source, &deleted)?,
+                ));
             }
         }
         let mut suspects = Vec::from_iter(suspects.into_iter().map(Some));
@@ -130,7 +170,10 @@ impl Aligner<'_> {
         };
         let (keeper, mover) = (self.keeper, 1 - self.keeper);
         let (kept, moving) = (follow(keeper)?, follow(mover)?);
-        let mut last_id = base.last_id()?.max(rows[OURS].last_id()?).max(rows[THEIRS].last_id()?);
+        let mut last_id = base
+            .last_id()?
+            .max(rows[OURS].last_id()?)
+            .max(rows[THEIRS].last_id()?);
         let mut unused = || {
             last_id = last_id
                 .checked_add(1)
@@ -159,18 +202,32 @@ impl Aligner<'_> {
 /// lost a conflict, or the log of their deletion is pruned.
 fn distinct(table: &str, [base, side]: [&RowsById; 2], old: &Ids, mut new: Ids) -> Result<Ids> {
     let mut claims = BTreeMap::<i64, Vec<(usize, i64)>>::new();
-    for (n, (old, new)) in old.iter().zip(&new).enumerate().filter_map(|(n, (old, new))| Some((n, old.zip(*new)?))) {
+    for (n, (old, new)) in old
+        .iter()
+        .zip(&new)
+        .enumerate()
+        .filter_map(|(n, (old, new))| Some((n, old.zip(*new)?)))
+    {
         claims.entry(new).or_default().push((n, old));
     }
     for (id, claims) in claims.into_iter().filter(|(_, claims)| claims.len() > 1) {
         let mut record = side.record(id)?;
         for (n, old) in claims {
             let before = base.record(old)?;
-            new[n] = record.take_if(|record| before.as_ref() == Some(record)).map(|_| id);
+            new[n] = record
+                .take_if(|record| before.as_ref() == Some(record))
+                .map(|_| id);
         }
         if record.is_some() {
-            let branch = side.snapshot.store().refs().branch_by_id(side.snapshot.branch())?.name;
-            let reason = format!("several rows have had the id {id} on \"{branch}\"; give the row an unused id there");
+            let branch = side
+                .snapshot
+                .store()
+                .refs()
+                .branch_by_id(side.snapshot.branch())?
+                .name;
+            let reason = format!(
+                "several rows have had the id {id} on \"{branch}\"; give the row an unused id there"
+            );
             return Err(unmatched(table, reason));
         }
     }
@@ -188,20 +245,37 @@ impl Alignment {
         renamed: &[(String, String)],
     ) -> Result<[Vec<Renumbered>; 2]> {
         let lookup = |table: &String| {
-            let table = renamed.iter().find(|(old, _)| old == table).map_or(table, |(_, new)| new);
-            db.prepare(&format!("SELECT 1 FROM main.{} WHERE _rowid_ = ?", quote_identifier(table)))
+            let table = renamed
+                .iter()
+                .find(|(old, _)| old == table)
+                .map_or(table, |(_, new)| new);
+            db.prepare(&format!(
+                "SELECT 1 FROM main.{} WHERE _rowid_ = ?",
+                quote_identifier(table)
+            ))
         };
         for (table, ids) in &self.deleted {
             let (mut lookup, event) = (lookup(table)?, keep_event(ours.store(), theirs.version()));
-            for &id in ids.iter().filter(|id| !self.base.of(table).contains_key(id)) {
+            for &id in ids
+                .iter()
+                .filter(|id| !self.base.of(table).contains_key(id))
+            {
                 if lookup.exists([id])? {
                     ledger::record(db, &(event.clone(), table.clone(), id), Some(id))?;
                 }
             }
         }
-        self.doubtful.iter().try_for_each(|key| ledger::record(db, key, None))?;
+        self.doubtful
+            .iter()
+            .try_for_each(|key| ledger::record(db, key, None))?;
         let mut moved = [Vec::new(), Vec::new()];
-        for (side, ids) in [self.sides[OURS].clone().with(renumbered), self.sides[THEIRS].clone()].iter().enumerate() {
+        for (side, ids) in [
+            self.sides[OURS].clone().with(renumbered),
+            self.sides[THEIRS].clone(),
+        ]
+        .iter()
+        .enumerate()
+        {
             let event = merge_event(ours.store(), ours.branch(), theirs.version(), side);
             for (table, id) in &self.freed[side] {
                 ledger::record(db, &(event.clone(), table.clone(), *id), None)?;

@@ -38,22 +38,34 @@ impl NewIds {
     }
 
     pub fn rows(&self) -> impl Iterator<Item = Renumbered> {
-        self.tables()
-            .flat_map(|(table, ids)| ids.iter().map(|(&old, &new)| Renumbered { table: table.clone(), old, new }))
+        self.tables().flat_map(|(table, ids)| {
+            ids.iter().map(|(&old, &new)| Renumbered {
+                table: table.clone(),
+                old,
+                new,
+            })
+        })
     }
 
     /// Adds the rows that the planner has renumbered. Those have not moved before: a moved row is
     /// in the merge base, or has an unused id.
     pub fn with(mut self, rows: &[Renumbered]) -> NewIds {
-        rows.iter().for_each(|row| self.insert(&row.table, row.old, row.new));
+        rows.iter()
+            .for_each(|row| self.insert(&row.table, row.old, row.new));
         self
     }
 
     /// Adds unused ids for the rows of a snapshot that are in the way of the moving ones.
     pub fn with_displaced(mut self, snapshot: &Snapshot) -> Result<NewIds> {
         for (table, ids) in &mut self.0 {
-            let Some(rows) = RowsById::open(snapshot, table)? else { continue };
-            let mut taken = Vec::from_iter(ids.values().filter(|id| !ids.contains_key(id)).map(|id| Some(*id)));
+            let Some(rows) = RowsById::open(snapshot, table)? else {
+                continue;
+            };
+            let mut taken = Vec::from_iter(
+                ids.values()
+                    .filter(|id| !ids.contains_key(id))
+                    .map(|id| Some(*id)),
+            );
             rows.retain_present(&mut taken)?;
             let last = ids.values().copied().fold(rows.last_id()?, i64::max);
             ids.extend(taken.into_iter().flatten().zip((last..=i64::MAX).skip(1)));
@@ -64,13 +76,20 @@ impl NewIds {
 
 /// Returns the ordinary tables with an INTEGER PRIMARY KEY.
 pub fn tables_with_ids(schema: &Schema) -> impl Iterator<Item = &Arc<Table>> {
-    schema.tables.iter().filter(|table| table.kind == TableKind::Ordinary && table.rowid_alias.is_some())
+    schema
+        .tables
+        .iter()
+        .filter(|table| table.kind == TableKind::Ordinary && table.rowid_alias.is_some())
 }
 
 /// Returns the ids of a table's rows that have a change of this kind.
 pub fn changed_ids(changes: &Spool, table: &str, op: Op) -> Result<Vec<i64>> {
     let mut ids = Vec::new();
-    if changes.sections().iter().any(|section| section.header().name == table) {
+    if changes
+        .sections()
+        .iter()
+        .any(|section| section.header().name == table)
+    {
         changes.for_each(&mut |header, change| {
             if change.op == op && header.name == table {
                 ids.extend(integer_key(&header, &change));
@@ -90,19 +109,30 @@ impl RowsById {
     /// Returns `None` unless the snapshot has the table, with an INTEGER PRIMARY KEY.
     pub fn open(snapshot: &Snapshot, name: &str) -> Result<Option<RowsById>> {
         let schema = schema_of(snapshot)?;
-        let table = tables_with_ids(&schema).find(|table| table.name == name).cloned();
-        Ok(table.map(|table| RowsById { snapshot: snapshot.clone(), table }))
+        let table = tables_with_ids(&schema)
+            .find(|table| table.name == name)
+            .cloned();
+        Ok(table.map(|table| RowsById {
+            snapshot: snapshot.clone(),
+            table,
+        }))
     }
 
     pub fn has(&self, id: i64) -> Result<bool> {
-        let Some(database) = Database::open(&self.snapshot)? else { return Ok(false) };
+        let Some(database) = Database::open(&self.snapshot)? else {
+            return Ok(false);
+        };
         Ok(database.seek(self.table.root, id)?.is_some())
     }
 
     /// Returns the stored record of a row, which does not include its id.
     pub fn record(&self, id: i64) -> Result<Option<Vec<u8>>> {
-        let Some(database) = Database::open(&self.snapshot)? else { return Ok(None) };
-        let Some((page, index)) = database.seek(self.table.root, id)? else { return Ok(None) };
+        let Some(database) = Database::open(&self.snapshot)? else {
+            return Ok(None);
+        };
+        let Some((page, index)) = database.seek(self.table.root, id)? else {
+            return Ok(None);
+        };
         Ok(Some(full_payload(&database, &page.cell(index)?)?.to_vec()))
     }
 
@@ -120,12 +150,17 @@ impl RowsById {
 
     /// Returns the counter of AUTOINCREMENT.
     pub fn counter(&self) -> Result<Option<i64>> {
-        Ok(Settings::read(&self.snapshot)?.sequences.get(&self.table.name).copied())
+        Ok(Settings::read(&self.snapshot)?
+            .sequences
+            .get(&self.table.name)
+            .copied())
     }
 
     /// Returns the largest id that is known to have been used.
     pub fn last_id(&self) -> Result<i64> {
-        let last = Database::open(&self.snapshot)?.map(|database| database.last_rowid(self.table.root)).transpose()?;
+        let last = Database::open(&self.snapshot)?
+            .map(|database| database.last_rowid(self.table.root))
+            .transpose()?;
         Ok(last.flatten().max(self.counter()?).unwrap_or(0))
     }
 }

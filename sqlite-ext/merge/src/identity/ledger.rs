@@ -28,7 +28,12 @@ fn name_of(store: &Store) -> String {
 
 /// Names one side of a merge: 0 is the branch, and 1 the source. A branch merges a version once.
 pub fn merge_event(store: &Store, branch: BranchId, source: Version, side: usize) -> String {
-    format!("merge/{}/{}/{source}/{}", name_of(store), branch.0, ["ours", "theirs"][side])
+    format!(
+        "merge/{}/{}/{source}/{}",
+        name_of(store),
+        branch.0,
+        ["ours", "theirs"][side]
+    )
 }
 
 /// Names the push that creates the origin's commit with this number.
@@ -54,7 +59,10 @@ pub fn record(db: &Connection, (event, table, old): &RecordKey, new: Option<i64>
     db.execute_batch(&format!(
         "CREATE TABLE IF NOT EXISTS main.{TABLE}({COLUMNS}, PRIMARY KEY (table_name, event, old_id)) WITHOUT ROWID"
     ))?;
-    db.execute(&format!("INSERT OR REPLACE INTO main.{TABLE} VALUES (?, ?, ?, ?)"), (event, table, old, new))?;
+    db.execute(
+        &format!("INSERT OR REPLACE INTO main.{TABLE} VALUES (?, ?, ?, ?)"),
+        (event, table, old, new),
+    )?;
     Ok(())
 }
 
@@ -73,7 +81,12 @@ impl Ledger {
     pub fn open(snapshots: &[&Snapshot]) -> Result<Ledger> {
         let mut connections = Vec::new();
         for snapshot in snapshots {
-            connections.extend(schema_of(snapshot)?.table(TABLE).map(|_| to_snapshot(snapshot)).transpose()?);
+            connections.extend(
+                schema_of(snapshot)?
+                    .table(TABLE)
+                    .map(|_| to_snapshot(snapshot))
+                    .transpose()?,
+            );
         }
         Ok(Ledger(connections))
     }
@@ -81,24 +94,33 @@ impl Ledger {
     /// Returns the number of records.
     pub fn count(&self) -> Result<i64> {
         let count = |db: &Connection| {
-            Ok(db.query_row(&format!("SELECT count(*) FROM {TABLE}"), [], |row| row.get::<_, i64>(0))?)
+            Ok(
+                db.query_row(&format!("SELECT count(*) FROM {TABLE}"), [], |row| {
+                    row.get::<_, i64>(0)
+                })?,
+            )
         };
         self.0.iter().map(count).sum()
     }
 
     /// Returns true if a merge in this store has changed an id of the table.
     pub fn has_merges(&self, store: &Store, table: &str) -> Result<bool> {
-        let sql = format!("SELECT 1 FROM {TABLE} WHERE table_name = ?1 AND event BETWEEN ?2 AND ?2 || '~'");
+        let sql = format!(
+            "SELECT 1 FROM {TABLE} WHERE table_name = ?1 AND event BETWEEN ?2 AND ?2 || '~'"
+        );
         let prefix = format!("merge/{}/", name_of(store));
-        self.0.iter().try_fold(false, |found, db| Ok(found || db.prepare(&sql)?.exists([table, &prefix])?))
+        self.0.iter().try_fold(false, |found, db| {
+            Ok(found || db.prepare(&sql)?.exists([table, &prefix])?)
+        })
     }
 
     /// Returns the new ids by the old ones. A row without a new id is gone.
     pub fn of_event(&self, event: &str, table: &str) -> Result<BTreeMap<i64, Option<i64>>> {
         let mut ids = Vec::new();
         for db in &self.0 {
-            let mut query =
-                db.prepare(&format!("SELECT old_id, new_id FROM {TABLE} WHERE table_name = ? AND event = ?"))?;
+            let mut query = db.prepare(&format!(
+                "SELECT old_id, new_id FROM {TABLE} WHERE table_name = ? AND event = ?"
+            ))?;
             ids.extend(query.query_map([table, event], |row| Ok((row.get(0)?, row.get(1)?)))?);
         }
         Ok(ids.into_iter().collect::<rusqlite::Result<_>>()?)
@@ -110,11 +132,15 @@ impl Ledger {
     }
 
     fn records(&self, prefix: &str, table: &str) -> rusqlite::Result<BTreeSet<RecordKey>> {
-        let sql = format!("SELECT event, old_id FROM {TABLE} WHERE table_name = ?1 AND event BETWEEN ?2 AND ?2 || '~'");
+        let sql = format!(
+            "SELECT event, old_id FROM {TABLE} WHERE table_name = ?1 AND event BETWEEN ?2 AND ?2 || '~'"
+        );
         let mut keys = Vec::new();
         for db in &self.0 {
             let mut query = db.prepare(&sql)?;
-            keys.extend(query.query_map([table, prefix], |row| Ok((row.get(0)?, table.to_owned(), row.get(1)?)))?);
+            keys.extend(query.query_map([table, prefix], |row| {
+                Ok((row.get(0)?, table.to_owned(), row.get(1)?))
+            })?);
         }
         keys.into_iter().collect()
     }

@@ -34,15 +34,27 @@ pub fn relocate(db: &Connection, snapshot: &Snapshot, ids: &NewIds, rules: &Rule
     if ids.is_empty() {
         return Ok(());
     }
-    let (mut plan, columns) =
-        plan_relocation(snapshot, &constraints::read(db, snapshot, rules)?, rules, ids.rows().collect())?;
+    let (mut plan, columns) = plan_relocation(
+        snapshot,
+        &constraints::read(db, snapshot, rules)?,
+        rules,
+        ids.rows().collect(),
+    )?;
     search::update::begin(db, &plan.searches)?;
     for (table, ids) in ids.tables() {
-        let failed = |error| HostError::from(error).context(format!("cannot give rows of {table} their new ids"));
+        let failed = |error| {
+            HostError::from(error).context(format!("cannot give rows of {table} their new ids"))
+        };
         let away = Vec::from_iter(ids.keys().copied().zip(TEMPORARY_IDS..));
         let back = Vec::from_iter((TEMPORARY_IDS..).zip(ids.values().copied()));
-        [away, back].iter().try_for_each(|ids| update(db, &columns[table], ids)).map_err(failed)?;
-        if db.prepare("SELECT 1 FROM main.sqlite_schema WHERE name = 'sqlite_sequence'")?.exists([])? {
+        [away, back]
+            .iter()
+            .try_for_each(|ids| update(db, &columns[table], ids))
+            .map_err(failed)?;
+        if db
+            .prepare("SELECT 1 FROM main.sqlite_schema WHERE name = 'sqlite_sequence'")?
+            .exists([])?
+        {
             db.execute(
                 "UPDATE main.sqlite_sequence SET seq = max(seq, ?) WHERE name = ?",
                 (ids.values().max(), table),
@@ -50,17 +62,29 @@ pub fn relocate(db: &Connection, snapshot: &Snapshot, ids: &NewIds, rules: &Rule
         }
     }
     virtual_tables::finish(db, "main", &plan.indexes, false)?;
-    plan.refusals.extend(search::update::finish(db, &plan.searches, Policy::Abort)?);
+    plan.refusals
+        .extend(search::update::finish(db, &plan.searches, Policy::Abort)?);
     plan.refusals.pop().map_or(Ok(()), |conflict| {
-        Err(MergeError::UnmatchedRows { table: conflict.table, reason: conflict.reason.unwrap_or_default() })
+        Err(MergeError::UnmatchedRows {
+            table: conflict.table,
+            reason: conflict.reason.unwrap_or_default(),
+        })
     })
 }
 
 /// Replaces ids in columns. One without affinity may hold them as text.
-fn update(db: &Connection, columns: &[(String, String)], ids: &[(i64, i64)]) -> rusqlite::Result<()> {
-    db.execute_batch("CREATE TEMP TABLE IF NOT EXISTS maniac_ids(old PRIMARY KEY, new) WITHOUT ROWID")?;
-    let mut insert = db.prepare("INSERT INTO temp.maniac_ids VALUES (?1, ?2), (?1 || '', ?2 || '')")?;
-    ids.iter().try_for_each(|pair| insert.execute(*pair).map(drop))?;
+fn update(
+    db: &Connection,
+    columns: &[(String, String)],
+    ids: &[(i64, i64)],
+) -> rusqlite::Result<()> {
+    db.execute_batch(
+        "CREATE TEMP TABLE IF NOT EXISTS maniac_ids(old PRIMARY KEY, new) WITHOUT ROWID",
+    )?;
+    let mut insert =
+        db.prepare("INSERT INTO temp.maniac_ids VALUES (?1, ?2), (?1 || '', ?2 || '')")?;
+    ids.iter()
+        .try_for_each(|pair| insert.execute(*pair).map(drop))?;
     for (table, column) in columns {
         let (table, column) = (quote_identifier(table), quote_identifier(column));
         db.execute_batch(&format!(

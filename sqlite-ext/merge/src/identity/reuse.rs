@@ -23,13 +23,27 @@ use crate::schema_cache::schema_of;
 use crate::spool::each;
 
 /// Returns those of the seemingly updated rows that `side` has deleted.
-pub fn replaced(ledger: &Ledger, [base, side]: [&Node; 2], table: &str, updated: &[i64]) -> Result<Vec<i64>> {
+pub fn replaced(
+    ledger: &Ledger,
+    [base, side]: [&Node; 2],
+    table: &str,
+    updated: &[i64],
+) -> Result<Vec<i64>> {
     if updated.is_empty() || RowsById::open(&base.snapshot, table)?.is_none() {
         return Ok(Vec::new());
     }
-    let tracer = Tracer::new(ledger, table, ledger.has_merges(base.snapshot.store(), table)?);
+    let tracer = Tracer::new(
+        ledger,
+        table,
+        ledger.has_merges(base.snapshot.store(), table)?,
+    );
     let found = tracer.follow(base, side, updated.iter().copied().map(Some).collect())?;
-    Ok(updated.iter().zip(found).filter(|(id, now)| Some(**id) != *now).map(|(id, _)| *id).collect())
+    Ok(updated
+        .iter()
+        .zip(found)
+        .filter(|(id, now)| Some(**id) != *now)
+        .map(|(id, _)| *id)
+        .collect())
 }
 
 /// Adds to `found` the rows of a side that refer to one of `parents`, and differ from the base's
@@ -44,15 +58,32 @@ pub fn add_children(
         return Ok(());
     }
     let db = to_snapshot(side)?;
-    for ForeignKey { child, parent, columns, .. } in rules.foreign_keys(&db, &*schema_of(side)?)? {
-        let (Some(old), Some(new), [(from, _)]) =
-            (RowsById::open(base, &child)?, RowsById::open(side, &child)?, &columns[..])
-        else {
+    for ForeignKey {
+        child,
+        parent,
+        columns,
+        ..
+    } in rules.foreign_keys(&db, &*schema_of(side)?)?
+    {
+        let (Some(old), Some(new), [(from, _)]) = (
+            RowsById::open(base, &child)?,
+            RowsById::open(side, &child)?,
+            &columns[..],
+        ) else {
             continue;
         };
-        let ids = parents.iter().filter(|(table, _)| table.eq_ignore_ascii_case(&parent)).map(|(_, id)| id.to_string());
-        let (table, from, ids) = (quote_identifier(&child), quote_identifier(from), Vec::from_iter(ids).join(", "));
-        let mut query = db.prepare(&format!("SELECT _rowid_ FROM {table} WHERE {from} IN ({ids})"))?;
+        let ids = parents
+            .iter()
+            .filter(|(table, _)| table.eq_ignore_ascii_case(&parent))
+            .map(|(_, id)| id.to_string());
+        let (table, from, ids) = (
+            quote_identifier(&child),
+            quote_identifier(from),
+            Vec::from_iter(ids).join(", "),
+        );
+        let mut query = db.prepare(&format!(
+            "SELECT _rowid_ FROM {table} WHERE {from} IN ({ids})"
+        ))?;
         for id in query.query_map([], |row| row.get(0))? {
             let id = id?;
             if old.has(id)? && old.record(id)? != new.record(id)? {
@@ -68,7 +99,13 @@ pub fn without(base: &Snapshot, rows: &BTreeSet<(String, i64)>) -> Result<Snapsh
     edit_draft(base, |db| {
         let _guard = SettingsGuard::new(db)?;
         for (table, id) in rows {
-            db.execute(&format!("DELETE FROM main.{} WHERE _rowid_ = ?", quote_identifier(table)), [id])?;
+            db.execute(
+                &format!(
+                    "DELETE FROM main.{} WHERE _rowid_ = ?",
+                    quote_identifier(table)
+                ),
+                [id],
+            )?;
         }
         Ok(())
     })
@@ -76,8 +113,17 @@ pub fn without(base: &Snapshot, rows: &BTreeSet<(String, i64)>) -> Result<Snapsh
 
 /// Gives the conflicts of these rows their true cause.
 pub fn explain(conflicts: &mut [Conflict], rows: &BTreeSet<(String, i64)>) {
-    for Conflict { table, key, reason, .. } in conflicts.iter_mut().filter(|conflict| conflict.kind == Kind::Both) {
-        let id = key.trim_end_matches('}').rsplit(':').next().and_then(|id| id.parse().ok());
+    for Conflict {
+        table, key, reason, ..
+    } in conflicts
+        .iter_mut()
+        .filter(|conflict| conflict.kind == Kind::Both)
+    {
+        let id = key
+            .trim_end_matches('}')
+            .rsplit(':')
+            .next()
+            .and_then(|id| id.parse().ok());
         if let Some(id) = id.filter(|id| rows.contains(&(table.clone(), *id))) {
             *reason = Some(format!(
                 "one side deleted row {id} of \"{table}\" and reused its id, which the other side uses too (give the \
@@ -93,17 +139,37 @@ pub fn record_reused_ids(main: &Branch, tracking: &Tracking, head: &Snapshot) ->
     if tracking.commits() == 0 {
         return Ok(false);
     }
-    let (base, schema) = (head.merge_bases(&tracking.snapshot)?.newest, schema_of(head)?);
+    let (base, schema) = (
+        head.merge_bases(&tracking.snapshot)?.newest,
+        schema_of(head)?,
+    );
     let doubtful = doubtful_ids(&Node::stored(&base), head)?;
-    if tables_with_ids(&schema).next().is_none() || doubtful.is_empty() && !may_have_deleted(&base, head)? {
+    if tables_with_ids(&schema).next().is_none()
+        || doubtful.is_empty() && !may_have_deleted(&base, head)?
+    {
         return Ok(false);
     }
-    let (ledger, pushed, (changes, _)) = (Ledger::open(&[head])?, Ledger::open(&[&base])?, changes(&base, head)?);
-    let (event, nodes) = (push_event(&main.store, tracking.commits() + 1), [&base, head].map(Node::stored));
+    let (ledger, pushed, (changes, _)) = (
+        Ledger::open(&[head])?,
+        Ledger::open(&[&base])?,
+        changes(&base, head)?,
+    );
+    let (event, nodes) = (
+        push_event(&main.store, tracking.commits() + 1),
+        [&base, head].map(Node::stored),
+    );
     let (mut needed, mut recorded) = (BTreeSet::new(), BTreeSet::new());
     let rules = Rules::read(head)?;
-    for table in tables_with_ids(&schema).map(|table| &table.name).filter(|table| !rules.is_local(table)) {
-        let ids = replaced(&ledger, nodes.each_ref(), table, &changed_ids(&changes, table, Op::Update)?)?;
+    for table in tables_with_ids(&schema)
+        .map(|table| &table.name)
+        .filter(|table| !rules.is_local(table))
+    {
+        let ids = replaced(
+            &ledger,
+            nodes.each_ref(),
+            table,
+            &changed_ids(&changes, table, Op::Update)?,
+        )?;
         needed.extend(ids.into_iter().map(|id| (event.clone(), table.clone(), id)));
         needed.extend(doubtful.iter().filter(|(_, of, _)| of == table).cloned());
         recorded.extend(&ledger.since(&pushed, PRUNED, table)? & &doubtful);
@@ -115,8 +181,12 @@ pub fn record_reused_ids(main: &Branch, tracking: &Tracking, head: &Snapshot) ->
         // The connection that has started a sync may be closing while it holds the write lock.
         db.busy_timeout(Duration::from_secs(1))?;
         let atomic = Atomic::begin(db, main.vfs, true)?;
-        recorded.iter().try_for_each(|key| ledger::remove(db, key))?;
-        needed.iter().try_for_each(|key| ledger::record(db, key, None))?;
+        recorded
+            .iter()
+            .try_for_each(|key| ledger::remove(db, key))?;
+        needed
+            .iter()
+            .try_for_each(|key| ledger::record(db, key, None))?;
         atomic.commit()?;
     }
     Ok(needed != recorded)
@@ -125,9 +195,17 @@ pub fn record_reused_ids(main: &Branch, tracking: &Tracking, head: &Snapshot) ->
 /// Returns false if the log shows that a comparison would find no reused id.
 fn may_have_deleted(base: &Snapshot, head: &Snapshot) -> Result<bool> {
     let (merge, mut found) = (head.merge_of(base), false);
-    read_log(head, base.version(), (head.version(), head.branch()), &mut |entry| {
-        found |= !entry.fast_forward && (entry.derived || entry.references.is_some() || Some(entry.version) == merge);
-        each(&entry.changeset, |_, change| found |= change.op == Op::Delete)
-    })?;
+    read_log(
+        head,
+        base.version(),
+        (head.version(), head.branch()),
+        &mut |entry| {
+            found |= !entry.fast_forward
+                && (entry.derived || entry.references.is_some() || Some(entry.version) == merge);
+            each(&entry.changeset, |_, change| {
+                found |= change.op == Op::Delete
+            })
+        },
+    )?;
     Ok(found)
 }

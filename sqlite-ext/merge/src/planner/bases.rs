@@ -22,15 +22,20 @@ pub fn plan(
 ) -> Result<MergePlan, MergeError> {
     let mut plan = plan_from(&bases.newest)?;
     let ancestor = bases.newest.version();
-    let remedy = format!("either policy merges from version {ancestor}; check the result with maniac_diff");
+    let remedy =
+        format!("either policy merges from version {ancestor}; check the result with maniac_diff");
     let mut conflicts = Vec::new();
     for base in &bases.others {
         let version = base.version();
         let other = plan_from(base)?;
-        let reason = format!("the merge bases {ancestor} and {version} give different results ({remedy})");
+        let reason =
+            format!("the merge bases {ancestor} and {version} give different results ({remedy})");
         for (kind, name, _) in effects(&plan)?.symmetric_difference(&effects(&other)?) {
             let conflict = Conflict::of_object(kind, name, &reason, policy);
-            if !conflicts.iter().any(|known: &Conflict| known.key == conflict.key) {
+            if !conflicts
+                .iter()
+                .any(|known: &Conflict| known.key == conflict.key)
+            {
                 conflicts.push(conflict);
             }
         }
@@ -47,9 +52,15 @@ pub fn plan(
 /// Returns what a plan would do, as the kind and the name of an object with one change to it.
 fn effects(plan: &MergePlan) -> Result<BTreeSet<(String, String, Vec<u8>)>, MergeError> {
     let mut effects = BTreeSet::new();
-    let mut add = |kind: &str, name: &str, change: Vec<u8>| effects.insert((kind.to_owned(), name.to_owned(), change));
+    let mut add = |kind: &str, name: &str, change: Vec<u8>| {
+        effects.insert((kind.to_owned(), name.to_owned(), change))
+    };
     for statement in &plan.statements {
-        add(statement.kind, &statement.name, statement.sql.clone().into_bytes());
+        add(
+            statement.kind,
+            &statement.name,
+            statement.sql.clone().into_bytes(),
+        );
     }
     for object in &plan.objects {
         add(&object.kind, &object.name, object.sql.clone().into_bytes());
@@ -72,8 +83,14 @@ fn effects(plan: &MergePlan) -> Result<BTreeSet<(String, String, Vec<u8>)>, Merg
     for (role, changeset) in changesets.into_iter().enumerate() {
         changeset.for_each(&mut |header, change| {
             let mut hasher = DefaultHasher::new();
-            (role, [change.old, change.new].map(|record| record.map(|record| record.bytes()))).hash(&mut hasher);
-            *digests.entry(Target::of(&header).table.to_owned()).or_default() += u128::from(hasher.finish());
+            (
+                role,
+                [change.old, change.new].map(|record| record.map(|record| record.bytes())),
+            )
+                .hash(&mut hasher);
+            *digests
+                .entry(Target::of(&header).table.to_owned())
+                .or_default() += u128::from(hasher.finish());
         })?;
     }
     for (table, digest) in digests {

@@ -74,12 +74,20 @@ pub fn merge_plan(
         Some(scope) => plan_undo([base, ours, theirs], scope, options),
         None => plan_merge([base, ours, theirs], options),
     };
-    bases::plan(bases, options.policy, |base| match plan_from(base, options) {
-        // Another base may already include the rename.
-        Err(MergeError::BadRename { .. }) if base.version() != bases.newest.version() => {
-            plan_from(base, MergeOptions { renames: &[], ..options })
+    bases::plan(bases, options.policy, |base| {
+        match plan_from(base, options) {
+            // Another base may already include the rename.
+            Err(MergeError::BadRename { .. }) if base.version() != bases.newest.version() => {
+                plan_from(
+                    base,
+                    MergeOptions {
+                        renames: &[],
+                        ..options
+                    },
+                )
+            }
+            plan => plan,
         }
-        plan => plan,
     })
 }
 
@@ -88,21 +96,49 @@ fn plan_merge(
     snapshots @ [_, ours, theirs]: [&Snapshot; 3],
     options: MergeOptions<'_>,
 ) -> Result<MergePlan, MergeError> {
-    let Some(diff) = Diff::read(snapshots, scan::changes)? else { return Ok(MergePlan::default()) };
-    let (MergeOptions { policy, rules, .. }, mut plan) = (options, diff.empty_plan(options.rules, false));
+    let Some(diff) = Diff::read(snapshots, scan::changes)? else {
+        return Ok(MergePlan::default());
+    };
+    let (MergeOptions { policy, rules, .. }, mut plan) =
+        (options, diff.empty_plan(options.rules, false));
 
     let mut matched = Matched::new(diff, options.renames)?;
-    let Matched { diff: Diff { schemas, ours: here, theirs: there, .. }, lineages } = &mut matched;
+    let Matched {
+        diff:
+            Diff {
+                schemas,
+                ours: here,
+                theirs: there,
+                ..
+            },
+        lineages,
+    } = &mut matched;
     let local = LocalTables::separate(rules, lineages, snapshots, [here, there])?;
-    plan.shared_updates = shared_updates::find(rules, [(here, ours, &schemas.ours), (there, theirs, &schemas.theirs)])?;
+    plan.shared_updates = shared_updates::find(
+        rules,
+        [
+            (here, ours, &schemas.ours),
+            (there, theirs, &schemas.theirs),
+        ],
+    )?;
 
     let mut decided = Decided::new(matched, &local, options, &mut plan)?;
-    let (Schemas { base, ours: here, theirs: there }, edited) = (&decided.diff.schemas, &decided.edited);
+    let (
+        Schemas {
+            base,
+            ours: here,
+            theirs: there,
+        },
+        edited,
+    ) = (&decided.diff.schemas, &decided.edited);
     plan.counted = Counters::find([base, here, there], [&edited.here, &edited.there]);
 
     decided.merge_rows(&Omitted::default(), options, &mut plan)?;
     renumbering::explain_collisions(&decided.lineages, options.renumber, &mut plan.conflicts);
-    plan.conflicts.extend(shared_updates::exchanged_ids(snapshots, &plan.shared_updates)?);
+    plan.conflicts.extend(shared_updates::exchanged_ids(
+        snapshots,
+        &plan.shared_updates,
+    )?);
     decided.find_undeclared_indexes(policy, &mut plan);
     ruled_tables::check_rules(&mut plan, ours, policy)?;
     Ok(plan)
@@ -114,24 +150,39 @@ fn plan_undo(
     scope: &Scope,
     options: MergeOptions<'_>,
 ) -> Result<MergePlan, MergeError> {
-    let Some(mut diff) = Diff::read(snapshots, scan::recent_changes)? else { return Ok(MergePlan::default()) };
-    let (MergeOptions { policy, rules, .. }, mut plan, mut omitted) =
-        (options, diff.empty_plan(options.rules, true), Omitted::default());
+    let Some(mut diff) = Diff::read(snapshots, scan::recent_changes)? else {
+        return Ok(MergePlan::default());
+    };
+    let (MergeOptions { policy, rules, .. }, mut plan, mut omitted) = (
+        options,
+        diff.empty_plan(options.rules, true),
+        Omitted::default(),
+    );
     if let Some(table) = &scope.table {
         let all = diff.theirs.tables();
         diff.has_schema_changes = scope.select(table, &mut diff.schemas, &mut diff.theirs)?;
         (omitted.is_selection, omitted.unselected) = (true, &all - &diff.theirs.tables());
     }
     // REPLACE deletes rows without triggers. Before 3.35, SQLite disables TEMP triggers too.
-    plan.allows_temp_triggers =
-        !diff.has_schema_changes && policy != Policy::Theirs && rusqlite::version_number() >= 3_035_000;
+    plan.allows_temp_triggers = !diff.has_schema_changes
+        && policy != Policy::Theirs
+        && rusqlite::version_number() >= 3_035_000;
 
     let mut matched = Matched::new(diff, options.renames)?;
     let diff = &mut matched.diff;
     diff.also_changed = diff.theirs.tables();
-    if !scope.is_forced && diff.also_changed.iter().any(|table| has_unique_key(&diff.schemas.base, table)) {
-        let sides = [(&diff.ours, ours, &*diff.schemas.ours), (&diff.theirs, theirs, &*diff.schemas.theirs)];
-        plan.refusals = shared_updates::exchanged_ids(snapshots, &shared_updates::find(rules, sides)?)?;
+    if !scope.is_forced
+        && diff
+            .also_changed
+            .iter()
+            .any(|table| has_unique_key(&diff.schemas.base, table))
+    {
+        let sides = [
+            (&diff.ours, ours, &*diff.schemas.ours),
+            (&diff.theirs, theirs, &*diff.schemas.theirs),
+        ];
+        plan.refusals =
+            shared_updates::exchanged_ids(snapshots, &shared_updates::find(rules, sides)?)?;
         plan.refusals
             .iter_mut()
             .flat_map(|conflict| &mut conflict.reason)
@@ -140,25 +191,51 @@ fn plan_undo(
     plan.increments = scope::take_increments(diff, rules)?;
     if let Some(later) = &LaterWrites::read(diff, &plan.increments, scope, rules)? {
         let (schemas, counters) = (&diff.schemas, Counters::of(&diff.schemas.ours));
-        let has_inserts = diff.theirs.sections().iter().any(|section| section.updates < section.rows);
-        Overlap { later, has_inserts, schemas, policy, counters, omitted: &mut omitted, plan: &mut plan }
-            .resolve(&mut diff.theirs)?;
+        let has_inserts = diff
+            .theirs
+            .sections()
+            .iter()
+            .any(|section| section.updates < section.rows);
+        Overlap {
+            later,
+            has_inserts,
+            schemas,
+            policy,
+            counters,
+            omitted: &mut omitted,
+            plan: &mut plan,
+        }
+        .resolve(&mut diff.theirs)?;
     }
     let overlapping = std::mem::take(&mut plan.conflicts);
 
     let mut decided = Decided::new(matched, &LocalTables::default(), options, &mut plan)?;
 
     // Only the increments add up, because they alone notice a second run.
-    decided.merge_rows(&omitted, MergeOptions { may_repeat: true, ..options }, &mut plan)?;
+    decided.merge_rows(
+        &omitted,
+        MergeOptions {
+            may_repeat: true,
+            ..options
+        },
+        &mut plan,
+    )?;
     overlap::add_conflicts(&mut plan.conflicts, overlapping);
-    plan.rowids = [Some(decided.rowids(theirs, Lineage::theirs)), Some(decided.rowids(ours, Lineage::ours))];
+    plan.rowids = [
+        Some(decided.rowids(theirs, Lineage::theirs)),
+        Some(decided.rowids(ours, Lineage::ours)),
+    ];
     plan.resolves_constraints &= policy != Policy::Abort
         && !scope.is_script
         && !scope.ignores_foreign_keys
         && (scope.table.is_none() || schema_of(base)? == schema_of(theirs)?);
     if scope.is_revert {
         // The ids of reverted rows must not be assigned again. A rebuilt table needs its counter.
-        plan.counters.retain(|(table, _)| plan.statements.iter().any(|statement| statement.name == *table));
+        plan.counters.retain(|(table, _)| {
+            plan.statements
+                .iter()
+                .any(|statement| statement.name == *table)
+        });
     }
     Ok(plan)
 }

@@ -152,7 +152,12 @@ impl SchemaObject {
     /// Returns `None` for an automatic index.
     pub fn of(row: &SchemaRow) -> Option<SchemaObject> {
         let table = row.table_name.clone();
-        Some(SchemaObject { kind: row.kind.clone(), name: row.name.clone(), table, sql: row.sql.clone()? })
+        Some(SchemaObject {
+            kind: row.kind.clone(),
+            name: row.name.clone(),
+            table,
+            sql: row.sql.clone()?,
+        })
     }
 
     pub fn key(&self) -> ObjectKey {
@@ -173,26 +178,49 @@ pub struct KeyCollision {
 
 impl MergePlan {
     pub(super) fn push(&mut self, kind: &'static str, name: &str, sql: String) {
-        self.statements.push(Statement { sql, kind, name: name.to_owned(), fills: false, otherwise: Vec::new() });
+        self.statements.push(Statement {
+            sql,
+            kind,
+            name: name.to_owned(),
+            fills: false,
+            otherwise: Vec::new(),
+        });
     }
 
     /// Adds a statement that consists of `command` and the name of a table.
     pub(super) fn push_for_table(&mut self, command: &str, table: &str) {
-        self.push("table", table, format!("{command} main.{}", quote_identifier(table)));
+        self.push(
+            "table",
+            table,
+            format!("{command} main.{}", quote_identifier(table)),
+        );
     }
 
     /// Returns the tables and other objects that the plan changes under every policy.
     pub fn touched_tables(&self) -> Vec<String> {
-        let with_rows = [&self.changes, &self.appended, &self.increments].into_iter().flat_map(Spool::tables);
-        self.statements.iter().map(|statement| statement.name.clone()).chain(with_rows).collect()
+        let with_rows = [&self.changes, &self.appended, &self.increments]
+            .into_iter()
+            .flat_map(Spool::tables);
+        self.statements
+            .iter()
+            .map(|statement| statement.name.clone())
+            .chain(with_rows)
+            .collect()
     }
 
     /// Returns the statements that create and that drop TEMP copies of `index_triggers`.
     pub fn temp_triggers(&self) -> [Vec<String>; 2] {
         let statements = |SchemaObject { name, sql, .. }: &SchemaObject| {
-            (sql.replacen("CREATE", "CREATE TEMP", 1), format!("DROP TRIGGER temp.{}", quote_identifier(name)))
+            (
+                sql.replacen("CREATE", "CREATE TEMP", 1),
+                format!("DROP TRIGGER temp.{}", quote_identifier(name)),
+            )
         };
-        self.index_triggers.iter().map(statements).unzip::<_, _, Vec<_>, Vec<_>>().into()
+        self.index_triggers
+            .iter()
+            .map(statements)
+            .unzip::<_, _, Vec<_>, Vec<_>>()
+            .into()
     }
 
     /// Returns true if the plan is safe on a newer state with the same schema, because applying it
@@ -204,7 +232,10 @@ impl MergePlan {
             && self.searches.is_empty()
             && self.numbers.is_empty()
             && self.counters.is_empty()
-            && self.indexes.iter().all(|index| matches!(index.step, IndexStep::Write | IndexStep::Rebuild))
+            && self
+                .indexes
+                .iter()
+                .all(|index| matches!(index.step, IndexStep::Write | IndexStep::Rebuild))
     }
 
     /// Returns true if the plan has statements to run or schema objects to check.

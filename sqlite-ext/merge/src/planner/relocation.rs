@@ -30,36 +30,61 @@ pub fn plan_relocation(
     rows: Vec<Renumbered>,
 ) -> Result<(MergePlan, IdColumns)> {
     let (schema, unchanged) = (schema_of(snapshot)?, Spool::default());
-    let lineages = lineages(&schema, match_tables(&schema, &schema), match_tables(&schema, &schema));
+    let lineages = lineages(
+        &schema,
+        match_tables(&schema, &schema),
+        match_tables(&schema, &schema),
+    );
     let searches = SearchInputs {
         is_upgraded: false,
         rules,
-        schemas: &Schemas { base: schema.clone(), ours: schema.clone(), theirs: schema.clone() },
+        schemas: &Schemas {
+            base: schema.clone(),
+            ours: schema.clone(),
+            theirs: schema.clone(),
+        },
         snapshots: [snapshot; 3],
         changes: [&unchanged; 2],
         lineages: &lineages,
         decisions: &Vec::from_iter(lineages.iter().map(Decision::ours)),
     }
     .find()?;
-    let (mut plan, mut all, mut indexes) = (MergePlan::default(), IdColumns::new(), virtual_tables(&schema));
+    let (mut plan, mut all, mut indexes) = (
+        MergePlan::default(),
+        IdColumns::new(),
+        virtual_tables(&schema),
+    );
     indexes.retain(|name, _| !searches.contains(name));
     for name in HashSet::<&String>::from_iter(rows.iter().map(|row| &row.table)) {
-        let mut columns =
-            schema.table(name).and_then(|table| id_column(table)).map_or_else(Vec::new, |id| constraints.referring(id));
+        let mut columns = schema
+            .table(name)
+            .and_then(|table| id_column(table))
+            .map_or_else(Vec::new, |id| constraints.referring(id));
         for column in columns.clone() {
-            let Some(table) = schema.table(&column.0) else { continue };
+            let Some(table) = schema.table(&column.0) else {
+                continue;
+            };
             let is_id = id_column(table) == Some(column);
             let moved = rows.iter().filter(|row| is_id && row.table == *name);
-            plan.renumbered.extend(moved.map(|row| Renumbered { table: table.name.clone(), ..*row }));
+            plan.renumbered.extend(moved.map(|row| Renumbered {
+                table: table.name.clone(),
+                ..*row
+            }));
             for (name, index) in &indexes {
                 match &index.content {
                     Content::External { table: content, .. }
-                        if content.eq_ignore_ascii_case(&table.name) || feeds(&schema, rules, table, name) =>
+                        if content.eq_ignore_ascii_case(&table.name)
+                            || feeds(&schema, rules, table, name) =>
                     {
-                        plan.indexes.push(Index { table: name.clone(), step: IndexStep::Rebuild });
+                        plan.indexes.push(Index {
+                            table: name.clone(),
+                            step: IndexStep::Rebuild,
+                        });
                     }
                     _ if !is_id || !feeds(&schema, rules, table, name) => {}
-                    Content::Entries { columns: names, .. } => columns.push((name.clone(), names[0].clone())),
+                    Content::Entries { columns: names, .. } => {
+                        columns.push((name.clone(), names[0].clone()))
+                    }
                     _ => columns.push((name.clone(), "rowid".into())),
                 }
             }

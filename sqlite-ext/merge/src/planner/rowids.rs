@@ -16,13 +16,23 @@ use crate::error::MergeError;
 
 /// Returns true if the table has a rowid beside its declared key.
 pub fn has_hidden_rowid(table: &Table) -> bool {
-    table.kind == TableKind::Ordinary && !table.key.is_empty() && table.rowid_alias.is_none() && !table.without_rowid
+    table.kind == TableKind::Ordinary
+        && !table.key.is_empty()
+        && table.rowid_alias.is_none()
+        && !table.without_rowid
 }
 
 /// Returns a name for the rowid that no column of the tables shadows.
 pub fn rowid_name<'t>(tables: impl IntoIterator<Item = &'t Table>) -> Option<&'static str> {
-    let columns: Vec<_> = tables.into_iter().flat_map(|table| &table.columns).collect();
-    let free = |name: &&str| !columns.iter().any(|column| column.name.eq_ignore_ascii_case(name));
+    let columns: Vec<_> = tables
+        .into_iter()
+        .flat_map(|table| &table.columns)
+        .collect();
+    let free = |name: &&str| {
+        !columns
+            .iter()
+            .any(|column| column.name.eq_ignore_ascii_case(name))
+    };
     ROWID_NAMES.into_iter().find(free)
 }
 
@@ -44,43 +54,74 @@ pub struct PreferredRowid {
 impl PreferredRowid {
     /// Returns an expression that is `value` if that is free in the quoted `table`, and else NULL.
     pub fn expression(&self, table: &str, value: &str) -> String {
-        format!("(SELECT {value} WHERE NOT EXISTS (SELECT 1 FROM {table} WHERE {} = {value}))", self.column)
+        format!(
+            "(SELECT {value} WHERE NOT EXISTS (SELECT 1 FROM {table} WHERE {} = {value}))",
+            self.column
+        )
     }
 }
 
 impl Rowids {
     /// `tables` has each table of the snapshot with its merged form.
     pub fn new<'t>(snapshot: &Snapshot, tables: impl Iterator<Item = [&'t Table; 2]>) -> Rowids {
-        let queries =
-            tables.filter(|pair| pair.iter().all(|table| has_hidden_rowid(table))).filter_map(|[own, merged]| {
+        let queries = tables
+            .filter(|pair| pair.iter().all(|table| has_hidden_rowid(table)))
+            .filter_map(|[own, merged]| {
                 let tests = own.key.iter().map(|part| {
                     let collation = match part.collation {
                         Collation::Unset | Collation::Other(_) => String::new(),
                         _ => format!(" COLLATE {}", part.collation.name()),
                     };
-                    let (name, position) =
-                        (quote_identifier(&own.columns[part.column].name), own.key_position(part.column));
+                    let (name, position) = (
+                        quote_identifier(&own.columns[part.column].name),
+                        own.key_position(part.column),
+                    );
                     format!("{name} = ?{position}{collation}")
                 });
-                let (rowid, tests) = (rowid_name([own, merged])?, Vec::from_iter(tests).join(" AND "));
+                let (rowid, tests) = (
+                    rowid_name([own, merged])?,
+                    Vec::from_iter(tests).join(" AND "),
+                );
                 Some((
                     merged.name.clone(),
-                    (rowid, format!("SELECT {rowid} FROM {} WHERE {tests}", quote_identifier(&own.name))),
+                    (
+                        rowid,
+                        format!(
+                            "SELECT {rowid} FROM {} WHERE {tests}",
+                            quote_identifier(&own.name)
+                        ),
+                    ),
                 ))
             });
-        Rowids { snapshot: snapshot.clone(), db: OnceCell::new(), queries: queries.collect() }
+        Rowids {
+            snapshot: snapshot.clone(),
+            db: OnceCell::new(),
+            queries: queries.collect(),
+        }
     }
 
     /// Returns `None` if the rowid is the key, or the key needs a collation of the application.
-    pub fn of(&self, header: &TableHeader<'_>, row: Record<'_>) -> Result<Option<PreferredRowid>, StoreError> {
+    pub fn of(
+        &self,
+        header: &TableHeader<'_>,
+        row: Record<'_>,
+    ) -> Result<Option<PreferredRowid>, StoreError> {
         let failed = |error: MergeError| {
-            StoreError::io(self.snapshot.store().path(), "read a rowid in")(std::io::Error::other(error.to_string()))
+            StoreError::io(self.snapshot.store().path(), "read a rowid in")(std::io::Error::other(
+                error.to_string(),
+            ))
         };
         self.query(header, row).map_err(failed)
     }
 
-    fn query(&self, header: &TableHeader<'_>, row: Record<'_>) -> Result<Option<PreferredRowid>, MergeError> {
-        let Some((column, sql)) = self.queries.get(header.name) else { return Ok(None) };
+    fn query(
+        &self,
+        header: &TableHeader<'_>,
+        row: Record<'_>,
+    ) -> Result<Option<PreferredRowid>, MergeError> {
+        let Some((column, sql)) = self.queries.get(header.name) else {
+            return Ok(None);
+        };
         let db = match self.db.get() {
             Some(db) => db,
             None => to_snapshot(&self.snapshot).map(|db| self.db.get_or_init(|| db))?,
@@ -95,8 +136,12 @@ impl Rowids {
                 *slot = value.unwrap_or_default();
             }
         }
-        let value =
-            query.query_row(rusqlite::params_from_iter(key.iter().map(sql_value)), |row| row.get(0)).optional()?;
+        let value = query
+            .query_row(
+                rusqlite::params_from_iter(key.iter().map(sql_value)),
+                |row| row.get(0),
+            )
+            .optional()?;
         Ok(value.map(|value| PreferredRowid { column, value }))
     }
 }

@@ -44,18 +44,33 @@ impl<'s> Matched<'s> {
     /// Fails with `BadRename` or `AmbiguousRename` if the renames are wrong or incomplete.
     pub fn new(mut diff: Diff<'s>, renames: &[Rename]) -> Result<Matched<'s>> {
         let ([base, ours, theirs], schemas) = (diff.snapshots, &diff.schemas);
-        let here = descent((base, &schemas.base), (ours, &schemas.ours), renames, &mut diff.ours)?;
-        let there = descent((base, &schemas.base), (theirs, &schemas.theirs), renames, &mut diff.theirs)?;
+        let here = descent(
+            (base, &schemas.base),
+            (ours, &schemas.ours),
+            renames,
+            &mut diff.ours,
+        )?;
+        let there = descent(
+            (base, &schemas.base),
+            (theirs, &schemas.theirs),
+            renames,
+            &mut diff.theirs,
+        )?;
         let is_used = |rename: &&Rename| {
             here.iter().chain(&there).any(|pair| {
                 rename.is_of_table(pair)
-                    || rename.column_in(pair).is_some_and(|(from, to)| pair.columns[to] == Some(from))
+                    || rename
+                        .column_in(pair)
+                        .is_some_and(|(from, to)| pair.columns[to] == Some(from))
             })
         };
         if let Some(Rename { from, to }) = renames.iter().find(|rename| !is_used(rename)).cloned() {
             return Err(MergeError::BadRename { from, to });
         }
-        Ok(Matched { lineages: lineages::lineages(&schemas.base, here, there), diff })
+        Ok(Matched {
+            lineages: lineages::lineages(&schemas.base, here, there),
+            diff,
+        })
     }
 }
 
@@ -84,26 +99,49 @@ impl<'s> Decided<'s> {
             is_undo: plan.is_undo,
         };
         // Our new rows get the rule 'default' only if they are inserted again.
-        let is_theirs_first = |MergedTable { table, from_ours, .. }: &MergedTable| {
-            let mut added = table.columns.iter().zip(from_ours).filter(|(_, from)| from.is_none());
+        let is_theirs_first = |MergedTable {
+                                   table, from_ours, ..
+                               }: &MergedTable| {
+            let mut added = table
+                .columns
+                .iter()
+                .zip(from_ours)
+                .filter(|(_, from)| from.is_none());
             options.theirs_first.contains(&table.name)
                 || added.any(|(column, _)| rules.default_of(&table.name, &column.name).is_some())
         };
-        let encoding =
-            Database::open(diff.snapshots[1])?.map(|database| database.header().encoding).unwrap_or_default();
+        let encoding = Database::open(diff.snapshots[1])?
+            .map(|database| database.header().encoding)
+            .unwrap_or_default();
         let choices = (policy, options.has_their_order);
-        let mut decisions =
-            tables::decide(&lineages, &edited, choices, &is_theirs_first, encoding, &mut plan.schema_conflicts);
+        let mut decisions = tables::decide(
+            &lineages,
+            &edited,
+            choices,
+            &is_theirs_first,
+            encoding,
+            &mut plan.schema_conflicts,
+        );
         local.protect(&lineages, &mut decisions, plan);
         plan.redefined_by_loser = tables::redefined_by_loser(&lineages, &decisions, policy);
         if !edited.there.is_empty() {
             plan.our_unique_indexes = schema::unique_only_in_ours(schemas);
         }
-        let decided = Decided { diff, lineages, edited, decisions };
+        let decided = Decided {
+            diff,
+            lineages,
+            edited,
+            decisions,
+        };
         if !options.is_upgraded {
             decided.find_incomplete_migrations(options, plan)?;
         }
-        let Decided { diff, lineages, decisions, .. } = &decided;
+        let Decided {
+            diff,
+            lineages,
+            decisions,
+            ..
+        } = &decided;
         if diff.has_schema_changes
             || decisions.iter().any(|decision| decision.drop)
             || !plan.schema_conflicts.is_empty()
@@ -117,44 +155,116 @@ impl<'s> Decided<'s> {
 
     /// Adds a conflict for each trigger that cannot be parsed, and names a table that they changed.
     fn find_unknown_triggers(&self, policy: Policy, plan: &mut MergePlan) {
-        for (row, trigger) in Trigger::all(&self.diff.schemas.ours).chain(Trigger::all(&self.diff.schemas.theirs)) {
-            if trigger.event.is_none() && trigger.writes.iter().any(|write| self.edited.there.contains(&write.table)) {
+        for (row, trigger) in
+            Trigger::all(&self.diff.schemas.ours).chain(Trigger::all(&self.diff.schemas.theirs))
+        {
+            if trigger.event.is_none()
+                && trigger
+                    .writes
+                    .iter()
+                    .any(|write| self.edited.there.contains(&write.table))
+            {
                 let conflict = Conflict::of_object("trigger", &row.name, UNKNOWN_TRIGGER, policy);
-                if plan.schema_conflicts.iter().all(|known| known.key != conflict.key) {
+                if plan
+                    .schema_conflicts
+                    .iter()
+                    .all(|known| known.key != conflict.key)
+                {
                     plan.schema_conflicts.push(conflict);
                 }
             }
         }
     }
 
-    fn find_incomplete_migrations(&self, options: MergeOptions<'_>, plan: &mut MergePlan) -> Result<()> {
-        let Decided { diff: Diff { snapshots: [base, ours, theirs], schemas, .. }, edited, .. } = self;
+    fn find_incomplete_migrations(
+        &self,
+        options: MergeOptions<'_>,
+        plan: &mut MergePlan,
+    ) -> Result<()> {
+        let Decided {
+            diff:
+                Diff {
+                    snapshots: [base, ours, theirs],
+                    schemas,
+                    ..
+                },
+            edited,
+            ..
+        } = self;
         for (lineage, decision) in self.lineages.iter().zip(&self.decisions) {
-            let (Some(table), Some(here), Some(there)) = (&lineage.base, &lineage.ours, &lineage.theirs) else {
+            let (Some(table), Some(here), Some(there)) =
+                (&lineage.base, &lineage.ours, &lineage.theirs)
+            else {
                 continue;
             };
-            let here = Side { snapshot: ours, schema: &schemas.ours, table: here, written: &edited.columns_here };
-            let there =
-                Side { snapshot: theirs, schema: &schemas.theirs, table: there, written: &edited.columns_there };
-            let ancestor = Ancestor { snapshot: base, schema: &schemas.base, table, rules: options.rules };
+            let here = Side {
+                snapshot: ours,
+                schema: &schemas.ours,
+                table: here,
+                written: &edited.columns_here,
+            };
+            let there = Side {
+                snapshot: theirs,
+                schema: &schemas.theirs,
+                table: there,
+                written: &edited.columns_there,
+            };
+            let ancestor = Ancestor {
+                snapshot: base,
+                schema: &schemas.base,
+                table,
+                rules: options.rules,
+            };
             let reason = match options.scope {
                 _ if decision.resolved || lineage.is_shadow() || lineage.is_virtual() => None,
                 Some(scope) if scope.is_revert => ancestor.later_migration(here, there)?,
                 _ => ancestor.incomplete_migration(here, there)?,
             };
-            plan.schema_conflicts.extend(reason.map(|reason| tables::conflict(lineage, reason, options.policy)));
+            plan.schema_conflicts
+                .extend(reason.map(|reason| tables::conflict(lineage, reason, options.policy)));
         }
         Ok(())
     }
 
     /// Stage 4: takes the changes of the diff, and adds the merged rows and their conflicts to the plan.
-    pub fn merge_rows(&mut self, omitted: &Omitted, options: MergeOptions<'_>, plan: &mut MergePlan) -> Result<()> {
-        let MergeOptions { policy, rules, renumber, may_repeat, is_upgraded, scope, .. } = options;
-        let (is_revert, is_script) = scope.map_or((false, false), |scope| (scope.is_revert, scope.is_script));
-        let (snapshots @ [base, ours, theirs], changes) = (self.diff.snapshots, [&self.diff.ours, &self.diff.theirs]);
-        let (schemas, lineages, decisions) = (&mut self.diff.schemas, &mut self.lineages, &mut self.decisions);
-        let searches = SearchInputs { is_upgraded, schemas, snapshots, changes, lineages, decisions, rules };
-        let searches = if is_script { Default::default() } else { searches.find()? };
+    pub fn merge_rows(
+        &mut self,
+        omitted: &Omitted,
+        options: MergeOptions<'_>,
+        plan: &mut MergePlan,
+    ) -> Result<()> {
+        let MergeOptions {
+            policy,
+            rules,
+            renumber,
+            may_repeat,
+            is_upgraded,
+            scope,
+            ..
+        } = options;
+        let (is_revert, is_script) =
+            scope.map_or((false, false), |scope| (scope.is_revert, scope.is_script));
+        let (snapshots @ [base, ours, theirs], changes) =
+            (self.diff.snapshots, [&self.diff.ours, &self.diff.theirs]);
+        let (schemas, lineages, decisions) = (
+            &mut self.diff.schemas,
+            &mut self.lineages,
+            &mut self.decisions,
+        );
+        let searches = SearchInputs {
+            is_upgraded,
+            schemas,
+            snapshots,
+            changes,
+            lineages,
+            decisions,
+            rules,
+        };
+        let searches = if is_script {
+            Default::default()
+        } else {
+            searches.find()?
+        };
         let replaced = &virtual_tables::Merge {
             schemas,
             base,
@@ -177,7 +287,14 @@ impl<'s> Decided<'s> {
         let moves = &self.match_rows(replaced, options, plan)?;
         searches.add_to(plan);
 
-        let Decided { diff: Diff { schemas, settings, .. }, lineages, decisions, .. } = &*self;
+        let Decided {
+            diff: Diff {
+                schemas, settings, ..
+            },
+            lineages,
+            decisions,
+            ..
+        } = &*self;
         let sides = rows::Sides {
             schemas,
             lineages,
@@ -192,9 +309,15 @@ impl<'s> Decided<'s> {
         };
         rows::Rows::new(&sides).plan(plan)?;
         for (lineage, decision) in lineages.iter().zip(decisions) {
-            plan.tables.tables.extend(decision.merged.iter().map(|merged| merged.table.clone()));
-            let overwritten = lineage.ours.iter().filter(|ours| decision.overwrites(&ours.table));
-            plan.overwritten.extend(overwritten.map(|ours| ours.table.name.clone()));
+            plan.tables
+                .tables
+                .extend(decision.merged.iter().map(|merged| merged.table.clone()));
+            let overwritten = lineage
+                .ours
+                .iter()
+                .filter(|ours| decision.overwrites(&ours.table));
+            plan.overwritten
+                .extend(overwritten.map(|ours| ours.table.name.clone()));
         }
         plan.resolves_constraints = has_equal_constraints(schemas, lineages, plan);
         plan.refusals.extend(incomplete_rows(decisions, plan)?);
@@ -207,10 +330,19 @@ impl<'s> Decided<'s> {
 
     /// Returns inserts of all their rows, for the tables that are refilled from their side.
     fn refilled_rows(&self) -> Result<Spool> {
-        let refilled = self.lineages.iter().zip(&self.decisions).filter(|(_, decision)| decision.rows.is_whole());
-        let names = Vec::from_iter(refilled.filter_map(|(lineage, _)| Some(&lineage.theirs.as_ref()?.table.name)));
+        let refilled = self
+            .lineages
+            .iter()
+            .zip(&self.decisions)
+            .filter(|(_, decision)| decision.rows.is_whole());
+        let names = Vec::from_iter(
+            refilled.filter_map(|(lineage, _)| Some(&lineage.theirs.as_ref()?.table.name)),
+        );
         let (theirs, mut rows) = (self.diff.snapshots[2], self.diff.theirs.sibling());
-        for table in schema_of(theirs)?.tables.iter().filter(|table| table.is_tracked() && names.contains(&&table.name))
+        for table in schema_of(theirs)?
+            .tables
+            .iter()
+            .filter(|table| table.is_tracked() && names.contains(&&table.name))
         {
             scan::append_all_rows(theirs, table, &mut rows)?;
         }
@@ -224,10 +356,21 @@ impl<'s> Decided<'s> {
         options: MergeOptions<'_>,
         plan: &mut MergePlan,
     ) -> Result<Moves> {
-        let here = replaced.rewritten(std::mem::take(&mut self.diff.ours), &replaced.base_to_ours)?;
-        let there = replaced.rewritten(std::mem::take(&mut self.diff.theirs), &replaced.base_to_theirs)?;
-        let Decided { diff: Diff { schemas, settings, .. }, lineages, .. } = &*self;
-        let (snapshots @ [base, ours, theirs], mut renumbering) = (self.diff.snapshots, Renumbering::default());
+        let here =
+            replaced.rewritten(std::mem::take(&mut self.diff.ours), &replaced.base_to_ours)?;
+        let there = replaced.rewritten(
+            std::mem::take(&mut self.diff.theirs),
+            &replaced.base_to_theirs,
+        )?;
+        let Decided {
+            diff: Diff {
+                schemas, settings, ..
+            },
+            lineages,
+            ..
+        } = &*self;
+        let (snapshots @ [base, ours, theirs], mut renumbering) =
+            (self.diff.snapshots, Renumbering::default());
         if let Some(constraints) = options.renumber {
             let (schema, base_to_ours, base_to_theirs) = (&schemas.ours, &here, &there);
             renumbering = renumbering::Inputs {
@@ -243,25 +386,51 @@ impl<'s> Decided<'s> {
         }
         let documents = [(ours, &schemas.ours), (theirs, &schemas.theirs)].map(|(side, schema)| {
             let content = |n: usize| {
-                Some((n, schema.table(&format!("{}_content", lineages[n].ours.as_ref()?.table.name))?.clone()))
+                Some((
+                    n,
+                    schema
+                        .table(&format!(
+                            "{}_content",
+                            lineages[n].ours.as_ref()?.table.name
+                        ))?
+                        .clone(),
+                ))
             };
-            let unkeyed = (0..lineages.len()).filter(|n| replaced.is_document(*n) && !replaced.keyed.contains(n));
+            let unkeyed = (0..lineages.len())
+                .filter(|n| replaced.is_document(*n) && !replaced.keyed.contains(n));
             let content: HashMap<_, _> = unkeyed.filter_map(content).collect();
-            let may_have_moved = !content.is_empty() && (base.is_draft() || side.merge_of(base).is_some());
-            moves::Documents { may_have_moved, content }
+            let may_have_moved =
+                !content.is_empty() && (base.is_draft() || side.merge_of(base).is_some());
+            moves::Documents {
+                may_have_moved,
+                content,
+            }
         });
-        let here = moves::Side { snapshot: ours, changeset: here, present: Lineage::ours, documents: &documents[0] };
-        let there =
-            moves::Side { snapshot: theirs, changeset: there, present: Lineage::theirs, documents: &documents[1] };
+        let here = moves::Side {
+            snapshot: ours,
+            changeset: here,
+            present: Lineage::ours,
+            documents: &documents[0],
+        };
+        let there = moves::Side {
+            snapshot: theirs,
+            changeset: there,
+            present: Lineage::theirs,
+            documents: &documents[1],
+        };
         let mut moves = moves::extract(lineages, here, there)?;
         if !plan.renumbered.is_empty() {
             moves.base_to_ours = renumbering.rewrite(&moves.base_to_ours)?.changes;
         }
         for (n, lineage) in lineages.iter().enumerate().filter(|(n, _)| moves.has(*n)) {
             plan.with_moved_rows.push(lineage.name().to_owned());
-            let reason =
-                replaced.is_document(n).then_some(MOVED_DOCUMENT).or(moves.unmatched.contains(&n).then_some(MOVED_ROW));
-            plan.schema_conflicts.extend(reason.map(|reason| tables::conflict(lineage, reason.into(), options.policy)));
+            let reason = replaced
+                .is_document(n)
+                .then_some(MOVED_DOCUMENT)
+                .or(moves.unmatched.contains(&n).then_some(MOVED_ROW));
+            plan.schema_conflicts.extend(
+                reason.map(|reason| tables::conflict(lineage, reason.into(), options.policy)),
+            );
         }
         Ok(moves)
     }
@@ -270,18 +439,24 @@ impl<'s> Decided<'s> {
     pub fn find_undeclared_indexes(&self, policy: Policy, plan: &mut MergePlan) {
         let schema = &self.diff.schemas.ours;
         let changes = |table: &str| {
-            [&self.edited.here, &self.edited.there].map(|side| side.contains(&table.to_ascii_lowercase()))
+            [&self.edited.here, &self.edited.there]
+                .map(|side| side.contains(&table.to_ascii_lowercase()))
         };
         for found @ (index, table) in &undeclared_indexes(schema, &plan.rules) {
             // Entries whose rowids are the ids of their rows merge as those rows do.
-            let has_key_column = schema.table(index).is_some_and(|index| has_keyword(&index.sql, "unindexed"));
+            let has_key_column = schema
+                .table(index)
+                .is_some_and(|index| has_keyword(&index.sql, "unindexed"));
             let table = table
                 .as_ref()
                 .and_then(|table| schema.table(table))
                 .filter(|table| has_key_column || table.rowid_alias.is_none());
-            let is_merged = table.is_some_and(|table| changes(&table.name) == [true; 2] && changes(index) == [true; 2]);
+            let is_merged = table.is_some_and(|table| {
+                changes(&table.name) == [true; 2] && changes(index) == [true; 2]
+            });
             let has_moved = !plan.renumbered.is_empty() && changes(index)[0];
-            plan.schema_conflicts.extend((has_moved || is_merged).then(|| undeclared_index(found, policy)));
+            plan.schema_conflicts
+                .extend((has_moved || is_merged).then(|| undeclared_index(found, policy)));
         }
     }
 
@@ -290,7 +465,9 @@ impl<'s> Decided<'s> {
         let pairs = self.lineages.iter().zip(&self.decisions);
         Rowids::new(
             snapshot,
-            pairs.filter_map(|(lineage, decision)| Some([&*side(lineage)?.table, &*decision.merged.as_ref()?.table])),
+            pairs.filter_map(|(lineage, decision)| {
+                Some([&*side(lineage)?.table, &*decision.merged.as_ref()?.table])
+            }),
         )
     }
 }

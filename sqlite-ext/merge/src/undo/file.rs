@@ -26,7 +26,10 @@ use crate::sides::Sides;
 const RESERVED_BYTES: usize = 20;
 
 fn refuse<T>(file: &Path, reason: &str) -> Result<T> {
-    Err(MergeError::UnsafeFile { file: file.to_owned(), reason: reason.to_owned() })
+    Err(MergeError::UnsafeFile {
+        file: file.to_owned(),
+        reason: reason.to_owned(),
+    })
 }
 
 /// Returns the file that a store follows, if a stock SQLite may open it. Even a reader can harm the
@@ -36,14 +39,20 @@ fn refuse<T>(file: &Path, reason: &str) -> Result<T> {
 /// `UnsafeFile`, or `BadArgument` if the store follows no file.
 pub fn writable_file(store: &Arc<Store>) -> Result<PathBuf> {
     let Some(file) = store.followed_file().path()? else {
-        return Err(MergeError::BadArgument(format!("{} follows no file", store.path().display())));
+        return Err(MergeError::BadArgument(format!(
+            "{} follows no file",
+            store.path().display()
+        )));
     };
     // A copy of a store still has the path of the original's file.
-    let (beside, resolved) = (store.path().with_extension(""), |path: &Path| store.disk().resolve(path).ok());
-    let other_store =
-        resolved(&file.with_added_extension("maniac")).filter(|own| Some(own) != resolved(store.path()).as_ref());
-    let other_file = resolved(&beside)
-        .filter(|own| *own != file && beside != store.path() && beside.file_name() == file.file_name());
+    let (beside, resolved) = (store.path().with_extension(""), |path: &Path| {
+        store.disk().resolve(path).ok()
+    });
+    let other_store = resolved(&file.with_added_extension("maniac"))
+        .filter(|own| Some(own) != resolved(store.path()).as_ref());
+    let other_file = resolved(&beside).filter(|own| {
+        *own != file && beside != store.path() && beside.file_name() == file.file_name()
+    });
     if other_store.or(other_file).is_some() {
         return Err(MergeError::BadArgument(format!(
             "nothing changed, because {} is not the store beside {}, and may be a copy. Name the file to change",
@@ -52,10 +61,19 @@ pub fn writable_file(store: &Arc<Store>) -> Result<PathBuf> {
         )));
     }
     let head = store.newest_snapshot(BranchId::MAIN)?.1;
-    if head.page_count() > 0 && head.page(PageNo(1)).map_err(ConnectionError::from)?[RESERVED_BYTES] > 0 {
-        return refuse(&file, "its pages have reserved bytes, as for checksums that this SQLite would not update");
+    if head.page_count() > 0
+        && head.page(PageNo(1)).map_err(ConnectionError::from)?[RESERVED_BYTES] > 0
+    {
+        return refuse(
+            &file,
+            "its pages have reserved bytes, as for checksums that this SQLite would not update",
+        );
     }
-    if schema_of(&head)?.tables.iter().any(|table| table.name.starts_with("__turso_internal")) {
+    if schema_of(&head)?
+        .tables
+        .iter()
+        .any(|table| table.name.starts_with("__turso_internal"))
+    {
         return refuse(&file, "Turso keeps state of its own in it");
     }
     check_locking(store, &file).map(|()| file)
@@ -65,8 +83,15 @@ fn check_locking(store: &Store, file: &Path) -> Result<()> {
     for (suffix, is_directory) in [(".lock", true), ("-tshm", false)] {
         let mut beside = file.to_owned();
         beside.as_mut_os_string().push(suffix);
-        if store.disk().stat(&beside).is_ok_and(|stat| stat.is_directory == is_directory) {
-            return refuse(file, &format!("its application locks it through {}", beside.display()));
+        if store
+            .disk()
+            .stat(&beside)
+            .is_ok_and(|stat| stat.is_directory == is_directory)
+        {
+            return refuse(
+                file,
+                &format!("its application locks it through {}", beside.display()),
+            );
         }
     }
     Ok(())
@@ -75,10 +100,16 @@ fn check_locking(store: &Store, file: &Path) -> Result<()> {
 /// Fails if the connection cannot compute the entries of an index. REINDEX is only compiled.
 fn check_indexes(db: &Connection, file: &Path) -> Result<()> {
     let mut names = db.prepare("SELECT name FROM main.sqlite_schema WHERE type = 'index'")?;
-    for name in names.query_map([], |row| row.get(0))?.collect::<rusqlite::Result<Vec<String>>>()? {
+    for name in names
+        .query_map([], |row| row.get(0))?
+        .collect::<rusqlite::Result<Vec<String>>>()?
+    {
         match db.prepare(&format!("REINDEX main.{}", quote_identifier(&name))) {
             Err(error) if is_refusal(&error) => {
-                return refuse(file, &format!("its index {name} needs an extension that is not loaded ({error})"));
+                return refuse(
+                    file,
+                    &format!("its index {name} needs an extension that is not loaded ({error})"),
+                );
             }
             statement => drop(statement?),
         }
@@ -118,17 +149,28 @@ impl Undo {
             let plan = sides.prepared.as_ref().expect("an undo has a plan");
             if planned(plan, policy).rolled_back || !plan.source_changed {
                 // The check ends before it writes, so it needs no write lock.
-                let mut check = Check { db, guard, atomic: Atomic::begin(db, main.vfs, false)?, sides };
+                let mut check = Check {
+                    db,
+                    guard,
+                    atomic: Atomic::begin(db, main.vfs, false)?,
+                    sides,
+                };
                 return Ok((check.run(policy)?.0, locked));
             }
             check_locking(&main.store, &file)?;
             let (atomic, start) = (Atomic::begin(db, main.vfs, true)?, Instant::now());
             let now = cookies(db)?;
-            let is_usable = now == before || is_optimistic && now.1 == before.1 && plan.checks_every_write();
+            let is_usable =
+                now == before || is_optimistic && now.1 == before.1 && plan.checks_every_write();
             if !is_usable {
                 sides = current()?;
             }
-            let mut check = Check { db, guard, atomic, sides };
+            let mut check = Check {
+                db,
+                guard,
+                atomic,
+                sides,
+            };
             let (merged, has_changes) = check.run(policy)?;
             if has_changes && !self.options.is_dry_run {
                 check_locking(&main.store, &file)?;

@@ -38,11 +38,18 @@ impl Undo {
     /// `BadArgument` if it is invalid, `Unconfirmed` if it reverts a resync without confirming
     /// that, and `Host` if a version is not retained.
     pub fn parse(branch: &Branch, json: &str) -> Result<Undo> {
-        const USAGE: &str = r#"the request must be a JSON object such as {"revert": 42} or {"merge": "fix"}"#;
-        let Ok(fields) = serde_json::from_str::<Map<String, Value>>(json) else { return invalid(USAGE) };
+        const USAGE: &str =
+            r#"the request must be a JSON object such as {"revert": 42} or {"merge": "fix"}"#;
+        let Ok(fields) = serde_json::from_str::<Map<String, Value>>(json) else {
+            return invalid(USAGE);
+        };
         let (mut scope, mut checks_foreign_keys) = (Scope::default(), true);
         let (mut versions, mut merged, mut words, mut renames) = (None, None, None, None);
-        let text = |value: &Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
+        let text = |value: &Value| {
+            value
+                .as_str()
+                .map_or_else(|| value.to_string(), str::to_owned)
+        };
         for (name, value) in fields.iter().filter(|(_, value)| !value.is_null()) {
             match (name.as_str(), value) {
                 ("revert", _) => versions = Some(text(value)),
@@ -52,11 +59,16 @@ impl Undo {
                 ("key", _) => scope.key = Some(text(value)),
                 ("renames", Value::Object(_)) => renames = Some(text(value)),
                 ("foreign_keys", Value::Bool(checks)) => checks_foreign_keys = *checks,
-                _ => return invalid(format!("the request's field \"{name}\" is unknown, or has the wrong type")),
+                _ => {
+                    return invalid(format!(
+                        "the request's field \"{name}\" is unknown, or has the wrong type"
+                    ));
+                }
             }
         }
         let mut options = Options::parse(words.as_deref())?.with_renames(renames.as_deref())?;
-        let is_of_file = branch.id == BranchId::MAIN && branch.store.followed_file().path()?.is_some();
+        let is_of_file =
+            branch.id == BranchId::MAIN && branch.store.followed_file().path()?.is_some();
         if versions.is_some() == merged.is_some() {
             return invalid(USAGE);
         } else if merged.is_some() && !is_of_file {
@@ -64,9 +76,17 @@ impl Undo {
         } else if scope.key.is_some() && scope.table.is_none() {
             return invalid("a key needs its table");
         }
-        let reverted = versions.map(|versions| reverted(branch, &versions, &options)).transpose()?;
-        if is_of_file && reverted.as_ref().is_some_and(|[before, _]| before.page_count() == 0) {
-            return invalid("reverting the first copy of the file would drop its tables: choose a later version");
+        let reverted = versions
+            .map(|versions| reverted(branch, &versions, &options))
+            .transpose()?;
+        if is_of_file
+            && reverted
+                .as_ref()
+                .is_some_and(|[before, _]| before.page_count() == 0)
+        {
+            return invalid(
+                "reverting the first copy of the file would drop its tables: choose a later version",
+            );
         }
         options.scope = Some(Scope {
             checks_each_version: is_of_file,
@@ -75,7 +95,12 @@ impl Undo {
             ignores_foreign_keys: !checks_foreign_keys,
             ..scope
         });
-        Ok(Undo { reverted, merged: merged.unwrap_or_default(), options, checks_foreign_keys })
+        Ok(Undo {
+            reverted,
+            merged: merged.unwrap_or_default(),
+            options,
+            checks_foreign_keys,
+        })
     }
 
     /// Applies the undo to the branch that `db` has open as `main`.
@@ -94,9 +119,22 @@ impl Undo {
     /// Fails as [`crate::merge()`] does. [`Merged::outcome`] reports conflicts.
     pub fn preview(&self, branch: &Branch) -> Result<(Merged, Rows)> {
         let ours = branch.head()?;
-        let (merged, draft) = preview(branch.vfs, &ours, self.source(), &self.options, self.checks_foreign_keys)?;
+        let (merged, draft) = preview(
+            branch.vfs,
+            &ours,
+            self.source(),
+            &self.options,
+            self.checks_foreign_keys,
+        )?;
         let rows = difference_rows(&ours, &draft, None)?.map(|row| {
-            let TableRow { table, op, key, old, new, shadow_of } = row?;
+            let TableRow {
+                table,
+                op,
+                key,
+                old,
+                new,
+                shadow_of,
+            } = row?;
             Ok(vec![
                 Field::Text(table),
                 Field::text(op.name()),
@@ -110,13 +148,21 @@ impl Undo {
     }
 
     pub(super) fn enforce_foreign_keys<'c>(&self, db: &'c Connection) -> Result<Settings<'c>> {
-        Ok(Settings::set(db, &[(DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY, self.checks_foreign_keys)])?)
+        Ok(Settings::set(
+            db,
+            &[(
+                DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY,
+                self.checks_foreign_keys,
+            )],
+        )?)
     }
 
     pub(super) fn source(&self) -> Incoming<'_> {
         self.reverted
             .as_ref()
-            .map_or(Incoming::Branch(&self.merged), |[before, after]| Incoming::Revert { before, after })
+            .map_or(Incoming::Branch(&self.merged), |[before, after]| {
+                Incoming::Revert { before, after }
+            })
     }
 }
 
@@ -127,7 +173,11 @@ impl Undo {
 pub fn revert(db: &Connection, branch: &Branch, version: i64, options: &Options) -> Result<Merged> {
     let [before, after] = &reverted(branch, &version.to_string(), options)?;
     let options = Options {
-        scope: Some(Scope { is_revert: true, is_forced: options.is_forced, ..Scope::default() }),
+        scope: Some(Scope {
+            is_revert: true,
+            is_forced: options.is_forced,
+            ..Scope::default()
+        }),
         ..options.clone()
     };
     merge_rows(db, branch, Incoming::Revert { before, after }, &options)
@@ -138,22 +188,49 @@ fn reverted(branch: &Branch, versions: &str, options: &Options) -> Result<[Snaps
     let Branch { store, id, .. } = branch;
     if let Some((from, to)) = versions.split_once("..") {
         let at = |text| store.snapshot(*id, store.refs().resolve(*id, VersionRef::parse(text)?)?);
-        let (before, after) = (at(from)?, if to.is_empty() { branch.head()? } else { at(to)? });
+        let (before, after) = (
+            at(from)?,
+            if to.is_empty() {
+                branch.head()?
+            } else {
+                at(to)?
+            },
+        );
         if before.version() >= after.version() {
-            return invalid(format!("the range {versions} is empty: A..B is the versions after A, up to B"));
+            return invalid(format!(
+                "the range {versions} is empty: A..B is the versions after A, up to B"
+            ));
         }
         return confirmed([before, after], branch, options);
     }
     let at = Version(versions.parse().unwrap_or(0));
-    match (at.0 > 0).then(|| store.snapshot(*id, at)).transpose()?.filter(|after| after.version() == at) {
-        Some(after) => confirmed([store.snapshot(*id, Version(at.0 - 1))?, after], branch, options),
-        None => invalid(format!("version {versions} is not a transaction of this branch; maniac_log lists them")),
+    match (at.0 > 0)
+        .then(|| store.snapshot(*id, at))
+        .transpose()?
+        .filter(|after| after.version() == at)
+    {
+        Some(after) => confirmed(
+            [store.snapshot(*id, Version(at.0 - 1))?, after],
+            branch,
+            options,
+        ),
+        None => invalid(format!(
+            "version {versions} is not a transaction of this branch; maniac_log lists them"
+        )),
     }
 }
 
-fn confirmed([before, after]: [Snapshot; 2], branch: &Branch, options: &Options) -> Result<[Snapshot; 2]> {
+fn confirmed(
+    [before, after]: [Snapshot; 2],
+    branch: &Branch,
+    options: &Options,
+) -> Result<[Snapshot; 2]> {
     if !options.allows_several {
-        for entry in branch.store.entries(branch.id, before.version())?.up_to(after.version()) {
+        for entry in branch
+            .store
+            .entries(branch.id, before.version())?
+            .up_to(after.version())
+        {
             let entry = entry?;
             if entry.is_resync {
                 return Err(MergeError::Unconfirmed(entry.version));

@@ -43,8 +43,13 @@ impl ReusedIds {
     ) -> Result<ReusedIds> {
         let (rules, mut reused) = (&plan.rules, ReusedIds::default());
         let (db, schema) = (to_snapshot(theirs)?, schema_of(theirs)?);
-        let (constraints, mut taken) = (constraints::read(&db, theirs, rules)?, BTreeMap::<&str, Vec<_>>::new());
-        plan.reused_ids.iter().for_each(|(table, id)| taken.entry(table).or_default().push(*id));
+        let (constraints, mut taken) = (
+            constraints::read(&db, theirs, rules)?,
+            BTreeMap::<&str, Vec<_>>::new(),
+        );
+        plan.reused_ids
+            .iter()
+            .for_each(|(table, id)| taken.entry(table).or_default().push(*id));
         // An id that is a foreign key follows its parent.
         taken.retain(|table, _| {
             schema
@@ -54,23 +59,34 @@ impl ReusedIds {
         });
         let renumbers = |table: &str| options.renumbers == Renumbers::All || rules.renumbers(table);
         for (table, ids) in taken.iter().filter(|(table, _)| renumbers(table)) {
-            let [before, here, there] = [base, ours, theirs].map(|snapshot| RowsById::open(snapshot, table));
-            let (before, Some(here), Some(there)) = (before?, here?, there?) else { continue };
-            let unused = (before.map_or(Ok(0), |rows| rows.last_id())?.max(here.last_id()?).max(there.last_id()?)
-                ..=i64::MAX)
+            let [before, here, there] =
+                [base, ours, theirs].map(|snapshot| RowsById::open(snapshot, table));
+            let (before, Some(here), Some(there)) = (before?, here?, there?) else {
+                continue;
+            };
+            let unused = (before
+                .map_or(Ok(0), |rows| rows.last_id())?
+                .max(here.last_id()?)
+                .max(there.last_id()?)..=i64::MAX)
                 .skip(1);
-            ids.iter().zip(unused).for_each(|(old, new)| reused.new_ids.insert(table, *old, new));
+            ids.iter()
+                .zip(unused)
+                .for_each(|(old, new)| reused.new_ids.insert(table, *old, new));
         }
         *theirs = relocated(theirs, &reused.new_ids, rules)?;
         for (table, ids) in taken.iter_mut().filter(|(table, _)| !renumbers(table)) {
-            let (Some(here), Some(there)) = (RowsById::open(ours, table)?, RowsById::open(theirs, table)?) else {
+            let (Some(here), Some(there)) =
+                (RowsById::open(ours, table)?, RowsById::open(theirs, table)?)
+            else {
                 continue;
             };
             // An equal row was probably restored before, so it is no reason to advise the rule.
             for id in std::mem::take(ids) {
                 ids.extend((here.record(id)? != there.record(id)?).then_some(id));
             }
-            reused.undeclared.extend((!ids.is_empty()).then(|| table.to_string()));
+            reused
+                .undeclared
+                .extend((!ids.is_empty()).then(|| table.to_string()));
         }
         let scope = options.scope.get_or_insert_default();
         scope.has_new_ids = !reused.new_ids.is_empty();
@@ -81,9 +97,12 @@ impl ReusedIds {
             reused.find_references(&db, &schema, &constraints, &taken)?;
         }
         let indexes = undeclared_indexes(&schema, rules).into_iter();
-        let written =
-            indexes.filter(|(name, _)| !taken.is_empty() && plan.indexes.iter().any(|index| index.table == *name));
-        reused.conflicts.extend(written.map(|index| undeclared_index(&index, options.policy)));
+        let written = indexes.filter(|(name, _)| {
+            !taken.is_empty() && plan.indexes.iter().any(|index| index.table == *name)
+        });
+        reused
+            .conflicts
+            .extend(written.map(|index| undeclared_index(&index, options.policy)));
         Ok(reused)
     }
 
@@ -96,8 +115,13 @@ impl ReusedIds {
         taken: &BTreeMap<&str, Vec<i64>>,
     ) -> Result<()> {
         for (table, field, parent) in likely_references(schema) {
-            let Some((_, column)) = table.changeset_columns().nth(field) else { continue };
-            let name = (table.name.to_ascii_lowercase(), column.name.to_ascii_lowercase());
+            let Some((_, column)) = table.changeset_columns().nth(field) else {
+                continue;
+            };
+            let name = (
+                table.name.to_ascii_lowercase(),
+                column.name.to_ascii_lowercase(),
+            );
             if let Some(ids) = taken.get(&*parent.name)
                 && constraints.foreign_keys.iter().all(|key| key.child != name)
             {
@@ -114,12 +138,16 @@ impl ReusedIds {
                     "{target} has no foreign key, but may hold a reused id of {} (if it does not, ignore foreign keys)",
                     parent.name
                 );
-                let conflict =
-                    Conflict::new(Kind::ForeignKey, &table.name, object_key("column", &column.name), Some(reason));
+                let conflict = Conflict::new(
+                    Kind::ForeignKey,
+                    &table.name,
+                    object_key("column", &column.name),
+                    Some(reason),
+                );
                 self.conflicts.extend(
-                    db.prepare(&sql)?
-                        .exists([])?
-                        .then(|| conflict.advising(&target, &Rule::References(parent.name.clone()))),
+                    db.prepare(&sql)?.exists([])?.then(|| {
+                        conflict.advising(&target, &Rule::References(parent.name.clone()))
+                    }),
                 );
             }
         }
@@ -128,8 +156,9 @@ impl ReusedIds {
 
     pub fn add_to(&self, plan: &mut MergePlan) {
         plan.schema_conflicts.extend(self.conflicts.iter().cloned());
-        let is_insert =
-            |conflict: &&mut Conflict| conflict.op == Some(Op::Insert) && self.undeclared.contains(&conflict.table);
+        let is_insert = |conflict: &&mut Conflict| {
+            conflict.op == Some(Op::Insert) && self.undeclared.contains(&conflict.table)
+        };
         for conflict in plan.conflicts.iter_mut().filter(is_insert) {
             conflict.rules = vec![format!("{}={}", conflict.table, Rule::Renumber)];
         }

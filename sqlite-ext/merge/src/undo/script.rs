@@ -45,9 +45,17 @@ impl Undo {
     /// `BadArgument` if a script could not check all that it overwrites, or an error of a merge.
     pub fn script(mut self, ours: &Snapshot) -> Result<(Merged, Rows)> {
         self.options.scope.get_or_insert_default().is_script = true;
-        let (mut sides, policy) = (Sides::of_undo(self.source(), ours, &self.options)?, self.options.policy);
+        let (mut sides, policy) = (
+            Sides::of_undo(self.source(), ours, &self.options)?,
+            self.options.policy,
+        );
         let mut plan = sides.prepared.take().unwrap_or_default();
-        plan.refusals.extend(misplaced(&to_snapshot(ours)?, [ours, &sides.theirs], &plan, policy)?);
+        plan.refusals.extend(misplaced(
+            &to_snapshot(ours)?,
+            [ours, &sides.theirs],
+            &plan,
+            policy,
+        )?);
         let mut applied = planned(&plan, policy);
         applied.conflicts.append(&mut plan.superseded);
         if policy == Policy::Theirs {
@@ -64,20 +72,46 @@ impl Undo {
         let lines: Rows = match applied.rolled_back {
             true => Box::new(std::iter::empty()),
             false => {
-                let Frame { head, tail } = frame(&plan, &*schema_of(ours)?, self.checks_foreign_keys)?;
-                let lines = head.into_iter().map(Ok).chain(row_lines(plan, changes)).chain(tail.into_iter().map(Ok));
+                let Frame { head, tail } =
+                    frame(&plan, &*schema_of(ours)?, self.checks_foreign_keys)?;
+                let lines = head
+                    .into_iter()
+                    .map(Ok)
+                    .chain(row_lines(plan, changes))
+                    .chain(tail.into_iter().map(Ok));
                 Box::new(lines.map(|line| Ok(vec![Field::Text(line?)])))
             }
         };
-        Ok((Merged { applied, ..sides.summary() }, lines))
+        Ok((
+            Merged {
+                applied,
+                ..sides.summary()
+            },
+            lines,
+        ))
     }
 }
 
 /// Spells the changes of rows, one piece at a time. A script refills no table, so it replays none.
-fn row_lines(plan: MergePlan, changes: Spool) -> impl Iterator<Item = std::result::Result<String, StoreError>> {
-    let MergePlan { appended, increments, tables, rowids: [rowids, _], .. } = plan;
-    let spools = [(changes, NewValues::Exact), (appended, NewValues::Appended), (increments, NewValues::Increments)];
-    let pieces = Vec::from_iter((0..spools.len()).flat_map(|n| spools[n].0.pieces().map(move |piece| (n, piece))));
+fn row_lines(
+    plan: MergePlan,
+    changes: Spool,
+) -> impl Iterator<Item = std::result::Result<String, StoreError>> {
+    let MergePlan {
+        appended,
+        increments,
+        tables,
+        rowids: [rowids, _],
+        ..
+    } = plan;
+    let spools = [
+        (changes, NewValues::Exact),
+        (appended, NewValues::Appended),
+        (increments, NewValues::Increments),
+    ];
+    let pieces = Vec::from_iter(
+        (0..spools.len()).flat_map(|n| spools[n].0.pieces().map(move |piece| (n, piece))),
+    );
     pieces.into_iter().flat_map(move |(n, piece)| {
         let ((spool, meaning), mut lines) = (&spools[n], Vec::new());
         let piece = match spool.read(piece) {
@@ -86,10 +120,17 @@ fn row_lines(plan: MergePlan, changes: Spool) -> impl Iterator<Item = std::resul
         };
         each(&piece, |header, change| {
             let rowids = rowids.as_ref().filter(|_| change.op == Op::Insert);
-            lines.push(rowids.map_or(Ok(None), |rowids| rowids.of(&header, change.keyed())).map(|rowid| {
-                let meaning = rowid.map_or(*meaning, NewValues::Restored);
-                row_line(&row_sql(&columns(&tables, &header), &header, &change, meaning), change.op)
-            }));
+            lines.push(
+                rowids
+                    .map_or(Ok(None), |rowids| rowids.of(&header, change.keyed()))
+                    .map(|rowid| {
+                        let meaning = rowid.map_or(*meaning, NewValues::Restored);
+                        row_line(
+                            &row_sql(&columns(&tables, &header), &header, &change, meaning),
+                            change.op,
+                        )
+                    }),
+            );
         })
         .expect("a spool holds whole changes");
         lines
@@ -97,7 +138,11 @@ fn row_lines(plan: MergePlan, changes: Spool) -> impl Iterator<Item = std::resul
 }
 
 fn row_line(sql: &str, op: Op) -> String {
-    if op == Op::Insert { format!("; {sql}") } else { format!("; {sql}\n;   {CHECK} changed_rows = changes()") }
+    if op == Op::Insert {
+        format!("; {sql}")
+    } else {
+        format!("; {sql}\n;   {CHECK} changed_rows = changes()")
+    }
 }
 
 fn literal(text: &str) -> String {
@@ -105,7 +150,11 @@ fn literal(text: &str) -> String {
 }
 
 fn frame(plan: &MergePlan, ours: &Schema, checks_foreign_keys: bool) -> Result<Frame> {
-    let raw = plan.indexes.iter().find(|index| index.step == IndexStep::Reread).map(|index| &index.table);
+    let raw = plan
+        .indexes
+        .iter()
+        .find(|index| index.step == IndexStep::Reread)
+        .map(|index| &index.table);
     if let Some(table) = plan.overwritten.first().or(raw) {
         return Err(MergeError::BadArgument(format!(
             "this undo drops or replaces data of {table} as a whole, so a script could lose the application's next \
@@ -115,7 +164,12 @@ fn frame(plan: &MergePlan, ours: &Schema, checks_foreign_keys: bool) -> Result<F
     let mut touched = plan.touched_tables();
     touched.extend(plan.conflicting.tables());
     let is_touched = |name: &str| touched.iter().any(|table| table.eq_ignore_ascii_case(name));
-    let length: usize = ours.rows.iter().flat_map(|row| &row.sql).map(|sql| sql.chars().count()).sum();
+    let length: usize = ours
+        .rows
+        .iter()
+        .flat_map(|row| &row.sql)
+        .map(|sql| sql.chars().count())
+        .sum();
     let mut head = vec![
         "PRAGMA busy_timeout = 10000".to_owned(),
         "BEGIN IMMEDIATE".to_owned(),
@@ -125,44 +179,76 @@ fn frame(plan: &MergePlan, ours: &Schema, checks_foreign_keys: bool) -> Result<F
         ),
     ];
     let [create_triggers, mut tail] = plan.temp_triggers();
-    let checks_keys =
-        checks_foreign_keys && plan.tables.tables.iter().any(|table| has_keyword(&table.sql, "references"));
-    let orphans = "SELECT \"table\", rowid, parent, count(*) FROM pragma_foreign_key_check GROUP BY 1, 2, 3";
+    let checks_keys = checks_foreign_keys
+        && plan
+            .tables
+            .tables
+            .iter()
+            .any(|table| has_keyword(&table.sql, "references"));
+    let orphans =
+        "SELECT \"table\", rowid, parent, count(*) FROM pragma_foreign_key_check GROUP BY 1, 2, 3";
     head.extend(checks_keys.then(|| format!("CREATE TEMP TABLE maniac_orphans AS {orphans}")));
     // SQL cannot turn triggers off. They are recreated in their order, which is that of their firing.
     let mut triggers = Vec::new();
-    for trigger in ours.rows.iter().filter(|row| row.kind == "trigger" && is_touched(&row.table_name)) {
+    for trigger in ours
+        .rows
+        .iter()
+        .filter(|row| row.kind == "trigger" && is_touched(&row.table_name))
+    {
         let sql = trigger.sql.as_deref().unwrap_or_default();
         head.push(format!(
             "{CHECK} same_schema = EXISTS (SELECT 1 FROM main.sqlite_master WHERE sql = {})",
             literal(sql)
         ));
-        head.push(format!("DROP TRIGGER main.{}", quote_identifier(&trigger.name)));
-        triggers.extend((!plan.changes_schema() || plan.objects.iter().any(|object| object.sql == sql)).then_some(sql));
+        head.push(format!(
+            "DROP TRIGGER main.{}",
+            quote_identifier(&trigger.name)
+        ));
+        triggers.extend(
+            (!plan.changes_schema() || plan.objects.iter().any(|object| object.sql == sql))
+                .then_some(sql),
+        );
     }
     head.extend(create_triggers);
     if !plan.statements.is_empty() {
         head.push("PRAGMA legacy_alter_table = ON".into());
-        head.extend(plan.statements.iter().map(|statement| statement.sql.clone()));
+        head.extend(
+            plan.statements
+                .iter()
+                .map(|statement| statement.sql.clone()),
+        );
         head.push("PRAGMA legacy_alter_table = OFF".into());
     }
     let is_kept = |sql: &str| {
-        let mut rows = ours.rows.iter().filter(|row| row.sql.as_deref() == Some(sql));
+        let mut rows = ours
+            .rows
+            .iter()
+            .filter(|row| row.sql.as_deref() == Some(sql));
         triggers.contains(&sql) || rows.any(|row| !is_touched(&row.table_name))
     };
     let missing = plan.objects.iter().filter(|object| !is_kept(&object.sql));
-    tail.extend(missing.map(|object| in_main(&object.sql).replacen("\"main\".", "IF NOT EXISTS \"main\".", 1)));
+    tail.extend(
+        missing
+            .map(|object| in_main(&object.sql).replacen("\"main\".", "IF NOT EXISTS \"main\".", 1)),
+    );
     tail.extend(triggers.into_iter().map(in_main));
     tail.extend(settings(plan));
     if checks_keys {
-        tail.push(format!("{CHECK} orphans = EXISTS ({orphans} EXCEPT SELECT * FROM maniac_orphans)"));
+        tail.push(format!(
+            "{CHECK} orphans = EXISTS ({orphans} EXCEPT SELECT * FROM maniac_orphans)"
+        ));
         tail.push("DROP TABLE temp.maniac_orphans".into());
     }
     tail.extend(["DROP TABLE temp.maniac_check".into(), "COMMIT;".into()]);
     for line in head.iter_mut().chain(&mut tail) {
         // SQLite would store the line break as a part of these definitions.
-        let is_stored = ["CREATE TABLE", "CREATE INDEX", "CREATE UNIQUE"].iter().any(|start| line.starts_with(start));
-        *line = format!("; {line}{}", if is_stored { "; SELECT 0 WHERE 0" } else { "" });
+        let is_stored = ["CREATE TABLE", "CREATE INDEX", "CREATE UNIQUE"]
+            .iter()
+            .any(|start| line.starts_with(start));
+        *line = format!(
+            "; {line}{}",
+            if is_stored { "; SELECT 0 WHERE 0" } else { "" }
+        );
     }
     head.insert(
         0,
@@ -173,9 +259,14 @@ fn frame(plan: &MergePlan, ours: &Schema, checks_foreign_keys: bool) -> Result<F
 
 /// Returns the statements for full-text indexes, header fields and AUTOINCREMENT counters.
 fn settings(plan: &MergePlan) -> Vec<String> {
-    let mut lines = Vec::from_iter(plan.numbers.iter().map(|(name, number)| format!("PRAGMA main.{name} = {number}")));
+    let mut lines = Vec::from_iter(
+        plan.numbers
+            .iter()
+            .map(|(name, number)| format!("PRAGMA main.{name} = {number}")),
+    );
     for index in &plan.indexes {
-        let [name, config] = ["", "_config"].map(|suffix| quote_identifier(&format!("{}{suffix}", index.table)));
+        let [name, config] =
+            ["", "_config"].map(|suffix| quote_identifier(&format!("{}{suffix}", index.table)));
         lines.push(match index.step {
             IndexStep::Rebuild => format!("INSERT INTO main.{name}({name}) VALUES ('rebuild')"),
             IndexStep::Configure => {
@@ -184,12 +275,18 @@ fn settings(plan: &MergePlan) -> Vec<String> {
             IndexStep::Write | IndexStep::Reread | IndexStep::RebuildAfterConflicts => continue,
         });
     }
-    for (table, counter) in plan.counters.iter().filter_map(|(table, counter)| Some((literal(table), (*counter)?))) {
+    for (table, counter) in plan
+        .counters
+        .iter()
+        .filter_map(|(table, counter)| Some((literal(table), (*counter)?)))
+    {
         let sequence = "main.sqlite_sequence";
         lines.push(format!(
             "INSERT INTO {sequence} SELECT {table}, 0 WHERE {table} NOT IN (SELECT name FROM {sequence})"
         ));
-        lines.push(format!("UPDATE {sequence} SET seq = max(seq, {counter}) WHERE name = {table}"));
+        lines.push(format!(
+            "UPDATE {sequence} SET seq = max(seq, {counter}) WHERE name = {table}"
+        ));
     }
     lines
 }

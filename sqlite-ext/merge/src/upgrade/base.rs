@@ -33,13 +33,30 @@ pub fn upgraded_base(
 ) -> Result<(Snapshot, Vec<Conflict>)> {
     let (old_schema, schema) = (&*schema_of(base)?, &*schema_of(&sides[OURS].snapshot)?);
     let (upgrades, old) = (&Upgrades::new(sides, schema, rules)?, &to_snapshot(base)?);
-    let (mut conflicts, loser) = (Vec::new(), if policy == Policy::Ours { THEIRS } else { OURS });
+    let (mut conflicts, loser) = (
+        Vec::new(),
+        if policy == Policy::Ours { THEIRS } else { OURS },
+    );
     let draft = edit_draft(&upgrades.sides[OURS].snapshot, |db| {
         db.set_db_config(SQLITE_DBCONFIG_ENABLE_TRIGGER, false)?;
         db.set_db_config(SQLITE_DBCONFIG_DEFENSIVE, false)?;
         db.pragma_update(None, "ignore_check_constraints", true)?;
-        db.pragma_update(None, "application_id", Settings::read(base)?.header.get("application_id").unwrap_or(&0))?;
-        let mut builder = Builder { db, upgrades, old, old_schema, loser, conflicts: &mut conflicts };
+        db.pragma_update(
+            None,
+            "application_id",
+            Settings::read(base)?
+                .header
+                .get("application_id")
+                .unwrap_or(&0),
+        )?;
+        let mut builder = Builder {
+            db,
+            upgrades,
+            old,
+            old_schema,
+            loser,
+            conflicts: &mut conflicts,
+        };
         builder.write_rows()?;
 
         builder.restore_objects()
@@ -61,14 +78,28 @@ impl Builder<'_> {
         let upgrades @ Upgrades { schema, sides, .. } = self.upgrades;
         let (mut names, mut stale_indexes) = (targets(&upgrades.differences), BTreeSet::new());
         names.extend(sides[OURS].edits.keys().cloned());
-        let computed = sides[OURS].computed.iter().filter_map(|(name, _)| schema.table(name));
+        let computed = sides[OURS]
+            .computed
+            .iter()
+            .filter_map(|(name, _)| schema.table(name));
         names.extend(
-            computed.filter(|table| table.kind == TableKind::Ordinary).map(|table| (table.name.clone(), false)),
+            computed
+                .filter(|table| table.kind == TableKind::Ordinary)
+                .map(|table| (table.name.clone(), false)),
         );
         let their_schema = schema_of(&sides[THEIRS].snapshot)?;
-        for (name, null_key) in names.into_iter().filter(|(name, _)| their_schema.table(name).is_some()) {
-            let target = Target { table: &name, null_key };
-            let Some((table, layout)) = schema.table(&name).zip(Layout::new(schema, target, &upgrades.foreign_keys))
+        for (name, null_key) in names
+            .into_iter()
+            .filter(|(name, _)| their_schema.table(name).is_some())
+        {
+            let target = Target {
+                table: &name,
+                null_key,
+            };
+            let Some((table, layout)) =
+                schema
+                    .table(&name)
+                    .zip(Layout::new(schema, target, &upgrades.foreign_keys))
             else {
                 continue;
             };
@@ -78,26 +109,36 @@ impl Builder<'_> {
                 _ if name.starts_with("maniac_") && self.old_schema.table(&name).is_none() => {}
                 _ if name.starts_with("maniac_") => self.copy(comparison, self.old)?,
                 TableKind::Shadow { of } if upgrades.rules.is_local(of) => {}
-                TableKind::Shadow { of } if self.is_untouched(of) => self.copy(comparison, self.old)?,
-                TableKind::Shadow { of } if schema.table(of).is_some_and(|index| can_rebuild(index)) => {
+                TableKind::Shadow { of } if self.is_untouched(of) => {
+                    self.copy(comparison, self.old)?
+                }
+                TableKind::Shadow { of }
+                    if schema.table(of).is_some_and(|index| can_rebuild(index)) =>
+                {
                     stale_indexes.insert(of);
                     if name == format!("{of}_content") {
                         // The merge recomputes the documents of an index that follows a table.
                         self.derive(
                             comparison,
-                            schema.tables.iter().any(|table| feeds(schema, upgrades.rules, table, of)),
+                            schema
+                                .tables
+                                .iter()
+                                .any(|table| feeds(schema, upgrades.rules, table, of)),
                         )?;
                     }
                 }
-                TableKind::Shadow { of } => match sides.iter().position(|side| side.edits.is_empty()) {
-                    Some(unedited) => self.copy(comparison, &upgrades.upgraded[unedited])?,
-                    None => return Err(MergeError::UpgradedVirtualTable { table: of.clone() }),
-                },
+                TableKind::Shadow { of } => {
+                    match sides.iter().position(|side| side.edits.is_empty()) {
+                        Some(unedited) => self.copy(comparison, &upgrades.upgraded[unedited])?,
+                        None => return Err(MergeError::UpgradedVirtualTable { table: of.clone() }),
+                    }
+                }
                 _ => self.derive(comparison, false)?,
             }
         }
         for index in stale_indexes.into_iter().map(|name| quote_identifier(name)) {
-            self.db.execute_batch(&format!("INSERT INTO {index}({index}) VALUES ('rebuild')"))?;
+            self.db
+                .execute_batch(&format!("INSERT INTO {index}({index}) VALUES ('rebuild')"))?;
         }
         // Without a counter in the base, the larger one of the two sides wins.
         if schema.table("sqlite_sequence").is_some() {
@@ -109,16 +150,22 @@ impl Builder<'_> {
     /// Returns true if no upgrade has changed a virtual table.
     fn is_untouched(&self, name: &str) -> bool {
         let Upgrades { schema, sides, .. } = self.upgrades;
-        let mut shadows =
-            schema.tables.iter().filter(|table| matches!(&table.kind, TableKind::Shadow { of } if of == name));
-        self.old_schema.table(name).map(|table| &table.sql) == schema.table(name).map(|table| &table.sql)
+        let mut shadows = schema
+            .tables
+            .iter()
+            .filter(|table| matches!(&table.kind, TableKind::Shadow { of } if of == name));
+        self.old_schema.table(name).map(|table| &table.sql)
+            == schema.table(name).map(|table| &table.sql)
             && !shadows.any(|shadow| sides.iter().any(|side| side.written.contains(&shadow.name)))
     }
 
     fn copy(&self, table: &Comparison<'_>, source: &Connection) -> Result<()> {
         table.each_key(&mut |key, _| {
             table.layout.delete(self.db, key)?;
-            table.layout.read(source, key)?.map_or(Ok(()), |row| row.insert(self.db).map(drop))
+            table
+                .layout
+                .read(source, key)?
+                .map_or(Ok(()), |row| row.insert(self.db).map(drop))
         })
     }
 
@@ -142,18 +189,35 @@ impl Builder<'_> {
 
     /// Undoes our changes of the objects outside the schema version, unless they made them too.
     fn restore_objects(&self) -> Result<()> {
-        let (ours, theirs) = (self.upgrades.schema, schema_of(&self.upgrades.sides[THEIRS].snapshot)?);
-        let has = |schema: &Schema, row: &SchemaRow| schema.rows.iter().any(|other| other.sql == row.sql);
+        let (ours, theirs) = (
+            self.upgrades.schema,
+            schema_of(&self.upgrades.sides[THEIRS].snapshot)?,
+        );
+        let has =
+            |schema: &Schema, row: &SchemaRow| schema.rows.iter().any(|other| other.sql == row.sql);
         for row in ours.rows.iter().filter(|row| !has(self.old_schema, row)) {
             let is_own_table = row.kind == "table" && row.name.starts_with("maniac_");
             let is_new = theirs.rows.iter().all(|other| other.name != row.name);
-            if is_own_table || !has(&theirs, row) && (is_optional(row) || is_new) && !row.name.starts_with("sqlite_") {
-                self.db.execute_batch(&format!("DROP {} IF EXISTS {}", row.kind, quote_identifier(&row.name)))?;
+            if is_own_table
+                || !has(&theirs, row)
+                    && (is_optional(row) || is_new)
+                    && !row.name.starts_with("sqlite_")
+            {
+                self.db.execute_batch(&format!(
+                    "DROP {} IF EXISTS {}",
+                    row.kind,
+                    quote_identifier(&row.name)
+                ))?;
             }
         }
-        let dropped =
-            self.old_schema.rows.iter().filter(|row| is_optional(row) && has(&theirs, row) && !has(ours, row));
-        Ok(dropped.filter_map(|row| row.sql.as_ref()).try_for_each(|sql| self.db.execute_batch(sql))?)
+        let dropped = self
+            .old_schema
+            .rows
+            .iter()
+            .filter(|row| is_optional(row) && has(&theirs, row) && !has(ours, row));
+        Ok(dropped
+            .filter_map(|row| row.sql.as_ref())
+            .try_for_each(|sql| self.db.execute_batch(sql))?)
     }
 }
 

@@ -66,7 +66,10 @@ pub struct Versions<'u> {
 impl<'u> Comparison<'u> {
     /// Returns true if a rowid may mean another row on each side.
     pub fn is_shifted(&self) -> bool {
-        self.upgrades.sides.iter().any(|side| side.shifted.contains(&self.layout.table))
+        self.upgrades
+            .sides
+            .iter()
+            .any(|side| side.shifted.contains(&self.layout.table))
     }
 
     pub fn edits(&self, side: usize) -> Option<&'u Edits> {
@@ -77,19 +80,42 @@ impl<'u> Comparison<'u> {
     }
 
     pub fn read(&self, sides: &[Connection; 2], key: &[Cell]) -> Result<[Option<Row>; 2]> {
-        Ok([self.layout.read(&sides[OURS], key)?, self.layout.read(&sides[THEIRS], key)?])
+        Ok([
+            self.layout.read(&sides[OURS], key)?,
+            self.layout.read(&sides[THEIRS], key)?,
+        ])
     }
 
     /// Visits the keys whose rows differ, and those of equal rows that our edits may have reached.
-    pub fn each_key(&self, visit: &mut dyn FnMut(&[Cell], Versions<'u>) -> Result<()>) -> Result<()> {
-        let (Upgrades { upgraded, differences, sides, .. }, owner) = (self.upgrades, self.owner());
+    pub fn each_key(
+        &self,
+        visit: &mut dyn FnMut(&[Cell], Versions<'u>) -> Result<()>,
+    ) -> Result<()> {
+        let (
+            Upgrades {
+                upgraded,
+                differences,
+                sides,
+                ..
+            },
+            owner,
+        ) = (self.upgrades, self.owner());
         let versions = |key: &[Cell]| {
             let edits = [OURS, THEIRS].map(|side| self.edits(side)?.get(&encoded(key)));
-            self.read(upgraded, key).map(|upgraded| Versions { upgraded, edits })
+            self.read(upgraded, key)
+                .map(|upgraded| Versions { upgraded, edits })
         };
-        self.layout.each_key(differences, &mut |key| visit(key, versions(key)?))?;
-        let edited = self.edits(OURS).into_iter().flat_map(Edits::values).filter_map(|edit| edit.key(&self.layout));
-        let parents = sides[OURS].referenced.iter().filter(|((table, _), _)| Some(table) == owner.as_ref());
+        self.layout
+            .each_key(differences, &mut |key| visit(key, versions(key)?))?;
+        let edited = self
+            .edits(OURS)
+            .into_iter()
+            .flat_map(Edits::values)
+            .filter_map(|edit| edit.key(&self.layout));
+        let parents = sides[OURS]
+            .referenced
+            .iter()
+            .filter(|((table, _), _)| Some(table) == owner.as_ref());
         let keys = edited.chain(parents.map(|(_, id)| vec![id.clone()]));
         for key in BTreeMap::from_iter(keys.map(|key| (encoded(&key), key))).into_values() {
             let versions = versions(&key)?;
@@ -102,28 +128,55 @@ impl<'u> Comparison<'u> {
 
     /// Returns the lower-case name of the table whose rows the key names, if it has one column.
     fn owner(&self) -> Option<String> {
-        let [key] = self.layout.key[..] else { return None };
-        Some(self.layout.parents[key].as_ref().unwrap_or(&self.layout.table).to_ascii_lowercase())
+        let [key] = self.layout.key[..] else {
+            return None;
+        };
+        Some(
+            self.layout.parents[key]
+                .as_ref()
+                .unwrap_or(&self.layout.table)
+                .to_ascii_lowercase(),
+        )
     }
 
     /// Returns the new columns of a row that the upgrade may have computed from both sides' edits, as
     /// its foreign keys suggest. Neither result is then right, even if both are equal.
-    pub fn stale_columns(&self, key: &[Cell], Versions { upgraded, edits }: &Versions<'_>) -> Vec<usize> {
+    pub fn stale_columns(
+        &self,
+        key: &[Cell],
+        Versions { upgraded, edits }: &Versions<'_>,
+    ) -> Vec<usize> {
         let (Upgrades { sides, rules, .. }, layout) = (self.upgrades, &self.layout);
-        let Some(row) = upgraded.iter().flatten().next() else { return Vec::new() };
+        let Some(row) = upgraded.iter().flatten().next() else {
+            return Vec::new();
+        };
         let is_tied = [OURS, THEIRS].map(|side| {
             let earlier = edits.iter().flatten().flat_map(|edit| edit.parents.clone());
-            row.parents().map(|(parent, _)| parent).chain(earlier).any(|parent| sides[side].changed.contains(&parent))
+            row.parents()
+                .map(|(parent, _)| parent)
+                .chain(earlier)
+                .any(|parent| sides[side].changed.contains(&parent))
                 || upgraded[side].is_some()
-                    && self.owner().is_some_and(|owner| sides[side].referenced.contains_key(&(owner, encoded(key))))
+                    && self.owner().is_some_and(|owner| {
+                        sides[side].referenced.contains_key(&(owner, encoded(key)))
+                    })
         });
-        let is_stale =
-            [OURS, THEIRS].into_iter().any(|side| is_tied[side] && (is_tied[1 - side] || edits[1 - side].is_some()));
+        let is_stale = [OURS, THEIRS]
+            .into_iter()
+            .any(|side| is_tied[side] && (is_tied[1 - side] || edits[1 - side].is_some()));
         let is_computed = |name: &String| {
-            sides.iter().any(|side| side.computed.contains(&(layout.table.clone(), name.clone())))
-                && rules.own(&layout.table, name).is_none_or(|rule| *rule == Rule::Sum)
+            sides.iter().any(|side| {
+                side.computed
+                    .contains(&(layout.table.clone(), name.clone()))
+            }) && rules
+                .own(&layout.table, name)
+                .is_none_or(|rule| *rule == Rule::Sum)
         };
-        let is_new = edits.iter().all(|edit| edit.is_some_and(|edit| edit.before.is_none()));
-        (0..layout.columns.len()).filter(|n| is_stale && !is_new && is_computed(&layout.columns[*n])).collect()
+        let is_new = edits
+            .iter()
+            .all(|edit| edit.is_some_and(|edit| edit.before.is_none()));
+        (0..layout.columns.len())
+            .filter(|n| is_stale && !is_new && is_computed(&layout.columns[*n]))
+            .collect()
     }
 }

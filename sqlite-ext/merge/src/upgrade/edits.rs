@@ -34,12 +34,20 @@ pub struct Edit {
 impl Edit {
     pub fn key(&self, layout: &Layout) -> Option<Vec<Cell>> {
         let row = self.after.as_ref().or(self.before.as_ref())?;
-        layout.key.iter().map(|n| row.get(&layout.columns[*n]).cloned()).collect()
+        layout
+            .key
+            .iter()
+            .map(|n| row.get(&layout.columns[*n]).cloned())
+            .collect()
     }
 
     fn renamed(self, names: &HashMap<&str, &str>) -> Edit {
         let name = |old: String| names.get(&*old).map(ToString::to_string);
-        let row = |row: Values| row.into_iter().filter_map(|(old, value)| Some((name(old)?, value))).collect();
+        let row = |row: Values| {
+            row.into_iter()
+                .filter_map(|(old, value)| Some((name(old)?, value)))
+                .collect()
+        };
         Edit {
             before: self.before.map(row),
             after: self.after.map(row),
@@ -77,17 +85,35 @@ pub struct Side {
 
 /// Returns the tables that have changes.
 pub fn targets(changes: &Spool) -> BTreeSet<(String, bool)> {
-    let targets = changes.sections().iter().map(|section| Target::of(&section.header()));
-    targets.map(|target| (target.table.to_owned(), target.null_key)).collect()
+    let targets = changes
+        .sections()
+        .iter()
+        .map(|section| Target::of(&section.header()));
+    targets
+        .map(|target| (target.table.to_owned(), target.null_key))
+        .collect()
 }
 
 impl Side {
     pub fn read(Timeline(periods): &Timeline, head: &Snapshot, renames: &[Rename]) -> Result<Side> {
-        let (snapshot, head) = (periods.last().map_or(head, |last| &last.to).clone(), head.clone());
+        let (snapshot, head) = (
+            periods.last().map_or(head, |last| &last.to).clone(),
+            head.clone(),
+        );
         let is_mixed = periods.iter().any(|period| period.phase == Phase::Mixed);
         let (edits, changed, referenced, written, created, shifted, computed) = Default::default();
-        let mut side =
-            Side { snapshot, head, edits, changed, referenced, is_mixed, written, created, shifted, computed };
+        let mut side = Side {
+            snapshot,
+            head,
+            edits,
+            changed,
+            referenced,
+            is_mixed,
+            written,
+            created,
+            shifted,
+            computed,
+        };
         for Period { phase, from, to } in periods {
             let (schema, (mut rows, _)) = (schema_of(to)?, changes(from, to)?);
             let pairs = descent((from, &schema_of(from)?), (to, &schema), renames, &mut rows)?;
@@ -105,34 +131,62 @@ impl Side {
         for (pair, null_key) in pairs.iter().flat_map(|pair| [(pair, false), (pair, true)]) {
             if let (Some(old), Some(new)) = (&pair.old, &pair.new)
                 && let Some(edits) = earlier.remove(&(old.name.clone(), null_key))
-                && let Some(layout) = Layout::new(schema, Target { table: &new.name, null_key }, &[])
+                && let Some(layout) = Layout::new(
+                    schema,
+                    Target {
+                        table: &new.name,
+                        null_key,
+                    },
+                    &[],
+                )
             {
                 let columns = pair.columns.iter().zip(&new.columns);
-                let names = columns.filter_map(|(from, to)| Some((&*old.columns[(*from)?].name, &*to.name)));
+                let names = columns
+                    .filter_map(|(from, to)| Some((&*old.columns[(*from)?].name, &*to.name)));
                 let names = names.chain([(ROWID_COLUMN, ROWID_COLUMN)]).collect();
                 let edits = edits.into_values().map(|edit| edit.renamed(&names));
                 let edits = edits.filter_map(|edit| Some((encoded(&edit.key(&layout)?), edit)));
-                self.edits.insert((new.name.clone(), null_key), edits.collect());
+                self.edits
+                    .insert((new.name.clone(), null_key), edits.collect());
             }
         }
     }
 
     fn add_upgrade(&mut self, pairs: &[TableMatch], schema: &Schema, rows: &Spool) -> Result<()> {
-        self.written.extend(targets(rows).into_iter().map(|(table, _)| table));
+        self.written
+            .extend(targets(rows).into_iter().map(|(table, _)| table));
         // Each new column has its field, the checksum of its first value, and whether others differ.
         let mut added = HashMap::<&str, Vec<(&str, usize, Option<u64>, Option<bool>)>>::new();
-        for (pair, table) in pairs.iter().filter_map(|pair| Some((pair, pair.new.as_ref()?))) {
-            self.created.extend(pair.old.is_none().then(|| table.name.clone()));
-            let fields = table.changeset_columns().zip(usize::from(table.key.is_empty())..);
-            let new = fields.filter(|((n, _), _)| pair.columns[*n].is_none() && table.key_position(*n) == 0);
-            added.insert(&table.name, new.map(|((_, column), field)| (&*column.name, field, None, None)).collect());
+        for (pair, table) in pairs
+            .iter()
+            .filter_map(|pair| Some((pair, pair.new.as_ref()?)))
+        {
+            self.created
+                .extend(pair.old.is_none().then(|| table.name.clone()));
+            let fields = table
+                .changeset_columns()
+                .zip(usize::from(table.key.is_empty())..);
+            let new = fields
+                .filter(|((n, _), _)| pair.columns[*n].is_none() && table.key_position(*n) == 0);
+            added.insert(
+                &table.name,
+                new.map(|((_, column), field)| (&*column.name, field, None, None))
+                    .collect(),
+            );
         }
         rows.for_each(&mut |header, change| {
-            if change.op == Op::Delete && schema.table(header.name).is_some_and(|table| table.key.is_empty()) {
+            if change.op == Op::Delete
+                && schema
+                    .table(header.name)
+                    .is_some_and(|table| table.key.is_empty())
+            {
                 self.shifted.insert(header.name.to_owned());
             }
             for (_, field, first, varies) in added.get_mut(header.name).into_iter().flatten() {
-                if let Some(value) = change.new.and_then(|new| new.fields().nth(*field)).filter(|new| new.is_defined())
+                if let Some(value) = change
+                    .new
+                    .and_then(|new| new.fields().nth(*field))
+                    .filter(|new| new.is_defined())
                 {
                     let sum = checksum(value.bytes());
                     *varies = first.map(|first| first != sum).max(*varies);
@@ -141,8 +195,11 @@ impl Side {
             }
         })?;
         for (table, columns) in added {
-            let filled = columns.into_iter().filter(|(.., first, varies)| varies.unwrap_or(first.is_some()));
-            self.computed.extend(filled.map(|(column, ..)| (table.to_owned(), column.to_owned())));
+            let filled = columns
+                .into_iter()
+                .filter(|(.., first, varies)| varies.unwrap_or(first.is_some()));
+            self.computed
+                .extend(filled.map(|(column, ..)| (table.to_owned(), column.to_owned())));
         }
         Ok(())
     }
@@ -150,31 +207,49 @@ impl Side {
     fn add_edits(&mut self, [from, to]: [&Snapshot; 2], rows: &Spool) -> Result<()> {
         let (old_db, new_db, rules) = (to_snapshot(from)?, to_snapshot(to)?, Rules::read(to)?);
         let keys = rules.foreign_keys(&new_db, &*schema_of(to)?)?;
-        for (table, null_key) in targets(rows).into_iter().filter(|(table, _)| !rules.is_local(table)) {
-            let target = Target { table: &table, null_key };
-            let Some(layout) = Layout::new(&*schema_of(to)?, target, &keys) else { continue };
-            let old_layout = Layout::new(&*schema_of(from)?, target, &keys).filter(|old| old.has_key_of(&layout));
+        for (table, null_key) in targets(rows)
+            .into_iter()
+            .filter(|(table, _)| !rules.is_local(table))
+        {
+            let target = Target {
+                table: &table,
+                null_key,
+            };
+            let Some(layout) = Layout::new(&*schema_of(to)?, target, &keys) else {
+                continue;
+            };
+            let old_layout = Layout::new(&*schema_of(from)?, target, &keys)
+                .filter(|old| old.has_key_of(&layout));
             let edits = self.edits.entry((table, null_key)).or_default();
             layout.each_key(rows, &mut |key| {
-                let old = old_layout.as_ref().map_or(Ok(None), |old| old.read(&old_db, key))?;
+                let old = old_layout
+                    .as_ref()
+                    .map_or(Ok(None), |old| old.read(&old_db, key))?;
                 let new = layout.read(&new_db, key)?;
                 let parents = BTreeMap::from_iter(old.iter().chain(&new).flat_map(Row::parents));
-                self.changed.extend(old.as_ref().map(|_| (layout.table.to_ascii_lowercase(), encoded(key))));
+                self.changed.extend(
+                    old.as_ref()
+                        .map(|_| (layout.table.to_ascii_lowercase(), encoded(key))),
+                );
                 let old = old.map(Row::named);
-                let first =
-                    || Edit { before: old.clone(), after: old.clone(), columns: BTreeSet::new(), parents: Vec::new() };
+                let first = || Edit {
+                    before: old.clone(),
+                    after: old.clone(),
+                    columns: BTreeSet::new(),
+                    parents: Vec::new(),
+                };
                 let edit = edits.entry(encoded(key)).or_insert_with(first);
-                if let (Some(before), Some(last), Some(old)) = (&mut edit.before, &edit.after, &old) {
+                if let (Some(before), Some(last), Some(old)) = (&mut edit.before, &edit.after, &old)
+                {
                     before.retain(|name, _| last.get(name) == old.get(name));
                 }
                 edit.after = new.map(Row::named);
                 edit.parents.extend(parents.keys().cloned());
                 self.referenced.extend(parents);
-                let changed = edit
-                    .after
-                    .iter()
-                    .flatten()
-                    .filter(|(name, new)| old.as_ref().and_then(|old| old.get(*name)) != Some(new));
+                let changed =
+                    edit.after.iter().flatten().filter(|(name, new)| {
+                        old.as_ref().and_then(|old| old.get(*name)) != Some(new)
+                    });
                 edit.columns.extend(changed.map(|(name, _)| name.clone()));
                 Ok(())
             })?;

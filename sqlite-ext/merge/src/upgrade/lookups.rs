@@ -28,10 +28,16 @@ use crate::rules::{Rule, Rules};
 use crate::schema_cache::schema_of;
 
 /// Returns the new ids of the second side's rows, and a conflict for each table that lacks the rule.
-pub fn align(sides @ [keeper, mover]: [&Side; 2], rules: &Rules, policy: Policy) -> Result<(NewIds, Vec<Conflict>)> {
-    let (schema, mut ids, mut conflicts) = (schema_of(&mover.snapshot)?, NewIds::default(), Vec::new());
+pub fn align(
+    sides @ [keeper, mover]: [&Side; 2],
+    rules: &Rules,
+    policy: Policy,
+) -> Result<(NewIds, Vec<Conflict>)> {
+    let (schema, mut ids, mut conflicts) =
+        (schema_of(&mover.snapshot)?, NewIds::default(), Vec::new());
     let created = Vec::from_iter(
-        tables_with_ids(&schema).filter(|table| mover.created.contains(&table.name) && !rules.is_local(&table.name)),
+        tables_with_ids(&schema)
+            .filter(|table| mover.created.contains(&table.name) && !rules.is_local(&table.name)),
     );
     if created.is_empty() {
         return Ok((ids, conflicts));
@@ -40,12 +46,22 @@ pub fn align(sides @ [keeper, mover]: [&Side; 2], rules: &Rules, policy: Policy)
     let (differences, _) = changes(&keeper.snapshot, &mover.snapshot)?;
     for table in created {
         let declared = rules.identity(&table.name).map(<[_]>::to_vec);
-        let Some(columns) = declared.clone().or_else(|| distinguishing_columns(table, &constraints, rules)) else {
+        let Some(columns) = declared
+            .clone()
+            .or_else(|| distinguishing_columns(table, &constraints, rules))
+        else {
             continue;
         };
-        let mut lookup = Lookup { table: &table.name, columns, differing: Vec::new(), unites: declared.is_some() };
+        let mut lookup = Lookup {
+            table: &table.name,
+            columns,
+            differing: Vec::new(),
+            unites: declared.is_some(),
+        };
         for op in [Op::Insert, Op::Update, Op::Delete] {
-            lookup.differing.extend(changed_ids(&differences, &table.name, op)?);
+            lookup
+                .differing
+                .extend(changed_ids(&differences, &table.name, op)?);
         }
         lookup.align(sides, &mut ids)?;
         if !lookup.unites && !ids.of(&table.name).is_empty() {
@@ -60,12 +76,30 @@ pub fn align(sides @ [keeper, mover]: [&Side; 2], rules: &Rules, policy: Policy)
 }
 
 /// Returns a unique key, or else all values without a rule, of a referenced table with its own ids.
-fn distinguishing_columns(table: &Table, constraints: &Constraints, rules: &Rules) -> Option<Vec<String>> {
-    let (id, Constraints { foreign_keys, unique_keys, .. }) = (id_column(table)?, constraints);
-    let values = table.changeset_columns().map(|(_, column)| column.name.to_ascii_lowercase());
-    let values = Vec::from_iter(values.filter(|name| *name != id.1 && rules.of_column(&id.0, name).is_none()));
-    let unique = unique_keys.iter().find(|(of, key)| *of == id.0 && key.iter().all(|name| values.contains(name)));
-    let is_parent = foreign_keys.iter().any(|key| key.parent == id) && foreign_keys.iter().all(|key| key.child != id);
+fn distinguishing_columns(
+    table: &Table,
+    constraints: &Constraints,
+    rules: &Rules,
+) -> Option<Vec<String>> {
+    let (
+        id,
+        Constraints {
+            foreign_keys,
+            unique_keys,
+            ..
+        },
+    ) = (id_column(table)?, constraints);
+    let values = table
+        .changeset_columns()
+        .map(|(_, column)| column.name.to_ascii_lowercase());
+    let values = Vec::from_iter(
+        values.filter(|name| *name != id.1 && rules.of_column(&id.0, name).is_none()),
+    );
+    let unique = unique_keys
+        .iter()
+        .find(|(of, key)| *of == id.0 && key.iter().all(|name| values.contains(name)));
+    let is_parent = foreign_keys.iter().any(|key| key.parent == id)
+        && foreign_keys.iter().all(|key| key.child != id);
     (is_parent && !values.is_empty()).then(|| unique.map_or(values, |(_, key)| key.clone()))
 }
 
@@ -82,7 +116,10 @@ struct Lookup<'l> {
 impl Lookup<'_> {
     fn read(&self, side: &Side) -> Result<BTreeMap<i64, Vec<Cell>>> {
         let columns = column_list(&self.columns);
-        let sql = format!("SELECT {columns} FROM {} WHERE _rowid_ = ?", quote_identifier(self.table));
+        let sql = format!(
+            "SELECT {columns} FROM {} WHERE _rowid_ = ?",
+            quote_identifier(self.table)
+        );
         let db = to_snapshot(&side.snapshot)?;
         let (mut select, mut rows) = (db.prepare(&sql)?, BTreeMap::new());
         for &id in &self.differing {
@@ -98,15 +135,27 @@ impl Lookup<'_> {
         for snapshot in [&keeper.snapshot, &keeper.head, &mover.snapshot, &mover.head] {
             states.extend(RowsById::open(snapshot, self.table)?);
         }
-        let [_, keeper_head, _, mover_head] = &states[..] else { return Ok(()) };
+        let [_, keeper_head, _, mover_head] = &states[..] else {
+            return Ok(());
+        };
         let (kept, moving) = (self.read(keeper)?, self.read(mover)?);
-        let mut by_value = HashMap::<_, _>::from_iter(kept.iter().map(|(id, values)| (encoded(values), *id)));
-        let last = states.iter().try_fold(0, |last, rows| Result::Ok(rows.last_id()?.max(last)))?;
+        let mut by_value =
+            HashMap::<_, _>::from_iter(kept.iter().map(|(id, values)| (encoded(values), *id)));
+        let last = states
+            .iter()
+            .try_fold(0, |last, rows| Result::Ok(rows.last_id()?.max(last)))?;
         let (mut moves, mut displaced) = (Vec::new(), Vec::new());
         for (&id, values) in &moving {
-            match (by_value.remove(&encoded(values)).filter(|new| self.unites || *new == id), kept.get(&id)) {
+            match (
+                by_value
+                    .remove(&encoded(values))
+                    .filter(|new| self.unites || *new == id),
+                kept.get(&id),
+            ) {
                 (Some(new), _) => moves.push((id, new)),
-                (None, other) => displaced.extend((other.is_some() || keeper_head.has(id)?).then_some(id)),
+                (None, other) => {
+                    displaced.extend((other.is_some() || keeper_head.has(id)?).then_some(id))
+                }
             }
         }
         // Rows that were inserted after the upgrade make way too.
@@ -114,7 +163,9 @@ impl Lookup<'_> {
             displaced.extend(mover_head.has(id)?.then_some(id));
         }
         moves.extend(displaced.into_iter().zip((last..=i64::MAX).skip(1)));
-        moves.into_iter().for_each(|(old, new)| ids.insert(self.table, old, new));
+        moves
+            .into_iter()
+            .for_each(|(old, new)| ids.insert(self.table, old, new));
         Ok(())
     }
 }

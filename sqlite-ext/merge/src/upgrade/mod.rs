@@ -63,7 +63,11 @@ impl UpgradeOutcome {
         snapshots @ [base, ours, theirs]: [&Snapshot; 3],
         options: UpgradeOptions<'_>,
     ) -> Result<UpgradeOutcome> {
-        let (old, here, there) = (SchemaVersion::read(base)?, SchemaVersion::read(ours)?, SchemaVersion::read(theirs)?);
+        let (old, here, there) = (
+            SchemaVersion::read(base)?,
+            SchemaVersion::read(ours)?,
+            SchemaVersion::read(theirs)?,
+        );
         let Some(difference) = here.difference(&there, "in the origin") else {
             return if here == old {
                 Ok(UpgradeOutcome::default())
@@ -90,7 +94,11 @@ impl UpgradeOutcome {
         snapshots @ [base, ours, theirs]: [&Snapshot; 3],
         options: UpgradeOptions<'_>,
     ) -> Result<UpgradeOutcome> {
-        let (old, here, there) = (SchemaVersion::read(base)?, SchemaVersion::read(ours)?, SchemaVersion::read(theirs)?);
+        let (old, here, there) = (
+            SchemaVersion::read(base)?,
+            SchemaVersion::read(ours)?,
+            SchemaVersion::read(theirs)?,
+        );
         if here.stamp != old.stamp && here == there {
             return UpgradeOutcome::upgraded(snapshots, options);
         }
@@ -99,11 +107,14 @@ impl UpgradeOutcome {
         };
         let mut reasons = Vec::new();
         if here.stamp.migrations != there.stamp.migrations
-            && [&here, &there].iter().all(|side| side.stamp.migrations != old.stamp.migrations)
+            && [&here, &there]
+                .iter()
+                .all(|side| side.stamp.migrations != old.stamp.migrations)
         {
             reasons.push("both branches have applied migrations, and a policy keeps only one branch's list of them");
         }
-        for (migrated, version, other, other_version) in [(ours, &here, theirs, &there), (theirs, &there, ours, &here)]
+        for (migrated, version, other, other_version) in
+            [(ours, &here, theirs, &there), (theirs, &there, ours, &here)]
         {
             if version.stamp != old.stamp
                 && has_changes(base, other, other_version)?
@@ -113,32 +124,66 @@ impl UpgradeOutcome {
                 break;
             }
         }
-        let reason =
-            format!("{difference}; {} (upgrade first: run the same migrations on both branches)", reasons.join("; "));
-        let conflict = (!reasons.is_empty()).then(|| Conflict::of_object("database", "main", &reason, options.policy));
-        Ok(UpgradeOutcome { conflicts: Vec::from_iter(conflict), ..UpgradeOutcome::default() })
+        let reason = format!(
+            "{difference}; {} (upgrade first: run the same migrations on both branches)",
+            reasons.join("; ")
+        );
+        let conflict = (!reasons.is_empty())
+            .then(|| Conflict::of_object("database", "main", &reason, options.policy));
+        Ok(UpgradeOutcome {
+            conflicts: Vec::from_iter(conflict),
+            ..UpgradeOutcome::default()
+        })
     }
 
-    fn upgraded([base, ours, theirs]: [&Snapshot; 3], options: UpgradeOptions<'_>) -> Result<UpgradeOutcome> {
-        let UpgradeOptions { policy, rules, renames, is_pull, keeper } = options;
-        let side = |head, is_origin| Side::read(&Timeline::read(base, head, is_origin)?, head, renames);
+    fn upgraded(
+        [base, ours, theirs]: [&Snapshot; 3],
+        options: UpgradeOptions<'_>,
+    ) -> Result<UpgradeOutcome> {
+        let UpgradeOptions {
+            policy,
+            rules,
+            renames,
+            is_pull,
+            keeper,
+        } = options;
+        let side =
+            |head, is_origin| Side::read(&Timeline::read(base, head, is_origin)?, head, renames);
         let mut sides = [side(ours, false)?, side(theirs, is_pull)?];
-        let (lookup_ids, mut conflicts) = lookups::align([&sides[keeper], &sides[1 - keeper]], rules, policy)?;
+        let (lookup_ids, mut conflicts) =
+            lookups::align([&sides[keeper], &sides[1 - keeper]], rules, policy)?;
         let Side { snapshot, head, .. } = &mut sides[1 - keeper];
-        (*snapshot, *head) = (relocated(snapshot, &lookup_ids, rules)?, relocated(head, &lookup_ids, rules)?);
+        (*snapshot, *head) = (
+            relocated(snapshot, &lookup_ids, rules)?,
+            relocated(head, &lookup_ids, rules)?,
+        );
         let (draft, of_rows) = base::upgraded_base(base, sides, rules, policy)?;
         conflicts.extend(of_rows);
-        Ok(UpgradeOutcome { base: Some(draft), upgraded_from: Some(base.version()), lookup_ids, conflicts })
+        Ok(UpgradeOutcome {
+            base: Some(draft),
+            upgraded_from: Some(base.version()),
+            lookup_ids,
+            conflicts,
+        })
     }
 }
 
 fn has_changes(from: &Snapshot, to: &Snapshot, version: &SchemaVersion) -> Result<bool> {
-    Ok(changes(from, to)?.0.tables().iter().any(|table| version.is_data(table)))
+    Ok(changes(from, to)?
+        .0
+        .tables()
+        .iter()
+        .any(|table| version.is_data(table)))
 }
 
 fn has_migrated_rows(base: &Snapshot, head: &Snapshot, version: &SchemaVersion) -> Result<bool> {
-    let mut upgrades = Timeline::read(base, head, false)?.0.into_iter().filter(|period| period.phase != Phase::Edits);
-    upgrades.try_fold(false, |found, period| Ok(found || has_changes(&period.from, &period.to, version)?))
+    let mut upgrades = Timeline::read(base, head, false)?
+        .0
+        .into_iter()
+        .filter(|period| period.phase != Phase::Edits);
+    upgrades.try_fold(false, |found, period| {
+        Ok(found || has_changes(&period.from, &period.to, version)?)
+    })
 }
 
 /// Returns the unpushed states of `main` before and after each upgrade, the latter with true. The
@@ -152,15 +197,24 @@ pub fn milestones(tracking: &Snapshot, main: &Snapshot) -> Result<Vec<(Snapshot,
     for state in periods.iter().map(|period| &period.to) {
         // An earlier state must not publish the rows of a table that is local now.
         let (schema, earlier) = (schema_of(state)?, Rules::read(state)?);
-        for table in schema.tables.iter().filter(|table| rules.is_local(&table.name) && !earlier.is_local(&table.name))
+        for table in schema
+            .tables
+            .iter()
+            .filter(|table| rules.is_local(&table.name) && !earlier.is_local(&table.name))
         {
             if !table.is_tracked() || count_rows(state, table, 1)? > 0 {
                 return Ok(Vec::new());
             }
         }
-        if earlier.mismatches(&schema).any(|((table, ..), _)| earlier.is_local(table)) {
+        if earlier
+            .mismatches(&schema)
+            .any(|((table, ..), _)| earlier.is_local(table))
+        {
             return Ok(Vec::new());
         }
     }
-    Ok(periods.into_iter().map(|period| (period.to, period.phase == Phase::Upgrade)).collect())
+    Ok(periods
+        .into_iter()
+        .map(|period| (period.to, period.phase == Phase::Upgrade))
+        .collect())
 }

@@ -36,22 +36,48 @@ pub struct Layout {
 impl Layout {
     /// Returns `None` if the schema lacks the table.
     pub fn new(schema: &Schema, target: Target<'_>, keys: &[ForeignKey]) -> Option<Rc<Layout>> {
-        let table = schema.table(target.table).filter(|table| table.is_tracked())?;
+        let table = schema
+            .table(target.table)
+            .filter(|table| table.is_tracked())?;
         let by_rowid = target.null_key || table.key_form() == KeyForm::Rowid;
-        let declared = columns(schema, &TableHeader { name: target.table, key: &[] });
-        let columns: Vec<_> = target.null_key.then(|| ROWID_COLUMN.to_owned()).into_iter().chain(declared).collect();
-        let in_key = table.changeset_columns().enumerate().filter(|(_, (n, _))| table.key_position(*n) != 0);
-        let (declared_key, nulls): (Vec<_>, Vec<_>) =
-            in_key.map(|(n, (_, column))| (n, format!("{} ISNULL", quote_identifier(&column.name)))).unzip();
+        let declared = columns(
+            schema,
+            &TableHeader {
+                name: target.table,
+                key: &[],
+            },
+        );
+        let columns: Vec<_> = target
+            .null_key
+            .then(|| ROWID_COLUMN.to_owned())
+            .into_iter()
+            .chain(declared)
+            .collect();
+        let in_key = table
+            .changeset_columns()
+            .enumerate()
+            .filter(|(_, (n, _))| table.key_position(*n) != 0);
+        let (declared_key, nulls): (Vec<_>, Vec<_>) = in_key
+            .map(|(n, (_, column))| (n, format!("{} ISNULL", quote_identifier(&column.name))))
+            .unzip();
         let key = if by_rowid { vec![0] } else { declared_key };
-        let mut terms: Vec<_> = key.iter().map(|n| format!("{} = ?", quote_identifier(&columns[*n]))).collect();
-        terms.extend((target.null_key && !nulls.is_empty()).then(|| format!("({})", nulls.join(" OR "))));
+        let mut terms: Vec<_> = key
+            .iter()
+            .map(|n| format!("{} = ?", quote_identifier(&columns[*n])))
+            .collect();
+        terms.extend(
+            (target.null_key && !nulls.is_empty()).then(|| format!("({})", nulls.join(" OR "))),
+        );
         let parent = |column: &String| {
             let mut own = keys.iter().filter(|key| key.child == table.name);
             Some(
-                own.find(|key| key.columns.iter().any(|(from, _)| from.eq_ignore_ascii_case(column)))?
-                    .parent
-                    .to_ascii_lowercase(),
+                own.find(|key| {
+                    key.columns
+                        .iter()
+                        .any(|(from, _)| from.eq_ignore_ascii_case(column))
+                })?
+                .parent
+                .to_ascii_lowercase(),
             )
         };
         Some(Rc::new(Layout {
@@ -60,37 +86,71 @@ impl Layout {
             columns,
             key,
             null_key: target.null_key,
-            selection: format!("FROM main.{} WHERE {}", quote_identifier(&table.name), terms.join(" AND ")),
+            selection: format!(
+                "FROM main.{} WHERE {}",
+                quote_identifier(&table.name),
+                terms.join(" AND ")
+            ),
         }))
     }
 
     pub fn has_key_of(&self, other: &Layout) -> bool {
-        self.key.iter().map(|n| &self.columns[*n]).eq(other.key.iter().map(|n| &other.columns[*n]))
+        self.key
+            .iter()
+            .map(|n| &self.columns[*n])
+            .eq(other.key.iter().map(|n| &other.columns[*n]))
     }
 
     pub fn read(self: &Rc<Self>, db: &Connection, key: &[Cell]) -> Result<Option<Row>> {
-        let mut select = db.prepare(&format!("SELECT {} {}", column_list(&self.columns), self.selection))?;
-        let values = select.query_row(params_from_iter(key.iter().map(sql_value)), |row| Ok(row_values(row)));
-        Ok(values.optional()?.map(|values| Row { layout: self.clone(), values }))
+        let mut select = db.prepare(&format!(
+            "SELECT {} {}",
+            column_list(&self.columns),
+            self.selection
+        ))?;
+        let values = select.query_row(params_from_iter(key.iter().map(sql_value)), |row| {
+            Ok(row_values(row))
+        });
+        Ok(values.optional()?.map(|values| Row {
+            layout: self.clone(),
+            values,
+        }))
     }
 
     pub fn delete(&self, db: &Connection, key: &[Cell]) -> Result<()> {
-        db.prepare(&format!("DELETE {}", self.selection))?.execute(params_from_iter(key.iter().map(sql_value)))?;
+        db.prepare(&format!("DELETE {}", self.selection))?
+            .execute(params_from_iter(key.iter().map(sql_value)))?;
         Ok(())
     }
 
     /// Calls `visit` with the key of each row of this table in `changes`.
-    pub fn each_key(&self, changes: &Spool, visit: &mut dyn FnMut(&[Cell]) -> Result<()>) -> Result<()> {
-        let own = Target { table: &self.table, null_key: self.null_key };
+    pub fn each_key(
+        &self,
+        changes: &Spool,
+        visit: &mut dyn FnMut(&[Cell]) -> Result<()>,
+    ) -> Result<()> {
+        let own = Target {
+            table: &self.table,
+            null_key: self.null_key,
+        };
         changes.try_for_each(&mut |header, change| {
-            if Target::of(&header) == own { visit(&key_of(&header, &change)) } else { Ok(()) }
+            if Target::of(&header) == own {
+                visit(&key_of(&header, &change))
+            } else {
+                Ok(())
+            }
         })
     }
 }
 
 fn key_of(header: &TableHeader<'_>, change: &Change<'_>) -> Vec<Cell> {
-    let values = change.keyed().values().enumerate().filter(|(n, _)| header.is_key(*n));
-    values.map(|(_, value)| value.unwrap_or_default().into_owned()).collect()
+    let values = change
+        .keyed()
+        .values()
+        .enumerate()
+        .filter(|(n, _)| header.is_key(*n));
+    values
+        .map(|(_, value)| value.unwrap_or_default().into_owned())
+        .collect()
 }
 
 #[derive(Clone)]
@@ -114,7 +174,12 @@ impl Row {
 
     /// Returns the values by the names of their columns.
     pub fn named(self) -> Values {
-        self.layout.columns.iter().cloned().zip(self.values).collect()
+        self.layout
+            .columns
+            .iter()
+            .cloned()
+            .zip(self.values)
+            .collect()
     }
 
     pub fn json(&self, columns: impl IntoIterator<Item = usize>) -> String {
@@ -127,9 +192,18 @@ impl Row {
 
     /// Inserts the row. Returns false if a constraint or an indexed expression refuses it.
     pub fn insert(&self, db: &Connection) -> Result<bool> {
-        let (table, marks) = (quote_identifier(&self.layout.table), vec!["?"; self.values.len()].join(", "));
-        let sql = format!("INSERT OR IGNORE INTO main.{table}({}) VALUES ({marks})", column_list(&self.layout.columns));
-        match db.prepare(&sql)?.execute(params_from_iter(self.values.iter().map(sql_value))) {
+        let (table, marks) = (
+            quote_identifier(&self.layout.table),
+            vec!["?"; self.values.len()].join(", "),
+        );
+        let sql = format!(
+            "INSERT OR IGNORE INTO main.{table}({}) VALUES ({marks})",
+            column_list(&self.layout.columns)
+        );
+        match db
+            .prepare(&sql)?
+            .execute(params_from_iter(self.values.iter().map(sql_value)))
+        {
             Err(error) if is_refusal(&error) || is_constraint(&error) => Ok(false),
             rows => Ok(rows? == 1),
         }

@@ -29,11 +29,21 @@ pub struct Timeline(pub Vec<Period>);
 impl Timeline {
     /// Reads the history of `head`. On the tracking branch, each commit says if it is an upgrade.
     pub fn read(base: &Snapshot, head: &Snapshot, is_origin: bool) -> Result<Timeline> {
-        let mut reader = Reader { timeline: Timeline::default(), version: SchemaVersion::read(base)?, open: None };
+        let mut reader = Reader {
+            timeline: Timeline::default(),
+            version: SchemaVersion::read(base)?,
+            open: None,
+        };
         let (merge, mut from) = (head.merge_of(base), base.clone());
         let since = merge.map_or(base.version(), |version| Version(version.0 - 1));
         let kept = since.max(head.store().log().start().map_err(StoreError::from)?);
-        for entry in head.store().entries(head.branch(), kept)?.local().up_to(head.version()).transactions() {
+        for entry in head
+            .store()
+            .entries(head.branch(), kept)?
+            .local()
+            .up_to(head.version())
+            .transactions()
+        {
             let entry = entry?;
             let (before, to) = match snapshot_at(head, entry.base)
                 .and_then(|before| Ok((before, snapshot_at(head, entry.version)?)))
@@ -43,17 +53,35 @@ impl Timeline {
             };
             if before.version() > from.version().max(since) {
                 let from = std::mem::replace(&mut from, before.clone());
-                reader.add(Period { phase: Phase::Mixed, from, to: before.clone() }, true)?;
+                reader.add(
+                    Period {
+                        phase: Phase::Mixed,
+                        from,
+                        to: before.clone(),
+                    },
+                    true,
+                )?;
             }
             let is_whole = match is_origin {
                 true => maniac_sync::is_upgrade(&before, &to).map_err(MergeError::Sync)?,
                 false => Some(entry.version) != merge && !entry.is_resync,
             };
-            let phase = if is_whole { Phase::Upgrade } else { Phase::Mixed };
+            let phase = if is_whole {
+                Phase::Upgrade
+            } else {
+                Phase::Mixed
+            };
             let from = std::mem::replace(&mut from, to.clone());
             reader.add(Period { phase, from, to }, is_origin)?;
         }
-        reader.add(Period { phase: Phase::Mixed, from, to: head.clone() }, true)?;
+        reader.add(
+            Period {
+                phase: Phase::Mixed,
+                from,
+                to: head.clone(),
+            },
+            true,
+        )?;
         reader.timeline.0.pop_if(|last| last.phase == Phase::Edits);
         Ok(reader.timeline)
     }
@@ -81,17 +109,24 @@ impl Reader {
         if before == self.version {
             commit.phase = Phase::Edits;
         } else if commit.phase == Phase::Upgrade && !stands_alone {
-            let is_recorded = before.stamp != self.version.stamp && !self.version.stamp.is_unfinished;
+            let is_recorded =
+                before.stamp != self.version.stamp && !self.version.stamp.is_unfinished;
             match self.open {
-                Some(first) if is_recorded => {
-                    self.timeline.0.drain(first..).rev().for_each(|step| commit.from = step.from)
-                }
+                Some(first) if is_recorded => self
+                    .timeline
+                    .0
+                    .drain(first..)
+                    .rev()
+                    .for_each(|step| commit.from = step.from),
                 Some(_) => self.include_copy(&before, &mut commit)?,
                 None if is_recorded => self.mark_earlier_steps(&commit)?,
                 None => {}
             }
             self.timeline.push(commit);
-            self.open = self.open.or(Some(self.timeline.0.len() - 1)).filter(|_| !is_recorded);
+            self.open = self
+                .open
+                .or(Some(self.timeline.0.len() - 1))
+                .filter(|_| !is_recorded);
             return Ok(());
         } else {
             self.open = None;
@@ -102,15 +137,25 @@ impl Reader {
 
     /// Includes the transaction that has filled a new table, if `commit` drops an old one.
     fn include_copy(&mut self, before: &SchemaVersion, commit: &mut Period) -> Result<()> {
-        let [.., creation, copy] = &self.timeline.0[..] else { return Ok(()) };
-        let drops = before.schema.tables.iter().any(|table| self.version.schema.table(&table.name).is_none());
+        let [.., creation, copy] = &self.timeline.0[..] else {
+            return Ok(());
+        };
+        let drops = before
+            .schema
+            .tables
+            .iter()
+            .any(|table| self.version.schema.table(&table.name).is_none());
         if drops
             && copy.phase == Phase::Edits
             && previous(&copy.to).is_some_and(|before| before.version() == copy.from.version())
         {
             let (old, (rows, _)) = (schema_of(&creation.from)?, changes(&copy.from, &copy.to)?);
             if rows.tables().iter().all(|table| old.table(table).is_none()) {
-                self.timeline.0.pop().into_iter().for_each(|copy| commit.from = copy.from);
+                self.timeline
+                    .0
+                    .pop()
+                    .into_iter()
+                    .for_each(|copy| commit.from = copy.from);
             }
         }
         Ok(())
@@ -119,8 +164,17 @@ impl Reader {
     /// If `commit` only records a migration, the steps of that may be among the earlier edits.
     fn mark_earlier_steps(&mut self, commit: &Period) -> Result<()> {
         let (rows, changes_schema) = changes(&commit.from, &commit.to)?;
-        let is_bare = !changes_schema && !rows.tables().iter().any(|table| self.version.is_data(table));
-        if let Some(edits) = self.timeline.0.last_mut().filter(|last| is_bare && last.phase == Phase::Edits) {
+        let is_bare = !changes_schema
+            && !rows
+                .tables()
+                .iter()
+                .any(|table| self.version.is_data(table));
+        if let Some(edits) = self
+            .timeline
+            .0
+            .last_mut()
+            .filter(|last| is_bare && last.phase == Phase::Edits)
+        {
             edits.phase = Phase::Mixed;
         }
         Ok(())

@@ -24,8 +24,15 @@ pub type Collisions = HashSet<(String, String)>;
 /// The disputed columns by table and key. `None` stands for the existence of the row.
 pub struct Disputes(HashMap<(String, Vec<u8>), Option<Vec<String>>>);
 
-fn written<'n>(names: &'n [String], change: &Change<'_>) -> impl Iterator<Item = (&'n String, String)> {
-    change.new.into_iter().flat_map(defined).map(|(n, value)| (&names[n], sql_literal(&value)))
+fn written<'n>(
+    names: &'n [String],
+    change: &Change<'_>,
+) -> impl Iterator<Item = (&'n String, String)> {
+    change
+        .new
+        .into_iter()
+        .flat_map(defined)
+        .map(|(n, value)| (&names[n], sql_literal(&value)))
 }
 
 /// Runs statements on a draft, and also returns the labels of those that SQLite has rejected.
@@ -39,7 +46,9 @@ fn edited(
         db.pragma_update(None, "ignore_check_constraints", true)?;
         for (label, sql) in statements {
             match db.execute_batch(&sql) {
-                Err(error) if is_constraint(&error) || is_refusal(&error) => drop(failed.insert(label)),
+                Err(error) if is_constraint(&error) || is_refusal(&error) => {
+                    drop(failed.insert(label))
+                }
                 done => done?,
             }
         }
@@ -52,13 +61,22 @@ impl Disputes {
     /// Compares the two results of merging the bases. Returns `None` if they differ in the schema,
     /// or in rows that have no key to find them by.
     pub fn between(base: &Snapshot, rival: &Snapshot) -> Result<Option<Disputes>> {
-        let ((changes, mut is_unknown), schema, mut rows) = (changes(base, rival)?, schema_of(rival)?, HashMap::new());
+        let ((changes, mut is_unknown), schema, mut rows) =
+            (changes(base, rival)?, schema_of(rival)?, HashMap::new());
         changes.for_each(&mut |header, change| {
             let target = Target::of(&header);
-            if let Some(table) = schema.table(target.table).filter(|table| table.kind == TableKind::Ordinary) {
+            if let Some(table) = schema
+                .table(target.table)
+                .filter(|table| table.kind == TableKind::Ordinary)
+            {
                 is_unknown |= target.null_key || table.key.is_empty();
-                let names = written(&columns(&schema, &header), &change).map(|(name, _)| name.clone()).collect();
-                rows.insert((table.name.clone(), change.key(&header)), (change.op == Op::Update).then_some(names));
+                let names = written(&columns(&schema, &header), &change)
+                    .map(|(name, _)| name.clone())
+                    .collect();
+                rows.insert(
+                    (table.name.clone(), change.key(&header)),
+                    (change.op == Op::Update).then_some(names),
+                );
             }
         })?;
         // Beside disputed rows, the differences of virtual tables are taken for those of their indexes.
@@ -72,14 +90,25 @@ impl Disputes {
         let (schema, mut moves) = (schema_of(rival)?, Vec::new());
         changes(base, rival)?.0.for_each(&mut |header, insert| {
             if insert.op == Op::Insert {
-                let delete = Change { op: Op::Delete, old: insert.new, new: None, ..insert };
-                let [delete, insert] = [delete, insert].map(|change| self.statement([&schema; 2], &header, &change));
+                let delete = Change {
+                    op: Op::Delete,
+                    old: insert.new,
+                    new: None,
+                    ..insert
+                };
+                let [delete, insert] =
+                    [delete, insert].map(|change| self.statement([&schema; 2], &header, &change));
                 moves.extend(delete.zip(insert));
             }
         })?;
         let (base, failed) = edited(base, moves.clone())?;
-        let deletes = moves.into_iter().filter(|(delete, _)| !failed.contains(delete));
-        Ok([base, edited(rival, deletes.map(|(delete, insert)| (insert, delete)))?.0])
+        let deletes = moves
+            .into_iter()
+            .filter(|(delete, _)| !failed.contains(delete));
+        Ok([
+            base,
+            edited(rival, deletes.map(|(delete, insert)| (insert, delete)))?.0,
+        ])
     }
 
     /// Returns the disputed values that a change writes, or `None` if it touches nothing disputed.
@@ -90,7 +119,9 @@ impl Disputes {
         change: &Change<'_>,
     ) -> Option<Vec<(&'n String, String)>> {
         let disputed = self.0.get(&(header.name.to_owned(), change.key(header)))?;
-        let is_disputed = |name| change.op == Op::Insert || disputed.as_ref().is_none_or(|names| names.contains(name));
+        let is_disputed = |name| {
+            change.op == Op::Insert || disputed.as_ref().is_none_or(|names| names.contains(name))
+        };
         let values = Vec::from_iter(written(names, change).filter(|(name, _)| is_disputed(name)));
         (change.op == Op::Delete || !values.is_empty()).then_some(values)
     }
@@ -109,14 +140,26 @@ impl Disputes {
             let names = columns(&schema, &header);
             if self.values(&names, &header, &change).is_some() {
                 let mut row = row(header.name, &names, &header, &change);
-                if change.op == Op::Update && collisions.contains(&(row.table.clone(), row.key.clone())) {
+                if change.op == Op::Update
+                    && collisions.contains(&(row.table.clone(), row.key.clone()))
+                {
                     // The sides may have chosen different rows. Without a base row, those collide again.
-                    let sql = self.statement([&schema; 2], &header, &Change { op: Op::Delete, new: None, ..change });
+                    let sql = self.statement(
+                        [&schema; 2],
+                        &header,
+                        &Change {
+                            op: Op::Delete,
+                            new: None,
+                            ..change
+                        },
+                    );
                     return removals.extend(sql.map(|sql| (Op::Delete, row.table, sql)));
                 }
                 let current = row.old.take();
-                conflicts
-                    .push(Conflict { reason: Some(REASON.into()), ..Conflict::of_change(Kind::Both, row, current) });
+                conflicts.push(Conflict {
+                    reason: Some(REASON.into()),
+                    ..Conflict::of_change(Kind::Both, row, current)
+                });
             }
         })?;
         let loser = if policy == Policy::Ours { theirs } else { ours };
@@ -126,30 +169,52 @@ impl Disputes {
             statements.extend(sql.map(|sql| (change.op, header.name.to_owned(), sql)));
         })?;
         statements.sort_by_key(|(op, ..)| (*op != Op::Delete, *op == Op::Insert));
-        let (base, failed) = edited(base, statements.into_iter().chain(removals).map(|(_, table, sql)| (table, sql)))?;
+        let (base, failed) = edited(
+            base,
+            statements
+                .into_iter()
+                .chain(removals)
+                .map(|(_, table, sql)| (table, sql)),
+        )?;
         let reason = "the merge bases conflict about its rows (check the result with maniac_diff)";
-        conflicts.extend(failed.iter().map(|table| Conflict::of_object("table", table, reason, policy)));
+        conflicts.extend(
+            failed
+                .iter()
+                .map(|table| Conflict::of_object("table", table, reason, policy)),
+        );
         Ok((base, conflicts))
     }
 
     /// Spells the disputed part of a side's change, for the columns that the base has.
-    fn statement(&self, [base, side]: [&Schema; 2], header: &TableHeader<'_>, change: &Change<'_>) -> Option<String> {
+    fn statement(
+        &self,
+        [base, side]: [&Schema; 2],
+        header: &TableHeader<'_>,
+        change: &Change<'_>,
+    ) -> Option<String> {
         let (names, known) = (columns(side, header), &base.table(header.name)?.columns);
         let values = self.values(&names, header, change)?.into_iter();
         let values = values.filter(|(name, _)| known.iter().any(|column| column.name == **name));
         let lists = |pairs: Vec<(&String, String)>| {
-            let (names, values): (Vec<_>, Vec<_>) =
-                pairs.into_iter().map(|(name, value)| (quote_identifier(name), value)).unzip();
+            let (names, values): (Vec<_>, Vec<_>) = pairs
+                .into_iter()
+                .map(|(name, value)| (quote_identifier(name), value))
+                .unzip();
             (names.join(", "), values.join(", "))
         };
         let key = defined(change.keyed()).filter(|(n, _)| header.is_key(*n));
-        let (key, id) = lists(key.map(|(n, value)| (&names[n], sql_literal(&value))).collect());
+        let (key, id) = lists(
+            key.map(|(n, value)| (&names[n], sql_literal(&value)))
+                .collect(),
+        );
         let (table, (names, values)) = (quote_identifier(header.name), lists(values.collect()));
         Some(match change.op {
             Op::Delete => format!("DELETE FROM {table} WHERE ({key}) = ({id})"),
             Op::Insert => format!("INSERT OR ABORT INTO {table}({names}) VALUES ({values})"),
             Op::Update if names.is_empty() => return None,
-            Op::Update => format!("UPDATE OR ABORT {table} SET ({names}) = ({values}) WHERE ({key}) = ({id})"),
+            Op::Update => {
+                format!("UPDATE OR ABORT {table} SET ({names}) = ({values}) WHERE ({key}) = ({id})")
+            }
         })
     }
 }

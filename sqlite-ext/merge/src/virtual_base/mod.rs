@@ -28,7 +28,11 @@ pub struct Base {
 
 impl Base {
     pub fn stored(snapshot: &Snapshot) -> Base {
-        Base { node: Node::stored(snapshot), rival: None, collisions: Collisions::new() }
+        Base {
+            node: Node::stored(snapshot),
+            rival: None,
+            collisions: Collisions::new(),
+        }
     }
 }
 
@@ -38,7 +42,12 @@ pub type MergeDrafts<'m> = &'m dyn Fn(&Base, [&Node; 2], Policy) -> Result<(Node
 /// Returns the one base for a merge. Returns `None` if a needed version is pruned, or if the bases
 /// cannot be merged without the user or without the application's functions.
 pub fn build(bases: &MergeBases, merge: MergeDrafts<'_>) -> Result<Option<Base>> {
-    match (Builder { merge, built: HashMap::new() }).build(bases, 0) {
+    match (Builder {
+        merge,
+        built: HashMap::new(),
+    })
+    .build(bases, 0)
+    {
         Err(error) if error.kind() == Kind::Input => {
             tracing::debug!("the merge bases cannot be merged; planning from each");
             Ok(None)
@@ -69,16 +78,36 @@ impl Builder<'_> {
                 Err(StoreError::HistoryPruned { .. }) => return Ok(None),
                 below => below?,
             };
-            let (Some(below), next) = (self.build(&below, depth + 1)?, Node::stored(next)) else { return Ok(None) };
+            let (Some(below), next) = (self.build(&below, depth + 1)?, Node::stored(next)) else {
+                return Ok(None);
+            };
             let (node, conflicts) = (self.merge)(&below, [&merged.node, &next], Policy::Ours)?;
-            let rival = merged.rival.or((!conflicts.is_empty()).then_some(merged.node));
-            let rival = rival.map(|rival| (self.merge)(&below, [&rival, &next], Policy::Theirs)).transpose()?;
-            let inserts = conflicts.into_iter().filter(|conflict| conflict.op == Some(Op::Insert));
-            let collisions = inserts.map(|conflict| (conflict.table, conflict.key)).chain(merged.collisions).collect();
-            merged = Base { node, rival: rival.map(|(rival, _)| rival), collisions };
+            let rival = merged
+                .rival
+                .or((!conflicts.is_empty()).then_some(merged.node));
+            let rival = rival
+                .map(|rival| (self.merge)(&below, [&rival, &next], Policy::Theirs))
+                .transpose()?;
+            let inserts = conflicts
+                .into_iter()
+                .filter(|conflict| conflict.op == Some(Op::Insert));
+            let collisions = inserts
+                .map(|conflict| (conflict.table, conflict.key))
+                .chain(merged.collisions)
+                .collect();
+            merged = Base {
+                node,
+                rival: rival.map(|(rival, _)| rival),
+                collisions,
+            };
         }
-        if let Some(Node { snapshot: rival, .. }) = &mut merged.rival {
-            let Some(disputes) = Disputes::between(&merged.node.snapshot, rival)? else { return Ok(None) };
+        if let Some(Node {
+            snapshot: rival, ..
+        }) = &mut merged.rival
+        {
+            let Some(disputes) = Disputes::between(&merged.node.snapshot, rival)? else {
+                return Ok(None);
+            };
             [merged.node.snapshot, *rival] = disputes.gather_rows(&merged.node.snapshot, rival)?;
         }
         self.built.insert(versions, merged.clone());

@@ -17,9 +17,16 @@ pub enum Content {
     Documents { columns: Vec<String> },
     /// R-Tree: an entry is a leaf cell in the shadow table `_node`, with further columns in
     /// `_rowid`.
-    Entries { columns: Vec<String>, coordinates: usize, integers: bool },
+    Entries {
+        columns: Vec<String>,
+        coordinates: usize,
+        integers: bool,
+    },
     /// An index of another table's rows: FTS with the option `content`.
-    External { table: String, rowid: Option<String> },
+    External {
+        table: String,
+        rowid: Option<String>,
+    },
     /// The content is not stored, or its format is unknown.
     Opaque,
 }
@@ -41,9 +48,20 @@ const WITHOUT_STORAGE: [&str; 4] = ["fts5vocab", "fts4aux", "fts3tokenize", "csv
 pub fn virtual_tables(schema: &Schema) -> BTreeMap<String, VirtualTable> {
     let mut found = BTreeMap::new();
     for table in &schema.tables {
-        let TableKind::Virtual { module } = &table.kind else { continue };
+        let TableKind::Virtual { module } = &table.kind else {
+            continue;
+        };
         let module = module.to_ascii_lowercase();
-        let known = ["fts3", "fts4", "fts5", "rtree", "rtree_i32", "geopoly", "vec0"].contains(&&module[..]);
+        let known = [
+            "fts3",
+            "fts4",
+            "fts5",
+            "rtree",
+            "rtree_i32",
+            "geopoly",
+            "vec0",
+        ]
+        .contains(&&module[..]);
         let prefix = format!("{}_", table.name.to_ascii_lowercase());
         let belongs = |other: &&Arc<Table>| match &other.kind {
             TableKind::Shadow { of } => of.eq_ignore_ascii_case(&table.name),
@@ -54,7 +72,12 @@ pub fn virtual_tables(schema: &Schema) -> BTreeMap<String, VirtualTable> {
         };
         let storage: Vec<_> = schema.tables.iter().filter(belongs).cloned().collect();
         let content = content(table, &storage).unwrap_or(Content::Opaque);
-        let entry = VirtualTable { table: table.clone(), content, storage, known };
+        let entry = VirtualTable {
+            table: table.clone(),
+            content,
+            storage,
+            known,
+        };
         found.insert(table.name.to_ascii_lowercase(), entry);
     }
     found
@@ -67,36 +90,63 @@ pub fn unmergeable_tables(schema: &Schema) -> Vec<String> {
             && !Trigger::writers(schema, &table.name).is_empty()
     };
     let tables = virtual_tables(schema).into_values();
-    let opaque = tables.filter(|found| found.content == Content::Opaque && !found.storage.is_empty());
-    opaque.filter(|found| !is_derived(&found.table)).map(|found| found.table.name.clone()).collect()
+    let opaque =
+        tables.filter(|found| found.content == Content::Opaque && !found.storage.is_empty());
+    opaque
+        .filter(|found| !is_derived(&found.table))
+        .map(|found| found.table.name.clone())
+        .collect()
 }
 
 /// Returns the external-content indexes that no trigger writes to.
 pub fn unmaintained_indexes(schema: &Schema) -> Vec<String> {
-    let external =
-        virtual_tables(schema).into_values().filter(|found| matches!(found.content, Content::External { .. }));
-    external.map(|found| found.table.name.clone()).filter(|name| Trigger::writers(schema, name).is_empty()).collect()
+    let external = virtual_tables(schema)
+        .into_values()
+        .filter(|found| matches!(found.content, Content::External { .. }));
+    external
+        .map(|found| found.table.name.clone())
+        .filter(|name| Trigger::writers(schema, name).is_empty())
+        .collect()
 }
 
 /// Returns the full-text tables and R-Trees that neither a trigger nor a rule ties to a table. As
 /// advice, each has the table whose name and columns are most like its own.
 pub fn undeclared_indexes(schema: &Schema, rules: &Rules) -> Vec<(String, Option<String>)> {
-    let undeclared = virtual_tables(schema).into_iter().filter_map(|(name, index)| {
-        let (Content::Documents { columns } | Content::Entries { columns, .. }) = &index.content else { return None };
-        let likeness = |table: &&Arc<Table>| {
-            let shared = table
-                .columns
-                .iter()
-                .filter(|own| own.name != "id" && columns.iter().any(|other| other.eq_ignore_ascii_case(&own.name)));
-            (name.contains(&table.name.to_ascii_lowercase()) && table.name.len() > 2, shared.count())
-        };
-        let tables = || {
-            schema.tables.iter().filter(|table| table.kind == TableKind::Ordinary && !table.name.starts_with("maniac_"))
-        };
-        let table = tables().max_by_key(likeness).filter(|table| likeness(table) > (false, 0));
-        (!tables().any(|table| feeds(schema, rules, table, &name)))
-            .then(|| (index.table.name.clone(), table.map(|table| table.name.clone())))
-    });
+    let undeclared = virtual_tables(schema)
+        .into_iter()
+        .filter_map(|(name, index)| {
+            let (Content::Documents { columns } | Content::Entries { columns, .. }) =
+                &index.content
+            else {
+                return None;
+            };
+            let likeness = |table: &&Arc<Table>| {
+                let shared = table.columns.iter().filter(|own| {
+                    own.name != "id"
+                        && columns
+                            .iter()
+                            .any(|other| other.eq_ignore_ascii_case(&own.name))
+                });
+                (
+                    name.contains(&table.name.to_ascii_lowercase()) && table.name.len() > 2,
+                    shared.count(),
+                )
+            };
+            let tables = || {
+                schema.tables.iter().filter(|table| {
+                    table.kind == TableKind::Ordinary && !table.name.starts_with("maniac_")
+                })
+            };
+            let table = tables()
+                .max_by_key(likeness)
+                .filter(|table| likeness(table) > (false, 0));
+            (!tables().any(|table| feeds(schema, rules, table, &name))).then(|| {
+                (
+                    index.table.name.clone(),
+                    table.map(|table| table.name.clone()),
+                )
+            })
+        });
     undeclared.collect()
 }
 
@@ -105,7 +155,9 @@ pub fn undeclared_index((index, table): &(String, Option<String>), policy: Polic
     let reason = "no trigger or rule 'indexed by' says which rows it describes, so its entries may come to belong to \
                   other rows (a policy merges them as they are)";
     let conflict = Conflict::of_object("table", index, reason, policy);
-    table.iter().fold(conflict, |conflict, table| conflict.advising(table, &Rule::IndexedBy(index.clone(), None)))
+    table.iter().fold(conflict, |conflict, table| {
+        conflict.advising(table, &Rule::IndexedBy(index.clone(), None))
+    })
 }
 
 /// Returns a query for the indexed columns of the content table, if `sql` creates an
@@ -113,16 +165,26 @@ pub fn undeclared_index((index, table): &(String, Option<String>), policy: Polic
 pub fn content_query(sql: &str) -> Option<String> {
     let call = ModuleCall::parse(sql)?;
     let known = ["fts4", "fts5"].contains(&call.module.as_str());
-    let Some(Content::External { table, rowid }) = known.then(|| external_content(&call)).flatten() else {
+    let Some(Content::External { table, rowid }) = known.then(|| external_content(&call)).flatten()
+    else {
         return None;
     };
     let is_column = |text: &str| !text.to_ascii_lowercase().starts_with("tokenize");
-    let columns = call.arguments.iter().filter(|argument| argument.value.is_none() && is_column(&argument.text));
+    let columns = call
+        .arguments
+        .iter()
+        .filter(|argument| argument.value.is_none() && is_column(&argument.text));
     // Columns are qualified, since SQLite reads an unknown bare "name" as a string literal.
     let rowid = rowid.map_or_else(|| "rowid".to_owned(), |name| quote_identifier(&name));
-    let named = [rowid].into_iter().chain(columns.map(|argument| quote_identifier(&argument.name)));
+    let named = [rowid]
+        .into_iter()
+        .chain(columns.map(|argument| quote_identifier(&argument.name)));
     let named: Vec<String> = named.map(|name| format!("content.{name}")).collect();
-    Some(format!("SELECT {} FROM main.{} AS content", named.join(", "), quote_identifier(&table)))
+    Some(format!(
+        "SELECT {} FROM main.{} AS content",
+        named.join(", "),
+        quote_identifier(&table)
+    ))
 }
 
 fn content(table: &Table, storage: &[Arc<Table>]) -> Option<Content> {
@@ -145,20 +207,33 @@ fn fts5(table: &Table, call: &ModuleCall, storage: &[Arc<Table>]) -> Option<Cont
     if call.option("content").is_some() {
         return external_content(call);
     }
-    let columns = call.arguments.iter().filter(|argument| argument.value.is_none());
-    documents(table, columns.map(|argument| argument.name.clone()).collect(), storage)
+    let columns = call
+        .arguments
+        .iter()
+        .filter(|argument| argument.value.is_none());
+    documents(
+        table,
+        columns.map(|argument| argument.name.clone()).collect(),
+        storage,
+    )
 }
 
 fn fts4(table: &Table, call: &ModuleCall, storage: &[Arc<Table>]) -> Option<Content> {
     // With these options, the content table does not simply hold the declared columns.
-    if ["compress", "uncompress", "languageid"].into_iter().any(|name| call.option(name).is_some()) {
+    if ["compress", "uncompress", "languageid"]
+        .into_iter()
+        .any(|name| call.option(name).is_some())
+    {
         return None;
     }
     if call.option("content").is_some() {
         return external_content(call);
     }
     let is_column = |text: &str| !text.to_ascii_lowercase().starts_with("tokenize");
-    let columns = call.arguments.iter().filter(|argument| argument.value.is_none() && is_column(&argument.text));
+    let columns = call
+        .arguments
+        .iter()
+        .filter(|argument| argument.value.is_none() && is_column(&argument.text));
     let mut columns: Vec<_> = columns.map(|argument| argument.name.clone()).collect();
     if columns.is_empty() {
         columns.push("content".into());
@@ -174,17 +249,42 @@ fn documents(table: &Table, columns: Vec<String>, storage: &[Arc<Table>]) -> Opt
 
 fn rtree(call: &ModuleCall) -> Option<Content> {
     let auxiliary = |text: &str| text.starts_with('+');
-    let coordinates = call.arguments.iter().skip(1).filter(|argument| !auxiliary(&argument.text)).count();
-    let name = |text: &str| tokens(text).iter().flatten().find(|token| token.can_be_name()).map(Token::unquoted);
-    let columns = call.arguments.iter().map(|argument| name(&argument.text)).collect::<Option<_>>()?;
+    let coordinates = call
+        .arguments
+        .iter()
+        .skip(1)
+        .filter(|argument| !auxiliary(&argument.text))
+        .count();
+    let name = |text: &str| {
+        tokens(text)
+            .iter()
+            .flatten()
+            .find(|token| token.can_be_name())
+            .map(Token::unquoted)
+    };
+    let columns = call
+        .arguments
+        .iter()
+        .map(|argument| name(&argument.text))
+        .collect::<Option<_>>()?;
     let integers = call.module == "rtree_i32";
-    ((2..=10).contains(&coordinates)).then_some(Content::Entries { columns, coordinates, integers })
+    ((2..=10).contains(&coordinates)).then_some(Content::Entries {
+        columns,
+        coordinates,
+        integers,
+    })
 }
 
 /// Returns the shadow table called `<table>_<suffix>`.
-pub fn shadow<'t>(table: &Table, storage: &'t [Arc<Table>], suffix: &str) -> Option<&'t Arc<Table>> {
+pub fn shadow<'t>(
+    table: &Table,
+    storage: &'t [Arc<Table>],
+    suffix: &str,
+) -> Option<&'t Arc<Table>> {
     let name = format!("{}_{suffix}", table.name);
-    storage.iter().find(|table| table.name.eq_ignore_ascii_case(&name))
+    storage
+        .iter()
+        .find(|table| table.name.eq_ignore_ascii_case(&name))
 }
 
 impl VirtualTable {
@@ -192,8 +292,7 @@ impl VirtualTable {
     /// module may rely on that rowid: sqlite-vec opens its blobs by it. SQLite's own modules do
     /// not.
     pub fn storage_with_hidden_rowids(&self) -> impl Iterator<Item = &Arc<Table>> {
-        let is_fts =
-            matches!(&self.table.kind, TableKind::Virtual { module } if module.to_ascii_lowercase().starts_with("fts"));
+        let is_fts = matches!(&self.table.kind, TableKind::Virtual { module } if module.to_ascii_lowercase().starts_with("fts"));
         self.storage.iter().filter(move |table| {
             !is_fts && !table.key.is_empty() && table.rowid_alias.is_none() && !table.without_rowid
         })
@@ -202,10 +301,14 @@ impl VirtualTable {
     /// Returns true if the index refers to its content table by rowids that are neither a column
     /// nor the key. Changesets do not carry such rowids.
     pub fn has_loose_rowids(&self, schema: &Schema) -> bool {
-        let Content::External { table, rowid } = &self.content else { return false };
+        let Content::External { table, rowid } = &self.content else {
+            return false;
+        };
         schema.table(table).is_some_and(|table| {
             let is_column = |name: &String| table.position(name).is_some();
-            !table.key.is_empty() && table.rowid_alias.is_none() && !rowid.as_ref().is_some_and(is_column)
+            !table.key.is_empty()
+                && table.rowid_alias.is_none()
+                && !rowid.as_ref().is_some_and(is_column)
         })
     }
 

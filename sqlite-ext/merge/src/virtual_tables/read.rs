@@ -21,16 +21,34 @@ pub fn rowids(snapshot: &Snapshot, table: &Table) -> Result<Vec<i64>, HistoryErr
 }
 
 /// Writes the rows of a content table, whose first column is its key, as inserts into `name`.
-pub fn inserts(snapshot: &Snapshot, table: &Table, name: &str, out: &mut Writer) -> Result<(), HistoryError> {
-    let key = Vec::from_iter(table.changeset_columns().map(|(column, _)| table.key_position(column)));
+pub fn inserts(
+    snapshot: &Snapshot,
+    table: &Table,
+    name: &str,
+    out: &mut Writer,
+) -> Result<(), HistoryError> {
+    let key = Vec::from_iter(
+        table
+            .changeset_columns()
+            .map(|(column, _)| table.key_position(column)),
+    );
     out.table(&TableHeader { name, key: &key });
     each_row(snapshot, table, &mut |_, values| out.insert(&values))
 }
 
 /// Reads the entries of an R-Tree.
 pub fn entries(snapshot: &Snapshot, table: &VirtualTable) -> Result<Entries, HistoryError> {
-    let Content::Entries { coordinates, integers, .. } = table.content else { return Ok(Entries::new()) };
-    let (Some(node), Some(rowid)) = (table.shadow("node"), table.shadow("rowid")) else { return Ok(Entries::new()) };
+    let Content::Entries {
+        coordinates,
+        integers,
+        ..
+    } = table.content
+    else {
+        return Ok(Entries::new());
+    };
+    let (Some(node), Some(rowid)) = (table.shadow("node"), table.shadow("rowid")) else {
+        return Ok(Entries::new());
+    };
     let (mut further, mut leaves) = (BTreeMap::new(), HashSet::new());
     each_row(snapshot, rowid, &mut |id, values| {
         let mut values = values.into_iter().skip(1);
@@ -41,7 +59,9 @@ pub fn entries(snapshot: &Snapshot, table: &VirtualTable) -> Result<Entries, His
     })?;
     let mut found = Entries::new();
     each_row(snapshot, node, &mut |number, values| {
-        let Some(Value::Blob(data)) = values.get(1).filter(|_| leaves.contains(&number)) else { return };
+        let Some(Value::Blob(data)) = values.get(1).filter(|_| leaves.contains(&number)) else {
+            return;
+        };
         for (id, cell) in cells(data, coordinates) {
             let mut record = Vec::new();
             push_value(&mut record, &Value::Integer(id));
@@ -62,8 +82,14 @@ pub fn entries(snapshot: &Snapshot, table: &VirtualTable) -> Result<Entries, His
 /// Returns the cells of an R-Tree node. A node has a 2-byte depth, a 2-byte cell count, and then
 /// the id and the coordinates of each cell.
 fn cells(node: &[u8], coordinates: usize) -> impl Iterator<Item = (i64, &[u8])> {
-    let count = node.get(2..4).map_or(0, |bytes| usize::from(u16::from_be_bytes([bytes[0], bytes[1]])));
-    let cells = node.get(4..).unwrap_or_default().chunks_exact(8 + 4 * coordinates).take(count);
+    let count = node.get(2..4).map_or(0, |bytes| {
+        usize::from(u16::from_be_bytes([bytes[0], bytes[1]]))
+    });
+    let cells = node
+        .get(4..)
+        .unwrap_or_default()
+        .chunks_exact(8 + 4 * coordinates)
+        .take(count);
     cells.filter_map(|cell| {
         let (id, coordinates) = cell.split_first_chunk::<8>()?;
         Some((i64::from_be_bytes(*id), coordinates))
@@ -83,9 +109,10 @@ pub fn changes(name: &str, columns: usize, from: &Entries, to: &Entries, out: &m
         out.whole_row(Op::Delete, old);
     }
     for (id, new) in to {
-        if let (Some(Ok(old)), Ok(new)) =
-            (from.get(id).map(|old| Record::parse(old, columns)), Record::parse(new, columns))
-        {
+        if let (Some(Ok(old)), Ok(new)) = (
+            from.get(id).map(|old| Record::parse(old, columns)),
+            Record::parse(new, columns),
+        ) {
             out.update(&header, old, new);
         }
     }

@@ -47,14 +47,27 @@ pub fn rewritten(changeset: Spool, rules: &HashMap<String, ShadowRule>) -> Resul
     if rules.is_empty() {
         return Ok(changeset);
     }
-    changeset.rewritten(&mut |out, header, change| match rules.get(&Target::of(&header).table.to_ascii_lowercase()) {
+    changeset.rewritten(&mut |out, header, change| match rules
+        .get(&Target::of(&header).table.to_ascii_lowercase())
+    {
         None => out.push(&header, &change),
-        Some(ShadowRule::Documents(name)) => out.push(&TableHeader { name, key: header.key }, &change),
+        Some(ShadowRule::Documents(name)) => out.push(
+            &TableHeader {
+                name,
+                key: header.key,
+            },
+            &change,
+        ),
         Some(ShadowRule::Settings) if !is_version(&change) => out.push(&header, &change),
         Some(ShadowRule::Settings | ShadowRule::Dropped) => {}
     })
 }
 
 fn is_version(change: &Change<'_>) -> bool {
-    change.keyed().values().next().flatten().is_some_and(|key| key.as_str() == Some("version"))
+    change
+        .keyed()
+        .values()
+        .next()
+        .flatten()
+        .is_some_and(|key| key.as_str() == Some("version"))
 }

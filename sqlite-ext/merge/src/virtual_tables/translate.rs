@@ -44,23 +44,41 @@ pub fn translate(schema: &Schema, changeset: &[u8]) -> Result<Translated> {
     let changes = Spool::in_memory(changeset)?;
     let touched = changes.tables();
     let (mut rules, mut indexes, mut raw) = (HashMap::new(), Vec::new(), Vec::new());
-    for table in virtual_tables(schema).into_values().filter(|table| table.known) {
-        let storage = || table.storage.iter().map(|table| table.name.to_ascii_lowercase());
+    for table in virtual_tables(schema)
+        .into_values()
+        .filter(|table| table.known)
+    {
+        let storage = || {
+            table
+                .storage
+                .iter()
+                .map(|table| table.name.to_ascii_lowercase())
+        };
         if !storage().any(|name| touched.contains(&name)) {
             continue;
         }
         let name = &table.table.name;
-        let mut then = |step| indexes.push(Index { table: name.clone(), step });
+        let mut then = |step| {
+            indexes.push(Index {
+                table: name.clone(),
+                step,
+            })
+        };
         if !matches!(table.content, Content::Documents { .. }) {
             then(IndexStep::Reread);
-            let module = ModuleCall::parse(&table.table.sql).map(|call| call.module).unwrap_or_default();
+            let module = ModuleCall::parse(&table.table.sql)
+                .map(|call| call.module)
+                .unwrap_or_default();
             let content = match &table.content {
-                Content::External { table, rowid } => {
-                    Some((table.clone(), rowid.clone().unwrap_or_else(|| "rowid".into())))
-                }
+                Content::External { table, rowid } => Some((
+                    table.clone(),
+                    rowid.clone().unwrap_or_else(|| "rowid".into()),
+                )),
                 _ => None,
             };
-            let has_rows = content.as_ref().is_some_and(|(table, _)| touched.contains(&table.to_ascii_lowercase()));
+            let has_rows = content
+                .as_ref()
+                .is_some_and(|(table, _)| touched.contains(&table.to_ascii_lowercase()));
             let mut is_renumbered = has_rows && table.has_loose_rowids(schema);
             for storage in table.storage_with_hidden_rowids() {
                 is_renumbered |= inserts_into(changeset, &storage.name)?;
@@ -76,7 +94,10 @@ pub fn translate(schema: &Schema, changeset: &[u8]) -> Result<Translated> {
         }
         rules.extend(storage().map(|name| (name, ShadowRule::Dropped)));
         if let Some(content) = table.shadow("content") {
-            rules.insert(content.name.to_ascii_lowercase(), ShadowRule::Documents(name.clone()));
+            rules.insert(
+                content.name.to_ascii_lowercase(),
+                ShadowRule::Documents(name.clone()),
+            );
         }
         if let Some(settings) = table.shadow("config") {
             let settings = settings.name.to_ascii_lowercase();
@@ -86,7 +107,11 @@ pub fn translate(schema: &Schema, changeset: &[u8]) -> Result<Translated> {
             rules.insert(settings, ShadowRule::Settings);
         }
     }
-    Ok(Translated { changeset: rewritten(changes, &rules)?, indexes, raw })
+    Ok(Translated {
+        changeset: rewritten(changes, &rules)?,
+        indexes,
+        raw,
+    })
 }
 
 fn inserts_into(changeset: &[u8], table: &str) -> Result<bool> {

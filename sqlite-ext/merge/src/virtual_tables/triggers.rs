@@ -10,21 +10,38 @@ use crate::trigger::Trigger;
 
 /// Returns the table that `writers`, all triggers that write to `index`, maintain it for. Their
 /// effect must depend only on the changed row, because an undo changes rows in another order.
-pub fn maintained_table<'s>(writers: &[(&'s SchemaRow, Rc<Trigger>)], index: &str) -> Option<&'s str> {
+pub fn maintained_table<'s>(
+    writers: &[(&'s SchemaRow, Rc<Trigger>)],
+    index: &str,
+) -> Option<&'s str> {
     let table = &writers.first()?.0.table_name;
     let is_plain = writers.iter().all(|(row, trigger)| {
         row.table_name.eq_ignore_ascii_case(table)
             && trigger.is_plain
-            && trigger.writes.iter().all(|write| write.table.eq_ignore_ascii_case(index))
+            && trigger
+                .writes
+                .iter()
+                .all(|write| write.table.eq_ignore_ascii_case(index))
     });
     let is_covered = |op| writers.iter().any(|(_, trigger)| trigger.event == Some(op));
-    (is_plain && [Op::Insert, Op::Update, Op::Delete].into_iter().all(is_covered)).then_some(table)
+    (is_plain
+        && [Op::Insert, Op::Update, Op::Delete]
+            .into_iter()
+            .all(is_covered))
+    .then_some(table)
 }
 
 /// Returns true if a trigger or a rule ties a virtual table to `table`, whose ids are its rowids.
 pub fn feeds(schema: &Schema, rules: &Rules, table: &Table, index: &str) -> bool {
-    let mut triggers =
-        schema.rows.iter().filter(|row| row.kind == "trigger" && row.table_name.eq_ignore_ascii_case(&table.name));
-    triggers.any(|row| row.sql.as_deref().is_some_and(|sql| Trigger::read(sql).writes_to(index)))
-        || rules.indexed_by(index).is_some_and(|(name, ..)| name.eq_ignore_ascii_case(&table.name))
+    let mut triggers = schema
+        .rows
+        .iter()
+        .filter(|row| row.kind == "trigger" && row.table_name.eq_ignore_ascii_case(&table.name));
+    triggers.any(|row| {
+        row.sql
+            .as_deref()
+            .is_some_and(|sql| Trigger::read(sql).writes_to(index))
+    }) || rules
+        .indexed_by(index)
+        .is_some_and(|(name, ..)| name.eq_ignore_ascii_case(&table.name))
 }

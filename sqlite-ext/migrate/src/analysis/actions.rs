@@ -39,11 +39,25 @@ impl Referrer {
             return Ok(Vec::new());
         }
         let mut keys = Vec::new();
-        for key in ForeignKey::all(db, "temp")?.into_iter().chain(ForeignKey::all(db, "main")?) {
-            let action = if matches!(event, Event::Update(_)) { key.on_update } else { key.on_delete };
+        for key in ForeignKey::all(db, "temp")?
+            .into_iter()
+            .chain(ForeignKey::all(db, "main")?)
+        {
+            let action = if matches!(event, Event::Update(_)) {
+                key.on_update
+            } else {
+                key.on_delete
+            };
             if key.parent.eq_ignore_ascii_case(parent) && action != ReferentialAction::Restrict {
-                let (child, cascades) = (key.child.to_ascii_lowercase(), action == ReferentialAction::Cascade);
-                keys.push(Referrer { child, cascades, columns: key.columns });
+                let (child, cascades) = (
+                    key.child.to_ascii_lowercase(),
+                    action == ReferentialAction::Cascade,
+                );
+                keys.push(Referrer {
+                    child,
+                    cascades,
+                    columns: key.columns,
+                });
             }
         }
         keys.retain(|key| *event != Event::Drop || key.child != parent);
@@ -53,12 +67,13 @@ impl Referrer {
 
     /// Describes the action as a statement on the child that looks up the parent.
     fn query(&self, db: &Connection, parent: &Definition) -> Option<Query> {
-        let [mut child, mut lookup] =
-            [Definition::read(db, &self.child)?, parent.clone()].map(|table| Scan::new(table, "t".into(), false));
+        let [mut child, mut lookup] = [Definition::read(db, &self.child)?, parent.clone()]
+            .map(|table| Scan::new(table, "t".into(), false));
         for (from, to) in &self.columns {
             let from = child.table.column(&from.to_ascii_lowercase())?;
             let to = parent.column(&to.as_ref()?.to_ascii_lowercase())?;
-            if to.is_generated || (to.affinity == Affinity::Blob && from.affinity == Affinity::Text) {
+            if to.is_generated || (to.affinity == Affinity::Blob && from.affinity == Affinity::Text)
+            {
                 return None;
             }
             child.reads.insert(from.name.clone());
@@ -69,7 +84,10 @@ impl Referrer {
                 nulls: Nulls::NeverMatch,
             });
         }
-        Some(Query { scans: vec![child, lookup], ..Query::default() })
+        Some(Query {
+            scans: vec![child, lookup],
+            ..Query::default()
+        })
     }
 }
 
@@ -81,18 +99,35 @@ pub struct Writes {
 }
 
 impl Writes {
-    pub fn of(db: &Connection, table: Definition, event: Event, has_foreign_keys: bool) -> Result<Writes, Reason> {
-        let mut writes = Writes { events: Vec::new(), cascades: Vec::new() };
+    pub fn of(
+        db: &Connection,
+        table: Definition,
+        event: Event,
+        has_foreign_keys: bool,
+    ) -> Result<Writes, Reason> {
+        let mut writes = Writes {
+            events: Vec::new(),
+            cascades: Vec::new(),
+        };
         let mut pending = vec![(table, event)];
         while let Some((table, event)) = pending.pop() {
-            if writes.events.iter().any(|(known, same)| known.name == table.name && *same == event) {
+            if writes
+                .events
+                .iter()
+                .any(|(known, same)| known.name == table.name && *same == event)
+            {
                 continue;
             }
             for sql in triggers(db, &table.name).map_err(|_| FIRES_TRIGGER)? {
                 let columns = updated_columns(&sql, &table, &event).ok_or(FIRES_TRIGGER)?;
-                pending.extend((!columns.is_empty()).then(|| (table.clone(), Event::Update(columns))));
+                pending
+                    .extend((!columns.is_empty()).then(|| (table.clone(), Event::Update(columns))));
             }
-            let keys = if has_foreign_keys { Referrer::all(db, &table.name, &event) } else { Ok(Vec::new()) };
+            let keys = if has_foreign_keys {
+                Referrer::all(db, &table.name, &event)
+            } else {
+                Ok(Vec::new())
+            };
             for key in keys.map_err(|_| UNKNOWN_KEY)? {
                 let query = key.query(db, &table).ok_or(UNKNOWN_KEY)?;
                 let (child, parent) = (&query.scans[0], &query.scans[1]);
@@ -112,43 +147,78 @@ impl Writes {
 
 fn triggers(db: &Connection, table: &str) -> rusqlite::Result<Vec<String>> {
     let query = format!("SELECT sql FROM {OBJECTS} WHERE type = 'trigger' AND lower(tbl_name) = ?");
-    db.prepare(&query)?.query_map([table], |row| row.get(0))?.collect()
+    db.prepare(&query)?
+        .query_map([table], |row| row.get(0))?
+        .collect()
 }
 
 /// Returns the columns that a trigger sets in the row of an event, or `None` if it may do more. The
 /// usual case keeps a time of modification, so the new values may not come from any column.
 fn updated_columns(sql: &str, table: &Definition, event: &Event) -> Option<BTreeSet<String>> {
     let (arena, mut updated) = (Bump::new(), BTreeSet::new());
-    let Stmt::CreateTrigger { event: on, commands, .. } = parse_statement(&arena, sql).ok()?? else { return None };
+    let Stmt::CreateTrigger {
+        event: on,
+        commands,
+        ..
+    } = parse_statement(&arena, sql).ok()??
+    else {
+        return None;
+    };
     let column = |name: &Name<'_>| Some(table.column(&name_of(name.0))?.name.clone());
     let assigned = match (&on, event) {
         (TriggerEvent::UpdateOf(names), Event::Update(columns))
-            if names.iter().filter_map(column).any(|name| columns.contains(&name)) =>
+            if names
+                .iter()
+                .filter_map(column)
+                .any(|name| columns.contains(&name)) =>
         {
             columns
         }
         (TriggerEvent::Update, Event::Update(columns)) => columns,
-        (TriggerEvent::Insert, Event::Insert) | (TriggerEvent::Delete, Event::Delete) => return None,
+        (TriggerEvent::Insert, Event::Insert) | (TriggerEvent::Delete, Event::Delete) => {
+            return None;
+        }
         _ => return Some(updated),
     };
-    if calls_random(sql) || ["select", "in", "raise"].iter().any(|word| has_keyword(sql, word)) {
+    if calls_random(sql)
+        || ["select", "in", "raise"]
+            .iter()
+            .any(|word| has_keyword(sql, word))
+    {
         return None;
     }
     for command in commands {
-        let TriggerCmd::Update { or_conflict: None, tbl_name, sets, from: None, where_clause: Some(filter) } = command
+        let TriggerCmd::Update {
+            or_conflict: None,
+            tbl_name,
+            sets,
+            from: None,
+            where_clause: Some(filter),
+        } = command
         else {
             return None;
         };
-        let Expr::Binary(Expr::Id(Id(key)), Operator::Equals, Expr::Qualified(row, same)) = filter else { return None };
+        let Expr::Binary(Expr::Id(Id(key)), Operator::Equals, Expr::Qualified(row, same)) = filter
+        else {
+            return None;
+        };
         let key = column(&Name(key)).filter(|key| Some(key) == column(same).as_ref())?;
-        let is_key = table.rowid.as_ref().is_some_and(|rowid| rowid.name == key) || table.primary_key == [key.clone()];
+        let is_key = table.rowid.as_ref().is_some_and(|rowid| rowid.name == key)
+            || table.primary_key == [key.clone()];
         let reads_row = |value: &Expr<'_>| {
             let text = value.to_string();
             let tokens = maniac_sqlite_format::tokens(&text).unwrap_or_default();
-            tokens.iter().any(|token| table.column(&name_of(token.text)).is_some())
+            tokens
+                .iter()
+                .any(|token| table.column(&name_of(token.text)).is_some())
         };
-        updated.extend(sets.iter().flat_map(|set| set.col_names.iter()).filter_map(column));
-        let is_same_row = name_of(tbl_name.name.0) == table.name && ["old", "new"].contains(&&*name_of(row.0));
+        updated.extend(
+            sets.iter()
+                .flat_map(|set| set.col_names.iter())
+                .filter_map(column),
+        );
+        let is_same_row =
+            name_of(tbl_name.name.0) == table.name && ["old", "new"].contains(&&*name_of(row.0));
         let keeps_key = !assigned.contains(&key) && !updated.contains(&key);
         if !(is_same_row && is_key && keeps_key) || sets.iter().any(|set| reads_row(&set.expr)) {
             return None;
@@ -160,7 +230,10 @@ fn updated_columns(sql: &str, table: &Definition, event: &Event) -> Option<BTree
 /// Returns true if a trigger of the table mentions one of these columns.
 pub fn triggers_mention(db: &Connection, table: &str, columns: &BTreeSet<String>) -> bool {
     let mentions = |sql: &String| {
-        maniac_sqlite_format::tokens(sql).iter().flatten().any(|token| columns.contains(&name_of(token.text)))
+        maniac_sqlite_format::tokens(sql)
+            .iter()
+            .flatten()
+            .any(|token| columns.contains(&name_of(token.text)))
     };
     !columns.is_empty() && triggers(db, table).map_or(true, |all| all.iter().any(mentions))
 }

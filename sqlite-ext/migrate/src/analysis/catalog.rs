@@ -8,7 +8,8 @@ use rusqlite::{Connection, OptionalExtension};
 use crate::script::with_actions;
 
 /// The objects of both schemas. `db` is the schema's number in a program.
-pub const OBJECTS: &str = "(SELECT 1 AS db, * FROM temp.sqlite_master UNION ALL SELECT 0, * FROM main.sqlite_master)";
+pub const OBJECTS: &str =
+    "(SELECT 1 AS db, * FROM temp.sqlite_master UNION ALL SELECT 0, * FROM main.sqlite_master)";
 
 /// Why the result of a statement for a row may depend on all other rows.
 pub type Reason = &'static str;
@@ -40,8 +41,13 @@ pub struct Definition {
 impl Definition {
     /// Returns `None` for a view, a virtual table or a missing table.
     pub fn read(db: &Connection, name: &str) -> Option<Definition> {
-        let query = format!("SELECT sql FROM {OBJECTS} WHERE type = 'table' AND rootpage AND lower(name) = ?");
-        let (sql, name): (String, _) = (db.query_row(&query, [name], |row| row.get(0)).ok()?, name.to_owned());
+        let query = format!(
+            "SELECT sql FROM {OBJECTS} WHERE type = 'table' AND rootpage AND lower(name) = ?"
+        );
+        let (sql, name): (String, _) = (
+            db.query_row(&query, [name], |row| row.get(0)).ok()?,
+            name.to_owned(),
+        );
         let table = Table::from_sql(&name, &sql, Encoding::Utf8).ok()?;
         let columns = Vec::from_iter(table.columns.iter().enumerate().map(|(n, column)| Column {
             name: column.name.to_ascii_lowercase(),
@@ -51,7 +57,9 @@ impl Definition {
             is_generated: matches!(column.generated, Generated::Stored | Generated::Virtual),
             has_random_default: column.default_sql.as_deref().is_some_and(calls_random),
         }));
-        let free = ROWID_NAMES.iter().find(|rowid| columns.iter().all(|column| column.name != **rowid));
+        let free = ROWID_NAMES
+            .iter()
+            .find(|rowid| columns.iter().all(|column| column.name != **rowid));
         let hidden = free.filter(|_| !table.without_rowid).map(|name| Column {
             name: (*name).to_owned(),
             affinity: Affinity::Integer,
@@ -61,14 +69,27 @@ impl Definition {
             has_random_default: false,
         });
         let rowid = table.rowid_alias.map(|n| columns[n].clone()).or(hidden);
-        let primary_key = table.key_columns().into_iter().map(|n| columns[n].name.clone()).collect();
-        Some(Definition { name, sql, columns, rowid, primary_key })
+        let primary_key = table
+            .key_columns()
+            .into_iter()
+            .map(|n| columns[n].name.clone())
+            .collect();
+        Some(Definition {
+            name,
+            sql,
+            columns,
+            rowid,
+            primary_key,
+        })
     }
 
     /// Resolves a lower-case name.
     pub fn column(&self, name: &str) -> Option<&Column> {
         let rowid = self.rowid.as_ref().filter(|_| ROWID_NAMES.contains(&name));
-        self.columns.iter().find(|column| column.name == name).or(rowid)
+        self.columns
+            .iter()
+            .find(|column| column.name == name)
+            .or(rowid)
     }
 
     pub fn stored_columns(&self) -> impl Iterator<Item = &Column> {
@@ -76,7 +97,9 @@ impl Definition {
     }
 
     pub fn hidden_rowid(&self) -> Option<&Column> {
-        self.rowid.as_ref().filter(|rowid| !self.columns.contains(rowid))
+        self.rowid
+            .as_ref()
+            .filter(|rowid| !self.columns.contains(rowid))
     }
 
     pub fn has_keyword(&self, keyword: &str) -> bool {
@@ -90,7 +113,9 @@ pub fn is_random(function: &str) -> bool {
 
 pub fn calls_random(sql: &str) -> bool {
     let tokens = maniac_sqlite_format::tokens(sql).unwrap_or_default();
-    tokens.windows(2).any(|call| is_random(&call[0].unquoted().to_ascii_lowercase()) && call[1].is_sign("("))
+    tokens
+        .windows(2)
+        .any(|call| is_random(&call[0].unquoted().to_ascii_lowercase()) && call[1].is_sign("("))
 }
 
 /// What a statement uses, including through views, defaults, triggers and foreign keys.
@@ -105,26 +130,39 @@ pub struct Program {
 }
 
 impl Program {
-    pub fn compile(db: &Connection, sql: &str, has_foreign_keys: bool) -> rusqlite::Result<Program> {
-        let instructions: Vec<(String, i64, i64, i64, String)> = with_actions(db, has_foreign_keys, || {
-            let read = |row: &rusqlite::Row<'_>| {
-                Ok((
-                    row.get("opcode")?,
-                    row.get("p1")?,
-                    row.get("p2")?,
-                    row.get("p3")?,
-                    row.get("p4").unwrap_or_default(),
-                ))
-            };
-            db.prepare(&format!("EXPLAIN {sql}"))?.query_map([], read)?.collect()
-        })?;
+    pub fn compile(
+        db: &Connection,
+        sql: &str,
+        has_foreign_keys: bool,
+    ) -> rusqlite::Result<Program> {
+        let instructions: Vec<(String, i64, i64, i64, String)> =
+            with_actions(db, has_foreign_keys, || {
+                let read = |row: &rusqlite::Row<'_>| {
+                    Ok((
+                        row.get("opcode")?,
+                        row.get("p1")?,
+                        row.get("p2")?,
+                        row.get("p3")?,
+                        row.get("p4").unwrap_or_default(),
+                    ))
+                };
+                db.prepare(&format!("EXPLAIN {sql}"))?
+                    .query_map([], read)?
+                    .collect()
+            })?;
         // A new table's root page is in a register.
-        let creates = instructions.iter().any(|(opcode, ..)| opcode == "CreateBtree");
-        let mut owner = db.prepare(&format!("SELECT lower(tbl_name) FROM {OBJECTS} WHERE (rootpage, db) = (?, ?)"))?;
+        let creates = instructions
+            .iter()
+            .any(|(opcode, ..)| opcode == "CreateBtree");
+        let mut owner = db.prepare(&format!(
+            "SELECT lower(tbl_name) FROM {OBJECTS} WHERE (rootpage, db) = (?, ?)"
+        ))?;
         let mut program = Program::default();
         for (opcode, p1, p2, p3, p4) in instructions {
             let mut open = |root: (i64, i64), writes: bool| {
-                let table = owner.query_row(root, |row| row.get::<_, String>(0)).optional()?;
+                let table = owner
+                    .query_row(root, |row| row.get::<_, String>(0))
+                    .optional()?;
                 let table = table.filter(|name| !name.starts_with("sqlite_"));
                 program.written.extend(table.clone().filter(|_| writes));
                 program.opened.extend(table);
@@ -134,7 +172,9 @@ impl Program {
                 "OpenRead" | "ReopenIdx" => open((p2, p3), false)?,
                 "OpenWrite" if !creates => open((p2, p3), true)?,
                 "Clear" => open((p1, p2), true)?,
-                "Function" => program.functions.extend(p4.split('(').next().map(str::to_ascii_lowercase)),
+                "Function" => program
+                    .functions
+                    .extend(p4.split('(').next().map(str::to_ascii_lowercase)),
                 "VOpen" | "VUpdate" => program.virtual_tables.extend([p4]),
                 _ => {}
             }

@@ -18,7 +18,9 @@ pub struct Origin {
 impl Origin {
     /// Returns true if the term can be evaluated on the source.
     pub fn knows(&self, term: &Term) -> bool {
-        term.columns.values().all(|column| self.columns.contains_key(&column.name))
+        term.columns
+            .values()
+            .all(|column| self.columns.contains_key(&column.name))
     }
 }
 
@@ -44,9 +46,20 @@ pub struct Lineage {
 
 impl Lineage {
     pub fn of_source(table: &Definition) -> Lineage {
-        let names = table.stored_columns().chain(&table.rowid).map(|column| (column.name.clone(), column.name.clone()));
-        let origin = Origin { source: table.name.clone(), columns: names.collect(), has_all_rows: true };
-        Lineage { origins: vec![origin], is_untouched: true, ..Lineage::default() }
+        let names = table
+            .stored_columns()
+            .chain(&table.rowid)
+            .map(|column| (column.name.clone(), column.name.clone()));
+        let origin = Origin {
+            source: table.name.clone(),
+            columns: names.collect(),
+            has_all_rows: true,
+        };
+        Lineage {
+            origins: vec![origin],
+            is_untouched: true,
+            ..Lineage::default()
+        }
     }
 
     pub fn knows(&self, term: &Term) -> bool {
@@ -54,7 +67,10 @@ impl Lineage {
     }
 
     pub fn sources(&self) -> BTreeSet<String> {
-        self.origins.iter().map(|origin| origin.source.clone()).collect()
+        self.origins
+            .iter()
+            .map(|origin| origin.source.clone())
+            .collect()
     }
 
     /// Renames a column, or drops it if `new` is `None`.

@@ -18,11 +18,16 @@ struct End<'q> {
 impl End<'_> {
     fn selection(&self, origin: &Origin) -> Selection {
         let filters = self.filters.iter().filter(|filter| origin.knows(filter));
-        let names = filters.clone().chain(&self.values).flat_map(|term| &term.columns);
+        let names = filters
+            .clone()
+            .chain(&self.values)
+            .flat_map(|term| &term.columns);
         Selection {
             table: origin.source.clone(),
             alias: self.scan.alias.clone(),
-            columns: names.map(|(name, column)| (name.clone(), origin.columns[&column.name].clone())).collect(),
+            columns: names
+                .map(|(name, column)| (name.clone(), origin.columns[&column.name].clone()))
+                .collect(),
             extent: Extent::All,
             filters: filters.map(|filter| filter.sql.clone()).collect(),
             values: self.values.iter().map(|value| value.sql.clone()).collect(),
@@ -38,17 +43,30 @@ struct Linker<'q> {
 
 /// Returns links through which each driving row reaches all rows that its result depends on.
 pub fn links(query: &Query, tables: &Lineages) -> Result<Vec<Link>, Reason> {
-    let mut linker = Linker { query, tables, links: Vec::new() };
+    let mut linker = Linker {
+        query,
+        tables,
+        links: Vec::new(),
+    };
     let mut pending = Vec::from_iter((0..query.scans.len()).filter(|scan| *scan != query.driver));
-    if linker.lineage(query.driver).has_free_rows && !(pending.is_empty() && query.groups.is_empty()) {
-        return Err("it relates rows that an earlier statement has inserted or combined to other rows");
+    if linker.lineage(query.driver).has_free_rows
+        && !(pending.is_empty() && query.groups.is_empty())
+    {
+        return Err(
+            "it relates rows that an earlier statement has inserted or combined to other rows",
+        );
     }
     linker.link_groups()?;
     while let Some(&first) = pending.first() {
-        let usable = pending.iter().flat_map(|scan| &query.scans[*scan].equalities);
-        let mut usable =
-            Vec::from_iter(usable.filter(|pair| !pending.contains(&pair.other.scan) && linker.can_use(pair)));
-        let (from, to) = usable.first().map_or((query.driver, first), |pair| (pair.other.scan, pair.own.scan));
+        let usable = pending
+            .iter()
+            .flat_map(|scan| &query.scans[*scan].equalities);
+        let mut usable = Vec::from_iter(
+            usable.filter(|pair| !pending.contains(&pair.other.scan) && linker.can_use(pair)),
+        );
+        let (from, to) = usable.first().map_or((query.driver, first), |pair| {
+            (pair.other.scan, pair.own.scan)
+        });
         usable.retain(|pair| (pair.other.scan, pair.own.scan) == (from, to));
         linker.link_equal(from, to, usable.iter().map(|pair| (&pair.other, &pair.own)));
         for pair in usable {
@@ -77,23 +95,58 @@ impl<'q> Linker<'q> {
         let scan = &self.query.scans[scan];
         // A filter may guard an expression against errors, or may need such a guard itself.
         let needs_filters = values.is_empty() || values.iter().any(|value| !value.is_column);
-        End { scan, filters: scan.filters.iter().filter(|_| needs_filters).cloned().chain(filter).collect(), values }
+        End {
+            scan,
+            filters: scan
+                .filters
+                .iter()
+                .filter(|_| needs_filters)
+                .cloned()
+                .chain(filter)
+                .collect(),
+            values,
+        }
     }
 
-    fn link_equal<'t>(&mut self, from: usize, to: usize, pairs: impl Iterator<Item = (&'t Term, &'t Term)>) {
-        let (left, right) = pairs.filter_map(|(left, right)| collated(left, right)).unzip();
-        self.link(&self.end(from, left, None), &self.end(to, right, None), &Extent::All);
+    fn link_equal<'t>(
+        &mut self,
+        from: usize,
+        to: usize,
+        pairs: impl Iterator<Item = (&'t Term, &'t Term)>,
+    ) {
+        let (left, right) = pairs
+            .filter_map(|(left, right)| collated(left, right))
+            .unzip();
+        self.link(
+            &self.end(from, left, None),
+            &self.end(to, right, None),
+            &Extent::All,
+        );
     }
 
     fn link_nulls(&mut self, Equality { own, other, nulls }: &Equality) {
-        let Nulls::Matter { has_where } = *nulls else { return };
+        let Nulls::Matter { has_where } = *nulls else {
+            return;
+        };
         let all = [other, own].map(|term| self.end(term.scan, Vec::new(), None));
         if let Some(test) = own.null_test() {
-            self.link(&all[0], &self.end(own.scan, Vec::new(), Some(test)), &Extent::All);
+            self.link(
+                &all[0],
+                &self.end(own.scan, Vec::new(), Some(test)),
+                &Extent::All,
+            );
         }
         if let Some(test) = other.null_test() {
-            let extent = if has_where { Extent::All } else { Extent::SmallestKey };
-            self.link(&self.end(other.scan, Vec::new(), Some(test)), &all[1], &extent);
+            let extent = if has_where {
+                Extent::All
+            } else {
+                Extent::SmallestKey
+            };
+            self.link(
+                &self.end(other.scan, Vec::new(), Some(test)),
+                &all[1],
+                &extent,
+            );
         }
     }
 
@@ -103,8 +156,11 @@ impl<'q> Linker<'q> {
         if groups.is_empty() {
             return Ok(());
         }
-        let usable = groups.iter().filter(|term| self.lineage(driver).knows(term) && collated(term, term).is_some());
-        let (mut terms, nullable): (Vec<_>, Vec<_>) = usable.partition(|term| term.null_test().is_none());
+        let usable = groups
+            .iter()
+            .filter(|term| self.lineage(driver).knows(term) && collated(term, term).is_some());
+        let (mut terms, nullable): (Vec<_>, Vec<_>) =
+            usable.partition(|term| term.null_test().is_none());
         if terms.is_empty() {
             let term = *nullable.first().ok_or(COMBINES_ROWS)?;
             let nulls = self.end(driver, Vec::new(), term.null_test());
@@ -118,13 +174,30 @@ impl<'q> Linker<'q> {
     /// Links each origin of one scan to each origin of another.
     fn link(&mut self, from: &End<'_>, to: &End<'_>, extent: &Extent) {
         for looked_up in &self.tables[&to.scan.table.name].origins {
-            let watched: Option<_> = to.scan.reads.iter().map(|name| looked_up.columns.get(name).cloned()).collect();
-            let (watched, extent) = if looked_up.has_all_rows { (watched, extent) } else { (None, &Extent::All) };
-            self.links.extend(self.tables[&from.scan.table.name].origins.iter().map(|origin| Link {
-                from: from.selection(origin),
-                to: Selection { extent: extent.clone(), ..to.selection(looked_up) },
-                watched: watched.clone(),
-            }));
+            let watched: Option<_> = to
+                .scan
+                .reads
+                .iter()
+                .map(|name| looked_up.columns.get(name).cloned())
+                .collect();
+            let (watched, extent) = if looked_up.has_all_rows {
+                (watched, extent)
+            } else {
+                (None, &Extent::All)
+            };
+            self.links.extend(
+                self.tables[&from.scan.table.name]
+                    .origins
+                    .iter()
+                    .map(|origin| Link {
+                        from: from.selection(origin),
+                        to: Selection {
+                            extent: extent.clone(),
+                            ..to.selection(looked_up)
+                        },
+                        watched: watched.clone(),
+                    }),
+            );
         }
     }
 }
@@ -133,13 +206,26 @@ impl<'q> Linker<'q> {
 /// either order. Returns `None` if none is known.
 fn collated(left: &Term, right: &Term) -> Option<(Term, Term)> {
     let columns = left.columns.values().chain(right.columns.values());
-    let mut special = Vec::from_iter(columns.map(|column| &column.collation).filter(|one| **one != Collation::Binary));
+    let mut special = Vec::from_iter(
+        columns
+            .map(|column| &column.collation)
+            .filter(|one| **one != Collation::Binary),
+    );
     special.dedup();
     let suffix = match special[..] {
-        _ if has_keyword(&left.sql, "collate") || has_keyword(&right.sql, "collate") => return None,
+        _ if has_keyword(&left.sql, "collate") || has_keyword(&right.sql, "collate") => {
+            return None;
+        }
         [] => "",
         [only] if *only == Collation::named("nocase") => " COLLATE NOCASE",
         _ => return None,
     };
-    Some([left, right].map(|term| Term { sql: format!("({}){suffix}", term.sql), ..term.clone() }).into())
+    Some(
+        [left, right]
+            .map(|term| Term {
+                sql: format!("({}){suffix}", term.sql),
+                ..term.clone()
+            })
+            .into(),
+    )
 }

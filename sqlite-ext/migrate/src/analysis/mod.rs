@@ -35,7 +35,8 @@ use crate::script::{Action, Statement};
 const COUNTERS: &str = "sqlite_sequence";
 const USES_COUNTERS: Reason = "it uses sqlite_sequence";
 const NULLS: Reason = "it depends on all rows in which a compared or grouped value is NULL";
-const NO_KEY: Reason = "it looks up rows without an equality between columns that the script has not changed";
+const NO_KEY: Reason =
+    "it looks up rows without an equality between columns that the script has not changed";
 
 /// Rows that a run may need all at once, so that there must be few.
 pub struct Bounded {
@@ -73,11 +74,17 @@ impl Analysis {
                 self.write(db, statement, table, last_insert)
             }
             Action::Create { table, is_copy } => self.create(db, statement, table, *is_copy),
-            Action::Drop(table) if Definition::read(db, table).is_some() => self.drop_table(db, statement, table),
+            Action::Drop(table) if Definition::read(db, table).is_some() => {
+                self.drop_table(db, statement, table)
+            }
             Action::Drop(_) | Action::CreateVirtual => {
                 let before = table_names(db)?;
                 statement.run(db)?;
-                self.detached.extend(table_names(db)?.symmetric_difference(&before).map(|(_, name)| name.clone()));
+                self.detached.extend(
+                    table_names(db)?
+                        .symmetric_difference(&before)
+                        .map(|(_, name)| name.clone()),
+                );
                 Ok(())
             }
             Action::Alter { table, column } => {
@@ -91,7 +98,8 @@ impl Analysis {
                 let lineage = self.change(db, statement, from)?.clone();
                 self.tables.remove(from);
                 self.tables.insert(to.clone(), lineage);
-                self.enforced.extend(self.enforced.contains(from).then(|| to.clone()));
+                self.enforced
+                    .extend(self.enforced.contains(from).then(|| to.clone()));
                 statement.run(db)?;
                 check_one_table(db, statement, to)
             }
@@ -103,39 +111,75 @@ impl Analysis {
         let keys = r#"SELECT i.name, lower(c.name), c."notnull" OR i.origin = 'pk'
             FROM pragma_index_list(?1) i, pragma_index_info(i.name) k LEFT JOIN pragma_table_info(?1) c ON c.name = k.name
             WHERE i."unique" AND NOT i.partial"#;
-        for (name, lineage) in self.tables.clone().into_iter().filter(|(_, table)| !table.random_columns.is_empty()) {
-            let Some(table) = Definition::read(db, &name) else { continue };
-            let parts: Vec<(String, Option<String>, Option<bool>)> =
-                db.prepare(keys)?.query_map([&name], |row| row.try_into())?.collect::<Result<_, _>>()?;
+        for (name, lineage) in self
+            .tables
+            .clone()
+            .into_iter()
+            .filter(|(_, table)| !table.random_columns.is_empty())
+        {
+            let Some(table) = Definition::read(db, &name) else {
+                continue;
+            };
+            let parts: Vec<(String, Option<String>, Option<bool>)> = db
+                .prepare(keys)?
+                .query_map([&name], |row| row.try_into())?
+                .collect::<Result<_, _>>()?;
             let has_key = parts.chunk_by(|one, next| one.0 == next.0).any(|key| {
                 let is_fixed = |column: &String| !lineage.random_columns.contains(column);
-                key.iter().all(|(_, column, is_set)| *is_set == Some(true) && column.as_ref().is_some_and(is_fixed))
+                key.iter().all(|(_, column, is_set)| {
+                    *is_set == Some(true) && column.as_ref().is_some_and(is_fixed)
+                })
             });
             if !has_key && (table.rowid.is_none() || lineage.is_renumbered) {
                 let reason = "it stores random values in a table that has no other unique key";
-                lineage.sources().iter().for_each(|source| self.pin(source, "the script".into(), reason, false));
+                lineage
+                    .sources()
+                    .iter()
+                    .for_each(|source| self.pin(source, "the script".into(), reason, false));
             }
         }
         Ok(())
     }
 
-    fn lineage(&mut self, db: &Connection, statement: &Statement, name: &str) -> Result<&mut Lineage> {
+    fn lineage(
+        &mut self,
+        db: &Connection,
+        statement: &Statement,
+        name: &str,
+    ) -> Result<&mut Lineage> {
         let Some(table) = Definition::read(db, name) else {
-            db.prepare(&statement.sql).map_err(|error| statement.failure(error))?;
-            return Err(statement.refuse(format!("{name} is a virtual table. Change it after the cutover")));
+            db.prepare(&statement.sql)
+                .map_err(|error| statement.failure(error))?;
+            return Err(statement.refuse(format!(
+                "{name} is a virtual table. Change it after the cutover"
+            )));
         };
-        let lineage = self.tables.entry(table.name.clone()).or_insert_with(|| Lineage::of_source(&table));
+        let lineage = self
+            .tables
+            .entry(table.name.clone())
+            .or_insert_with(|| Lineage::of_source(&table));
         self.sources.extend(lineage.sources());
         Ok(lineage)
     }
 
-    fn change(&mut self, db: &Connection, statement: &Statement, name: &str) -> Result<&mut Lineage> {
+    fn change(
+        &mut self,
+        db: &Connection,
+        statement: &Statement,
+        name: &str,
+    ) -> Result<&mut Lineage> {
         let lineage = self.lineage(db, statement, name)?;
         lineage.is_untouched = false;
         Ok(lineage)
     }
 
-    fn create(&mut self, db: &Connection, statement: &Statement, table: &str, is_copy: bool) -> Result<()> {
+    fn create(
+        &mut self,
+        db: &Connection,
+        statement: &Statement,
+        table: &str,
+        is_copy: bool,
+    ) -> Result<()> {
         let program = is_copy.then(|| compile(db, statement, false)).transpose()?;
         let existed = Definition::read(db, table).is_some();
         statement.run(db)?;
@@ -144,13 +188,19 @@ impl Analysis {
             return Ok(());
         }
         self.tables.insert(table.to_owned(), Lineage::default());
-        program.map_or(Ok(()), |program| self.trace(db, statement, table, program, None))
+        program.map_or(Ok(()), |program| {
+            self.trace(db, statement, table, program, None)
+        })
     }
 
     fn drop_table(&mut self, db: &Connection, statement: &Statement, table: &str) -> Result<()> {
         self.change(db, statement, table)?;
         if statement.has_foreign_keys || statement.asks_for_foreign_keys {
-            let mut children = Vec::from_iter(Referrer::all(db, table, &Event::Drop)?.into_iter().map(|key| key.child));
+            let mut children = Vec::from_iter(
+                Referrer::all(db, table, &Event::Drop)?
+                    .into_iter()
+                    .map(|key| key.child),
+            );
             children.dedup();
             let (name, list) = (statement.describe(), children.join(", "));
             if statement.has_foreign_keys && !children.is_empty() {
@@ -198,11 +248,20 @@ impl Analysis {
         mut program: Program,
         last_insert: Option<BTreeSet<String>>,
     ) -> Result<()> {
-        let names = BTreeSet::from_iter(tokens(&statement.sql).iter().flatten().map(|token| name_of(token.text)));
-        let reads_history = ["changes", "last_insert_rowid"].iter().any(|name| program.functions.contains(*name));
+        let names = BTreeSet::from_iter(
+            tokens(&statement.sql)
+                .iter()
+                .flatten()
+                .map(|token| name_of(token.text)),
+        );
+        let reads_history = ["changes", "last_insert_rowid"]
+            .iter()
+            .any(|name| program.functions.contains(*name));
         if reads_history {
             let reason = "changes() and last_insert_rowid() can only follow an INSERT with VALUES";
-            program.opened.extend(last_insert.ok_or_else(|| statement.refuse(reason))?);
+            program
+                .opened
+                .extend(last_insert.ok_or_else(|| statement.refuse(reason))?);
         }
         let traced = if names.contains(COUNTERS) {
             self.complete_counters(db, statement);
@@ -216,13 +275,19 @@ impl Analysis {
             Ok(traced) => traced,
             Err(reason) => return self.pin_tables(db, statement, target, program, reason),
         };
-        self.sources.extend(tables.values().flat_map(Lineage::sources));
+        self.sources
+            .extend(tables.values().flat_map(Lineage::sources));
         self.tables = tables;
         for link in links {
             if link.to.values.is_empty() {
                 let (rows, statement) = (link.to.clone(), statement.describe());
                 let reason = if rows.selects_nulls() { NULLS } else { NO_KEY };
-                self.bounded.push(Bounded { rows, statement, reason, is_routine: false });
+                self.bounded.push(Bounded {
+                    rows,
+                    statement,
+                    reason,
+                    is_routine: false,
+                });
             }
             if !self.links.contains(&link) {
                 self.links.push(link);
@@ -244,24 +309,39 @@ impl Analysis {
             program.opened.insert(target.to_owned());
             program.written.insert(target.to_owned());
         }
-        let mut is_unrepeatable = reason == USES_COUNTERS || program.functions.iter().any(|name| is_random(name));
+        let mut is_unrepeatable =
+            reason == USES_COUNTERS || program.functions.iter().any(|name| is_random(name));
         let (mut sources, is_constant) = (BTreeSet::new(), reason == syntax::INSERTS_CONSTANTS);
         for name in &program.opened {
             let lineage = self.lineage(db, statement, name)?;
             is_unrepeatable |= lineage.is_unrepeatable || !lineage.random_columns.is_empty();
             for source in lineage.sources() {
-                self.pin(&source, statement.describe(), reason, is_constant && name == target);
+                self.pin(
+                    &source,
+                    statement.describe(),
+                    reason,
+                    is_constant && name == target,
+                );
                 sources.insert(source);
             }
         }
         if target == COUNTERS && program.functions.iter().any(|name| is_random(name)) {
             return Err(statement.refuse(USES_RANDOM));
         }
-        let origins = Vec::from_iter(sources.into_iter().map(|source| Origin { source, ..Origin::default() }));
+        let origins = Vec::from_iter(sources.into_iter().map(|source| Origin {
+            source,
+            ..Origin::default()
+        }));
         for name in &program.written {
             let lineage = self.change(db, statement, name)?;
             let (origins, is_filled) = (origins.clone(), lineage.is_filled || !is_constant);
-            *lineage = Lineage { origins, has_free_rows: true, is_unrepeatable, is_filled, ..Lineage::default() };
+            *lineage = Lineage {
+                origins,
+                has_free_rows: true,
+                is_unrepeatable,
+                is_filled,
+                ..Lineage::default()
+            };
         }
         self.last_insert = is_constant.then_some(program.opened);
         Ok(())
@@ -271,36 +351,68 @@ impl Analysis {
         let rows = Selection::of(source, Extent::All);
         if !self.pinned.contains(&rows) {
             self.pinned.push(rows.clone());
-            self.bounded.push(Bounded { rows, statement, reason, is_routine });
+            self.bounded.push(Bounded {
+                rows,
+                statement,
+                reason,
+                is_routine,
+            });
         }
     }
 
     /// Makes all AUTOINCREMENT counters exact in every run. After a plain copy, the row with the
     /// largest id suffices for that.
     fn complete_counters(&mut self, db: &Connection, statement: &Statement) {
-        for (name, lineage) in self.tables.clone().into_iter().filter(|(_, table)| table.has_partial_counter) {
+        for (name, lineage) in self
+            .tables
+            .clone()
+            .into_iter()
+            .filter(|(_, table)| table.has_partial_counter)
+        {
             let id = Definition::read(db, &name).and_then(|table| table.rowid);
             for origin in &lineage.origins {
-                match id.as_ref().and_then(|id| origin.columns.get(&id.name)).filter(|_| origin.has_all_rows) {
-                    Some(id) => self.pinned.push(Selection::of(&origin.source, Extent::Largest(id.clone()))),
+                match id
+                    .as_ref()
+                    .and_then(|id| origin.columns.get(&id.name))
+                    .filter(|_| origin.has_all_rows)
+                {
+                    Some(id) => self
+                        .pinned
+                        .push(Selection::of(&origin.source, Extent::Largest(id.clone()))),
                     None => self.pin(&origin.source, statement.describe(), USES_COUNTERS, false),
                 }
             }
-            self.tables.insert(name, Lineage { has_partial_counter: false, ..lineage });
+            self.tables.insert(
+                name,
+                Lineage {
+                    has_partial_counter: false,
+                    ..lineage
+                },
+            );
         }
     }
 }
 
 /// Compiles a statement, and refuses what a run in memory cannot repeat.
 fn compile(db: &Connection, statement: &Statement, has_foreign_keys: bool) -> Result<Program> {
-    let program = Program::compile(db, &statement.sql, has_foreign_keys).map_err(|error| statement.failure(error))?;
-    let json = || Program::compile(db, "SELECT 1 FROM json_each(1), json_tree(1)", false).unwrap_or_default();
-    let is_local =
-        |name: &&String| name.starts_with("maniac_") || ["sqlite_offset", "total_changes"].contains(&name.as_str());
+    let program = Program::compile(db, &statement.sql, has_foreign_keys)
+        .map_err(|error| statement.failure(error))?;
+    let json = || {
+        Program::compile(db, "SELECT 1 FROM json_each(1), json_tree(1)", false).unwrap_or_default()
+    };
+    let is_local = |name: &&String| {
+        name.starts_with("maniac_") || ["sqlite_offset", "total_changes"].contains(&name.as_str())
+    };
     if let Some(function) = program.functions.iter().find(is_local) {
-        Err(statement.refuse(format!("{function}() would have another result in the replay. Use a constant")))
-    } else if !program.virtual_tables.is_empty() && !program.virtual_tables.is_subset(&json().virtual_tables) {
-        Err(statement.refuse("it uses a virtual table, possibly through a trigger. Run it after the cutover"))
+        Err(statement.refuse(format!(
+            "{function}() would have another result in the replay. Use a constant"
+        )))
+    } else if !program.virtual_tables.is_empty()
+        && !program.virtual_tables.is_subset(&json().virtual_tables)
+    {
+        Err(statement.refuse(
+            "it uses a virtual table, possibly through a trigger. Run it after the cutover",
+        ))
     } else {
         Ok(program)
     }
@@ -308,12 +420,20 @@ fn compile(db: &Connection, statement: &Statement, has_foreign_keys: bool) -> Re
 
 fn table_names(db: &Connection) -> rusqlite::Result<BTreeSet<(u8, String)>> {
     let query = format!("SELECT db, lower(name) FROM {OBJECTS} WHERE type = 'table'");
-    db.prepare(&query)?.query_map([], |row| row.try_into())?.collect()
+    db.prepare(&query)?
+        .query_map([], |row| row.try_into())?
+        .collect()
 }
 
 fn check_one_table(db: &Connection, statement: &Statement, table: &str) -> Result<()> {
-    match table_names(db)?.iter().filter(|(_, name)| name == table).count() {
+    match table_names(db)?
+        .iter()
+        .filter(|(_, name)| name == table)
+        .count()
+    {
         0 | 1 => Ok(()),
-        _ => Err(statement.refuse(format!("the temporary table {table} hides another table. Rename it"))),
+        _ => Err(statement.refuse(format!(
+            "the temporary table {table} hides another table. Rename it"
+        ))),
     }
 }

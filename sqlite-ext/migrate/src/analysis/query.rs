@@ -20,7 +20,12 @@ pub struct Term {
 impl Term {
     pub fn of(scan: usize, column: &Column) -> Term {
         let columns = BTreeMap::from([(column.name.clone(), column.clone())]);
-        Term { scan, sql: quote_identifier(&column.name), columns, is_column: true }
+        Term {
+            scan,
+            sql: quote_identifier(&column.name),
+            columns,
+            is_column: true,
+        }
     }
 
     /// Returns the column that the term consists of.
@@ -30,8 +35,14 @@ impl Term {
 
     /// Returns the condition that the term is NULL, unless it never is.
     pub fn null_test(&self) -> Option<Term> {
-        let test = Term { sql: format!("({}) IS NULL", self.sql), is_column: false, ..self.clone() };
-        self.column().is_none_or(|column| !column.is_not_null).then_some(test)
+        let test = Term {
+            sql: format!("({}) IS NULL", self.sql),
+            is_column: false,
+            ..self.clone()
+        };
+        self.column()
+            .is_none_or(|column| !column.is_not_null)
+            .then_some(test)
     }
 }
 
@@ -68,11 +79,19 @@ pub struct Scan {
 
 impl Scan {
     pub fn new(table: Definition, alias: String, is_optional: bool) -> Scan {
-        Scan { table, alias, is_optional, filters: Vec::new(), equalities: Vec::new(), reads: BTreeSet::new() }
+        Scan {
+            table,
+            alias,
+            is_optional,
+            filters: Vec::new(),
+            equalities: Vec::new(),
+            reads: BTreeSet::new(),
+        }
     }
 
     pub fn read_all(&mut self) {
-        self.reads.extend(self.table.columns.iter().map(|column| column.name.clone()));
+        self.reads
+            .extend(self.table.columns.iter().map(|column| column.name.clone()));
     }
 }
 
@@ -103,6 +122,10 @@ pub struct Query {
 
 impl Query {
     pub fn lookups(&self) -> impl Iterator<Item = &Scan> {
-        self.scans.iter().enumerate().filter(|(n, _)| *n != self.driver).map(|(_, scan)| scan)
+        self.scans
+            .iter()
+            .enumerate()
+            .filter(|(n, _)| *n != self.driver)
+            .map(|(_, scan)| scan)
     }
 }

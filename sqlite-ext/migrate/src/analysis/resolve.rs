@@ -3,8 +3,8 @@
 //! A condition that is not understood is left out, which only makes a lookup need more rows.
 
 use maniac_sqlite_host::syntax::ast::{
-    As, Expr, FromClause, FunctionCallOrder, Id, JoinConstraint, JoinOperator, JoinType, Name, OneSelect, Operator,
-    ResultColumn, Select, SelectTable, With,
+    As, Expr, FromClause, FunctionCallOrder, Id, JoinConstraint, JoinOperator, JoinType, Name,
+    OneSelect, Operator, ResultColumn, Select, SelectTable, With,
 };
 use maniac_sqlite_host::syntax::name_of;
 use rusqlite::Connection;
@@ -13,7 +13,8 @@ use super::catalog::{Column, Definition, Reason, is_random};
 use super::query::{Equality, Nulls, Scan, Term};
 
 pub const COMBINES_ROWS: Reason = "it combines or limits rows";
-pub const UNKNOWN_FORM: Reason = "it reads rows through a view, or in another way that cannot be traced";
+pub const UNKNOWN_FORM: Reason =
+    "it reads rows through a view, or in another way that cannot be traced";
 pub const USES_RANDOM: Reason = "it computes with a random value";
 
 /// The names that one SELECT defines.
@@ -52,15 +53,31 @@ pub struct Resolver<'c> {
 impl<'c> Resolver<'c> {
     pub fn new(db: &'c Connection) -> Resolver<'c> {
         let (scans, scope, outer, common_tables) = Default::default();
-        Resolver { db, scans, scope, outer, common_tables, selects: 0, has_random: false }
+        Resolver {
+            db,
+            scans,
+            scope,
+            outer,
+            common_tables,
+            selects: 0,
+            has_random: false,
+        }
     }
 
     pub fn add_common_tables(&mut self, with: Option<&With<'_>>) -> Result<(), Reason> {
         let tables = with.map_or(&[][..], |with| with.ctes);
-        self.common_tables.extend(tables.iter().map(|table| name_of(table.tbl_name.0)));
-        let hidden = format!("SELECT 1 FROM {} WHERE lower(name) = ?", super::catalog::OBJECTS);
+        self.common_tables
+            .extend(tables.iter().map(|table| name_of(table.tbl_name.0)));
+        let hidden = format!(
+            "SELECT 1 FROM {} WHERE lower(name) = ?",
+            super::catalog::OBJECTS
+        );
         for table in tables {
-            if self.db.query_row(&hidden, [name_of(table.tbl_name.0)], |_| Ok(())).is_ok() {
+            if self
+                .db
+                .query_row(&hidden, [name_of(table.tbl_name.0)], |_| Ok(()))
+                .is_ok()
+            {
                 return Err(UNKNOWN_FORM);
             }
             self.derived_table(table.select)?;
@@ -72,7 +89,9 @@ impl<'c> Resolver<'c> {
     fn derived_table(&mut self, select: &Select<'_>) -> Result<(), Reason> {
         let first = self.scans.len();
         self.subquery(select)?;
-        self.scans[first..].iter_mut().for_each(|scan| scan.equalities.retain(|pair| pair.other.scan >= first));
+        self.scans[first..]
+            .iter_mut()
+            .for_each(|scan| scan.equalities.retain(|pair| pair.other.scan >= first));
         Ok(())
     }
 
@@ -82,32 +101,56 @@ impl<'c> Resolver<'c> {
         !self.common_tables.is_empty()
     }
 
-    pub fn add_table(&mut self, name: &Name<'_>, alias: Option<&Name<'_>>, is_optional: bool) -> Result<(), Reason> {
+    pub fn add_table(
+        &mut self,
+        name: &Name<'_>,
+        alias: Option<&Name<'_>>,
+        is_optional: bool,
+    ) -> Result<(), Reason> {
         let (alias, name) = (name_of(alias.unwrap_or(name).0), name_of(name.0));
         if self.common_tables.contains(&name) {
             self.scope.derived.push(alias);
         } else {
             self.scope.scans.push(self.scans.len());
-            self.scans.push(Scan::new(Definition::read(self.db, &name).ok_or(UNKNOWN_FORM)?, alias, is_optional));
+            self.scans.push(Scan::new(
+                Definition::read(self.db, &name).ok_or(UNKNOWN_FORM)?,
+                alias,
+                is_optional,
+            ));
         }
         Ok(())
     }
 
     /// Adds the tables and the conditions of a statement or a SELECT to the current scope.
-    pub fn add_clauses(&mut self, from: Option<&FromClause<'_>>, filter: Option<&Expr<'_>>) -> Result<(), Reason> {
-        let first = from.and_then(|from| from.select).map(|table| (table, JoinType::INNER, None));
-        let joins = from.iter().flat_map(|from| from.joins.iter().flatten()).map(|join| match join.operator {
-            JoinOperator::TypedJoin(Some(kind)) => (&join.table, kind, join.constraint.as_ref()),
-            _ => (&join.table, JoinType::INNER, join.constraint.as_ref()),
-        });
+    pub fn add_clauses(
+        &mut self,
+        from: Option<&FromClause<'_>>,
+        filter: Option<&Expr<'_>>,
+    ) -> Result<(), Reason> {
+        let first = from
+            .and_then(|from| from.select)
+            .map(|table| (table, JoinType::INNER, None));
+        let joins = from
+            .iter()
+            .flat_map(|from| from.joins.iter().flatten())
+            .map(|join| match join.operator {
+                JoinOperator::TypedJoin(Some(kind)) => {
+                    (&join.table, kind, join.constraint.as_ref())
+                }
+                _ => (&join.table, JoinType::INNER, join.constraint.as_ref()),
+            });
         let (mut conditions, mut arguments) = (Vec::new(), Vec::new());
         for (table, kind, constraint) in first.into_iter().chain(joins) {
             let (is_left, before) = (kind.contains(JoinType::LEFT), self.scope.scans.len());
             match table {
                 _ if kind.contains(JoinType::RIGHT) => return Err(UNKNOWN_FORM),
-                SelectTable::Table(table, alias, _) => self.add_table(&table.name, alias_of(alias), is_left)?,
+                SelectTable::Table(table, alias, _) => {
+                    self.add_table(&table.name, alias_of(alias), is_left)?
+                }
                 SelectTable::TableCall(function, values, alias) => {
-                    self.scope.derived.push(name_of(alias_of(alias).unwrap_or(&function.name).0));
+                    self.scope
+                        .derived
+                        .push(name_of(alias_of(alias).unwrap_or(&function.name).0));
                     arguments.extend(values.unwrap_or_default());
                 }
                 SelectTable::Select(select, alias) => {
@@ -115,19 +158,32 @@ impl<'c> Resolver<'c> {
                     let scope = std::mem::take(&mut self.scope);
                     self.subquery(select)?;
                     self.scope = scope;
-                    self.scope.derived.push(alias_of(alias).map(|name| name_of(name.0)).unwrap_or_default());
+                    self.scope.derived.push(
+                        alias_of(alias)
+                            .map(|name| name_of(name.0))
+                            .unwrap_or_default(),
+                    );
                 }
                 SelectTable::Sub(..) => return Err(UNKNOWN_FORM),
             }
             if let Some(JoinConstraint::On(condition)) = constraint {
-                conditions.push((condition, is_left.then(|| self.scope.scans[before..].to_vec())));
+                conditions.push((
+                    condition,
+                    is_left.then(|| self.scope.scans[before..].to_vec()),
+                ));
             } else if constraint.is_some() || kind.contains(JoinType::NATURAL) {
                 self.scope.merges_columns = true;
                 self.read_all();
             }
         }
         self.visit(arguments)?;
-        let required = Vec::from_iter(self.scope.scans.iter().copied().filter(|n| !self.scans[*n].is_optional));
+        let required = Vec::from_iter(
+            self.scope
+                .scans
+                .iter()
+                .copied()
+                .filter(|n| !self.scans[*n].is_optional),
+        );
         for (condition, restricted) in conditions {
             self.condition(condition, restricted.as_ref().unwrap_or(&required))?;
         }
@@ -135,30 +191,49 @@ impl<'c> Resolver<'c> {
     }
 
     fn read_all(&mut self) {
-        self.scope.scans.iter().for_each(|n| self.scans[*n].read_all());
+        self.scope
+            .scans
+            .iter()
+            .for_each(|n| self.scans[*n].read_all());
     }
 
     /// Visits a condition that the rows of the `restricted` scans must satisfy.
     fn condition(&mut self, condition: &Expr<'_>, restricted: &[usize]) -> Result<(), Reason> {
         let mut uses = Uses::default();
         match condition {
-            Expr::Parenthesized(inner) if inner.len() == 1 => return self.condition(&inner[0], restricted),
-            Expr::Binary(left, Operator::And, right) => {
-                return self.condition(left, restricted).and_then(|()| self.condition(right, restricted));
+            Expr::Parenthesized(inner) if inner.len() == 1 => {
+                return self.condition(&inner[0], restricted);
             }
-            Expr::InSelect { lhs, not: false, rhs } => return self.membership(lhs, rhs, true, &mut uses),
+            Expr::Binary(left, Operator::And, right) => {
+                return self
+                    .condition(left, restricted)
+                    .and_then(|()| self.condition(right, restricted));
+            }
+            Expr::InSelect {
+                lhs,
+                not: false,
+                rhs,
+            } => return self.membership(lhs, rhs, true, &mut uses),
             Expr::Binary(left, Operator::Equals, right) => {
-                if let (Some(left), Some(right)) = (self.term(left, &mut uses)?, self.term(right, &mut uses)?) {
+                if let (Some(left), Some(right)) =
+                    (self.term(left, &mut uses)?, self.term(right, &mut uses)?)
+                {
                     for (own, other) in [(left.clone(), right.clone()), (right, left)] {
                         if own.scan != other.scan && restricted.contains(&own.scan) {
-                            self.scans[own.scan].equalities.push(Equality { own, other, nulls: Nulls::NeverMatch });
+                            self.scans[own.scan].equalities.push(Equality {
+                                own,
+                                other,
+                                nulls: Nulls::NeverMatch,
+                            });
                         }
                     }
                 }
             }
             _ => self.walk(condition, &mut uses)?,
         }
-        if let Some(filter) = term_of(condition, &uses).filter(|filter| restricted.contains(&filter.scan)) {
+        if let Some(filter) =
+            term_of(condition, &uses).filter(|filter| restricted.contains(&filter.scan))
+        {
             self.scans[filter.scan].filters.push(filter);
         }
         Ok(())
@@ -174,12 +249,28 @@ impl<'c> Resolver<'c> {
     ) -> Result<(), Reason> {
         let (other, own) = (self.term(value, uses)?, self.subquery(select)?);
         uses.is_opaque = true;
-        if let (Some(own), Some(other), OneSelect::Select { from: Some(from), where_clause, group_by, .. }) =
-            (own, other, &select.body.select)
+        if let (
+            Some(own),
+            Some(other),
+            OneSelect::Select {
+                from: Some(from),
+                where_clause,
+                group_by,
+                ..
+            },
+        ) = (own, other, &select.body.select)
             && (must_hold || (from.joins.is_none() && group_by.is_none()))
         {
-            let nulls = if must_hold { Nulls::NeverMatch } else { Nulls::Matter { has_where: where_clause.is_some() } };
-            self.scans[own.scan].equalities.push(Equality { own, other, nulls });
+            let nulls = if must_hold {
+                Nulls::NeverMatch
+            } else {
+                Nulls::Matter {
+                    has_where: where_clause.is_some(),
+                }
+            };
+            self.scans[own.scan]
+                .equalities
+                .push(Equality { own, other, nulls });
         }
         Ok(())
     }
@@ -189,20 +280,40 @@ impl<'c> Resolver<'c> {
     fn subquery(&mut self, select: &Select<'_>) -> Result<Option<Term>, Reason> {
         self.add_common_tables(select.with.as_ref())?;
         let mut result = None;
-        let compounds = select.body.compounds.iter().flatten().map(|compound| &compound.select);
+        let compounds = select
+            .body
+            .compounds
+            .iter()
+            .flatten()
+            .map(|compound| &compound.select);
         for part in [&select.body.select].into_iter().chain(compounds) {
             self.outer.push(std::mem::take(&mut self.scope));
             result = self.simple_select(part)?;
-            self.visit(select.order_by.unwrap_or_default().iter().map(|column| &column.expr))?;
+            self.visit(
+                select
+                    .order_by
+                    .unwrap_or_default()
+                    .iter()
+                    .map(|column| &column.expr),
+            )?;
             self.scope = self.outer.pop().unwrap_or_default();
         }
-        Ok(result.filter(|_| select.body.compounds.is_none() && select.limit.is_none() && select.order_by.is_none()))
+        Ok(result.filter(|_| {
+            select.body.compounds.is_none() && select.limit.is_none() && select.order_by.is_none()
+        }))
     }
 
     fn simple_select(&mut self, select: &OneSelect<'_>) -> Result<Option<Term>, Reason> {
         let (columns, groups, having) = match select {
             OneSelect::Values(rows) => return self.visit(rows.iter().flatten()).map(|()| None),
-            OneSelect::Select { columns, from, where_clause, group_by, having, .. } => {
+            OneSelect::Select {
+                columns,
+                from,
+                where_clause,
+                group_by,
+                having,
+                ..
+            } => {
                 self.begin_select(columns);
                 self.add_clauses(from.as_ref(), *where_clause)?;
                 (*columns, group_by.unwrap_or_default(), *having)
@@ -229,13 +340,20 @@ impl<'c> Resolver<'c> {
         self.selects += 1;
         for column in columns {
             if let ResultColumn::Expr(_, alias) = column {
-                self.scope.result_names.extend(alias_of(alias).map(|name| name_of(name.0)));
+                self.scope
+                    .result_names
+                    .extend(alias_of(alias).map(|name| name_of(name.0)));
             }
         }
     }
 
-    pub fn visit<'e>(&mut self, values: impl IntoIterator<Item = &'e Expr<'e>>) -> Result<(), Reason> {
-        values.into_iter().try_for_each(|value| self.walk(value, &mut Uses::default()))
+    pub fn visit<'e>(
+        &mut self,
+        values: impl IntoIterator<Item = &'e Expr<'e>>,
+    ) -> Result<(), Reason> {
+        values
+            .into_iter()
+            .try_for_each(|value| self.walk(value, &mut Uses::default()))
     }
 
     /// Returns the column that an expression consists of, without counting it as read.
@@ -263,17 +381,28 @@ impl<'c> Resolver<'c> {
             _ => return None,
         };
         let is_meant = |alias: &String| table.as_ref().is_none_or(|table| table == alias);
-        let mut uses = Uses { columns: Vec::new(), is_opaque: matches!(value, Expr::DoublyQualified(..)) };
+        let mut uses = Uses {
+            columns: Vec::new(),
+            is_opaque: matches!(value, Expr::DoublyQualified(..)),
+        };
         for scope in [&self.scope].into_iter().chain(self.outer.iter().rev()) {
-            let scans = scope.scans.iter().filter(|n| is_meant(&self.scans[**n].alias));
-            uses.columns
-                .extend(scans.filter_map(|n| Some((*n, name.clone(), self.scans[*n].table.column(&name)?.clone()))));
+            let scans = scope
+                .scans
+                .iter()
+                .filter(|n| is_meant(&self.scans[**n].alias));
+            uses.columns.extend(scans.filter_map(|n| {
+                Some((
+                    *n,
+                    name.clone(),
+                    self.scans[*n].table.column(&name)?.clone(),
+                ))
+            }));
             if !uses.columns.is_empty() {
                 uses.is_opaque |= table.is_none() && scope.merges_columns;
                 return Some(uses);
             }
-            uses.is_opaque |=
-                scope.derived.iter().any(is_meant) || (table.is_none() && scope.result_names.contains(&name));
+            uses.is_opaque |= scope.derived.iter().any(is_meant)
+                || (table.is_none() && scope.result_names.contains(&name));
         }
         uses.is_opaque |= !["true", "false"].contains(&name.as_str());
         Some(uses)
@@ -281,7 +410,9 @@ impl<'c> Resolver<'c> {
 
     fn walk(&mut self, value: &Expr<'_>, uses: &mut Uses) -> Result<(), Reason> {
         if let Some(mut found) = self.resolve(value) {
-            found.columns.iter().for_each(|(scan, _, column)| self.scans[*scan].reads.extend([column.name.clone()]));
+            found.columns.iter().for_each(|(scan, _, column)| {
+                self.scans[*scan].reads.extend([column.name.clone()])
+            });
             uses.columns.append(&mut found.columns);
             uses.is_opaque |= found.is_opaque;
             return Ok(());
@@ -291,40 +422,79 @@ impl<'c> Resolver<'c> {
             Expr::Cast { expr, .. } | Expr::Collate(expr, _) | Expr::Unary(_, expr) => vec![expr],
             Expr::IsNull(operand) | Expr::NotNull(operand) => vec![operand],
             Expr::Binary(left, _, right) => vec![left, right],
-            Expr::Between { lhs, start, end, .. } => vec![lhs, start, end],
-            Expr::Like { lhs, rhs, escape, .. } => [*lhs, rhs].into_iter().chain(*escape).collect(),
+            Expr::Between {
+                lhs, start, end, ..
+            } => vec![lhs, start, end],
+            Expr::Like {
+                lhs, rhs, escape, ..
+            } => [*lhs, rhs].into_iter().chain(*escape).collect(),
             Expr::InList { lhs, rhs, .. } => rhs.unwrap_or_default().iter().chain([*lhs]).collect(),
             Expr::Parenthesized(values) => values.iter().collect(),
-            Expr::Case { base, when_then_pairs, else_expr } => {
-                when_then_pairs.iter().flat_map(|(when, then)| [when, then]).chain(*base).chain(*else_expr).collect()
-            }
+            Expr::Case {
+                base,
+                when_then_pairs,
+                else_expr,
+            } => when_then_pairs
+                .iter()
+                .flat_map(|(when, then)| [when, then])
+                .chain(*base)
+                .chain(*else_expr)
+                .collect(),
             Expr::InSelect { lhs, rhs, .. } => return self.membership(lhs, rhs, false, uses),
             Expr::Exists(select) | Expr::Subquery(select) => {
                 uses.is_opaque = true;
                 return self.subquery(select).map(drop);
             }
-            Expr::FunctionCall { .. } | Expr::FunctionCallStar { .. } => return self.call(value, uses),
+            Expr::FunctionCall { .. } | Expr::FunctionCallStar { .. } => {
+                return self.call(value, uses);
+            }
             _ => return Err(UNKNOWN_FORM),
         };
-        operands.into_iter().try_for_each(|operand| self.walk(operand, uses))
+        operands
+            .into_iter()
+            .try_for_each(|operand| self.walk(operand, uses))
     }
 
     fn call(&mut self, call: &Expr<'_>, uses: &mut Uses) -> Result<(), Reason> {
         let (name, arguments, order, tail) = match call {
-            Expr::FunctionCall { name, args, order_by, filter_over, .. } => {
-                (name_of(name.0), args.unwrap_or_default(), order_by.as_ref(), filter_over.as_ref())
+            Expr::FunctionCall {
+                name,
+                args,
+                order_by,
+                filter_over,
+                ..
+            } => (
+                name_of(name.0),
+                args.unwrap_or_default(),
+                order_by.as_ref(),
+                filter_over.as_ref(),
+            ),
+            Expr::FunctionCallStar { name, filter_over } => {
+                (name_of(name.0), &[][..], None, filter_over.as_ref())
             }
-            Expr::FunctionCallStar { name, filter_over } => (name_of(name.0), &[][..], None, filter_over.as_ref()),
             _ => return Err(UNKNOWN_FORM),
         };
         let (first, filter) = (uses.columns.len(), tail.and_then(|tail| tail.filter_clause));
-        let order = order.into_iter().flat_map(|FunctionCallOrder::SortList(columns)| *columns).map(|key| &key.expr);
-        arguments.iter().chain(filter).chain(order).try_for_each(|operand| self.walk(operand, uses))?;
+        let order = order
+            .into_iter()
+            .flat_map(|FunctionCallOrder::SortList(columns)| *columns)
+            .map(|key| &key.expr);
+        arguments
+            .iter()
+            .chain(filter)
+            .chain(order)
+            .try_for_each(|operand| self.walk(operand, uses))?;
         let query = "SELECT count(*) FROM pragma_function_list WHERE name = ? AND type != 's' AND narg IN (?, -1)";
-        let is_aggregate = self.db.query_row(query, (&name, arguments.len() as i64), |row| row.get(0)).unwrap_or(true);
+        let is_aggregate = self
+            .db
+            .query_row(query, (&name, arguments.len() as i64), |row| row.get(0))
+            .unwrap_or(true);
         // An aggregate of nothing but outer columns belongs to the outer query.
         let own = &uses.columns[first..];
-        let is_outer = !own.is_empty() && own.iter().all(|(scan, ..)| !self.scope.scans.contains(scan));
+        let is_outer = !own.is_empty()
+            && own
+                .iter()
+                .all(|(scan, ..)| !self.scope.scans.contains(scan));
         if (is_aggregate && is_outer) || tail.is_some_and(|tail| tail.over_clause.is_some()) {
             return Err(COMBINES_ROWS);
         } else if is_random(&name) && !self.outer.is_empty() {
@@ -342,7 +512,11 @@ fn term_of(value: &Expr<'_>, uses: &Uses) -> Option<Term> {
     (!uses.is_opaque && uses.columns.iter().all(|(other, ..)| *other == scan)).then(|| Term {
         scan,
         sql: value.to_string(),
-        columns: uses.columns.iter().map(|(_, name, column)| (name.clone(), column.clone())).collect(),
+        columns: uses
+            .columns
+            .iter()
+            .map(|(_, name, column)| (name.clone(), column.clone()))
+            .collect(),
         is_column: matches!(value, Expr::Id(_) | Expr::Qualified(..)),
     })
 }

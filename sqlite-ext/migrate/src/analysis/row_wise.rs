@@ -24,43 +24,76 @@ pub fn trace(
     target: &str,
     mut tables: Lineages,
 ) -> Result<(Vec<Link>, Lineages), Reason> {
-    let (query, target) = (syntax::read(db, &statement.sql)?, Definition::read(db, target).ok_or(UNKNOWN_FORM)?);
+    let (query, target) = (
+        syntax::read(db, &statement.sql)?,
+        Definition::read(db, target).ok_or(UNKNOWN_FORM)?,
+    );
     let columns: Vec<&Column> = match &query.columns {
-        Some(names) => names.iter().map(|name| target.column(name)).collect::<Option<_>>().ok_or(UNKNOWN_FORM)?,
+        Some(names) => names
+            .iter()
+            .map(|name| target.column(name))
+            .collect::<Option<_>>()
+            .ok_or(UNKNOWN_FORM)?,
         None => target.stored_columns().collect(),
     };
     let event = match statement.action {
-        Action::Update(_) => Event::Update(columns.iter().map(|column| column.name.clone()).collect()),
+        Action::Update(_) => {
+            Event::Update(columns.iter().map(|column| column.name.clone()).collect())
+        }
         Action::Delete(_) => Event::Delete,
         Action::Drop(_) => Event::Drop,
         _ => Event::Insert,
     };
-    let writes = Writes::of(db, target.clone(), event.clone(), statement.has_foreign_keys)?;
-    let scans = || writes.cascades.iter().chain([&query]).flat_map(|query| &query.scans);
+    let writes = Writes::of(
+        db,
+        target.clone(),
+        event.clone(),
+        statement.has_foreign_keys,
+    )?;
+    let scans = || {
+        writes
+            .cascades
+            .iter()
+            .chain([&query])
+            .flat_map(|query| &query.scans)
+    };
     for table in scans().map(|scan| &scan.table).chain([&target]) {
-        tables.entry(table.name.clone()).or_insert_with(|| Lineage::of_source(table));
+        tables
+            .entry(table.name.clone())
+            .or_insert_with(|| Lineage::of_source(table));
     }
     scans().try_for_each(|scan| check_repeatable(scan, &tables[&scan.table.name]))?;
     check_writes(&query, &writes, &tables)?;
     let mut all = links(&query, &tables)?;
     for cascade in &writes.cascades {
         // Any column of the parent may decide whether the action runs.
-        all.extend(links(cascade, &tables)?.into_iter().map(|link| Link { watched: None, ..link }));
+        all.extend(links(cascade, &tables)?.into_iter().map(|link| Link {
+            watched: None,
+            ..link
+        }));
     }
     let driver = tables[&query.scans[query.driver].table.name].clone();
     let lineage = tables.entry(target.name.clone()).or_default();
     let stored = Vec::from_iter(columns.into_iter().zip(&query.values));
-    let random = stored.iter().filter(|(_, value)| matches!(value, Stored::Random));
-    lineage.random_columns.extend(random.map(|(column, _)| column.name.clone()));
+    let random = stored
+        .iter()
+        .filter(|(_, value)| matches!(value, Stored::Random));
+    lineage
+        .random_columns
+        .extend(random.map(|(column, _)| column.name.clone()));
     if event == Event::Insert {
         fill(lineage, &target, &driver, &query, &stored)?;
     }
     for (table, event) in &writes.events {
         let lineage = tables.entry(table.name.clone()).or_default();
         let random = &lineage.random_columns;
-        let spreads = !writes.cascades.is_empty() || table.columns.iter().any(|column| column.is_generated);
+        let spreads =
+            !writes.cascades.is_empty() || table.columns.iter().any(|column| column.is_generated);
         if (spreads && !random.is_empty())
-            || table.rowid.as_ref().is_some_and(|rowid| random.contains(&rowid.name))
+            || table
+                .rowid
+                .as_ref()
+                .is_some_and(|rowid| random.contains(&rowid.name))
             || triggers_mention(db, &table.name, random)
         {
             return Err(USES_RANDOM);
@@ -79,10 +112,16 @@ pub fn trace(
 
 /// Checks that the values that a scan reads are the same in every run.
 fn check_repeatable(scan: &Scan, lineage: &Lineage) -> Result<(), Reason> {
-    let may_derive = !lineage.random_columns.is_empty() && scan.table.columns.iter().any(|column| column.is_generated);
+    let may_derive = !lineage.random_columns.is_empty()
+        && scan.table.columns.iter().any(|column| column.is_generated);
     if lineage.is_unrepeatable || may_derive || !lineage.random_columns.is_disjoint(&scan.reads) {
         Err(USES_RANDOM)
-    } else if lineage.is_renumbered && scan.table.hidden_rowid().is_some_and(|rowid| scan.reads.contains(&rowid.name)) {
+    } else if lineage.is_renumbered
+        && scan
+            .table
+            .hidden_rowid()
+            .is_some_and(|rowid| scan.reads.contains(&rowid.name))
+    {
         Err("it reads rowids that an earlier statement has assigned")
     } else {
         Ok(())
@@ -95,11 +134,15 @@ fn check_writes(query: &Query, writes: &Writes, tables: &Lineages) -> Result<(),
     let interleaves = matches!(writes.events[0].1, Event::Update(_));
     for (table, event) in &writes.events {
         let is_observed = |columns: &BTreeSet<String>| {
-            let is_changed =
-                |name: &String| columns.contains(name) || table.column(name).is_some_and(|one| one.is_generated);
-            query.lookups().any(|scan| scan.table.name == table.name && scan.reads.iter().any(is_changed))
+            let is_changed = |name: &String| {
+                columns.contains(name) || table.column(name).is_some_and(|one| one.is_generated)
+            };
+            query
+                .lookups()
+                .any(|scan| scan.table.name == table.name && scan.reads.iter().any(is_changed))
         };
-        let resolves = table.has_keyword("conflict") && (table.has_keyword("ignore") || table.has_keyword("replace"));
+        let resolves = table.has_keyword("conflict")
+            && (table.has_keyword("ignore") || table.has_keyword("replace"));
         let lineage = &tables[&table.name];
         let loses_ids = match event {
             Event::Insert | Event::Update(_) if resolves => return Err(RESOLVES_CONFLICTS),
@@ -107,7 +150,10 @@ fn check_writes(query: &Query, writes: &Writes, tables: &Lineages) -> Result<(),
             Event::Update(columns) if interleaves && is_observed(columns) => {
                 return Err("it looks up values that it also changes");
             }
-            Event::Update(columns) => table.rowid.as_ref().is_some_and(|id| columns.contains(&id.name)),
+            Event::Update(columns) => table
+                .rowid
+                .as_ref()
+                .is_some_and(|id| columns.contains(&id.name)),
             _ => *event == Event::Delete,
         };
         if loses_ids && lineage.has_partial_counter {
@@ -125,8 +171,12 @@ fn fill(
     query: &Query,
     stored: &[(&Column, &Stored)],
 ) -> Result<(), Reason> {
-    let is_never_null = |term: &Term| term.null_test().is_none() && !query.scans[term.scan].is_optional;
-    match stored.iter().find(|(column, _)| Some(*column) == target.rowid.as_ref()) {
+    let is_never_null =
+        |term: &Term| term.null_test().is_none() && !query.scans[term.scan].is_optional;
+    match stored
+        .iter()
+        .find(|(column, _)| Some(*column) == target.rowid.as_ref())
+    {
         Some((_, Stored::Column(id) | Stored::Cast(id))) if is_never_null(id) => {}
         None if target.rowid.as_ref() == target.hidden_rowid() => lineage.is_renumbered = true,
         _ => return Err(NEW_IDS),
@@ -135,15 +185,31 @@ fn fill(
         Stored::Column(term) if term.scan == query.driver => Some((term.column()?, *to)),
         _ => None,
     }));
-    let defaults = target.columns.iter().filter(|column| stored.iter().all(|(listed, _)| listed != column));
-    let random = copied.iter().filter(|(from, _)| driver.random_columns.contains(&from.name)).map(|(_, to)| *to);
+    let defaults = target
+        .columns
+        .iter()
+        .filter(|column| stored.iter().all(|(listed, _)| listed != column));
+    let random = copied
+        .iter()
+        .filter(|(from, _)| driver.random_columns.contains(&from.name))
+        .map(|(_, to)| *to);
     let random = random.chain(defaults.filter(|column| column.has_random_default));
-    lineage.random_columns.extend(random.map(|column| column.name.clone()));
+    lineage
+        .random_columns
+        .extend(random.map(|column| column.name.clone()));
     lineage.origins.extend(driver.origins.iter().map(|origin| {
-        let exact = copied.iter().filter(|(from, to)| (from.affinity, &from.collation) == (to.affinity, &to.collation));
-        let columns = exact.filter_map(|(from, to)| Some((to.name.clone(), origin.columns.get(&from.name)?.clone())));
+        let exact = copied
+            .iter()
+            .filter(|(from, to)| (from.affinity, &from.collation) == (to.affinity, &to.collation));
+        let columns = exact.filter_map(|(from, to)| {
+            Some((to.name.clone(), origin.columns.get(&from.name)?.clone()))
+        });
         let has_all_rows = origin.has_all_rows && query.is_complete;
-        Origin { source: origin.source.clone(), columns: columns.collect(), has_all_rows }
+        Origin {
+            source: origin.source.clone(),
+            columns: columns.collect(),
+            has_all_rows,
+        }
     }));
     lineage.has_free_rows |= driver.has_free_rows;
     (lineage.is_filled, lineage.has_partial_counter) = (true, target.has_keyword("autoincrement"));

@@ -41,11 +41,18 @@ impl Inspection {
         if let Some(path) = &context.keyfile {
             command.arg("--keyfile").arg(path);
         }
-        command.args(["inspect", "--"]).arg(store).stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null());
+        command
+            .args(["inspect", "--"])
+            .arg(store)
+            .stdin(Stdio::null())
+            .stdout(Stdio::piped())
+            .stderr(Stdio::null());
         let mut child = command.spawn()?;
         let output = child.stdout.take().expect("it is a pipe");
         let reader = threads::spawn("maniac-inspect", || io::read_to_string(output));
-        while reader.as_ref().is_ok_and(|reader| !reader.is_finished()) && signals::sleep(POLL_INTERVAL).is_ok() {}
+        while reader.as_ref().is_ok_and(|reader| !reader.is_finished())
+            && signals::sleep(POLL_INTERVAL).is_ok()
+        {}
         let status = child.kill().and_then(|()| child.wait())?;
         signals::check()?;
         let output = reader?.join().unwrap_or_else(|_| Ok(String::new()))?;
@@ -53,10 +60,16 @@ impl Inspection {
         let corruption = match status.signal() {
             Some(libc::SIGBUS) => Some("a page cannot be read".to_owned()),
             _ => serde_json::from_str(second).map_err(|_| {
-                Failure::new(Kind::Unavailable, format!("the check of {} has ended with {status}", store.display()))
+                Failure::new(
+                    Kind::Unavailable,
+                    format!("the check of {} has ended with {status}", store.display()),
+                )
             })?,
         };
-        Ok(Inspection { inventory: serde_json::from_str(first).ok(), corruption })
+        Ok(Inspection {
+            inventory: serde_json::from_str(first).ok(),
+            corruption,
+        })
     }
 }
 
@@ -67,16 +80,25 @@ pub fn inspect(context: &Context, store: &Path) -> Result {
         'tags', json((SELECT json_group_array(json_array(name, version)) FROM maniac_tags))) FROM maniac_store";
     let inventory = || Session::new(context.database(store).read(None, None)?).json(INVENTORY, []);
     writeln!(io::stdout(), "{}", inventory().unwrap_or_default())?;
-    let check = || Session::without_store(context)?.records("SELECT * FROM maniac_fsck(?)", [utf8(store)?]);
+    let check =
+        || Session::without_store(context)?.records("SELECT * FROM maniac_fsck(?)", [utf8(store)?]);
     let corruption = match check() {
         Ok(issues) => {
-            let describe = |issue: &JsonObject| format!("{}: {}", text(&issue["file"]), text(&issue["problem"]));
+            let describe = |issue: &JsonObject| {
+                format!("{}: {}", text(&issue["file"]), text(&issue["problem"]))
+            };
             // A new store would not correct a limit, a permission or a newer format.
             let is_corrupt = |issue: &JsonObject| issue["kind"] == Kind::Corrupt.codes().name;
-            issues.first().filter(|_| issues.iter().all(is_corrupt)).map(describe)
+            issues
+                .first()
+                .filter(|_| issues.iter().all(is_corrupt))
+                .map(describe)
         }
         Err(failure) => {
-            let has_lost_log = store.join("log").read_dir().is_ok_and(|mut files| files.next().is_none());
+            let has_lost_log = store
+                .join("log")
+                .read_dir()
+                .is_ok_and(|mut files| files.next().is_none());
             (failure.is(Kind::Corrupt) || has_lost_log).then_some(failure.message)
         }
     };

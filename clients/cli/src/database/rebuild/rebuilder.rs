@@ -38,7 +38,9 @@ pub struct RebuildOptions {
 type Identity = (u64, Option<SystemTime>);
 
 fn identity(path: &Path) -> Option<Identity> {
-    path.metadata().ok().map(|found| (found.ino(), found.created().ok()))
+    path.metadata()
+        .ok()
+        .map(|found| (found.ino(), found.created().ok()))
 }
 
 /// The finding that a store cannot be used.
@@ -65,10 +67,26 @@ pub struct Rebuilder {
 }
 
 impl Rebuilder {
-    pub fn new(context: &Context, file: PathBuf, mut restore: Restore, options: RebuildOptions) -> Rebuilder {
+    pub fn new(
+        context: &Context,
+        file: PathBuf,
+        mut restore: Restore,
+        options: RebuildOptions,
+    ) -> Rebuilder {
         restore.target = restore.target.canonicalize().unwrap_or(restore.target);
-        let (context, owned_file) = (context.clone(), identity(&file).filter(|_| options.is_owner));
-        Rebuilder { context, file, restore, options, owned_file, dismissed: HashMap::new(), defect: None }
+        let (context, owned_file) = (
+            context.clone(),
+            identity(&file).filter(|_| options.is_owner),
+        );
+        Rebuilder {
+            context,
+            file,
+            restore,
+            options,
+            owned_file,
+            dismissed: HashMap::new(),
+            defect: None,
+        }
     }
 
     /// Records that this instance has become the prefix's writer, or has ceased to be.
@@ -78,23 +96,38 @@ impl Rebuilder {
 
     /// Returns true if the file belongs to the prefix, whatever has become of its store.
     pub fn knows_file(&self) -> bool {
-        self.options.trusts_file || self.owned_file.is_some() && self.owned_file == identity(&self.file)
+        self.options.trusts_file
+            || self.owned_file.is_some() && self.owned_file == identity(&self.file)
     }
 
     /// Returns true if a rebuild is due, and has not been refused.
     pub fn is_pending(&self) -> bool {
-        self.defect.as_ref().is_some_and(|defect| defect.refusal.is_none())
+        self.defect
+            .as_ref()
+            .is_some_and(|defect| defect.refusal.is_none())
     }
 
     /// Returns true if the store must not be used. A check that is due reads all of it.
     pub fn is_needed(&mut self) -> Result<bool> {
-        let (store, has_file) = (identity(self.store()), self.file.metadata().is_ok_and(|file| file.len() > 0));
+        let (store, has_file) = (
+            identity(self.store()),
+            self.file.metadata().is_ok_and(|file| file.len() > 0),
+        );
         // Another process may have rebuilt the store.
-        self.defect.take_if(|defect| !has_file || store.is_some() && defect.store != store);
+        self.defect
+            .take_if(|defect| !has_file || store.is_some() && defect.store != store);
         if self.options.checks_store && has_file && store.is_some() && self.defect.is_none() {
-            let Inspection { inventory, corruption } = Inspection::of(&self.context, self.store())?;
+            let Inspection {
+                inventory,
+                corruption,
+            } = Inspection::of(&self.context, self.store())?;
             let reason = corruption.map(|corruption| format!("the store is corrupt: {corruption}"));
-            self.defect = reason.map(|reason| Defect { reason, store, inventory, refusal: None });
+            self.defect = reason.map(|reason| Defect {
+                reason,
+                store,
+                inventory,
+                refusal: None,
+            });
         }
         self.options.checks_store = false;
         Ok(self.defect.is_some())
@@ -102,8 +135,12 @@ impl Rebuilder {
 
     /// Like `is_needed`, but inspects the store if one of these local errors is new.
     pub fn explains<'a>(&mut self, errors: impl IntoIterator<Item = &'a str>) -> Result<bool> {
-        self.dismissed.retain(|_, time| time.elapsed() < INSPECTION_INTERVAL);
-        for error in errors.into_iter().map(|error| error.replace(|c: char| c.is_ascii_hexdigit(), "")) {
+        self.dismissed
+            .retain(|_, time| time.elapsed() < INSPECTION_INTERVAL);
+        for error in errors
+            .into_iter()
+            .map(|error| error.replace(|c: char| c.is_ascii_hexdigit(), ""))
+        {
             self.options.checks_store |= !self.dismissed.contains_key(&error);
             self.dismissed.entry(error).or_insert_with(Instant::now);
         }
@@ -113,36 +150,67 @@ impl Rebuilder {
     /// Like `explains`, for the failure of a step. With `blames_bucket`, `Unavailable`
     /// is taken for an outage, which must not cost an inspection.
     pub fn explains_failure(&mut self, failure: &Failure, blames_bucket: bool) -> Result<bool> {
-        let is_expected = [Kind::Busy, Kind::Stale, Kind::Full, Kind::Interrupted].iter().any(|kind| failure.is(*kind));
+        let is_expected = [Kind::Busy, Kind::Stale, Kind::Full, Kind::Interrupted]
+            .iter()
+            .any(|kind| failure.is(*kind));
         let has = |name| self.store().join(name).exists();
         // `maniac_follow(NULL)` also removes SOURCE, so only the operator can declare it lost.
         let has_lost_source = self.options.trusts_file && has("REMOTE") && !has("SOURCE");
-        if !is_expected && self.defect.is_none() && self.knows_file() && (!has("log") || has_lost_source) {
-            self.require(if has("log") { "the store has lost the name of its file" } else { "the store was deleted" });
+        if !is_expected
+            && self.defect.is_none()
+            && self.knows_file()
+            && (!has("log") || has_lost_source)
+        {
+            self.require(if has("log") {
+                "the store has lost the name of its file"
+            } else {
+                "the store was deleted"
+            });
             return self.is_needed();
         }
         // A failed read of a local file is `Unavailable` too. Only its path distinguishes it.
-        let directory = format!("{}/", self.store().file_name().unwrap_or_default().to_string_lossy());
-        let is_outage = blames_bucket && failure.is(Kind::Unavailable) && !failure.message.contains(&directory);
+        let directory = format!(
+            "{}/",
+            self.store()
+                .file_name()
+                .unwrap_or_default()
+                .to_string_lossy()
+        );
+        let is_outage =
+            blames_bucket && failure.is(Kind::Unavailable) && !failure.message.contains(&directory);
         let has_other_cause = failure.is(Kind::NewerFormat) || is_outage;
-        Ok(!is_expected && self.explains((!has_other_cause).then_some(failure.message.as_str()))?)
+        Ok(
+            !is_expected
+                && self.explains((!has_other_cause).then_some(failure.message.as_str()))?,
+        )
     }
 
     /// Makes a rebuild due, because the store is missing or has another history than the bucket.
     pub fn require(&mut self, reason: &str) {
-        self.defect =
-            Some(Defect { reason: reason.into(), store: identity(self.store()), inventory: None, refusal: None });
+        self.defect = Some(Defect {
+            reason: reason.into(),
+            store: identity(self.store()),
+            inventory: None,
+            refusal: None,
+        });
     }
 
     /// Downloads the new store, and fails if the file may be older than that.
     pub fn stage(&mut self, holds_lease: impl FnOnce() -> bool) -> Result<Staging> {
-        if let Some(refusal) = self.defect.as_ref().and_then(|defect| defect.refusal.clone()) {
+        if let Some(refusal) = self
+            .defect
+            .as_ref()
+            .and_then(|defect| defect.refusal.clone())
+        {
             return Err(refusal);
         }
         let staging = match self.download() {
             Err(failure) if failure.is(Kind::NotFound) && self.is_prefix_empty()? => {
                 let staging = Staging::open(self.store())?;
-                return self.context.create_for(&self.file, &staging.path(STORE)).and(Ok(staging));
+                return self
+                    .context
+                    .create_for(&self.file, &staging.path(STORE))
+                    .and(Ok(staging));
             }
             staging => staging?,
         };
@@ -180,7 +248,10 @@ impl Rebuilder {
         let (true, Some(defect), store) = (self.is_needed()?, &self.defect, self.store()) else {
             return staging.remove_store();
         };
-        let kept = self.kept_names().find(|name| !name.exists()).filter(|_| store.exists());
+        let kept = self
+            .kept_names()
+            .find(|name| !name.exists())
+            .filter(|_| store.exists());
         let report = RebuildReport::new(
             defect.reason.clone(),
             kept.clone(),
@@ -189,45 +260,82 @@ impl Rebuilder {
         );
         report.write(&staged)?;
         assign(&self.context, &staged, &self.file)?;
-        access_for_copy(&self.file, store).and_then(|access| hand_over(&staged, access)).map_err(at_path(store))?;
+        access_for_copy(&self.file, store)
+            .and_then(|access| hand_over(&staged, access))
+            .map_err(at_path(store))?;
         // The link keeps the lease's token and lock. Without it, the holder writes them again.
         let _ = fs::hard_link(store.join("LEASE"), staged.join("LEASE"));
         kept.iter().try_for_each(|kept| rename(store, kept))?;
         rename(&staged, store)?;
-        log(&self.context, "warning", &store.display().to_string(), &format!("rebuilt {report}"));
+        log(
+            &self.context,
+            "warning",
+            &store.display().to_string(),
+            &format!("rebuilt {report}"),
+        );
         (self.defect, self.dismissed) = (None, HashMap::new());
         Ok(())
     }
 
     /// A restore rarely needs the key, and sets it for all stores that the process opens meanwhile.
     fn download(&self) -> Result<Staging> {
-        match stage_store(&Context { keyfile: None, ..self.context }, &self.restore) {
+        match stage_store(
+            &Context {
+                keyfile: None,
+                ..self.context
+            },
+            &self.restore,
+        ) {
             Err(failure)
-                if self.context.keyfile.is_some() && (failure.is(Kind::Input) || failure.is(Kind::Corrupt)) =>
+                if self.context.keyfile.is_some()
+                    && (failure.is(Kind::Input) || failure.is(Kind::Corrupt)) =>
             {
                 let staging = stage_store(&self.context, &self.restore);
-                Stop::default().enter(|| self.session()?.value("SELECT maniac_key(NULL)", [])).and(staging)
+                Stop::default()
+                    .enter(|| self.session()?.value("SELECT maniac_key(NULL)", []))
+                    .and(staging)
             }
             staging => staging,
         }
     }
 
     fn refuse(&mut self, kind: Kind, advice: &str) -> Failure {
-        let Some(defect) = &mut self.defect else { return Failure::new(kind, advice) };
-        defect.refusal.insert(Failure::new(kind, format!("{}. {advice}", defect.reason))).clone()
+        let Some(defect) = &mut self.defect else {
+            return Failure::new(kind, advice);
+        };
+        defect
+            .refusal
+            .insert(Failure::new(kind, format!("{}. {advice}", defect.reason)))
+            .clone()
     }
 
     fn is_prefix_empty(&self) -> Result<bool> {
-        let parameters = (&self.restore.source, options_text(self.restore.options.as_ref()));
-        let histories = self.session()?.json("SELECT _maniac_remote_histories(?, ?)", parameters)?;
+        let parameters = (
+            &self.restore.source,
+            options_text(self.restore.options.as_ref()),
+        );
+        let histories = self
+            .session()?
+            .json("SELECT _maniac_remote_histories(?, ?)", parameters)?;
         Ok(histories[0]["kind"] != "current" || histories[0]["version"].is_null())
     }
 
     /// The kept stores count too, because a crash may have interrupted a rebuild.
     fn is_last_writer(&self) -> Result<bool> {
-        for store in [self.store().to_owned()].into_iter().chain(self.kept_names().take_while(|name| name.exists())) {
-            let parameters = (&self.restore.source, utf8(&store)?, options_text(self.restore.options.as_ref()));
-            if self.session()?.value("SELECT _maniac_remote_last_writer(?, ?, ?)", parameters)? == 1 {
+        for store in [self.store().to_owned()]
+            .into_iter()
+            .chain(self.kept_names().take_while(|name| name.exists()))
+        {
+            let parameters = (
+                &self.restore.source,
+                utf8(&store)?,
+                options_text(self.restore.options.as_ref()),
+            );
+            if self
+                .session()?
+                .value("SELECT _maniac_remote_last_writer(?, ?, ?)", parameters)?
+                == 1
+            {
                 return Ok(true);
             }
         }
@@ -241,11 +349,17 @@ impl Rebuilder {
     }
 
     fn kept_names(&self) -> impl Iterator<Item = PathBuf> {
-        (1..u32::MAX).map(|number| self.store().with_added_extension(format!("corrupt-{number}")))
+        (1..u32::MAX).map(|number| {
+            self.store()
+                .with_added_extension(format!("corrupt-{number}"))
+        })
     }
 
     fn session(&self) -> Result<Session> {
-        Session::without_store(&Context { keyfile: None, ..self.context })
+        Session::without_store(&Context {
+            keyfile: None,
+            ..self.context
+        })
     }
 
     fn store(&self) -> &Path {

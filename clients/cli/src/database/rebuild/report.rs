@@ -41,14 +41,22 @@ impl RebuildReport {
         new: &Inventory,
     ) -> RebuildReport {
         let missing = |old: &[(String, u64)], new: &[(String, u64)]| {
-            old.iter().filter(|entry| !new.contains(entry)).map(|(name, _)| name.clone()).collect()
+            old.iter()
+                .filter(|entry| !new.contains(entry))
+                .map(|(name, _)| name.clone())
+                .collect()
         };
         let lost = old.map(|old| Lost {
             versions: (old.version > new.version).then_some((new.version + 1, old.version)),
             branches: missing(&old.branches, &new.branches),
             tags: missing(&old.tags, &new.tags),
         });
-        RebuildReport { reason, version: new.version, kept, lost }
+        RebuildReport {
+            reason,
+            version: new.version,
+            kept,
+            lost,
+        }
     }
 
     pub fn read(store: &Path) -> Option<RebuildReport> {
@@ -57,21 +65,47 @@ impl RebuildReport {
 
     pub(super) fn write(&self, store: &Path) -> Result {
         let path = store.join(NAME);
-        let write = |mut file: File| file.write_all(json!(self).to_string().as_bytes()).and_then(|()| file.sync_all());
+        let write = |mut file: File| {
+            file.write_all(json!(self).to_string().as_bytes())
+                .and_then(|()| file.sync_all())
+        };
         File::create(&path).and_then(write).map_err(at_path(&path))
     }
 }
 
 impl Display for RebuildReport {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let lost = self.lost.as_ref().map_or("any later versions, branches and tags".to_owned(), |lost| {
-            let versions = lost.versions.map(|(first, last)| format!("versions {first} to {last}"));
-            let branches = lost.branches.iter().map(|name| format!("the head of branch {name}"));
-            let tags = lost.tags.iter().map(|name| format!("tag {name}"));
-            versions.into_iter().chain(branches).chain(tags).collect::<Vec<_>>().join(", ")
-        });
+        let lost =
+            self.lost
+                .as_ref()
+                .map_or("any later versions, branches and tags".to_owned(), |lost| {
+                    let versions = lost
+                        .versions
+                        .map(|(first, last)| format!("versions {first} to {last}"));
+                    let branches = lost
+                        .branches
+                        .iter()
+                        .map(|name| format!("the head of branch {name}"));
+                    let tags = lost.tags.iter().map(|name| format!("tag {name}"));
+                    versions
+                        .into_iter()
+                        .chain(branches)
+                        .chain(tags)
+                        .collect::<Vec<_>>()
+                        .join(", ")
+                });
         let lost = if lost.is_empty() { "nothing" } else { &lost };
-        write!(formatter, "from the file and version {} of the bucket ({}). Lost: {lost}", self.version, self.reason)?;
-        self.kept.iter().try_for_each(|kept| write!(formatter, ". The previous store was moved to {}", kept.display()))
+        write!(
+            formatter,
+            "from the file and version {} of the bucket ({}). Lost: {lost}",
+            self.version, self.reason
+        )?;
+        self.kept.iter().try_for_each(|kept| {
+            write!(
+                formatter,
+                ". The previous store was moved to {}",
+                kept.display()
+            )
+        })
     }
 }

@@ -31,13 +31,15 @@ impl<'p> Binder<'p> {
                 "name the columns: a star inside an expression is not incremental",
                 tree,
             )),
-            "POSITIONAL_REFERENCE" => {
-                Err(PlanError::not_incremental("name the column: a positional reference is not incremental", tree))
-            }
+            "POSITIONAL_REFERENCE" => Err(PlanError::not_incremental(
+                "name the column: a positional reference is not incremental",
+                tree,
+            )),
             "PARAMETER" => Err(PlanError::invalid("a view has no parameters", tree)),
-            _ if has_unnamed_field(tree) => {
-                Err(PlanError::not_incremental("name each field of the struct, as in {a: a}", tree))
-            }
+            _ if has_unnamed_field(tree) => Err(PlanError::not_incremental(
+                "name each field of the struct, as in {a: a}",
+                tree,
+            )),
             _ => self.call(tree, context.clone()),
         }
     }
@@ -45,8 +47,15 @@ impl<'p> Binder<'p> {
     /// Resolves a name as a lambda parameter, or else as a column or an alias of the innermost
     /// query that has one. In HAVING, an alias precedes a column that is not a group key.
     fn name(&mut self, tree: &'p Json, context: &Context<'_>) -> PlanResult<Expr> {
-        let names: Vec<&str> = items(tree, "column_names").iter().filter_map(Json::as_str).collect();
-        if context.parameters.iter().any(|name| names.first().is_some_and(|first| first.eq_ignore_ascii_case(name))) {
+        let names: Vec<&str> = items(tree, "column_names")
+            .iter()
+            .filter_map(Json::as_str)
+            .collect();
+        if context.parameters.iter().any(|name| {
+            names
+                .first()
+                .is_some_and(|first| first.eq_ignore_ascii_case(name))
+        }) {
             return Ok(Expr::Call {
                 operator: Operator::Other,
                 template: self.template(tree, &[])?,
@@ -55,7 +64,10 @@ impl<'p> Binder<'p> {
         }
         for (depth, scope) in self.scopes.iter().rev().enumerate() {
             let alias = lookup(&scope.aliases, names[0]).filter(|_| names.len() == 1);
-            match (scope.column(&names), context.group_keys.filter(|_| depth == 0)) {
+            match (
+                scope.column(&names),
+                context.group_keys.filter(|_| depth == 0),
+            ) {
                 (Some(column), Some((keys, by_all))) if by_all || !keys.contains(&column) => {
                     // DuckDB 1.5 adds such a column to the group keys, and 2.0 does not.
                     if by_all && alias.is_none() && !keys.contains(&column) {
@@ -77,60 +89,120 @@ impl<'p> Binder<'p> {
         if self.allows_clock && is_clock(tree) {
             return self.call(tree, context.clone());
         }
-        Err(PlanError::not_incremental(format!("there is no column {}", names.join(".")), tree))
+        Err(PlanError::not_incremental(
+            format!("there is no column {}", names.join(".")),
+            tree,
+        ))
     }
 
     fn expression_subquery(&mut self, tree: &'p Json, context: &Context<'_>) -> PlanResult<Expr> {
         let (select, _) = self.query(&tree["subquery"]["node"])?;
-        let comparison = COMPARISONS.iter().find(|(name, _)| *name == text(tree, "comparison_type"));
+        let comparison = COMPARISONS
+            .iter()
+            .find(|(name, _)| *name == text(tree, "comparison_type"));
         let (kind, operands) = match (text(tree, "subquery_type"), comparison) {
             ("SCALAR", _) => (SubqueryKind::Scalar, Vec::new()),
             ("EXISTS", _) => (SubqueryKind::Exists, Vec::new()),
             ("ANY", Some((_, operator))) => {
-                let is_row = select.columns.len() > 1 && text(&tree["child"], "function_name") == "row";
-                (SubqueryKind::Any(operator), if is_row { arguments(&tree["child"]) } else { vec![&tree["child"]] })
+                let is_row =
+                    select.columns.len() > 1 && text(&tree["child"], "function_name") == "row";
+                (
+                    SubqueryKind::Any(operator),
+                    if is_row {
+                        arguments(&tree["child"])
+                    } else {
+                        vec![&tree["child"]]
+                    },
+                )
             }
-            _ => return Err(PlanError::not_incremental("this kind of subquery is not incremental", tree)),
+            _ => {
+                return Err(PlanError::not_incremental(
+                    "this kind of subquery is not incremental",
+                    tree,
+                ));
+            }
         };
-        let operands = operands.into_iter().map(|operand| self.expression(operand, context));
-        Ok(Expr::Subquery(Box::new(Subquery { kind, operands: operands.collect::<PlanResult<_>>()?, select })))
+        let operands = operands
+            .into_iter()
+            .map(|operand| self.expression(operand, context));
+        Ok(Expr::Subquery(Box::new(Subquery {
+            kind,
+            operands: operands.collect::<PlanResult<_>>()?,
+            select,
+        })))
     }
 
     fn call(&mut self, tree: &'p Json, mut context: Context<'_>) -> PlanResult<Expr> {
         let operator = self.operator(tree);
-        context.group_keys = context.group_keys.filter(|_| operator != Operator::Aggregate);
+        context.group_keys = context
+            .group_keys
+            .filter(|_| operator != Operator::Aggregate);
         // JSON's `->` is also parsed as a lambda. Only the enclosing function distinguishes them.
-        let lambda_index = self.planner.functions.lambda_index(text(tree, "function_name"));
+        let lambda_index = self
+            .planner
+            .functions
+            .lambda_index(text(tree, "function_name"));
         let lambda = lambda_index.and_then(|index| arguments(tree).get(index).copied());
         let mut children: Vec<&Json> = items(tree, "partitions").iter().collect();
-        let fields = tree.as_object().into_iter().flatten().filter(|(name, _)| *name != "partitions");
+        let fields = tree
+            .as_object()
+            .into_iter()
+            .flatten()
+            .filter(|(name, _)| *name != "partitions");
         fields.for_each(|(_, field)| collect_expressions(field, &mut children));
         // The omitted bounds of a slice are constants that have no text of their own.
-        children.retain(|child| text(tree, "type") != "ARRAY_SLICE" || text(child, "class") != "CONSTANT");
+        children.retain(|child| {
+            text(tree, "type") != "ARRAY_SLICE" || text(child, "class") != "CONSTANT"
+        });
         let mut bound = Vec::new();
         for child in &children {
-            let is_lambda =
-                lambda.is_some_and(|lambda| std::ptr::eq(lambda, *child)) && text(child, "class") == "LAMBDA";
+            let is_lambda = lambda.is_some_and(|lambda| std::ptr::eq(lambda, *child))
+                && text(child, "class") == "LAMBDA";
             bound.push(if is_lambda {
                 self.lambda(child, context.clone())?
             } else {
                 self.expression(child, &context)?
             });
         }
-        let call = Expr::Call { operator, template: self.template(tree, &children)?, arguments: bound };
+        let call = Expr::Call {
+            operator,
+            template: self.template(tree, &children)?,
+            arguments: bound,
+        };
         if operator == Operator::Aggregate
-            && call.columns().iter().map(|column| column.relation).max().is_some_and(|last| last < self.first_relation)
+            && call
+                .columns()
+                .iter()
+                .map(|column| column.relation)
+                .max()
+                .is_some_and(|last| last < self.first_relation)
         {
-            return Err(PlanError::not_incremental("an aggregate of outer columns alone is not incremental", tree));
+            return Err(PlanError::not_incremental(
+                "an aggregate of outer columns alone is not incremental",
+                tree,
+            ));
         }
         Ok(call)
     }
 
     fn lambda(&mut self, tree: &'p Json, mut context: Context<'_>) -> PlanResult<Expr> {
-        let names = |parameter: &'p Json| items(parameter, "column_names").iter().filter_map(Json::as_str);
-        context.parameters.extend(columns(&tree["lhs"]).into_iter().flat_map(names).map(str::to_string));
+        let names = |parameter: &'p Json| {
+            items(parameter, "column_names")
+                .iter()
+                .filter_map(Json::as_str)
+        };
+        context.parameters.extend(
+            columns(&tree["lhs"])
+                .into_iter()
+                .flat_map(names)
+                .map(str::to_string),
+        );
         let arguments = vec![self.expression(&tree["expr"], &context)?];
-        Ok(Expr::Call { operator: Operator::Lambda, template: self.template(tree, &[&tree["expr"]])?, arguments })
+        Ok(Expr::Call {
+            operator: Operator::Lambda,
+            template: self.template(tree, &[&tree["expr"]])?,
+            arguments,
+        })
     }
 
     fn operator(&self, tree: &Json) -> Operator {
@@ -139,7 +211,9 @@ impl<'p> Binder<'p> {
             _ if is_clock(tree) => Operator::Clock,
             ("CONSTANT", _) => Operator::Literal,
             ("COLLATE", _) => Operator::Collate,
-            ("WINDOW", _) => Operator::Window { partitions: items(tree, "partitions").len() },
+            ("WINDOW", _) => Operator::Window {
+                partitions: items(tree, "partitions").len(),
+            },
             ("FUNCTION", _) if self.planner.functions.is_aggregate(name) => Operator::Aggregate,
             ("FUNCTION", _) if ["unnest", "unlist"].contains(&name) => Operator::Unnest,
             ("FUNCTION", _) if ARITHMETIC.contains(&name) => Operator::Strict,
@@ -169,8 +243,12 @@ impl<'p> Binder<'p> {
 /// Collects the outermost expressions in a part of a tree. DuckDB 2.0 also gives types a class.
 fn collect_expressions<'t>(tree: &'t Json, found: &mut Vec<&'t Json>) {
     match (tree, text(tree, "class")) {
-        (Json::Array(items), _) => items.iter().for_each(|item| collect_expressions(item, found)),
-        (Json::Object(fields), "") => fields.values().for_each(|field| collect_expressions(field, found)),
+        (Json::Array(items), _) => items
+            .iter()
+            .for_each(|item| collect_expressions(item, found)),
+        (Json::Object(fields), "") => fields
+            .values()
+            .for_each(|field| collect_expressions(field, found)),
         (_, "" | "TYPE") => {}
         _ => found.push(tree),
     }
@@ -184,9 +262,15 @@ fn with_placeholders(tree: &Json, children: &[&Json]) -> Json {
         return placeholder;
     }
     match tree {
-        Json::Array(items) => items.iter().map(|item| with_placeholders(item, children)).collect(),
+        Json::Array(items) => items
+            .iter()
+            .map(|item| with_placeholders(item, children))
+            .collect(),
         Json::Object(fields) => Json::Object(
-            fields.iter().map(|(name, field)| (name.clone(), with_placeholders(field, children))).collect(),
+            fields
+                .iter()
+                .map(|(name, field)| (name.clone(), with_placeholders(field, children)))
+                .collect(),
         ),
         other => other.clone(),
     }

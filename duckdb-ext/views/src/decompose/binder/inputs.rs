@@ -13,13 +13,22 @@ use maniac_model::sql::{Joined, Sql, ident, sql};
 
 impl<'p> Binder<'p> {
     pub(super) fn input(&mut self, node: &'p Json) -> PlanResult<(Input, Namespace)> {
-        if ["sample", "at_clause"].iter().any(|field| !node[field].is_null()) {
-            return Err(PlanError::not_incremental("a table with a sample or an AT clause is not incremental", node));
+        if ["sample", "at_clause"]
+            .iter()
+            .any(|field| !node[field].is_null())
+        {
+            return Err(PlanError::not_incremental(
+                "a table with a sample or an AT clause is not incremental",
+                node,
+            ));
         }
         let (default_alias, id) = match text(node, "type") {
             "EMPTY" => return Ok(Default::default()),
             "JOIN" => return self.join(node),
-            "TABLE_FUNCTION" => (text(&node["function"], "function_name"), self.new_relation()),
+            "TABLE_FUNCTION" => (
+                text(&node["function"], "function_name"),
+                self.new_relation(),
+            ),
             _ => (text(node, "table_name"), self.new_relation()),
         };
         let (input, mut names) = match text(node, "type") {
@@ -27,7 +36,8 @@ impl<'p> Binder<'p> {
             "SUBQUERY" => self.subquery(&node["subquery"]["node"], id)?,
             "TABLE_FUNCTION" | "EXPRESSION_LIST" => {
                 let query = sql!("SELECT * {}", self.planner.parser.tables(node)?);
-                self.constant(node, query, id).map_or_else(|| self.function(node, id), Ok)?
+                self.constant(node, query, id)
+                    .map_or_else(|| self.function(node, id), Ok)?
             }
             other => {
                 let reason = format!("{} is not incremental: read tables", other.to_lowercase());
@@ -35,58 +45,110 @@ impl<'p> Binder<'p> {
             }
         };
         rename(&mut names, items(node, "column_name_alias"));
-        let alias = Some(text(node, "alias")).filter(|alias| !alias.is_empty()).unwrap_or(default_alias);
+        let alias = Some(text(node, "alias"))
+            .filter(|alias| !alias.is_empty())
+            .unwrap_or(default_alias);
         Ok((input, Namespace::of_table(alias, id, names)))
     }
 
     /// Binds a table function that reads columns.
     fn function(&mut self, node: &'p Json, id: usize) -> PlanResult<(Input, Vec<String>)> {
         let reason = "a table function or VALUES is incremental only with constants, or as in json_each(x) and unnest(x) AS t(name)";
-        let columns = lateral_columns(node).ok_or_else(|| PlanError::not_incremental(reason, node))?;
-        let bound = arguments(&node["function"]).into_iter().map(|value| self.expression(value, &Context::default()));
+        let columns =
+            lateral_columns(node).ok_or_else(|| PlanError::not_incremental(reason, node))?;
+        let bound = arguments(&node["function"])
+            .into_iter()
+            .map(|value| self.expression(value, &Context::default()));
         let name = text(&node["function"], "function_name").to_string();
         Ok((
-            Input::Function { id, name, arguments: bound.collect::<PlanResult<_>>()?, columns: columns.clone() },
+            Input::Function {
+                id,
+                name,
+                arguments: bound.collect::<PlanResult<_>>()?,
+                columns: columns.clone(),
+            },
             columns,
         ))
     }
 
     fn subquery(&mut self, node: &'p Json, id: usize) -> PlanResult<(Input, Vec<String>)> {
-        self.query(node).map(|(select, names)| (Input::Subquery { id, select: Box::new(select) }, names))
+        self.query(node).map(|(select, names)| {
+            (
+                Input::Subquery {
+                    id,
+                    select: Box::new(select),
+                },
+                names,
+            )
+        })
     }
 
     /// Returns `None` if `query`, the text of `node`, reads a table or an outer column, or has a
     /// collation, which a lake would not store.
     fn constant(&self, node: &Json, query: Sql, id: usize) -> Option<(Input, Vec<String>)> {
-        let columns =
-            (tables_in(node).is_empty() && !has_collation(node)).then(|| self.planner.describe(&query))?.ok()?;
-        Some((Input::Constant { id, query }, columns.into_iter().map(|column| column.name).collect()))
+        let columns = (tables_in(node).is_empty() && !has_collation(node))
+            .then(|| self.planner.describe(&query))?
+            .ok()?;
+        Some((
+            Input::Constant { id, query },
+            columns.into_iter().map(|column| column.name).collect(),
+        ))
     }
 
     /// Binds the name of a WITH query, a table or a view.
     fn table(&mut self, node: &'p Json, id: usize) -> PlanResult<(Input, Vec<String>)> {
         let name = text(node, "table_name");
         let is_it = |(entry, _): &(&Json, usize)| text(entry, "key").eq_ignore_ascii_case(name);
-        let Some(index) = self.with_queries.iter().rposition(is_it).filter(|_| text(node, "schema_name").is_empty())
+        let Some(index) = self
+            .with_queries
+            .iter()
+            .rposition(is_it)
+            .filter(|_| text(node, "schema_name").is_empty())
         else {
             let relation = self.planner.relation(name);
-            let relation = relation
-                .ok_or_else(|| PlanError::not_incremental(format!("{name} is no table of the mirror"), node))?;
-            return Ok((Input::Table { id, name: relation.name }, relation.columns));
+            let relation = relation.ok_or_else(|| {
+                PlanError::not_incremental(format!("{name} is no table of the mirror"), node)
+            })?;
+            return Ok((
+                Input::Table {
+                    id,
+                    name: relation.name,
+                },
+                relation.columns,
+            ));
         };
         let (entry, depth) = self.with_queries[index];
         let (definition, aliases) = (&entry["value"], items(&entry["value"], "aliases"));
-        let body = definition.get("query_node").unwrap_or(&definition["query"]["node"]);
+        let body = definition
+            .get("query_node")
+            .unwrap_or(&definition["query"]["node"]);
         if text(body, "type") == "RECURSIVE_CTE_NODE" {
-            let columns = aliases.iter().filter_map(Json::as_str).map(ident).joined(", ");
-            let columns = if columns.is_empty() { columns } else { sql!("({columns})") };
-            let (name, body_text) = (ident(name), self.planner.parser.query(&json!({ "node": body }))?);
-            let query = sql!("WITH RECURSIVE {name}{columns} AS ({body_text}) SELECT * FROM {name}");
+            let columns = aliases
+                .iter()
+                .filter_map(Json::as_str)
+                .map(ident)
+                .joined(", ");
+            let columns = if columns.is_empty() {
+                columns
+            } else {
+                sql!("({columns})")
+            };
+            let (name, body_text) = (
+                ident(name),
+                self.planner.parser.query(&json!({ "node": body }))?,
+            );
+            let query =
+                sql!("WITH RECURSIVE {name}{columns} AS ({body_text}) SELECT * FROM {name}");
             let reason = "WITH RECURSIVE is incremental only if it reads no table";
-            return self.constant(body, query, id).ok_or_else(|| PlanError::not_incremental(reason, node));
+            return self
+                .constant(body, query, id)
+                .ok_or_else(|| PlanError::not_incremental(reason, node));
         }
         // A WITH query sees the names that were visible where it was defined.
-        let (later_queries, inner_scopes) = (self.with_queries.split_off(index), self.scopes.split_off(depth));
+        let (later_queries, inner_scopes) = (
+            self.with_queries.split_off(index),
+            self.scopes.split_off(depth),
+        );
         let (input, mut names) = self.subquery(body, id)?;
         self.with_queries.extend(later_queries);
         self.scopes.extend(inner_scopes);
@@ -96,8 +158,12 @@ impl<'p> Binder<'p> {
 
     fn join(&mut self, node: &'p Json) -> PlanResult<(Input, Namespace)> {
         let (style, join_type) = (text(node, "ref_type"), text(node, "join_type"));
-        let refusal =
-            |kind: &str| PlanError::not_incremental(format!("{} joins are not incremental", kind.to_lowercase()), node);
+        let refusal = |kind: &str| {
+            PlanError::not_incremental(
+                format!("{} joins are not incremental", kind.to_lowercase()),
+                node,
+            )
+        };
         if !["REGULAR", "CROSS", "NATURAL"].contains(&style) {
             return Err(refusal(style));
         }
@@ -107,12 +173,21 @@ impl<'p> Binder<'p> {
         let first = self.next_relation;
         let (right, right_names) = self.input(&node["right"])?;
         let using: Vec<&str> = match style {
-            "NATURAL" => left_names.columns.iter().map(|(name, _)| name.as_str()).collect(),
-            _ => items(node, "using_columns").iter().filter_map(Json::as_str).collect(),
+            "NATURAL" => left_names
+                .columns
+                .iter()
+                .map(|(name, _)| name.as_str())
+                .collect(),
+            _ => items(node, "using_columns")
+                .iter()
+                .filter_map(Json::as_str)
+                .collect(),
         };
         let (mut on, mut merged) = (Vec::new(), Named::new());
         for name in using {
-            let Some((left, right)) = lookup(&left_names.columns, name).zip(lookup(&right_names.columns, name)) else {
+            let Some((left, right)) =
+                lookup(&left_names.columns, name).zip(lookup(&right_names.columns, name))
+            else {
                 continue;
             };
             on.push(left.equals(right));
@@ -127,19 +202,38 @@ impl<'p> Binder<'p> {
         *self.scope() = names.clone();
         on.extend(self.conditions(&node["condition"], &Context::default())?);
         self.scopes.pop();
-        let join = |kind, left, right, on| Input::Join { kind, left: Box::new(left), right: Box::new(right), on };
+        let join = |kind, left, right, on| Input::Join {
+            kind,
+            left: Box::new(left),
+            right: Box::new(right),
+            on,
+        };
         Ok(match join_type {
             "INNER" => (join(JoinKind::Inner, left, right, on), names),
             "LEFT" => (join(JoinKind::Left, left, right, on), names),
             "RIGHT" => (join(JoinKind::Left, right, left, on), names),
             "FULL" | "OUTER" => (join(JoinKind::Full, left, right, on), names),
             "SEMI" | "ANTI" => {
-                let select =
-                    Select { relations: first..self.next_relation, input: right, filter: on, ..Select::default() };
-                let exists =
-                    Expr::Subquery(Box::new(Subquery { kind: SubqueryKind::Exists, operands: Vec::new(), select }));
-                let on = if join_type == "SEMI" { exists } else { Expr::call(Operator::Strict, "NOT $0", &[&exists]) };
-                (join(JoinKind::Inner, left, Input::Nothing, vec![on]), left_names)
+                let select = Select {
+                    relations: first..self.next_relation,
+                    input: right,
+                    filter: on,
+                    ..Select::default()
+                };
+                let exists = Expr::Subquery(Box::new(Subquery {
+                    kind: SubqueryKind::Exists,
+                    operands: Vec::new(),
+                    select,
+                }));
+                let on = if join_type == "SEMI" {
+                    exists
+                } else {
+                    Expr::call(Operator::Strict, "NOT $0", &[&exists])
+                };
+                (
+                    join(JoinKind::Inner, left, Input::Nothing, vec![on]),
+                    left_names,
+                )
             }
             other => return Err(refusal(other)),
         })
@@ -148,5 +242,8 @@ impl<'p> Binder<'p> {
 
 /// Applies a list of column aliases, which may be shorter than `names`.
 fn rename(names: &mut [String], aliases: &[Json]) {
-    names.iter_mut().zip(aliases.iter().filter_map(Json::as_str)).for_each(|(name, alias)| *name = alias.to_string());
+    names
+        .iter_mut()
+        .zip(aliases.iter().filter_map(Json::as_str))
+        .for_each(|(name, alias)| *name = alias.to_string());
 }

@@ -46,7 +46,15 @@ pub struct Binder<'p> {
 impl<'p> Binder<'p> {
     pub fn new(planner: &'p Planner<'p>, allows_clock: bool) -> Binder<'p> {
         let (scopes, with_queries, templates) = Default::default();
-        Binder { planner, allows_clock, scopes, with_queries, first_relation: 0, next_relation: 0, templates }
+        Binder {
+            planner,
+            allows_clock,
+            scopes,
+            with_queries,
+            first_relation: 0,
+            next_relation: 0,
+            templates,
+        }
     }
 
     pub fn relation_count(&self) -> usize {
@@ -61,20 +69,34 @@ impl<'p> Binder<'p> {
     /// Binds a query node, and returns it with the names of its columns.
     pub fn query(&mut self, node: &'p Json) -> PlanResult<(Select, Vec<String>)> {
         if self.next_relation > MAX_RELATIONS {
-            return Err(PlanError::not_incremental("the query is too large: make views of its WITH queries", node));
+            return Err(PlanError::not_incremental(
+                "the query is too large: make views of its WITH queries",
+                node,
+            ));
         }
         let (visible, first) = (self.with_queries.len(), self.next_relation);
         let outer_first = std::mem::replace(&mut self.first_relation, first);
         let depth = self.scopes.len();
-        self.with_queries.extend(items(&node["cte_map"], "map").iter().map(|entry| (entry, depth)));
+        self.with_queries.extend(
+            items(&node["cte_map"], "map")
+                .iter()
+                .map(|entry| (entry, depth)),
+        );
         let (mut select, names) = match text(node, "type") {
             "SELECT_NODE" => self.select(node)?,
             "SET_OPERATION_NODE" => self.set_operation(node)?,
-            _ => return Err(PlanError::not_incremental("WITH RECURSIVE is not incremental", node)),
+            _ => {
+                return Err(PlanError::not_incremental(
+                    "WITH RECURSIVE is not incremental",
+                    node,
+                ));
+            }
         };
         self.modifiers(node, &mut select, &names)?;
         if let Some(Grouping { id, keys, .. }) = select.grouping.clone() {
-            select.results_mut().for_each(|result| refer_to_keys(result, id, &keys));
+            select
+                .results_mut()
+                .for_each(|result| refer_to_keys(result, id, &keys));
         }
         self.scopes.truncate(depth);
         self.with_queries.truncate(visible);
@@ -85,7 +107,10 @@ impl<'p> Binder<'p> {
     /// Binds a SELECT without its modifiers, and leaves its namespace in `scopes`.
     fn select(&mut self, node: &'p Json) -> PlanResult<(Select, Vec<String>)> {
         if !node["sample"].is_null() {
-            return Err(PlanError::not_incremental("a sample is not incremental: it depends on all rows", node));
+            return Err(PlanError::not_incremental(
+                "a sample is not incremental: it depends on all rows",
+                node,
+            ));
         }
         let (mut input, namespace) = self.input(&node["from_table"])?;
         self.scopes.push(namespace);
@@ -94,15 +119,35 @@ impl<'p> Binder<'p> {
             listed.extend(self.item(item)?);
         }
         let (names, columns) = listed.into_iter().unzip();
-        let filter = [input.take_conditions(), self.conditions(&node["where_clause"], &Context::default())?].concat();
-        let mut select = Select { input, filter, columns, ..Select::default() };
+        let filter = [
+            input.take_conditions(),
+            self.conditions(&node["where_clause"], &Context::default())?,
+        ]
+        .concat();
+        let mut select = Select {
+            input,
+            filter,
+            columns,
+            ..Select::default()
+        };
         select.qualify = self.conditions(&node["qualify"], &Context::default())?;
         let (keys, sets) = self.group_keys(node, &select.columns)?;
-        let context = Context { group_keys: Some((&keys, groups_by_all(node))), ..Context::default() };
+        let context = Context {
+            group_keys: Some((&keys, groups_by_all(node))),
+            ..Context::default()
+        };
         select.having = self.conditions(&node["having"], &context)?;
         if !sets.is_empty() || !select.having.is_empty() {
-            let sets = if sets.is_empty() { vec![Vec::new()] } else { sets };
-            select.grouping = Some(Grouping { id: self.new_relation(), keys, sets });
+            let sets = if sets.is_empty() {
+                vec![Vec::new()]
+            } else {
+                sets
+            };
+            select.grouping = Some(Grouping {
+                id: self.new_relation(),
+                keys,
+                sets,
+            });
         }
         Ok((select, names))
     }
@@ -117,7 +162,9 @@ impl<'p> Binder<'p> {
             ("", Some(Json::String(name))) => name.clone(),
             ("", _) => self.planner.parser.expression(item)?.into(),
             (alias, _) => {
-                self.scope().aliases.insert(0, (alias.to_string(), value.clone()));
+                self.scope()
+                    .aliases
+                    .insert(0, (alias.to_string(), value.clone()));
                 alias.to_string()
             }
         };
@@ -125,38 +172,59 @@ impl<'p> Binder<'p> {
     }
 
     fn star(&mut self, star: &'p Json) -> PlanResult<Named> {
-        let is_plain = ["qualified_exclude_list", "rename_list"].iter().all(|list| items(star, list).is_empty());
+        let is_plain = ["qualified_exclude_list", "rename_list"]
+            .iter()
+            .all(|list| items(star, list).is_empty());
         let columns = match text(star, "relation_name") {
             "" => Some(self.scope().columns.clone()),
             table => lookup(&self.scope().tables, table).cloned(),
         };
-        let mut columns = columns.filter(|_| is_plain && star["columns"] != true).ok_or_else(|| {
-            PlanError::not_incremental("name the columns: * is incremental only with EXCLUDE and REPLACE", star)
-        })?;
+        let mut columns = columns
+            .filter(|_| is_plain && star["columns"] != true)
+            .ok_or_else(|| {
+                PlanError::not_incremental(
+                    "name the columns: * is incremental only with EXCLUDE and REPLACE",
+                    star,
+                )
+            })?;
         for excluded in items(star, "exclude_list").iter().filter_map(Json::as_str) {
             columns.retain(|(name, _)| !name.eq_ignore_ascii_case(excluded));
         }
         for replaced in items(star, "replace_list") {
             let new = self.expression(&replaced["value"], &Context::default())?;
-            let matching = columns.iter_mut().filter(|(name, _)| name.eq_ignore_ascii_case(text(replaced, "key")));
+            let matching = columns
+                .iter_mut()
+                .filter(|(name, _)| name.eq_ignore_ascii_case(text(replaced, "key")));
             matching.for_each(|(_, value)| *value = new.clone());
         }
         Ok(columns)
     }
 
     fn scope(&mut self) -> &mut Namespace {
-        self.scopes.last_mut().expect("a SELECT pushes its namespace before it binds its clauses")
+        self.scopes
+            .last_mut()
+            .expect("a SELECT pushes its namespace before it binds its clauses")
     }
 
     fn conditions(&mut self, tree: &'p Json, context: &Context<'_>) -> PlanResult<Vec<Expr>> {
-        if tree.is_null() { Ok(Vec::new()) } else { self.expression(tree, context).map(Expr::conjuncts) }
+        if tree.is_null() {
+            Ok(Vec::new())
+        } else {
+            self.expression(tree, context).map(Expr::conjuncts)
+        }
     }
 
     /// Returns the distinct group keys, and the grouping sets if there is a GROUP BY clause.
-    fn group_keys(&mut self, node: &'p Json, columns: &[Expr]) -> PlanResult<(Vec<Expr>, Vec<Vec<usize>>)> {
+    fn group_keys(
+        &mut self,
+        node: &'p Json,
+        columns: &[Expr],
+    ) -> PlanResult<(Vec<Expr>, Vec<Vec<usize>>)> {
         if groups_by_all(node) {
             let is_computed = |value: &Expr| value.is(Operator::Aggregate) || value.is_window();
-            let keys = columns.iter().filter(|value| !value.contains(&is_computed) && !value.columns().is_empty());
+            let keys = columns
+                .iter()
+                .filter(|value| !value.contains(&is_computed) && !value.columns().is_empty());
             let keys: Vec<Expr> = keys.cloned().collect();
             if keys.is_empty() && !columns.iter().any(|value| value.contains(&is_computed)) {
                 let reason = "GROUP BY ALL of constants alone is not incremental: write DISTINCT";
@@ -171,10 +239,14 @@ impl<'p> Binder<'p> {
                 Some(column) => column,
                 None => self.expression(tree, &Context::default())?,
             };
-            indexes.push(keys.iter().position(|known| *known == key).unwrap_or_else(|| {
-                keys.push(key);
-                keys.len() - 1
-            }));
+            indexes.push(
+                keys.iter()
+                    .position(|known| *known == key)
+                    .unwrap_or_else(|| {
+                        keys.push(key);
+                        keys.len() - 1
+                    }),
+            );
         }
         // DuckDB keeps such keys apart, so that one of them can be NULL while the other is not.
         if keys.len() < indexes.len() && items(node, "group_sets").len() > 1 {
@@ -182,8 +254,14 @@ impl<'p> Binder<'p> {
             return Err(PlanError::not_incremental(reason, node));
         }
         let set = |set: &Json| {
-            let members = set.as_array().into_iter().flatten().filter_map(Json::as_u64);
-            members.filter_map(|member| indexes.get(member as usize).copied()).collect()
+            let members = set
+                .as_array()
+                .into_iter()
+                .flatten()
+                .filter_map(Json::as_u64);
+            members
+                .filter_map(|member| indexes.get(member as usize).copied())
+                .collect()
         };
         Ok((keys, items(node, "group_sets").iter().map(set).collect()))
     }
@@ -194,43 +272,93 @@ impl<'p> Binder<'p> {
             "UNION" => SetOperator::Union,
             "INTERSECT" => SetOperator::Intersect,
             "EXCEPT" => SetOperator::Except,
-            _ => return Err(PlanError::not_incremental("UNION BY NAME is not incremental: list the columns", node)),
+            _ => {
+                return Err(PlanError::not_incremental(
+                    "UNION BY NAME is not incremental: list the columns",
+                    node,
+                ));
+            }
         };
         let mut sides = Vec::new();
         flatten_union(node, &mut sides);
-        let bound = sides.into_iter().map(|side| self.query(side)).collect::<PlanResult<Vec<_>>>()?;
+        let bound = sides
+            .into_iter()
+            .map(|side| self.query(side))
+            .collect::<PlanResult<Vec<_>>>()?;
         let (inputs, names): (Vec<Select>, Vec<Vec<String>>) = bound.into_iter().unzip();
-        let (id, names) = (self.new_relation(), names.into_iter().next().unwrap_or_default());
+        let (id, names) = (
+            self.new_relation(),
+            names.into_iter().next().unwrap_or_default(),
+        );
         self.scopes.push(Namespace::of_table("", id, names.clone()));
-        let input = Input::SetOperation { id, operator, is_all: node["setop_all"] == true, inputs };
-        let columns = (0..names.len()).map(|index| Expr::column(id, index)).collect();
-        Ok((Select { input, columns, ..Select::default() }, names))
+        let input = Input::SetOperation {
+            id,
+            operator,
+            is_all: node["setop_all"] == true,
+            inputs,
+        };
+        let columns = (0..names.len())
+            .map(|index| Expr::column(id, index))
+            .collect();
+        Ok((
+            Select {
+                input,
+                columns,
+                ..Select::default()
+            },
+            names,
+        ))
     }
 
     /// Binds DISTINCT, ORDER BY and LIMIT. An aggregate in any clause makes the query grouped.
-    fn modifiers(&mut self, node: &'p Json, select: &mut Select, names: &[String]) -> PlanResult<()> {
+    fn modifiers(
+        &mut self,
+        node: &'p Json,
+        select: &mut Select,
+        names: &[String],
+    ) -> PlanResult<()> {
         for modifier in items(node, "modifiers") {
             match text(modifier, "type") {
                 "DISTINCT_MODIFIER" => {
                     for target in items(modifier, "distinct_on_targets") {
-                        select.distinct_on.push(self.output(target, &select.columns, names)?);
+                        select
+                            .distinct_on
+                            .push(self.output(target, &select.columns, names)?);
                     }
                     select.is_distinct = select.distinct_on.is_empty();
                 }
                 "ORDER_MODIFIER" => {
                     for order in items(modifier, "orders") {
-                        select.order.extend(self.sort_keys(order, &select.columns, names)?);
+                        select
+                            .order
+                            .extend(self.sort_keys(order, &select.columns, names)?);
                     }
                 }
                 "LIMIT_MODIFIER" if ["", "ROW_COUNT"].contains(&text(modifier, "limit_type")) => {
                     let offset = self.row_count(&modifier["offset"])?.unwrap_or(0);
-                    select.limit = Limit { count: self.row_count(&modifier["limit"])?, offset };
+                    select.limit = Limit {
+                        count: self.row_count(&modifier["limit"])?,
+                        offset,
+                    };
                 }
-                _ => return Err(PlanError::not_incremental("LIMIT with a percentage is not incremental", node)),
+                _ => {
+                    return Err(PlanError::not_incremental(
+                        "LIMIT with a percentage is not incremental",
+                        node,
+                    ));
+                }
             }
         }
-        if select.grouping.is_none() && !select.find(&|value| value.is(Operator::Aggregate)).is_empty() {
-            select.grouping = Some(Grouping { id: self.new_relation(), keys: Vec::new(), sets: vec![Vec::new()] });
+        if select.grouping.is_none()
+            && !select
+                .find(&|value| value.is(Operator::Aggregate))
+                .is_empty()
+        {
+            select.grouping = Some(Grouping {
+                id: self.new_relation(),
+                keys: Vec::new(),
+                sets: vec![Vec::new()],
+            });
         }
         Ok(())
     }
@@ -239,14 +367,27 @@ impl<'p> Binder<'p> {
     fn output(&mut self, tree: &'p Json, columns: &[Expr], names: &[String]) -> PlanResult<Expr> {
         let by_name = match items(tree, "column_names") {
             [Json::String(name)] => lookup(&self.scope().aliases, name)
-                .or_else(|| Some(&columns[names.iter().position(|own| own.eq_ignore_ascii_case(name))?]))
+                .or_else(|| {
+                    Some(
+                        &columns[names
+                            .iter()
+                            .position(|own| own.eq_ignore_ascii_case(name))?],
+                    )
+                })
                 .cloned(),
             _ => None,
         };
-        by_position(tree, columns).or(by_name).map_or_else(|| self.expression(tree, &Context::default()), Ok)
+        by_position(tree, columns)
+            .or(by_name)
+            .map_or_else(|| self.expression(tree, &Context::default()), Ok)
     }
 
-    fn sort_keys(&mut self, order: &'p Json, columns: &[Expr], names: &[String]) -> PlanResult<Vec<SortKey>> {
+    fn sort_keys(
+        &mut self,
+        order: &'p Json,
+        columns: &[Expr],
+        names: &[String],
+    ) -> PlanResult<Vec<SortKey>> {
         let direction = match text(order, "type") {
             "ASCENDING" => " ASC",
             "DESCENDING" => " DESC",
@@ -260,12 +401,28 @@ impl<'p> Binder<'p> {
         let (mut tree, mut options) = (&order["expression"], sql!("{direction}{nulls}"));
         if text(tree, "class") == "COLLATE" {
             let template = self.template(tree, &[&tree["child"]])?;
-            let collation = template.split_once(" COLLATE ").map_or("", |(_, collation)| collation);
-            (tree, options) = (&tree["child"], sql!(" COLLATE {}{options}", Sql::unchecked(collation)));
+            let collation = template
+                .split_once(" COLLATE ")
+                .map_or("", |(_, collation)| collation);
+            (tree, options) = (
+                &tree["child"],
+                sql!(" COLLATE {}{options}", Sql::unchecked(collation)),
+            );
         }
-        let is_all = text(tree, "class") == "STAR" && tree["columns"] == true && tree["expr"].is_null();
-        let values = if is_all { columns.to_vec() } else { vec![self.output(tree, columns, names)?] };
-        Ok(values.into_iter().map(|value| SortKey { value, options: options.clone() }).collect())
+        let is_all =
+            text(tree, "class") == "STAR" && tree["columns"] == true && tree["expr"].is_null();
+        let values = if is_all {
+            columns.to_vec()
+        } else {
+            vec![self.output(tree, columns, names)?]
+        };
+        Ok(values
+            .into_iter()
+            .map(|value| SortKey {
+                value,
+                options: options.clone(),
+            })
+            .collect())
     }
 
     /// Evaluates the argument of LIMIT or OFFSET. NULL means no limit.
@@ -275,10 +432,17 @@ impl<'p> Binder<'p> {
         }
         let value = self.expression(tree, &Context::default())?;
         let printed = self.planner.parser.expression(tree)?;
-        if value.contains(&Expr::is_subquery) || value.reads_clock() || !value.columns().is_empty() {
-            return Err(PlanError::not_incremental("LIMIT and OFFSET are incremental only with constants", tree));
+        if value.contains(&Expr::is_subquery) || value.reads_clock() || !value.columns().is_empty()
+        {
+            return Err(PlanError::not_incremental(
+                "LIMIT and OFFSET are incremental only with constants",
+                tree,
+            ));
         }
-        let count = self.planner.executor.value(&sql!("SELECT CAST({printed} AS BIGINT)::VARCHAR"))?;
+        let count = self
+            .planner
+            .executor
+            .value(&sql!("SELECT CAST({printed} AS BIGINT)::VARCHAR"))?;
         Ok(count.and_then(|count| count.parse().ok()))
     }
 }
@@ -291,9 +455,14 @@ fn by_position(tree: &Json, columns: &[Expr]) -> Option<Expr> {
 /// Collects the operands of a set operation, and those of nested unions of the same kind.
 fn flatten_union<'n>(node: &'n Json, sides: &mut Vec<&'n Json>) {
     for side in operands(node) {
-        let is_same = [node, side].iter().all(|node| text(node, "setop_type") == "UNION")
+        let is_same = [node, side]
+            .iter()
+            .all(|node| text(node, "setop_type") == "UNION")
             && side["setop_all"] == node["setop_all"];
-        match is_same && items(side, "modifiers").is_empty() && items(&side["cte_map"], "map").is_empty() {
+        match is_same
+            && items(side, "modifiers").is_empty()
+            && items(&side["cte_map"], "map").is_empty()
+        {
             true => flatten_union(side, sides),
             false => sides.push(side),
         }
@@ -306,10 +475,15 @@ fn refer_to_keys(value: &mut Expr, id: usize, keys: &[Expr]) {
     if let Some(key) = key(value) {
         *value = key;
     } else if !value.is(Operator::Aggregate) {
-        let arguments = value.arguments_mut().iter_mut().filter(|argument| !argument.is(Operator::Literal));
+        let arguments = value
+            .arguments_mut()
+            .iter_mut()
+            .filter(|argument| !argument.is(Operator::Literal));
         arguments.for_each(|argument| refer_to_keys(argument, id, keys));
         if let Expr::Subquery(subquery) = value {
-            subquery.select.rewrite(&mut |inner| key(inner).filter(|_| !inner.columns().is_empty()));
+            subquery
+                .select
+                .rewrite(&mut |inner| key(inner).filter(|_| !inner.columns().is_empty()));
         }
     }
 }

@@ -97,7 +97,8 @@ impl ForeignFile {
             Handle::Isolated(_) => {}
         }
         let mut copy = vec![0; buffer.len()];
-        let (copy, filled) = self.with(move |file| fill(file, &mut copy, offset).map(|filled| (copy, filled)))?;
+        let (copy, filled) =
+            self.with(move |file| fill(file, &mut copy, offset).map(|filled| (copy, filled)))?;
         buffer[..filled].copy_from_slice(&copy[..filled]);
         Ok(filled)
     }
@@ -115,7 +116,8 @@ impl ForeignFile {
     /// # Errors
     /// Fails if the file system has no locks.
     pub fn unlock(&self, bytes: Range<u64>) -> io::Result<()> {
-        self.with(|file| lock_bytes(file.as_raw_fd(), bytes, Op::Unlock)).map(drop)
+        self.with(|file| lock_bytes(file.as_raw_fd(), bytes, Op::Unlock))
+            .map(drop)
     }
 
     /// Returns the mode of one lock that another handle has on any of the bytes.
@@ -129,7 +131,9 @@ impl ForeignFile {
 
 impl Drop for ForeignFile {
     fn drop(&mut self) {
-        let Handle::Parkable(file) = &mut self.0 else { return };
+        let Handle::Parkable(file) = &mut self.0 else {
+            return;
+        };
         // SAFETY: the field is not used again.
         let file = unsafe { ManuallyDrop::take(file) };
         unlock_all(file.fd());
@@ -141,7 +145,10 @@ impl Drop for ForeignFile {
 
 /// Opening a named pipe would otherwise wait for a writer.
 fn open_without_waiting(path: &Path) -> io::Result<File> {
-    File::options().read(true).custom_flags(libc::O_NONBLOCK).open(path)
+    File::options()
+        .read(true)
+        .custom_flags(libc::O_NONBLOCK)
+        .open(path)
 }
 
 fn fill(file: &File, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
@@ -158,5 +165,7 @@ fn fill(file: &File, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
 }
 
 fn has_name(file: &ForkSafeFile) -> bool {
-    file.file().and_then(File::metadata).map_or(true, |metadata| metadata.nlink() > 0)
+    file.file()
+        .and_then(File::metadata)
+        .map_or(true, |metadata| metadata.nlink() > 0)
 }

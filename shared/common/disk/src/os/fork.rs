@@ -79,12 +79,19 @@ pub(super) struct ForkSafeFile {
 impl ForkSafeFile {
     /// Opens a file with `open`. If that races with a fork, the file goes to `discard`, and `open`
     /// is called again.
-    pub fn open(open: impl Fn() -> io::Result<File>, discard: fn(ForkSafeFile)) -> io::Result<ForkSafeFile> {
+    pub fn open(
+        open: impl Fn() -> io::Result<File>,
+        discard: fn(ForkSafeFile),
+    ) -> io::Result<ForkSafeFile> {
         count_forks();
         loop {
             let begun = BEGUN.load(SeqCst);
             let file = open()?;
-            let own = ForkSafeFile { index: list(file.as_raw_fd()), file: ManuallyDrop::new(file), forks: forks() };
+            let own = ForkSafeFile {
+                index: list(file.as_raw_fd()),
+                file: ManuallyDrop::new(file),
+                forks: forks(),
+            };
             // If another thread forked meanwhile, its child may have the unlisted descriptor, so
             // retry.
             if BEGUN.load(SeqCst) == begun && FINISHED.load(SeqCst) == begun {
@@ -97,7 +104,11 @@ impl ForkSafeFile {
 
     /// Returns the file. Fails in a forked child.
     pub fn file(&self) -> io::Result<&File> {
-        if self.forks == forks() { Ok(&self.file) } else { Err(io::Error::from_raw_os_error(libc::EBADF)) }
+        if self.forks == forks() {
+            Ok(&self.file)
+        } else {
+            Err(io::Error::from_raw_os_error(libc::EBADF))
+        }
     }
 
     /// Returns the descriptor. In a forked child, it is one on which each system call fails.
@@ -107,7 +118,9 @@ impl ForkSafeFile {
 }
 
 fn list(fd: RawFd) -> usize {
-    let free = FILES.iter().find(|(_, file)| file.compare_exchange(NONE, fd, SeqCst, SeqCst).is_ok());
+    let free = FILES
+        .iter()
+        .find(|(_, file)| file.compare_exchange(NONE, fd, SeqCst, SeqCst).is_ok());
     free.map_or_else(|| FILES.push(AtomicI32::new(fd)), |(index, _)| index)
 }
 

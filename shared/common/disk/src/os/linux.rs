@@ -19,13 +19,20 @@ pub fn lower_thread_priority() {
     // SAFETY: none of the calls accesses memory.
     unsafe {
         let thread = libc::gettid() as libc::id_t;
-        libc::setpriority(libc::PRIO_PROCESS, thread, libc::getpriority(libc::PRIO_PROCESS, thread) + NICE);
+        libc::setpriority(
+            libc::PRIO_PROCESS,
+            thread,
+            libc::getpriority(libc::PRIO_PROCESS, thread) + NICE,
+        );
     }
 }
 
 /// Returns the kernel's id of the calling thread.
 fn thread_id() -> u32 {
-    rustix::thread::gettid().as_raw_nonzero().get().unsigned_abs()
+    rustix::thread::gettid()
+        .as_raw_nonzero()
+        .get()
+        .unsigned_abs()
 }
 
 /// The CPU clock of one thread, which other threads of the process can read.
@@ -43,7 +50,10 @@ impl ThreadClock {
 
     /// Returns the CPU time that the thread has used, or `None` after it has ended.
     pub fn read(self) -> Option<Duration> {
-        let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
+        let mut time = libc::timespec {
+            tv_sec: 0,
+            tv_nsec: 0,
+        };
         // SAFETY: the kernel validates the clock, and `time` outlives the call.
         (unsafe { libc::clock_gettime(self.0, &raw mut time) } == 0)
             .then(|| Duration::new(time.tv_sec as u64, time.tv_nsec as u32))
@@ -63,16 +73,26 @@ pub fn process_start_time(process: u32) -> Option<u64> {
     // and may contain any character.
     let fields: Vec<&str> = stat.rsplit_once(')')?.1.split_whitespace().collect();
     let [state, threads, started] = [3, 20, 22].map(|number| fields.get(number - 3).copied());
-    started.filter(|_| (state, threads) != (Some("Z"), Some("1")))?.parse().ok()
+    started
+        .filter(|_| (state, threads) != (Some("Z"), Some("1")))?
+        .parse()
+        .ok()
 }
 
 /// Returns a UUID that changes at each reboot, or an empty string if it is unknown.
 pub fn boot_id() -> String {
-    fs::read_to_string("/proc/sys/kernel/random/boot_id").map(|text| text.trim().to_string()).unwrap_or_default()
+    fs::read_to_string("/proc/sys/kernel/random/boot_id")
+        .map(|text| text.trim().to_string())
+        .unwrap_or_default()
 }
 
 pub fn punch_hole(file: &File, range: Range<u64>) -> io::Result<()> {
-    Ok(fallocate(file, FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE, range.start, range.end - range.start)?)
+    Ok(fallocate(
+        file,
+        FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE,
+        range.start,
+        range.end - range.start,
+    )?)
 }
 
 /// Returns the type of the file system that has `path`, if it is FUSE or a network file system.

@@ -30,7 +30,11 @@ impl LocalListener {
         let socket = ForkSafeFile::open(|| Ok(OwnedFd::from(nonblocking_socket()?).into()), drop)?;
         let name = SocketName::bind(&SockRef::from(socket.file()?), name)?;
         SockRef::from(socket.file()?).listen(libc::SOMAXCONN)?;
-        Ok(LocalListener { name, socket, timeout: timeout.try_into().map_err(io::Error::other)? })
+        Ok(LocalListener {
+            name,
+            socket,
+            timeout: timeout.try_into().map_err(io::Error::other)?,
+        })
     }
 
     /// Waits for a connection.
@@ -38,14 +42,20 @@ impl LocalListener {
     /// # Errors
     /// `WouldBlock` at the timeout, and `PermissionDenied` if the peer belongs to another user.
     pub fn accept(&self) -> io::Result<LocalStream> {
-        poll(&mut [PollFd::new(self.socket.file()?, PollFlags::IN)], Some(&self.timeout))?;
+        poll(
+            &mut [PollFd::new(self.socket.file()?, PollFlags::IN)],
+            Some(&self.timeout),
+        )?;
         into_stream(SockRef::from(self.socket.file()?).accept()?.0)
     }
 
     /// Refuses further connections. A waiting `accept` fails, or returns a closed connection.
     pub fn shut_down(&self) {
         // If this fails, `accept` returns at its timeout.
-        let _ = self.socket.file().and_then(|socket| self.name.withdraw(&SockRef::from(socket)));
+        let _ = self
+            .socket
+            .file()
+            .and_then(|socket| self.name.withdraw(&SockRef::from(socket)));
     }
 }
 
@@ -56,7 +66,9 @@ impl LocalListener {
 pub fn connect_local(name: &str) -> io::Result<LocalStream> {
     let socket = nonblocking_socket()?;
     match socket.connect(&SocketName::address(name)?) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Err(io::ErrorKind::ConnectionRefused.into()),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {
+            Err(io::ErrorKind::ConnectionRefused.into())
+        }
         connected => connected.and_then(|()| into_stream(socket)),
     }
 }
@@ -68,5 +80,7 @@ fn nonblocking_socket() -> io::Result<Socket> {
 
 fn into_stream(socket: Socket) -> io::Result<LocalStream> {
     SocketName::check_peer(&socket)?;
-    socket.set_nonblocking(false).map(|()| OwnedFd::from(socket).into())
+    socket
+        .set_nonblocking(false)
+        .map(|()| OwnedFd::from(socket).into())
 }

@@ -23,7 +23,16 @@ pub(super) struct LockFile(ForkSafeFile);
 
 impl LockFile {
     pub fn open(path: &Path) -> io::Result<LockFile> {
-        let open = || create(OpenOptions::new().read(true).write(true).create(true).truncate(false), path);
+        let open = || {
+            create(
+                OpenOptions::new()
+                    .read(true)
+                    .write(true)
+                    .create(true)
+                    .truncate(false),
+                path,
+            )
+        };
         ForkSafeFile::open(open, drop).map(LockFile)
     }
 
@@ -109,7 +118,11 @@ pub enum LockMode {
 
 /// Returns the mode of one lock that another handle has on any of the bytes. Does not take a lock.
 pub(super) fn conflicting_lock(fd: RawFd, bytes: Range<u64>) -> io::Result<Option<LockMode>> {
-    let mut lock = range(libc::F_WRLCK, bytes.start as i64, (bytes.end - bytes.start) as i64);
+    let mut lock = range(
+        libc::F_WRLCK,
+        bytes.start as i64,
+        (bytes.end - bytes.start) as i64,
+    );
     // SAFETY: `lock` is a whole `flock` that outlives the call, which writes to nothing else.
     match unsafe { libc::fcntl(fd, libc::F_OFD_GETLK, &mut lock) } {
         0 => Ok(match lock.l_type as _ {
@@ -123,5 +136,11 @@ pub(super) fn conflicting_lock(fd: RawFd, bytes: Range<u64>) -> io::Result<Optio
 
 /// The constants for a lock's type are `int` on Linux, and `short` on macOS.
 pub(super) fn range(kind: impl Into<i32>, start: i64, length: i64) -> libc::flock {
-    libc::flock { l_type: kind.into() as _, l_whence: libc::SEEK_SET as _, l_start: start, l_len: length, l_pid: 0 }
+    libc::flock {
+        l_type: kind.into() as _,
+        l_whence: libc::SEEK_SET as _,
+        l_start: start,
+        l_len: length,
+        l_pid: 0,
+    }
 }

@@ -13,7 +13,10 @@ pub(super) struct FileMap(MmapRaw);
 
 impl FileMap {
     pub fn new(file: &File, length: usize) -> io::Result<FileMap> {
-        MmapOptions::new().len(length).map_raw_read_only(file).map(FileMap)
+        MmapOptions::new()
+            .len(length)
+            .map_raw_read_only(file)
+            .map(FileMap)
     }
 }
 
@@ -23,7 +26,12 @@ impl Map for FileMap {
     }
 
     fn slice(&self, offset: usize, length: usize) -> &[u8] {
-        assert!(offset.checked_add(length).is_some_and(|end| end <= self.0.len()), "a range beyond the mapping");
+        assert!(
+            offset
+                .checked_add(length)
+                .is_some_and(|end| end <= self.0.len()),
+            "a range beyond the mapping"
+        );
         // SAFETY: the range lies within the mapping. The caller guarantees that it lies within the
         // file and does not change (see `Map::slice`). Packs are immutable. Log entries are only
         // ever rewritten with the same bytes, and data past the end of the log is read with
@@ -56,7 +64,11 @@ impl WordMap {
     pub fn new(file: &File, writable: bool) -> io::Result<WordMap> {
         let mut options = MmapOptions::new();
         options.len(HEAD_BYTES);
-        let map = if writable { options.map_raw(file)? } else { options.map_raw_read_only(file)? };
+        let map = if writable {
+            options.map_raw(file)?
+        } else {
+            options.map_raw_read_only(file)?
+        };
         Ok(WordMap(map))
     }
 }

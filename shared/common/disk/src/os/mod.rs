@@ -10,8 +10,14 @@
 
 #![allow(unsafe_code)]
 
-#[cfg_attr(all(target_os = "linux", not(feature = "portable")), path = "linux_facilities/mod.rs")]
-#[cfg_attr(any(target_os = "macos", feature = "portable"), path = "portable/mod.rs")]
+#[cfg_attr(
+    all(target_os = "linux", not(feature = "portable")),
+    path = "linux_facilities/mod.rs"
+)]
+#[cfg_attr(
+    any(target_os = "macos", feature = "portable"),
+    path = "portable/mod.rs"
+)]
 mod facilities;
 mod foreign;
 mod fork;
@@ -51,16 +57,20 @@ pub use lock::LockMode;
 pub use new_file::NewFile;
 pub use notify::{Change, Interest, WatchId};
 pub use paths::{
-    cache_directory, copy_permissions, lock_whole_file, path_from_bytes, read_user_file, try_lock_whole_file,
+    cache_directory, copy_permissions, lock_whole_file, path_from_bytes, read_user_file,
+    try_lock_whole_file,
 };
 pub use permissions::{
-    access_for_copy, blocked_bits, hand_over, inherit_owner, is_exposed, limit_by_directories, process_access, restrict,
+    access_for_copy, blocked_bits, hand_over, inherit_owner, is_exposed, limit_by_directories,
+    process_access, restrict,
 };
 pub use process::{at_exit, duplicate_stderr, find_symbol, path_of_pipe, peek, thread_cpu_time};
 pub use process_local::{ProcessLocal, ProcessSetting};
 pub use reopen_guard::ReopenGuard;
 pub use signal::ignore_broken_pipes;
-pub use system::{ThreadClock, is_main_thread, lower_thread_priority, nonlocal_file_system, process_start_time};
+pub use system::{
+    ThreadClock, is_main_thread, lower_thread_priority, nonlocal_file_system, process_start_time,
+};
 
 /// The [`Disk`] of the real operating system.
 #[derive(Clone, Copy, Debug, Default)]
@@ -80,7 +90,12 @@ impl Disk for Os {
         Ok(Box::new(permissions::create(&mut options, path)?))
     }
 
-    fn create_temporary(&self, directory: &Path, prefix: &str, suffix: &str) -> io::Result<(PathBuf, Box<dyn File>)> {
+    fn create_temporary(
+        &self,
+        directory: &Path,
+        prefix: &str,
+        suffix: &str,
+    ) -> io::Result<(PathBuf, Box<dyn File>)> {
         let file = tempfile::Builder::new()
             .prefix(prefix)
             .suffix(suffix)
@@ -93,7 +108,9 @@ impl Disk for Os {
     }
 
     fn create_unnamed(&self, directory: &Path) -> io::Result<Box<dyn File>> {
-        Ok(Box::new(avoid_standard_streams(tempfile::tempfile_in(directory)?)?))
+        Ok(Box::new(avoid_standard_streams(tempfile::tempfile_in(
+            directory,
+        )?)?))
     }
 
     fn stat(&self, path: &Path) -> io::Result<Stat> {
@@ -113,7 +130,9 @@ impl Disk for Os {
     }
 
     fn list(&self, directory: &Path) -> io::Result<Vec<OsString>> {
-        fs::read_dir(directory)?.map(|item| Ok(item?.file_name())).collect()
+        fs::read_dir(directory)?
+            .map(|item| Ok(item?.file_name()))
+            .collect()
     }
 
     fn create_directory(&self, path: &Path) -> io::Result<()> {
@@ -153,11 +172,17 @@ impl Disk for Os {
     }
 
     fn now_ms(&self) -> i64 {
-        SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as i64
+        SystemTime::now()
+            .duration_since(UNIX_EPOCH)
+            .unwrap_or_default()
+            .as_millis() as i64
     }
 
     fn monotonic_ns(&self) -> u64 {
-        let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
+        let mut time = libc::timespec {
+            tv_sec: 0,
+            tv_nsec: 0,
+        };
         // SAFETY: `time` is valid for writes, and this clock always exists.
         unsafe { libc::clock_gettime(libc::CLOCK_MONOTONIC, &mut time) };
         time.tv_sec as u64 * 1_000_000_000 + time.tv_nsec as u64
@@ -182,8 +207,15 @@ impl Disk for Os {
     }
 
     fn boot(&self) -> [u64; 2] {
-        let hex: String = system::boot_id().chars().filter(char::is_ascii_hexdigit).collect();
-        let half = |range: Range<usize>| hex.get(range).and_then(|h| u64::from_str_radix(h, 16).ok()).unwrap_or(0);
+        let hex: String = system::boot_id()
+            .chars()
+            .filter(char::is_ascii_hexdigit)
+            .collect();
+        let half = |range: Range<usize>| {
+            hex.get(range)
+                .and_then(|h| u64::from_str_radix(h, 16).ok())
+                .unwrap_or(0)
+        };
         [half(0..16), half(16..32)]
     }
 
@@ -200,13 +232,23 @@ impl Disk for Os {
 ///
 /// The boot id distinguishes machines of the same name, and reboots of one machine.
 pub fn host_id() -> String {
-    format!("{} {}", rustix::system::uname().nodename().to_string_lossy(), system::boot_id())
+    format!(
+        "{} {}",
+        rustix::system::uname().nodename().to_string_lossy(),
+        system::boot_id()
+    )
 }
 
 fn stat(meta: fs::Metadata) -> Stat {
     let changed_ns = i128::from(meta.ctime()) * 1_000_000_000 + i128::from(meta.ctime_nsec());
     let access = permissions::access_of(&meta);
-    Stat { length: meta.len(), is_directory: meta.is_dir(), identity: (meta.dev(), meta.ino()), changed_ns, access }
+    Stat {
+        length: meta.len(),
+        is_directory: meta.is_dir(),
+        identity: (meta.dev(), meta.ino()),
+        changed_ns,
+        access,
+    }
 }
 
 impl File for fs::File {
@@ -263,10 +305,20 @@ impl File for fs::File {
 /// Returns true if a permission or a limit has caused the error, so that the file may be intact.
 pub fn is_denied_or_exhausted(error: &io::Error) -> bool {
     use io::ErrorKind::{
-        FileTooLarge, OutOfMemory, PermissionDenied, QuotaExceeded, ReadOnlyFilesystem, StorageFull, WouldBlock,
+        FileTooLarge, OutOfMemory, PermissionDenied, QuotaExceeded, ReadOnlyFilesystem,
+        StorageFull, WouldBlock,
     };
     matches!(
         error.kind(),
-        PermissionDenied | ReadOnlyFilesystem | StorageFull | QuotaExceeded | FileTooLarge | OutOfMemory | WouldBlock
-    ) || matches!(error.raw_os_error(), Some(libc::EMFILE | libc::ENFILE | libc::ENOLCK))
+        PermissionDenied
+            | ReadOnlyFilesystem
+            | StorageFull
+            | QuotaExceeded
+            | FileTooLarge
+            | OutOfMemory
+            | WouldBlock
+    ) || matches!(
+        error.raw_os_error(),
+        Some(libc::EMFILE | libc::ENFILE | libc::ENOLCK)
+    )
 }

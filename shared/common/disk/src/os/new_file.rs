@@ -21,9 +21,15 @@ impl NewFile {
     /// # Errors
     /// Fails if the directory of `path` is missing or read-only.
     pub fn begin(path: &Path) -> io::Result<NewFile> {
-        let temporary = tempfile::Builder::new().prefix(".maniac-").suffix(".partial").tempfile_in(parent_of(path))?;
+        let temporary = tempfile::Builder::new()
+            .prefix(".maniac-")
+            .suffix(".partial")
+            .tempfile_in(parent_of(path))?;
         let (file, name) = temporary.into_parts();
-        Ok(NewFile { temporary: NamedTempFile::from_parts(avoid_standard_streams(file)?, name), path: path.to_owned() })
+        Ok(NewFile {
+            temporary: NamedTempFile::from_parts(avoid_standard_streams(file)?, name),
+            path: path.to_owned(),
+        })
     }
 
     /// Returns the file, for writing.
@@ -40,7 +46,9 @@ impl NewFile {
         assign(self.temporary.as_file(), source)?;
         self.temporary.as_file().sync_all()?;
         // Closing the file later would release the locks of an SQLite connection in this process.
-        self.temporary.into_temp_path().persist_noclobber(&self.path)?;
+        self.temporary
+            .into_temp_path()
+            .persist_noclobber(&self.path)?;
         std::fs::File::open(parent_of(&self.path))?.sync_all()
     }
 }

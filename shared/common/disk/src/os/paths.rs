@@ -20,7 +20,11 @@ pub fn path_from_bytes(bytes: &[u8]) -> &Path {
 /// The first variable that is set and not empty decides: `$MANIAC_CACHE_DIR`,
 /// `$XDG_CACHE_HOME/maniac`, `$HOME/.cache/maniac`.
 pub fn cache_directory() -> Option<PathBuf> {
-    let variable = |name| std::env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from);
+    let variable = |name| {
+        std::env::var_os(name)
+            .filter(|value| !value.is_empty())
+            .map(PathBuf::from)
+    };
     variable("MANIAC_CACHE_DIR")
         .or_else(|| Some(variable("XDG_CACHE_HOME")?.join("maniac")))
         .or_else(|| Some(variable("HOME")?.join(".cache/maniac")))
@@ -40,7 +44,12 @@ pub fn read_user_file(path: &Path) -> io::Result<String> {
 /// # Errors
 /// Fails if the file cannot be created or locked.
 pub fn lock_whole_file(path: &Path) -> io::Result<impl Send + use<>> {
-    let open = || create(fs::File::options().create(true).truncate(false).write(true), path);
+    let open = || {
+        create(
+            fs::File::options().create(true).truncate(false).write(true),
+            path,
+        )
+    };
     let file = ForkSafeFile::open(open, drop)?;
     file.file()?.lock()?;
     Ok(WholeFileLock(file))
@@ -61,7 +70,8 @@ impl Drop for WholeFileLock {
 /// Fails if the file cannot be created or locked.
 pub fn try_lock_whole_file(path: &Path) -> io::Result<Option<fs::File>> {
     // Reading is enough for the lock, so another user may own the file.
-    let file = fs::File::open(path).or_else(|_| create(fs::File::options().create(true).append(true), path))?;
+    let file = fs::File::open(path)
+        .or_else(|_| create(fs::File::options().create(true).append(true), path))?;
     match file.try_lock() {
         Ok(()) => Ok(Some(file)),
         Err(fs::TryLockError::WouldBlock) => Ok(None),

@@ -16,19 +16,31 @@ use super::process::avoid_standard_streams;
 use crate::Access;
 
 const STICKY: u32 = 0o1000;
-const WITHOUT_LINKS: OFlags = OFlags::NOFOLLOW.union(OFlags::NONBLOCK).union(OFlags::CLOEXEC);
+const WITHOUT_LINKS: OFlags = OFlags::NOFOLLOW
+    .union(OFlags::NONBLOCK)
+    .union(OFlags::CLOEXEC);
 
 /// Returns the user and the group of this process, with a mode that restricts nothing.
 pub fn process_access() -> Access {
-    Access { user: geteuid().as_raw(), group: getegid().as_raw(), mode: 0o777 }
+    Access {
+        user: geteuid().as_raw(),
+        group: getegid().as_raw(),
+        mode: 0o777,
+    }
 }
 
 pub(super) fn access_of(metadata: &fs::Metadata) -> Access {
-    Access { user: metadata.uid(), group: metadata.gid(), mode: metadata.mode() & 0o777 }
+    Access {
+        user: metadata.uid(),
+        group: metadata.gid(),
+        mode: metadata.mode() & 0o777,
+    }
 }
 
 pub(super) fn parent_of(path: &Path) -> &Path {
-    path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
+    path.parent()
+        .filter(|parent| !parent.as_os_str().is_empty())
+        .unwrap_or(Path::new("."))
 }
 
 /// Returns the access for a copy of the file or directory `source` at `copy`.
@@ -49,12 +61,20 @@ pub fn access_for_copy(source: &Path, copy: &Path) -> io::Result<Access> {
 pub fn limit_by_directories(access: Access, source: &Path, copy: &Path) -> Access {
     let resolve = |path: &Path| {
         let path = std::path::absolute(path).unwrap_or_default();
-        path.ancestors().find_map(|path| path.canonicalize().ok()).unwrap_or_default()
+        path.ancestors()
+            .find_map(|path| path.canonicalize().ok())
+            .unwrap_or_default()
     };
     let (source, copy) = (resolve(source), resolve(copy));
-    let enclosing = source.ancestors().take_while(|directory| !copy.starts_with(directory));
-    let directories = enclosing.filter_map(|path| fs::metadata(path).ok()).filter(fs::Metadata::is_dir);
-    directories.fold(access, |access, directory| access.inside(access_of(&directory)))
+    let enclosing = source
+        .ancestors()
+        .take_while(|directory| !copy.starts_with(directory));
+    let directories = enclosing
+        .filter_map(|path| fs::metadata(path).ok())
+        .filter(fs::Metadata::is_dir);
+    directories.fold(access, |access, directory| {
+        access.inside(access_of(&directory))
+    })
 }
 
 /// Returns the bits of `access` that the directories of `path` keep users from using.
@@ -88,7 +108,9 @@ pub fn restrict(path: &Path, source: Access) -> io::Result<()> {
             try_chown(&file, None, source.group);
         }
         let metadata = file.metadata()?;
-        file.set_permissions(Permissions::from_mode(metadata.mode() & !source.forbidden_for(metadata.gid())))
+        file.set_permissions(Permissions::from_mode(
+            metadata.mode() & !source.forbidden_for(metadata.gid()),
+        ))
     };
     change().map_err(|error| {
         io::Error::other(format!(
@@ -102,7 +124,9 @@ pub fn restrict(path: &Path, source: Access) -> io::Result<()> {
 pub(super) fn create_directory_for(path: &Path, source: Access) -> io::Result<()> {
     match fs::create_dir(path) {
         Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error),
-        Err(_) if !fs::read_dir(path).is_ok_and(|mut entries| entries.next().is_none()) => return Ok(()),
+        Err(_) if !fs::read_dir(path).is_ok_and(|mut entries| entries.next().is_none()) => {
+            return Ok(());
+        }
         _ => (),
     }
     restrict(path, source)?;
@@ -117,16 +141,30 @@ pub(super) fn create_directory_for(path: &Path, source: Access) -> io::Result<()
 pub fn hand_over(path: &Path, owner: Access) -> io::Result<()> {
     fn visit(opened: rustix::io::Result<std::os::fd::OwnedFd>, owner: Access) -> io::Result<()> {
         // A link, a socket, or a file that has been removed meanwhile.
-        let Ok(file) = opened.map(File::from) else { return Ok(()) };
+        let Ok(file) = opened.map(File::from) else {
+            return Ok(());
+        };
         let metadata = file.metadata()?;
-        if metadata.uid() != 0 || metadata.mode() & STICKY != 0 || !metadata.is_dir() && metadata.nlink() > 1 {
+        if metadata.uid() != 0
+            || metadata.mode() & STICKY != 0
+            || !metadata.is_dir() && metadata.nlink() > 1
+        {
             return Ok(());
         }
         // The owner must not be able to add entries before they have all been visited.
-        for entry in metadata.is_dir().then(|| Dir::read_from(&file)).transpose()?.into_iter().flatten() {
+        for entry in metadata
+            .is_dir()
+            .then(|| Dir::read_from(&file))
+            .transpose()?
+            .into_iter()
+            .flatten()
+        {
             let entry = entry?;
             if ![c".", c".."].contains(&entry.file_name()) {
-                visit(openat(&file, entry.file_name(), WITHOUT_LINKS, Mode::empty()), owner)?;
+                visit(
+                    openat(&file, entry.file_name(), WITHOUT_LINKS, Mode::empty()),
+                    owner,
+                )?;
             }
         }
         try_chown(&file, Some(owner.user), owner.group);
@@ -135,7 +173,10 @@ pub fn hand_over(path: &Path, owner: Access) -> io::Result<()> {
     if owner.user == 0 || !geteuid().is_root() {
         return Ok(());
     }
-    visit(rustix::fs::open(path.components().as_path(), WITHOUT_LINKS, Mode::empty()), owner)
+    visit(
+        rustix::fs::open(path.components().as_path(), WITHOUT_LINKS, Mode::empty()),
+        owner,
+    )
 }
 
 /// If this process is root, gives a file or directory that it has just created to the owner of the
@@ -149,8 +190,13 @@ pub fn inherit_owner(path: &Path) -> io::Result<()> {
 
 /// Opens a file with options that may create it, and then acts as [`inherit_owner`] does.
 pub(super) fn create(options: &mut OpenOptions, path: &Path) -> io::Result<File> {
-    let Some(owner) = foreign_owner(path) else { return options.open(path).and_then(avoid_standard_streams) };
-    let file = options.custom_flags(libc::O_NOFOLLOW).open(path).and_then(avoid_standard_streams)?;
+    let Some(owner) = foreign_owner(path) else {
+        return options.open(path).and_then(avoid_standard_streams);
+    };
+    let file = options
+        .custom_flags(libc::O_NOFOLLOW)
+        .open(path)
+        .and_then(avoid_standard_streams)?;
     let metadata = file.metadata()?;
     if (metadata.uid(), metadata.len(), metadata.nlink()) == (0, 0, 1) {
         try_chown(&file, Some(owner.user), owner.group);
@@ -172,7 +218,9 @@ pub(super) fn assign(file: &File, source: Access) -> io::Result<()> {
 
 /// Returns the owner of the enclosing directory, if this process is root and the owner is not.
 fn foreign_owner(path: &Path) -> Option<Access> {
-    let directory = geteuid().is_root().then(|| fs::metadata(parent_of(path)).ok())??;
+    let directory = geteuid()
+        .is_root()
+        .then(|| fs::metadata(parent_of(path)).ok())??;
     Some(access_of(&directory)).filter(|owner| owner.user != 0)
 }
 

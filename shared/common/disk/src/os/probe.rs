@@ -27,7 +27,11 @@ fn require(promise: &str, is_kept: bool) -> io::Result<()> {
              container, a volume; in Windows, a directory of WSL 2's own file system"
         )
     };
-    if is_kept { Ok(()) } else { Err(io::Error::new(io::ErrorKind::Unsupported, message())) }
+    if is_kept {
+        Ok(())
+    } else {
+        Err(io::Error::new(io::ErrorKind::Unsupported, message()))
+    }
 }
 
 fn check_locks(disk: &dyn Disk, scratch: &Path) -> io::Result<()> {
@@ -35,22 +39,34 @@ fn check_locks(disk: &dyn Disk, scratch: &Path) -> io::Result<()> {
     let is_locked = first.try_lock(BYTE).is_ok_and(|is_taken| is_taken);
     require("open-file-description locks", is_locked)?;
     drop(disk.open(scratch, Open::Read)?);
-    let excludes = second.is_held_elsewhere(BYTE..BYTE + 1)? && !second.try_lock(BYTE)? && second.try_lock(BYTE - 1)?;
-    require("byte-range locks that belong to a descriptor, and not to its process", excludes)?;
+    let excludes = second.is_held_elsewhere(BYTE..BYTE + 1)?
+        && !second.try_lock(BYTE)?
+        && second.try_lock(BYTE - 1)?;
+    require(
+        "byte-range locks that belong to a descriptor, and not to its process",
+        excludes,
+    )?;
 
     let directory = parent_of(scratch);
     let (first, second) = (disk.shared_locks(directory)?, disk.shared_locks(directory)?);
-    require("locks on directories", first.share(BYTE).is_ok() && second.is_held_elsewhere(BYTE..BYTE + 1)?)
+    require(
+        "locks on directories",
+        first.share(BYTE).is_ok() && second.is_held_elsewhere(BYTE..BYTE + 1)?,
+    )
 }
 
 /// The file never has more than one block, so a nearly full disk does not fail here first.
 fn check_mappings(file: &dyn File) -> io::Result<()> {
     let map = file.map(2 * SECOND_PAGE)?;
     // `peek` cannot crash the process, as a direct read of an invalid page would.
-    let mapped = |offset| peek::<8>(map.slice(0, 0).as_ptr() as usize + offset).map(u64::from_ne_bytes);
+    let mapped =
+        |offset| peek::<8>(map.slice(0, 0).as_ptr() as usize + offset).map(u64::from_ne_bytes);
     for value in [1_u64, 2] {
         file.write_all_at(&value.to_ne_bytes(), SECOND_PAGE as u64)?;
-        require("mappings that show later writes to a growing file", mapped(SECOND_PAGE) == Some(value))?;
+        require(
+            "mappings that show later writes to a growing file",
+            mapped(SECOND_PAGE) == Some(value),
+        )?;
     }
     file.set_length(0)?;
     file.write_all_at(&[0; HEAD_BYTES], 0)?;

@@ -10,7 +10,9 @@ use rustix::time::{ClockId, clock_gettime};
 
 /// Returns the CPU time that the calling thread has used.
 pub fn thread_cpu_time() -> Duration {
-    clock_gettime(ClockId::ThreadCPUTime).try_into().unwrap_or_default()
+    clock_gettime(ClockId::ThreadCPUTime)
+        .try_into()
+        .unwrap_or_default()
 }
 
 /// Returns a path by which this process can open a pipe again, while it is open.
@@ -30,7 +32,11 @@ pub fn at_exit(hook: extern "C" fn()) {
 /// the same precaution ("How To Corrupt An SQLite Database File", section 1.1).
 pub(super) fn avoid_standard_streams(file: fs::File) -> std::io::Result<fs::File> {
     // `try_clone` chooses a descriptor of at least 3.
-    if file.as_raw_fd() > libc::STDERR_FILENO { Ok(file) } else { file.try_clone() }
+    if file.as_raw_fd() > libc::STDERR_FILENO {
+        Ok(file)
+    } else {
+        file.try_clone()
+    }
 }
 
 /// Returns a new descriptor for standard error. Writing to it takes no lock, and cannot reach
@@ -39,7 +45,10 @@ pub(super) fn avoid_standard_streams(file: fs::File) -> std::io::Result<fs::File
 /// # Errors
 /// Fails if standard error is closed, or if the process has no descriptors left.
 pub fn duplicate_stderr() -> std::io::Result<fs::File> {
-    std::io::stderr().as_fd().try_clone_to_owned().map(fs::File::from)
+    std::io::stderr()
+        .as_fd()
+        .try_clone_to_owned()
+        .map(fs::File::from)
 }
 
 /// Returns the address of a global symbol of this process, or `None` if it is not defined.

@@ -29,7 +29,11 @@ struct Instance<T> {
 impl<T> ProcessLocal<T> {
     /// Several threads may call `init` at once. All get the same one of the results.
     pub const fn new(init: fn() -> T) -> Self {
-        ProcessLocal { current: AtomicPtr::new(null_mut()), init, owns: PhantomData }
+        ProcessLocal {
+            current: AtomicPtr::new(null_mut()),
+            init,
+            owns: PhantomData,
+        }
     }
 }
 
@@ -45,8 +49,15 @@ impl<T: Send> Deref for ProcessLocal<T> {
                 return &own.value;
             }
             count_forks();
-            let new = Box::into_raw(Box::new(Instance { forks: forks(), value: (self.init)() }));
-            if self.current.compare_exchange(seen, new, AcqRel, Acquire).is_err() {
+            let new = Box::into_raw(Box::new(Instance {
+                forks: forks(),
+                value: (self.init)(),
+            }));
+            if self
+                .current
+                .compare_exchange(seen, new, AcqRel, Acquire)
+                .is_err()
+            {
                 // SAFETY: the box was not published.
                 drop(unsafe { Box::from_raw(new) });
             }
@@ -65,7 +76,10 @@ pub struct ProcessSetting<T> {
 impl<T: Clone + Default + Send> ProcessSetting<T> {
     /// Returns a setting with the default value.
     pub const fn unset() -> Self {
-        ProcessSetting { value: AtomicPtr::new(null_mut()), lock: ProcessLocal::new(Mutex::default) }
+        ProcessSetting {
+            value: AtomicPtr::new(null_mut()),
+            lock: ProcessLocal::new(Mutex::default),
+        }
     }
 
     /// Returns a copy of the value.
@@ -89,7 +103,11 @@ impl<T: Clone + Default + Send> ProcessSetting<T> {
     fn with_copy<R>(&self, call: impl FnOnce(T) -> R) -> R {
         let _guard = self.lock.lock().unwrap_or_else(PoisonError::into_inner);
         // SAFETY: the value is freed only under the lock.
-        call(unsafe { self.value.load(Acquire).as_ref() }.cloned().unwrap_or_default())
+        call(
+            unsafe { self.value.load(Acquire).as_ref() }
+                .cloned()
+                .unwrap_or_default(),
+        )
     }
 }
 

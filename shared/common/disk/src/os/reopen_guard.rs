@@ -49,7 +49,8 @@ impl Drop for ReopenGuard {
             guarded.swap_remove(own);
         }
         if !guarded.contains(&self.0) {
-            descriptors(self.0).for_each(|descriptor| lock(descriptor, libc::F_OFD_SETLK, libc::F_UNLCK));
+            descriptors(self.0)
+                .for_each(|descriptor| lock(descriptor, libc::F_OFD_SETLK, libc::F_UNLCK));
         }
     }
 }
@@ -62,11 +63,12 @@ fn id(metadata: &Metadata) -> FileId {
 /// lock.
 fn descriptors(file: FileId) -> impl Iterator<Item = RawFd> {
     let open = fs::read_dir(DESCRIPTORS).into_iter().flatten().flatten();
-    open.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).filter(move |descriptor| {
-        // SAFETY: the file is neither closed nor changed. A closed descriptor causes an error only.
-        let open = ManuallyDrop::new(unsafe { File::from_raw_fd(*descriptor) });
-        open.metadata().is_ok_and(|metadata| id(&metadata) == file)
-    })
+    open.filter_map(|entry| entry.file_name().to_str()?.parse().ok())
+        .filter(move |descriptor| {
+            // SAFETY: the file is neither closed nor changed. A closed descriptor causes an error only.
+            let open = ManuallyDrop::new(unsafe { File::from_raw_fd(*descriptor) });
+            open.metadata().is_ok_and(|metadata| id(&metadata) == file)
+        })
 }
 
 /// Failures are ignored: on a file system without locks, DuckDB has none either.

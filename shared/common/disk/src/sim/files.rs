@@ -52,7 +52,11 @@ impl Inode {
     fn content(&self) -> MutexGuard<'_, Content> {
         let mut content = self.content.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(words) = &content.words {
-            let bytes: Vec<u8> = words.first_words().iter().flat_map(|word| word.to_le_bytes()).collect();
+            let bytes: Vec<u8> = words
+                .first_words()
+                .iter()
+                .flat_map(|word| word.to_le_bytes())
+                .collect();
             content.bytes[..bytes.len()].copy_from_slice(&bytes);
         }
         content
@@ -71,15 +75,22 @@ impl Inode {
 
     pub fn read(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
         let content = self.content();
-        let from = content.bytes.get(offset as usize..offset as usize + buffer.len());
+        let from = content
+            .bytes
+            .get(offset as usize..offset as usize + buffer.len());
         buffer.copy_from_slice(from.ok_or(io::ErrorKind::UnexpectedEof)?);
         Ok(())
     }
 
     /// Treats every sector of zeroes as a hole.
     pub fn allocated_bytes(&self) -> u64 {
-        (self.content().bytes.chunks(SECTOR).filter(|sector| sector.iter().any(|byte| *byte != 0)).count() * SECTOR)
-            as u64
+        (self
+            .content()
+            .bytes
+            .chunks(SECTOR)
+            .filter(|sector| sector.iter().any(|byte| *byte != 0))
+            .count()
+            * SECTOR) as u64
     }
 
     fn change(&self, change: Change) {
@@ -89,7 +100,10 @@ impl Inode {
     }
 
     pub fn write(&self, bytes: &[u8], offset: usize) {
-        self.change(Change::Write { offset, bytes: bytes.to_vec() });
+        self.change(Change::Write {
+            offset,
+            bytes: bytes.to_vec(),
+        });
     }
 
     pub fn set_length(&self, length: usize) {
@@ -116,7 +130,10 @@ impl Inode {
         let mut content = self.content();
         content.bytes.resize(HEAD_BYTES, 0);
         let bytes = content.bytes.clone();
-        content.words.get_or_insert_with(|| Arc::new(HeadWords::from_bytes(&bytes))).clone()
+        content
+            .words
+            .get_or_insert_with(|| Arc::new(HeadWords::from_bytes(&bytes)))
+            .clone()
     }
 
     /// Returns the contents that survive a power failure.
@@ -166,11 +183,17 @@ impl Files {
 
     fn inode(&mut self, is_directory: bool) -> Arc<Inode> {
         self.inodes += 1;
-        Arc::new(Inode { number: self.inodes, is_directory, content: Mutex::default() })
+        Arc::new(Inode {
+            number: self.inodes,
+            is_directory,
+            content: Mutex::default(),
+        })
     }
 
     fn find(&self, path: &Path) -> io::Result<&Arc<Inode>> {
-        self.names.get(path).ok_or_else(|| io::ErrorKind::NotFound.into())
+        self.names
+            .get(path)
+            .ok_or_else(|| io::ErrorKind::NotFound.into())
     }
 
     fn name(&mut self, path: &Path, inode: Arc<Inode>) {
@@ -188,7 +211,9 @@ impl Files {
     pub fn open(&mut self, path: &Path, how: Open) -> io::Result<Arc<Inode>> {
         match (self.find(path).cloned(), how) {
             (Ok(_), Open::CreateNew) => Err(io::ErrorKind::AlreadyExists.into()),
-            (Ok(inode), how) if inode.is_directory && how != Open::Read => Err(io::ErrorKind::IsADirectory.into()),
+            (Ok(inode), how) if inode.is_directory && how != Open::Read => {
+                Err(io::ErrorKind::IsADirectory.into())
+            }
             (Ok(inode), Open::Replace) => {
                 inode.content().words = None;
                 inode.set_length(0);
@@ -210,8 +235,14 @@ impl Files {
 
     pub fn list(&self, directory: &Path) -> io::Result<Vec<OsString>> {
         self.find(directory)?;
-        let inside = self.names.keys().filter(|path| path.parent() == Some(directory));
-        Ok(inside.filter_map(|path| path.file_name()).map(OsString::from).collect())
+        let inside = self
+            .names
+            .keys()
+            .filter(|path| path.parent() == Some(directory));
+        Ok(inside
+            .filter_map(|path| path.file_name())
+            .map(OsString::from)
+            .collect())
     }
 
     pub fn create_directory(&mut self, path: &Path) -> io::Result<()> {
@@ -225,11 +256,20 @@ impl Files {
 
     pub fn rename(&mut self, from: &Path, to: &Path) -> io::Result<()> {
         self.find(from)?;
-        let moved: Vec<PathBuf> = self.names.keys().filter(|path| path.starts_with(from)).cloned().collect();
+        let moved: Vec<PathBuf> = self
+            .names
+            .keys()
+            .filter(|path| path.starts_with(from))
+            .cloned()
+            .collect();
         for path in moved {
             let inode = self.names.remove(&path).expect("it was there");
             let rest = path.strip_prefix(from).expect("it starts so");
-            let new_path = if rest.as_os_str().is_empty() { to.to_owned() } else { to.join(rest) };
+            let new_path = if rest.as_os_str().is_empty() {
+                to.to_owned()
+            } else {
+                to.join(rest)
+            };
             self.names.insert(new_path, inode);
         }
         self.named();
@@ -274,9 +314,20 @@ impl Files {
         self.names = Names::new();
         for (path, inode) in survivors {
             let bytes = inode.after_stop(random);
-            let content = Content { on_disk: bytes.clone(), bytes, ..Content::default() };
+            let content = Content {
+                on_disk: bytes.clone(),
+                bytes,
+                ..Content::default()
+            };
             let (number, is_directory) = (inode.number, inode.is_directory);
-            self.names.insert(path, Arc::new(Inode { number, is_directory, content: Mutex::new(content) }));
+            self.names.insert(
+                path,
+                Arc::new(Inode {
+                    number,
+                    is_directory,
+                    content: Mutex::new(content),
+                }),
+            );
         }
         self.journal = vec![self.names.clone()];
     }

@@ -32,13 +32,21 @@ pub struct Sim {
 impl Sim {
     /// Returns the disk of the given process. See [`World::run`].
     pub fn process(world: &Arc<World>, process: usize) -> Arc<dyn Disk> {
-        Arc::new(Sim { world: world.clone(), process })
+        Arc::new(Sim {
+            world: world.clone(),
+            process,
+        })
     }
 
     fn open_locks(&self, path: &Path, how: Open) -> io::Result<Box<dyn Locks>> {
         let inode = self.files(|files| files.open(path, how))?;
         let handle = self.world.state().new_handle();
-        Ok(Box::new(SimLocks { world: self.world.clone(), process: self.process, file: inode.number, handle }))
+        Ok(Box::new(SimLocks {
+            world: self.world.clone(),
+            process: self.process,
+            file: inode.number,
+            handle,
+        }))
     }
 
     fn files<T>(&self, call: impl FnOnce(&mut files::Files) -> io::Result<T>) -> io::Result<T> {
@@ -50,10 +58,19 @@ impl Sim {
 impl Disk for Sim {
     fn open(&self, path: &Path, how: Open) -> io::Result<Box<dyn File>> {
         let inode = self.files(|files| files.open(path, how))?;
-        Ok(Box::new(SimFile { world: self.world.clone(), process: self.process, inode }))
+        Ok(Box::new(SimFile {
+            world: self.world.clone(),
+            process: self.process,
+            inode,
+        }))
     }
 
-    fn create_temporary(&self, directory: &Path, prefix: &str, suffix: &str) -> io::Result<(PathBuf, Box<dyn File>)> {
+    fn create_temporary(
+        &self,
+        directory: &Path,
+        prefix: &str,
+        suffix: &str,
+    ) -> io::Result<(PathBuf, Box<dyn File>)> {
         let name = format!("{prefix}{:016x}{suffix}", self.world.state().random.next());
         let path = directory.join(name);
         let file = self.open(&path, Open::CreateNew)?;
@@ -62,7 +79,11 @@ impl Disk for Sim {
 
     fn create_unnamed(&self, _: &Path) -> io::Result<Box<dyn File>> {
         let inode = self.files(|files| Ok(files.new_inode()))?;
-        Ok(Box::new(SimFile { world: self.world.clone(), process: self.process, inode }))
+        Ok(Box::new(SimFile {
+            world: self.world.clone(),
+            process: self.process,
+            inode,
+        }))
     }
 
     fn stat(&self, path: &Path) -> io::Result<Stat> {
@@ -70,7 +91,10 @@ impl Disk for Sim {
     }
 
     fn space(&self, _: &Path) -> io::Result<crate::Space> {
-        Ok(crate::Space { total: u64::MAX, free: u64::MAX })
+        Ok(crate::Space {
+            total: u64::MAX,
+            free: u64::MAX,
+        })
     }
 
     fn resolve(&self, path: &Path) -> io::Result<PathBuf> {
@@ -201,12 +225,17 @@ impl File for SimFile {
         self.world.step(self.process)?;
         let end = self.inode.stat().length;
         let count = buffer.len().min(end.saturating_sub(offset) as usize);
-        self.inode.read(&mut buffer[..count], offset.min(end)).map(|()| count)
+        self.inode
+            .read(&mut buffer[..count], offset.min(end))
+            .map(|()| count)
     }
 
     fn punch_hole(&self, range: Range<u64>) -> io::Result<()> {
         let end = range.end.min(self.inode.stat().length);
-        self.write_all_at(&vec![0; end.saturating_sub(range.start) as usize], range.start)
+        self.write_all_at(
+            &vec![0; end.saturating_sub(range.start) as usize],
+            range.start,
+        )
     }
 
     fn allocated_bytes(&self) -> io::Result<u64> {
@@ -224,7 +253,11 @@ impl File for SimFile {
     }
 
     fn map(&self, length: usize) -> io::Result<Box<dyn Map>> {
-        Ok(Box::new(SimMap { inode: self.inode.clone(), length, read: boxcar::Vec::new() }))
+        Ok(Box::new(SimMap {
+            inode: self.inode.clone(),
+            length,
+            read: boxcar::Vec::new(),
+        }))
     }
 
     fn words(&self, _: bool) -> io::Result<Box<dyn Words>> {
@@ -247,7 +280,9 @@ impl Map for SimMap {
 
     fn slice(&self, offset: usize, length: usize) -> &[u8] {
         let mut bytes = vec![0; length];
-        self.inode.read(&mut bytes, offset as u64).expect("mapped memory behind the end of a file must not be touched");
+        self.inode
+            .read(&mut bytes, offset as u64)
+            .expect("mapped memory behind the end of a file must not be touched");
         let n = self.read.push(bytes.into());
         &self.read[n]
     }
@@ -273,7 +308,11 @@ struct SimLocks {
 impl Locks for SimLocks {
     fn try_lock(&self, byte: u64) -> io::Result<bool> {
         self.world.step(self.process)?;
-        Ok(self.world.state().locks.take((self.file, byte), self.handle))
+        Ok(self
+            .world
+            .state()
+            .locks
+            .take((self.file, byte), self.handle))
     }
 
     fn lock(&self, byte: u64) -> io::Result<()> {
@@ -285,7 +324,10 @@ impl Locks for SimLocks {
 
     fn share(&self, byte: u64) -> io::Result<()> {
         self.world.step(self.process)?;
-        self.world.state().locks.share((self.file, byte), self.handle);
+        self.world
+            .state()
+            .locks
+            .share((self.file, byte), self.handle);
         Ok(())
     }
 
@@ -296,7 +338,11 @@ impl Locks for SimLocks {
 
     fn is_held_elsewhere(&self, bytes: Range<u64>) -> io::Result<bool> {
         self.world.step(self.process)?;
-        Ok(self.world.state().locks.is_held(self.file, bytes, self.handle))
+        Ok(self
+            .world
+            .state()
+            .locks
+            .is_held(self.file, bytes, self.handle))
     }
 
     fn inode(&self) -> io::Result<u64> {

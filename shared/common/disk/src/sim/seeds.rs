@@ -25,12 +25,19 @@ pub fn each_seed(name: &str, cases: u64, case: impl Fn(u64) -> u64) -> Vec<u64> 
 pub fn each_seed_with_faults(name: &str, cases: u64, case: impl Fn(u64) -> u64) -> Vec<u64> {
     let before = FAULTS.load(Relaxed);
     let results = each_seed(name, cases, case);
-    assert!((results.len() as u64) < cases || FAULTS.load(Relaxed) > before, "{name}: no fault was injected");
+    assert!(
+        (results.len() as u64) < cases || FAULTS.load(Relaxed) > before,
+        "{name}: no fault was injected"
+    );
     results
 }
 
 fn number(variable: &str, default: u64) -> u64 {
-    std::env::var(variable).map_or(default, |value| value.parse().unwrap_or_else(|_| panic!("{variable}: {value}")))
+    std::env::var(variable).map_or(default, |value| {
+        value
+            .parse()
+            .unwrap_or_else(|_| panic!("{variable}: {value}"))
+    })
 }
 
 /// SplitMix64.

@@ -81,8 +81,13 @@ impl LockTable {
     }
 
     pub fn is_held(&self, file: u64, bytes: std::ops::Range<u64>, handle: u64) -> bool {
-        let locks = self.0.iter().filter(|((of, byte), _)| *of == file && bytes.contains(byte));
-        locks.flat_map(|(_, (_, holders))| holders).any(|holder| *holder != handle)
+        let locks = self
+            .0
+            .iter()
+            .filter(|((of, byte), _)| *of == file && bytes.contains(byte));
+        locks
+            .flat_map(|(_, (_, holders))| holders)
+            .any(|holder| *holder != handle)
     }
 
     /// Releases a handle's lock on `byte`, or all of its locks if that is `None`.
@@ -150,13 +155,20 @@ impl State {
                     *process = Process::Runs;
                 }
             }
-            let able: Vec<usize> = (0..self.processes.len()).filter(|n| self.processes[*n] == Process::Runs).collect();
+            let able: Vec<usize> = (0..self.processes.len())
+                .filter(|n| self.processes[*n] == Process::Runs)
+                .collect();
             if !able.is_empty() {
                 self.running = able[self.random.below(able.len() as u64) as usize];
                 return;
             }
-            let until =
-                |process: &Process| if let Process::Sleeps { until, .. } = process { Some(*until) } else { None };
+            let until = |process: &Process| {
+                if let Process::Sleeps { until, .. } = process {
+                    Some(*until)
+                } else {
+                    None
+                }
+            };
             match self.processes.iter().filter_map(until).min() {
                 Some(next) => self.now = self.now.max(next),
                 // All processes have exited.
@@ -191,12 +203,19 @@ impl World {
             calls: 0,
             calls_before: 0,
         };
-        Arc::new(World { state: Mutex::new(state), scheduled: Condvar::new() })
+        Arc::new(World {
+            state: Mutex::new(state),
+            scheduled: Condvar::new(),
+        })
     }
 
     /// Runs processes until all have exited or been killed. Each receives its number, for
     /// `Sim::process`. A panic in a process propagates to the caller.
-    pub fn run<'a>(&self, chances: Chances, processes: Vec<Box<dyn FnOnce(usize) + Send + 'a>>) -> Ended {
+    pub fn run<'a>(
+        &self,
+        chances: Chances,
+        processes: Vec<Box<dyn FnOnce(usize) + Send + 'a>>,
+    ) -> Ended {
         {
             let mut state = self.state();
             state.chances = chances;
@@ -227,7 +246,10 @@ impl World {
                     })
                 })
                 .collect();
-            threads.into_iter().map(|thread| thread.join().unwrap_or_else(|panic| resume_unwind(panic))).collect()
+            threads
+                .into_iter()
+                .map(|thread| thread.join().unwrap_or_else(|panic| resume_unwind(panic)))
+                .collect()
         });
         let mut state = self.state();
         let stopped = state.stopped;
@@ -273,7 +295,9 @@ impl World {
             let _resources = resources;
             resume_unwind(Box::new(Kill))
         }));
-        debug_assert!(unwound.is_err_and(|panic: Box<dyn std::any::Any + Send>| panic.is::<Kill>()));
+        debug_assert!(
+            unwound.is_err_and(|panic: Box<dyn std::any::Any + Send>| panic.is::<Kill>())
+        );
         let mut state = self.state();
         state.processes.clear();
         // This includes locks whose handles a message or another machine's task still owns.
@@ -299,7 +323,10 @@ impl World {
     fn wait_until_scheduled(&self, process: usize) -> MutexGuard<'_, State> {
         let mut state = self.state();
         while state.running != process {
-            state = self.scheduled.wait(state).unwrap_or_else(PoisonError::into_inner);
+            state = self
+                .scheduled
+                .wait(state)
+                .unwrap_or_else(PoisonError::into_inner);
         }
         state
     }
@@ -313,8 +340,16 @@ impl World {
         }
         state.calls += 1;
         state.now += 200 + state.random.below(5_000);
-        let Chances { kill, stop, clock_jumps, last_call, .. } = state.chances;
-        let last = last_call.filter(|(call, _)| *call == state.calls - state.calls_before).map(|(_, last)| last);
+        let Chances {
+            kill,
+            stop,
+            clock_jumps,
+            last_call,
+            ..
+        } = state.chances;
+        let last = last_call
+            .filter(|(call, _)| *call == state.calls - state.calls_before)
+            .map(|(_, last)| last);
         if state.random.happens(clock_jumps) {
             state.offset_ms += state.random.below(7_200_000) as i64 - 3_600_000;
         }
@@ -323,7 +358,9 @@ impl World {
             let State { files, random, .. } = &mut *state;
             files.write_back(random);
         }
-        if !state.killed[process] && (state.random.injects_fault(kill) || last == Some(Last::OfProcess)) {
+        if !state.killed[process]
+            && (state.random.injects_fault(kill) || last == Some(Last::OfProcess))
+        {
             state.killed[process] = true;
         }
         if state.random.injects_fault(stop) || last == Some(Last::OfMachine) {
@@ -346,7 +383,10 @@ impl World {
             if state.running != process {
                 self.scheduled.notify_all();
                 while state.running != process {
-                    state = self.scheduled.wait(state).unwrap_or_else(PoisonError::into_inner);
+                    state = self
+                        .scheduled
+                        .wait(state)
+                        .unwrap_or_else(PoisonError::into_inner);
                 }
             }
         }
@@ -372,9 +412,17 @@ impl World {
 
     pub(super) fn wait(&self, process: usize, word: &AtomicU32, value: u32, timeout: Duration) {
         let mut state = self.state();
-        if process < state.processes.len() && !std::thread::panicking() && word.load(SeqCst) == value {
-            let until = state.now.saturating_add(u64::try_from(timeout.as_nanos()).unwrap_or(u64::MAX / 2));
-            state.processes[process] = Process::Sleeps { until, word: Some(std::ptr::from_ref(word).addr()) };
+        if process < state.processes.len()
+            && !std::thread::panicking()
+            && word.load(SeqCst) == value
+        {
+            let until = state
+                .now
+                .saturating_add(u64::try_from(timeout.as_nanos()).unwrap_or(u64::MAX / 2));
+            state.processes[process] = Process::Sleeps {
+                until,
+                word: Some(std::ptr::from_ref(word).addr()),
+            };
             let _ = self.yield_now(state, process);
         }
     }
@@ -383,8 +431,14 @@ impl World {
         {
             let mut state = self.state();
             let address = Some(std::ptr::from_ref(word).addr());
-            let waits = |it: &&mut Process| matches!(it, Process::Sleeps { word, .. } if *word == address);
-            state.processes.iter_mut().filter(waits).take(count as usize).for_each(|it| *it = Process::Runs);
+            let waits =
+                |it: &&mut Process| matches!(it, Process::Sleeps { word, .. } if *word == address);
+            state
+                .processes
+                .iter_mut()
+                .filter(waits)
+                .take(count as usize)
+                .for_each(|it| *it = Process::Runs);
         }
         let _ = self.step(process);
     }

@@ -42,7 +42,11 @@ impl AppFile {
             Role::Wal | Role::Journal => ForeignFile::open_unlocked(&path),
         };
         match file.and_then(|file| Ok((file.stat()?.identity, file))) {
-            Ok((identity, file)) => Ok(Some(AppFile { path, file, identity })),
+            Ok((identity, file)) => Ok(Some(AppFile {
+                path,
+                file,
+                identity,
+            })),
             Err(error) if error.kind() == NotFound => Ok(None),
             Err(error) => Err(FollowError::io(&path, "open")(error)),
         }
@@ -50,16 +54,21 @@ impl AppFile {
 
     /// Returns false if the file has been deleted or replaced.
     pub fn is_in_place(&self) -> bool {
-        Os.stat(&self.path).is_ok_and(|stat| stat.identity == self.identity)
+        Os.stat(&self.path)
+            .is_ok_and(|stat| stat.identity == self.identity)
     }
 
     pub fn stat(&self) -> Result<Stat> {
-        self.file.stat().map_err(FollowError::io(&self.path, "examine"))
+        self.file
+            .stat()
+            .map_err(FollowError::io(&self.path, "examine"))
     }
 
     /// Reads until `buffer` is full or the file ends, and returns the number of bytes.
     pub fn read(&self, buffer: &mut [u8], offset: u64) -> Result<usize> {
-        self.file.read(buffer, offset).map_err(FollowError::io(&self.path, "read"))
+        self.file
+            .read(buffer, offset)
+            .map_err(FollowError::io(&self.path, "read"))
     }
 
     /// Returns `None` if the file ends before the last byte.
@@ -69,15 +78,21 @@ impl AppFile {
     }
 
     pub fn try_share(&self, bytes: Range<u64>) -> Result<bool> {
-        self.file.try_share(bytes).map_err(FollowError::io(&self.path, "lock"))
+        self.file
+            .try_share(bytes)
+            .map_err(FollowError::io(&self.path, "lock"))
     }
 
     pub fn unlock(&self, bytes: Range<u64>) -> Result<()> {
-        self.file.unlock(bytes).map_err(FollowError::io(&self.path, "unlock"))
+        self.file
+            .unlock(bytes)
+            .map_err(FollowError::io(&self.path, "unlock"))
     }
 
     pub fn other_lock(&self, bytes: Range<u64>) -> Result<Option<LockMode>> {
-        self.file.other_lock(bytes).map_err(FollowError::io(&self.path, "query the locks of"))
+        self.file
+            .other_lock(bytes)
+            .map_err(FollowError::io(&self.path, "query the locks of"))
     }
 }
 

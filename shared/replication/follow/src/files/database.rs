@@ -39,13 +39,20 @@ impl DatabaseHeader {
             1 => 1 << 16,
             size => usize::from(size),
         };
-        let (schema_format, encoding, page_type) = (u32_at(bytes, 44), u32_at(bytes, 56), bytes[100]);
+        let (schema_format, encoding, page_type) =
+            (u32_at(bytes, 44), u32_at(bytes, 56), bytes[100]);
         if !bytes.starts_with(MAGIC) || !page_size.is_power_of_two() || page_size < 512 {
-            return Err("it is not an SQLite database, or it is encrypted, for example by SQLCipher");
+            return Err(
+                "it is not an SQLite database, or it is encrypted, for example by SQLCipher",
+            );
         } else if !matches!(bytes[19], 1 | 2) {
-            return Err("it has neither a rollback journal nor SQLite's WAL, as with wal2 or Turso's MVCC mode");
+            return Err(
+                "it has neither a rollback journal nor SQLite's WAL, as with wal2 or Turso's MVCC mode",
+            );
         } else if schema_format > 4 || encoding > 3 || !matches!(page_type, 5 | 13) {
-            return Err("its first page is corrupt, or encrypted after a plaintext header, for example by SQLCipher");
+            return Err(
+                "its first page is corrupt, or encrypted after a plaintext header, for example by SQLCipher",
+            );
         }
         let (change_counter, page_count) = (u32_at(bytes, 24), u32_at(bytes, 28));
         Ok(DatabaseHeader {
@@ -53,7 +60,8 @@ impl DatabaseHeader {
             usable_size: page_size - usize::from(bytes[20]),
             is_wal: bytes[19] == 2,
             change_counter,
-            page_count: (page_count > 0 && change_counter == u32_at(bytes, 92)).then_some(page_count),
+            page_count: (page_count > 0 && change_counter == u32_at(bytes, 92))
+                .then_some(page_count),
             first_trunk: u32_at(bytes, 32),
         })
     }
@@ -72,12 +80,20 @@ pub struct DatabaseFile {
 impl DatabaseFile {
     pub fn open(path: &Path) -> Result<DatabaseFile> {
         check_writers(path)?;
-        let missing = || FollowError::Busy { path: path.to_owned(), reason: "it does not exist any more" };
-        Ok(DatabaseFile { file: AppFile::open(path, Role::Database)?.ok_or_else(missing)? })
+        let missing = || FollowError::Busy {
+            path: path.to_owned(),
+            reason: "it does not exist any more",
+        };
+        Ok(DatabaseFile {
+            file: AppFile::open(path, Role::Database)?.ok_or_else(missing)?,
+        })
     }
 
     pub fn busy(&self, reason: &'static str) -> FollowError {
-        FollowError::Busy { path: self.file.path.clone(), reason }
+        FollowError::Busy {
+            path: self.file.path.clone(),
+            reason,
+        }
     }
 
     /// Returns `None` for an empty file.
@@ -90,7 +106,9 @@ impl DatabaseFile {
         if bytes == [0; HEADER_BYTES] && self.lock()? == Some(LockMode::Exclusive) {
             return Err(self.busy("the transaction that creates it has not ended"));
         }
-        DatabaseHeader::parse(&bytes).map(Some).map_err(|reason| FollowError::refused(&self.file.path, reason))
+        DatabaseHeader::parse(&bytes)
+            .map(Some)
+            .map_err(|reason| FollowError::refused(&self.file.path, reason))
     }
 
     /// Returns the length of the file in whole pages.
@@ -101,13 +119,21 @@ impl DatabaseFile {
     /// Returns the application's lock. The VFS `unix-dotfile` and node-sqlite3-wasm lock by creating
     /// a directory, which does not distinguish readers from writers.
     pub fn lock(&self) -> Result<Option<LockMode>> {
-        let has_directory = || Os.stat(&with_suffix(&self.file.path, ".lock")).is_ok_and(|stat| stat.is_directory);
-        Ok(self.file.other_lock(SHARED)?.or_else(|| has_directory().then_some(LockMode::Exclusive)))
+        let has_directory = || {
+            Os.stat(&with_suffix(&self.file.path, ".lock"))
+                .is_ok_and(|stat| stat.is_directory)
+        };
+        Ok(self
+            .file
+            .other_lock(SHARED)?
+            .or_else(|| has_directory().then_some(LockMode::Exclusive)))
     }
 }
 
 /// Fails if the file has writers that do not use SQLite's protocol.
 pub fn check_writers(path: &Path) -> Result<()> {
-    let reason = "it has a -tshm file, so Turso coordinates its writers, and does not use SQLite's locks";
-    Os.stat(&with_suffix(path, "-tshm")).map_or(Ok(()), |_| Err(FollowError::refused(path, reason)))
+    let reason =
+        "it has a -tshm file, so Turso coordinates its writers, and does not use SQLite's locks";
+    Os.stat(&with_suffix(path, "-tshm"))
+        .map_or(Ok(()), |_| Err(FollowError::refused(path, reason)))
 }

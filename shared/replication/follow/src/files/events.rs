@@ -24,8 +24,14 @@ type ByRole<T> = [T; Role::ALL.len()];
 
 /// Returns the time after which another write will certainly change the file's change time.
 pub fn time_to_next_tick(stat: &Stat, now_ms: i64) -> Duration {
-    let tick = if stat.changed_ns % 1_000_000_000 == 0 { COARSE_CLOCK_TICK } else { CLOCK_TICK };
-    tick.saturating_sub(Duration::from_millis(now_ms.abs_diff((stat.changed_ns / 1_000_000) as i64)))
+    let tick = if stat.changed_ns % 1_000_000_000 == 0 {
+        COARSE_CLOCK_TICK
+    } else {
+        CLOCK_TICK
+    };
+    tick.saturating_sub(Duration::from_millis(
+        now_ms.abs_diff((stat.changed_ns / 1_000_000) as i64),
+    ))
 }
 
 pub struct FileEvents {
@@ -74,7 +80,8 @@ impl FileEvents {
 
     /// Like [`FileEvents::database_stat`], but only if each later write changes the metadata.
     pub fn stable_database_stat(&self) -> Option<Stat> {
-        self.database_stat().filter(|stat| time_to_next_tick(stat, self.verified_ms).is_zero())
+        self.database_stat()
+            .filter(|stat| time_to_next_tick(stat, self.verified_ms).is_zero())
     }
 
     fn directory(&self) -> &Path {
@@ -90,23 +97,40 @@ impl FileEvents {
         if let Some((subscription, _)) = &self.subscription {
             subscription.start();
         } else {
-            for role in Role::ALL.into_iter().skip(1).filter(|role| self.stats[*role as usize].is_some()) {
-                let file = AppFile::open(&self.paths[Role::Database as usize], role).ok().flatten();
+            for role in Role::ALL
+                .into_iter()
+                .skip(1)
+                .filter(|role| self.stats[*role as usize].is_some())
+            {
+                let file = AppFile::open(&self.paths[Role::Database as usize], role)
+                    .ok()
+                    .flatten();
                 // Only an open file keeps its inode from being reused.
                 let identity = self.stats[role as usize].map(|stat| stat.identity);
-                let file = file.filter(|file| file.stat().ok().map(|stat| stat.identity) == identity);
-                self.queue.push_back(Event::Created(role, file.map(Box::new)));
+                let file =
+                    file.filter(|file| file.stat().ok().map(|stat| stat.identity) == identity);
+                self.queue
+                    .push_back(Event::Created(role, file.map(Box::new)));
             }
         }
-        if let Some(stat) = self.stats[Role::Database as usize].filter(|_| self.is_reported != Some(true)) {
+        if let Some(stat) =
+            self.stats[Role::Database as usize].filter(|_| self.is_reported != Some(true))
+        {
             Os.sleep(time_to_next_tick(&stat, Os.now_ms()));
         }
     }
 
     fn subscribe(&mut self) {
-        let Ok(Stat { identity, .. }) = Os.stat(self.directory()) else { return };
+        let Ok(Stat { identity, .. }) = Os.stat(self.directory()) else {
+            return;
+        };
         // A new directory may have the inode of a deleted one, so missing events renew the watch too.
-        if self.is_polled() || self.subscription.as_ref().is_some_and(|(_, watched)| *watched != identity) {
+        if self.is_polled()
+            || self
+                .subscription
+                .as_ref()
+                .is_some_and(|(_, watched)| *watched != identity)
+        {
             match Subscription::new(self.database(), &self.status_file, self.waker.clone()) {
                 Ok(subscription) => self.subscription = Some((subscription, identity)),
                 Err(error) if self.is_reported != Some(false) => {
@@ -122,7 +146,9 @@ impl FileEvents {
 
     /// Discards all events until the next restart.
     pub fn stop(&mut self) {
-        self.subscription.iter().for_each(|(subscription, _)| subscription.stop());
+        self.subscription
+            .iter()
+            .for_each(|(subscription, _)| subscription.stop());
         self.receive();
         self.queue.clear();
     }
@@ -156,22 +182,36 @@ impl FileEvents {
 
     /// Queues the events of all changes that have ended.
     pub fn refresh(&mut self) {
-        if self.is_reported == Some(true) { self.receive() } else { self.verify() }
+        if self.is_reported == Some(true) {
+            self.receive()
+        } else {
+            self.verify()
+        }
     }
 
     /// Like [`FileEvents::refresh`], but does not rely on the kernel's events.
     pub fn verify(&mut self) {
-        let (old_ms, new) = (std::mem::replace(&mut self.verified_ms, Os.now_ms()), self.read_stats());
-        let (old, earlier) = (std::mem::replace(&mut self.stats, new), std::mem::take(&mut self.touched));
+        let (old_ms, new) = (
+            std::mem::replace(&mut self.verified_ms, Os.now_ms()),
+            self.read_stats(),
+        );
+        let (old, earlier) = (
+            std::mem::replace(&mut self.stats, new),
+            std::mem::take(&mut self.touched),
+        );
         self.receive();
         let is_silent = |events: &FileEvents, role: Role| {
             let index = role as usize;
             old[index] != new[index] && !earlier[index] && !events.touched[index]
         };
-        let identity = |stats: &ByRole<Option<Stat>>, role: Role| stats[role as usize].map(|stat| stat.identity);
+        let identity = |stats: &ByRole<Option<Stat>>, role: Role| {
+            stats[role as usize].map(|stat| stat.identity)
+        };
         let is_replaced = |events: &FileEvents| {
             let is_suspect = |role| role == Role::Database || is_silent(events, role);
-            Role::ALL.into_iter().any(|role| identity(&old, role) != identity(&new, role) && is_suspect(role))
+            Role::ALL
+                .into_iter()
+                .any(|role| identity(&old, role) != identity(&new, role) && is_suspect(role))
         };
         if is_replaced(self) {
             self.await_directory();
@@ -185,23 +225,37 @@ impl FileEvents {
         // changes that too.
         let database = is_silent(self, Role::Database).then_some(Role::Database);
         let is_written = |role: &Role| {
-            let was_recent = |stat: Stat| self.is_polled() && !time_to_next_tick(&stat, old_ms).is_zero();
-            let is_changed =
-                database.is_some() || is_silent(self, *role) || old[*role as usize].is_some_and(was_recent);
+            let was_recent =
+                |stat: Stat| self.is_polled() && !time_to_next_tick(&stat, old_ms).is_zero();
+            let is_changed = database.is_some()
+                || is_silent(self, *role)
+                || old[*role as usize].is_some_and(was_recent);
             self.is_reported != Some(true) && new[*role as usize].is_some() && is_changed
         };
-        let logs: Vec<Role> = [Role::Wal, Role::Journal].into_iter().filter(is_written).collect();
+        let logs: Vec<Role> = [Role::Wal, Role::Journal]
+            .into_iter()
+            .filter(is_written)
+            .collect();
         if database.is_some() || !logs.is_empty() {
-            self.queue.extend(logs.iter().chain(&database).chain(&logs).copied().map(Event::Written));
+            self.queue.extend(
+                logs.iter()
+                    .chain(&database)
+                    .chain(&logs)
+                    .copied()
+                    .map(Event::Written),
+            );
             (self.is_reported, self.last_change) = (Some(false), Instant::now());
         }
     }
 
     fn receive(&mut self) {
-        let Some((subscription, _)) = &self.subscription else { return };
+        let Some((subscription, _)) = &self.subscription else {
+            return;
+        };
         let inbox = subscription.take();
         if let Some(ends_with_write) = inbox.ends_with_write {
-            (self.ends_with_write, self.is_reported, self.last_change) = (ends_with_write, Some(true), Instant::now());
+            (self.ends_with_write, self.is_reported, self.last_change) =
+                (ends_with_write, Some(true), Instant::now());
         }
         self.touched = std::array::from_fn(|index| self.touched[index] || inbox.touched[index]);
         self.queue.extend(inbox.events);

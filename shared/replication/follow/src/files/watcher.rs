@@ -12,7 +12,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use maniac_disk::os::{Change, ChangeQueue, Interest, Os, ProcessLocal, WatchId, shorten_time_slice};
+use maniac_disk::os::{
+    Change, ChangeQueue, Interest, Os, ProcessLocal, WatchId, shorten_time_slice,
+};
 use maniac_disk::{Disk, threads};
 use parking_lot::Mutex;
 
@@ -73,8 +75,7 @@ impl Subscriber {
         let inbox = &mut self.inbox;
         let is_full = inbox.open_files >= MAX_OPEN_FILES || inbox.events.len() >= MAX_EVENTS;
         let event = if is_full { Event::Lost } else { event };
-        let is_repeated =
-            matches!((&event, inbox.events.last()), (Event::Written(new), Some(Event::Written(old))) if new == old);
+        let is_repeated = matches!((&event, inbox.events.last()), (Event::Written(new), Some(Event::Written(old))) if new == old);
         if !self.is_queuing || is_repeated {
             return None;
         }
@@ -97,19 +98,36 @@ struct Routes {
 
 impl Routes {
     fn subscriber(&mut self, id: u64) -> &mut Subscriber {
-        self.subscribers.get_mut(&id).expect("a subscription is registered until it is dropped")
+        self.subscribers
+            .get_mut(&id)
+            .expect("a subscription is registered until it is dropped")
     }
 
     fn distribute(&mut self, queue: &ChangeQueue) {
-        let Routes { subscribers, names, unopened, due } = self;
+        let Routes {
+            subscribers,
+            names,
+            unopened,
+            due,
+        } = self;
         let is_complete = queue.read(|watch, name, change| {
-            for &(id, role) in names.get(&watch).and_then(|names| names.get(name)).into_iter().flatten() {
+            for &(id, role) in names
+                .get(&watch)
+                .and_then(|names| names.get(name))
+                .into_iter()
+                .flatten()
+            {
                 let subscriber = subscribers.get_mut(&id).expect("a name has its subscriber");
                 if change != Change::Closed {
                     subscriber.inbox.touched[role as usize] = true;
-                    subscriber.inbox.ends_with_write = Some((role, change) == (Role::Database, Change::Written));
+                    subscriber.inbox.ends_with_write =
+                        Some((role, change) == (Role::Database, Change::Written));
                 }
-                unopened.extend(subscriber.push(Event::of(role, change)).map(|index| (id, role, index)));
+                unopened.extend(
+                    subscriber
+                        .push(Event::of(role, change))
+                        .map(|index| (id, role, index)),
+                );
                 due.entry(id).or_default();
             }
         });
@@ -137,11 +155,13 @@ impl Routes {
     /// Returns `None` unless the handle is certainly the file of the event, and not a later one.
     fn open(&mut self, queue: &ChangeQueue, id: u64, role: Role, index: usize) -> Option<AppFile> {
         let later_events = |routes: &mut Routes| {
-            let weights = routes.subscriber(id).inbox.events[index + 1..].iter().map(|event| match event {
-                Event::Created(other, _) | Event::Removed(other) => usize::from(*other == role),
-                Event::Lost => 2,
-                _ => 0,
-            });
+            let weights = routes.subscriber(id).inbox.events[index + 1..]
+                .iter()
+                .map(|event| match event {
+                    Event::Created(other, _) | Event::Removed(other) => usize::from(*other == role),
+                    Event::Lost => 2,
+                    _ => 0,
+                });
             weights.sum::<usize>()
         };
         let file = AppFile::open(&self.subscriber(id).database, role).ok()??;
@@ -164,15 +184,23 @@ struct Watcher {
 
 impl Watcher {
     fn get() -> io::Result<Arc<Watcher>> {
-        static WATCHER: ProcessLocal<Mutex<Option<Arc<Watcher>>>> = ProcessLocal::new(Mutex::default);
+        static WATCHER: ProcessLocal<Mutex<Option<Arc<Watcher>>>> =
+            ProcessLocal::new(Mutex::default);
         let mut shared = WATCHER.lock();
         if let Some(watcher) = shared.as_ref() {
             return Ok(watcher.clone());
         }
         let (ordered, urgent) = (ChangeQueue::new()?, ChangeQueue::new()?);
-        let watcher = Arc::new(Watcher { ordered, urgent, routes: Mutex::default() });
+        let watcher = Arc::new(Watcher {
+            ordered,
+            urgent,
+            routes: Mutex::default(),
+        });
         let running = watcher.clone();
-        Os.spawn("maniac-watch", Box::new(threads::restarting(move || running.run())))?;
+        Os.spawn(
+            "maniac-watch",
+            Box::new(threads::restarting(move || running.run())),
+        )?;
         Ok(shared.insert(watcher).clone())
     }
 
@@ -186,7 +214,10 @@ impl Watcher {
                 self.urgent.read(|watch, _, change| {
                     is_urgent = true;
                     if change == Change::Closed {
-                        let requested = routes.subscribers.iter().filter(|(_, each)| each.watches[2] == watch);
+                        let requested = routes
+                            .subscribers
+                            .iter()
+                            .filter(|(_, each)| each.watches[2] == watch);
                         routes.due.extend(requested.map(|(id, _)| (*id, true)));
                     }
                 });
@@ -205,9 +236,12 @@ impl Watcher {
         routes.drain(&self.ordered);
         let result = call(&mut routes);
         let due = std::mem::take(&mut routes.due).into_iter();
-        let due: Vec<_> = due.map(|(id, is_urgent)| (routes.subscriber(id).waker.clone(), is_urgent)).collect();
+        let due: Vec<_> = due
+            .map(|(id, is_urgent)| (routes.subscriber(id).waker.clone(), is_urgent))
+            .collect();
         drop(routes);
-        due.into_iter().for_each(|(waker, is_urgent)| waker(is_urgent));
+        due.into_iter()
+            .for_each(|(waker, is_urgent)| waker(is_urgent));
         result
     }
 }
@@ -225,14 +259,40 @@ impl Subscription {
         let id = watcher.with_routes(|routes| {
             let requests = watcher.urgent.watch(status_file, Interest::Closes)?;
             let creations = watcher.urgent.watch(directory, Interest::Creations)?;
-            let watches = [watcher.ordered.watch(directory, Interest::All)?, creations, requests];
-            let id = routes.subscribers.last_key_value().map_or(0, |(id, _)| id + 1);
+            let watches = [
+                watcher.ordered.watch(directory, Interest::All)?,
+                creations,
+                requests,
+            ];
+            let id = routes
+                .subscribers
+                .last_key_value()
+                .map_or(0, |(id, _)| id + 1);
             for role in Role::ALL {
-                let name = role.path(database).file_name().unwrap_or_default().to_owned();
-                routes.names.entry(watches[0]).or_default().entry(name).or_default().push((id, role));
+                let name = role
+                    .path(database)
+                    .file_name()
+                    .unwrap_or_default()
+                    .to_owned();
+                routes
+                    .names
+                    .entry(watches[0])
+                    .or_default()
+                    .entry(name)
+                    .or_default()
+                    .push((id, role));
             }
             let (database, inbox) = (database.to_owned(), Inbox::default());
-            routes.subscribers.insert(id, Subscriber { database, watches, waker, inbox, is_queuing: false });
+            routes.subscribers.insert(
+                id,
+                Subscriber {
+                    database,
+                    watches,
+                    waker,
+                    inbox,
+                    is_queuing: false,
+                },
+            );
             Ok::<_, io::Error>(id)
         })?;
         Ok(Subscription { watcher, id })
@@ -246,7 +306,9 @@ impl Subscription {
                 let subscriber = routes.subscriber(self.id);
                 if Os.stat(&role.path(&subscriber.database)).is_ok() {
                     let index = subscriber.push(Event::Created(role, None));
-                    routes.unopened.extend(index.map(|index| (self.id, role, index)));
+                    routes
+                        .unopened
+                        .extend(index.map(|index| (self.id, role, index)));
                 }
             }
             routes.drain(&self.watcher.ordered);
@@ -260,17 +322,29 @@ impl Subscription {
 
     /// Returns the events of all system calls that have ended since the last call.
     pub fn take(&self) -> Inbox {
-        self.watcher.with_routes(|routes| std::mem::take(&mut routes.subscriber(self.id).inbox))
+        self.watcher
+            .with_routes(|routes| std::mem::take(&mut routes.subscriber(self.id).inbox))
     }
 }
 
 impl Drop for Subscription {
     fn drop(&mut self) {
-        let Watcher { ordered, urgent, routes, .. } = &*self.watcher;
+        let Watcher {
+            ordered,
+            urgent,
+            routes,
+            ..
+        } = &*self.watcher;
         let mut routes = routes.lock();
-        let Some(Subscriber { watches, .. }) = routes.subscribers.remove(&self.id) else { return };
+        let Some(Subscriber { watches, .. }) = routes.subscribers.remove(&self.id) else {
+            return;
+        };
         for (index, queue) in [ordered, urgent, urgent].into_iter().enumerate() {
-            if routes.subscribers.values().all(|other| other.watches[index] != watches[index]) {
+            if routes
+                .subscribers
+                .values()
+                .all(|other| other.watches[index] != watches[index])
+            {
                 queue.unwatch(watches[index]);
             }
         }

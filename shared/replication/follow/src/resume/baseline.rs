@@ -22,9 +22,21 @@ impl FileStamp {
 
     /// Also returns the metadata, which is read last.
     pub fn read(database: &DatabaseFile) -> Result<(FileStamp, Stat)> {
-        let header = database.file.read_array::<HEADER_BYTES>(0)?.map_or(0, |header| checksum(&header));
+        let header = database
+            .file
+            .read_array::<HEADER_BYTES>(0)?
+            .map_or(0, |header| checksum(&header));
         let stat = database.file.stat()?;
-        Ok((FileStamp([stat.identity.0, stat.identity.1, stat.length, stat.changed_ns as u64, header]), stat))
+        Ok((
+            FileStamp([
+                stat.identity.0,
+                stat.identity.1,
+                stat.length,
+                stat.changed_ns as u64,
+                header,
+            ]),
+            stat,
+        ))
     }
 }
 
@@ -50,12 +62,18 @@ impl Baseline {
     ///
     /// The reader skips the first `backfilled` frames of the WAL. If these have become more, a
     /// checkpoint has written through a mapping, which need not change the file's time.
-    pub fn confirm(self, database: &DatabaseFile, backfilled: u32) -> Result<Option<(u32, BTreeSet<u32>)>> {
+    pub fn confirm(
+        self,
+        database: &DatabaseFile,
+        backfilled: u32,
+    ) -> Result<Option<(u32, BTreeSet<u32>)>> {
         if FileStamp::read(database)?.0 != self.stamp || backfilled > self.pages.backfilled {
             return Ok(None);
         }
         tracing::info!(file = %database.file.path.display(), "resuming without a full comparison");
-        let CommonPages { last, mut except, .. } = self.pages;
+        let CommonPages {
+            last, mut except, ..
+        } = self.pages;
         except.insert(1);
         except.retain(|no| (1..=last).contains(no));
         Ok(Some((last, except)))

@@ -31,12 +31,18 @@ pub struct ResumeFile {
 
 impl ResumeFile {
     pub fn new(store: &Store) -> ResumeFile {
-        ResumeFile { path: store.path().join(NAME), verified_hour: 0, known: None }
+        ResumeFile {
+            path: store.path().join(NAME),
+            verified_hour: 0,
+            known: None,
+        }
     }
 
     /// Returns `None`, and removes the file, unless it is intact, recent, and describes `head`.
     pub fn load(&mut self, head: &Snapshot) -> Result<Option<(Baseline, Structure)>> {
-        let Ok(bytes) = read_whole(&**head.store().disk(), &self.path, u64::MAX) else { return Ok(None) };
+        let Ok(bytes) = read_whole(&**head.store().disk(), &self.path, u64::MAX) else {
+            return Ok(None);
+        };
         let loaded = identity(head)?.and_then(|identity| self.decode(&bytes, &identity, head));
         if loaded.is_none() {
             self.remove(head.store())?;
@@ -44,18 +50,36 @@ impl ResumeFile {
         Ok(loaded)
     }
 
-    fn decode(&mut self, bytes: &[u8], identity: &[u8], head: &Snapshot) -> Option<(Baseline, Structure)> {
-        let (body, _) = bytes.split_last_chunk().filter(|(body, sum)| checksum(body).to_le_bytes() == **sum)?;
+    fn decode(
+        &mut self,
+        bytes: &[u8],
+        identity: &[u8],
+        head: &Snapshot,
+    ) -> Option<(Baseline, Structure)> {
+        let (body, _) = bytes
+            .split_last_chunk()
+            .filter(|(body, sum)| checksum(body).to_le_bytes() == **sum)?;
         let mut rest = body.strip_prefix(identity)?;
         let mut next = || take_varint(&mut rest);
-        self.verified_hour = next().filter(|then| hour(head.store()).wrapping_sub(*then) < MAX_AGE_HOURS)?;
+        self.verified_hour =
+            next().filter(|then| hour(head.store()).wrapping_sub(*then) < MAX_AGE_HOURS)?;
         let stamp = FileStamp([next()?, next()?, next()?, next()?, next()?]);
         let mut next = || u32::try_from(next()?).ok();
         let (last, backfilled) = (next()?, next()?);
         let except = (0..next()?).map(|_| next()).collect::<Option<_>>()?;
         self.known = Some(checksum(&body[..body.len() - rest.len()]));
         let structure = Structure::decode(head.page_count(), || take_varint(&mut rest))?;
-        Some((Baseline { stamp, pages: CommonPages { last, except, backfilled } }, structure))
+        Some((
+            Baseline {
+                stamp,
+                pages: CommonPages {
+                    last,
+                    except,
+                    backfilled,
+                },
+            },
+            structure,
+        ))
     }
 
     /// Writes the file, unless it is current or space is short. `is_verified` is false if the
@@ -67,11 +91,30 @@ impl ResumeFile {
         structure: &Structure,
         is_verified: bool,
     ) -> Result<()> {
-        let Some(mut bytes) = identity(head)? else { return Ok(()) };
-        let (store, CommonPages { last, except, backfilled }) = (head.store(), &baseline.pages);
-        let verified_hour = if is_verified { hour(store) } else { self.verified_hour };
-        let pages = [*last, *backfilled, except.len() as u32].into_iter().chain(except.iter().copied());
-        for number in [verified_hour].into_iter().chain(baseline.stamp.0).chain(pages.map(u64::from)) {
+        let Some(mut bytes) = identity(head)? else {
+            return Ok(());
+        };
+        let (
+            store,
+            CommonPages {
+                last,
+                except,
+                backfilled,
+            },
+        ) = (head.store(), &baseline.pages);
+        let verified_hour = if is_verified {
+            hour(store)
+        } else {
+            self.verified_hour
+        };
+        let pages = [*last, *backfilled, except.len() as u32]
+            .into_iter()
+            .chain(except.iter().copied());
+        for number in [verified_hour]
+            .into_iter()
+            .chain(baseline.stamp.0)
+            .chain(pages.map(u64::from))
+        {
             write_varint(&mut bytes, number);
         }
         let known = Some(checksum(&bytes));
@@ -80,7 +123,10 @@ impl ResumeFile {
         }
         structure.encode(head.page_count(), |number| write_varint(&mut bytes, number));
         bytes.extend(checksum(&bytes).to_le_bytes());
-        let written = store.disk().open(&self.path, Open::Replace).and_then(|file| file.write_all_at(&bytes, 0));
+        let written = store
+            .disk()
+            .open(&self.path, Open::Replace)
+            .and_then(|file| file.write_all_at(&bytes, 0));
         self.known = known.filter(|_| written.is_ok());
         written.map_err(FollowError::io(&self.path, "write"))
     }
@@ -89,7 +135,9 @@ impl ResumeFile {
     pub fn remove(&mut self, store: &Store) -> Result<()> {
         self.known = None;
         match store.disk().remove(&self.path) {
-            Err(error) if error.kind() != NotFound => Err(FollowError::io(&self.path, "remove")(error)),
+            Err(error) if error.kind() != NotFound => {
+                Err(FollowError::io(&self.path, "remove")(error))
+            }
             _ => Ok(()),
         }
     }
@@ -103,11 +151,24 @@ fn identity(head: &Snapshot) -> Result<Option<Vec<u8>>> {
         return Ok(None);
     }
     // Two copies of a store may have different versions with one number. The entry may be pruned.
-    let entry = store.entries(BranchId::MAIN, Version(version - 1))?.local().headers().next();
-    let time_ms = entry.and_then(|entry| entry.ok()).map_or(0, |entry| entry.time_ms as u64);
+    let entry = store
+        .entries(BranchId::MAIN, Version(version - 1))?
+        .local()
+        .headers()
+        .next();
+    let time_ms = entry
+        .and_then(|entry| entry.ok())
+        .map_or(0, |entry| entry.time_ms as u64);
     let first_page = checksum(&head.page(PageNo(1)).map_err(ConnectionError::from)?);
     let mut bytes = Vec::new();
-    for number in [&[FORMAT][..], &boot, &store.id().halves(), &[version, time_ms, first_page]].concat() {
+    for number in [
+        &[FORMAT][..],
+        &boot,
+        &store.id().halves(),
+        &[version, time_ms, first_page],
+    ]
+    .concat()
+    {
         write_varint(&mut bytes, number);
     }
     Ok(Some(bytes))

@@ -30,7 +30,11 @@ pub struct Verifier {
 
 impl Verifier {
     pub fn new() -> Verifier {
-        Verifier { next_page: 2, suspect: None, next_step: Instant::now() + START_DELAY }
+        Verifier {
+            next_page: 2,
+            suspect: None,
+            next_step: Instant::now() + START_DELAY,
+        }
     }
 
     pub fn is_due(&self) -> bool {
@@ -39,7 +43,9 @@ impl Verifier {
 
     /// Returns the time until the next attempt. A step that is overdue waits for a writer.
     pub fn delay(&self) -> Duration {
-        self.next_step.checked_duration_since(Instant::now()).unwrap_or(MAX_PAUSE)
+        self.next_step
+            .checked_duration_since(Instant::now())
+            .unwrap_or(MAX_PAUSE)
     }
 
     /// Compares one chunk. Returns true after the last one, and a gap if a page differs.
@@ -50,15 +56,28 @@ impl Verifier {
         recorder: &Recorder,
     ) -> Attempt<bool> {
         let (start, head, mut chunk) = (Instant::now(), recorder.head(), vec![0; CHUNK_BYTES]);
-        let length = database.file.read(&mut chunk, format.offset(self.next_page))?;
-        for (no, page) in (self.next_page..=common.last).zip(chunk[..length].chunks_exact(format.page_size)) {
+        let length = database
+            .file
+            .read(&mut chunk, format.offset(self.next_page))?;
+        for (no, page) in
+            (self.next_page..=common.last).zip(chunk[..length].chunks_exact(format.page_size))
+        {
             let (content, suspect) = (&page[..format.usable_size], self.suspect.take());
             // A rollback does not restore the content of free pages.
-            let is_skipped =
-                common.except.contains(&no) || recorder.structure().is_some_and(|pages| pages.is_free(PageNo(no)));
-            if !is_skipped && !head.page(PageNo(no)).map_err(ConnectionError::from)?.starts_with(content) {
+            let is_skipped = common.except.contains(&no)
+                || recorder
+                    .structure()
+                    .is_some_and(|pages| pages.is_free(PageNo(no)));
+            if !is_skipped
+                && !head
+                    .page(PageNo(no))
+                    .map_err(ConnectionError::from)?
+                    .starts_with(content)
+            {
                 let sum = checksum(content);
-                let count = 1 + suspect.filter(|(earlier, _)| *earlier == sum).map_or(0, |(_, count)| count);
+                let count = 1 + suspect
+                    .filter(|(earlier, _)| *earlier == sum)
+                    .map_or(0, |(_, count)| count);
                 if count == CONFIRMATIONS {
                     tracing::warn!(file = %database.file.path.display(), page = no, "the file differs from its store");
                     return Err(Stop::Gap(DIFFERS));
@@ -68,7 +87,8 @@ impl Verifier {
             }
             self.next_page += 1;
         }
-        self.next_step = Instant::now() + (start.elapsed() * PAUSE_FACTOR).clamp(MIN_PAUSE, MAX_PAUSE);
+        self.next_step =
+            Instant::now() + (start.elapsed() * PAUSE_FACTOR).clamp(MIN_PAUSE, MAX_PAUSE);
         let is_finished = self.next_page > common.last;
         if is_finished {
             head.release();

@@ -10,6 +10,10 @@ use crate::files::app_file::u32_at;
 /// database with `page_count` pages.
 pub fn parse_trunk(page: &[u8], page_count: u32) -> Option<(u32, impl Iterator<Item = u32>)> {
     let (next, words) = (u32_at(page, 0), page[8..].as_chunks::<4>().0);
-    let leaves = words.get(..u32_at(page, 4) as usize)?.iter().map(|word| u32::from_be_bytes(*word));
-    (next <= page_count && leaves.clone().all(|leaf| (2..=page_count).contains(&leaf))).then_some((next, leaves))
+    let leaves = words
+        .get(..u32_at(page, 4) as usize)?
+        .iter()
+        .map(|word| u32::from_be_bytes(*word));
+    (next <= page_count && leaves.clone().all(|leaf| (2..=page_count).contains(&leaf)))
+        .then_some((next, leaves))
 }

@@ -49,7 +49,16 @@ pub struct JournalFile {
 impl JournalFile {
     pub fn new(file: AppFile, page_size: usize) -> JournalFile {
         let (images, leaves) = Default::default();
-        JournalFile { file, page_size, header: None, images, leaves, segment: 0, records: 0, synced_end: 0 }
+        JournalFile {
+            file,
+            page_size,
+            header: None,
+            images,
+            leaves,
+            segment: 0,
+            records: 0,
+            synced_end: 0,
+        }
     }
 
     /// Returns true if the transaction may have written the database.
@@ -63,23 +72,34 @@ impl JournalFile {
 
     /// Reads the start of a page's original content. Returns false if the journal does not have it.
     pub fn read_original(&self, page: u32, out: &mut [u8]) -> Result<bool> {
-        let offset = self.images.get(&page).filter(|offset| **offset < self.synced_end);
-        offset.map_or(Ok(false), |offset| Ok(self.file.read(out, *offset)? == out.len()))
+        let offset = self
+            .images
+            .get(&page)
+            .filter(|offset| **offset < self.synced_end);
+        offset.map_or(Ok(false), |offset| {
+            Ok(self.file.read(out, *offset)? == out.len())
+        })
     }
 
     /// Returns true if the journal names a super-journal, whose deletion commits several databases.
     pub fn has_super_journal(&self) -> Result<bool> {
         let length = self.file.stat()?.length;
-        Ok(self.is_active() && self.file.read_array(length.saturating_sub(MAGIC.len() as u64))? == Some(MAGIC))
+        Ok(self.is_active()
+            && self
+                .file
+                .read_array(length.saturating_sub(MAGIC.len() as u64))?
+                == Some(MAGIC))
     }
 
     /// Returns false if the transaction has ended by truncating or overwriting the header.
     pub fn is_unchanged(&self) -> Result<bool> {
-        Ok(self.header.is_none() || self.header == self.parse_header(&self.file.read_array(0)?.unwrap_or_default()))
+        Ok(self.header.is_none()
+            || self.header == self.parse_header(&self.file.read_array(0)?.unwrap_or_default()))
     }
 
     fn parse_header(&self, bytes: &[u8; HEADER]) -> Option<JournalHeader> {
-        let [nonce, original_pages, sector_size, page_size] = [12, 16, 20, 24].map(|at| u32_at(bytes, at));
+        let [nonce, original_pages, sector_size, page_size] =
+            [12, 16, 20, 24].map(|at| u32_at(bytes, at));
         let is_valid = sector_size.is_power_of_two() && (32..=1 << 16).contains(&sector_size);
         (is_valid && page_size as usize == self.page_size).then_some(JournalHeader {
             nonce,
@@ -94,12 +114,19 @@ impl JournalFile {
         while let Some(bytes) = self.file.read_array::<HEADER>(self.segment)? {
             let is_synced = bytes.starts_with(&MAGIC);
             self.header = self.header.or_else(|| self.parse_header(&bytes));
-            let Some(header) = self.header else { return Ok(!is_synced) };
+            let Some(header) = self.header else {
+                return Ok(!is_synced);
+            };
             if self.segment == 0 && !is_synced {
                 break;
             }
-            let count = if is_synced { u32_at(&bytes, 8) } else { u32::MAX };
-            let mut offset = self.segment + header.sector_size + u64::from(self.records) * record.len() as u64;
+            let count = if is_synced {
+                u32_at(&bytes, 8)
+            } else {
+                u32::MAX
+            };
+            let mut offset =
+                self.segment + header.sector_size + u64::from(self.records) * record.len() as u64;
             while self.records < count
                 && self.file.read(&mut record, offset)? == record.len()
                 && self.add(&record, offset, u32_at(&bytes, 12), header.original_pages)
@@ -120,12 +147,20 @@ impl JournalFile {
     /// Returns false if the record is invalid.
     fn add(&mut self, record: &[u8], offset: u64, nonce: u32, original_pages: u32) -> bool {
         let (no, page) = (u32_at(record, 0), &record[4..][..self.page_size]);
-        let samples = page.iter().rev().skip(CHECKSUM_STEP - 1).step_by(CHECKSUM_STEP);
+        let samples = page
+            .iter()
+            .rev()
+            .skip(CHECKSUM_STEP - 1)
+            .step_by(CHECKSUM_STEP);
         let sum = samples.fold(nonce, |sum, byte| sum.wrapping_add((*byte).into()));
         let is_valid = no > 0 && sum == u32_at(record, 4 + self.page_size);
         if is_valid && no <= original_pages {
             self.images.insert(no, offset + 4);
-            self.leaves.extend(parse_trunk(page, original_pages).into_iter().flat_map(|(_, leaves)| leaves));
+            self.leaves.extend(
+                parse_trunk(page, original_pages)
+                    .into_iter()
+                    .flat_map(|(_, leaves)| leaves),
+            );
         }
         is_valid
     }

@@ -73,25 +73,44 @@ pub struct Journals {
 
 impl Journals {
     pub fn new(database: DatabaseFile, format: DatabaseHeader) -> Journals {
-        Journals { database, format, queue: VecDeque::new(), applied: 0, is_new: true }
+        Journals {
+            database,
+            format,
+            queue: VecDeque::new(),
+            applied: 0,
+            is_new: true,
+        }
     }
 
     /// Returns the number of transactions that have ended after the target state.
     pub fn finished(&self) -> usize {
-        self.queue.range(self.applied..).filter(|journal| journal.is_removed).count()
+        self.queue
+            .range(self.applied..)
+            .filter(|journal| journal.is_removed)
+            .count()
     }
 
     /// Returns the journals that may have changed the file after the target state.
     pub fn later(&self) -> impl Iterator<Item = &JournalFile> {
-        self.queue.range(self.applied..).filter_map(Journal::active_file)
+        self.queue
+            .range(self.applied..)
+            .filter_map(Journal::active_file)
     }
 
     /// Moves the target past the next finished transaction, and returns its journal.
     pub fn advance(&mut self) -> Option<&JournalFile> {
-        while self.applied > 0 && self.queue.pop_front_if(|journal| !journal.has_late_write).is_some() {
+        while self.applied > 0
+            && self
+                .queue
+                .pop_front_if(|journal| !journal.has_late_write)
+                .is_some()
+        {
             self.applied -= 1;
         }
-        let journal = self.queue.get(self.applied).filter(|journal| journal.is_removed)?;
+        let journal = self
+            .queue
+            .get(self.applied)
+            .filter(|journal| journal.is_removed)?;
         self.applied += 1;
         journal.file.as_ref()
     }
@@ -103,8 +122,14 @@ impl Journals {
 
     /// Returns the reason if the transaction of the remaining journal may be committed.
     pub fn doubt(&self) -> Result<Option<&'static str>> {
-        let open = self.queue.back().filter(|journal| !journal.is_removed).and_then(Journal::active_file);
-        Ok(open.map_or(Ok(false), JournalFile::has_super_journal)?.then_some(UNREADABLE))
+        let open = self
+            .queue
+            .back()
+            .filter(|journal| !journal.is_removed)
+            .and_then(Journal::active_file);
+        Ok(open
+            .map_or(Ok(false), JournalFile::has_super_journal)?
+            .then_some(UNREADABLE))
     }
 
     /// Applies the file events, and reads the new records. Returns true if there was a late write.
@@ -115,7 +140,9 @@ impl Journals {
             while let Some(event) = events.pop() {
                 has_late_write |= self.absorb(event)?;
             }
-            let Some(journal) = self.queue.back_mut().filter(|journal| !journal.is_removed) else { break };
+            let Some(journal) = self.queue.back_mut().filter(|journal| !journal.is_removed) else {
+                break;
+            };
             let had_header = journal.has_header();
             journal.is_identified |= had_header && !journal.is_continued;
             read_records(journal, self.is_new)?;
@@ -131,12 +158,20 @@ impl Journals {
 
     /// Returns true for a late write.
     fn absorb(&mut self, event: Event) -> Attempt<bool> {
-        match (event, self.queue.back_mut().filter(|journal| !journal.is_removed)) {
+        match (
+            event,
+            self.queue.back_mut().filter(|journal| !journal.is_removed),
+        ) {
             (Event::Created(Role::Journal, file), None) => {
                 let file = file.map(|file| JournalFile::new(*file, self.format.page_size));
-                self.queue.push_back(Journal { file, ..Journal::default() });
+                self.queue.push_back(Journal {
+                    file,
+                    ..Journal::default()
+                });
             }
-            (Event::Written(Role::Journal), Some(journal)) => journal.is_continued |= journal.has_written_database,
+            (Event::Written(Role::Journal), Some(journal)) => {
+                journal.is_continued |= journal.has_written_database
+            }
             (Event::Closed(Role::Journal), Some(journal)) => journal.is_closed = true,
             (Event::Written(Role::Database), Some(journal)) => {
                 (journal.has_written_database, journal.is_recovered) = (true, journal.is_closed);
@@ -144,13 +179,19 @@ impl Journals {
             (Event::Removed(Role::Journal), Some(journal)) => {
                 journal.is_removed = true;
                 read_records(journal, self.is_new)?;
-                self.queue.pop_back_if(|journal| journal.active_file().is_none());
+                self.queue
+                    .pop_back_if(|journal| journal.active_file().is_none());
             }
             (Event::Written(Role::Database), None) => {
                 // A transaction that has spilled or crashed may have been rolled back.
-                let is_commit =
-                    |last: &&mut Journal| last.has_written_database && !last.is_continued && !last.is_recovered;
-                self.queue.back_mut().filter(is_commit).ok_or(Stop::Gap(CHANGING))?.has_late_write = true;
+                let is_commit = |last: &&mut Journal| {
+                    last.has_written_database && !last.is_continued && !last.is_recovered
+                };
+                self.queue
+                    .back_mut()
+                    .filter(is_commit)
+                    .ok_or(Stop::Gap(CHANGING))?
+                    .has_late_write = true;
                 return Ok(true);
             }
             (Event::Lost | Event::Written(Role::Wal) | Event::Created(Role::Journal, _), _) => {
@@ -168,31 +209,52 @@ impl Journals {
     /// every page that was read in a later state.
     pub fn read(&mut self, events: &mut FileEvents, numbers: &[u32]) -> Attempt<Option<Pages>> {
         let size = self.format.page_size;
-        let (mut bytes, mut is_stored) = (vec![0; numbers.len() * size], Vec::with_capacity(numbers.len()));
+        let (mut bytes, mut is_stored) = (
+            vec![0; numbers.len() * size],
+            Vec::with_capacity(numbers.len()),
+        );
         for run in numbers.chunk_by(|no, next| no + 1 == *next) {
             let out = &mut bytes[is_stored.len() * size..][..run.len() * size];
             let stored = self.database.file.read(out, self.format.offset(run[0]))? / size;
             is_stored.extend((0..run.len()).map(|index| index < stored));
         }
-        let file_header = self.database.file.read_array(0)?.ok_or(Stop::Gap(CHANGING))?;
+        let file_header = self
+            .database
+            .file
+            .read_array(0)?
+            .ok_or(Stop::Gap(CHANGING))?;
         let is_locked = self.database.lock()? == Some(LockMode::Exclusive);
         if self.refresh(events)? || !self.is_journaled(events, is_locked)? {
             return Ok(None);
         }
         self.check_late_writes(file_header)?;
         let mut lost = Vec::new();
-        for ((no, page), is_stored) in numbers.iter().zip(bytes.chunks_exact_mut(size)).zip(is_stored) {
+        for ((no, page), is_stored) in numbers
+            .iter()
+            .zip(bytes.chunks_exact_mut(size))
+            .zip(is_stored)
+        {
             if !self.undo(self.applied, *no, page, is_stored)? {
                 lost.push(*no);
             }
         }
-        require(self.later().last().map_or(Ok(true), JournalFile::is_unchanged)?, CHANGING)?;
+        require(
+            self.later()
+                .last()
+                .map_or(Ok(true), JournalFile::is_unchanged)?,
+            CHANGING,
+        )?;
         Ok(Some(Pages { bytes, lost }))
     }
 
     /// Changes a page of the file to its state before the journal `first`. Returns false if it is lost.
     fn undo(&self, first: usize, no: u32, page: &mut [u8], is_stored: bool) -> Result<bool> {
-        for (distance, file) in self.queue.range(first..).filter_map(Journal::active_file).enumerate() {
+        for (distance, file) in self
+            .queue
+            .range(first..)
+            .filter_map(Journal::active_file)
+            .enumerate()
+        {
             if file.header.is_none_or(|header| no > header.original_pages) {
                 return Ok(false);
             } else if file.read_original(no, page)? {
@@ -206,15 +268,20 @@ impl Journals {
 
     /// Returns true if there is no writer, or if its changes are in the open journal.
     fn is_journaled(&self, events: &FileEvents, is_locked: bool) -> Attempt<bool> {
-        match self.queue.back().filter(|journal| !journal.is_removed).map(|journal| &journal.file) {
+        match self
+            .queue
+            .back()
+            .filter(|journal| !journal.is_removed)
+            .map(|journal| &journal.file)
+        {
             None => Ok(!is_locked),
-            Some(None) => AppFile::open(events.database(), Role::Journal).map(|_| Err(Stop::Gap(CHANGING)))?,
+            Some(None) => {
+                AppFile::open(events.database(), Role::Journal).map(|_| Err(Stop::Gap(CHANGING)))?
+            }
             Some(Some(journal)) if !is_locked || journal.is_active() => Ok(true),
             // In the exclusive locking mode, a commit ends by truncating or overwriting the journal.
-            Some(Some(journal)) => {
-                Ok(!events.ends_with_write()
-                    && self.database.file.stat()?.changed_ns <= journal.file.stat()?.changed_ns)
-            }
+            Some(Some(journal)) => Ok(!events.ends_with_write()
+                && self.database.file.stat()?.changed_ns <= journal.file.stat()?.changed_ns),
         }
     }
 
@@ -229,9 +296,12 @@ impl Journals {
                 };
                 let (old, new) = (header_before(index)?, header_before(index + 1)?);
                 // With SQLITE_FCNTL_CHUNK_SIZE, the file stays longer than the database.
-                let longest = old.page_count.max(Some(self.database.stored_pages(self.format.page_size)?));
+                let longest = old
+                    .page_count
+                    .max(Some(self.database.stored_pages(self.format.page_size)?));
                 require(
-                    new.change_counter == old.change_counter.wrapping_add(1) && new.page_count < longest,
+                    new.change_counter == old.change_counter.wrapping_add(1)
+                        && new.page_count < longest,
                     CHANGING,
                 )?;
             }
@@ -242,8 +312,21 @@ impl Journals {
 
 /// Reads a journal's new records, and checks that it accounts for the writes to the database.
 fn read_records(journal: &mut Journal, is_new: bool) -> Attempt<()> {
-    let is_valid = journal.file.as_mut().map_or(Ok(true), JournalFile::refresh)?;
-    require(is_valid, if is_new && !journal.has_written_database { UNREADABLE } else { CHANGING })?;
+    let is_valid = journal
+        .file
+        .as_mut()
+        .map_or(Ok(true), JournalFile::refresh)?;
+    require(
+        is_valid,
+        if is_new && !journal.has_written_database {
+            UNREADABLE
+        } else {
+            CHANGING
+        },
+    )?;
     let is_first = is_new || journal.is_identified || !journal.is_continued;
-    require(is_first && (journal.active_file().is_some() || !journal.has_written_database), CHANGING)
+    require(
+        is_first && (journal.active_file().is_some() || !journal.has_written_database),
+        CHANGING,
+    )
 }

@@ -33,7 +33,13 @@ struct Pending {
 
 impl Pending {
     fn after(known_pages: u32) -> Pending {
-        Pending { pages: BTreeSet::new(), leaves: BTreeSet::new(), known_pages, journals: 0, target: None }
+        Pending {
+            pages: BTreeSet::new(),
+            leaves: BTreeSet::new(),
+            known_pages,
+            journals: 0,
+            target: None,
+        }
     }
 }
 
@@ -88,21 +94,30 @@ impl RollbackReader {
     /// Returns the common pages up to `last`, if the file has the recorded state and no writer.
     pub fn common_pages(&self, last: u32) -> Result<Option<CommonPages>> {
         let is_recorded = self.pending.is_none() && !self.has_writer()?;
-        Ok(is_recorded.then(|| CommonPages { last, except: BTreeSet::new(), backfilled: 0 }))
+        Ok(is_recorded.then(|| CommonPages {
+            last,
+            except: BTreeSet::new(),
+            backfilled: 0,
+        }))
     }
 
     fn has_writer(&self) -> Result<bool> {
-        Ok(self.journals.later().next().is_some() || self.journals.database.lock()? == Some(LockMode::Exclusive))
+        Ok(self.journals.later().next().is_some()
+            || self.journals.database.lock()? == Some(LockMode::Exclusive))
     }
 
     /// Returns the number of compared pages, until the comparison has been committed.
     pub fn compared_pages(&self) -> Option<u32> {
-        self.pending.as_ref().filter(|_| self.is_comparing).map(|pending| pending.known_pages)
+        self.pending
+            .as_ref()
+            .filter(|_| self.is_comparing)
+            .map(|pending| pending.known_pages)
     }
 
     /// Returns the recorded header, if the file's change counter continues from it.
     pub fn into_recorded(self) -> Option<DatabaseHeader> {
-        self.recorded.filter(|header| !header.is_wal && self.journals.database.file.is_in_place())
+        self.recorded
+            .filter(|header| !header.is_wal && self.journals.database.file.is_in_place())
     }
 
     /// Records the finished transactions, or compares one batch of pages.
@@ -112,7 +127,13 @@ impl RollbackReader {
             && !self.has_writer()?
             && let Some((known_pages, pages)) = baseline.confirm(&self.journals.database, 0)?
         {
-            (self.pending, self.is_resumed) = (Some(Pending { pages, ..Pending::after(known_pages) }), true);
+            (self.pending, self.is_resumed) = (
+                Some(Pending {
+                    pages,
+                    ..Pending::after(known_pages)
+                }),
+                true,
+            );
         }
         let mut remaining = self.journals.finished();
         while remaining > 0 || self.pending.is_some() {
@@ -128,14 +149,17 @@ impl RollbackReader {
                 Batch::Read => return Ok(Poll::Deferred),
                 Batch::Recorded => {}
                 Batch::Locked => return Ok(Poll::Unproven(LOCKED)),
-                Batch::Lost if self.journals.finished() == 0 => return Ok(Poll::Unproven(INCOMPLETE)),
+                Batch::Lost if self.journals.finished() == 0 => {
+                    return Ok(Poll::Unproven(INCOMPLETE));
+                }
                 Batch::Lost => {
                     self.advance();
                     return Ok(Poll::Unproven(CHANGING));
                 }
             }
         }
-        let is_wal = self.recorded.is_some_and(|header| header.is_wal) && self.journals.later().next().is_none();
+        let is_wal = self.recorded.is_some_and(|header| header.is_wal)
+            && self.journals.later().next().is_none();
         require(!is_wal, CHANGING)?;
         Ok(self.journals.doubt()?.map_or(Poll::Current, Poll::Unproven))
     }
@@ -146,7 +170,9 @@ impl RollbackReader {
         let pending = self.pending.get_or_insert_with(|| Pending::after(u32::MAX));
         pending.pages.extend(journal.pages());
         pending.leaves.extend(&journal.leaves);
-        pending.known_pages = pending.known_pages.min(journal.header.map_or(0, |header| header.original_pages));
+        pending.known_pages = pending
+            .known_pages
+            .min(journal.header.map_or(0, |header| header.original_pages));
         (pending.journals, pending.target) = (pending.journals + 1, None);
     }
 
@@ -158,14 +184,26 @@ impl RollbackReader {
                 failure => return Ok(failure),
             }
         }
-        let Target { header, page_count, ref free } = *pending.target.as_ref().expect("the target has been read");
+        let Target {
+            header,
+            page_count,
+            ref free,
+        } = *pending.target.as_ref().expect("the target has been read");
         let known_pages = pending.known_pages.min(page_count);
-        let numbers =
-            pending.pages.range(..=known_pages).copied().chain((known_pages..page_count).map(|before| before + 1));
+        let numbers = pending
+            .pages
+            .range(..=known_pages)
+            .copied()
+            .chain((known_pages..page_count).map(|before| before + 1));
         let numbers: Vec<u32> = numbers.take(CHUNK_BYTES / header.page_size).collect();
-        let Some(pages) = self.journals.read(events, &numbers)? else { return Ok(Batch::Locked) };
+        let Some(pages) = self.journals.read(events, &numbers)? else {
+            return Ok(Batch::Locked);
+        };
         let mut is_complete = true;
-        for (no, page) in numbers.iter().zip(pages.bytes.chunks_exact(header.page_size)) {
+        for (no, page) in numbers
+            .iter()
+            .zip(pages.bytes.chunks_exact(header.page_size))
+        {
             pending.known_pages = pending.known_pages.max(*no);
             if pages.lost.contains(no) && !free.contains(no) {
                 is_complete = false;
@@ -184,8 +222,13 @@ impl RollbackReader {
             recorder.commit(page_count)?;
         } else {
             // In the exclusive locking mode, only the first of several commits increments the counter.
-            let is_next = self.recorded.is_some_and(|old| old.change_counter.wrapping_add(1) == header.change_counter);
-            recorder.commit_comparison(page_count, !is_next || self.journals.database.lock()?.is_some())?;
+            let is_next = self
+                .recorded
+                .is_some_and(|old| old.change_counter.wrapping_add(1) == header.change_counter);
+            recorder.commit_comparison(
+                page_count,
+                !is_next || self.journals.database.lock()?.is_some(),
+            )?;
         }
         self.journals.mark_recorded();
         (self.pending, self.is_comparing, self.recorded) = (None, false, Some(header));
@@ -194,7 +237,11 @@ impl RollbackReader {
 }
 
 /// Reads the header of the target state, and the trunk pages that list former leaves as still free.
-fn read_target(journals: &mut Journals, events: &mut FileEvents, pending: &mut Pending) -> Attempt<Batch> {
+fn read_target(
+    journals: &mut Journals,
+    events: &mut FileEvents,
+    pending: &mut Pending,
+) -> Attempt<Batch> {
     let stored_pages = journals.database.stored_pages(journals.format.page_size)?;
     let header = match journals.read(events, &[1])? {
         None => return Ok(Batch::Locked),
@@ -202,21 +249,41 @@ fn read_target(journals: &mut Journals, events: &mut FileEvents, pending: &mut P
         Some(first) => DatabaseHeader::parse(&first.bytes).map_err(Stop::Gap)?,
     };
     require(header.page_size == journals.format.page_size, CHANGING)?;
-    let original_pages = journals.later().next().and_then(|journal| journal.header).map(|header| header.original_pages);
+    let original_pages = journals
+        .later()
+        .next()
+        .and_then(|journal| journal.header)
+        .map(|header| header.original_pages);
     let page_count = header.page_count.or(original_pages).unwrap_or(stored_pages);
     // SQLite reuses the leaves of the first trunks, so the search ends at the second one without any.
     let (mut free, mut trunk, mut misses) = (BTreeSet::new(), header.first_trunk, 0);
-    while (2..=page_count).contains(&trunk) && misses < 2 && (free.is_empty() || !pending.leaves.is_empty()) {
-        let Some(page) = journals.read(events, &[trunk])? else { return Ok(Batch::Locked) };
-        let Some((next, leaves)) = parse_trunk(&page.bytes, page_count).filter(|_| page.lost.is_empty()) else { break };
+    while (2..=page_count).contains(&trunk)
+        && misses < 2
+        && (free.is_empty() || !pending.leaves.is_empty())
+    {
+        let Some(page) = journals.read(events, &[trunk])? else {
+            return Ok(Batch::Locked);
+        };
+        let Some((next, leaves)) =
+            parse_trunk(&page.bytes, page_count).filter(|_| page.lost.is_empty())
+        else {
+            break;
+        };
         let candidates = pending.leaves.len();
         for leaf in leaves {
             pending.leaves.remove(&leaf);
             free.insert(leaf);
         }
-        (trunk, misses) = (next, misses + usize::from(pending.leaves.len() == candidates));
+        (trunk, misses) = (
+            next,
+            misses + usize::from(pending.leaves.len() == candidates),
+        );
     }
     pending.pages.extend(std::mem::take(&mut pending.leaves));
-    pending.target = Some(Target { header, page_count, free });
+    pending.target = Some(Target {
+        header,
+        page_count,
+        free,
+    });
     Ok(Batch::Read)
 }

@@ -44,7 +44,11 @@ fn database(scenario: Scenario, filler: u8) -> Vec<u8> {
 fn wal(page_count: u32) -> Vec<u8> {
     let mut commit = WAL[frame(2)..frame(3)].to_vec();
     commit[4..8].copy_from_slice(&page_count.to_be_bytes());
-    let sum = checksum([24, 28].map(|at| u32_at(WAL, at)), &[&commit[..8], &commit[24..]].concat(), u32::from_le_bytes);
+    let sum = checksum(
+        [24, 28].map(|at| u32_at(WAL, at)),
+        &[&commit[..8], &commit[24..]].concat(),
+        u32::from_le_bytes,
+    );
     commit[16..24].copy_from_slice(sum.map(u32::to_be_bytes).as_flattened());
     [&WAL[..frame(1)], &commit].concat()
 }
@@ -69,20 +73,33 @@ fn compare(scenario: Scenario, polls: usize, pages: u32) -> (u32, Vec<u8>) {
         fs::write(Role::Wal.path(&path), wal(page_count)).unwrap();
     }
     let baseline = (scenario == Scenario::Resumed).then(|| Baseline {
-        stamp: FileStamp::read(&DatabaseFile::open(&path).unwrap()).unwrap().0,
-        pages: CommonPages { last: PAGES, except: (3..=PAGES).collect(), backfilled: 0 },
+        stamp: FileStamp::read(&DatabaseFile::open(&path).unwrap())
+            .unwrap()
+            .0,
+        pages: CommonPages {
+            last: PAGES,
+            except: (3..=PAGES).collect(),
+            backfilled: 0,
+        },
     });
     session = Session::open(&store, &mut events, None, baseline).unwrap();
     for poll in 0.. {
         if poll == polls && pages < PAGES {
-            fs::File::options().write(true).open(&link).unwrap().set_len(u64::from(pages) * PAGE as u64).unwrap();
+            fs::File::options()
+                .write(true)
+                .open(&link)
+                .unwrap()
+                .set_len(u64::from(pages) * PAGE as u64)
+                .unwrap();
         }
         if !matches!(session.poll(&mut events, &mut recorder), Ok(Poll::Deferred)) {
             break;
         }
     }
     let head = recorder.head();
-    let mut fillers: Vec<u8> = (3..=head.page_count()).map(|no| head.page(PageNo(no)).unwrap()[0]).collect();
+    let mut fillers: Vec<u8> = (3..=head.page_count())
+        .map(|no| head.page(PageNo(no)).unwrap()[0])
+        .collect();
     fillers.dedup();
     (head.page_count(), fillers)
 }
@@ -90,7 +107,11 @@ fn compare(scenario: Scenario, polls: usize, pages: u32) -> (u32, Vec<u8>) {
 fn assert_truncation_is_no_version(scenario: Scenario) {
     assert_eq!(compare(scenario, 0, PAGES), (PAGES, vec![2]));
     for (polls, pages) in [(0, 0), (1, 0), (1, PAGES - 4)] {
-        assert_eq!(compare(scenario, polls, pages), (PAGES, vec![1]), "{pages} pages after {polls} polls");
+        assert_eq!(
+            compare(scenario, polls, pages),
+            (PAGES, vec![1]),
+            "{pages} pages after {polls} polls"
+        );
     }
 }
 
@@ -116,6 +137,12 @@ fn is_no_version_after_a_restart() {
 
 #[test]
 fn a_commit_explains_a_short_file() {
-    assert_eq!(compare(Scenario::Wal(PAGES - 4), 1, PAGES - 4), (PAGES - 4, vec![2]));
-    assert_eq!(compare(Scenario::Wal(PAGES + 1), 0, PAGES), (PAGES + 1, vec![2, 0]));
+    assert_eq!(
+        compare(Scenario::Wal(PAGES - 4), 1, PAGES - 4),
+        (PAGES - 4, vec![2])
+    );
+    assert_eq!(
+        compare(Scenario::Wal(PAGES + 1), 0, PAGES),
+        (PAGES + 1, vec![2, 0])
+    );
 }

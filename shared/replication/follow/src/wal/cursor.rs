@@ -22,9 +22,15 @@ const SPIN_TIME: Duration = Duration::from_millis(1);
 const CHECKPOINT_POLL_INTERVAL: Duration = Duration::from_micros(50);
 const MAX_CHECKPOINT_WAIT: Duration = Duration::from_millis(50);
 /// Beyond this limit, the cursor stops preventing restarts.
-const WAL_LIMIT: WalLimit = WalLimit { frames: 16_000, checkpoints: 200 };
+const WAL_LIMIT: WalLimit = WalLimit {
+    frames: 16_000,
+    checkpoints: 200,
+};
 /// The limit while the cursor lags. A restart then overwrites unread frames, and causes a resync.
-const LAGGING_WAL_LIMIT: WalLimit = WalLimit { frames: 64_000, checkpoints: 20 };
+const LAGGING_WAL_LIMIT: WalLimit = WalLimit {
+    frames: 64_000,
+    checkpoints: 20,
+};
 
 const HIDDEN: &str = "it is in use, but its WAL has been deleted or is in another directory. Restart the application, \
                       and give a container the file's directory instead of the file alone";
@@ -57,7 +63,10 @@ struct Position {
 }
 
 fn end_of(header: &IndexHeader) -> End {
-    End { salt: header.salt, frames: header.frames }
+    End {
+        salt: header.salt,
+        frames: header.frames,
+    }
 }
 
 /// Every checkpoint that writes the database file changes these fields.
@@ -168,27 +177,46 @@ impl WalCursor {
 
     /// Reads the open WAL. Returns `None` if the files have changed, and it must be called again.
     fn read(&mut self, events: &mut FileEvents, queue: &mut FrameQueue) -> Attempt<Option<Poll>> {
-        let has_finished_write = self.files.evidence.has_unexplained_write && !self.may_be_checkpointing()?;
+        let has_finished_write =
+            self.files.evidence.has_unexplained_write && !self.may_be_checkpointing()?;
         let header = self.locked_header()?;
         // A writer updates the index after its last event.
-        self.files.evidence.recent_exposure = if header.is_some() { Exposure::Written } else { Exposure::NoFrame };
+        self.files.evidence.recent_exposure = if header.is_some() {
+            Exposure::Written
+        } else {
+            Exposure::NoFrame
+        };
         self.files.evidence.recent_commits = header.map(|header| header.commits);
-        let Recovery { end, has_invalid_commit } = match &header {
-            Some(header) => Recovery { end: end_of(header), has_invalid_commit: false },
+        let Recovery {
+            end,
+            has_invalid_commit,
+        } = match &header {
+            Some(header) => Recovery {
+                end: end_of(header),
+                has_invalid_commit: false,
+            },
             None => self.recover()?,
         };
-        let is_in_doubt =
-            has_invalid_commit && self.files.presence == Presence::Present && self.database.lock()?.is_some();
+        let is_in_doubt = has_invalid_commit
+            && self.files.presence == Presence::Present
+            && self.database.lock()?.is_some();
         if self.refresh(events)? || header.is_none() && self.trusted_header()?.is_some() {
             return Ok(None);
         }
-        require(header.is_some() || !self.position.has_invalid_frame, INVALID_COMMIT)?;
+        require(
+            header.is_some() || !self.position.has_invalid_frame,
+            INVALID_COMMIT,
+        )?;
         let is_abandoned = self.is_new && self.files.presence == Presence::Present;
-        require(!has_invalid_commit || is_in_doubt || is_abandoned, INVALID_COMMIT)?;
+        require(
+            !has_invalid_commit || is_in_doubt || is_abandoned,
+            INVALID_COMMIT,
+        )?;
         self.check_database_writes(header, end, has_finished_write)?;
         self.continue_at(end, header)?;
         if self.position.end != end {
-            (self.files.evidence.exposure, self.files.evidence.commits) = (Exposure::Overwritten, None);
+            (self.files.evidence.exposure, self.files.evidence.commits) =
+                (Exposure::Overwritten, None);
         }
         while self.position.end != end {
             if queue.is_full() {
@@ -206,34 +234,65 @@ impl WalCursor {
         if let Some(header) = header {
             self.files.evidence.commits = self.files.evidence.recent_commits;
             self.verify_checkpoint(&header)?;
-            self.allow_restart(events, &header, if queue.len() == 0 { MAX_CHECKPOINT_WAIT } else { SPIN_TIME })?;
+            self.allow_restart(
+                events,
+                &header,
+                if queue.len() == 0 {
+                    MAX_CHECKPOINT_WAIT
+                } else {
+                    SPIN_TIME
+                },
+            )?;
         }
         Ok(Some(Poll::Current))
     }
 
     fn recover(&self) -> Result<Recovery> {
         match self.position.is_recovered && self.files.evidence.exposure == Exposure::NoFrame {
-            true => Ok(Recovery { end: self.position.end, has_invalid_commit: false }),
+            true => Ok(Recovery {
+                end: self.position.end,
+                has_invalid_commit: false,
+            }),
             false => self.wal().recover(self.position.end),
         }
     }
 
     fn read_chunk(&mut self, end: End, queue: &mut FrameQueue) -> Attempt<()> {
-        let frames = self.wal().read(self.position.end.frames, end)?.ok_or(Stop::Gap(MISSED))?;
+        let frames = self
+            .wal()
+            .read(self.position.end.frames, end)?
+            .ok_or(Stop::Gap(MISSED))?;
         // A checkpoint applies the same limit, which allows for the unused page of the lock bytes.
         // A later checkpoint may already have shrunk the file.
-        self.max_page_count = self.max_page_count.max(self.database.stored_pages(self.format.page_size)?);
-        let max_pages = self.max_page_count.saturating_add(end.frames + (1 << 16) / self.format.page_size as u32);
-        require(frames.iter().all(|frame| frame.commit_size() <= Some(max_pages)), INCOMPLETE)?;
+        self.max_page_count = self
+            .max_page_count
+            .max(self.database.stored_pages(self.format.page_size)?);
+        let max_pages = self
+            .max_page_count
+            .saturating_add(end.frames + (1 << 16) / self.format.page_size as u32);
+        require(
+            frames
+                .iter()
+                .all(|frame| frame.commit_size() <= Some(max_pages)),
+            INCOMPLETE,
+        )?;
         let last = frames.iter().next_back().expect("a chunk has a frame");
         self.max_page_count = self.max_page_count.max(last.commit_size().unwrap_or(0));
         self.position.end.frames += frames.len();
         self.position.last_frame = Some(last.header());
-        self.position.last_page = Some((last.page_no().0, last.page()[..self.format.usable_size].to_vec()));
+        self.position.last_page = Some((
+            last.page_no().0,
+            last.page()[..self.format.usable_size].to_vec(),
+        ));
         self.position.has_invalid_frame |= frames.iter().any(|frame| !frame.has_salt(end.salt));
-        self.position.pages.extend(frames.iter().map(|frame| frame.page_no().0));
-        self.position.min_page_count =
-            frames.iter().filter_map(|frame| frame.commit_size()).chain(self.position.min_page_count).min();
+        self.position
+            .pages
+            .extend(frames.iter().map(|frame| frame.page_no().0));
+        self.position.min_page_count = frames
+            .iter()
+            .filter_map(|frame| frame.commit_size())
+            .chain(self.position.min_page_count)
+            .min();
         queue.push(frames);
         Ok(())
     }
@@ -244,21 +303,41 @@ impl WalCursor {
         if std::mem::take(&mut self.is_new) {
             // SQLite ignores checkpointed frames too, which matters after the file was overwritten.
             let frames = header.map_or(0, |header| header.backfilled.min(end.frames));
-            let last_frame = frames.checked_sub(1).map(|last| self.wal().frame_header(last)).transpose()?.flatten();
-            self.position = Position { end: End { frames, ..end }, last_frame, ..Position::default() };
+            let last_frame = frames
+                .checked_sub(1)
+                .map(|last| self.wal().frame_header(last))
+                .transpose()?
+                .flatten();
+            self.position = Position {
+                end: End { frames, ..end },
+                last_frame,
+                ..Position::default()
+            };
             self.skipped_frames = frames;
             return Ok(());
         } else if read.frames > 0 && read.salt == end.salt {
-            let is_same =
-                read.frames <= end.frames && self.wal().frame_header(read.frames - 1)? == self.position.last_frame;
+            let is_same = read.frames <= end.frames
+                && self.wal().frame_header(read.frames - 1)? == self.position.last_frame;
             return require(is_same || self.has_restarted(read, end)?, MISSED);
         }
         // A restart is visible in the index before its first write is reported.
-        let limit = if end.frames > 0 { Exposure::Checkpointed } else { Exposure::Written };
+        let limit = if end.frames > 0 {
+            Exposure::Checkpointed
+        } else {
+            Exposure::Written
+        };
         let is_proved = self.files.evidence.exposure <= limit && self.is_checkpointed()?;
-        let new_commits = header.zip(self.files.evidence.commits).map(|(header, old)| header.commits.wrapping_sub(old));
-        require(is_proved || new_commits.is_some() && new_commits == self.wal().count_commits(end)?, MISSED)?;
-        self.position = Position { end: End { frames: 0, ..end }, ..Position::default() };
+        let new_commits = header
+            .zip(self.files.evidence.commits)
+            .map(|(header, old)| header.commits.wrapping_sub(old));
+        require(
+            is_proved || new_commits.is_some() && new_commits == self.wal().count_commits(end)?,
+            MISSED,
+        )?;
+        self.position = Position {
+            end: End { frames: 0, ..end },
+            ..Position::default()
+        };
         Ok(())
     }
 
@@ -269,9 +348,13 @@ impl WalCursor {
 
     /// Returns true if the last frame that was read has reached the database file.
     fn is_checkpointed(&self) -> Result<bool> {
-        let Some((no, page)) = &self.position.last_page else { return Ok(true) };
+        let Some((no, page)) = &self.position.last_page else {
+            return Ok(true);
+        };
         let mut stored = vec![0; page.len()];
-        self.database.file.read(&mut stored, self.format.offset(*no))?;
+        self.database
+            .file
+            .read(&mut stored, self.format.offset(*no))?;
         Ok(stored == *page)
     }
 
@@ -279,17 +362,31 @@ impl WalCursor {
     fn verify_checkpoint(&mut self, header: &IndexHeader) -> Attempt<()> {
         if header.backfilled == header.frames {
             // A later commit, in this WAL or the next, may have changed the page again.
-            let is_newest =
-                |index: &WalIndex| Ok::<_, FollowError>(index.header()? == Some(*header) && index.is_in_use()?);
-            require(self.is_checkpointed()? || !self.files.index.as_ref().map_or(Ok(false), is_newest)?, REWRITTEN)?;
-            (self.position.last_page, self.position.pages, self.position.min_page_count) = Default::default();
+            let is_newest = |index: &WalIndex| {
+                Ok::<_, FollowError>(index.header()? == Some(*header) && index.is_in_use()?)
+            };
+            require(
+                self.is_checkpointed()?
+                    || !self.files.index.as_ref().map_or(Ok(false), is_newest)?,
+                REWRITTEN,
+            )?;
+            (
+                self.position.last_page,
+                self.position.pages,
+                self.position.min_page_count,
+            ) = Default::default();
         }
         Ok(())
     }
 
     fn may_be_checkpointing(&self) -> Result<bool> {
-        let has_lock = self.files.index.as_ref().map_or(Ok(false), WalIndex::is_checkpoint_running)?;
-        Ok(self.files.presence == Presence::Present && (has_lock || self.database.lock()? == Some(LockMode::Exclusive)))
+        let has_lock = self
+            .files
+            .index
+            .as_ref()
+            .map_or(Ok(false), WalIndex::is_checkpoint_running)?;
+        Ok(self.files.presence == Presence::Present
+            && (has_lock || self.database.lock()? == Some(LockMode::Exclusive)))
     }
 
     /// Fails if the database file has been written without a checkpoint.
@@ -299,7 +396,10 @@ impl WalCursor {
         end: End,
         has_finished_write: bool,
     ) -> Attempt<()> {
-        let (old, evidence) = (std::mem::replace(&mut self.last_header, header), &mut self.files.evidence);
+        let (old, evidence) = (
+            std::mem::replace(&mut self.last_header, header),
+            &mut self.files.evidence,
+        );
         // A checkpoint whose process was killed has written pages, and has left no new state.
         let is_explained = header.is_none_or(|header| {
             Some(backfill_of(header)) != old.map(backfill_of)
@@ -308,9 +408,15 @@ impl WalCursor {
         });
         let has_frames = end.frames > 0 || self.position.end.frames > 0 || self.is_new;
         evidence.has_unexplained_write &= !(is_explained && has_frames);
-        self.position.checkpoints +=
-            u32::from(header.zip(old).is_some_and(|(new, old)| new.backfilled > old.backfilled));
-        require(!(has_finished_write && evidence.has_unexplained_write), REWRITTEN)
+        self.position.checkpoints += u32::from(
+            header
+                .zip(old)
+                .is_some_and(|(new, old)| new.backfilled > old.backfilled),
+        );
+        require(
+            !(has_finished_write && evidence.has_unexplained_write),
+            REWRITTEN,
+        )
     }
 
     /// Returns the index's header if it says what is committed.
@@ -318,11 +424,17 @@ impl WalCursor {
         match &self.files.index {
             // The last connection checkpoints everything before it deletes the index.
             Some(index) if self.files.is_index_final => {
-                let header = index.header()?.filter(|header| header.backfilled == header.frames);
-                Ok(header
-                    .filter(|_| self.files.presence == Presence::Removed || self.files.evidence.has_unexplained_write))
+                let header = index
+                    .header()?
+                    .filter(|header| header.backfilled == header.frames);
+                Ok(header.filter(|_| {
+                    self.files.presence == Presence::Removed
+                        || self.files.evidence.has_unexplained_write
+                }))
             }
-            Some(index) if self.files.presence == Presence::Present && index.is_in_use()? => index.header(),
+            Some(index) if self.files.presence == Presence::Present && index.is_in_use()? => {
+                index.header()
+            }
             _ => Ok(None),
         }
     }
@@ -331,28 +443,58 @@ impl WalCursor {
     /// that is not in use is unlocked, because the recovery of old releases needs its read locks.
     fn locked_header(&mut self) -> Result<Option<IndexHeader>> {
         let header = self.trusted_header()?;
-        let Some(index) = self.files.index.as_mut().filter(|_| !self.files.is_index_final) else { return Ok(header) };
-        let Some(header) = header else { return index.keep(Hold::Nothing).map(|()| None) };
+        let Some(index) = self
+            .files
+            .index
+            .as_mut()
+            .filter(|_| !self.files.is_index_final)
+        else {
+            return Ok(header);
+        };
+        let Some(header) = header else {
+            return index.keep(Hold::Nothing).map(|()| None);
+        };
         let (hold, is_read) = (index.hold(), self.position.end == end_of(&header));
-        if !(hold == Hold::Checkpoints && is_read && (header.is_torn || header.backfilled == header.frames)) {
+        if !(hold == Hold::Checkpoints
+            && is_read
+            && (header.is_torn || header.backfilled == header.frames))
+        {
             index.prevent_restart(&header)?;
         }
-        if index.hold() == hold { Ok(Some(header)) } else { index.header() }
+        if index.hold() == hold {
+            Ok(Some(header))
+        } else {
+            index.header()
+        }
     }
 
     /// Releases the read lock until the next poll, if the WAL exceeds `limit`.
     fn release_beyond(&mut self, end: End, limit: WalLimit) -> Result<()> {
-        let is_too_long = end.frames > limit.frames && self.position.checkpoints > limit.checkpoints;
-        self.files.index.as_mut().filter(|_| is_too_long).map_or(Ok(()), |index| index.keep(Hold::Nothing))
+        let is_too_long =
+            end.frames > limit.frames && self.position.checkpoints > limit.checkpoints;
+        self.files
+            .index
+            .as_mut()
+            .filter(|_| is_too_long)
+            .map_or(Ok(()), |index| index.keep(Hold::Nothing))
     }
 
     /// Lets the WAL restart if it is fully checkpointed, after waiting up to `timeout` for a running
     /// checkpoint. All frames of `header` must have been read.
-    fn allow_restart(&mut self, events: &mut FileEvents, header: &IndexHeader, timeout: Duration) -> Attempt<()> {
+    fn allow_restart(
+        &mut self,
+        events: &mut FileEvents,
+        header: &IndexHeader,
+        timeout: Duration,
+    ) -> Attempt<()> {
         self.release_beyond(end_of(header), WAL_LIMIT)?;
-        let is_due =
-            !self.files.is_index_final && (header.is_torn || header.attempted.max(header.backfilled) == header.frames);
-        let Some(index) = self.files.index.as_mut().filter(|index| is_due && matches!(index.hold(), Hold::Restart(_)))
+        let is_due = !self.files.is_index_final
+            && (header.is_torn || header.attempted.max(header.backfilled) == header.frames);
+        let Some(index) = self
+            .files
+            .index
+            .as_mut()
+            .filter(|index| is_due && matches!(index.hold(), Hold::Restart(_)))
         else {
             return Ok(());
         };
@@ -365,14 +507,18 @@ impl WalCursor {
             }
         }
         // The recovery after a torn header needs all of the read locks 1 to 4 in old releases.
-        let is_safe =
-            |now: &IndexHeader| end_of(now) == end_of(header) && (now.is_torn || now.backfilled == now.frames);
-        let Some(safe) = index.header()?.filter(is_safe) else { return Ok(index.release(Hold::Checkpoints)?) };
+        let is_safe = |now: &IndexHeader| {
+            end_of(now) == end_of(header) && (now.is_torn || now.backfilled == now.frames)
+        };
+        let Some(safe) = index.header()?.filter(is_safe) else {
+            return Ok(index.release(Hold::Checkpoints)?);
+        };
         index.keep(Hold::Checkpoints)?;
         self.verify_checkpoint(&safe)?;
         // The events so far concern frames that have been read, unless another checkpoint has run.
-        let is_unchanged =
-            |now: IndexHeader| end_of(&now) == end_of(header) || now.follows(header) && now.attempted == 0;
+        let is_unchanged = |now: IndexHeader| {
+            end_of(&now) == end_of(header) || now.follows(header) && now.attempted == 0
+        };
         if !self.refresh(events)? && self.trusted_header()?.is_some_and(is_unchanged) {
             self.files.evidence.exposure = Exposure::Written;
         }

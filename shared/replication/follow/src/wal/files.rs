@@ -85,18 +85,27 @@ impl WalFiles {
             match event {
                 Event::Created(Role::Wal, file) => {
                     require(self.presence == Presence::Absent, MISSED)?;
-                    self.wal = file.map(|file| WalFile { file: *file, page_size });
+                    self.wal = file.map(|file| WalFile {
+                        file: *file,
+                        page_size,
+                    });
                     self.presence = Presence::Present;
-                    self.evidence = Evidence { commits: Some(0), ..Evidence::default() };
+                    self.evidence = Evidence {
+                        commits: Some(0),
+                        ..Evidence::default()
+                    };
                     self.index.take_if(|_| self.is_index_final);
                 }
                 Event::Created(Role::Index, file) => {
-                    (self.index, self.is_index_final) = (file.map(|file| WalIndex::new(*file)), false);
+                    (self.index, self.is_index_final) =
+                        (file.map(|file| WalIndex::new(*file)), false);
                 }
                 Event::Removed(Role::Wal) => self.presence = Presence::Removed,
                 Event::Removed(Role::Index) => self.is_index_final = true,
                 Event::Written(role) => self.note_write(role)?,
-                Event::Closed(Role::Index) => self.evidence.closing = self.evidence.closing.saturating_add(1),
+                Event::Closed(Role::Index) => {
+                    self.evidence.closing = self.evidence.closing.saturating_add(1)
+                }
                 Event::Closed(Role::Database) => {
                     require(self.evidence.closing > 0 || !follows_write, REWRITTEN)?;
                     self.evidence.closing = self.evidence.closing.saturating_sub(1);
@@ -118,8 +127,18 @@ impl WalFiles {
         evidence.recent_exposure = evidence.recent_exposure.after_write(role);
         match role {
             Role::Database => {
-                require(self.wal.is_some(), if self.presence == Presence::Absent { REWRITTEN } else { MISSED })?;
-                (evidence.has_unexplained_write, evidence.ends_with_database_write) = (true, true);
+                require(
+                    self.wal.is_some(),
+                    if self.presence == Presence::Absent {
+                        REWRITTEN
+                    } else {
+                        MISSED
+                    },
+                )?;
+                (
+                    evidence.has_unexplained_write,
+                    evidence.ends_with_database_write,
+                ) = (true, true);
             }
             Role::Wal => {
                 evidence.is_wal_written = true;

@@ -29,6 +29,8 @@ impl FrameQueue {
     }
 
     pub fn pop(&mut self) -> Option<Frames> {
-        self.chunks.pop_front().inspect(|frames| self.bytes -= frames.byte_count())
+        self.chunks
+            .pop_front()
+            .inspect(|frames| self.bytes -= frames.byte_count())
     }
 }

@@ -90,7 +90,10 @@ pub struct WalIndex {
 
 impl WalIndex {
     pub fn new(file: AppFile) -> WalIndex {
-        WalIndex { file, hold: Hold::Nothing }
+        WalIndex {
+            file,
+            hold: Hold::Nothing,
+        }
     }
 
     pub fn hold(&self) -> Hold {
@@ -101,11 +104,15 @@ impl WalIndex {
     pub fn header(&self) -> Result<Option<IndexHeader>> {
         for _ in 0..READ_ATTEMPTS {
             // The file is not mapped, because another process may truncate it.
-            let Some(bytes) = self.file.read_array::<{ at::END }>(0)? else { break };
-            let word = |at: usize| u32::from_ne_bytes(bytes[at..at + 4].try_into().expect("four bytes"));
+            let Some(bytes) = self.file.read_array::<{ at::END }>(0)? else {
+                break;
+            };
+            let word =
+                |at: usize| u32::from_ne_bytes(bytes[at..at + 4].try_into().expect("four bytes"));
             let is_valid = |copy: &usize| {
                 let sum = checksum([0; 2], &bytes[*copy..][..at::CHECKSUM], u32::from_ne_bytes);
-                word(copy + at::VERSION) == VERSION && sum == [0, 4].map(|half| word(copy + at::CHECKSUM + half))
+                word(copy + at::VERSION) == VERSION
+                    && sum == [0, 4].map(|half| word(copy + at::CHECKSUM + half))
             };
             // A writer updates the second copy first.
             if let Some(copy) = [0, at::SECOND_COPY].into_iter().find(is_valid) {
@@ -135,8 +142,11 @@ impl WalIndex {
     /// Prevents a restart, by the read lock that limits checkpoints least. While a restart has
     /// that lock, it prevents the next one.
     pub fn prevent_restart(&mut self, header: &IndexHeader) -> Result<()> {
-        let best = (1..header.marks.len()).max_by_key(|slot| header.marks[*slot]).expect("four read locks");
-        let is_held = matches!(self.hold, Hold::Restart(slot) if header.marks[slot] == header.marks[best]);
+        let best = (1..header.marks.len())
+            .max_by_key(|slot| header.marks[*slot])
+            .expect("four read locks");
+        let is_held =
+            matches!(self.hold, Hold::Restart(slot) if header.marks[slot] == header.marks[best]);
         if !is_held && self.try_take(Hold::Restart(best))? {
             self.keep(Hold::Restart(best))?;
         } else if self.hold == Hold::Nothing && self.try_take(Hold::Checkpoints)? {
@@ -147,7 +157,9 @@ impl WalIndex {
 
     /// Takes a second lock, which the caller must then keep or release.
     pub fn try_take(&self, second: Hold) -> Result<bool> {
-        second.bytes().map_or(Ok(true), |bytes| self.file.try_share(bytes))
+        second
+            .bytes()
+            .map_or(Ok(true), |bytes| self.file.try_share(bytes))
     }
 
     /// Releases the lock that was held before `second` was taken.
@@ -157,6 +169,8 @@ impl WalIndex {
     }
 
     pub fn release(&self, second: Hold) -> Result<()> {
-        second.bytes().map_or(Ok(()), |bytes| self.file.unlock(bytes))
+        second
+            .bytes()
+            .map_or(Ok(()), |bytes| self.file.unlock(bytes))
     }
 }

@@ -116,10 +116,17 @@ impl WalFile {
 
     /// Returns the pages that have a frame in the current generation, committed or not.
     pub fn page_numbers(&self) -> Result<BTreeSet<u32>> {
-        let (salt, mut pages, mut next) = (self.file.read_array(16)?.unwrap_or_default(), BTreeSet::new(), 0);
+        let (salt, mut pages, mut next) = (
+            self.file.read_array(16)?.unwrap_or_default(),
+            BTreeSet::new(),
+            0,
+        );
         while let Some(header) = self.frame_header(next)? {
             let frame = Frame(&header);
-            pages.extend((frame.has_salt(salt) || frame.has_salt(Salt::default())).then(|| frame.page_no().0));
+            pages.extend(
+                (frame.has_salt(salt) || frame.has_salt(Salt::default()))
+                    .then(|| frame.page_no().0),
+            );
             next += 1;
         }
         Ok(pages)
@@ -138,7 +145,8 @@ impl WalFile {
 
     fn read_existing(&self, first: u32, end: u32) -> Result<Frames> {
         let frame_size = self.frame_size();
-        let mut bytes = vec![0; ((end - first) as usize).min(CHUNK_BYTES / frame_size) * frame_size];
+        let mut bytes =
+            vec![0; ((end - first) as usize).min(CHUNK_BYTES / frame_size) * frame_size];
         let length = self.file.read(&mut bytes, self.offset(first))?;
         bytes.truncate(length - length % frame_size);
         Ok(Frames { bytes, frame_size })
@@ -148,10 +156,14 @@ impl WalFile {
     pub fn count_commits(&self, end: End) -> Result<Option<u32>> {
         let (mut next, mut commits, mut previous) = (0, 0, None);
         while next < end.frames {
-            let Some(frames) = self.read(next, end)? else { return Ok(None) };
+            let Some(frames) = self.read(next, end)? else {
+                return Ok(None);
+            };
             for frame in frames.iter() {
                 // Without powersafe overwrite, SQLite repeats a commit frame to fill a sector.
-                let commit = frame.commit_size().map(|_| (frame.page_no(), frame.page().to_vec()));
+                let commit = frame
+                    .commit_size()
+                    .map(|_| (frame.page_no(), frame.page().to_vec()));
                 commits += u32::from(commit.is_some() && commit != previous);
                 previous = commit;
             }
@@ -174,7 +186,11 @@ impl WalFile {
 
     fn recover_generation(&self, header: [u8; HEADER], known: End) -> Result<Recovery> {
         let salt = header[16..24].try_into().expect("eight bytes");
-        let word = if header[3] & 1 == 1 { u32::from_be_bytes } else { u32::from_le_bytes };
+        let word = if header[3] & 1 == 1 {
+            u32::from_be_bytes
+        } else {
+            u32::from_le_bytes
+        };
         let stored = |bytes: &[u8], at| [u32_at(bytes, at), u32_at(bytes, at + 4)];
         let mut sum = checksum([0; 2], &header[..24], word);
         if u32_at(&header, 0) & !1 != MAGIC
@@ -183,7 +199,10 @@ impl WalFile {
         {
             return Ok(Recovery::default());
         }
-        let mut end = End { salt, frames: if known.salt == salt { known.frames } else { 0 } };
+        let mut end = End {
+            salt,
+            frames: if known.salt == salt { known.frames } else { 0 },
+        };
         if end.frames > 0 {
             sum = stored(&self.frame_header(end.frames - 1)?.unwrap_or_default(), 16);
         }
@@ -204,7 +223,10 @@ impl WalFile {
                 }
             }
         }
-        Ok(Recovery { end, has_invalid_commit: end.frames < marked })
+        Ok(Recovery {
+            end,
+            has_invalid_commit: end.frames < marked,
+        })
     }
 
     /// Returns the number of frames up to the last commit mark of a generation, valid or not.
@@ -216,7 +238,11 @@ impl WalFile {
             && frame.page_no() != PageNo(0)
         {
             next += 1;
-            marked = if frame.commit_size().is_some() { next } else { marked };
+            marked = if frame.commit_size().is_some() {
+                next
+            } else {
+                marked
+            };
         }
         Ok(marked)
     }

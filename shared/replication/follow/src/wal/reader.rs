@@ -49,7 +49,10 @@ impl WalReader {
         file_bytes: u64,
         baseline: Option<Baseline>,
     ) -> WalReader {
-        let comparison = Comparison { min_pages: file_bytes / format.page_size as u64, ..Comparison::default() };
+        let comparison = Comparison {
+            min_pages: file_bytes / format.page_size as u64,
+            ..Comparison::default()
+        };
         WalReader {
             cursor: WalCursor::new(database, format),
             queue: FrameQueue::default(),
@@ -65,12 +68,18 @@ impl WalReader {
 
     /// Returns the common pages up to `last`, if all frames that were read are recorded.
     pub fn common_pages(&self, last: u32) -> Option<CommonPages> {
-        if self.comparison.is_none() && self.queue.len() == 0 { self.cursor.common_pages(last) } else { None }
+        if self.comparison.is_none() && self.queue.len() == 0 {
+            self.cursor.common_pages(last)
+        } else {
+            None
+        }
     }
 
     /// Returns the number of compared pages, until the comparison has been committed.
     pub fn compared_pages(&self) -> Option<u32> {
-        self.comparison.as_ref().map(|comparison| comparison.compared_pages)
+        self.comparison
+            .as_ref()
+            .map(|comparison| comparison.compared_pages)
     }
 
     /// Returns the number of polls after which the queued transactions will have been recorded.
@@ -92,7 +101,9 @@ impl WalReader {
         for _ in 0..if poll.is_ok() { 1 } else { self.queue.len() } {
             for frame in self.next_chunk()?.iter().flat_map(Frames::iter) {
                 recorder.write(frame.page_no(), frame.page())?;
-                frame.commit_size().map_or(Ok(()), |page_count| recorder.commit(page_count))?;
+                frame
+                    .commit_size()
+                    .map_or(Ok(()), |page_count| recorder.commit(page_count))?;
             }
         }
         poll
@@ -100,7 +111,11 @@ impl WalReader {
 
     fn next_chunk(&mut self) -> Result<Option<Frames>> {
         let frames = self.queue.pop();
-        for frame in frames.iter().flat_map(Frames::iter).filter(|frame| frame.page_no() == PageNo(1)) {
+        for frame in frames
+            .iter()
+            .flat_map(Frames::iter)
+            .filter(|frame| frame.page_no() == PageNo(1))
+        {
             DatabaseHeader::parse(frame.page())
                 .map_err(|reason| FollowError::refused(&self.cursor.database.file.path, reason))?;
         }
@@ -114,30 +129,41 @@ impl WalReader {
                 recorder.write_if_changed(frame.page_no(), frame.page())?;
                 comparison.from_frames.insert(frame.page_no());
                 comparison.committed_pages = frame.commit_size();
-                comparison.min_pages = comparison.min_pages.min(frame.commit_size().map_or(u64::MAX, u64::from));
+                comparison.min_pages = comparison
+                    .min_pages
+                    .min(frame.commit_size().map_or(u64::MAX, u64::from));
                 if frame.page_no() == PageNo(1) {
-                    comparison.header_pages =
-                        DatabaseHeader::parse(frame.page()).ok().and_then(|header| header.page_count);
+                    comparison.header_pages = DatabaseHeader::parse(frame.page())
+                        .ok()
+                        .and_then(|header| header.page_count);
                 }
             }
         }
         let comparison = self.comparison.as_mut().expect("a comparison is running");
         // The cursor has its position now, so it reads the frames of each later checkpoint.
         if let Some(baseline) = self.baseline.take()
-            && let Some(start) = baseline.confirm(&self.cursor.database, self.cursor.skipped_frames)?
+            && let Some(start) =
+                baseline.confirm(&self.cursor.database, self.cursor.skipped_frames)?
         {
-            ((comparison.compared_pages, comparison.unread), self.is_resumed) = (start, true);
+            (
+                (comparison.compared_pages, comparison.unread),
+                self.is_resumed,
+            ) = (start, true);
         }
         let Some(file_pages) = comparison.file_pages else {
             comparison.compare_chunk(&self.cursor.database, &self.cursor.format, recorder)?;
             return Ok(Poll::Deferred);
         };
         if poll == Poll::Current {
-            if comparison.committed_pages.is_none() && !(1..=comparison.compared_pages).contains(&file_pages) {
+            if comparison.committed_pages.is_none()
+                && !(1..=comparison.compared_pages).contains(&file_pages)
+            {
                 return Err(Stop::Gap(INCOMPLETE));
             }
-            let page_count =
-                comparison.committed_pages.unwrap_or(file_pages).min(comparison.header_pages.unwrap_or(u32::MAX));
+            let page_count = comparison
+                .committed_pages
+                .unwrap_or(file_pages)
+                .min(comparison.header_pages.unwrap_or(u32::MAX));
             // SQLite reads zeroes for a page that is neither in the file nor in the WAL.
             let zeroes = vec![0; self.cursor.format.page_size];
             for no in (comparison.compared_pages..page_count).map(|before| PageNo(before + 1)) {
@@ -162,7 +188,9 @@ impl Comparison {
         recorder: &mut Recorder,
     ) -> Result<()> {
         let mut page = vec![0; format.page_size];
-        for no in std::iter::from_fn(|| self.unread.pop_first()).take(CHUNK_BYTES / format.page_size) {
+        for no in
+            std::iter::from_fn(|| self.unread.pop_first()).take(CHUNK_BYTES / format.page_size)
+        {
             // A checkpoint may have truncated the file since.
             if !self.from_frames.contains(&PageNo(no))
                 && database.file.read(&mut page, format.offset(no))? == page.len()
@@ -173,9 +201,13 @@ impl Comparison {
         if !self.unread.is_empty() {
             return Ok(());
         }
-        let remaining = database.stored_pages(format.page_size)?.saturating_sub(self.compared_pages);
+        let remaining = database
+            .stored_pages(format.page_size)?
+            .saturating_sub(self.compared_pages);
         let mut chunk = vec![0; CHUNK_BYTES.min(remaining as usize * format.page_size)];
-        let length = database.file.read(&mut chunk, format.offset(self.compared_pages + 1))?;
+        let length = database
+            .file
+            .read(&mut chunk, format.offset(self.compared_pages + 1))?;
         for page in chunk[..length].chunks_exact(format.page_size) {
             self.compared_pages += 1;
             if !self.from_frames.contains(&PageNo(self.compared_pages)) {
@@ -183,10 +215,16 @@ impl Comparison {
             }
         }
         if length < CHUNK_BYTES {
-            self.file_pages =
-                Some(database.header()?.and_then(|header| header.page_count).unwrap_or(self.compared_pages));
+            self.file_pages = Some(
+                database
+                    .header()?
+                    .and_then(|header| header.page_count)
+                    .unwrap_or(self.compared_pages),
+            );
             // If the file has shrunk meanwhile, the frames must account for the pages beyond its end.
-            self.compared_pages = self.compared_pages.min(database.stored_pages(format.page_size)?);
+            self.compared_pages = self
+                .compared_pages
+                .min(database.stored_pages(format.page_size)?);
         }
         Ok(())
     }

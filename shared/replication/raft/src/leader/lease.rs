@@ -39,7 +39,9 @@ impl Queue {
     async fn wait(&self, timeout: Duration) -> Option<OwnedMutexGuard<()>> {
         let _waiter = self.waiters.subscribe();
         self.requests.send_replace(());
-        tokio::time::timeout(timeout, self.lock.clone().lock_owned()).await.ok()
+        tokio::time::timeout(timeout, self.lock.clone().lock_owned())
+            .await
+            .ok()
     }
 }
 
@@ -60,7 +62,13 @@ impl Leases {
     }
 
     /// Waits for the lease. Returns `None` if another node still holds it after the timeout.
-    pub async fn take(&self, store: &Store, branch: BranchId, node: u64, timeout: Duration) -> Option<LeaseGrant> {
+    pub async fn take(
+        &self,
+        store: &Store,
+        branch: BranchId,
+        node: u64,
+        timeout: Duration,
+    ) -> Option<LeaseGrant> {
         let queue = self.queue(branch);
         let taken = queue.wait(timeout).await;
         let mut holder = queue.holder.lock();
@@ -75,13 +83,22 @@ impl Leases {
             requests.mark_changed();
         }
         let contended = Box::pin(async move { requests.changed().await.unwrap_or_default() });
-        Some(LeaseGrant { lease: Box::new(taken), written: store.last_written(), contended })
+        Some(LeaseGrant {
+            lease: Box::new(taken),
+            written: store.last_written(),
+            contended,
+        })
     }
 
     /// Takes all leases that become free within `timeout`.
     pub async fn drain(&self, timeout: Duration) -> Lease {
         let queues: Vec<_> = self.0.lock().values().cloned().collect();
-        let take = |queue: Queue| async move { queue.wait(timeout).await.inspect(|_| *queue.holder.lock() = None) };
+        let take = |queue: Queue| async move {
+            queue
+                .wait(timeout)
+                .await
+                .inspect(|_| *queue.holder.lock() = None)
+        };
         Box::new(join_all(queues.into_iter().map(take)).await)
     }
 }

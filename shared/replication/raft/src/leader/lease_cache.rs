@@ -61,15 +61,30 @@ impl LeaseCache {
         slice: Duration,
     ) -> Lease {
         let (cache, (uses, first)) = (self.clone(), watch::channel(0));
-        self.0.lock().insert(branch, Cached { term, uses: uses.clone() });
+        self.0.lock().insert(
+            branch,
+            Cached {
+                term,
+                uses: uses.clone(),
+            },
+        );
         drop(tokio::spawn(async move {
-            let LeaseGrant { lease, contended, .. } = grant;
+            let LeaseGrant {
+                lease, contended, ..
+            } = grant;
             let preempted = async {
                 sleep(slice).await;
                 contended.await;
             };
-            select(pin!(preempted), pin!(idle(&store, &uses, slice / IDLE_DIVISOR))).await;
-            cache.0.lock().retain(|_, cached| !cached.uses.same_channel(&uses));
+            select(
+                pin!(preempted),
+                pin!(idle(&store, &uses, slice / IDLE_DIVISOR)),
+            )
+            .await;
+            cache
+                .0
+                .lock()
+                .retain(|_, cached| !cached.uses.same_channel(&uses));
             uses.closed().await;
             drop(lease);
         }));

@@ -37,7 +37,8 @@ use crate::types::{Payload, TypeConfig};
 const LINGER: Duration = Duration::from_millis(3);
 const RETRY_DELAY: Duration = Duration::from_millis(20);
 
-pub const LEADERSHIP_LOST: &str = "the leader that received the entry has lost leadership or stopped";
+pub const LEADERSHIP_LOST: &str =
+    "the leader that received the entry has lost leadership or stopped";
 
 /// The only path by which entries may be proposed to a node's Raft instance.
 pub struct Proposals<R: AsyncRuntime> {
@@ -51,7 +52,11 @@ impl<R: AsyncRuntime> Proposals<R> {
     /// Creates the proposal path and spawns its background tasks.
     pub fn new(node: Arc<Node>, raft: Raft<TypeConfig<R>, StateMachine<R>>) -> Arc<Proposals<R>> {
         drop(R::spawn(submit(node.clone(), raft.clone())));
-        let proposals = Arc::new(Proposals { node, raft, exclusive: Mutex::default() });
+        let proposals = Arc::new(Proposals {
+            node,
+            raft,
+            exclusive: Mutex::default(),
+        });
         drop(R::spawn(proposals.clone().finish_joint_consensus()));
         proposals
     }
@@ -67,7 +72,9 @@ impl<R: AsyncRuntime> Proposals<R> {
             }
             // Poll during joint consensus, because no event signals when a retry can succeed.
             let changed = match is_joint {
-                true => R::timeout(RETRY_DELAY, metrics.changed()).await.unwrap_or(Ok(())),
+                true => R::timeout(RETRY_DELAY, metrics.changed())
+                    .await
+                    .unwrap_or(Ok(())),
                 false => metrics.changed().await,
             };
             if changed.is_err() {
@@ -77,7 +84,12 @@ impl<R: AsyncRuntime> Proposals<R> {
     }
 
     /// Appends an entry on the caller's thread. Returns false if the fast path is not available.
-    pub(crate) fn write(&self, entry: &EntryCopy, durability: Durability, notify: Listener) -> bool {
+    pub(crate) fn write(
+        &self,
+        entry: &EntryCopy,
+        durability: Durability,
+        notify: Listener,
+    ) -> bool {
         // If the quorum may be lost, let Raft reject the entry, so that it is not left in doubt.
         self.quorum_acked_within(self.raft.config().election_timeout_min)
             && self.node.appender.write(entry, durability, notify)
@@ -92,8 +104,13 @@ impl<R: AsyncRuntime> Proposals<R> {
     fn quorum_acked_within(&self, within_ms: u64) -> bool {
         let (metrics, max_age) = (self.raft.metrics(), Duration::from_millis(within_ms));
         let metrics = metrics.borrow_watched();
-        metrics.last_quorum_acked.is_some_and(|acked| acked.elapsed() < max_age)
-            || metrics.membership_config.voter_ids().all(|voter| voter == metrics.id)
+        metrics
+            .last_quorum_acked
+            .is_some_and(|acked| acked.elapsed() < max_age)
+            || metrics
+                .membership_config
+                .voter_ids()
+                .all(|voter| voter == metrics.id)
     }
 
     /// Commits an entry and returns its version. Returns `None`, with nothing committed, if this
@@ -113,12 +130,20 @@ impl<R: AsyncRuntime> Proposals<R> {
         let (sender, mut outcomes) = mpsc::unbounded();
         let write = || {
             let sender = sender.clone();
-            self.write(&entry, durability, Box::new(move |outcome| drop(sender.unbounded_send(outcome))))
+            self.write(
+                &entry,
+                durability,
+                Box::new(move |outcome| drop(sender.unbounded_send(outcome))),
+            )
         };
         if !write() {
             let _guard = self.exclusive.lock().await;
             if !write() {
-                return if self.close().await { self.propose_through_raft(entry).await } else { Ok(None) };
+                return if self.close().await {
+                    self.propose_through_raft(entry).await
+                } else {
+                    Ok(None)
+                };
             }
         }
         loop {
@@ -135,7 +160,12 @@ impl<R: AsyncRuntime> Proposals<R> {
     /// Returns `None` if Raft is not accepting entries from this node.
     pub async fn pause(&self) -> Option<MutexGuard<'_, ()>> {
         let exclusive = self.exclusive.lock().await;
-        let members = self.raft.metrics().borrow_watched().membership_config.clone();
+        let members = self
+            .raft
+            .metrics()
+            .borrow_watched()
+            .membership_config
+            .clone();
         // A leader that has removed itself stays in office briefly, but openraft cannot handle
         // another change from it.
         let has_this = |members: &Members| members.get_node(self.raft.node_id()).is_some();
@@ -146,8 +176,12 @@ impl<R: AsyncRuntime> Proposals<R> {
             return Some(exclusive);
         }
         // Completing the previous change may remove this node.
-        let finished = self.raft.change_membership(ChangeMembers::AddVoterIds([].into()), false).await;
-        let finished = finished.inspect_err(|error| tracing::debug!(%error, "cannot leave joint consensus"));
+        let finished = self
+            .raft
+            .change_membership(ChangeMembers::AddVoterIds([].into()), false)
+            .await;
+        let finished =
+            finished.inspect_err(|error| tracing::debug!(%error, "cannot leave joint consensus"));
         has_this(&finished.ok()?.membership?).then_some(exclusive)
     }
 
@@ -165,7 +199,11 @@ impl<R: AsyncRuntime> Proposals<R> {
         let (responder, outcome) = OneshotResponder::new_pair();
         let term = entry.header().term.0;
         let write = self.raft.write(entry).responder(responder);
-        let write = if term > 0 { write.with_leader(term) } else { write };
+        let write = if term > 0 {
+            write.with_leader(term)
+        } else {
+            write
+        };
         write.await.map_err(|error| error.to_string())?;
         let written = match outcome.await {
             Ok(Ok(written)) => point::<R>(&written.log_id),
@@ -173,11 +211,25 @@ impl<R: AsyncRuntime> Proposals<R> {
             Ok(Err(error)) => return Err(error.to_string()),
             Err(_) => return Err("the node has stopped".into()),
         };
-        let voters = self.raft.metrics().borrow_watched().membership_config.membership().get_joint_config().clone();
+        let voters = self
+            .raft
+            .metrics()
+            .borrow_watched()
+            .membership_config
+            .membership()
+            .get_joint_config()
+            .clone();
         let id = *self.raft.node_id();
         // A leader that is no longer a voter will step down without calling `pause`.
         if voters.iter().any(|voters| voters.contains(&id)) {
-            self.node.appender.open(written.term, Leadership { id, voters, receipts: BTreeMap::new() });
+            self.node.appender.open(
+                written.term,
+                Leadership {
+                    id,
+                    voters,
+                    receipts: BTreeMap::new(),
+                },
+            );
         }
         Ok(Some(written.version))
     }
@@ -200,14 +252,19 @@ async fn submit<R: AsyncRuntime>(node: Arc<Node>, raft: Raft<TypeConfig<R>, Stat
         if count == 0 {
             continue;
         }
-        let Ok(mut outcomes) = raft.client_write_many(repeat_n(Payload::blank().0, count), Default::default()).await
+        let Ok(mut outcomes) = raft
+            .client_write_many(repeat_n(Payload::blank().0, count), Default::default())
+            .await
         else {
             return;
         };
         let node = node.clone();
         drop(R::spawn(async move {
             if let Some(Ok(Err(ClientWriteError::ForwardToLeader(_)))) = outcomes.next().await {
-                tracing::debug!(count, "Raft rejected entries that were written ahead; retrying");
+                tracing::debug!(
+                    count,
+                    "Raft rejected entries that were written ahead; retrying"
+                );
                 node.appender.mark_rejected();
                 R::sleep(RETRY_DELAY).await;
                 node.appender.wakeup.notify_one();

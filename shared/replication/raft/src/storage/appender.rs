@@ -103,32 +103,49 @@ struct Waiter {
 
 impl Leadership {
     fn quorum_has(&self, version: Version) -> bool {
-        let has = |node: &&u64| **node == self.id || self.receipts.get(node).is_some_and(|has| *has >= version);
-        self.voters.iter().all(|voters| voters.iter().filter(has).count() * 2 > voters.len())
+        let has = |node: &&u64| {
+            **node == self.id || self.receipts.get(node).is_some_and(|has| *has >= version)
+        };
+        self.voters
+            .iter()
+            .all(|voters| voters.iter().filter(has).count() * 2 > voters.len())
     }
 }
 
 impl State {
     /// Acknowledges the entries that a quorum has written.
     fn acknowledge_written(&mut self) {
-        let Some(leadership) = &self.leadership else { return };
-        let awaiting = self.waiters.iter_mut().filter(|waiter| waiter.awaits_receipts && waiter.at.term == self.term);
+        let Some(leadership) = &self.leadership else {
+            return;
+        };
+        let awaiting = self
+            .waiters
+            .iter_mut()
+            .filter(|waiter| waiter.awaits_receipts && waiter.at.term == self.term);
         for waiter in awaiting.take_while(|waiter| leadership.quorum_has(waiter.at.version)) {
-            (waiter.awaits_receipts, self.acknowledged) = (false, self.acknowledged.max(waiter.at.version));
+            (waiter.awaits_receipts, self.acknowledged) =
+                (false, self.acknowledged.max(waiter.at.version));
             (waiter.notify)(Outcome::Acknowledged(waiter.at.version));
         }
     }
 
     fn resolve_after(&mut self, version: Version, outcome: Outcome) {
-        let first = self.waiters.partition_point(|waiter| waiter.at.version <= version);
-        self.waiters.drain(first..).for_each(|waiter| (waiter.notify)(outcome));
+        let first = self
+            .waiters
+            .partition_point(|waiter| waiter.at.version <= version);
+        self.waiters
+            .drain(first..)
+            .for_each(|waiter| (waiter.notify)(outcome));
     }
 }
 
 /// Methods for writers.
 impl LeaderAppender {
     pub(crate) fn new(store: Arc<Store>, term: Term) -> LeaderAppender {
-        let state = Mutex::new(State { term, ..State::default() });
+        let state = Mutex::new(State {
+            term,
+            ..State::default()
+        });
         LeaderAppender {
             store,
             watchers: Arc::default(),
@@ -139,7 +156,12 @@ impl LeaderAppender {
     }
 
     /// Appends an entry ahead of Raft. Returns false if the caller must propose it through Raft.
-    pub(crate) fn write(&self, entry: &EntryCopy, durability: Durability, notify: Listener) -> bool {
+    pub(crate) fn write(
+        &self,
+        entry: &EntryCopy,
+        durability: Durability,
+        notify: Listener,
+    ) -> bool {
         let (header, mut state) = (entry.header(), self.state.lock());
         if state.leadership.is_none()
             || entry.bytes().len() > LARGE_APPEND_BYTES
@@ -154,19 +176,30 @@ impl LeaderAppender {
             state.leadership = None;
             return false;
         }
-        let at = LogPoint { term, version: state.end };
-        let durability = if state.waiters.len() < MAX_AHEAD { durability } else { Durability::Full };
+        let at = LogPoint {
+            term,
+            version: state.end,
+        };
+        let durability = if state.waiters.len() < MAX_AHEAD {
+            durability
+        } else {
+            Durability::Full
+        };
         if durability == Durability::Off {
             state.acknowledged = at.version;
             notify(Outcome::Acknowledged(at.version));
         }
-        state.waiters.push_back(Waiter { at, awaits_receipts: durability == Durability::Normal, notify });
+        state.waiters.push_back(Waiter {
+            at,
+            awaits_receipts: durability == Durability::Normal,
+            notify,
+        });
         if durability == Durability::Normal {
             state.acknowledge_written();
         }
         let unsubmitted = (state.end.0 - state.submitted.0) as usize;
-        let is_complete =
-            unsubmitted >= WRITERS_PER_ROUND || !self.store.cluster_node().has_waiting_writers(header.branch);
+        let is_complete = unsubmitted >= WRITERS_PER_ROUND
+            || !self.store.cluster_node().has_waiting_writers(header.branch);
         let is_urgent = is_complete
             && match durability {
                 // Submitting while a batch is in flight would only add an fsync.
@@ -184,14 +217,31 @@ impl LeaderAppender {
         true
     }
 
-    fn append(&self, state: &mut MutexGuard<'_, State>, copies: &[(Term, EntryCopy)]) -> io::Result<()> {
+    fn append(
+        &self,
+        state: &mut MutexGuard<'_, State>,
+        copies: &[(Term, EntryCopy)],
+    ) -> io::Result<()> {
         let (end, time_ms) = (state.end, state.time_ms);
-        let append = || self.store.log().replica().append_copies(end, copies, time_ms).map_err(io::Error::other);
+        let append = || {
+            self.store
+                .log()
+                .replica()
+                .append_copies(end, copies, time_ms)
+                .map_err(io::Error::other)
+        };
         // While closed, only Raft appends. Its entries may be large, so release the lock.
-        let written = if state.leadership.is_some() { append() } else { MutexGuard::unlocked(state, append) }?;
-        state.time_ms = copies.iter().fold(state.time_ms, |last_ms, (_, copy)| copy.time_after(last_ms));
+        let written = if state.leadership.is_some() {
+            append()
+        } else {
+            MutexGuard::unlocked(state, append)
+        }?;
+        state.time_ms = copies
+            .iter()
+            .fold(state.time_ms, |last_ms, (_, copy)| copy.time_after(last_ms));
         (state.end, state.truncations) = (written.end.version, written.truncations);
-        self.watchers.notify(copies.iter().map(|(_, copy)| copy), state.end);
+        self.watchers
+            .notify(copies.iter().map(|(_, copy)| copy), state.end);
         Ok(())
     }
 
@@ -202,7 +252,11 @@ impl LeaderAppender {
 
     /// Returns true if a writer is waiting for a quorum to write its entry.
     pub(crate) fn awaits_receipts(&self) -> bool {
-        self.state.lock().waiters.iter().any(|waiter| waiter.awaits_receipts)
+        self.state
+            .lock()
+            .waiters
+            .iter()
+            .any(|waiter| waiter.awaits_receipts)
     }
 
     /// Records that a follower has written its log up to `at`.
@@ -255,7 +309,8 @@ impl LeaderAppender {
     /// Records that Raft rejected the submitted placeholders, so they must be submitted again.
     pub(crate) fn mark_rejected(&self) {
         let mut state = self.state.lock();
-        (state.leadership, state.submitted, state.is_rejected) = (None, state.accepted, state.accepted < state.end);
+        (state.leadership, state.submitted, state.is_rejected) =
+            (None, state.accepted, state.accepted < state.end);
     }
 }
 
@@ -263,21 +318,33 @@ impl LeaderAppender {
 impl LeaderAppender {
     /// Appends Raft's entries after `before`, skipping the placeholders of entries that are already
     /// written. Returns the log's truncation count at the last write.
-    pub(crate) fn accept(&self, before: Version, copies: &[(Term, EntryCopy)]) -> io::Result<TruncationCount> {
+    pub(crate) fn accept(
+        &self,
+        before: Version,
+        copies: &[(Term, EntryCopy)],
+    ) -> io::Result<TruncationCount> {
         let mut state = self.state.lock();
-        let (placeholders, new) = copies.split_at(copies.len().min((state.end.0 - state.accepted.0) as usize));
-        let is_placeholder =
-            |(term, copy): &(Term, EntryCopy)| *term == state.term && copy.header().kind == Some(EntryKind::Blank);
+        let (placeholders, new) =
+            copies.split_at(copies.len().min((state.end.0 - state.accepted.0) as usize));
+        let is_placeholder = |(term, copy): &(Term, EntryCopy)| {
+            *term == state.term && copy.header().kind == Some(EntryKind::Blank)
+        };
         if before != state.accepted || !placeholders.iter().all(is_placeholder) {
-            return Err(io::Error::other(format!("Raft's entries after version {before} do not match the log")));
+            return Err(io::Error::other(format!(
+                "Raft's entries after version {before} do not match the log"
+            )));
         }
         if !new.is_empty() {
             self.append(&mut state, new)?;
         }
         let version = Version(before.0 + copies.len() as u64);
-        (state.accepted, state.submitted, state.is_rejected) = (version, state.submitted.max(version), false);
+        (state.accepted, state.submitted, state.is_rejected) =
+            (version, state.submitted.max(version), false);
         if copies.last().is_some_and(|(term, _)| *term == state.term) {
-            self.received.send_replace(Some(LogPoint { term: state.term, version }));
+            self.received.send_replace(Some(LogPoint {
+                term: state.term,
+                version,
+            }));
         }
         Ok(state.truncations)
     }
@@ -285,7 +352,8 @@ impl LeaderAppender {
     /// Records that the log ends at `version` and that Raft knows all of it.
     pub(crate) fn reset_end(&self, version: Version, time_ms: i64) {
         let mut state = self.state.lock();
-        (state.accepted, state.submitted, state.end, state.time_ms) = (version, version, version, time_ms);
+        (state.accepted, state.submitted, state.end, state.time_ms) =
+            (version, version, version, time_ms);
         state.resolve_after(version, Outcome::InDoubt);
     }
 
@@ -300,7 +368,11 @@ impl LeaderAppender {
         let (accepted, is_ahead) = (state.accepted, state.accepted < state.end);
         if is_ahead {
             tracing::info!(after = %accepted, term = term.0, "discarding unreplicated entries of an earlier term");
-            self.store.log().replica().truncate_after(accepted).map_err(io::Error::other)?;
+            self.store
+                .log()
+                .replica()
+                .truncate_after(accepted)
+                .map_err(io::Error::other)?;
             state.resolve_after(accepted, Outcome::Withdrawn);
         }
         (state.term, state.acknowledged, state.is_rejected) = (term, Version(0), false);
@@ -313,7 +385,10 @@ impl LeaderAppender {
         let last = {
             let (state, visible) = (self.state.lock(), self.store.head());
             let following = state.waiters.iter().zip(visible.0 + 1..=committed.0);
-            following.take_while(|(waiter, next)| waiter.at.version.0 == *next).last().map(|(_, last)| Version(last))
+            following
+                .take_while(|(waiter, next)| waiter.at.version.0 == *next)
+                .last()
+                .map(|(_, last)| Version(last))
         };
         if let Some(last) = last {
             self.store.log().replica().publish_committed(last);
@@ -324,7 +399,9 @@ impl LeaderAppender {
     /// Notifies the writers of entries up to `last`, which are committed and visible.
     pub(crate) fn committed(&self, last: Version) {
         let mut state = self.state.lock();
-        let count = state.waiters.partition_point(|waiter| waiter.at.version <= last);
+        let count = state
+            .waiters
+            .partition_point(|waiter| waiter.at.version <= last);
         let committed: Vec<Waiter> = state.waiters.drain(..count).collect();
         let is_due = state.is_deferred && last >= state.submitted;
         state.is_urgent |= is_due;
@@ -333,7 +410,9 @@ impl LeaderAppender {
         if is_due {
             self.wakeup.notify_one();
         }
-        committed.into_iter().for_each(|waiter| (waiter.notify)(Outcome::Committed(waiter.at.version)));
+        committed
+            .into_iter()
+            .for_each(|waiter| (waiter.notify)(Outcome::Committed(waiter.at.version)));
     }
 
     /// Reports all waiting entries as in doubt, because Raft has stopped or is installing a

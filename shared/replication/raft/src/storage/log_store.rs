@@ -44,16 +44,27 @@ impl<R: AsyncRuntime> LogStore<R> {
     /// # Errors
     /// Fails if the last entry cannot be read.
     pub fn new(node: Arc<Node>) -> io::Result<LogStore<R>> {
-        let waiting = Waiting { callbacks: Vec::new(), version: Version(0), truncations: TruncationCount::default() };
+        let waiting = Waiting {
+            callbacks: Vec::new(),
+            version: Version(0),
+            truncations: TruncationCount::default(),
+        };
         let waiting = Arc::new(Mutex::new(waiting));
-        let mut store = LogStore { node, last: None, waiting };
+        let mut store = LogStore {
+            node,
+            last: None,
+            waiting,
+        };
         store.reload_end()?;
         Ok(store)
     }
 
     /// Reads the log's last entry and resets the appender to it.
     fn reload_end(&mut self) -> io::Result<()> {
-        let (start, end) = (self.node.log().start().map_err(io::Error::other)?, self.node.store.last_written());
+        let (start, end) = (
+            self.node.log().start().map_err(io::Error::other)?,
+            self.node.store.last_written(),
+        );
         let (last, time_ms) = match end > start {
             true => EntryReader::new(self.node.clone())
                 .point(end)
@@ -61,7 +72,10 @@ impl<R: AsyncRuntime> LogStore<R> {
                 .map_err(io::Error::other)?,
             false => {
                 self.node.store.refresh().map_err(io::Error::other)?;
-                (point_at(&self.node, end).map_err(io::Error::other)?, self.node.store.last_time_ms())
+                (
+                    point_at(&self.node, end).map_err(io::Error::other)?,
+                    self.node.store.last_time_ms(),
+                )
             }
         };
         self.last = last;
@@ -70,7 +84,12 @@ impl<R: AsyncRuntime> LogStore<R> {
     }
 
     /// Adds `callback` to the next fsync, and schedules that fsync if necessary.
-    fn sync(&self, callback: IOFlushed<TypeConfig<R>>, version: Version, truncations: TruncationCount) {
+    fn sync(
+        &self,
+        callback: IOFlushed<TypeConfig<R>>,
+        version: Version,
+        truncations: TruncationCount,
+    ) {
         let is_first = {
             let mut waiting = self.waiting.lock();
             (waiting.version, waiting.truncations) = (version, truncations);
@@ -82,9 +101,16 @@ impl<R: AsyncRuntime> LogStore<R> {
             self.node.worker.submit(Box::new(move || {
                 let (callbacks, version, truncations) = {
                     let mut waiting = waiting.lock();
-                    (std::mem::take(&mut waiting.callbacks), waiting.version, waiting.truncations)
+                    (
+                        std::mem::take(&mut waiting.callbacks),
+                        waiting.version,
+                        waiting.truncations,
+                    )
                 };
-                let outcome = node.log().durable_to(version, truncations).map_err(|error| error.to_string());
+                let outcome = node
+                    .log()
+                    .durable_to(version, truncations)
+                    .map_err(|error| error.to_string());
                 for callback in callbacks {
                     callback.io_completed(outcome.clone().map_err(io::Error::other));
                 }
@@ -104,8 +130,14 @@ impl<R: AsyncRuntime> RaftLogStorage<TypeConfig<R>> for LogStore<R> {
 
     async fn get_log_state(&mut self) -> io::Result<LogState<TypeConfig<R>>> {
         let purged = self.node.purged().map_err(io::Error::other)?;
-        let last = self.last.filter(|last| purged.is_none_or(|purged| purged.version < last.version)).or(purged);
-        Ok(LogState { last_purged_log_id: purged.map(log_id::<R>), last_log_id: last.map(log_id::<R>) })
+        let last = self
+            .last
+            .filter(|last| purged.is_none_or(|purged| purged.version < last.version))
+            .or(purged);
+        Ok(LogState {
+            last_purged_log_id: purged.map(log_id::<R>),
+            last_log_id: last.map(log_id::<R>),
+        })
     }
 
     async fn get_log_reader(&mut self) -> EntryReader {
@@ -113,16 +145,27 @@ impl<R: AsyncRuntime> RaftLogStorage<TypeConfig<R>> for LogStore<R> {
     }
 
     async fn save_vote(&mut self, vote: &VoteOf<TypeConfig<R>>) -> io::Result<()> {
-        let LeaderId { term, voted_for: node } = vote.leader_id;
-        let vote = Ballot { term: Term(term), node, elected: vote.committed };
+        let LeaderId {
+            term,
+            voted_for: node,
+        } = vote.leader_id;
+        let vote = Ballot {
+            term: Term(term),
+            node,
+            elected: vote.committed,
+        };
         if self.node.appender.enter_term(vote.term)? {
             self.reload_end()?;
         }
-        self.node.update_state(move |state| state.vote = Some(vote)).await
+        self.node
+            .update_state(move |state| state.vote = Some(vote))
+            .await
     }
 
     async fn save_committed(&mut self, committed: Option<LogId<R>>) -> io::Result<()> {
-        committed.into_iter().for_each(|committed| self.node.appender.publish(point::<R>(&committed).version));
+        committed
+            .into_iter()
+            .for_each(|committed| self.node.appender.publish(point::<R>(&committed).version));
         Ok(())
     }
 
@@ -140,36 +183,65 @@ impl<R: AsyncRuntime> RaftLogStorage<TypeConfig<R>> for LogStore<R> {
         let before = Version(first.version.0 - 1);
         if self.last.is_none() && before > Version(0) {
             // An empty log starts at the first index that Raft gives it.
-            self.node.log().replica().reset_after(before).map_err(io::Error::other)?;
+            self.node
+                .log()
+                .replica()
+                .reset_after(before)
+                .map_err(io::Error::other)?;
             self.node.appender.reset_end(before, 0);
         }
-        let copy = |entry: EntryOf<TypeConfig<R>>| (point::<R>(&entry.log_id()).term, entry.payload.0);
+        let copy =
+            |entry: EntryOf<TypeConfig<R>>| (point::<R>(&entry.log_id()).term, entry.payload.0);
         let copies: Vec<_> = entries.into_iter().map(copy).collect();
         let accept = || self.node.appender.accept(before, &copies);
         // `block_in_place` moves the runtime's other tasks to another thread.
-        let is_large = copies.iter().map(|(_, copy)| copy.bytes().len()).sum::<usize>() > LARGE_APPEND_BYTES;
-        let truncations = if is_large { tokio::task::block_in_place(accept) } else { accept() }?;
+        let is_large = copies
+            .iter()
+            .map(|(_, copy)| copy.bytes().len())
+            .sum::<usize>()
+            > LARGE_APPEND_BYTES;
+        let truncations = if is_large {
+            tokio::task::block_in_place(accept)
+        } else {
+            accept()
+        }?;
         self.last = Some(last);
         self.sync(callback, last.version, truncations);
         Ok(())
     }
 
     async fn truncate_after(&mut self, last: Option<LogId<R>>) -> io::Result<()> {
-        let (node, version) = (self.node.clone(), last.map_or(Version(0), |last| point::<R>(&last).version));
+        let (node, version) = (
+            self.node.clone(),
+            last.map_or(Version(0), |last| point::<R>(&last).version),
+        );
         tracing::info!(after = %version, "truncating entries that conflict with the leader");
-        run(&*self.node.worker, move || node.log().replica().truncate_after(version).map_err(io::Error::other)).await?;
+        run(&*self.node.worker, move || {
+            node.log()
+                .replica()
+                .truncate_after(version)
+                .map_err(io::Error::other)
+        })
+        .await?;
         self.reload_end()
     }
 
     async fn purge(&mut self, id: LogId<R>) -> io::Result<()> {
         let purged = point::<R>(&id);
-        self.node.update_state(move |state| state.purged = Some(purged)).await?;
+        self.node
+            .update_state(move |state| state.purged = Some(purged))
+            .await?;
         tracing::debug!(version = %purged.version, "Raft log purged");
         if purged.version > self.node.store.last_written() {
             // A snapshot from the leader supersedes the whole log.
             let node = self.node.clone();
-            run(&*self.node.worker, move || node.log().replica().reset_after(purged.version).map_err(io::Error::other))
-                .await?;
+            run(&*self.node.worker, move || {
+                node.log()
+                    .replica()
+                    .reset_after(purged.version)
+                    .map_err(io::Error::other)
+            })
+            .await?;
         }
         if self.last.is_none_or(|last| last.version < purged.version) {
             self.reload_end()?;

@@ -14,7 +14,10 @@ pub fn version(index: u64) -> Version {
 }
 
 pub fn point<R: AsyncRuntime>(id: &LogId<R>) -> LogPoint {
-    LogPoint { term: Term(id.committed_leader_id().term), version: version(id.index) }
+    LogPoint {
+        term: Term(id.committed_leader_id().term),
+        version: version(id.index),
+    }
 }
 
 pub fn log_id<R: AsyncRuntime>(point: LogPoint) -> LogId<R> {

@@ -7,7 +7,10 @@ use std::path::Path;
 use std::sync::Arc;
 
 use maniac_base::Version;
-use maniac_log::{Ballot, Cursor, EntryCopy, EntryRef, HEADER, Log, LogError, LogPoint, LogReader, TruncationCount};
+use maniac_log::{
+    Ballot, Cursor, EntryCopy, EntryRef, HEADER, Log, LogError, LogPoint, LogReader,
+    TruncationCount,
+};
 use openraft::async_runtime::AsyncRuntime;
 use openraft::entry::RaftEntry;
 use openraft::impls::leader_id_std::LeaderId;
@@ -38,7 +41,10 @@ struct Position {
 
 impl EntryReader {
     pub fn new(node: Arc<Node>) -> EntryReader {
-        EntryReader { node, position: None }
+        EntryReader {
+            node,
+            position: None,
+        }
     }
 
     /// Passes the entry at `version`, with its file and offset, to `take`.
@@ -49,12 +55,19 @@ impl EntryReader {
     ) -> Result<T, LogError> {
         let log = self.node.log();
         let (before, truncations) = (Version(version.0 - 1), log.truncations());
-        let known =
-            self.position.take().filter(|position| position.last == before && position.truncations == truncations);
+        let known = self
+            .position
+            .take()
+            .filter(|position| position.last == before && position.truncations == truncations);
         let mut position = known.map_or_else(|| Position::find(log, before, truncations), Ok)?;
         let entry = position.log_reader.read(before, &mut position.cursor)?;
-        let taken =
-            take(&entry, (position.log_reader.segment(position.cursor.segment).path(), position.cursor.offset))?;
+        let taken = take(
+            &entry,
+            (
+                position.log_reader.segment(position.cursor.segment).path(),
+                position.cursor.offset,
+            ),
+        )?;
         position.cursor.offset += entry.header.length;
         position.last = version;
         self.position = Some(position);
@@ -63,7 +76,15 @@ impl EntryReader {
 
     /// Returns an entry's log position and commit time.
     pub fn point(&mut self, version: Version) -> Result<(LogPoint, i64), LogError> {
-        self.read(version, |entry, _| Ok((LogPoint { term: entry.header.term, version }, entry.header.time_ms)))
+        self.read(version, |entry, _| {
+            Ok((
+                LogPoint {
+                    term: entry.header.term,
+                    version,
+                },
+                entry.header.time_ms,
+            ))
+        })
     }
 
     /// Reads the available entries in `from..to`, stopping at the size limit.
@@ -74,12 +95,18 @@ impl EntryReader {
         max_bytes: u64,
     ) -> Result<Vec<EntryOf<TypeConfig<R>>>, LogError> {
         let log = self.node.log().clone();
-        let is_sequential = self.position.as_ref().is_some_and(|position| position.last.next() == from);
+        let is_sequential = self
+            .position
+            .as_ref()
+            .is_some_and(|position| position.last.next() == from);
         let from = match is_sequential {
             true => from,
             // Sequential reads skip this, because `Log::start` lists the directory.
             false => {
-                let purged = self.node.purged()?.map_or(Version(0), |purged| purged.version);
+                let purged = self
+                    .node
+                    .purged()?
+                    .map_or(Version(0), |purged| purged.version);
                 from.max(purged.max(log.start()?).next())
             }
         };
@@ -88,7 +115,10 @@ impl EntryReader {
 
     /// Returns the next batch of committed entries after `last`, including any that Raft has purged
     /// but the store retains.
-    pub fn committed<R: AsyncRuntime>(&mut self, last: Version) -> Result<Vec<EntryOf<TypeConfig<R>>>, LogError> {
+    pub fn committed<R: AsyncRuntime>(
+        &mut self,
+        last: Version,
+    ) -> Result<Vec<EntryOf<TypeConfig<R>>>, LogError> {
         let to = self.node.store.head().next();
         self.read_all::<R>(last.next(), to, MAX_BYTES)
     }
@@ -102,8 +132,15 @@ impl EntryReader {
         let (mut entries, mut bytes) = (Vec::new(), 0);
         for version in (from.0..to.0).map(Version) {
             let (entry, length) = self
-                .read(version, |entry, position| Ok((raft_entry::<R>(entry, position)?, entry.header.length)))
-                .inspect_err(|error| self.node.store.corruption_marker().record(error.kind(), error))?;
+                .read(version, |entry, position| {
+                    Ok((raft_entry::<R>(entry, position)?, entry.header.length))
+                })
+                .inspect_err(|error| {
+                    self.node
+                        .store
+                        .corruption_marker()
+                        .record(error.kind(), error)
+                })?;
             entries.push(entry);
             bytes += length;
             if bytes >= max_bytes {
@@ -116,16 +153,28 @@ impl EntryReader {
 
 impl Position {
     /// Finds the position of the entry after `last`.
-    fn find(log: &Arc<Log>, last: Version, truncations: TruncationCount) -> Result<Position, LogError> {
+    fn find(
+        log: &Arc<Log>,
+        last: Version,
+        truncations: TruncationCount,
+    ) -> Result<Position, LogError> {
         let first = log.list()?.into_iter().rfind(|first| *first <= last.next());
-        let first = first.ok_or_else(|| LogError::Purged { path: log.path().to_owned(), version: last.next() })?;
+        let first = first.ok_or_else(|| LogError::Purged {
+            path: log.path().to_owned(),
+            version: last.next(),
+        })?;
         let (log_reader, mut cursor) = log.reader_at(first, HEADER)?;
         let mut at = Version(first.0 - 1);
         while at < last {
             let header = log_reader.read(at, &mut cursor)?.header;
             (at, cursor.offset) = (header.version, cursor.offset + header.length);
         }
-        Ok(Position { log_reader, cursor, last, truncations })
+        Ok(Position {
+            log_reader,
+            cursor,
+            last,
+            truncations,
+        })
     }
 }
 
@@ -134,15 +183,26 @@ fn raft_entry<R: AsyncRuntime>(
     entry: &EntryRef<'_>,
     position: (&Path, u64),
 ) -> Result<EntryOf<TypeConfig<R>>, LogError> {
-    let point = LogPoint { term: entry.header.term, version: entry.header.version };
+    let point = LogPoint {
+        term: entry.header.term,
+        version: entry.header.version,
+    };
     Ok(EntryOf::<TypeConfig<R>>::new(
         log_id::<R>(point),
-        Payload(blocking_if_large(entry.header.length as usize, || EntryCopy::of(entry, position))?),
+        Payload(blocking_if_large(entry.header.length as usize, || {
+            EntryCopy::of(entry, position)
+        })?),
     ))
 }
 
 fn vote<R: AsyncRuntime>(ballot: Ballot) -> VoteOf<TypeConfig<R>> {
-    Vote { leader_id: LeaderId { term: ballot.term.0, voted_for: ballot.node }, committed: ballot.elected }
+    Vote {
+        leader_id: LeaderId {
+            term: ballot.term.0,
+            voted_for: ballot.node,
+        },
+        committed: ballot.elected,
+    }
 }
 
 impl<R: AsyncRuntime> RaftLogReader<TypeConfig<R>> for EntryReader {
@@ -160,15 +220,21 @@ impl<R: AsyncRuntime> RaftLogReader<TypeConfig<R>> for EntryReader {
             Bound::Excluded(to) => Version(to.saturating_add(1)),
             Bound::Unbounded => Version(u64::MAX),
         };
-        self.entries::<R>(from, to, u64::MAX).map_err(io::Error::other)
+        self.entries::<R>(from, to, u64::MAX)
+            .map_err(io::Error::other)
     }
 
     async fn read_vote(&mut self) -> io::Result<Option<VoteOf<TypeConfig<R>>>> {
         Ok(self.node.state().vote.map(vote::<R>))
     }
 
-    async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<EntryOf<TypeConfig<R>>>> {
-        self.entries::<R>(version(start), version(end), MAX_BYTES).map_err(io::Error::other)
+    async fn limited_get_log_entries(
+        &mut self,
+        start: u64,
+        end: u64,
+    ) -> io::Result<Vec<EntryOf<TypeConfig<R>>>> {
+        self.entries::<R>(version(start), version(end), MAX_BYTES)
+            .map_err(io::Error::other)
     }
 }
 
@@ -179,9 +245,19 @@ pub fn point_at(node: &Arc<Node>, at: Version) -> Result<Option<LogPoint>, LogEr
     }
     let state = node.state();
     let adopted = state.adopted.map(|adopted| adopted.last);
-    let known = [state.purged, adopted, state.membership.map(|(point, _)| point)];
-    if let Some(point) = known.into_iter().flatten().find(|point| point.version == at) {
+    let known = [
+        state.purged,
+        adopted,
+        state.membership.map(|(point, _)| point),
+    ];
+    if let Some(point) = known
+        .into_iter()
+        .flatten()
+        .find(|point| point.version == at)
+    {
         return Ok(Some(point));
     }
-    EntryReader::new(node.clone()).point(at).map(|(point, _)| Some(point))
+    EntryReader::new(node.clone())
+        .point(at)
+        .map(|(point, _)| Some(point))
 }

@@ -12,7 +12,9 @@ use maniac_store::{CheckpointImage, StoreError};
 use openraft::OptionalSend;
 use openraft::async_runtime::AsyncRuntime;
 use openraft::entry::RaftEntry;
-use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine, Snapshot, SnapshotMeta};
+use openraft::storage::{
+    EntryResponder, RaftSnapshotBuilder, RaftStateMachine, Snapshot, SnapshotMeta,
+};
 use openraft::type_config::alias::{SnapshotMetaOf, SnapshotOf, StoredMembershipOf};
 use parking_lot::Mutex;
 
@@ -37,15 +39,22 @@ pub struct StateMachine<R: AsyncRuntime> {
 impl<R: AsyncRuntime> StateMachine<R> {
     /// Creates the state machine of a node.
     pub fn new(node: Arc<Node>) -> StateMachine<R> {
-        StateMachine { node, newest: CurrentSnapshot::<R>::default() }
+        StateMachine {
+            node,
+            newest: CurrentSnapshot::<R>::default(),
+        }
     }
 }
 
 /// Returns the branch and version that the entry refers to, if it creates a branch or a tag.
 pub fn referenced_version(entry: &EntryCopy) -> Option<(BranchId, Version)> {
     match entry.header().kind? {
-        EntryKind::BranchCreated => BranchNote::decode(entry.note()).map(|note| (note.parent, note.fork)),
-        EntryKind::Tagged => TagNote::decode(entry.note()).map(|note| (entry.header().branch, note.version)),
+        EntryKind::BranchCreated => {
+            BranchNote::decode(entry.note()).map(|note| (note.parent, note.fork))
+        }
+        EntryKind::Tagged => {
+            TagNote::decode(entry.note()).map(|note| (entry.header().branch, note.version))
+        }
         EntryKind::Transaction if entry.header().fast_forward => {
             maniac_log::TransactionNote::decode(entry.note())?.merged
         }
@@ -58,16 +67,26 @@ fn membership<R: AsyncRuntime>(node: &Node) -> io::Result<StoredMembershipOf<Typ
     let Some((point, members)) = node.state().membership else {
         return Ok(StoredMembershipOf::<TypeConfig<R>>::default());
     };
-    let corrupt = || io::Error::other(format!("{}/RAFT contains an invalid membership", node.store.path().display()));
+    let corrupt = || {
+        io::Error::other(format!(
+            "{}/RAFT contains an invalid membership",
+            node.store.path().display()
+        ))
+    };
     let members = membership::decode(&members).ok_or_else(corrupt)?;
-    Ok(StoredMembershipOf::<TypeConfig<R>>::new(Some(log_id::<R>(point)), members))
+    Ok(StoredMembershipOf::<TypeConfig<R>>::new(
+        Some(log_id::<R>(point)),
+        members,
+    ))
 }
 
 impl<R: AsyncRuntime> RaftStateMachine<TypeConfig<R>> for StateMachine<R> {
     type SnapshotData = SnapshotData;
     type SnapshotBuilder = SnapshotBuilder<R>;
 
-    async fn applied_state(&mut self) -> io::Result<(Option<LogId<R>>, StoredMembershipOf<TypeConfig<R>>)> {
+    async fn applied_state(
+        &mut self,
+    ) -> io::Result<(Option<LogId<R>>, StoredMembershipOf<TypeConfig<R>>)> {
         let applied = point_at(&self.node, self.node.store.head()).map_err(io::Error::other)?;
         Ok((applied.map(log_id::<R>), membership::<R>(&self.node)?))
     }
@@ -81,10 +100,15 @@ impl<R: AsyncRuntime> RaftStateMachine<TypeConfig<R>> for StateMachine<R> {
             let (entry, responder) = next?;
             let at = point::<R>(&entry.log_id());
             if let Some(members) = entry.get_membership() {
-                let (members, node, truncations) =
-                    (membership::encode(&members), self.node.clone(), self.node.store.truncations());
+                let (members, node, truncations) = (
+                    membership::encode(&members),
+                    self.node.clone(),
+                    self.node.store.truncations(),
+                );
                 run(&*self.node.worker, move || {
-                    node.log().durable_to(at.version, truncations).map_err(io::Error::other)?;
+                    node.log()
+                        .durable_to(at.version, truncations)
+                        .map_err(io::Error::other)?;
                     node.update_state_blocking(|state| state.membership = Some((at, members)))
                 })
                 .await?;
@@ -95,7 +119,10 @@ impl<R: AsyncRuntime> RaftStateMachine<TypeConfig<R>> for StateMachine<R> {
         }
         let Some(newest) = newest else { return Ok(()) };
         self.node.log().replica().publish_committed(newest);
-        if referenced.into_iter().any(|(branch, at)| self.node.store.branch_head(branch).ok() != Some(at)) {
+        if referenced
+            .into_iter()
+            .any(|(branch, at)| self.node.store.branch_head(branch).ok() != Some(at))
+        {
             *self.node.last_history_reference.lock() = newest;
         }
         self.node.appender.committed(newest);
@@ -106,13 +133,23 @@ impl<R: AsyncRuntime> RaftStateMachine<TypeConfig<R>> for StateMachine<R> {
     }
 
     async fn get_snapshot_builder(&mut self) -> SnapshotBuilder<R> {
-        SnapshotBuilder { node: self.node.clone(), newest: self.newest.clone() }
+        SnapshotBuilder {
+            node: self.node.clone(),
+            newest: self.newest.clone(),
+        }
     }
 
-    async fn install_snapshot(&mut self, meta: &SnapshotMetaOf<TypeConfig<R>>, image: SnapshotData) -> io::Result<()> {
-        let Some(last) = meta.last_log_id.as_ref().map(point::<R>) else { return Ok(()) };
+    async fn install_snapshot(
+        &mut self,
+        meta: &SnapshotMetaOf<TypeConfig<R>>,
+        image: SnapshotData,
+    ) -> io::Result<()> {
+        let Some(last) = meta.last_log_id.as_ref().map(point::<R>) else {
+            return Ok(());
+        };
         let membership = meta.last_membership.log_id().as_ref().map(point::<R>);
-        let membership = membership.map(|at| (at, membership::encode(meta.last_membership.membership())));
+        let membership =
+            membership.map(|at| (at, membership::encode(meta.last_membership.membership())));
         let node = self.node.clone();
         node.appender.abandon();
         let install = move || {
@@ -124,11 +161,16 @@ impl<R: AsyncRuntime> RaftStateMachine<TypeConfig<R>> for StateMachine<R> {
         };
         let image = R::spawn_blocking(install).await??;
         tracing::info!(version = %last.version, "snapshot installed");
-        *self.newest.lock() = Some(Snapshot { meta: meta.clone(), snapshot: image });
+        *self.newest.lock() = Some(Snapshot {
+            meta: meta.clone(),
+            snapshot: image,
+        });
         Ok(())
     }
 
-    async fn get_current_snapshot(&mut self) -> io::Result<Option<SnapshotOf<TypeConfig<R>, SnapshotData>>> {
+    async fn get_current_snapshot(
+        &mut self,
+    ) -> io::Result<Option<SnapshotOf<TypeConfig<R>, SnapshotData>>> {
         Ok(self.newest.lock().clone())
     }
 }
@@ -140,10 +182,21 @@ fn install(node: &Node, last: LogPoint, image: SnapshotData) -> io::Result<Snaps
         return Ok(image);
     }
     match &image {
-        Some(image) => node.store.replication_target().install(image).map_err(io::Error::other)?,
-        None => node.log().replica().reset_after(last.version).map_err(io::Error::other)?,
+        Some(image) => node
+            .store
+            .replication_target()
+            .install(image)
+            .map_err(io::Error::other)?,
+        None => node
+            .log()
+            .replica()
+            .reset_after(last.version)
+            .map_err(io::Error::other)?,
     }
-    node.store.replication_source().checkpoint_image().map_err(io::Error::other)
+    node.store
+        .replication_source()
+        .checkpoint_image()
+        .map_err(io::Error::other)
 }
 
 /// Builds Raft snapshots by checkpointing the store.
@@ -160,11 +213,22 @@ impl<R: AsyncRuntime> RaftSnapshotBuilder<TypeConfig<R>> for SnapshotBuilder<R> 
         let build = move || {
             let _guard = node.checkpoint.lock();
             let last_membership = membership::<R>(&node)?;
-            let applied = last_membership.log_id().as_ref().map_or(Version(0), |id| point::<R>(id).version);
+            let applied = last_membership
+                .log_id()
+                .as_ref()
+                .map_or(Version(0), |id| point::<R>(id).version);
             let (version, image) = build(&node, applied).map_err(io::Error::other)?;
             tracing::info!(%version, "snapshot built");
-            let last_log_id = point_at(&node, version).map_err(io::Error::other)?.map(log_id::<R>);
-            Ok::<_, io::Error>(Snapshot { meta: SnapshotMeta { last_log_id, last_membership }, snapshot: image })
+            let last_log_id = point_at(&node, version)
+                .map_err(io::Error::other)?
+                .map(log_id::<R>);
+            Ok::<_, io::Error>(Snapshot {
+                meta: SnapshotMeta {
+                    last_log_id,
+                    last_membership,
+                },
+                snapshot: image,
+            })
         };
         let snapshot = R::spawn_blocking(build).await??;
         *self.newest.lock() = Some(snapshot.clone());
@@ -189,8 +253,11 @@ fn build(node: &Node, min_version: Version) -> Result<(Version, SnapshotData), S
         if node.store.page_size() == 0 && now >= visible {
             return Ok((now, None));
         }
-        if let Some(image) =
-            node.store.replication_source().checkpoint_image()?.filter(|image| image.version() >= visible)
+        if let Some(image) = node
+            .store
+            .replication_source()
+            .checkpoint_image()?
+            .filter(|image| image.version() >= visible)
         {
             return Ok((image.version(), Some(image)));
         }

@@ -22,19 +22,34 @@ pub struct Registration {
 
 impl WriteWatchers {
     /// Registers a callback that receives the entry's version each time the entry is appended.
-    pub fn register(self: &Arc<Self>, entry: &EntryCopy, notify: impl Fn(Version) + Send + 'static) -> Registration {
+    pub fn register(
+        self: &Arc<Self>,
+        entry: &EntryCopy,
+        notify: impl Fn(Version) + Send + 'static,
+    ) -> Registration {
         let identity = CommitId::of(entry);
-        self.0.lock().extend(identity.map(|identity| (identity, Box::new(notify) as Callback)));
-        Registration { watchers: self.clone(), identity }
+        self.0
+            .lock()
+            .extend(identity.map(|identity| (identity, Box::new(notify) as Callback)));
+        Registration {
+            watchers: self.clone(),
+            identity,
+        }
     }
 
     /// Runs the callbacks of newly appended entries, the last of which has version `last`.
-    pub fn notify<'a>(&self, entries: impl DoubleEndedIterator<Item = &'a EntryCopy>, last: Version) {
+    pub fn notify<'a>(
+        &self,
+        entries: impl DoubleEndedIterator<Item = &'a EntryCopy>,
+        last: Version,
+    ) {
         let callbacks = self.0.lock();
         if !callbacks.is_empty() {
             for (entry, n) in entries.rev().zip(0..) {
                 let notify = CommitId::of(entry).and_then(|identity| callbacks.get(&identity));
-                notify.into_iter().for_each(|notify| notify(Version(last.0 - n)));
+                notify
+                    .into_iter()
+                    .for_each(|notify| notify(Version(last.0 - n)));
             }
         }
     }
@@ -42,6 +57,7 @@ impl WriteWatchers {
 
 impl Drop for Registration {
     fn drop(&mut self) {
-        self.identity.and_then(|identity| self.watchers.0.lock().remove(&identity));
+        self.identity
+            .and_then(|identity| self.watchers.0.lock().remove(&identity));
     }
 }

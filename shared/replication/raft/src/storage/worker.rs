@@ -49,5 +49,9 @@ pub async fn run<T: Send + 'static>(
         // The caller may have been cancelled.
         let _ = sender.send(job());
     }));
-    outcome.await.unwrap_or_else(|_| Err(io::Error::other("the thread that writes to the disk has ended")))
+    outcome.await.unwrap_or_else(|_| {
+        Err(io::Error::other(
+            "the thread that writes to the disk has ended",
+        ))
+    })
 }

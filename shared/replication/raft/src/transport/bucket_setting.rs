@@ -19,8 +19,18 @@ use super::proto::BucketSetting;
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 impl From<RemoteSetting> for BucketSetting {
-    fn from(RemoteSetting { serial, url, options }: RemoteSetting) -> BucketSetting {
-        BucketSetting { serial, url, options }
+    fn from(
+        RemoteSetting {
+            serial,
+            url,
+            options,
+        }: RemoteSetting,
+    ) -> BucketSetting {
+        BucketSetting {
+            serial,
+            url,
+            options,
+        }
     }
 }
 
@@ -31,14 +41,29 @@ pub async fn replicate_bucket_setting(raft: Raft, store: Arc<Store>, peers: Peer
         let metrics = raft.metrics().borrow_watched().clone();
         let (own, leader) = (peers.sender, metrics.current_leader);
         let members = metrics.membership_config.nodes();
-        let polled = members.filter(|(id, _)| **id != own && [Some(own), Some(**id)].contains(&leader));
-        let polled: Vec<_> = polled.filter_map(|(id, address)| peers.at(*id, &address.0).ok()).collect();
+        let polled =
+            members.filter(|(id, _)| **id != own && [Some(own), Some(**id)].contains(&leader));
+        let polled: Vec<_> = polled
+            .filter_map(|(id, address)| peers.at(*id, &address.0).ok())
+            .collect();
         let polls = polled.iter().map(|peer| peer.bucket_setting(POLL_INTERVAL));
         let settings = join_all(polls).await.into_iter().flatten();
-        let newest =
-            settings.map(|BucketSetting { serial, url, options }| RemoteSetting { serial, url, options }).max();
+        let newest = settings
+            .map(
+                |BucketSetting {
+                     serial,
+                     url,
+                     options,
+                 }| RemoteSetting {
+                    serial,
+                    url,
+                    options,
+                },
+            )
+            .max();
         let store = store.clone();
-        let adopted = spawn_blocking(move || maniac_remote::adopt(&store, &newest.unwrap_or_default())).await;
+        let adopted =
+            spawn_blocking(move || maniac_remote::adopt(&store, &newest.unwrap_or_default())).await;
         if let Ok(Err(error)) = adopted {
             // The message could quote the bucket's URL or options.
             tracing::warn!(kind = ?error.kind(), "cannot apply the cluster's bucket setting; retrying");

@@ -24,16 +24,29 @@ pub struct CommitError {
 
 impl CommitError {
     pub fn in_doubt(reason: impl ToString) -> CommitError {
-        CommitError { is_in_doubt: true, is_final: false, reason: reason.to_string() }
+        CommitError {
+            is_in_doubt: true,
+            is_final: false,
+            reason: reason.to_string(),
+        }
     }
 
     pub fn rejected(reason: impl ToString) -> CommitError {
-        CommitError { is_in_doubt: false, ..CommitError::in_doubt(reason) }
+        CommitError {
+            is_in_doubt: false,
+            ..CommitError::in_doubt(reason)
+        }
     }
 }
 
 impl From<CommitError> for Status {
-    fn from(CommitError { is_in_doubt, is_final, reason }: CommitError) -> Status {
+    fn from(
+        CommitError {
+            is_in_doubt,
+            is_final,
+            reason,
+        }: CommitError,
+    ) -> Status {
         let code = match (is_in_doubt, is_final) {
             (true, _) => Code::DeadlineExceeded,
             (false, true) => REFUSED,
@@ -46,14 +59,26 @@ impl From<CommitError> for Status {
 impl From<Status> for CommitError {
     fn from(status: Status) -> CommitError {
         let is_in_doubt = ![Code::Aborted, REFUSED].contains(&status.code());
-        CommitError { is_in_doubt, is_final: status.code() == REFUSED, reason: status.message().into() }
+        CommitError {
+            is_in_doubt,
+            is_final: status.code() == REFUSED,
+            reason: status.message().into(),
+        }
     }
 }
 
 impl From<CommitError> for StoreError {
-    fn from(CommitError { is_in_doubt, reason, .. }: CommitError) -> StoreError {
+    fn from(
+        CommitError {
+            is_in_doubt,
+            reason,
+            ..
+        }: CommitError,
+    ) -> StoreError {
         match is_in_doubt {
-            false => StoreError::Cluster { reason: format!("nothing was committed: {reason}") },
+            false => StoreError::Cluster {
+                reason: format!("nothing was committed: {reason}"),
+            },
             true => StoreError::InDoubt { reason },
         }
     }

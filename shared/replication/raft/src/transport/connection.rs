@@ -29,13 +29,22 @@ pub fn chain(error: &dyn Error) -> String {
     texts.join(": ")
 }
 
-fn open(endpoint: &Endpoint, credentials: Option<&Credentials>) -> Result<Channel, tonic::transport::Error> {
-    let secured = credentials.map(|credentials| endpoint.clone().tls_config(credentials.client())).transpose()?;
+fn open(
+    endpoint: &Endpoint,
+    credentials: Option<&Credentials>,
+) -> Result<Channel, tonic::transport::Error> {
+    let secured = credentials
+        .map(|credentials| endpoint.clone().tls_config(credentials.client()))
+        .transpose()?;
     Ok(secured.as_ref().unwrap_or(endpoint).connect_lazy())
 }
 
 impl Connection {
-    pub fn tcp(address: &str, tls: Option<&Arc<Tls>>, max_silence: Duration) -> Result<Arc<Connection>, Status> {
+    pub fn tcp(
+        address: &str,
+        tls: Option<&Arc<Tls>>,
+        max_silence: Duration,
+    ) -> Result<Arc<Connection>, Status> {
         let invalid = |error| Status::invalid_argument(format!("{address}: {}", chain(&error)));
         if tls.is_none() && !is_local(address) {
             return Err(Status::invalid_argument(format!(
@@ -46,17 +55,26 @@ impl Connection {
         let scheme = if tls.is_some() { "https" } else { "http" };
         let endpoint = Endpoint::from_shared(format!("{scheme}://{address}")).map_err(invalid)?;
         let endpoint = endpoint.connect_timeout(PEER_TIMEOUT).tcp_nodelay(true);
-        let endpoint = endpoint.http2_keep_alive_interval(KEEPALIVE_INTERVAL).keep_alive_timeout(max_silence);
+        let endpoint = endpoint
+            .http2_keep_alive_interval(KEEPALIVE_INTERVAL)
+            .keep_alive_timeout(max_silence);
         let credentials = tls.map(|tls| tls.current());
-        let current = Mutex::new((open(&endpoint, credentials.as_deref()).map_err(invalid)?, credentials));
-        Ok(Arc::new(Connection { endpoint, tls: tls.cloned(), current }))
+        let current = Mutex::new((
+            open(&endpoint, credentials.as_deref()).map_err(invalid)?,
+            credentials,
+        ));
+        Ok(Arc::new(Connection {
+            endpoint,
+            tls: tls.cloned(),
+            current,
+        }))
     }
 
     /// Connects at once, and fails if no process listens.
     pub async fn unix(socket: &Path) -> Result<Arc<Connection>, Status> {
         let unavailable = |error: tonic::transport::Error| {
-            let cause =
-                std::iter::successors(error.source(), |error| (*error).source()).find_map(|error| error.downcast_ref());
+            let cause = std::iter::successors(error.source(), |error| (*error).source())
+                .find_map(|error| error.downcast_ref());
             match cause.map(io::Error::kind) {
                 Some(io::ErrorKind::PermissionDenied) => {
                     Status::permission_denied("only a user who may write to the store can ask it")
@@ -64,9 +82,19 @@ impl Connection {
                 _ => Status::unavailable(chain(&error)),
             }
         };
-        let endpoint = Endpoint::from_shared(format!("unix:{}", socket.display())).map_err(unavailable)?;
-        let channel = endpoint.clone().connect_timeout(PEER_TIMEOUT).connect().await.map_err(unavailable)?;
-        Ok(Arc::new(Connection { endpoint, tls: None, current: Mutex::new((channel, None)) }))
+        let endpoint =
+            Endpoint::from_shared(format!("unix:{}", socket.display())).map_err(unavailable)?;
+        let channel = endpoint
+            .clone()
+            .connect_timeout(PEER_TIMEOUT)
+            .connect()
+            .await
+            .map_err(unavailable)?;
+        Ok(Arc::new(Connection {
+            endpoint,
+            tls: None,
+            current: Mutex::new((channel, None)),
+        }))
     }
 
     /// Makes later requests use a new TCP connection.
@@ -80,7 +108,8 @@ impl Connection {
     /// Returns the channel for a new request. Requests in progress keep the one that a renewed
     /// certificate replaces.
     pub fn channel(&self) -> Channel {
-        let (credentials, mut current) = (self.tls.as_deref().map(Tls::current), self.current.lock());
+        let (credentials, mut current) =
+            (self.tls.as_deref().map(Tls::current), self.current.lock());
         if credentials != current.1
             && let Ok(channel) = open(&self.endpoint, credentials.as_deref())
         {

@@ -8,7 +8,9 @@ use maniac_base::{Term, Version};
 use maniac_log::{Durability, EntryCopy, EntryKind, Keys, LogError, LogPoint};
 use openraft::entry::RaftEntry;
 use openraft::impls::leader_id_std::LeaderId;
-use openraft::raft::{self, AppendEntriesRequest, AppendError, AppendResult, TransferLeaderRequest};
+use openraft::raft::{
+    self, AppendEntriesRequest, AppendError, AppendResult, TransferLeaderRequest,
+};
 use openraft::storage::SnapshotMeta;
 use openraft::type_config::alias::{EntryOf, SnapshotMetaOf, StoredMembershipOf, VoteOf};
 use openraft_rt_tokio::TokioRuntime as Runtime;
@@ -16,8 +18,9 @@ use prost::Message;
 use tonic::Status;
 
 use super::proto::{
-    AppendRequest, AppendResponse, CommitProgress, Entry, FeedMessage, Point, ProposeRequest, SnapshotHeader,
-    SnapshotPiece, Stage, SyncLevel, TransferRequest, Vote, VoteRequest, VoteResponse,
+    AppendRequest, AppendResponse, CommitProgress, Entry, FeedMessage, Point, ProposeRequest,
+    SnapshotHeader, SnapshotPiece, Stage, SyncLevel, TransferRequest, Vote, VoteRequest,
+    VoteResponse,
 };
 use super::{Config, MAX_COMPRESSED, MAX_MESSAGE};
 use crate::membership;
@@ -45,7 +48,10 @@ impl SyncLevel {
 
 impl CommitProgress {
     pub fn new(version: Version, stage: Stage) -> CommitProgress {
-        CommitProgress { version: version.0, stage: stage.into() }
+        CommitProgress {
+            version: version.0,
+            stage: stage.into(),
+        }
     }
 }
 
@@ -55,7 +61,9 @@ pub fn fuzz_messages(bytes: &[u8]) {
         let _ = T::decode(bytes).map(validate);
     }
     read(bytes, AppendRequest::validate);
-    read(bytes, |response: AppendResponse| response.validate(None, None));
+    read(bytes, |response: AppendResponse| {
+        response.validate(None, None)
+    });
     read(bytes, |request: VoteRequest| request.validate(Some(1)));
     read(bytes, VoteResponse::validate);
     read(bytes, TransferRequest::validate);
@@ -71,19 +79,36 @@ fn missing(what: &'static str) -> Status {
 
 impl Vote {
     pub fn new(vote: &VoteOf<Config>) -> Vote {
-        Vote { term: vote.leader_id.term, node: vote.leader_id.voted_for, elected: vote.committed }
+        Vote {
+            term: vote.leader_id.term,
+            node: vote.leader_id.voted_for,
+            elected: vote.committed,
+        }
     }
 
     fn validate(vote: Option<Vote>) -> Result<VoteOf<Config>, Status> {
-        let Vote { term, node, elected } = vote.ok_or_else(|| missing("vote"))?;
-        Ok(openraft::Vote { leader_id: LeaderId { term, voted_for: node }, committed: elected })
+        let Vote {
+            term,
+            node,
+            elected,
+        } = vote.ok_or_else(|| missing("vote"))?;
+        Ok(openraft::Vote {
+            leader_id: LeaderId {
+                term,
+                voted_for: node,
+            },
+            committed: elected,
+        })
     }
 }
 
 impl Point {
     fn new(id: &LogId<Runtime>) -> Point {
         let LogPoint { term, version } = point::<Runtime>(id);
-        Point { term: term.0, version: version.0 }
+        Point {
+            term: term.0,
+            version: version.0,
+        }
     }
 
     fn validate(self) -> Result<LogId<Runtime>, Status> {
@@ -91,7 +116,10 @@ impl Point {
         if version == 0 {
             return Err(missing("version"));
         }
-        Ok(log_id::<Runtime>(LogPoint { term: Term(term), version: Version(version) }))
+        Ok(log_id::<Runtime>(LogPoint {
+            term: Term(term),
+            version: Version(version),
+        }))
     }
 }
 
@@ -115,51 +143,96 @@ impl Entry {
         let compressed = (compresses && (MIN_COMPRESSED..=MAX_COMPRESSED).contains(&plain.len()))
             .then(|| lz4_flex::block::compress(plain));
         match compressed.filter(|compressed| compressed.len() < plain.len()) {
-            Some(bytes) => Entry { at, bytes, length: Some(plain.len() as u32) },
-            None => Entry { at, bytes: blocking_if_large(plain.len(), || plain.to_vec()), length: None },
+            Some(bytes) => Entry {
+                at,
+                bytes,
+                length: Some(plain.len() as u32),
+            },
+            None => Entry {
+                at,
+                bytes: blocking_if_large(plain.len(), || plain.to_vec()),
+                length: None,
+            },
         }
     }
 
     fn validate_all(entries: Vec<Entry>) -> Result<Vec<(LogId<Runtime>, EntryCopy)>, Status> {
-        if entries.iter().filter_map(|entry| entry.length).map(u64::from).sum::<u64>() > MAX_MESSAGE as u64 {
-            return Err(Status::invalid_argument("the entries are too large when decompressed"));
+        if entries
+            .iter()
+            .filter_map(|entry| entry.length)
+            .map(u64::from)
+            .sum::<u64>()
+            > MAX_MESSAGE as u64
+        {
+            return Err(Status::invalid_argument(
+                "the entries are too large when decompressed",
+            ));
         }
         entries.into_iter().map(Entry::validate).collect()
     }
 
     fn validate(self) -> Result<(LogId<Runtime>, EntryCopy), Status> {
         let at = self.at.ok_or_else(|| missing("log position"))?.validate()?;
-        let Some(length) = self.length else { return Ok((at, parse_entry(self.bytes)?)) };
+        let Some(length) = self.length else {
+            return Ok((at, parse_entry(self.bytes)?));
+        };
         let plain = lz4_flex::block::decompress(&self.bytes, length as usize);
-        Ok((at, parse_entry(plain.map_err(|error| Status::invalid_argument(format!("invalid entry: {error}")))?)?))
+        Ok((
+            at,
+            parse_entry(
+                plain
+                    .map_err(|error| Status::invalid_argument(format!("invalid entry: {error}")))?,
+            )?,
+        ))
     }
 }
 
 impl FeedMessage {
     pub fn entries(entries: &[EntryOf<Config>]) -> FeedMessage {
-        FeedMessage { entries: entries.iter().map(|entry| Entry::new(entry, true)).collect(), ..FeedMessage::default() }
+        FeedMessage {
+            entries: entries
+                .iter()
+                .map(|entry| Entry::new(entry, true))
+                .collect(),
+            ..FeedMessage::default()
+        }
     }
 
     pub fn of_checkpoint(pack: Option<u32>, bytes: &[u8]) -> FeedMessage {
         FeedMessage {
-            piece: Some(SnapshotPiece { header: None, pack, bytes: bytes.to_vec() }),
+            piece: Some(SnapshotPiece {
+                header: None,
+                pack,
+                bytes: bytes.to_vec(),
+            }),
             ..FeedMessage::default()
         }
     }
 
     pub fn end_of_checkpoint(last: LogPoint) -> FeedMessage {
-        FeedMessage { checkpoint: Some(Point { term: last.term.0, version: last.version.0 }), ..FeedMessage::default() }
+        FeedMessage {
+            checkpoint: Some(Point {
+                term: last.term.0,
+                version: last.version.0,
+            }),
+            ..FeedMessage::default()
+        }
     }
 
     /// Encrypts the message if the store has keys.
     pub fn encrypted_with(self, keys: Option<&Arc<Keys>>) -> Result<FeedMessage, LogError> {
         let Some(keys) = keys else { return Ok(self) };
-        Ok(FeedMessage { encrypted: keys.encrypt_message(self.encode_to_vec())?, ..FeedMessage::default() })
+        Ok(FeedMessage {
+            encrypted: keys.encrypt_message(self.encode_to_vec())?,
+            ..FeedMessage::default()
+        })
     }
 
     pub fn decrypted_with(self, keys: Option<&Arc<Keys>>) -> Result<FeedMessage, Status> {
         let Some(keys) = keys else { return Ok(self) };
-        let message = keys.decrypt_message(&self.encrypted).and_then(|bytes| FeedMessage::decode(&*bytes).ok());
+        let message = keys
+            .decrypt_message(&self.encrypted)
+            .and_then(|bytes| FeedMessage::decode(&*bytes).ok());
         message.ok_or_else(|| {
             Status::failed_precondition(
                 "the node and the read replica use different encryption keys: delete the read replica",
@@ -168,17 +241,30 @@ impl FeedMessage {
     }
 
     pub fn checkpoint(&self) -> Result<Option<LogPoint>, Status> {
-        Ok(self.checkpoint.map(Point::validate).transpose()?.as_ref().map(point::<Runtime>))
+        Ok(self
+            .checkpoint
+            .map(Point::validate)
+            .transpose()?
+            .as_ref()
+            .map(point::<Runtime>))
     }
 
     /// Returns the version that precedes the entries, and the entries with their terms.
     pub fn into_entries(self) -> Result<(Version, Vec<(Term, EntryCopy)>), Status> {
         let entries = Entry::validate_all(self.entries)?;
-        let before = entries.first().map_or(Version(0), |(at, _)| Version(at.index));
-        if entries.iter().zip(before.0..).any(|((at, _), index)| at.index != index) {
+        let before = entries
+            .first()
+            .map_or(Version(0), |(at, _)| Version(at.index));
+        if entries
+            .iter()
+            .zip(before.0..)
+            .any(|((at, _), index)| at.index != index)
+        {
             return Err(Status::invalid_argument("the entries are not consecutive"));
         }
-        let terms = entries.into_iter().map(|(at, copy)| (point::<Runtime>(&at).term, copy));
+        let terms = entries
+            .into_iter()
+            .map(|(at, copy)| (point::<Runtime>(&at).term, copy));
         Ok((before, terms.collect()))
     }
 }
@@ -188,7 +274,11 @@ impl AppendRequest {
         AppendRequest {
             vote: Some(Vote::new(&request.vote)),
             previous: request.prev_log_id.as_ref().map(Point::new),
-            entries: request.entries.iter().map(|entry| Entry::new(entry, compresses)).collect(),
+            entries: request
+                .entries
+                .iter()
+                .map(|entry| Entry::new(entry, compresses))
+                .collect(),
             committed: request.leader_commit.as_ref().map(Point::new),
             wants_receipt: false,
         }
@@ -199,7 +289,11 @@ impl AppendRequest {
         let prev_log_id = self.previous.map(Point::validate).transpose()?;
         let entries = Entry::validate_all(self.entries)?;
         let first = prev_log_id.map_or(0, |previous| previous.index + 1);
-        if entries.iter().zip(0..).any(|((at, _), n)| at.index.checked_sub(n) != Some(first)) {
+        if entries
+            .iter()
+            .zip(0..)
+            .any(|((at, _), n)| at.index.checked_sub(n) != Some(first))
+        {
             return Err(Status::invalid_argument("the entries are not consecutive"));
         }
         Ok(AppendEntriesRequest {
@@ -215,19 +309,34 @@ impl AppendResponse {
     pub fn new(result: &AppendResult<Config>) -> AppendResponse {
         match result {
             Ok(_) => AppendResponse::default(),
-            Err(AppendError::Conflict { .. }) => AppendResponse { conflict: true, ..AppendResponse::default() },
-            Err(AppendError::HigherVote(vote)) => {
-                AppendResponse { higher: Some(Vote::new(vote)), ..AppendResponse::default() }
-            }
+            Err(AppendError::Conflict { .. }) => AppendResponse {
+                conflict: true,
+                ..AppendResponse::default()
+            },
+            Err(AppendError::HigherVote(vote)) => AppendResponse {
+                higher: Some(Vote::new(vote)),
+                ..AppendResponse::default()
+            },
         }
     }
 
     pub fn of_receipt(at: LogPoint) -> AppendResponse {
-        AppendResponse { received: Some(Point { term: at.term.0, version: at.version.0 }), ..AppendResponse::default() }
+        AppendResponse {
+            received: Some(Point {
+                term: at.term.0,
+                version: at.version.0,
+            }),
+            ..AppendResponse::default()
+        }
     }
 
     pub fn receipt(&self) -> Result<Option<LogPoint>, Status> {
-        Ok(self.received.map(Point::validate).transpose()?.as_ref().map(point::<Runtime>))
+        Ok(self
+            .received
+            .map(Point::validate)
+            .transpose()?
+            .as_ref()
+            .map(point::<Runtime>))
     }
 
     /// Converts the response to a batch, whose entries follow `previous` and end with `last`.
@@ -239,9 +348,9 @@ impl AppendResponse {
         match (self.higher, self.conflict, previous) {
             (Some(vote), ..) => Ok(Err(AppendError::HigherVote(Vote::validate(Some(vote))?))),
             (_, true, Some(log_id)) => Ok(Err(AppendError::Conflict { log_id, hint: None })),
-            (_, true, None) => {
-                Err(Status::invalid_argument("the follower reported a conflict at the start of the log"))
-            }
+            (_, true, None) => Err(Status::invalid_argument(
+                "the follower reported a conflict at the start of the log",
+            )),
             (_, false, _) => Ok(Ok(last)),
         }
     }
@@ -250,18 +359,28 @@ impl AppendResponse {
 impl VoteRequest {
     pub fn new(request: &raft::VoteRequest<Config>) -> VoteRequest {
         let last = request.last_log_id.as_ref().map(Point::new);
-        VoteRequest { vote: Some(Vote::new(&request.vote)), last, transfer: request.leadership_transfer_from.is_some() }
+        VoteRequest {
+            vote: Some(Vote::new(&request.vote)),
+            last,
+            transfer: request.leadership_transfer_from.is_some(),
+        }
     }
 
     /// Converts the request for a voter that follows `leader`. A transfer is authorized by the one
     /// leader of the preceding term, so it does not end the lease of any other term.
     pub fn validate(self, leader: Option<u64>) -> Result<raft::VoteRequest<Config>, Status> {
         let vote = Vote::validate(self.vote)?;
-        let predecessor = vote.leader_id.term.checked_sub(1).zip(leader).filter(|_| self.transfer);
+        let predecessor = vote
+            .leader_id
+            .term
+            .checked_sub(1)
+            .zip(leader)
+            .filter(|_| self.transfer);
         Ok(raft::VoteRequest {
             vote,
             last_log_id: self.last.map(Point::validate).transpose()?,
-            leadership_transfer_from: predecessor.map(|(term, id)| openraft::Vote::new_committed(term, id)),
+            leadership_transfer_from: predecessor
+                .map(|(term, id)| openraft::Vote::new_committed(term, id)),
         })
     }
 }
@@ -269,34 +388,57 @@ impl VoteRequest {
 impl VoteResponse {
     pub fn new(response: &raft::VoteResponse<Config>) -> VoteResponse {
         let last = response.last_log_id.as_ref().map(Point::new);
-        VoteResponse { vote: Some(Vote::new(&response.vote)), granted: response.vote_granted, last }
+        VoteResponse {
+            vote: Some(Vote::new(&response.vote)),
+            granted: response.vote_granted,
+            last,
+        }
     }
 
     pub fn validate(self) -> Result<raft::VoteResponse<Config>, Status> {
         let last = self.last.map(Point::validate).transpose()?;
-        Ok(raft::VoteResponse { vote: Vote::validate(self.vote)?, vote_granted: self.granted, last_log_id: last })
+        Ok(raft::VoteResponse {
+            vote: Vote::validate(self.vote)?,
+            vote_granted: self.granted,
+            last_log_id: last,
+        })
     }
 
     /// Returns a response that contains only the responder's vote.
     pub fn of(vote: &VoteOf<Config>) -> VoteResponse {
-        VoteResponse { vote: Some(Vote::new(vote)), ..VoteResponse::default() }
+        VoteResponse {
+            vote: Some(Vote::new(vote)),
+            ..VoteResponse::default()
+        }
     }
 }
 
 impl TransferRequest {
     pub fn new(request: &TransferLeaderRequest<Config>) -> TransferRequest {
         let last = request.last_log_id().map(Point::new);
-        TransferRequest { from: Some(Vote::new(request.from_leader())), to: *request.to_node_id(), last }
+        TransferRequest {
+            from: Some(Vote::new(request.from_leader())),
+            to: *request.to_node_id(),
+            last,
+        }
     }
 
     pub fn validate(self) -> Result<TransferLeaderRequest<Config>, Status> {
         let last = self.last.map(Point::validate).transpose()?;
-        Ok(TransferLeaderRequest::new(Vote::validate(self.from)?, self.to, last))
+        Ok(TransferLeaderRequest::new(
+            Vote::validate(self.from)?,
+            self.to,
+            last,
+        ))
     }
 }
 
 impl SnapshotHeader {
-    pub fn new(vote: &VoteOf<Config>, meta: &SnapshotMetaOf<Config>, empty: bool) -> SnapshotHeader {
+    pub fn new(
+        vote: &VoteOf<Config>,
+        meta: &SnapshotMetaOf<Config>,
+        empty: bool,
+    ) -> SnapshotHeader {
         let membership = meta.last_membership.log_id().as_ref().map(|id| Entry {
             at: Some(Point::new(id)),
             bytes: membership::encode(meta.last_membership.membership()),
@@ -316,11 +458,20 @@ impl SnapshotHeader {
             None => StoredMembershipOf::<Config>::default(),
             Some(Entry { at, bytes, .. }) => {
                 let members = membership::decode(&bytes).ok_or_else(|| missing("membership"))?;
-                StoredMembershipOf::<Config>::new(Some(at.ok_or_else(|| missing("log position"))?.validate()?), members)
+                StoredMembershipOf::<Config>::new(
+                    Some(at.ok_or_else(|| missing("log position"))?.validate()?),
+                    members,
+                )
             }
         };
         let last_log_id = self.last.map(Point::validate).transpose()?;
-        Ok((Vote::validate(self.vote)?, SnapshotMeta { last_log_id, last_membership }))
+        Ok((
+            Vote::validate(self.vote)?,
+            SnapshotMeta {
+                last_log_id,
+                last_membership,
+            },
+        ))
     }
 }
 
@@ -333,18 +484,35 @@ mod tests {
 
     #[test]
     fn compressed_entries_round_trip_and_are_bounded() {
-        let at = log_id::<Runtime>(LogPoint { term: Term(1), version: Version(1) });
+        let at = log_id::<Runtime>(LogPoint {
+            term: Term(1),
+            version: Version(1),
+        });
         let copy = membership::entry(EntryKind::BranchRenamed, &[b'a'; 4000]);
         let sent = Entry::new(&EntryOf::<Config>::new(at, Payload(copy.clone())), true);
         assert!(sent.bytes.len() < 400);
-        assert_eq!(Entry::validate_all(vec![sent.clone()]).unwrap(), [(at, copy)]);
-        assert!(Entry::validate_all(vec![Entry { length: Some(100), ..sent.clone() }]).is_err());
+        assert_eq!(
+            Entry::validate_all(vec![sent.clone()]).unwrap(),
+            [(at, copy)]
+        );
+        assert!(
+            Entry::validate_all(vec![Entry {
+                length: Some(100),
+                ..sent.clone()
+            }])
+            .is_err()
+        );
         let error = Entry::validate_all(vec![sent; MAX_MESSAGE / 4000]).unwrap_err();
         assert!(error.message().contains("too large"), "{error}");
     }
 
     fn append_request(copy: EntryCopy) -> AppendEntriesRequest<Config> {
-        let id = |version| log_id::<Runtime>(LogPoint { term: Term(2), version: Version(version) });
+        let id = |version| {
+            log_id::<Runtime>(LogPoint {
+                term: Term(2),
+                version: Version(version),
+            })
+        };
         AppendEntriesRequest {
             vote: openraft::Vote::new_committed(2, 3),
             prev_log_id: Some(id(7)),
@@ -357,8 +525,15 @@ mod tests {
     fn a_heartbeat_keeps_its_encoding() {
         let mut request = append_request(membership::entry(EntryKind::Blank, &[]));
         request.entries.clear();
-        let fields: [&[u8]; 3] = [&[10, 6, 8, 2, 16, 3, 24, 1], &[18, 4, 8, 2, 16, 7], &[34, 4, 8, 2, 16, 6]];
-        assert_eq!(AppendRequest::new(&request, false).encode_to_vec(), fields.concat());
+        let fields: [&[u8]; 3] = [
+            &[10, 6, 8, 2, 16, 3, 24, 1],
+            &[18, 4, 8, 2, 16, 7],
+            &[34, 4, 8, 2, 16, 6],
+        ];
+        assert_eq!(
+            AppendRequest::new(&request, false).encode_to_vec(),
+            fields.concat()
+        );
     }
 
     #[test]

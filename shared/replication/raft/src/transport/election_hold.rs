@@ -26,7 +26,9 @@ impl ElectionHold {
     }
 
     pub fn is_active(&self) -> bool {
-        self.0.lock().is_some_and(|signal| signal.elapsed() < PEER_TIMEOUT)
+        self.0
+            .lock()
+            .is_some_and(|signal| signal.elapsed() < PEER_TIMEOUT)
     }
 
     /// Renews the hold on this node and its peers, once.

@@ -50,7 +50,14 @@ impl Feed {
         }
     }
 
-    fn send_from(&self, FollowRequest { version, time_ms, with_history }: FollowRequest) -> Result<(), End> {
+    fn send_from(
+        &self,
+        FollowRequest {
+            version,
+            time_ms,
+            with_history,
+        }: FollowRequest,
+    ) -> Result<(), End> {
         let (store, log) = (&self.node.store, self.node.log());
         let mut last = Version(version);
         self.wait_for_commit_after(Version(version.saturating_sub(1)))?;
@@ -89,7 +96,11 @@ impl Feed {
 
     /// Waits until a version after `last` is committed.
     fn wait_for_commit_after(&self, last: Version) -> Result<(), End> {
-        while !self.node.store.wait_until(Some(POLL_INTERVAL), || self.node.store.head() > last)? {
+        while !self
+            .node
+            .store
+            .wait_until(Some(POLL_INTERVAL), || self.node.store.head() > last)?
+        {
             if self.sender.is_closed() {
                 return Err(End::Disconnected);
             }
@@ -99,9 +110,16 @@ impl Feed {
 
     /// Sends the oldest checkpoint that the log continues, or none if the log is complete.
     fn send_oldest_checkpoint(&self) -> Result<Version, End> {
-        let (log, purged) = (self.node.log(), self.node.purged()?.map_or(Version(0), |purged| purged.version));
+        let (log, purged) = (
+            self.node.log(),
+            self.node
+                .purged()?
+                .map_or(Version(0), |purged| purged.version),
+        );
         // The term of the checkpoint's version must be known.
-        let min = log.start().map(|start| if start > purged { start.next() } else { purged })?;
+        let min = log
+            .start()
+            .map(|start| if start > purged { start.next() } else { purged })?;
         if min == Version(0) {
             return Ok(min);
         }
@@ -109,19 +127,28 @@ impl Feed {
         self.send_checkpoint(oldest.map_or_else(|| checkpoint(&self.node), Ok)?)
     }
 
-    fn send_checkpoint(&self, (version, image): (Version, Option<CheckpointImage>)) -> Result<Version, End> {
+    fn send_checkpoint(
+        &self,
+        (version, image): (Version, Option<CheckpointImage>),
+    ) -> Result<Version, End> {
         if let Some(image) = image {
             let mut ended = Ok(());
             let sent = image.pieces(self.node.log(), &[], &mut |pack, bytes| {
-                self.send(FeedMessage::of_checkpoint(pack, bytes)).map_err(|end| {
-                    ended = Err(end);
-                    StoreError::Interrupted { what: "sending a checkpoint" }
-                })
+                self.send(FeedMessage::of_checkpoint(pack, bytes))
+                    .map_err(|end| {
+                        ended = Err(end);
+                        StoreError::Interrupted {
+                            what: "sending a checkpoint",
+                        }
+                    })
             });
             ended?;
             sent?;
         }
-        let last = point_at(&self.node, version)?.unwrap_or(LogPoint { term: Term(0), version });
+        let last = point_at(&self.node, version)?.unwrap_or(LogPoint {
+            term: Term(0),
+            version,
+        });
         self.send(FeedMessage::end_of_checkpoint(last))?;
         tracing::info!(%version, "checkpoint sent to a read replica");
         Ok(version)
@@ -129,6 +156,8 @@ impl Feed {
 
     fn send(&self, message: FeedMessage) -> Result<(), End> {
         let message = message.encrypted_with(self.node.log().keys())?;
-        self.sender.blocking_send(Ok(message)).map_err(|_| End::Disconnected)
+        self.sender
+            .blocking_send(Ok(message))
+            .map_err(|_| End::Disconnected)
     }
 }

@@ -15,11 +15,18 @@ const FRAGMENT_BYTES: usize = 1 << 20;
 pub type Messages<M> = BoxStream<'static, Result<M, Status>>;
 
 pub fn split<M: Message>(message: M) -> impl Stream<Item = Fragment> + Send + use<M> {
-    let mut rest = Bytes::from(blocking_if_large(message.encoded_len(), move || message.encode_to_vec()));
-    stream::iter((0..rest.len().div_ceil(FRAGMENT_BYTES).max(1)).map(move |_| {
-        let bytes = rest.split_to(rest.len().min(FRAGMENT_BYTES));
-        Fragment { bytes, continues: !rest.is_empty() }
-    }))
+    let mut rest = Bytes::from(blocking_if_large(message.encoded_len(), move || {
+        message.encode_to_vec()
+    }));
+    stream::iter(
+        (0..rest.len().div_ceil(FRAGMENT_BYTES).max(1)).map(move |_| {
+            let bytes = rest.split_to(rest.len().min(FRAGMENT_BYTES));
+            Fragment {
+                bytes,
+                continues: !rest.is_empty(),
+            }
+        }),
+    )
 }
 
 pub fn split_all<M: Message + 'static>(messages: Messages<M>) -> Messages<Fragment> {
@@ -34,11 +41,16 @@ pub fn join<M: Message + Default + 'static>(fragments: Streaming<Fragment>) -> M
     let next = |mut fragments: Streaming<Fragment>| async move {
         let mut whole = Vec::new();
         while let Some(Fragment { bytes, continues }) = fragments.message().await? {
-            whole.try_reserve(bytes.len()).map_err(|error| Status::resource_exhausted(error.to_string()))?;
+            whole
+                .try_reserve(bytes.len())
+                .map_err(|error| Status::resource_exhausted(error.to_string()))?;
             whole.extend_from_slice(&bytes);
             if !continues {
                 let message = blocking_if_large(whole.len(), move || M::decode(Bytes::from(whole)));
-                return Ok(Some((message.map_err(|error| Status::invalid_argument(error.to_string()))?, fragments)));
+                return Ok(Some((
+                    message.map_err(|error| Status::invalid_argument(error.to_string()))?,
+                    fragments,
+                )));
             }
         }
         Ok(None)

@@ -29,14 +29,19 @@ pub struct Leasing {
 
 impl Leasing {
     pub fn new(proposer: Arc<Proposer>) -> Leasing {
-        Leasing { proposer, leases: Leases::default(), cache: Arc::default() }
+        Leasing {
+            proposer,
+            leases: Leases::default(),
+            cache: Arc::default(),
+        }
     }
 
     /// Acquires a lease without waiting: one that this node has kept, or a free one on the leader.
     pub fn try_acquire(&self, branch: BranchId) -> Option<Lease> {
         let leads = self.proposer.leads();
         // A leader that has removed itself stays in office briefly.
-        if leads && !(self.proposer.check_member().is_ok() && self.proposer.proposals.has_quorum()) {
+        if leads && !(self.proposer.check_member().is_ok() && self.proposer.proposals.has_quorum())
+        {
             return None;
         }
         let cached = self.cache.get(branch, self.proposer.term());
@@ -45,33 +50,64 @@ impl Leasing {
 
     /// Acquires a lease, and waits for the entries of its earlier holders. Returns `None` if another
     /// node keeps it for too long.
-    pub async fn acquire(&self, branch: BranchId, busy_timeout: Duration) -> Result<Option<Lease>, Status> {
+    pub async fn acquire(
+        &self,
+        branch: BranchId,
+        busy_timeout: Duration,
+    ) -> Result<Option<Lease>, Status> {
         self.proposer.check_member()?;
         if let Some(lease) = self.try_acquire(branch) {
             return Ok(Some(lease));
         }
-        let Proposer { id, store, health, reachability, .. } = &*self.proposer;
+        let Proposer {
+            id,
+            store,
+            health,
+            reachability,
+            ..
+        } = &*self.proposer;
         let (term, slice) = (self.proposer.term(), time_slice(reachability.round_trip()));
         let timeout = busy_timeout.max(slice * SLICES_IN_QUEUE);
-        let granted = match self.proposer.leader().ok_or_else(|| Status::unavailable(NO_LEADER))? {
+        let granted = match self
+            .proposer
+            .leader()
+            .ok_or_else(|| Status::unavailable(NO_LEADER))?
+        {
             (leader, _) if leader == *id => self.grant(branch, leader, timeout).await?,
             _ if health.is_lagging(term) => return Err(Status::unavailable(LAGGING)),
             (leader, address) => {
                 let peer = self.proposer.peers.at(leader, &address)?;
                 let request = peer.lease(branch, Some(*id), timeout);
                 // If the leader seems to be down, do not wait longer than SQLite's busy handler allows.
-                let limit = if self.proposer.is_in_contact_with(leader) { Duration::MAX } else { busy_timeout };
-                let response = async { tokio::time::timeout(limit, request).await.map_err(timed_out)? };
-                self.proposer.while_leads(leader, &address, response).await?
+                let limit = if self.proposer.is_in_contact_with(leader) {
+                    Duration::MAX
+                } else {
+                    busy_timeout
+                };
+                let response = async {
+                    tokio::time::timeout(limit, request)
+                        .await
+                        .map_err(timed_out)?
+                };
+                self.proposer
+                    .while_leads(leader, &address, response)
+                    .await?
             }
         };
-        let Some(grant) = granted else { return Ok(None) };
+        let Some(grant) = granted else {
+            return Ok(None);
+        };
         let deadline = Instant::now() + MAX_WRITER_LAG;
         if !self.proposer.receives(grant.written, deadline).await {
             health.record_lag(term, grant.written);
             return Err(Status::unavailable(LAGGING));
         }
-        Ok(Some(self.cache.insert(store.clone(), (branch, term), grant, slice)))
+        Ok(Some(self.cache.insert(
+            store.clone(),
+            (branch, term),
+            grant,
+            slice,
+        )))
     }
 
     /// Makes the next writer ask the leader again, after a commit has failed.
@@ -80,14 +116,23 @@ impl Leasing {
     }
 
     /// Grants a lease to `node`. Fails unless this node leads.
-    pub async fn grant(&self, branch: BranchId, node: u64, timeout: Duration) -> Result<Option<LeaseGrant>, Status> {
+    pub async fn grant(
+        &self,
+        branch: BranchId,
+        node: u64,
+        timeout: Duration,
+    ) -> Result<Option<LeaseGrant>, Status> {
         let refusal = match () {
             () if !self.proposer.leads() => NO_LEADER,
             () if !self.proposer.proposals.has_quorum() => NO_QUORUM,
             () if self.proposer.has_lost_contact_with(node) => {
                 "the leader cannot reach this node: check its address and its firewall"
             }
-            () => match self.leases.take(&self.proposer.store, branch, node, timeout).await {
+            () => match self
+                .leases
+                .take(&self.proposer.store, branch, node, timeout)
+                .await
+            {
                 granted if self.proposer.leads() => return Ok(granted),
                 _ => NO_LEADER,
             },
@@ -114,6 +159,8 @@ impl Leasing {
     /// Lets the open transactions of all nodes finish, and admits no others while the result is held.
     pub async fn drain(&self) -> Lease {
         let slice = time_slice(self.proposer.reachability.round_trip());
-        self.leases.drain(MAX_WRITER_LAG + slice * SLICES_IN_QUEUE).await
+        self.leases
+            .drain(MAX_WRITER_LAG + slice * SLICES_IN_QUEUE)
+            .await
     }
 }

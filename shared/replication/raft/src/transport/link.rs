@@ -10,8 +10,8 @@ use openraft::LogIdOptionExt;
 use openraft::error::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2};
 use openraft::raft::{
-    AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse, VoteRequest,
-    VoteResponse,
+    AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderRequest,
+    TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::type_config::alias::{SnapshotOf, VoteOf};
 use tonic::{Code, Status};
@@ -51,12 +51,21 @@ impl RaftNetworkFactory<Config> for Network {
 
     async fn new_client(&mut self, to: u64, address: &Address) -> Link {
         let peer = self.peers.at(to, &address.0);
-        Link { network: self.clone(), to, peer, is_remote: !is_local(&address.0), pipeline: None }
+        Link {
+            network: self.clone(),
+            to,
+            peer,
+            is_remote: !is_local(&address.0),
+            pipeline: None,
+        }
     }
 
     async fn new_heartbeat_client(&mut self, to: u64, address: &Address) -> Link {
         let link = self.new_client(to, address).await;
-        Link { peer: link.peer.map(Peer::for_heartbeats), ..link }
+        Link {
+            peer: link.peer.map(Peer::for_heartbeats),
+            ..link
+        }
     }
 }
 
@@ -83,7 +92,11 @@ impl RaftNetworkV2<Config> for Link {
         request: AppendEntriesRequest<Config>,
         option: RPCOption,
     ) -> Result<AppendResult<Config>, RPCError<Config>> {
-        let response = self.stream_append(stream::iter([request]), option).await?.next().await;
+        let response = self
+            .stream_append(stream::iter([request]), option)
+            .await?
+            .next()
+            .await;
         response.expect("each request has an answer")
     }
 
@@ -101,17 +114,27 @@ impl RaftNetworkV2<Config> for Link {
             }
             if !self.pipeline.as_ref().is_some_and(Pipeline::is_idle) {
                 let (peer, Network { node, pace, .. }) = (self.peer()?.clone(), &self.network);
-                self.pipeline = Some(Pipeline::new(node.clone(), (self.to, peer), pace.clone(), self.is_remote));
+                self.pipeline = Some(Pipeline::new(
+                    node.clone(),
+                    (self.to, peer),
+                    pace.clone(),
+                    self.is_remote,
+                ));
             }
             let to = self.to;
-            let responses =
-                stream::unfold((&mut self.pipeline, requests.fuse()), move |(pipeline, mut requests)| async move {
+            let responses = stream::unfold(
+                (&mut self.pipeline, requests.fuse()),
+                move |(pipeline, mut requests)| async move {
                     let response = pipeline.as_mut()?.next(&mut requests).await.transpose()?;
                     if !matches!(response, Ok(Ok(_))) {
                         *pipeline = None;
                     }
-                    Some((response.map_err(|status| failed(to, &status)), (pipeline, requests)))
-                });
+                    Some((
+                        response.map_err(|status| failed(to, &status)),
+                        (pipeline, requests),
+                    ))
+                },
+            );
             Ok(responses.boxed())
         })
     }
@@ -121,8 +144,16 @@ impl RaftNetworkV2<Config> for Link {
         request: VoteRequest<Config>,
         option: RPCOption,
     ) -> Result<VoteResponse<Config>, RPCError<Config>> {
-        let response = self.peer()?.vote(proto::VoteRequest::new(&request), option.soft_ttl().max(PEER_TIMEOUT)).await;
-        response.and_then(proto::VoteResponse::validate).map_err(|status| failed(self.to, &status))
+        let response = self
+            .peer()?
+            .vote(
+                proto::VoteRequest::new(&request),
+                option.soft_ttl().max(PEER_TIMEOUT),
+            )
+            .await;
+        response
+            .and_then(proto::VoteResponse::validate)
+            .map_err(|status| failed(self.to, &status))
     }
 
     async fn pre_vote(
@@ -130,9 +161,16 @@ impl RaftNetworkV2<Config> for Link {
         request: VoteRequest<Config>,
         option: RPCOption,
     ) -> Result<VoteResponse<Config>, RPCError<Config>> {
-        let response =
-            self.peer()?.pre_vote(proto::VoteRequest::new(&request), option.soft_ttl().max(PEER_TIMEOUT)).await;
-        response.and_then(proto::VoteResponse::validate).map_err(|status| failed(self.to, &status))
+        let response = self
+            .peer()?
+            .pre_vote(
+                proto::VoteRequest::new(&request),
+                option.soft_ttl().max(PEER_TIMEOUT),
+            )
+            .await;
+        response
+            .and_then(proto::VoteResponse::validate)
+            .map_err(|status| failed(self.to, &status))
     }
 
     async fn full_snapshot(
@@ -145,15 +183,25 @@ impl RaftNetworkV2<Config> for Link {
         let peer = self.peer()?;
         let version = snapshot.meta.last_log_id.next_index();
         if self.network.node.is_outdated(version) {
-            return Err(failed(self.to, &Status::unavailable("a newer checkpoint is about to be made")).into());
+            return Err(failed(
+                self.to,
+                &Status::unavailable("a newer checkpoint is about to be made"),
+            )
+            .into());
         }
         tracing::debug!(to = self.to, version, "sending snapshot");
         let header = SnapshotHeader::new(&vote, &snapshot.meta, snapshot.snapshot.is_none());
-        let sent = std::pin::pin!(snapshot::send(peer, self.network.node.store.clone(), header, snapshot.snapshot));
+        let sent = std::pin::pin!(snapshot::send(
+            peer,
+            self.network.node.store.clone(),
+            header,
+            snapshot.snapshot
+        ));
         match select(sent, std::pin::pin!(cancel)).await {
             Either::Left((response, _)) => {
-                let response =
-                    response.and_then(proto::VoteResponse::validate).map_err(|status| failed(self.to, &status))?;
+                let response = response
+                    .and_then(proto::VoteResponse::validate)
+                    .map_err(|status| failed(self.to, &status))?;
                 tracing::info!(to = self.to, version, "snapshot sent");
                 Ok(SnapshotResponse::new(response.vote))
             }
@@ -166,7 +214,15 @@ impl RaftNetworkV2<Config> for Link {
         request: TransferLeaderRequest<Config>,
         option: RPCOption,
     ) -> Result<TransferLeaderResponse<Config>, RPCError<Config>> {
-        let response = self.peer()?.transfer(TransferRequest::new(&request), option.soft_ttl().max(PEER_TIMEOUT)).await;
-        response.map(|Empty {}| Ok(())).map_err(|status| failed(self.to, &status))
+        let response = self
+            .peer()?
+            .transfer(
+                TransferRequest::new(&request),
+                option.soft_ttl().max(PEER_TIMEOUT),
+            )
+            .await;
+        response
+            .map(|Empty {}| Ok(()))
+            .map_err(|status| failed(self.to, &status))
     }
 }

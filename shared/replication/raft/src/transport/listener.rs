@@ -25,16 +25,28 @@ fn server(credentials: Option<&Credentials>) -> Result<Server, tonic::transport:
     let server = Server::builder()
         .http2_keepalive_interval(Some(KEEPALIVE_INTERVAL))
         .http2_keepalive_timeout(Some(BULK_TIMEOUT));
-    credentials.into_iter().try_fold(server, |server, credentials| server.tls_config(credentials.server()))
+    credentials
+        .into_iter()
+        .try_fold(server, |server, credentials| {
+            server.tls_config(credentials.server())
+        })
 }
 
 impl Listener {
     /// Binds the port in the current runtime.
     pub async fn bind(address: SocketAddr, tls: Option<Arc<Tls>>) -> Result<Listener, StoreError> {
-        server(tls.as_deref().map(Tls::current).as_deref())
-            .map_err(|error| misconfigured(format!("tls_cert, tls_key or tls_ca is invalid: {}", chain(&error))))?;
-        let incoming = TcpIncoming::bind(address).map_err(|error| cluster_error(format!("{address}: {error}")))?;
-        Ok(Listener { incoming: incoming.with_nodelay(Some(true)), tls })
+        server(tls.as_deref().map(Tls::current).as_deref()).map_err(|error| {
+            misconfigured(format!(
+                "tls_cert, tls_key or tls_ca is invalid: {}",
+                chain(&error)
+            ))
+        })?;
+        let incoming = TcpIncoming::bind(address)
+            .map_err(|error| cluster_error(format!("{address}: {error}")))?;
+        Ok(Listener {
+            incoming: incoming.with_nodelay(Some(true)),
+            tls,
+        })
     }
 
     /// Serves until the runtime ends. A renewed certificate replaces the acceptor, and leaves the
@@ -48,8 +60,11 @@ impl Listener {
         let current = || self.tls.as_deref().map(Tls::current);
         loop {
             let (credentials, service) = (current(), service.clone());
-            let served =
-                async { server(credentials.as_deref())?.serve_with_incoming(service, &mut self.incoming).await };
+            let served = async {
+                server(credentials.as_deref())?
+                    .serve_with_incoming(service, &mut self.incoming)
+                    .await
+            };
             let renewed = async {
                 while current() == credentials {
                     tokio::time::sleep(RELOAD_INTERVAL).await;

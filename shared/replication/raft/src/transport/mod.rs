@@ -39,7 +39,9 @@ pub use listener::Listener;
 pub use pace::BatchPacer;
 pub use peer::{Identified, Peer, Peers, identify, unavailable};
 pub use proposer::Proposer;
-pub use proto::{Candidate, ChangeKind, ChangeRequest, FeedMessage, FollowRequest, MemberState, Stage};
+pub use proto::{
+    Candidate, ChangeKind, ChangeRequest, FeedMessage, FollowRequest, MemberState, Stage,
+};
 pub use reachability::Reachability;
 pub use service::Service;
 

@@ -20,6 +20,8 @@ impl BatchPacer {
     }
 
     pub fn may_delay(&self) -> bool {
-        self.last_request.lock().is_none_or(|last_request| last_request.elapsed() > SUSPENSION)
+        self.last_request
+            .lock()
+            .is_none_or(|last_request| last_request.elapsed() > SUSPENSION)
     }
 }

@@ -20,9 +20,10 @@ use super::connection::{Connection, chain};
 use super::fragments::{Messages, join, split};
 use super::proto::node_client::NodeClient;
 use super::proto::{
-    AppendRequest, AppendResponse, BucketSetting, ChangeRequest, CommitProgress, CommitRequest, Empty, FeedMessage,
-    FollowRequest, Fragment, HasRequest, HeadRequest, HeadResponse, Identity, LeaseRequest, MemberState, PackList,
-    ProposeRequest, SnapshotPiece, Stage, SyncLevel, TransferRequest, VoteRequest, VoteResponse,
+    AppendRequest, AppendResponse, BucketSetting, ChangeRequest, CommitProgress, CommitRequest,
+    Empty, FeedMessage, FollowRequest, Fragment, HasRequest, HeadRequest, HeadResponse, Identity,
+    LeaseRequest, MemberState, PackList, ProposeRequest, SnapshotPiece, Stage, SyncLevel,
+    TransferRequest, VoteRequest, VoteResponse,
 };
 use super::tls::Tls;
 use super::{BULK_TIMEOUT, MAX_MESSAGE, PEER_TIMEOUT, PROTOCOL, header};
@@ -58,7 +59,9 @@ pub struct Peer {
 }
 
 fn client(connection: &Connection) -> NodeClient<Channel> {
-    NodeClient::new(connection.channel()).max_decoding_message_size(MAX_MESSAGE).max_encoding_message_size(MAX_MESSAGE)
+    NodeClient::new(connection.channel())
+        .max_decoding_message_size(MAX_MESSAGE)
+        .max_encoding_message_size(MAX_MESSAGE)
 }
 
 /// Replaces the message of a transport error with its chain of causes.
@@ -89,8 +92,15 @@ pub fn unavailable(error: impl std::fmt::Display) -> Status {
 }
 
 /// Awaits the response of a unary call.
-async fn unary<M>(timeout: Duration, call: impl Future<Output = Result<Response<M>, Status>>) -> Result<M, Status> {
-    tokio::time::timeout(timeout, call).await.map_err(timed_out)?.map(Response::into_inner).map_err(with_causes)
+async fn unary<M>(
+    timeout: Duration,
+    call: impl Future<Output = Result<Response<M>, Status>>,
+) -> Result<M, Status> {
+    tokio::time::timeout(timeout, call)
+        .await
+        .map_err(timed_out)?
+        .map(Response::into_inner)
+        .map_err(with_causes)
 }
 
 /// Reassembles the messages of a fragmented response.
@@ -116,12 +126,20 @@ async fn final_version(
             stage => notify(stage, Version(update.version)),
         }
     }
-    Err(Status::unavailable("the process that ran the node has ended"))
+    Err(Status::unavailable(
+        "the process that ran the node has ended",
+    ))
 }
 
 impl Peers {
     pub fn new(store: StoreId, cluster: u32, sender: u64, tls: Option<Arc<Tls>>) -> Peers {
-        Peers { store, cluster, sender, tls, by_address: Arc::default() }
+        Peers {
+            store,
+            cluster,
+            sender,
+            tls,
+            by_address: Arc::default(),
+        }
     }
 
     pub fn at(&self, node: u64, address: &str) -> Result<Peer, Status> {
@@ -130,7 +148,10 @@ impl Peers {
             Entry::Vacant(entry) => entry.insert(Peer::tcp(address, self.tls.as_ref())?).clone(),
         };
         let mut peer = peer.addressed_to(self.store, node);
-        peer.headers.extend([(header::CLUSTER, self.cluster.to_string()), (header::SENDER, self.sender.to_string())]);
+        peer.headers.extend([
+            (header::CLUSTER, self.cluster.to_string()),
+            (header::SENDER, self.sender.to_string()),
+        ]);
         Ok(peer)
     }
 }
@@ -145,25 +166,48 @@ impl Peer {
     }
 
     fn addressed_to(self, store: StoreId, node: u64) -> Peer {
-        Peer { headers: vec![(header::STORE, format!("{:032x}", store.0)), (header::NODE, node.to_string())], ..self }
+        Peer {
+            headers: vec![
+                (header::STORE, format!("{:032x}", store.0)),
+                (header::NODE, node.to_string()),
+            ],
+            ..self
+        }
     }
 
     /// Connects to the process that runs a node on this machine.
     pub async fn on_socket(socket: &Path, store: StoreId, node: u64) -> Result<Peer, Status> {
         let control = Connection::unix(socket).await?;
-        Ok(Peer { bulk: control.clone(), control, headers: Vec::new() }.addressed_to(store, node))
+        Ok(Peer {
+            bulk: control.clone(),
+            control,
+            headers: Vec::new(),
+        }
+        .addressed_to(store, node))
     }
 
     /// Returns a client whose append requests do not queue behind entries.
     pub fn for_heartbeats(self) -> Peer {
-        Peer { bulk: self.control.clone(), ..self }
+        Peer {
+            bulk: self.control.clone(),
+            ..self
+        }
     }
 
     /// Like `nodes`, and also maintains the second connection. A new leader must find that one open,
     /// and its own timeout is too long to notice a partition.
     pub async fn probe(self) -> Result<Vec<MemberState>, Status> {
-        let view = self.nodes(PEER_TIMEOUT).await.inspect_err(|_| self.bulk.reset())?;
-        drop(tokio::spawn(async move { unary(BULK_TIMEOUT, client(&self.bulk).nodes(self.request(Empty {}))).await }));
+        let view = self
+            .nodes(PEER_TIMEOUT)
+            .await
+            .inspect_err(|_| self.bulk.reset())?;
+        drop(tokio::spawn(async move {
+            unary(
+                BULK_TIMEOUT,
+                client(&self.bulk).nodes(self.request(Empty {})),
+            )
+            .await
+        }));
         Ok(view)
     }
 
@@ -175,10 +219,22 @@ impl Peer {
         within: Duration,
         notify: impl Fn(Stage, Version),
     ) -> Result<Version, CommitError> {
-        let (entry, level) =
-            (blocking_if_large(entry.bytes().len(), || entry.bytes().to_vec()), SyncLevel::of(durability));
-        let request = self.request(split(CommitRequest { entry, timeout_ms: within.as_millis() as u64, level }));
-        let decide = async { final_version(messages(client(&self.control).commit(request).await)?, notify).await };
+        let (entry, level) = (
+            blocking_if_large(entry.bytes().len(), || entry.bytes().to_vec()),
+            SyncLevel::of(durability),
+        );
+        let request = self.request(split(CommitRequest {
+            entry,
+            timeout_ms: within.as_millis() as u64,
+            level,
+        }));
+        let decide = async {
+            final_version(
+                messages(client(&self.control).commit(request).await)?,
+                notify,
+            )
+            .await
+        };
         // Wait a little longer than the node, whose error is more specific than a timeout.
         let decided = tokio::time::timeout(within + RESPONSE_MARGIN, decide).await;
         Ok(decided.map_err(timed_out)??)
@@ -195,14 +251,26 @@ impl Peer {
             entry: blocking_if_large(entry.bytes().len(), || entry.bytes().to_vec()),
             level: SyncLevel::of(durability),
         };
-        let progress = messages(client(&self.bulk).propose(self.request(split(proposal))).await)?;
+        let progress = messages(
+            client(&self.bulk)
+                .propose(self.request(split(proposal)))
+                .await,
+        )?;
         let version = final_version(progress, |_, version| on_acknowledged(version)).await?;
         Ok((version > Version(0)).then_some(version))
     }
 
     /// Returns the leader's committed version, optionally confirmed by a quorum.
-    pub async fn leader_head(&self, confirmed: bool, within: Duration) -> Result<HeadResponse, Status> {
-        unary(within, client(&self.control).leader_head(self.request(HeadRequest { confirmed }))).await
+    pub async fn leader_head(
+        &self,
+        confirmed: bool,
+        within: Duration,
+    ) -> Result<HeadResponse, Status> {
+        unary(
+            within,
+            client(&self.control).leader_head(self.request(HeadRequest { confirmed })),
+        )
+        .await
     }
 
     /// Requests a branch's write lease for `node`, or for the receiving node if `node` is `None`.
@@ -213,27 +281,54 @@ impl Peer {
         timeout: Duration,
     ) -> Result<Option<LeaseGrant>, Status> {
         let acquire = async {
-            let request = LeaseRequest { branch: branch.0, node, timeout_ms: timeout.as_millis() as u64 };
-            let mut responses: Messages<HeadResponse> =
-                messages(client(&self.control).lease(self.request(split(request))).await)?;
-            let Some(head) = responses.try_next().await? else { return Ok(None) };
+            let request = LeaseRequest {
+                branch: branch.0,
+                node,
+                timeout_ms: timeout.as_millis() as u64,
+            };
+            let mut responses: Messages<HeadResponse> = messages(
+                client(&self.control)
+                    .lease(self.request(split(request)))
+                    .await,
+            )?;
+            let Some(head) = responses.try_next().await? else {
+                return Ok(None);
+            };
             let responses = Arc::new(tokio::sync::Mutex::new(responses));
             let lease = Box::new(responses.clone());
             let contended = Box::pin(async move { drop(responses.lock().await.next().await) });
-            Ok(Some(LeaseGrant { lease, written: Version(head.version), contended }))
+            Ok(Some(LeaseGrant {
+                lease,
+                written: Version(head.version),
+                contended,
+            }))
         };
-        let margin = if node.is_some() { RESPONSE_MARGIN } else { LOCAL_LEASE_MARGIN };
-        tokio::time::timeout(timeout.saturating_add(margin), acquire).await.map_err(timed_out)?
+        let margin = if node.is_some() {
+            RESPONSE_MARGIN
+        } else {
+            LOCAL_LEASE_MARGIN
+        };
+        tokio::time::timeout(timeout.saturating_add(margin), acquire)
+            .await
+            .map_err(timed_out)?
     }
 
     /// Returns the cluster's members as the node sees them.
     pub async fn nodes(&self, within: Duration) -> Result<Vec<MemberState>, Status> {
-        Ok(unary(within, client(&self.control).nodes(self.request(Empty {}))).await?.nodes)
+        Ok(
+            unary(within, client(&self.control).nodes(self.request(Empty {})))
+                .await?
+                .nodes,
+        )
     }
 
     /// Changes the cluster. The leader limits the time.
     pub async fn change(&self, change: ChangeRequest) -> Result<(), Status> {
-        client(&self.control).change(self.request(change)).await.map(drop).map_err(with_causes)
+        client(&self.control)
+            .change(self.request(change))
+            .await
+            .map(drop)
+            .map_err(with_causes)
     }
 
     /// Streams the committed data after a read replica's position.
@@ -247,16 +342,36 @@ impl Peer {
         let _ = client(&self.control).attend(self.request(Empty {})).await;
     }
 
-    pub async fn vote(&self, request: VoteRequest, within: Duration) -> Result<VoteResponse, Status> {
+    pub async fn vote(
+        &self,
+        request: VoteRequest,
+        within: Duration,
+    ) -> Result<VoteResponse, Status> {
         unary(within, client(&self.control).vote(self.request(request))).await
     }
 
-    pub async fn pre_vote(&self, request: VoteRequest, within: Duration) -> Result<VoteResponse, Status> {
-        unary(within, client(&self.control).pre_vote(self.request(request))).await
+    pub async fn pre_vote(
+        &self,
+        request: VoteRequest,
+        within: Duration,
+    ) -> Result<VoteResponse, Status> {
+        unary(
+            within,
+            client(&self.control).pre_vote(self.request(request)),
+        )
+        .await
     }
 
-    pub async fn transfer(&self, request: TransferRequest, within: Duration) -> Result<Empty, Status> {
-        unary(within, client(&self.control).transfer(self.request(request))).await
+    pub async fn transfer(
+        &self,
+        request: TransferRequest,
+        within: Duration,
+    ) -> Result<Empty, Status> {
+        unary(
+            within,
+            client(&self.control).transfer(self.request(request)),
+        )
+        .await
     }
 
     pub async fn hold_elections(&self, within: Duration) -> Result<Empty, Status> {
@@ -264,15 +379,35 @@ impl Peer {
     }
 
     pub async fn head(&self, confirmed: bool, within: Duration) -> Result<HeadResponse, Status> {
-        unary(within, client(&self.control).head(self.request(HeadRequest { confirmed }))).await
+        unary(
+            within,
+            client(&self.control).head(self.request(HeadRequest { confirmed })),
+        )
+        .await
     }
 
-    pub async fn has_version(&self, branch: BranchId, at: Version, within: Duration) -> Result<Empty, Status> {
-        unary(within, client(&self.control).has(self.request(HasRequest { branch: branch.0, version: at.0 }))).await
+    pub async fn has_version(
+        &self,
+        branch: BranchId,
+        at: Version,
+        within: Duration,
+    ) -> Result<Empty, Status> {
+        unary(
+            within,
+            client(&self.control).has(self.request(HasRequest {
+                branch: branch.0,
+                version: at.0,
+            })),
+        )
+        .await
     }
 
     pub async fn identity(&self, within: Duration) -> Result<Identity, Status> {
-        unary(within, client(&self.control).identify(self.request(Empty {}))).await
+        unary(
+            within,
+            client(&self.control).identify(self.request(Empty {})),
+        )
+        .await
     }
 
     pub async fn bucket_setting(&self, within: Duration) -> Result<BucketSetting, Status> {
@@ -280,28 +415,45 @@ impl Peer {
     }
 
     pub async fn packs(&self) -> Result<PackList, Status> {
-        unary(Duration::MAX, client(&self.control).packs(self.request(Empty {}))).await
+        unary(
+            Duration::MAX,
+            client(&self.control).packs(self.request(Empty {})),
+        )
+        .await
     }
 
     pub async fn send_snapshot(
         &self,
         pieces: impl Stream<Item = SnapshotPiece> + Send + 'static,
     ) -> Result<VoteResponse, Status> {
-        client(&self.bulk).checkpoint(self.request(pieces)).await.map(Response::into_inner).map_err(with_causes)
+        client(&self.bulk)
+            .checkpoint(self.request(pieces))
+            .await
+            .map(Response::into_inner)
+            .map_err(with_causes)
     }
 
     pub async fn append(
         &self,
         requests: impl Stream<Item = AppendRequest> + Send + 'static,
     ) -> Result<Messages<AppendResponse>, Status> {
-        messages(client(&self.bulk).append(self.request(requests.flat_map(split))).await)
+        messages(
+            client(&self.bulk)
+                .append(self.request(requests.flat_map(split)))
+                .await,
+        )
     }
 
     fn request<T>(&self, body: T) -> Request<T> {
         let mut request = Request::new(body);
-        let headers = self.headers.iter().map(|(name, value)| (*name, value.as_str()));
+        let headers = self
+            .headers
+            .iter()
+            .map(|(name, value)| (*name, value.as_str()));
         for (name, value) in headers.chain([(header::PROTOCOL, PROTOCOL)]) {
-            request.metadata_mut().insert(name, value.parse().expect("digits"));
+            request
+                .metadata_mut()
+                .insert(name, value.parse().expect("digits"));
         }
         request
     }
@@ -319,8 +471,21 @@ pub struct Identified {
 /// Connects to the node at `address` without knowing its id or its store.
 pub async fn identify(address: &str, tls: Option<&Arc<Tls>>) -> Result<Identified, Status> {
     let peer = Peer::tcp(address, tls)?;
-    let Identity { store, node, key_file, cluster } = peer.identity(IDENTIFY_TIMEOUT).await?;
-    let store = store.try_into().map_err(|_| Status::internal("the node sent an invalid store id"))?;
+    let Identity {
+        store,
+        node,
+        key_file,
+        cluster,
+    } = peer.identity(IDENTIFY_TIMEOUT).await?;
+    let store = store
+        .try_into()
+        .map_err(|_| Status::internal("the node sent an invalid store id"))?;
     let store = StoreId(u128::from_be_bytes(store));
-    Ok(Identified { peer: peer.addressed_to(store, node), node, store, cluster, key_file })
+    Ok(Identified {
+        peer: peer.addressed_to(store, node),
+        node,
+        store,
+        cluster,
+        key_file,
+    })
 }

@@ -70,14 +70,28 @@ struct Sent {
 
 impl Pipeline {
     /// Creates a pipeline. The stream is opened with the first batch.
-    pub fn new(node: Arc<Node>, (to, peer): (u64, Peer), pace: Arc<BatchPacer>, is_remote: bool) -> Pipeline {
+    pub fn new(
+        node: Arc<Node>,
+        (to, peer): (u64, Peer),
+        pace: Arc<BatchPacer>,
+        is_remote: bool,
+    ) -> Pipeline {
         let (batches, mut sent) = mpsc::unbounded_channel();
-        let open = async move { peer.append(poll_fn(move |context| sent.poll_recv(context))).await };
+        let open = async move {
+            peer.append(poll_fn(move |context| sent.poll_recv(context)))
+                .await
+        };
         let leader = node.clone();
-        let responses = once(open).try_flatten().try_filter_map(move |response: AppendResponse| {
-            let record = |at| leader.appender.record_receipt(to, at);
-            ready(response.receipt().map(|receipt| receipt.map(record).is_none().then_some(response)))
-        });
+        let responses = once(open)
+            .try_flatten()
+            .try_filter_map(move |response: AppendResponse| {
+                let record = |at| leader.appender.record_receipt(to, at);
+                ready(
+                    response
+                        .receipt()
+                        .map(|receipt| receipt.map(record).is_none().then_some(response)),
+                )
+            });
         Pipeline {
             batches,
             responses: Mutex::new(responses.boxed()),
@@ -108,7 +122,10 @@ impl Pipeline {
 
     /// Sends requests until a response arrives. Returns `None` once all requests are answered.
     /// After an error or a rejected batch, the pipeline must be discarded.
-    pub async fn next<S>(&mut self, requests: &mut S) -> Result<Option<AppendResult<Config>>, Status>
+    pub async fn next<S>(
+        &mut self,
+        requests: &mut S,
+    ) -> Result<Option<AppendResult<Config>>, Status>
     where
         S: FusedStream<Item = Batch> + Unpin,
     {
@@ -116,13 +133,18 @@ impl Pipeline {
             match self.next_response(requests).await? {
                 // Skip this response. openraft would also match it to the following heartbeat, and
                 // wrongly take it as proof of leadership at the time of that heartbeat.
-                Some(Ok(last)) if self.in_flight.front().is_some_and(|next| next.last == last) => (),
+                Some(Ok(last)) if self.in_flight.front().is_some_and(|next| next.last == last) => {
+                    ()
+                }
                 response => return Ok(response),
             }
         }
     }
 
-    async fn next_response<S>(&mut self, requests: &mut S) -> Result<Option<AppendResult<Config>>, Status>
+    async fn next_response<S>(
+        &mut self,
+        requests: &mut S,
+    ) -> Result<Option<AppendResult<Config>>, Status>
     where
         S: FusedStream<Item = Batch> + Unpin,
     {
@@ -132,7 +154,10 @@ impl Pipeline {
                 None => self.next_batch(requests).await?,
                 Some(oldest) => {
                     let is_full = self.in_flight.len() >= self.window();
-                    let response = pin!(timeout_at(oldest.deadline, self.responses.get_mut().try_next()));
+                    let response = pin!(timeout_at(
+                        oldest.deadline,
+                        self.responses.get_mut().try_next()
+                    ));
                     if requests.is_terminated() || is_full {
                         break response.await;
                     }
@@ -145,7 +170,9 @@ impl Pipeline {
             request.map_or(Ok(()), |request| self.send(&request))?;
         };
         let response = response.map_err(timed_out)??.ok_or_else(stopped)?;
-        let Sent { previous, last, at, .. } = self.in_flight.pop_front().expect("a batch is in flight");
+        let Sent {
+            previous, last, at, ..
+        } = self.in_flight.pop_front().expect("a batch is in flight");
         self.round_trip = at.elapsed();
         if last != previous {
             let was_spare = last.is_some_and(|last| version(last.index) <= self.node.store.head());
@@ -157,7 +184,11 @@ impl Pipeline {
     /// Returns true if no commit is waiting for the batch: it has no entries, or faster followers
     /// form a quorum. If one of those stalls, requests stop arriving and the batch is sent.
     fn may_delay(&self, batch: &Batch) -> bool {
-        let bytes: usize = batch.entries.iter().map(|entry| entry.payload.0.bytes().len()).sum();
+        let bytes: usize = batch
+            .entries
+            .iter()
+            .map(|entry| entry.payload.0.bytes().len())
+            .sum();
         let is_spare = self.spare_since.is_some();
         (bytes == 0 || is_spare && bytes < FULL_BATCH_BYTES) && self.pace.may_delay()
     }
@@ -167,9 +198,12 @@ impl Pipeline {
     where
         S: FusedStream<Item = Batch> + Unpin,
     {
-        let Some(mut batch) = requests.next().await else { return Ok(None) };
+        let Some(mut batch) = requests.next().await else {
+            return Ok(None);
+        };
         let started = Instant::now();
-        self.spare_since.take_if(|since| since.elapsed() > FAST_ROUND_TRIP);
+        self.spare_since
+            .take_if(|since| since.elapsed() > FAST_ROUND_TRIP);
         while self.may_delay(&batch) && started.elapsed() < MAX_DELAY {
             let more = match timeout(LINGER, requests.next()).await {
                 Ok(Some(more)) => more,
@@ -186,20 +220,39 @@ impl Pipeline {
     }
 
     fn send(&mut self, request: &Batch) -> Result<(), Status> {
-        let (mut batch, previous) = (AppendRequest::new(request, self.is_remote), request.prev_log_id);
+        let (mut batch, previous) = (
+            AppendRequest::new(request, self.is_remote),
+            request.prev_log_id,
+        );
         let wants_receipt = self.node.appender.awaits_receipts();
         batch.wants_receipt = wants_receipt;
         let last = last_of(request);
-        let deadline =
-            (Instant::now() + TIMEOUT).max(self.in_flight.back().map_or_else(Instant::now, |sent| sent.deadline));
-        let (at, deadline) = (Instant::now(), deadline + transfer_time(batch.encoded_len()));
-        self.in_flight.push_back(Sent { previous, last, at, deadline, wants_receipt });
+        let deadline = (Instant::now() + TIMEOUT).max(
+            self.in_flight
+                .back()
+                .map_or_else(Instant::now, |sent| sent.deadline),
+        );
+        let (at, deadline) = (
+            Instant::now(),
+            deadline + transfer_time(batch.encoded_len()),
+        );
+        self.in_flight.push_back(Sent {
+            previous,
+            last,
+            at,
+            deadline,
+            wants_receipt,
+        });
         self.batches.send(batch).map_err(|_| stopped())
     }
 }
 
 fn last_of(batch: &Batch) -> Option<LogId<TokioRuntime>> {
-    batch.entries.last().map(RaftEntry::log_id).or(batch.prev_log_id)
+    batch
+        .entries
+        .last()
+        .map(RaftEntry::log_id)
+        .or(batch.prev_log_id)
 }
 
 fn stopped() -> Status {

@@ -48,8 +48,17 @@ pub struct Proposer {
 }
 
 impl Proposer {
-    pub fn new(id: u64, node: Arc<Node>, raft: Raft, peers: Peers, reachability: Arc<Reachability>) -> Proposer {
-        let (store, proposals) = (node.store.clone(), Proposals::new(node.clone(), raft.clone()));
+    pub fn new(
+        id: u64,
+        node: Arc<Node>,
+        raft: Raft,
+        peers: Peers,
+        reachability: Arc<Reachability>,
+    ) -> Proposer {
+        let (store, proposals) = (
+            node.store.clone(),
+            Proposals::new(node.clone(), raft.clone()),
+        );
         Proposer {
             health: Health::new(store.clone()),
             reachability,
@@ -76,16 +85,24 @@ impl Proposer {
         let deadline = Instant::now() + within;
         let mut in_doubt_error = None;
         loop {
-            let response =
-                tokio::time::timeout_at(deadline.into(), self.propose_to_leader(&entry, durability, &on_acknowledged))
-                    .await;
-            match response
-                .map_or_else(|_| Err(CommitError::in_doubt(NO_QUORUM)), |response| response.map_err(CommitError::from))
-            {
+            let response = tokio::time::timeout_at(
+                deadline.into(),
+                self.propose_to_leader(&entry, durability, &on_acknowledged),
+            )
+            .await;
+            match response.map_or_else(
+                |_| Err(CommitError::in_doubt(NO_QUORUM)),
+                |response| response.map_err(CommitError::from),
+            ) {
                 Ok(None) => (),
                 Ok(Some(version)) => return Ok(version),
                 Err(failure) if failure.is_in_doubt => in_doubt_error = Some(failure),
-                Err(failure) => return Err(CommitError { is_in_doubt: in_doubt_error.is_some(), ..failure }),
+                Err(failure) => {
+                    return Err(CommitError {
+                        is_in_doubt: in_doubt_error.is_some(),
+                        ..failure
+                    });
+                }
             }
             // Do not acknowledge a retry early: the writer could mistake the acknowledgement for
             // one of the version from the previous attempt.
@@ -93,11 +110,16 @@ impl Proposer {
             let term = entry.header().term.0;
             if term > 0 && self.term() > term {
                 let failure = CommitError::rejected("another node leads the cluster now");
-                return Err(CommitError { is_in_doubt: in_doubt_error.is_some(), ..failure });
+                return Err(CommitError {
+                    is_in_doubt: in_doubt_error.is_some(),
+                    ..failure
+                });
             }
             // Do not start an attempt that has no time to finish.
             if Instant::now() + 2 * RETRY_DELAY >= deadline {
-                let refusal = self.check_member().map_or_else(CommitError::from, |()| CommitError::rejected(NO_LEADER));
+                let refusal = self
+                    .check_member()
+                    .map_or_else(CommitError::from, |()| CommitError::rejected(NO_LEADER));
                 return Err(in_doubt_error.unwrap_or(refusal));
             }
             let in_doubt = in_doubt_error.as_ref().map(|error| error.reason.as_str());
@@ -112,15 +134,28 @@ impl Proposer {
         durability: Durability,
         on_acknowledged: impl Fn(Version),
     ) -> Result<Option<Version>, Status> {
-        let Some((leader, address)) = self.leader() else { return Ok(None) };
+        let Some((leader, address)) = self.leader() else {
+            return Ok(None);
+        };
         if leader == self.id {
-            return self.commit_as_leader(entry.clone(), durability, on_acknowledged).await;
+            return self
+                .commit_as_leader(entry.clone(), durability, on_acknowledged)
+                .await;
         }
         // The writer continues only after the entry is replicated back to this node, so the leader
         // must not delay it.
-        let durability = if durability == Durability::Off { Durability::Normal } else { durability };
+        let durability = if durability == Durability::Off {
+            Durability::Normal
+        } else {
+            durability
+        };
         let peer = self.peers.at(leader, &address)?;
-        self.while_leads(leader, &address, peer.propose(entry, durability, on_acknowledged)).await
+        self.while_leads(
+            leader,
+            &address,
+            peer.propose(entry, durability, on_acknowledged),
+        )
+        .await
     }
 
     /// Awaits a leader's response, but fails as soon as another leader is elected. A frozen leader
@@ -135,18 +170,25 @@ impl Proposer {
         let mut metrics = self.raft.server_metrics();
         let deposed = async {
             let stays = |now: Option<u64>| now.is_none_or(|now| now == leader);
-            while stays(metrics.borrow_watched().current_leader) && metrics.changed().await.is_ok() {}
+            while stays(metrics.borrow_watched().current_leader) && metrics.changed().await.is_ok()
+            {
+            }
         };
         match select(pin!(response), pin!(deposed)).await {
             Either::Left((Err(failed), _)) if is_unanswered(&failed) => {
-                let message = format!("node {leader} is not responding at {address}: {}", failed.message());
+                let message = format!(
+                    "node {leader} is not responding at {address}: {}",
+                    failed.message()
+                );
                 Err(Status::new(failed.code(), message))
             }
-            Either::Left((Err(failed), _)) if failed.code() == Code::Unavailable => {
-                Err(Status::unavailable(format!("node {leader}: {}", failed.message())))
-            }
+            Either::Left((Err(failed), _)) if failed.code() == Code::Unavailable => Err(
+                Status::unavailable(format!("node {leader}: {}", failed.message())),
+            ),
             Either::Left((response, _)) => response,
-            Either::Right(_) => Err(Status::unavailable(format!("node {leader} is no longer the leader"))),
+            Either::Right(_) => Err(Status::unavailable(format!(
+                "node {leader} is no longer the leader"
+            ))),
         }
     }
 
@@ -156,13 +198,17 @@ impl Proposer {
 
     /// Probes the links to the other nodes until this one stops. See `Reachability::probe`.
     pub async fn probe_links(self: Arc<Self>, transfer: impl Fn(u64)) {
-        self.reachability.probe(&self.peers, || self.nodes(), transfer).await;
+        self.reachability
+            .probe(&self.peers, || self.nodes(), transfer)
+            .await;
     }
 
     /// Returns true if this leader's heartbeats reach a quorum, but not node `id`. That node cannot
     /// complete a commit, and would only keep the lease from the others.
     pub fn has_lost_contact_with(&self, id: u64) -> bool {
-        self.nodes().iter().any(|node| node.id == id && !self.reachability.is_live(node))
+        self.nodes()
+            .iter()
+            .any(|node| node.id == id && !self.reachability.is_live(node))
             && self.proposals.has_quorum()
             && !self.election_hold.is_active()
     }
@@ -171,20 +217,37 @@ impl Proposer {
     pub fn is_non_member(&self, id: u64) -> bool {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
-        metrics.current_leader == Some(self.id) && metrics.membership_config.membership().get_node(&id).is_none()
+        metrics.current_leader == Some(self.id)
+            && metrics
+                .membership_config
+                .membership()
+                .get_node(&id)
+                .is_none()
     }
 
     /// Fails if this node is not in its own membership.
     pub fn check_member(&self) -> Result<(), Status> {
-        let members = self.raft.metrics().borrow_watched().membership_config.clone();
-        members.get_node(&self.id).map(drop).ok_or_else(|| not_a_member(self.id))
+        let members = self
+            .raft
+            .metrics()
+            .borrow_watched()
+            .membership_config
+            .clone();
+        members
+            .get_node(&self.id)
+            .map(drop)
+            .ok_or_else(|| not_a_member(self.id))
     }
 
     pub fn leader(&self) -> Option<(u64, String)> {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
         let leader = metrics.current_leader?;
-        let address = metrics.membership_config.membership().get_node(&leader).cloned();
+        let address = metrics
+            .membership_config
+            .membership()
+            .get_node(&leader)
+            .cloned();
         Some((leader, address.unwrap_or_default().0))
     }
 
@@ -196,34 +259,54 @@ impl Proposer {
     /// Returns the current leader's committed version, optionally confirmed by a quorum.
     pub async fn leader_head(&self, confirmed: bool) -> Result<HeadResponse, Status> {
         self.check_member()?;
-        let (leader, address) = self.leader().ok_or_else(|| Status::unavailable(NO_LEADER))?;
+        let (leader, address) = self
+            .leader()
+            .ok_or_else(|| Status::unavailable(NO_LEADER))?;
         if leader == self.id {
             return self.head(confirmed).await;
         }
-        self.while_leads(leader, &address, self.peers.at(leader, &address)?.head(confirmed, REQUEST_TIMEOUT)).await
+        self.while_leads(
+            leader,
+            &address,
+            self.peers
+                .at(leader, &address)?
+                .head(confirmed, REQUEST_TIMEOUT),
+        )
+        .await
     }
 
     /// Returns the committed version if this node is the leader. Unless `confirmed`, it relies on
     /// the leader lease. A confirmed read also waits for entries that were acknowledged early.
     pub async fn head(&self, confirmed: bool) -> Result<HeadResponse, Status> {
-        let policy = if confirmed { ReadPolicy::ReadIndex } else { ReadPolicy::LeaseRead };
+        let policy = if confirmed {
+            ReadPolicy::ReadIndex
+        } else {
+            ReadPolicy::LeaseRead
+        };
         let acknowledged = self.node.appender.acknowledged();
         let read = self.raft.get_read_linearizer(policy).await;
         let read = read.map_err(|error| Status::unavailable(error.to_string()))?;
         let committed = version(read.read_log_id().index());
         if confirmed && acknowledged > committed {
             let wait = self.raft.wait(Some(REQUEST_TIMEOUT));
-            let applied = wait.applied_index_at_least(Some(acknowledged.0 - 1), "early acknowledgements").await;
+            let applied = wait
+                .applied_index_at_least(Some(acknowledged.0 - 1), "early acknowledgements")
+                .await;
             return applied
-                .map(|_| HeadResponse { version: acknowledged.0 })
+                .map(|_| HeadResponse {
+                    version: acknowledged.0,
+                })
                 .map_err(|_| Status::unavailable(NO_QUORUM));
         }
-        Ok(HeadResponse { version: committed.0 })
+        Ok(HeadResponse {
+            version: committed.0,
+        })
     }
 
     /// Returns true if this follower's links with its leader seem to work in both directions.
     pub fn is_in_contact_with(&self, leader: u64) -> bool {
-        self.last_contact.lock().elapsed() < Duration::from_millis(self.raft.config().election_timeout_max)
+        self.last_contact.lock().elapsed()
+            < Duration::from_millis(self.raft.config().election_timeout_max)
             && !self.reachability.is_unreachable(leader)
     }
 
@@ -231,7 +314,9 @@ impl Proposer {
     pub async fn receives(&self, version: Version, deadline: Instant) -> bool {
         let mut received = self.node.appender.received.subscribe();
         let arrived = received.wait_for(|_| self.store.last_written() >= version);
-        tokio::time::timeout_at(deadline.into(), arrived).await.is_ok()
+        tokio::time::timeout_at(deadline.into(), arrived)
+            .await
+            .is_ok()
     }
 
     pub fn term(&self) -> u64 {
@@ -244,8 +329,14 @@ impl Proposer {
         let membership = metrics.membership_config.membership();
         let state = |(id, Address(address)): (&u64, &Address)| {
             let is_here = *id == self.id;
-            let matched = metrics.replication.as_ref().and_then(|matched| matched.get(id)?.as_ref());
-            let last_contact = metrics.heartbeat.as_ref().and_then(|last_contact| last_contact.get(id)?.as_ref());
+            let matched = metrics
+                .replication
+                .as_ref()
+                .and_then(|matched| matched.get(id)?.as_ref());
+            let last_contact = metrics
+                .heartbeat
+                .as_ref()
+                .and_then(|last_contact| last_contact.get(id)?.as_ref());
             let role = match () {
                 () if metrics.current_leader == Some(*id) => "leader",
                 () if membership.voter_ids().any(|voter| voter == *id) => "follower",
@@ -253,21 +344,31 @@ impl Proposer {
             };
             let silence = match () {
                 () if is_here => None,
-                () if metrics.current_leader == Some(*id) => {
-                    Some(self.last_contact.lock().elapsed().max(self.reachability.cut_off_for()))
-                }
+                () if metrics.current_leader == Some(*id) => Some(
+                    self.last_contact
+                        .lock()
+                        .elapsed()
+                        .max(self.reachability.cut_off_for()),
+                ),
                 () => last_contact.map(|last_contact| last_contact.elapsed()),
             };
             let report = is_here.then(|| self.health.report.lock());
             MemberState {
-                problem: report.as_ref().map_or_else(|| self.reachability.probe_error(*id), |report| report.problem()),
+                problem: report.as_ref().map_or_else(
+                    || self.reachability.probe_error(*id),
+                    |report| report.problem(),
+                ),
                 certificate_expiry: report.and_then(|report| report.certificate_expiry),
                 id: *id,
                 address: address.clone(),
                 role: role.into(),
                 is_here,
                 term: metrics.current_term,
-                version: if is_here { Some(self.store.head().0) } else { matched.map(|matched| matched.index + 1) },
+                version: if is_here {
+                    Some(self.store.head().0)
+                } else {
+                    matched.map(|matched| matched.index + 1)
+                },
                 silent_ms: silence.map(|silence| silence.as_millis() as u64),
                 is_unreachable: self.reachability.is_unreachable(*id),
             }
@@ -278,33 +379,53 @@ impl Proposer {
     /// Checks that every node has, or will receive, a version of a branch. A node that started from
     /// a snapshot lacks earlier history.
     async fn check_on_all_nodes(&self, branch: BranchId, at: Version) -> Result<(), Status> {
-        let has_tag =
-            self.store.refs().tags().is_ok_and(|tags| tags.iter().any(|tag| (tag.branch, tag.version) == (branch, at)));
+        let has_tag = self.store.refs().tags().is_ok_and(|tags| {
+            tags.iter()
+                .any(|tag| (tag.branch, tag.version) == (branch, at))
+        });
         if has_tag || self.store.branch_head(branch).is_ok_and(|head| head <= at) {
             return Ok(());
         }
         let metrics = self.raft.metrics().borrow_watched().clone();
         let purged = metrics.purged.next_index();
         // A version of the current term was replicated by this leader.
-        let is_new = self.store.cluster_node().term_of(at).is_ok_and(|term| term == Some(Term(metrics.current_term)));
+        let is_new = self
+            .store
+            .cluster_node()
+            .term_of(at)
+            .is_ok_and(|term| term == Some(Term(metrics.current_term)));
         // A node may have pruned a version that is outside the retention.
         let is_retained = self.store.refs().retains(branch, at).unwrap_or(false);
-        for MemberState { id, address, is_here, version, .. } in self.nodes() {
+        for MemberState {
+            id,
+            address,
+            is_here,
+            version,
+            ..
+        } in self.nodes()
+        {
             let is_behind = version.is_some_and(|version| version <= at.0);
             let has = match () {
                 () if is_here => self.has_version(branch, at).await,
                 // The node will receive the version with the log.
                 () if is_new && is_behind && version >= Some(purged) => continue,
-                () => self.peers.at(id, &address)?.has_version(branch, at, REQUEST_TIMEOUT / 2).await,
+                () => {
+                    self.peers
+                        .at(id, &address)?
+                        .has_version(branch, at, REQUEST_TIMEOUT / 2)
+                        .await
+                }
             };
             let (code, reason) = match has {
                 // A lagging node may receive the version soon, so the caller can retry.
-                Err(status) if status.code() == Code::NotFound => {
-                    (if is_behind { Code::Aborted } else { REFUSED }, format!("node {id} does not have version {at}"))
-                }
-                Err(_) if !is_new || !is_retained => {
-                    (REFUSED, format!("node {id} did not confirm that it has version {at}"))
-                }
+                Err(status) if status.code() == Code::NotFound => (
+                    if is_behind { Code::Aborted } else { REFUSED },
+                    format!("node {id} does not have version {at}"),
+                ),
+                Err(_) if !is_new || !is_retained => (
+                    REFUSED,
+                    format!("node {id} did not confirm that it has version {at}"),
+                ),
                 _ => continue,
             };
             return Err(Status::new(code, format!("{reason}: use a newer version")));
@@ -315,10 +436,15 @@ impl Proposer {
     /// Fails unless this node has a branch at a version.
     pub async fn has_version(&self, branch: BranchId, at: Version) -> Result<Empty, Status> {
         let store = self.store.clone();
-        let has =
-            tokio::task::spawn_blocking(move || store.refs().has_version(branch, at)).await.map_err(unavailable)?;
+        let has = tokio::task::spawn_blocking(move || store.refs().has_version(branch, at))
+            .await
+            .map_err(unavailable)?;
         let has = has.map_err(unavailable)?;
-        if has { Ok(Empty {}) } else { Err(Status::not_found("this node does not have the version")) }
+        if has {
+            Ok(Empty {})
+        } else {
+            Err(Status::not_found("this node does not have the version"))
+        }
     }
 
     /// Commits an entry. Returns `None` if this node is not the leader.
@@ -335,14 +461,21 @@ impl Proposer {
         let mut hold = JoinSet::new();
         if entry.bytes().len() > LARGE_ENTRY {
             let others = self.nodes().into_iter().filter(|node| !node.is_here);
-            let (peers, this): (Vec<_>, _) =
-                (others.filter_map(|node| self.peers.at(node.id, &node.address).ok()).collect(), self.clone());
+            let (peers, this): (Vec<_>, _) = (
+                others
+                    .filter_map(|node| self.peers.at(node.id, &node.address).ok())
+                    .collect(),
+                self.clone(),
+            );
             hold.spawn(async move {
                 while this.leads() {
                     this.election_hold.signal(&peers).await;
                 }
             });
         }
-        self.proposals.propose(entry, durability, on_acknowledged).await.map_err(Status::unavailable)
+        self.proposals
+            .propose(entry, durability, on_acknowledged)
+            .await
+            .map_err(Status::unavailable)
     }
 }

@@ -528,7 +528,9 @@ pub mod node_client {
             T::ResponseBody: Default,
             T: tonic::codegen::Service<
                     http::Request<tonic::body::Body>,
-                    Response = http::Response<<T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody>,
+                    Response = http::Response<
+                        <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                    >,
                 >,
             <T as tonic::codegen::Service<http::Request<tonic::body::Body>>>::Error:
                 Into<StdError> + std::marker::Send + std::marker::Sync,
@@ -571,15 +573,18 @@ pub mod node_client {
         pub async fn append(
             &mut self,
             request: impl tonic::IntoStreamingRequest<Message = super::Fragment>,
-        ) -> std::result::Result<tonic::Response<tonic::codec::Streaming<super::Fragment>>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| tonic::Status::unknown(format!("Service was not ready: {}", e.into())))?;
+        ) -> std::result::Result<
+            tonic::Response<tonic::codec::Streaming<super::Fragment>>,
+            tonic::Status,
+        > {
+            self.inner.ready().await.map_err(|e| {
+                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
+            })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static("/maniac.Node/Append");
             let mut req = request.into_streaming_request();
-            req.extensions_mut().insert(GrpcMethod::new("maniac.Node", "Append"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("maniac.Node", "Append"));
             self.inner.streaming(req, path, codec).await
         }
         /// Requests a vote in an election.
@@ -587,14 +592,14 @@ pub mod node_client {
             &mut self,
             request: impl tonic::IntoRequest<super::VoteRequest>,
         ) -> std::result::Result<tonic::Response<super::VoteResponse>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| tonic::Status::unknown(format!("Service was not ready: {}", e.into())))?;
+            self.inner.ready().await.map_err(|e| {
+                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
+            })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static("/maniac.Node/Vote");
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("maniac.Node", "Vote"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("maniac.Node", "Vote"));
             self.inner.unary(req, path, codec).await
         }
         /// Asks whether the node would grant a vote, without changing its term.
@@ -602,14 +607,14 @@ pub mod node_client {
             &mut self,
             request: impl tonic::IntoRequest<super::VoteRequest>,
         ) -> std::result::Result<tonic::Response<super::VoteResponse>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| tonic::Status::unknown(format!("Service was not ready: {}", e.into())))?;
+            self.inner.ready().await.map_err(|e| {
+                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
+            })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static("/maniac.Node/PreVote");
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("maniac.Node", "PreVote"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("maniac.Node", "PreVote"));
             self.inner.unary(req, path, codec).await
         }
         /// Announces a leadership transfer. The chosen node starts an election at once.
@@ -617,14 +622,14 @@ pub mod node_client {
             &mut self,
             request: impl tonic::IntoRequest<super::TransferRequest>,
         ) -> std::result::Result<tonic::Response<super::Empty>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| tonic::Status::unknown(format!("Service was not ready: {}", e.into())))?;
+            self.inner.ready().await.map_err(|e| {
+                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
+            })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static("/maniac.Node/Transfer");
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("maniac.Node", "Transfer"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("maniac.Node", "Transfer"));
             self.inner.unary(req, path, codec).await
         }
         /// Lists the packs of the node's latest checkpoint, so that the leader can skip them.
@@ -632,14 +637,14 @@ pub mod node_client {
             &mut self,
             request: impl tonic::IntoRequest<super::Empty>,
         ) -> std::result::Result<tonic::Response<super::PackList>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| tonic::Status::unknown(format!("Service was not ready: {}", e.into())))?;
+            self.inner.ready().await.map_err(|e| {
+                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
+            })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static("/maniac.Node/Packs");
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("maniac.Node", "Packs"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("maniac.Node", "Packs"));
             self.inner.unary(req, path, codec).await
         }
         /// Installs a checkpoint as a Raft snapshot. Only `vote` is set in the response.
@@ -647,14 +652,14 @@ pub mod node_client {
             &mut self,
             request: impl tonic::IntoStreamingRequest<Message = super::SnapshotPiece>,
         ) -> std::result::Result<tonic::Response<super::VoteResponse>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| tonic::Status::unknown(format!("Service was not ready: {}", e.into())))?;
+            self.inner.ready().await.map_err(|e| {
+                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
+            })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static("/maniac.Node/Checkpoint");
             let mut req = request.into_streaming_request();
-            req.extensions_mut().insert(GrpcMethod::new("maniac.Node", "Checkpoint"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("maniac.Node", "Checkpoint"));
             self.inner.client_streaming(req, path, codec).await
         }
         /// Makes the node refuse votes for two seconds, while the leader replicates a large entry.
@@ -662,14 +667,14 @@ pub mod node_client {
             &mut self,
             request: impl tonic::IntoRequest<super::Empty>,
         ) -> std::result::Result<tonic::Response<super::Empty>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| tonic::Status::unknown(format!("Service was not ready: {}", e.into())))?;
+            self.inner.ready().await.map_err(|e| {
+                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
+            })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static("/maniac.Node/Hold");
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("maniac.Node", "Hold"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("maniac.Node", "Hold"));
             self.inner.unary(req, path, codec).await
         }
         /// Proposes an entry to the leader: one `ProposeRequest`, then a `CommitProgress` per stage.
@@ -679,15 +684,18 @@ pub mod node_client {
         pub async fn propose(
             &mut self,
             request: impl tonic::IntoStreamingRequest<Message = super::Fragment>,
-        ) -> std::result::Result<tonic::Response<tonic::codec::Streaming<super::Fragment>>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| tonic::Status::unknown(format!("Service was not ready: {}", e.into())))?;
+        ) -> std::result::Result<
+            tonic::Response<tonic::codec::Streaming<super::Fragment>>,
+            tonic::Status,
+        > {
+            self.inner.ready().await.map_err(|e| {
+                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
+            })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static("/maniac.Node/Propose");
             let mut req = request.into_streaming_request();
-            req.extensions_mut().insert(GrpcMethod::new("maniac.Node", "Propose"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("maniac.Node", "Propose"));
             self.inner.streaming(req, path, codec).await
         }
         /// Commits an entry for a local process: one `CommitRequest`, then a `CommitProgress` per stage.
@@ -695,15 +703,18 @@ pub mod node_client {
         pub async fn commit(
             &mut self,
             request: impl tonic::IntoStreamingRequest<Message = super::Fragment>,
-        ) -> std::result::Result<tonic::Response<tonic::codec::Streaming<super::Fragment>>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| tonic::Status::unknown(format!("Service was not ready: {}", e.into())))?;
+        ) -> std::result::Result<
+            tonic::Response<tonic::codec::Streaming<super::Fragment>>,
+            tonic::Status,
+        > {
+            self.inner.ready().await.map_err(|e| {
+                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
+            })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static("/maniac.Node/Commit");
             let mut req = request.into_streaming_request();
-            req.extensions_mut().insert(GrpcMethod::new("maniac.Node", "Commit"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("maniac.Node", "Commit"));
             self.inner.streaming(req, path, codec).await
         }
         /// Acquires the write lease of a branch: one `LeaseRequest`, then one `HeadResponse` with the end
@@ -712,15 +723,18 @@ pub mod node_client {
         pub async fn lease(
             &mut self,
             request: impl tonic::IntoStreamingRequest<Message = super::Fragment>,
-        ) -> std::result::Result<tonic::Response<tonic::codec::Streaming<super::Fragment>>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| tonic::Status::unknown(format!("Service was not ready: {}", e.into())))?;
+        ) -> std::result::Result<
+            tonic::Response<tonic::codec::Streaming<super::Fragment>>,
+            tonic::Status,
+        > {
+            self.inner.ready().await.map_err(|e| {
+                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
+            })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static("/maniac.Node/Lease");
             let mut req = request.into_streaming_request();
-            req.extensions_mut().insert(GrpcMethod::new("maniac.Node", "Lease"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("maniac.Node", "Lease"));
             self.inner.streaming(req, path, codec).await
         }
         /// Returns the leader's committed version. Fails if the node is not the leader.
@@ -728,14 +742,14 @@ pub mod node_client {
             &mut self,
             request: impl tonic::IntoRequest<super::HeadRequest>,
         ) -> std::result::Result<tonic::Response<super::HeadResponse>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| tonic::Status::unknown(format!("Service was not ready: {}", e.into())))?;
+            self.inner.ready().await.map_err(|e| {
+                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
+            })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static("/maniac.Node/Head");
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("maniac.Node", "Head"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("maniac.Node", "Head"));
             self.inner.unary(req, path, codec).await
         }
         /// Returns the leader's committed version. A follower forwards the request to the leader.
@@ -743,14 +757,14 @@ pub mod node_client {
             &mut self,
             request: impl tonic::IntoRequest<super::HeadRequest>,
         ) -> std::result::Result<tonic::Response<super::HeadResponse>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| tonic::Status::unknown(format!("Service was not ready: {}", e.into())))?;
+            self.inner.ready().await.map_err(|e| {
+                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
+            })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static("/maniac.Node/LeaderHead");
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("maniac.Node", "LeaderHead"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("maniac.Node", "LeaderHead"));
             self.inner.unary(req, path, codec).await
         }
         /// Fails with `NOT_FOUND` unless the node can read a branch at a version.
@@ -758,14 +772,14 @@ pub mod node_client {
             &mut self,
             request: impl tonic::IntoRequest<super::HasRequest>,
         ) -> std::result::Result<tonic::Response<super::Empty>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| tonic::Status::unknown(format!("Service was not ready: {}", e.into())))?;
+            self.inner.ready().await.map_err(|e| {
+                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
+            })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static("/maniac.Node/Has");
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("maniac.Node", "Has"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("maniac.Node", "Has"));
             self.inner.unary(req, path, codec).await
         }
         /// Returns the ids of the node, its store and its cluster.
@@ -773,14 +787,14 @@ pub mod node_client {
             &mut self,
             request: impl tonic::IntoRequest<super::Empty>,
         ) -> std::result::Result<tonic::Response<super::Identity>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| tonic::Status::unknown(format!("Service was not ready: {}", e.into())))?;
+            self.inner.ready().await.map_err(|e| {
+                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
+            })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static("/maniac.Node/Identify");
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("maniac.Node", "Identify"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("maniac.Node", "Identify"));
             self.inner.unary(req, path, codec).await
         }
         /// Lists the members of the cluster, as this node sees them.
@@ -788,14 +802,14 @@ pub mod node_client {
             &mut self,
             request: impl tonic::IntoRequest<super::Empty>,
         ) -> std::result::Result<tonic::Response<super::MemberStates>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| tonic::Status::unknown(format!("Service was not ready: {}", e.into())))?;
+            self.inner.ready().await.map_err(|e| {
+                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
+            })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static("/maniac.Node/Nodes");
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("maniac.Node", "Nodes"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("maniac.Node", "Nodes"));
             self.inner.unary(req, path, codec).await
         }
         /// Changes the membership or the leader. A follower forwards the request of a local process.
@@ -804,14 +818,14 @@ pub mod node_client {
             &mut self,
             request: impl tonic::IntoRequest<super::ChangeRequest>,
         ) -> std::result::Result<tonic::Response<super::Empty>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| tonic::Status::unknown(format!("Service was not ready: {}", e.into())))?;
+            self.inner.ready().await.map_err(|e| {
+                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
+            })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static("/maniac.Node/Change");
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("maniac.Node", "Change"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("maniac.Node", "Change"));
             self.inner.unary(req, path, codec).await
         }
         /// Returns the node's object storage setting.
@@ -819,14 +833,14 @@ pub mod node_client {
             &mut self,
             request: impl tonic::IntoRequest<super::Empty>,
         ) -> std::result::Result<tonic::Response<super::BucketSetting>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| tonic::Status::unknown(format!("Service was not ready: {}", e.into())))?;
+            self.inner.ready().await.map_err(|e| {
+                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
+            })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static("/maniac.Node/Bucket");
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("maniac.Node", "Bucket"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("maniac.Node", "Bucket"));
             self.inner.unary(req, path, codec).await
         }
         /// Never responds. A local process learns from the broken connection that the node has stopped.
@@ -834,14 +848,14 @@ pub mod node_client {
             &mut self,
             request: impl tonic::IntoRequest<super::Empty>,
         ) -> std::result::Result<tonic::Response<super::Empty>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| tonic::Status::unknown(format!("Service was not ready: {}", e.into())))?;
+            self.inner.ready().await.map_err(|e| {
+                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
+            })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static("/maniac.Node/Attend");
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("maniac.Node", "Attend"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("maniac.Node", "Attend"));
             self.inner.unary(req, path, codec).await
         }
         /// Streams committed entries to a read replica: one `FollowRequest`, then `FeedMessage`s until
@@ -849,15 +863,18 @@ pub mod node_client {
         pub async fn follow(
             &mut self,
             request: impl tonic::IntoStreamingRequest<Message = super::Fragment>,
-        ) -> std::result::Result<tonic::Response<tonic::codec::Streaming<super::Fragment>>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| tonic::Status::unknown(format!("Service was not ready: {}", e.into())))?;
+        ) -> std::result::Result<
+            tonic::Response<tonic::codec::Streaming<super::Fragment>>,
+            tonic::Status,
+        > {
+            self.inner.ready().await.map_err(|e| {
+                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
+            })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static("/maniac.Node/Follow");
             let mut req = request.into_streaming_request();
-            req.extensions_mut().insert(GrpcMethod::new("maniac.Node", "Follow"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("maniac.Node", "Follow"));
             self.inner.streaming(req, path, codec).await
         }
     }
@@ -877,8 +894,9 @@ pub mod node_server {
     #[async_trait]
     pub trait Node: std::marker::Send + std::marker::Sync + 'static {
         /// Server streaming response type for the Append method.
-        type AppendStream: tonic::codegen::tokio_stream::Stream<Item = std::result::Result<super::Fragment, tonic::Status>>
-            + std::marker::Send
+        type AppendStream: tonic::codegen::tokio_stream::Stream<
+                Item = std::result::Result<super::Fragment, tonic::Status>,
+            > + std::marker::Send
             + 'static;
         /// Replicates log entries. Each `AppendRequest` gets one `AppendResponse`, in order, and receipts
         /// may come in between. The leader keeps the stream open and pipelines its requests.
@@ -917,8 +935,9 @@ pub mod node_server {
             request: tonic::Request<super::Empty>,
         ) -> std::result::Result<tonic::Response<super::Empty>, tonic::Status>;
         /// Server streaming response type for the Propose method.
-        type ProposeStream: tonic::codegen::tokio_stream::Stream<Item = std::result::Result<super::Fragment, tonic::Status>>
-            + std::marker::Send
+        type ProposeStream: tonic::codegen::tokio_stream::Stream<
+                Item = std::result::Result<super::Fragment, tonic::Status>,
+            > + std::marker::Send
             + 'static;
         /// Proposes an entry to the leader: one `ProposeRequest`, then a `CommitProgress` per stage.
         ///
@@ -929,8 +948,9 @@ pub mod node_server {
             request: tonic::Request<tonic::Streaming<super::Fragment>>,
         ) -> std::result::Result<tonic::Response<Self::ProposeStream>, tonic::Status>;
         /// Server streaming response type for the Commit method.
-        type CommitStream: tonic::codegen::tokio_stream::Stream<Item = std::result::Result<super::Fragment, tonic::Status>>
-            + std::marker::Send
+        type CommitStream: tonic::codegen::tokio_stream::Stream<
+                Item = std::result::Result<super::Fragment, tonic::Status>,
+            > + std::marker::Send
             + 'static;
         /// Commits an entry for a local process: one `CommitRequest`, then a `CommitProgress` per stage.
         /// The node forwards the entry to the leader and retries. Errors are those of `Propose`.
@@ -939,8 +959,9 @@ pub mod node_server {
             request: tonic::Request<tonic::Streaming<super::Fragment>>,
         ) -> std::result::Result<tonic::Response<Self::CommitStream>, tonic::Status>;
         /// Server streaming response type for the Lease method.
-        type LeaseStream: tonic::codegen::tokio_stream::Stream<Item = std::result::Result<super::Fragment, tonic::Status>>
-            + std::marker::Send
+        type LeaseStream: tonic::codegen::tokio_stream::Stream<
+                Item = std::result::Result<super::Fragment, tonic::Status>,
+            > + std::marker::Send
             + 'static;
         /// Acquires the write lease of a branch: one `LeaseRequest`, then one `HeadResponse` with the end
         /// of the leader's log, or none on timeout. The lease lasts until the client closes the stream.
@@ -991,8 +1012,9 @@ pub mod node_server {
             request: tonic::Request<super::Empty>,
         ) -> std::result::Result<tonic::Response<super::Empty>, tonic::Status>;
         /// Server streaming response type for the Follow method.
-        type FollowStream: tonic::codegen::tokio_stream::Stream<Item = std::result::Result<super::Fragment, tonic::Status>>
-            + std::marker::Send
+        type FollowStream: tonic::codegen::tokio_stream::Stream<
+                Item = std::result::Result<super::Fragment, tonic::Status>,
+            > + std::marker::Send
             + 'static;
         /// Streams committed entries to a read replica: one `FollowRequest`, then `FeedMessage`s until
         /// either side disconnects.
@@ -1070,7 +1092,10 @@ pub mod node_server {
         type Response = http::Response<tonic::body::Body>;
         type Error = std::convert::Infallible;
         type Future = BoxFuture<Self::Response, Self::Error>;
-        fn poll_ready(&mut self, _cx: &mut Context<'_>) -> Poll<std::result::Result<(), Self::Error>> {
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
             Poll::Ready(Ok(()))
         }
         fn call(&mut self, req: http::Request<B>) -> Self::Future {
@@ -1081,8 +1106,12 @@ pub mod node_server {
                     impl<T: Node> tonic::server::StreamingService<super::Fragment> for AppendSvc<T> {
                         type Response = super::Fragment;
                         type ResponseStream = T::AppendStream;
-                        type Future = BoxFuture<tonic::Response<Self::ResponseStream>, tonic::Status>;
-                        fn call(&mut self, request: tonic::Request<tonic::Streaming<super::Fragment>>) -> Self::Future {
+                        type Future =
+                            BoxFuture<tonic::Response<Self::ResponseStream>, tonic::Status>;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<tonic::Streaming<super::Fragment>>,
+                        ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
                             let fut = async move { <T as Node>::append(inner, request).await };
                             Box::pin(fut)
@@ -1097,8 +1126,14 @@ pub mod node_server {
                         let method = AppendSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(accept_compression_encodings, send_compression_encodings)
-                            .apply_max_message_size_config(max_decoding_message_size, max_encoding_message_size);
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
                         let res = grpc.streaming(method, req).await;
                         Ok(res)
                     };
@@ -1110,7 +1145,10 @@ pub mod node_server {
                     impl<T: Node> tonic::server::UnaryService<super::VoteRequest> for VoteSvc<T> {
                         type Response = super::VoteResponse;
                         type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
-                        fn call(&mut self, request: tonic::Request<super::VoteRequest>) -> Self::Future {
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::VoteRequest>,
+                        ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
                             let fut = async move { <T as Node>::vote(inner, request).await };
                             Box::pin(fut)
@@ -1125,8 +1163,14 @@ pub mod node_server {
                         let method = VoteSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(accept_compression_encodings, send_compression_encodings)
-                            .apply_max_message_size_config(max_decoding_message_size, max_encoding_message_size);
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
                         let res = grpc.unary(method, req).await;
                         Ok(res)
                     };
@@ -1138,7 +1182,10 @@ pub mod node_server {
                     impl<T: Node> tonic::server::UnaryService<super::VoteRequest> for PreVoteSvc<T> {
                         type Response = super::VoteResponse;
                         type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
-                        fn call(&mut self, request: tonic::Request<super::VoteRequest>) -> Self::Future {
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::VoteRequest>,
+                        ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
                             let fut = async move { <T as Node>::pre_vote(inner, request).await };
                             Box::pin(fut)
@@ -1153,8 +1200,14 @@ pub mod node_server {
                         let method = PreVoteSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(accept_compression_encodings, send_compression_encodings)
-                            .apply_max_message_size_config(max_decoding_message_size, max_encoding_message_size);
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
                         let res = grpc.unary(method, req).await;
                         Ok(res)
                     };
@@ -1166,7 +1219,10 @@ pub mod node_server {
                     impl<T: Node> tonic::server::UnaryService<super::TransferRequest> for TransferSvc<T> {
                         type Response = super::Empty;
                         type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
-                        fn call(&mut self, request: tonic::Request<super::TransferRequest>) -> Self::Future {
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::TransferRequest>,
+                        ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
                             let fut = async move { <T as Node>::transfer(inner, request).await };
                             Box::pin(fut)
@@ -1181,8 +1237,14 @@ pub mod node_server {
                         let method = TransferSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(accept_compression_encodings, send_compression_encodings)
-                            .apply_max_message_size_config(max_decoding_message_size, max_encoding_message_size);
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
                         let res = grpc.unary(method, req).await;
                         Ok(res)
                     };
@@ -1209,8 +1271,14 @@ pub mod node_server {
                         let method = PacksSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(accept_compression_encodings, send_compression_encodings)
-                            .apply_max_message_size_config(max_decoding_message_size, max_encoding_message_size);
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
                         let res = grpc.unary(method, req).await;
                         Ok(res)
                     };
@@ -1240,8 +1308,14 @@ pub mod node_server {
                         let method = CheckpointSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(accept_compression_encodings, send_compression_encodings)
-                            .apply_max_message_size_config(max_decoding_message_size, max_encoding_message_size);
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
                         let res = grpc.client_streaming(method, req).await;
                         Ok(res)
                     };
@@ -1268,8 +1342,14 @@ pub mod node_server {
                         let method = HoldSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(accept_compression_encodings, send_compression_encodings)
-                            .apply_max_message_size_config(max_decoding_message_size, max_encoding_message_size);
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
                         let res = grpc.unary(method, req).await;
                         Ok(res)
                     };
@@ -1281,8 +1361,12 @@ pub mod node_server {
                     impl<T: Node> tonic::server::StreamingService<super::Fragment> for ProposeSvc<T> {
                         type Response = super::Fragment;
                         type ResponseStream = T::ProposeStream;
-                        type Future = BoxFuture<tonic::Response<Self::ResponseStream>, tonic::Status>;
-                        fn call(&mut self, request: tonic::Request<tonic::Streaming<super::Fragment>>) -> Self::Future {
+                        type Future =
+                            BoxFuture<tonic::Response<Self::ResponseStream>, tonic::Status>;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<tonic::Streaming<super::Fragment>>,
+                        ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
                             let fut = async move { <T as Node>::propose(inner, request).await };
                             Box::pin(fut)
@@ -1297,8 +1381,14 @@ pub mod node_server {
                         let method = ProposeSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(accept_compression_encodings, send_compression_encodings)
-                            .apply_max_message_size_config(max_decoding_message_size, max_encoding_message_size);
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
                         let res = grpc.streaming(method, req).await;
                         Ok(res)
                     };
@@ -1310,8 +1400,12 @@ pub mod node_server {
                     impl<T: Node> tonic::server::StreamingService<super::Fragment> for CommitSvc<T> {
                         type Response = super::Fragment;
                         type ResponseStream = T::CommitStream;
-                        type Future = BoxFuture<tonic::Response<Self::ResponseStream>, tonic::Status>;
-                        fn call(&mut self, request: tonic::Request<tonic::Streaming<super::Fragment>>) -> Self::Future {
+                        type Future =
+                            BoxFuture<tonic::Response<Self::ResponseStream>, tonic::Status>;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<tonic::Streaming<super::Fragment>>,
+                        ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
                             let fut = async move { <T as Node>::commit(inner, request).await };
                             Box::pin(fut)
@@ -1326,8 +1420,14 @@ pub mod node_server {
                         let method = CommitSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(accept_compression_encodings, send_compression_encodings)
-                            .apply_max_message_size_config(max_decoding_message_size, max_encoding_message_size);
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
                         let res = grpc.streaming(method, req).await;
                         Ok(res)
                     };
@@ -1339,8 +1439,12 @@ pub mod node_server {
                     impl<T: Node> tonic::server::StreamingService<super::Fragment> for LeaseSvc<T> {
                         type Response = super::Fragment;
                         type ResponseStream = T::LeaseStream;
-                        type Future = BoxFuture<tonic::Response<Self::ResponseStream>, tonic::Status>;
-                        fn call(&mut self, request: tonic::Request<tonic::Streaming<super::Fragment>>) -> Self::Future {
+                        type Future =
+                            BoxFuture<tonic::Response<Self::ResponseStream>, tonic::Status>;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<tonic::Streaming<super::Fragment>>,
+                        ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
                             let fut = async move { <T as Node>::lease(inner, request).await };
                             Box::pin(fut)
@@ -1355,8 +1459,14 @@ pub mod node_server {
                         let method = LeaseSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(accept_compression_encodings, send_compression_encodings)
-                            .apply_max_message_size_config(max_decoding_message_size, max_encoding_message_size);
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
                         let res = grpc.streaming(method, req).await;
                         Ok(res)
                     };
@@ -1368,7 +1478,10 @@ pub mod node_server {
                     impl<T: Node> tonic::server::UnaryService<super::HeadRequest> for HeadSvc<T> {
                         type Response = super::HeadResponse;
                         type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
-                        fn call(&mut self, request: tonic::Request<super::HeadRequest>) -> Self::Future {
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::HeadRequest>,
+                        ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
                             let fut = async move { <T as Node>::head(inner, request).await };
                             Box::pin(fut)
@@ -1383,8 +1496,14 @@ pub mod node_server {
                         let method = HeadSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(accept_compression_encodings, send_compression_encodings)
-                            .apply_max_message_size_config(max_decoding_message_size, max_encoding_message_size);
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
                         let res = grpc.unary(method, req).await;
                         Ok(res)
                     };
@@ -1396,7 +1515,10 @@ pub mod node_server {
                     impl<T: Node> tonic::server::UnaryService<super::HeadRequest> for LeaderHeadSvc<T> {
                         type Response = super::HeadResponse;
                         type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
-                        fn call(&mut self, request: tonic::Request<super::HeadRequest>) -> Self::Future {
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::HeadRequest>,
+                        ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
                             let fut = async move { <T as Node>::leader_head(inner, request).await };
                             Box::pin(fut)
@@ -1411,8 +1533,14 @@ pub mod node_server {
                         let method = LeaderHeadSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(accept_compression_encodings, send_compression_encodings)
-                            .apply_max_message_size_config(max_decoding_message_size, max_encoding_message_size);
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
                         let res = grpc.unary(method, req).await;
                         Ok(res)
                     };
@@ -1424,7 +1552,10 @@ pub mod node_server {
                     impl<T: Node> tonic::server::UnaryService<super::HasRequest> for HasSvc<T> {
                         type Response = super::Empty;
                         type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
-                        fn call(&mut self, request: tonic::Request<super::HasRequest>) -> Self::Future {
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::HasRequest>,
+                        ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
                             let fut = async move { <T as Node>::has(inner, request).await };
                             Box::pin(fut)
@@ -1439,8 +1570,14 @@ pub mod node_server {
                         let method = HasSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(accept_compression_encodings, send_compression_encodings)
-                            .apply_max_message_size_config(max_decoding_message_size, max_encoding_message_size);
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
                         let res = grpc.unary(method, req).await;
                         Ok(res)
                     };
@@ -1467,8 +1604,14 @@ pub mod node_server {
                         let method = IdentifySvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(accept_compression_encodings, send_compression_encodings)
-                            .apply_max_message_size_config(max_decoding_message_size, max_encoding_message_size);
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
                         let res = grpc.unary(method, req).await;
                         Ok(res)
                     };
@@ -1495,8 +1638,14 @@ pub mod node_server {
                         let method = NodesSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(accept_compression_encodings, send_compression_encodings)
-                            .apply_max_message_size_config(max_decoding_message_size, max_encoding_message_size);
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
                         let res = grpc.unary(method, req).await;
                         Ok(res)
                     };
@@ -1508,7 +1657,10 @@ pub mod node_server {
                     impl<T: Node> tonic::server::UnaryService<super::ChangeRequest> for ChangeSvc<T> {
                         type Response = super::Empty;
                         type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
-                        fn call(&mut self, request: tonic::Request<super::ChangeRequest>) -> Self::Future {
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ChangeRequest>,
+                        ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
                             let fut = async move { <T as Node>::change(inner, request).await };
                             Box::pin(fut)
@@ -1523,8 +1675,14 @@ pub mod node_server {
                         let method = ChangeSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(accept_compression_encodings, send_compression_encodings)
-                            .apply_max_message_size_config(max_decoding_message_size, max_encoding_message_size);
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
                         let res = grpc.unary(method, req).await;
                         Ok(res)
                     };
@@ -1551,8 +1709,14 @@ pub mod node_server {
                         let method = BucketSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(accept_compression_encodings, send_compression_encodings)
-                            .apply_max_message_size_config(max_decoding_message_size, max_encoding_message_size);
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
                         let res = grpc.unary(method, req).await;
                         Ok(res)
                     };
@@ -1579,8 +1743,14 @@ pub mod node_server {
                         let method = AttendSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(accept_compression_encodings, send_compression_encodings)
-                            .apply_max_message_size_config(max_decoding_message_size, max_encoding_message_size);
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
                         let res = grpc.unary(method, req).await;
                         Ok(res)
                     };
@@ -1592,8 +1762,12 @@ pub mod node_server {
                     impl<T: Node> tonic::server::StreamingService<super::Fragment> for FollowSvc<T> {
                         type Response = super::Fragment;
                         type ResponseStream = T::FollowStream;
-                        type Future = BoxFuture<tonic::Response<Self::ResponseStream>, tonic::Status>;
-                        fn call(&mut self, request: tonic::Request<tonic::Streaming<super::Fragment>>) -> Self::Future {
+                        type Future =
+                            BoxFuture<tonic::Response<Self::ResponseStream>, tonic::Status>;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<tonic::Streaming<super::Fragment>>,
+                        ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
                             let fut = async move { <T as Node>::follow(inner, request).await };
                             Box::pin(fut)
@@ -1608,8 +1782,14 @@ pub mod node_server {
                         let method = FollowSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(accept_compression_encodings, send_compression_encodings)
-                            .apply_max_message_size_config(max_decoding_message_size, max_encoding_message_size);
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
                         let res = grpc.streaming(method, req).await;
                         Ok(res)
                     };
@@ -1618,8 +1798,14 @@ pub mod node_server {
                 _ => Box::pin(async move {
                     let mut response = http::Response::new(tonic::body::Body::default());
                     let headers = response.headers_mut();
-                    headers.insert(tonic::Status::GRPC_STATUS, (tonic::Code::Unimplemented as i32).into());
-                    headers.insert(http::header::CONTENT_TYPE, tonic::metadata::GRPC_CONTENT_TYPE);
+                    headers.insert(
+                        tonic::Status::GRPC_STATUS,
+                        (tonic::Code::Unimplemented as i32).into(),
+                    );
+                    headers.insert(
+                        http::header::CONTENT_TYPE,
+                        tonic::metadata::GRPC_CONTENT_TYPE,
+                    );
                     Ok(response)
                 }),
             }

@@ -38,12 +38,19 @@ pub struct Reachability {
 impl Reachability {
     pub fn new(max_election_timeout: Duration) -> Reachability {
         let max_silence = max_election_timeout.max(KEEPALIVE_INTERVAL + PEER_TIMEOUT);
-        Reachability { max_silence, ..Reachability::default() }
+        Reachability {
+            max_silence,
+            ..Reachability::default()
+        }
     }
 
     /// Returns the round-trip time to the farthest node that answers.
     pub fn round_trip(&self) -> Duration {
-        self.round_trips.lock().into_iter().min().unwrap_or_default()
+        self.round_trips
+            .lock()
+            .into_iter()
+            .min()
+            .unwrap_or_default()
     }
 
     pub fn is_unreachable_from(&self, node: u64) -> bool {
@@ -67,25 +74,36 @@ impl Reachability {
     /// Returns for how long this follower has lacked two-way contact with a leader that has a
     /// quorum.
     pub fn cut_off_for(&self) -> Duration {
-        self.cut_off_at.lock().map_or(Duration::ZERO, |at| at.elapsed())
+        self.cut_off_at
+            .lock()
+            .map_or(Duration::ZERO, |at| at.elapsed())
     }
 
     /// Returns true if a member of the leader's view answers its heartbeats.
     pub fn is_live(&self, node: &MemberState) -> bool {
-        node.is_here || node.silent_ms.is_some_and(|ms| Duration::from_millis(ms) < self.max_silence)
+        node.is_here
+            || node
+                .silent_ms
+                .is_some_and(|ms| Duration::from_millis(ms) < self.max_silence)
     }
 
     /// Probes the other `members` until the node stops. Calls `transfer` with a successor if this
     /// node leads, and most voters have been unable to connect to it for a while.
-    pub async fn probe(&self, peers: &Peers, members: impl Fn() -> Vec<MemberState>, transfer: impl Fn(u64)) {
+    pub async fn probe(
+        &self,
+        peers: &Peers,
+        members: impl Fn() -> Vec<MemberState>,
+        transfer: impl Fn(u64),
+    ) {
         let mut rounds_unreachable = 0;
         loop {
             tokio::time::sleep(KEEPALIVE_INTERVAL).await;
             let started = Instant::now();
             let others = members().into_iter().filter(|node| !node.is_here);
             let probes = others.map(|MemberState { id, address, .. }| async move {
-                let answer =
-                    async { peers.at(id, &address)?.probe().await }.await.map(|view| (started.elapsed(), view));
+                let answer = async { peers.at(id, &address)?.probe().await }
+                    .await
+                    .map(|view| (started.elapsed(), view));
                 (id, address, answer)
             });
             let mut slowest = Duration::ZERO;
@@ -98,30 +116,59 @@ impl Reachability {
                     }
                     Err(status) => {
                         if !self.is_unreachable(node) {
-                            tracing::warn!(node, address, error = status.message(), "cannot reach a node");
+                            tracing::warn!(
+                                node,
+                                address,
+                                error = status.message(),
+                                "cannot reach a node"
+                            );
                         }
-                        unreachable
-                            .insert(node, format!("node {node} cannot be reached at {address}: {}", status.message()));
+                        unreachable.insert(
+                            node,
+                            format!(
+                                "node {node} cannot be reached at {address}: {}",
+                                status.message()
+                            ),
+                        );
                     }
                 }
             }
             *self.unreachable.lock() = unreachable;
             let [_, previous] = *self.round_trips.lock();
             *self.round_trips.lock() = [previous, slowest];
-            let misses_this = |id: &u64| views[id].iter().any(|node| node.id == peers.sender && node.is_unreachable);
+            let misses_this = |id: &u64| {
+                views[id]
+                    .iter()
+                    .any(|node| node.id == peers.sender && node.is_unreachable)
+            };
             *self.one_way.lock() = views.keys().copied().filter(misses_this).collect();
             let own = members();
             let leads = is_view_of_leader(&own);
-            let is_isolated = leads && !is_majority(&own, |node| self.is_live(node) || views.contains_key(&node.id));
-            self.rounds_isolated.store(if is_isolated { self.rounds_isolated.load(Relaxed) + 1 } else { 0 }, Relaxed);
+            let is_isolated = leads
+                && !is_majority(&own, |node| {
+                    self.is_live(node) || views.contains_key(&node.id)
+                });
+            self.rounds_isolated.store(
+                if is_isolated {
+                    self.rounds_isolated.load(Relaxed) + 1
+                } else {
+                    0
+                },
+                Relaxed,
+            );
             let is_served = leads || views.values().any(|view| self.serves(view, peers.sender));
             let cut_off_at = self.cut_off_at.lock().unwrap_or(started);
             *self.cut_off_at.lock() = (!is_served).then_some(cut_off_at);
             // Rounds are counted, because a leader that was frozen first receives outdated views.
             let successor = successor(peers.sender, &own, &views).filter(|_| leads);
             rounds_unreachable = successor.map_or(0, |_| rounds_unreachable + 1);
-            if let Some(to) = successor.filter(|_| KEEPALIVE_INTERVAL * rounds_unreachable >= self.max_silence) {
-                tracing::warn!(to, "most nodes cannot connect to this leader; transferring leadership");
+            if let Some(to) =
+                successor.filter(|_| KEEPALIVE_INTERVAL * rounds_unreachable >= self.max_silence)
+            {
+                tracing::warn!(
+                    to,
+                    "most nodes cannot connect to this leader; transferring leadership"
+                );
                 transfer(to);
                 rounds_unreachable = 0;
             }
@@ -132,12 +179,15 @@ impl Reachability {
     fn serves(&self, view: &[MemberState], follower: u64) -> bool {
         is_view_of_leader(view)
             && is_majority(view, |node| self.is_live(node))
-            && view.iter().any(|node| node.id == follower && self.is_live(node))
+            && view
+                .iter()
+                .any(|node| node.id == follower && self.is_live(node))
     }
 }
 
 fn is_view_of_leader(view: &[MemberState]) -> bool {
-    view.iter().any(|node| node.is_here && node.role == "leader")
+    view.iter()
+        .any(|node| node.is_here && node.role == "leader")
 }
 
 fn voters(view: &[MemberState]) -> impl Iterator<Item = &MemberState> {
@@ -152,10 +202,17 @@ fn is_majority(view: &[MemberState], counts: impl Fn(&MemberState) -> bool) -> b
 fn successor(leader: u64, own: &[MemberState], views: &Views) -> Option<u64> {
     let reaches = |from: u64, to: u64| match from == leader {
         true => to == leader || views.contains_key(&to),
-        false => views.get(&from).is_some_and(|view| view.iter().any(|node| node.id == to && !node.is_unreachable)),
+        false => views.get(&from).is_some_and(|view| {
+            view.iter()
+                .any(|node| node.id == to && !node.is_unreachable)
+        }),
     };
-    let has_majority = |id: u64| is_majority(own, |node| reaches(id, node.id) && reaches(node.id, id));
+    let has_majority =
+        |id: u64| is_majority(own, |node| reaches(id, node.id) && reaches(node.id, id));
     // Only a node that itself reports a failed link to the leader is chosen.
     let candidates = voters(own).filter(|node| !reaches(node.id, leader) && has_majority(node.id));
-    candidates.max_by_key(|node| node.version).map(|node| node.id).filter(|_| !has_majority(leader))
+    candidates
+        .max_by_key(|node| node.version)
+        .map(|node| node.id)
+        .filter(|_| !has_majority(leader))
 }

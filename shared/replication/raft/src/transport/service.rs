@@ -33,9 +33,10 @@ use super::peer::unavailable;
 use super::proposer::Proposer;
 use super::proto::node_server::{self, NodeServer};
 use super::proto::{
-    AppendRequest, AppendResponse, BucketSetting, ChangeKind, ChangeRequest, CommitProgress, CommitRequest, Empty,
-    FeedMessage, FollowRequest, Fragment, HasRequest, HeadRequest, HeadResponse, Identity, LeaseRequest, MemberStates,
-    PackList, ProposeRequest, SnapshotPiece, Stage, TransferRequest, VoteRequest, VoteResponse,
+    AppendRequest, AppendResponse, BucketSetting, ChangeKind, ChangeRequest, CommitProgress,
+    CommitRequest, Empty, FeedMessage, FollowRequest, Fragment, HasRequest, HeadRequest,
+    HeadResponse, Identity, LeaseRequest, MemberStates, PackList, ProposeRequest, SnapshotPiece,
+    Stage, TransferRequest, VoteRequest, VoteResponse,
 };
 use super::{Config, MAX_MESSAGE, PROTOCOL, Raft, header, snapshot};
 use crate::election;
@@ -104,12 +105,19 @@ impl Service {
         let router = NodeServer::from_arc(handler.clone())
             .max_decoding_message_size(MAX_MESSAGE)
             .max_encoding_message_size(MAX_MESSAGE);
-        Service { handler, router, is_local: false }
+        Service {
+            handler,
+            router,
+            is_local: false,
+        }
     }
 
     /// Returns the service for the Unix socket.
     pub fn local(self) -> Service {
-        Service { is_local: true, ..self }
+        Service {
+            is_local: true,
+            ..self
+        }
     }
 }
 
@@ -125,16 +133,18 @@ impl tower::Service<http::Request<Body>> for Service {
     fn call(&mut self, request: http::Request<Body>) -> Self::Future {
         let method = request.uri().path().rsplit('/').next().unwrap_or_default();
         let checked = match method {
-            "Change" if !self.is_local && sender(request.headers()).is_none() => {
-                Err(Status::permission_denied("only a node or a local process can change the cluster"))
-            }
+            "Change" if !self.is_local && sender(request.headers()).is_none() => Err(
+                Status::permission_denied("only a node or a local process can change the cluster"),
+            ),
             _ => self.handler.check_headers(request.headers(), method),
         };
         if let Err(status) = checked {
             tracing::debug!(method, reason = status.message(), "request rejected");
             return Box::pin(ready(Ok(status.into_http())));
         }
-        if request.headers().contains_key(header::SENDER) && matches!(method, "Lease" | "Propose" | "Head") {
+        if request.headers().contains_key(header::SENDER)
+            && matches!(method, "Lease" | "Propose" | "Head")
+        {
             self.handler.pace.suspend_batching();
         }
         self.router.call(request)
@@ -151,20 +161,33 @@ type Fragments = Request<Streaming<Fragment>>;
 type Sender<M> = mpsc::Sender<Result<M, Status>>;
 
 /// Reads one fragmented message, and streams back what the task started by `spawn` sends.
-async fn stream_reply<Q, A>(request: Fragments, spawn: impl FnOnce(Q, Sender<A>)) -> Reply<Messages<Fragment>>
+async fn stream_reply<Q, A>(
+    request: Fragments,
+    spawn: impl FnOnce(Q, Sender<A>),
+) -> Reply<Messages<Fragment>>
 where
     Q: Message + Default + 'static,
     A: Message + 'static,
 {
     // The request is read to its end, because HTTP/2 resets a stream that is dropped early.
-    let message = join(request.into_inner()).try_fold(None, |_, message| ready(Ok(Some(message)))).await?;
+    let message = join(request.into_inner())
+        .try_fold(None, |_, message| ready(Ok(Some(message))))
+        .await?;
     let (sender, mut responses) = mpsc::channel(4);
-    spawn(message.ok_or_else(|| Status::invalid_argument("the request is empty"))?, sender);
-    Ok(Response::new(split_all(stream::poll_fn(move |context| responses.poll_recv(context)).boxed())))
+    spawn(
+        message.ok_or_else(|| Status::invalid_argument("the request is empty"))?,
+        sender,
+    );
+    Ok(Response::new(split_all(
+        stream::poll_fn(move |context| responses.poll_recv(context)).boxed(),
+    )))
 }
 
 /// Returns a callback that reports a stage. A slow client may miss it, but gets the final outcome.
-fn notify(sender: &Sender<CommitProgress>, stage: Stage) -> impl Fn(Version) + Send + Sync + 'static {
+fn notify(
+    sender: &Sender<CommitProgress>,
+    stage: Stage,
+) -> impl Fn(Version) + Send + Sync + 'static {
     let sender = sender.clone();
     move |version| drop(sender.try_send(Ok(CommitProgress::new(version, stage))))
 }
@@ -173,7 +196,9 @@ fn notify(sender: &Sender<CommitProgress>, stage: Stage) -> impl Fn(Version) + S
 fn proposed(entry: Vec<u8>) -> Result<EntryCopy, Status> {
     let entry = parse_entry(entry)?;
     if entry.header().kind == Some(EntryKind::Membership) {
-        return Err(Status::invalid_argument("a membership entry cannot be proposed"));
+        return Err(Status::invalid_argument(
+            "a membership entry cannot be proposed",
+        ));
     }
     Ok(entry)
 }
@@ -187,34 +212,55 @@ impl node_server::Node for Handler {
     type FollowStream = Messages<Fragment>;
 
     async fn append(self: Arc<Self>, request: Fragments) -> Reply<Messages<Fragment>> {
-        Ok(Response::new(split_all(self.serve_append(join(request.into_inner())))))
+        Ok(Response::new(split_all(
+            self.serve_append(join(request.into_inner())),
+        )))
     }
 
     async fn vote(self: Arc<Self>, request: Request<VoteRequest>) -> Reply<VoteResponse> {
         let response = election::vote(&self.raft, self.check_vote(request.into_inner())?).await;
-        Ok(Response::new(VoteResponse::new(&response.map_err(unavailable)?)))
+        Ok(Response::new(VoteResponse::new(
+            &response.map_err(unavailable)?,
+        )))
     }
 
     async fn pre_vote(self: Arc<Self>, request: Request<VoteRequest>) -> Reply<VoteResponse> {
-        let response = self.raft.pre_vote(self.check_vote(request.into_inner())?).await;
-        Ok(Response::new(VoteResponse::new(&response.map_err(unavailable)?)))
+        let response = self
+            .raft
+            .pre_vote(self.check_vote(request.into_inner())?)
+            .await;
+        Ok(Response::new(VoteResponse::new(
+            &response.map_err(unavailable)?,
+        )))
     }
 
     async fn transfer(self: Arc<Self>, request: Request<TransferRequest>) -> Reply<Empty> {
-        let response = self.raft.handle_transfer_leader(request.into_inner().validate()?).await.map_err(unavailable)?;
-        response.map(|()| Response::new(Empty {})).map_err(unavailable)
+        let response = self
+            .raft
+            .handle_transfer_leader(request.into_inner().validate()?)
+            .await
+            .map_err(unavailable)?;
+        response
+            .map(|()| Response::new(Empty {}))
+            .map_err(unavailable)
     }
 
     async fn packs(self: Arc<Self>, _: Request<Empty>) -> Reply<PackList> {
         let store = self.node.store.clone();
-        spawn_blocking(move || snapshot::packs_of(&store)).await.map(Response::new).map_err(unavailable)
+        spawn_blocking(move || snapshot::packs_of(&store))
+            .await
+            .map(Response::new)
+            .map_err(unavailable)
     }
 
-    async fn checkpoint(self: Arc<Self>, request: Request<Streaming<SnapshotPiece>>) -> Reply<VoteResponse> {
+    async fn checkpoint(
+        self: Arc<Self>,
+        request: Request<Streaming<SnapshotPiece>>,
+    ) -> Reply<VoteResponse> {
         let response = self.receive_snapshot(request.into_inner()).await;
-        response
-            .map(Response::new)
-            .inspect_err(|status| tracing::warn!(error = status.message(), "cannot receive snapshot"))
+        response.map(Response::new).inspect_err(|status| {
+            tracing::warn!(error = status.message(), "cannot receive snapshot")
+        })
     }
 
     async fn hold(self: Arc<Self>, _: Request<Empty>) -> Reply<Empty> {
@@ -223,32 +269,55 @@ impl node_server::Node for Handler {
     }
 
     async fn propose(self: Arc<Self>, request: Fragments) -> Reply<Messages<Fragment>> {
-        stream_reply(request, |message, sender| drop(tokio::spawn(self.serve_propose(message, sender)))).await
+        stream_reply(request, |message, sender| {
+            drop(tokio::spawn(self.serve_propose(message, sender)))
+        })
+        .await
     }
 
     async fn commit(self: Arc<Self>, request: Fragments) -> Reply<Messages<Fragment>> {
-        stream_reply(request, |message, sender| drop(tokio::spawn(self.serve_commit(message, sender)))).await
+        stream_reply(request, |message, sender| {
+            drop(tokio::spawn(self.serve_commit(message, sender)))
+        })
+        .await
     }
 
     async fn lease(self: Arc<Self>, request: Fragments) -> Reply<Messages<Fragment>> {
-        stream_reply(request, |message, sender| drop(tokio::spawn(self.serve_lease(message, sender)))).await
+        stream_reply(request, |message, sender| {
+            drop(tokio::spawn(self.serve_lease(message, sender)))
+        })
+        .await
     }
 
     async fn head(self: Arc<Self>, request: Request<HeadRequest>) -> Reply<HeadResponse> {
-        self.proposer.head(request.into_inner().confirmed).await.map(Response::new)
+        self.proposer
+            .head(request.into_inner().confirmed)
+            .await
+            .map(Response::new)
     }
 
     async fn leader_head(self: Arc<Self>, request: Request<HeadRequest>) -> Reply<HeadResponse> {
-        self.proposer.leader_head(request.into_inner().confirmed).await.map(Response::new)
+        self.proposer
+            .leader_head(request.into_inner().confirmed)
+            .await
+            .map(Response::new)
     }
 
     async fn has(self: Arc<Self>, request: Request<HasRequest>) -> Reply<Empty> {
         let HasRequest { branch, version } = request.into_inner();
-        self.proposer.has_version(BranchId(branch), Version(version)).await.map(Response::new)
+        self.proposer
+            .has_version(BranchId(branch), Version(version))
+            .await
+            .map(Response::new)
     }
 
     async fn identify(self: Arc<Self>, _: Request<Empty>) -> Reply<Identity> {
-        let key_file = self.node.store.replication_source().key_file().map_err(unavailable)?;
+        let key_file = self
+            .node
+            .store
+            .replication_source()
+            .key_file()
+            .map_err(unavailable)?;
         Ok(Response::new(Identity {
             store: self.node.store.id().0.to_be_bytes().to_vec(),
             node: self.id,
@@ -258,17 +327,20 @@ impl node_server::Node for Handler {
     }
 
     async fn nodes(self: Arc<Self>, _: Request<Empty>) -> Reply<MemberStates> {
-        Ok(Response::new(MemberStates { nodes: self.proposer.nodes() }))
+        Ok(Response::new(MemberStates {
+            nodes: self.proposer.nodes(),
+        }))
     }
 
     async fn change(self: Arc<Self>, request: Request<ChangeRequest>) -> Reply<Empty> {
         let sender = sender(request.metadata().as_ref());
-        if let Some(id) =
-            sender.filter(|id| request.get_ref().kind() != ChangeKind::Admit && self.proposer.is_non_member(*id))
-        {
+        if let Some(id) = sender.filter(|id| {
+            request.get_ref().kind() != ChangeKind::Admit && self.proposer.is_non_member(*id)
+        }) {
             return Err(not_a_member(id));
         }
-        let apply = move || (self.apply_change)(&self.node.store, request.get_ref(), sender.is_none());
+        let apply =
+            move || (self.apply_change)(&self.node.store, request.get_ref(), sender.is_none());
         match spawn_blocking(apply).await.map_err(unavailable)? {
             Ok(()) => Ok(Response::new(Empty {})),
             Err(StoreError::BadNode { reason }) => Err(Status::invalid_argument(reason)),
@@ -277,7 +349,13 @@ impl node_server::Node for Handler {
     }
 
     async fn bucket(self: Arc<Self>, _: Request<Empty>) -> Reply<BucketSetting> {
-        self.node.store.upload_state().remote_setting().map(BucketSetting::from).map_err(unavailable).map(Response::new)
+        self.node
+            .store
+            .upload_state()
+            .remote_setting()
+            .map(BucketSetting::from)
+            .map_err(unavailable)
+            .map(Response::new)
     }
 
     async fn attend(self: Arc<Self>, _: Request<Empty>) -> Reply<Empty> {
@@ -286,7 +364,10 @@ impl node_server::Node for Handler {
 
     async fn follow(self: Arc<Self>, request: Fragments) -> Reply<Messages<Fragment>> {
         let spawn = |since: FollowRequest, sender: Sender<FeedMessage>| {
-            let feed = Feed { node: self.node.clone(), sender };
+            let feed = Feed {
+                node: self.node.clone(),
+                sender,
+            };
             drop(spawn_blocking(move || feed.run(since)));
         };
         stream_reply(request, spawn).await
@@ -296,17 +377,26 @@ impl node_server::Node for Handler {
 impl Handler {
     /// Checks that a request is addressed to this node, before its body is read.
     fn check_headers(&self, headers: &HeaderMap, method: &str) -> Result<(), Status> {
-        let value_of = |name| headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or("");
+        let value_of = |name| {
+            headers
+                .get(name)
+                .and_then(|value| value.to_str().ok())
+                .unwrap_or("")
+        };
         if value_of(header::PROTOCOL) != PROTOCOL {
-            let reason =
-                format!("this node speaks protocol {PROTOCOL} of Maniac, not {:?}", value_of(header::PROTOCOL));
+            let reason = format!(
+                "this node speaks protocol {PROTOCOL} of Maniac, not {:?}",
+                value_of(header::PROTOCOL)
+            );
             return Err(Status::failed_precondition(reason));
         }
         if method == "Identify" && value_of(header::STORE).is_empty() {
             return Ok(());
         }
         if value_of(header::STORE) != self.store_header {
-            return Err(Status::failed_precondition("this node has another store: check the address"));
+            return Err(Status::failed_precondition(
+                "this node has another store: check the address",
+            ));
         }
         if value_of(header::NODE) != self.node_header {
             return Err(Status::failed_precondition(format!(
@@ -315,7 +405,9 @@ impl Handler {
                 value_of(header::NODE)
             )));
         }
-        let Some(sender) = sender(headers) else { return Ok(()) };
+        let Some(sender) = sender(headers) else {
+            return Ok(());
+        };
         if value_of(header::CLUSTER) != self.cluster_header {
             return Err(Status::failed_precondition(
                 "this node belongs to another cluster, which has a copy of the store: check the address",
@@ -328,59 +420,99 @@ impl Handler {
     }
 
     /// Validates a request for a vote or a pre-vote.
-    fn check_vote(&self, request: VoteRequest) -> Result<openraft::raft::VoteRequest<Config>, Status> {
+    fn check_vote(
+        &self,
+        request: VoteRequest,
+    ) -> Result<openraft::raft::VoteRequest<Config>, Status> {
         let is_transfer = request.transfer;
         let request = request.validate(self.raft.metrics().borrow_watched().current_leader)?;
         self.check_term(request.vote.leader_id.term)?;
         if self.proposer.election_hold.is_active() && !is_transfer {
-            return Err(Status::unavailable("the leader is replicating a large entry"));
+            return Err(Status::unavailable(
+                "the leader is replicating a large entry",
+            ));
         }
         Ok(request)
     }
 
     fn check_term(&self, term: u64) -> Result<(), Status> {
-        match term.saturating_sub(self.raft.metrics().borrow_watched().current_term) > MAX_ELECTIONS {
-            true => Err(Status::invalid_argument(format!("term {term} is too far ahead"))),
+        match term.saturating_sub(self.raft.metrics().borrow_watched().current_term) > MAX_ELECTIONS
+        {
+            true => Err(Status::invalid_argument(format!(
+                "term {term} is too far ahead"
+            ))),
             false => Ok(()),
         }
     }
 
     /// Answers a leader's requests up to the first invalid one, and interleaves receipts.
-    fn serve_append(self: &Arc<Self>, batches: Messages<AppendRequest>) -> Messages<AppendResponse> {
+    fn serve_append(
+        self: &Arc<Self>,
+        batches: Messages<AppendRequest>,
+    ) -> Messages<AppendResponse> {
         let wanted = Arc::new(AtomicBool::new(false));
-        let batches = unfold((batches, self.clone(), wanted.clone()), |(mut batches, handler, wanted)| async move {
-            let batch = batches.try_next().await.ok()??;
-            wanted.store(batch.wants_receipt, Relaxed);
-            let log_invalid = |status: &Status| tracing::warn!(error = status.message(), "invalid append request");
-            let batch = batch.validate().inspect_err(log_invalid).ok()?;
-            handler.check_term(batch.vote.leader_id.term).inspect_err(log_invalid).ok()?;
-            handler.proposer.record_leader_contact();
-            Some((batch, (batches, handler, wanted)))
-        });
-        let responses =
-            self.raft.stream_append(batches).map(|done| Ok(AppendResponse::new(&done.map_err(unavailable)?)));
-        let receipts = unfold(self.node.appender.received.subscribe(), |mut received| async move {
-            received.changed().await.ok()?;
-            let at = *received.borrow_and_update();
-            Some((at, received))
-        });
+        let batches = unfold(
+            (batches, self.clone(), wanted.clone()),
+            |(mut batches, handler, wanted)| async move {
+                let batch = batches.try_next().await.ok()??;
+                wanted.store(batch.wants_receipt, Relaxed);
+                let log_invalid = |status: &Status| {
+                    tracing::warn!(error = status.message(), "invalid append request")
+                };
+                let batch = batch.validate().inspect_err(log_invalid).ok()?;
+                handler
+                    .check_term(batch.vote.leader_id.term)
+                    .inspect_err(log_invalid)
+                    .ok()?;
+                handler.proposer.record_leader_contact();
+                Some((batch, (batches, handler, wanted)))
+            },
+        );
+        let responses = self
+            .raft
+            .stream_append(batches)
+            .map(|done| Ok(AppendResponse::new(&done.map_err(unavailable)?)));
+        let receipts = unfold(
+            self.node.appender.received.subscribe(),
+            |mut received| async move {
+                received.changed().await.ok()?;
+                let at = *received.borrow_and_update();
+                Some((at, received))
+            },
+        );
         let receipts = receipts.filter_map(move |at| ready(at.filter(|_| wanted.load(Relaxed))));
         let receipts = receipts.map(|at| Some(Ok(AppendResponse::of_receipt(at))));
         let responses = responses.map(Some).chain(once(ready(None)));
-        stream::select(responses, receipts).scan((), |(), next| ready(next)).boxed()
+        stream::select(responses, receipts)
+            .scan((), |(), next| ready(next))
+            .boxed()
     }
 
     /// Commits a follower's entry. Stops waiting if the follower disconnects.
-    async fn serve_propose(self: Arc<Self>, proposal: ProposeRequest, sender: Sender<CommitProgress>) {
+    async fn serve_propose(
+        self: Arc<Self>,
+        proposal: ProposeRequest,
+        sender: Sender<CommitProgress>,
+    ) {
         let decide = async {
             let durability = proposal.level().durability();
             // Commit times come from the leader's clock.
-            let time_ms = self.node.store.cluster_node().commit_time(self.node.store.last_time_ms());
+            let time_ms = self
+                .node
+                .store
+                .cluster_node()
+                .commit_time(self.node.store.last_time_ms());
             let entry = proposed(proposal.entry)?;
-            let entry = blocking_if_large(entry.bytes().len(), move || entry.at_time(time_ms)).map_err(unavailable)?;
-            let version =
-                self.proposer.commit_as_leader(entry, durability, notify(&sender, Stage::Acknowledged)).await?;
-            Ok(CommitProgress::new(version.unwrap_or_default(), Stage::Decided))
+            let entry = blocking_if_large(entry.bytes().len(), move || entry.at_time(time_ms))
+                .map_err(unavailable)?;
+            let version = self
+                .proposer
+                .commit_as_leader(entry, durability, notify(&sender, Stage::Acknowledged))
+                .await?;
+            Ok(CommitProgress::new(
+                version.unwrap_or_default(),
+                Stage::Decided,
+            ))
         };
         if let Either::Left((decided, _)) = select(pin!(decide), pin!(sender.closed())).await {
             drop(sender.send(decided).await);
@@ -390,13 +522,29 @@ impl Handler {
     /// Commits a local process's entry and reports its progress.
     async fn serve_commit(self: Arc<Self>, commit: CommitRequest, sender: Sender<CommitProgress>) {
         let decide = async {
-            let (durability, within) = (commit.level().durability(), Duration::from_millis(commit.timeout_ms));
+            let (durability, within) = (
+                commit.level().durability(),
+                Duration::from_millis(commit.timeout_ms),
+            );
             let entry = proposed(commit.entry)?;
             let branch = entry.header().branch;
-            let _registration = self.node.appender.watchers.register(&entry, notify(&sender, Stage::Written));
-            let committed =
-                self.proposer.commit(entry, durability, within.min(MAX_TIMEOUT), notify(&sender, Stage::Acknowledged));
-            Ok(CommitProgress::new(committed.await.inspect_err(|_| self.leasing.evict(branch))?, Stage::Decided))
+            let _registration = self
+                .node
+                .appender
+                .watchers
+                .register(&entry, notify(&sender, Stage::Written));
+            let committed = self.proposer.commit(
+                entry,
+                durability,
+                within.min(MAX_TIMEOUT),
+                notify(&sender, Stage::Acknowledged),
+            );
+            Ok(CommitProgress::new(
+                committed
+                    .await
+                    .inspect_err(|_| self.leasing.evict(branch))?,
+                Stage::Decided,
+            ))
         };
         let decided = decide.await;
         // The process may have exited.
@@ -407,21 +555,42 @@ impl Handler {
     /// heartbeats.
     async fn serve_lease(
         self: Arc<Self>,
-        LeaseRequest { branch, node, timeout_ms }: LeaseRequest,
+        LeaseRequest {
+            branch,
+            node,
+            timeout_ms,
+        }: LeaseRequest,
         sender: Sender<HeadResponse>,
     ) {
-        let (branch, timeout) = (BranchId(branch), Duration::from_millis(timeout_ms).min(MAX_TIMEOUT));
-        let local =
-            |lease| LeaseGrant { lease, written: self.node.store.last_written(), contended: Box::pin(pending()) };
+        let (branch, timeout) = (
+            BranchId(branch),
+            Duration::from_millis(timeout_ms).min(MAX_TIMEOUT),
+        );
+        let local = |lease| LeaseGrant {
+            lease,
+            written: self.node.store.last_written(),
+            contended: Box::pin(pending()),
+        };
         let granted = match node {
             Some(node) => self.leasing.grant(branch, node, timeout).await,
-            None => self.leasing.acquire(branch, timeout).await.map(|lease| lease.map(local)),
+            None => self
+                .leasing
+                .acquire(branch, timeout)
+                .await
+                .map(|lease| lease.map(local)),
         };
         match granted {
             Ok(None) => (),
-            Ok(Some(LeaseGrant { lease, written, contended })) => {
+            Ok(Some(LeaseGrant {
+                lease,
+                written,
+                contended,
+            })) => {
                 let respond = || drop(sender.try_send(Ok(HeadResponse { version: written.0 })));
-                let (closed, lost) = (pin!(sender.closed()), pin!(self.leasing.holder_lost(node.unwrap_or(self.id))));
+                let (closed, lost) = (
+                    pin!(sender.closed()),
+                    pin!(self.leasing.holder_lost(node.unwrap_or(self.id))),
+                );
                 let held = select(closed, lost);
                 respond();
                 if let Either::Right(((), held)) = select(held, contended).await {
@@ -434,7 +603,10 @@ impl Handler {
         }
     }
 
-    async fn receive_snapshot(&self, mut pieces: Streaming<SnapshotPiece>) -> Result<VoteResponse, Status> {
+    async fn receive_snapshot(
+        &self,
+        mut pieces: Streaming<SnapshotPiece>,
+    ) -> Result<VoteResponse, Status> {
         let _guard = self.incoming.lock().await;
         let first = pieces.message().await?.and_then(|piece| piece.header);
         let header = first.ok_or_else(|| Status::invalid_argument("the snapshot has no header"))?;
@@ -445,8 +617,15 @@ impl Handler {
             true => None,
             false => Some(snapshot::receive(self.node.store.clone(), reused, pieces).await?),
         };
-        let snapshot = Snapshot { meta, snapshot: image };
-        let response = self.raft.install_full_snapshot(vote, snapshot).await.map_err(unavailable)?;
+        let snapshot = Snapshot {
+            meta,
+            snapshot: image,
+        };
+        let response = self
+            .raft
+            .install_full_snapshot(vote, snapshot)
+            .await
+            .map_err(unavailable)?;
         Ok(VoteResponse::of(&response.vote))
     }
 }

@@ -21,7 +21,10 @@ fn describe(image: &CheckpointImage, number: u32) -> Result<Pack, StoreError> {
         digest.update(bytes);
         Ok(())
     })?;
-    Ok(Pack { number, digest: digest.finish().as_ref().to_vec() })
+    Ok(Pack {
+        number,
+        digest: digest.finish().as_ref().to_vec(),
+    })
 }
 
 fn has(image: &CheckpointImage, pack: &Pack) -> bool {
@@ -30,8 +33,16 @@ fn has(image: &CheckpointImage, pack: &Pack) -> bool {
 
 /// Lists the readable packs of the store's latest checkpoint.
 pub fn packs_of(store: &Arc<Store>) -> PackList {
-    let Ok(Some(image)) = store.replication_source().checkpoint_image() else { return PackList::default() };
-    PackList { packs: image.packs().iter().filter_map(|number| describe(&image, *number).ok()).collect() }
+    let Ok(Some(image)) = store.replication_source().checkpoint_image() else {
+        return PackList::default();
+    };
+    PackList {
+        packs: image
+            .packs()
+            .iter()
+            .filter_map(|number| describe(&image, *number).ok())
+            .collect(),
+    }
 }
 
 pub async fn send(
@@ -45,17 +56,37 @@ pub async fn send(
     let (sender, mut pieces) = mpsc::channel(4);
     // If reading fails, the stream ends early and the follower rejects the incomplete snapshot.
     drop(spawn_blocking(move || {
-        let send =
-            |piece| sender.blocking_send(piece).map_err(|_| StoreError::Interrupted { what: "sending a checkpoint" });
-        header.reused = packs.into_iter().filter(|pack| image.as_ref().is_some_and(|image| has(image, pack))).collect();
+        let send = |piece| {
+            sender
+                .blocking_send(piece)
+                .map_err(|_| StoreError::Interrupted {
+                    what: "sending a checkpoint",
+                })
+        };
+        header.reused = packs
+            .into_iter()
+            .filter(|pack| image.as_ref().is_some_and(|image| has(image, pack)))
+            .collect();
         let reused: Vec<u32> = header.reused.iter().map(|pack| pack.number).collect();
-        send(SnapshotPiece { header: Some(header), ..SnapshotPiece::default() })?;
-        let mut take = |pack, bytes: &[u8]| send(SnapshotPiece { header: None, pack, bytes: bytes.to_vec() });
+        send(SnapshotPiece {
+            header: Some(header),
+            ..SnapshotPiece::default()
+        })?;
+        let mut take = |pack, bytes: &[u8]| {
+            send(SnapshotPiece {
+                header: None,
+                pack,
+                bytes: bytes.to_vec(),
+            })
+        };
         image
-            .map_or(Ok(()), |image| image.pieces(store.log(), &reused, &mut take))
+            .map_or(Ok(()), |image| {
+                image.pieces(store.log(), &reused, &mut take)
+            })
             .inspect_err(|error| tracing::warn!(%error, "cannot send snapshot"))
     }));
-    peer.send_snapshot(poll_fn(move |context| pieces.poll_recv(context))).await
+    peer.send_snapshot(poll_fn(move |context| pieces.poll_recv(context)))
+        .await
 }
 
 /// Assembles a checkpoint from the received pieces and the local packs in `reused`.
@@ -65,14 +96,18 @@ pub async fn receive(
     mut pieces: Streaming<SnapshotPiece>,
 ) -> Result<CheckpointImage, Status> {
     let begin = move || {
-        let mut incoming = store.replication_target().begin_receive().map_err(unavailable)?;
+        let mut incoming = store
+            .replication_target()
+            .begin_receive()
+            .map_err(unavailable)?;
         let own = store.replication_source().checkpoint_image().ok().flatten();
         for pack in reused {
             let own = own
                 .as_ref()
                 .filter(|own| has(own, &pack))
                 .ok_or_else(|| unavailable("a pack was removed during the snapshot transfer"))?;
-            own.pieces_of(pack.number, &mut |pack, bytes| incoming.write(pack, bytes)).map_err(unavailable)?;
+            own.pieces_of(pack.number, &mut |pack, bytes| incoming.write(pack, bytes))
+                .map_err(unavailable)?;
         }
         Ok::<_, Status>(incoming)
     };
@@ -80,5 +115,8 @@ pub async fn receive(
     while let Some(SnapshotPiece { pack, bytes, .. }) = pieces.message().await? {
         incoming.write(pack, &bytes).map_err(unavailable)?;
     }
-    spawn_blocking(|| incoming.finish()).await.map_err(unavailable)?.map_err(unavailable)
+    spawn_blocking(|| incoming.finish())
+        .await
+        .map_err(unavailable)?
+        .map_err(unavailable)
 }

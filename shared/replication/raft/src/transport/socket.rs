@@ -21,9 +21,13 @@ pub fn listen(disk: &dyn Disk, store: &Path) -> io::Result<(UnixListener, PathBu
     {
         return Ok((listener, path));
     }
-    let directory = std::path::absolute(std::env::temp_dir())?.join(format!("maniac-{:08x}", disk.random()? as u32));
+    let directory = std::path::absolute(std::env::temp_dir())?
+        .join(format!("maniac-{:08x}", disk.random()? as u32));
     disk.create_directory(&directory)?;
-    tracing::debug!(?directory, "cannot create the socket in the store; using a temporary directory");
+    tracing::debug!(
+        ?directory,
+        "cannot create the socket in the store; using a temporary directory"
+    );
     let path = directory.join(NAME);
     Ok((bind(disk, &path, store)?, path))
 }
@@ -42,5 +46,7 @@ fn bind(disk: &dyn Disk, path: &Path, store: &Path) -> io::Result<UnixListener> 
 
 /// Returns the stream of accepted connections.
 pub fn incoming(listener: UnixListener) -> impl Stream<Item = io::Result<UnixStream>> {
-    unfold(listener, async |listener| Some((listener.accept().await.map(|(stream, _)| stream), listener)))
+    unfold(listener, async |listener| {
+        Some((listener.accept().await.map(|(stream, _)| stream), listener))
+    })
 }

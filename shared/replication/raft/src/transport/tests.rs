@@ -11,36 +11,67 @@ use maniac_store::{Commit, Durability, KeyChoice, OpenOptions, Payload, Store, T
 use super::Peer;
 use crate::node_file::NodeFile;
 use crate::runtime::new_runtime;
-use crate::{ChangeKind, Config, Location, attach, change, create, membership, open_read_replica, start, stop};
+use crate::{
+    ChangeKind, Config, Location, attach, change, create, membership, open_read_replica, start,
+    stop,
+};
 
 fn config(id: u64, more: &str) -> Config {
-    let address = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+    let address = TcpListener::bind("127.0.0.1:0")
+        .unwrap()
+        .local_addr()
+        .unwrap();
     let timeouts = r#""timeout": "60s", "election_timeout": "2s""#;
-    Config::parse(&format!(r#"{{"id": {id}, "listen": "{address}", {timeouts}{more}}}"#)).unwrap()
+    Config::parse(&format!(
+        r#"{{"id": {id}, "listen": "{address}", {timeouts}{more}}}"#
+    ))
+    .unwrap()
 }
 
 /// Commits a transaction that needs more than one fragment.
 fn write(store: &Arc<Store>, byte: u8) {
     let mut lock = store.write_lock(BranchId::MAIN).unwrap();
     assert!(lock.try_acquire().unwrap());
-    let mut transaction = Transaction::new(store.appender().snapshot_to_write(BranchId::MAIN).unwrap());
+    let mut transaction =
+        Transaction::new(store.appender().snapshot_to_write(BranchId::MAIN).unwrap());
     (1..=300).for_each(|page| transaction.write(PageNo(page), &[byte; 4096]).unwrap());
     let changed = transaction.changed().unwrap();
-    let commit = Commit { transaction: &transaction, lock: &lock, changed: &changed, payload: &Payload::default() };
-    store.commit(&[commit], Durability::Full, &mut |_, _| ()).unwrap();
+    let commit = Commit {
+        transaction: &transaction,
+        lock: &lock,
+        changed: &changed,
+        payload: &Payload::default(),
+    };
+    store
+        .commit(&[commit], Durability::Full, &mut |_, _| ())
+        .unwrap();
     lock.release();
 }
 
 fn read(store: &Arc<Store>) -> u8 {
-    store.replication_target().read_within(Duration::ZERO).unwrap();
-    store.snapshot(BranchId::MAIN, store.head()).unwrap().page(PageNo(300)).unwrap()[0]
+    store
+        .replication_target()
+        .read_within(Duration::ZERO)
+        .unwrap();
+    store
+        .snapshot(BranchId::MAIN, store.head())
+        .unwrap()
+        .page(PageNo(300))
+        .unwrap()[0]
 }
 
 #[test]
 fn snapshots_commits_and_leadership_pass_between_nodes() {
     let directory = tempfile::tempdir().unwrap();
     let open = |name: &str| {
-        Store::open(&directory.path().join(name), OpenOptions { create: true, ..OpenOptions::default() }).unwrap()
+        Store::open(
+            &directory.path().join(name),
+            OpenOptions {
+                create: true,
+                ..OpenOptions::default()
+            },
+        )
+        .unwrap()
     };
     // The second path is too long for a Unix socket.
     let (first, second) = (open("first"), open(&"second".repeat(20)));
@@ -52,13 +83,27 @@ fn snapshots_commits_and_leadership_pass_between_nodes() {
     let second_config = config(2, &format!(r#", "join": "{}""#, first_config.listen));
     start(&second, &second_config, &|| true).unwrap();
     let second = second.replacement().unwrap().unwrap();
-    change(&first, (ChangeKind::AddVoter, 2, &second_config.address()), &|| true).unwrap();
+    change(
+        &first,
+        (ChangeKind::AddVoter, 2, &second_config.address()),
+        &|| true,
+    )
+    .unwrap();
     assert_eq!(read(&second), 1);
 
     write(&second, 2);
     assert_eq!(read(&first), 2);
-    let url = format!("maniac://{}?cache_dir={}/a/b", second_config.listen, directory.path().display());
-    let replica = open_read_replica(&Location::parse(&url).unwrap().unwrap(), &KeyChoice::None, false).unwrap();
+    let url = format!(
+        "maniac://{}?cache_dir={}/a/b",
+        second_config.listen,
+        directory.path().display()
+    );
+    let replica = open_read_replica(
+        &Location::parse(&url).unwrap().unwrap(),
+        &KeyChoice::None,
+        false,
+    )
+    .unwrap();
     assert_eq!(read(&replica), 2);
 
     change(&second, (ChangeKind::TransferLeader, 2, ""), &|| true).unwrap();
@@ -68,10 +113,22 @@ fn snapshots_commits_and_leadership_pass_between_nodes() {
     let socket = NodeFile::current(&second).unwrap().socket;
     assert!(!socket.starts_with(directory.path()));
     new_runtime(1).unwrap().block_on(async {
-        let (peer, timeout) = (Peer::on_socket(&socket, second.id(), 2).await.unwrap(), Duration::from_secs(60));
-        let grant = peer.lease(BranchId::MAIN, None, timeout).await.unwrap().unwrap();
+        let (peer, timeout) = (
+            Peer::on_socket(&socket, second.id(), 2).await.unwrap(),
+            Duration::from_secs(60),
+        );
+        let grant = peer
+            .lease(BranchId::MAIN, None, timeout)
+            .await
+            .unwrap()
+            .unwrap();
         let blank = membership::entry(EntryKind::Blank, &[]);
-        assert!(peer.commit(&blank, Durability::Full, timeout, |_, _| ()).await.unwrap() > grant.written);
+        assert!(
+            peer.commit(&blank, Durability::Full, timeout, |_, _| ())
+                .await
+                .unwrap()
+                > grant.written
+        );
     });
     assert!(stop(&first, false).unwrap() && stop(&second, false).unwrap());
     std::fs::remove_dir_all(socket.parent().unwrap()).unwrap();

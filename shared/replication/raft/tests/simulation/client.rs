@@ -6,7 +6,8 @@ use std::time::Duration;
 use maniac_base::{BranchId, Kind, PageErrorKind, PageNo, PageSource, Term, Version};
 use maniac_log::EntryCopy;
 use maniac_store::{
-    BaseState, Commit, Durability, Payload, Store, StoreError, Transaction, TruncationCount, WriteLock,
+    BaseState, Commit, Durability, Payload, Store, StoreError, Transaction, TruncationCount,
+    WriteLock,
 };
 
 use super::ledger::{Ledger, Reported};
@@ -51,8 +52,18 @@ pub fn begin(store: &Arc<Store>, id: u64) -> Result<Option<(WriteLock, Prepared)
         pages.write(PageNo(1 + below(PAGES) as u32), &page)?;
     }
     let changed = pages.changed()?;
-    let payload = Payload { changeset: [id, before].map(u64::to_le_bytes).concat(), ..Payload::default() };
-    Ok(Some((lock, Prepared { pages, changed, payload })))
+    let payload = Payload {
+        changeset: [id, before].map(u64::to_le_bytes).concat(),
+        ..Payload::default()
+    };
+    Ok(Some((
+        lock,
+        Prepared {
+            pages,
+            changed,
+            payload,
+        },
+    )))
 }
 
 fn number(page: &[u8]) -> u64 {
@@ -61,8 +72,23 @@ fn number(page: &[u8]) -> u64 {
 
 /// Builds a transaction as an entry to propose.
 fn proposal(store: &Arc<Store>, id: u64) -> Result<Option<(WriteLock, EntryCopy)>, StoreError> {
-    let Some((lock, Prepared { pages, changed, payload })) = begin(store, id)? else { return Ok(None) };
-    let commit = Commit { transaction: &pages, lock: &lock, changed: &changed, payload: &payload };
+    let Some((
+        lock,
+        Prepared {
+            pages,
+            changed,
+            payload,
+        },
+    )) = begin(store, id)?
+    else {
+        return Ok(None);
+    };
+    let commit = Commit {
+        transaction: &pages,
+        lock: &lock,
+        changed: &changed,
+        payload: &payload,
+    };
     let copy = store.proposal(&commit)?;
     Ok(Some((lock, copy)))
 }
@@ -87,7 +113,11 @@ impl Client {
             Err(error) if error.kind() == Kind::Stale => return,
             Err(error) => panic!("{error}"),
         };
-        self.ledger.lock().unwrap().transactions.insert(self.id, Reported::InDoubt);
+        self.ledger
+            .lock()
+            .unwrap()
+            .transactions
+            .insert(self.id, Reported::InDoubt);
         // Release the lock at a random time, so that the next writer builds either on this
         // uncommitted transaction or on its base.
         drop(spawn_on(Some(self.from as usize), async move {
@@ -95,7 +125,11 @@ impl Client {
             lock.release();
         }));
         let reported = self.commit(copy, truncations).await;
-        self.ledger.lock().unwrap().transactions.insert(self.id, reported);
+        self.ledger
+            .lock()
+            .unwrap()
+            .transactions
+            .insert(self.id, reported);
     }
 
     /// Commits through the leader. A transaction with an uncommitted base can be retried with a new
@@ -104,40 +138,71 @@ impl Client {
         let mut is_in_doubt = false;
         for _ in 0..100 {
             match self.ask_leader(copy.clone()).await {
-                Ok(Some(version)) => return Reported::Committed { version, once: !is_in_doubt },
+                Ok(Some(version)) => {
+                    return Reported::Committed {
+                        version,
+                        once: !is_in_doubt,
+                    };
+                }
                 Ok(None) => (),
                 Err(()) => is_in_doubt = true,
             }
             if copy.header().term == Term(0) {
                 break;
             }
-            match self.running.store.cluster_node().base_state(&copy, truncations) {
+            match self
+                .running
+                .store
+                .cluster_node()
+                .base_state(&copy, truncations)
+            {
                 BaseState::Lost => break,
                 BaseState::Committed => copy = copy.in_term(Term(0)).unwrap(),
                 BaseState::InDoubt => sleep(Duration::from_millis(20)).await,
             }
         }
-        if is_in_doubt { Reported::InDoubt } else { Reported::Refused("no leader has taken it".into()) }
+        if is_in_doubt {
+            Reported::InDoubt
+        } else {
+            Reported::Refused("no leader has taken it".into())
+        }
     }
 
     /// Returns the entry's version, `None` if it was rejected, or an error if it is in doubt.
     async fn ask_leader(&self, copy: EntryCopy) -> Result<Option<Version>, ()> {
-        let Some(leader) = self.running.raft.current_leader().await else { return Ok(None) };
+        let Some(leader) = self.running.raft.current_leader().await else {
+            return Ok(None);
+        };
         let is_cut = |way| self.from != leader && self.links.lock().unwrap().cut.contains(&way);
         let cut = (is_cut((self.from, leader)), is_cut((leader, self.from)));
         sleep(Duration::from_micros(below(2_000))).await;
-        let target = self.links.lock().unwrap().nodes.get(&leader).map(|running| running.proposals.clone());
-        let Some(target) = target.filter(|_| !cut.0) else { return Ok(None) };
+        let target = self
+            .links
+            .lock()
+            .unwrap()
+            .nodes
+            .get(&leader)
+            .map(|running| running.proposals.clone());
+        let Some(target) = target.filter(|_| !cut.0) else {
+            return Ok(None);
+        };
         let (id, durability, ledger) = (self.id, self.durability, self.ledger.clone());
         if durability == Durability::Normal {
-            drop(spawn_on(Some(leader as usize), deliver_receipts(self.links.clone(), leader)));
+            drop(spawn_on(
+                Some(leader as usize),
+                deliver_receipts(self.links.clone(), leader),
+            ));
         }
         let held = move |version| {
             if durability == Durability::Normal {
                 ledger.lock().unwrap().held.push((id, version));
             }
         };
-        match spawn_on(Some(leader as usize), async move { target.propose(copy, durability, held).await }).await {
+        match spawn_on(Some(leader as usize), async move {
+            target.propose(copy, durability, held).await
+        })
+        .await
+        {
             Ok(Ok(applied)) if !cut.1 => Ok(applied),
             _ => Err(()),
         }
@@ -149,10 +214,18 @@ async fn deliver_receipts(links: Arc<Mutex<Links>>, leader: u64) {
     for _ in 0..20 {
         sleep(Duration::from_micros(below(1_000))).await;
         let links = links.lock().unwrap();
-        let Some(here) = links.nodes.get(&leader) else { return };
-        for (id, other) in links.nodes.iter().filter(|(id, _)| **id != leader && !links.cut.contains(&(**id, leader))) {
+        let Some(here) = links.nodes.get(&leader) else {
+            return;
+        };
+        for (id, other) in links
+            .nodes
+            .iter()
+            .filter(|(id, _)| **id != leader && !links.cut.contains(&(**id, leader)))
+        {
             let received = *other.node.appender.received.borrow();
-            received.into_iter().for_each(|at| here.node.appender.record_receipt(*id, at));
+            received
+                .into_iter()
+                .for_each(|at| here.node.appender.record_receipt(*id, at));
         }
     }
 }

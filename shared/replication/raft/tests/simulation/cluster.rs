@@ -8,7 +8,9 @@ use std::time::Duration;
 
 use maniac_base::{BranchId, PageNo, PageSource, Version};
 use maniac_disk::sim::{Chances, Sim, World};
-use maniac_raft::{Address, Job, LogStore, Node, Proposals, StateMachine, Worker, base_config, seek_reelection};
+use maniac_raft::{
+    Address, Job, LogStore, Node, Proposals, StateMachine, Worker, base_config, seek_reelection,
+};
 use maniac_store::{Commit, Durability, Limits, OpenOptions, Store, StoreError};
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::{ChangeMembers, Config as Settings, ServerState, SnapshotPolicy};
@@ -52,10 +54,18 @@ impl Worker for DelayedWorker {
         self.0.lock().unwrap().push_back(job);
         let jobs = self.0.clone();
         // Now and then an fsync takes long.
-        let takes = Duration::from_micros(if below(100) == 0 { below(200_000) } else { below(1_000) });
+        let takes = Duration::from_micros(if below(100) == 0 {
+            below(200_000)
+        } else {
+            below(1_000)
+        });
         drop(spawn_on(Some(self.1), async move {
             sleep(takes).await;
-            let job = jobs.lock().unwrap().pop_front().expect("each job has a task");
+            let job = jobs
+                .lock()
+                .unwrap()
+                .pop_front()
+                .expect("each job has a task");
             job();
         }));
     }
@@ -63,11 +73,18 @@ impl Worker for DelayedWorker {
 
 fn open(world: &Arc<World>) -> Result<Arc<Store>, StoreError> {
     // Small segments allow parts of the log to be purged.
-    let limits = Limits { segment_bytes: 2_000, ..Limits::default() };
+    let limits = Limits {
+        segment_bytes: 2_000,
+        ..Limits::default()
+    };
     Store::open_on(
         Sim::process(world, 0),
         Path::new(PATH),
-        OpenOptions { create: true, limits, ..OpenOptions::default() },
+        OpenOptions {
+            create: true,
+            limits,
+            ..OpenOptions::default()
+        },
     )
 }
 
@@ -78,10 +95,18 @@ impl Cluster {
             let world = World::new(seed);
             drop(open(&world).unwrap());
             (0..1_000 * n).for_each(|_| _ = world.below(2));
-            Host { world, up: false, running: Arc::default(), compared: Version(0) }
+            Host {
+                world,
+                up: false,
+                running: Arc::default(),
+                compared: Version(0),
+            }
         };
-        let snapshots =
-            if seed.is_multiple_of(2) { SnapshotPolicy::LogsSinceLast(10 + below(50)) } else { SnapshotPolicy::Never };
+        let snapshots = if seed.is_multiple_of(2) {
+            SnapshotPolicy::LogsSinceLast(10 + below(50))
+        } else {
+            SnapshotPolicy::Never
+        };
         let settings = Settings {
             heartbeat_interval: 100,
             election_timeout_min: 400,
@@ -137,13 +162,26 @@ impl Cluster {
                 if grows && n == 0 {
                     node.bootstrap([address(0)].into())?;
                 }
-                let (log, machine) = (LogStore::new(node.clone())?, StateMachine::new(node.clone()));
-                let network = Network { links: links.clone(), from: n as u64 };
-                let raft = Raft::new(n as u64, settings, network, log, machine).await.map_err(io::Error::other)?;
+                let (log, machine) = (
+                    LogStore::new(node.clone())?,
+                    StateMachine::new(node.clone()),
+                );
+                let network = Network {
+                    links: links.clone(),
+                    from: n as u64,
+                };
+                let raft = Raft::new(n as u64, settings, network, log, machine)
+                    .await
+                    .map_err(io::Error::other)?;
                 // It fails if the node has stopped already, which is seen later.
                 drop(seek_reelection(&node, &raft).await);
                 let proposals = Proposals::new(node.clone(), raft.clone());
-                Ok::<_, io::Error>(Running { store, node, raft, proposals })
+                Ok::<_, io::Error>(Running {
+                    store,
+                    node,
+                    raft,
+                    proposals,
+                })
             };
             let begun = match begin.await {
                 Ok(begun) => begun,
@@ -159,7 +197,9 @@ impl Cluster {
             *running.lock().unwrap() = Some(begun);
             if !grows && !raft.is_initialized().await.unwrap_or(true) {
                 // Another node may have initialized the cluster first.
-                let _ = raft.initialize((0..members as u64).map(address).collect::<BTreeMap<_, _>>()).await;
+                let _ = raft
+                    .initialize((0..members as u64).map(address).collect::<BTreeMap<_, _>>())
+                    .await;
             }
         }));
     }
@@ -169,24 +209,51 @@ impl Cluster {
         let store = open(&self.hosts[0].world).unwrap();
         let mut ledger = self.ledger.lock().unwrap();
         for id in 1..=1 + below(10) {
-            let (mut lock, Prepared { pages, changed, payload }) = begin(&store, id).unwrap().unwrap();
-            let commit = Commit { transaction: &pages, lock: &lock, changed: &changed, payload: &payload };
-            let versions = store.commit(&[commit], Durability::Full, &mut |_, _| ()).unwrap();
+            let (
+                mut lock,
+                Prepared {
+                    pages,
+                    changed,
+                    payload,
+                },
+            ) = begin(&store, id).unwrap().unwrap();
+            let commit = Commit {
+                transaction: &pages,
+                lock: &lock,
+                changed: &changed,
+                payload: &payload,
+            };
+            let versions = store
+                .commit(&[commit], Durability::Full, &mut |_, _| ())
+                .unwrap();
             lock.release();
-            ledger.transactions.insert(id, Reported::Committed { version: versions[0], once: true });
+            ledger.transactions.insert(
+                id,
+                Reported::Committed {
+                    version: versions[0],
+                    once: true,
+                },
+            );
             self.last = id;
         }
     }
 
     /// Adds all nodes as voters, retrying until that succeeds.
     fn grow(&self) {
-        let (links, all) = (self.links.clone(), (0..self.hosts.len() as u64).collect::<BTreeSet<_>>());
+        let (links, all) = (
+            self.links.clone(),
+            (0..self.hosts.len() as u64).collect::<BTreeSet<_>>(),
+        );
         drop(spawn_on(None, async move {
             loop {
                 sleep(Duration::from_millis(500)).await;
                 let all = all.clone();
                 let add = move |leader: Raft| async move {
-                    if leader.metrics().borrow_watched().membership_config.get_joint_config()
+                    if leader
+                        .metrics()
+                        .borrow_watched()
+                        .membership_config
+                        .get_joint_config()
                         == std::slice::from_ref(&all)
                     {
                         return Some(());
@@ -207,7 +274,11 @@ impl Cluster {
     fn shrink(&self, n: u64) {
         let (links, stays) = (self.links.clone(), below(2) == 0);
         let remove = move |leader: Raft| async move {
-            leader.change_membership(ChangeMembers::RemoveVoters([n].into()), stays).await.ok().map(drop)
+            leader
+                .change_membership(ChangeMembers::RemoveVoters([n].into()), stays)
+                .await
+                .ok()
+                .map(drop)
         };
         drop(spawn_on(None, async move { change(&links, remove).await }));
     }
@@ -216,7 +287,10 @@ impl Cluster {
     fn end(&mut self, n: usize, stop: bool) {
         let host = &mut self.hosts[n];
         host.up = false;
-        let had = (self.links.lock().unwrap().nodes.remove(&(n as u64)), host.running.lock().unwrap().take());
+        let had = (
+            self.links.lock().unwrap().nodes.remove(&(n as u64)),
+            host.running.lock().unwrap().take(),
+        );
         host.world.end(stop, (had, runtime::tasks_of(n)));
         // Check the whole log again after the restart.
         host.compared = Version(0);
@@ -234,7 +308,9 @@ impl Cluster {
                 }
             });
             let failed = std::mem::take(&mut *self.failed.lock().unwrap());
-            (0..killed.len()).filter(|n| killed[*n] || failed.contains(n)).for_each(|n| self.end(n, false));
+            (0..killed.len())
+                .filter(|n| killed[*n] || failed.contains(n))
+                .for_each(|n| self.end(n, false));
             self.check_nodes();
         }
     }
@@ -244,10 +320,15 @@ impl Cluster {
         let mut ledger = self.ledger.lock().unwrap();
         for (n, host) in self.hosts.iter_mut().enumerate() {
             let running = host.running.lock().unwrap();
-            let Some(Running { store, raft, .. }) = running.as_ref() else { continue };
+            let Some(Running { store, raft, .. }) = running.as_ref() else {
+                continue;
+            };
             let metrics = raft.metrics().borrow_watched().clone();
             if let Err(error) = &metrics.running_state {
-                assert!(!self.process_crashes_only, "node {n} has failed though its disk has not: {error}");
+                assert!(
+                    !self.process_crashes_only,
+                    "node {n} has failed though its disk has not: {error}"
+                );
                 // It has failed for good, and has to be started again.
                 self.failed.lock().unwrap().insert(n);
                 continue;
@@ -256,7 +337,9 @@ impl Cluster {
                 ledger.record_leader(metrics.current_term, n as u64);
             }
             if store.head() > host.compared {
-                host.compared = host.world.calmly(|| ledger.check_visible(n, store, host.compared));
+                host.compared = host
+                    .world
+                    .calmly(|| ledger.check_visible(n, store, host.compared));
             }
         }
     }
@@ -292,20 +375,41 @@ impl Cluster {
     /// Transfers leadership from node `n` to node `to`, if that is a voter.
     fn transfer_leadership(&mut self, n: usize, to: u64) {
         let running = self.hosts[n].running.lock().unwrap();
-        let Some(raft) = running.as_ref().map(|running| running.raft.clone()) else { return };
+        let Some(raft) = running.as_ref().map(|running| running.raft.clone()) else {
+            return;
+        };
         if to != n as u64 && raft.voter_ids().any(|voter| voter == to) {
-            drop(spawn_on(Some(n), async move { drop(raft.trigger().transfer_leader(to).await) }));
+            drop(spawn_on(Some(n), async move {
+                drop(raft.trigger().transfer_leader(to).await)
+            }));
         }
     }
 
     /// Starts a client transaction on node `n`.
     fn write(&mut self, n: usize) {
-        let Some(running) = self.hosts[n].running.lock().unwrap().clone() else { return };
+        let Some(running) = self.hosts[n].running.lock().unwrap().clone() else {
+            return;
+        };
         self.last += 1;
-        let weaker = if self.process_crashes_only { Durability::Normal } else { Durability::Off };
-        let durability = if below(2) == 0 { weaker } else { Durability::Full };
+        let weaker = if self.process_crashes_only {
+            Durability::Normal
+        } else {
+            Durability::Off
+        };
+        let durability = if below(2) == 0 {
+            weaker
+        } else {
+            Durability::Full
+        };
         let (links, ledger) = (self.links.clone(), self.ledger.clone());
-        let client = Client { id: self.last, from: n as u64, durability, running, links, ledger };
+        let client = Client {
+            id: self.last,
+            from: n as u64,
+            durability,
+            running,
+            links,
+            ledger,
+        };
         let wait = Duration::from_micros(below(500_000));
         drop(spawn_on(Some(n), async move {
             sleep(wait).await;
@@ -331,9 +435,19 @@ impl Cluster {
     }
 
     fn has_stable_leader(&self) -> bool {
-        let is_stable = |raft: &Raft| raft.metrics().borrow_watched().membership_config.get_joint_config().len() == 1;
+        let is_stable = |raft: &Raft| {
+            raft.metrics()
+                .borrow_watched()
+                .membership_config
+                .get_joint_config()
+                .len()
+                == 1
+        };
         let links = self.links.lock().unwrap();
-        links.nodes.values().any(|running| running.raft.is_leader() && is_stable(&running.raft))
+        links
+            .nodes
+            .values()
+            .any(|running| running.raft.is_leader() && is_stable(&running.raft))
     }
 
     /// Waits until all nodes converge and verifies the result. Returns a fingerprint of the run.
@@ -342,7 +456,10 @@ impl Cluster {
         while !self.has_stable_leader() {
             self.run(Duration::from_millis(100));
             (0..self.hosts.len()).for_each(|n| self.revive(n));
-            assert!(runtime::now() < end, "no node leads, or a membership change stays incomplete");
+            assert!(
+                runtime::now() < end,
+                "no node leads, or a membership change stays incomplete"
+            );
         }
         let before = self.ledger.lock().unwrap().committed();
         let visible = loop {
@@ -355,10 +472,16 @@ impl Cluster {
             if committed > before && visible.iter().all(|version| *version == visible[0]) {
                 break visible[0];
             }
-            assert!(runtime::now() < end, "the nodes don't agree: they show {visible:?}, {committed} commits");
+            assert!(
+                runtime::now() < end,
+                "the nodes don't agree: they show {visible:?}, {committed} commits"
+            );
         };
-        let stores: Vec<Arc<Store>> =
-            self.hosts.iter().map(|host| host.running.lock().unwrap().as_ref().unwrap().store.clone()).collect();
+        let stores: Vec<Arc<Store>> = self
+            .hosts
+            .iter()
+            .map(|host| host.running.lock().unwrap().as_ref().unwrap().store.clone())
+            .collect();
         self.ledger.lock().unwrap().check_outcomes();
         let pages = |store: &Arc<Store>| {
             let snapshot = store.snapshot(BranchId::MAIN, visible).unwrap();
@@ -366,8 +489,16 @@ impl Cluster {
             (1..=snapshot.page_count()).map(page).collect::<Vec<_>>()
         };
         let first = pages(&stores[0]);
-        assert!(stores.iter().all(|store| pages(store) == first), "the nodes show other pages");
-        visible.0 << 32 | self.hosts.iter().map(|host| host.world.calls()).sum::<u64>()
+        assert!(
+            stores.iter().all(|store| pages(store) == first),
+            "the nodes show other pages"
+        );
+        visible.0 << 32
+            | self
+                .hosts
+                .iter()
+                .map(|host| host.world.calls())
+                .sum::<u64>()
     }
 }
 
@@ -386,16 +517,28 @@ fn address(n: u64) -> (u64, Address) {
 }
 
 /// Runs a membership change on the leader. Returns `None` if it fails or times out.
-async fn change<F>(links: &Mutex<Links>, change: impl FnOnce(Raft) -> F + Send + 'static) -> Option<()>
+async fn change<F>(
+    links: &Mutex<Links>,
+    change: impl FnOnce(Raft) -> F + Send + 'static,
+) -> Option<()>
 where
     F: Future<Output = Option<()>> + Send,
 {
     let nodes = links.lock().unwrap().nodes.clone();
-    let leaders = nodes.into_iter().filter(|(_, running)| running.raft.is_leader());
-    let (id, leader) = leaders.max_by_key(|(_, running)| running.raft.metrics().borrow_watched().current_term)?;
+    let leaders = nodes
+        .into_iter()
+        .filter(|(_, running)| running.raft.is_leader());
+    let (id, leader) =
+        leaders.max_by_key(|(_, running)| running.raft.metrics().borrow_watched().current_term)?;
     let change = async move {
         let _paused = leader.proposals.pause().await?;
         change(leader.raft.clone()).await
     };
-    spawn_on(Some(id as usize), runtime::timeout(Duration::from_secs(10), change)).await.ok()?.ok()?
+    spawn_on(
+        Some(id as usize),
+        runtime::timeout(Duration::from_secs(10), change),
+    )
+    .await
+    .ok()?
+    .ok()?
 }

@@ -58,13 +58,21 @@ impl Ledger {
             }
             entry.check_all().unwrap();
             let mut bytes = vec![0; entry.header.length as usize];
-            log_reader.segment(cursor.segment).read(cursor.offset - entry.header.length, &mut bytes).unwrap();
+            log_reader
+                .segment(cursor.segment)
+                .read(cursor.offset - entry.header.length, &mut bytes)
+                .unwrap();
             let sum = Checksum::default().with(&bytes).value();
             let known = *self.entry_checksums.entry(last).or_insert(sum);
-            assert_eq!(known, sum, "node {node} shows another version {last}: {:?}", entry.header);
+            assert_eq!(
+                known, sum,
+                "node {node} shows another version {last}: {:?}",
+                entry.header
+            );
             if entry.header.kind == Some(EntryKind::Transaction) {
                 let numbers = entry.changeset().unwrap();
-                let number = |n: usize| u64::from_le_bytes(numbers[8 * n..][..8].try_into().unwrap());
+                let number =
+                    |n: usize| u64::from_le_bytes(numbers[8 * n..][..8].try_into().unwrap());
                 let (id, before) = (number(0), number(1));
                 // A checkpoint may have pruned this version in the meantime.
                 if let Ok(counts) = store.cluster_node().took_effect(last) {
@@ -78,7 +86,8 @@ impl Ledger {
             }
         }
         self.follow(node, store);
-        (after.0 + 1..=visible.0).for_each(|version| self.check_pages(node, store, Version(version)));
+        (after.0 + 1..=visible.0)
+            .for_each(|version| self.check_pages(node, store, Version(version)));
         visible
     }
 
@@ -88,9 +97,15 @@ impl Ledger {
             Err(StoreError::HistoryPruned { .. }) => return,
             snapshot => snapshot.unwrap(),
         };
-        let pages: Vec<_> = (1..=snapshot.page_count()).map(|no| snapshot.page(PageNo(no)).unwrap()).collect();
+        let pages: Vec<_> = (1..=snapshot.page_count())
+            .map(|no| snapshot.page(PageNo(no)).unwrap())
+            .collect();
         let sum = Checksum::default().with(&pages.concat()).value();
-        assert_eq!(*self.pages.entry(version).or_insert(sum), sum, "node {node} has other pages at version {version}");
+        assert_eq!(
+            *self.pages.entry(version).or_insert(sum),
+            sum,
+            "node {node} has other pages at version {version}"
+        );
     }
 
     /// Checks that a mirror that resumes by version sees each transaction exactly once.
@@ -98,15 +113,26 @@ impl Ledger {
         if store.head() <= self.mirror.0 {
             return;
         }
-        let entries =
-            match store.entries(BranchId::MAIN, self.mirror.0).and_then(Iterator::collect::<Result<Vec<_>, _>>) {
-                // A real mirror would reload its tables here.
-                Err(StoreError::HistoryPruned { oldest, .. }) => return self.mirror = (oldest, None),
-                entries => entries.unwrap(),
-            };
-        for entry in entries.iter().filter(|entry| entry.kind == EntryKind::Transaction) {
-            let number = |n: usize| u64::from_le_bytes(entry.changeset[8 * n..][..8].try_into().unwrap());
-            assert_eq!(self.mirror.1.unwrap_or(number(1)), number(1), "version {} from node {node}", entry.version);
+        let entries = match store
+            .entries(BranchId::MAIN, self.mirror.0)
+            .and_then(Iterator::collect::<Result<Vec<_>, _>>)
+        {
+            // A real mirror would reload its tables here.
+            Err(StoreError::HistoryPruned { oldest, .. }) => return self.mirror = (oldest, None),
+            entries => entries.unwrap(),
+        };
+        for entry in entries
+            .iter()
+            .filter(|entry| entry.kind == EntryKind::Transaction)
+        {
+            let number =
+                |n: usize| u64::from_le_bytes(entry.changeset[8 * n..][..8].try_into().unwrap());
+            assert_eq!(
+                self.mirror.1.unwrap_or(number(1)),
+                number(1),
+                "version {} from node {node}",
+                entry.version
+            );
             self.mirror = (entry.version, Some(number(0)));
         }
     }
@@ -123,31 +149,53 @@ impl Ledger {
         for (version, (id, before, counts)) in &self.found {
             if *counts {
                 let twice = effective.insert(*id, *version);
-                assert_eq!(twice, None, "transaction {id} counts twice, at {version} too");
+                assert_eq!(
+                    twice, None,
+                    "transaction {id} counts twice, at {version} too"
+                );
                 // The predecessor of the first observed transaction may be unknown.
                 let last = last.replace(*id).unwrap_or(*before);
-                assert_eq!(last, *before, "transaction {id} was built on {before}, and counts behind {last}");
+                assert_eq!(
+                    last, *before,
+                    "transaction {id} was built on {before}, and counts behind {last}"
+                );
             } else {
-                assert_ne!(last, Some(*before), "transaction {id} was built on the newest one, and doesn't count");
+                assert_ne!(
+                    last,
+                    Some(*before),
+                    "transaction {id} was built on the newest one, and doesn't count"
+                );
             }
         }
-        assert_eq!(self.mirror.1.or(last), last, "the mirror ends with another transaction");
+        assert_eq!(
+            self.mirror.1.or(last),
+            last,
+            "the mirror ends with another transaction"
+        );
         for (id, version) in &self.held {
-            assert_eq!(self.found.get(version).map(|(found, _, _)| found), Some(id), "what a majority held is gone");
+            assert_eq!(
+                self.found.get(version).map(|(found, _, _)| found),
+                Some(id),
+                "what a majority held is gone"
+            );
         }
         for (id, reported) in &self.transactions {
             match reported {
                 Reported::Committed { version, once } => {
                     let found = self.found.get(version).filter(|(found, _, _)| found == id);
-                    let (_, _, counts) =
-                        found.unwrap_or_else(|| panic!("transaction {id} was acknowledged and is gone"));
+                    let (_, _, counts) = found
+                        .unwrap_or_else(|| panic!("transaction {id} was acknowledged and is gone"));
                     assert!(
                         !once || *counts == effective.contains_key(id),
                         "transaction {id} counts as another version"
                     );
                 }
                 Reported::Refused(reason) => {
-                    assert_eq!(effective.get(id), None, "transaction {id} was refused and counts: {reason}");
+                    assert_eq!(
+                        effective.get(id),
+                        None,
+                        "transaction {id} was refused and counts: {reason}"
+                    );
                 }
                 Reported::InDoubt => (),
             }

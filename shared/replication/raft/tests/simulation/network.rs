@@ -8,11 +8,13 @@ use std::time::Duration;
 
 use maniac_raft::{Address, Node, Proposals, SnapshotData, StateMachine, TypeConfig, vote};
 use maniac_store::Store;
-use openraft::error::{NetworkError, RPCError, RaftError, ReplicationClosed, StreamingError, Unreachable};
+use openraft::error::{
+    NetworkError, RPCError, RaftError, ReplicationClosed, StreamingError, Unreachable,
+};
 use openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2};
 use openraft::raft::{
-    AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse, VoteRequest,
-    VoteResponse,
+    AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderRequest,
+    TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::type_config::alias::{SnapshotOf, VoteOf};
 
@@ -55,7 +57,10 @@ impl RaftNetworkFactory<Config> for Network {
     type Network = Link;
 
     async fn new_client(&mut self, to: u64, _: &Address) -> Link {
-        Link { network: self.clone(), to }
+        Link {
+            network: self.clone(),
+            to,
+        }
     }
 }
 
@@ -79,12 +84,28 @@ impl Link {
     {
         let (from, to) = (self.network.from, self.to);
         // A few messages are delayed long enough to be reordered.
-        let delay = || Duration::from_micros(if below(20) == 0 { below(300_000) } else { 100 + below(2_000) });
-        let failed = |reason: &'static str| RPCError::Network(NetworkError::new(&io::Error::other(reason)));
+        let delay = || {
+            Duration::from_micros(if below(20) == 0 {
+                below(300_000)
+            } else {
+                100 + below(2_000)
+            })
+        };
+        let failed =
+            |reason: &'static str| RPCError::Network(NetworkError::new(&io::Error::other(reason)));
         sleep(delay()).await;
-        let target = self.network.links.lock().unwrap().nodes.get(&to).map(|running| running.raft.clone());
+        let target = self
+            .network
+            .links
+            .lock()
+            .unwrap()
+            .nodes
+            .get(&to)
+            .map(|running| running.raft.clone());
         let Some(raft) = target else {
-            return Err(RPCError::Unreachable(Unreachable::new(&io::Error::other("the node is down"))));
+            return Err(RPCError::Unreachable(Unreachable::new(&io::Error::other(
+                "the node is down",
+            ))));
         };
         if !self.is_delivered(from, to) {
             sleep(option.hard_ttl()).await;
@@ -120,7 +141,10 @@ impl RaftNetworkV2<Config> for Link {
         request: AppendEntriesRequest<Config>,
         option: RPCOption,
     ) -> Result<AppendResult<Config>, RPCError<Config>> {
-        self.ask(request, option, |raft, request| async move { raft.append_entries(request).await }).await
+        self.ask(request, option, |raft, request| async move {
+            raft.append_entries(request).await
+        })
+        .await
     }
 
     async fn vote(
@@ -128,7 +152,10 @@ impl RaftNetworkV2<Config> for Link {
         request: VoteRequest<Config>,
         option: RPCOption,
     ) -> Result<VoteResponse<Config>, RPCError<Config>> {
-        self.ask(request, option, |raft, request| async move { vote(&raft, request).await }).await
+        self.ask(request, option, |raft, request| async move {
+            vote(&raft, request).await
+        })
+        .await
     }
 
     async fn pre_vote(
@@ -136,7 +163,10 @@ impl RaftNetworkV2<Config> for Link {
         request: VoteRequest<Config>,
         option: RPCOption,
     ) -> Result<VoteResponse<Config>, RPCError<Config>> {
-        self.ask(request, option, |raft, request| async move { raft.pre_vote(request).await }).await
+        self.ask(request, option, |raft, request| async move {
+            raft.pre_vote(request).await
+        })
+        .await
     }
 
     async fn full_snapshot(
@@ -147,13 +177,17 @@ impl RaftNetworkV2<Config> for Link {
         option: RPCOption,
     ) -> Result<SnapshotResponse<Config>, StreamingError<Config>> {
         let install = |raft: Raft, (vote, snapshot)| async move {
-            raft.install_full_snapshot(vote, snapshot).await.map_err(RaftError::Fatal)
+            raft.install_full_snapshot(vote, snapshot)
+                .await
+                .map_err(RaftError::Fatal)
         };
-        self.ask((vote, snapshot), option, install).await.map_err(|error| match error {
-            RPCError::Network(error) => StreamingError::Network(error),
-            RPCError::Unreachable(error) => StreamingError::Unreachable(error),
-            error => StreamingError::Unreachable(Unreachable::new(&error)),
-        })
+        self.ask((vote, snapshot), option, install)
+            .await
+            .map_err(|error| match error {
+                RPCError::Network(error) => StreamingError::Network(error),
+                RPCError::Unreachable(error) => StreamingError::Unreachable(error),
+                error => StreamingError::Unreachable(Unreachable::new(&error)),
+            })
     }
 
     async fn transfer_leader(
@@ -161,8 +195,11 @@ impl RaftNetworkV2<Config> for Link {
         request: TransferLeaderRequest<Config>,
         option: RPCOption,
     ) -> Result<TransferLeaderResponse<Config>, RPCError<Config>> {
-        let transfer =
-            |raft: Raft, request| async move { raft.handle_transfer_leader(request).await.map_err(RaftError::Fatal) };
+        let transfer = |raft: Raft, request| async move {
+            raft.handle_transfer_leader(request)
+                .await
+                .map_err(RaftError::Fatal)
+        };
         self.ask(request, option, transfer).await
     }
 }

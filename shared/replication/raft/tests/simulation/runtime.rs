@@ -88,18 +88,28 @@ impl Wake for Ready {
 }
 
 fn waker(task: u64) -> Waker {
-    READY.with_borrow(|ready| Waker::from(Arc::new(Ready { task, ready: ready.clone() })))
+    READY.with_borrow(|ready| {
+        Waker::from(Arc::new(Ready {
+            task,
+            ready: ready.clone(),
+        }))
+    })
 }
 
 /// Spawns a task on a machine.
-pub fn spawn_on<T: Send + 'static>(owner: Owner, future: impl Future<Output = T> + Send + 'static) -> Join<T> {
+pub fn spawn_on<T: Send + 'static>(
+    owner: Owner,
+    future: impl Future<Output = T> + Send + 'static,
+) -> Join<T> {
     let (sender, outcome) = oneshot::channel();
     let future = Box::pin(async move {
         let _ = sender.send(future.await);
     });
     let number = with(|schedule| {
         schedule.numbers += 1;
-        schedule.tasks.insert(schedule.numbers, Task { owner, future });
+        schedule
+            .tasks
+            .insert(schedule.numbers, Task { owner, future });
         schedule.numbers
     });
     waker(number).wake();
@@ -110,8 +120,16 @@ pub fn spawn_on<T: Send + 'static>(owner: Owner, future: impl Future<Output = T>
 pub fn tasks_of(owner: usize) -> Vec<Task> {
     with(|schedule| {
         let is_its = |task: &Task| task.owner == Some(owner);
-        let numbers: Vec<u64> = schedule.tasks.iter().filter(|(_, task)| is_its(task)).map(|(n, _)| *n).collect();
-        numbers.into_iter().filter_map(|n| schedule.tasks.remove(&n)).collect()
+        let numbers: Vec<u64> = schedule
+            .tasks
+            .iter()
+            .filter(|(_, task)| is_its(task))
+            .map(|(n, _)| *n)
+            .collect();
+        numbers
+            .into_iter()
+            .filter_map(|n| schedule.tasks.remove(&n))
+            .collect()
     })
 }
 
@@ -124,7 +142,9 @@ pub fn run_for(duration: Duration, enter: &mut dyn FnMut(usize, &mut dyn FnMut()
         let able = ready.lock().unwrap().len() as u64;
         if able == 0 {
             let next = with(|schedule| schedule.timers.first_key_value().map(|((at, _), _)| *at));
-            let Some(next) = next.filter(|next| *next <= until) else { break };
+            let Some(next) = next.filter(|next| *next <= until) else {
+                break;
+            };
             let waker = with(|schedule| {
                 schedule.now = schedule.now.max(next);
                 schedule.timers.pop_first().expect("there is one").1
@@ -133,14 +153,25 @@ pub fn run_for(duration: Duration, enter: &mut dyn FnMut(usize, &mut dyn FnMut()
             continue;
         }
         let chosen = below(able) as usize;
-        let number = *ready.lock().unwrap().iter().nth(chosen).expect("there are as many");
+        let number = *ready
+            .lock()
+            .unwrap()
+            .iter()
+            .nth(chosen)
+            .expect("there are as many");
         ready.lock().unwrap().remove(&number);
         // The task may have finished, or its machine may have stopped.
-        let Some(mut task) = with(|schedule| schedule.tasks.remove(&number)) else { continue };
+        let Some(mut task) = with(|schedule| schedule.tasks.remove(&number)) else {
+            continue;
+        };
         let waker = waker(number);
         let mut done = false;
         let mut step = || {
-            done = task.future.as_mut().poll(&mut Context::from_waker(&waker)).is_ready();
+            done = task
+                .future
+                .as_mut()
+                .poll(&mut Context::from_waker(&waker))
+                .is_ready();
         };
         OWNER.set(task.owner);
         match task.owner {
@@ -218,11 +249,15 @@ impl SubAssign<Duration> for SimInstant {
 
 impl openraft_rt::Instant for SimInstant {
     fn checked_add(&self, duration: Duration) -> Option<SimInstant> {
-        self.0.checked_add(duration.as_nanos().try_into().ok()?).map(SimInstant)
+        self.0
+            .checked_add(duration.as_nanos().try_into().ok()?)
+            .map(SimInstant)
     }
 
     fn checked_sub(&self, duration: Duration) -> Option<SimInstant> {
-        self.0.checked_sub(duration.as_nanos().try_into().ok()?).map(SimInstant)
+        self.0
+            .checked_sub(duration.as_nanos().try_into().ok()?)
+            .map(SimInstant)
     }
 
     fn now() -> SimInstant {
@@ -256,11 +291,17 @@ impl Future for Sleep {
 }
 
 pub fn sleep(duration: Duration) -> Sleep {
-    Sleep { until: <SimInstant as openraft_rt::Instant>::now() + duration, timer: None }
+    Sleep {
+        until: <SimInstant as openraft_rt::Instant>::now() + duration,
+        timer: None,
+    }
 }
 
 pub fn timeout<F: Future>(duration: Duration, future: F) -> Timeout<F> {
-    Timeout { future: Box::pin(future), sleep: sleep(duration) }
+    Timeout {
+        future: Box::pin(future),
+        sleep: sleep(duration),
+    }
 }
 
 pub struct Timeout<F> {
@@ -275,7 +316,9 @@ impl<F: Future> Future for Timeout<F> {
         if let Poll::Ready(done) = self.future.as_mut().poll(context) {
             return Poll::Ready(Ok(done));
         }
-        Pin::new(&mut self.sleep).poll(context).map(|()| Err(Elapsed))
+        Pin::new(&mut self.sleep)
+            .poll(context)
+            .map(|()| Err(Elapsed))
     }
 }
 
@@ -326,7 +369,10 @@ impl AsyncRuntime for Simulated {
     }
 
     fn timeout_at<R, F: Future<Output = R> + Send>(until: SimInstant, future: F) -> Timeout<F> {
-        Timeout { future: Box::pin(future), sleep: Sleep { until, timer: None } }
+        Timeout {
+            future: Box::pin(future),
+            sleep: Sleep { until, timer: None },
+        }
     }
 
     fn is_panic(_: &Gone) -> bool {

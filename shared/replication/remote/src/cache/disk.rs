@@ -23,7 +23,10 @@ use crate::files::{host_disk, ignore_missing};
 /// Returns default options with which a partly downloaded store can be opened. Its missing pages
 /// are fetched from its bucket when they are read.
 pub fn open_options() -> OpenOptions {
-    OpenOptions { partial_disk: Some(|store| disk_of(host_disk(), store)), ..OpenOptions::default() }
+    OpenOptions {
+        partial_disk: Some(|store| disk_of(host_disk(), store)),
+        ..OpenOptions::default()
+    }
 }
 
 /// Registers a function that returns true if the calling thread's query was cancelled, which ends
@@ -35,7 +38,10 @@ pub fn set_interrupt_check(is_interrupted: fn() -> bool) {
 /// Returns the disk through which a store that was restored from `bucket` is read. A store that
 /// `follows` the bucket is read-only, and its cached blocks may be evicted.
 pub fn restored_disk(bucket: Arc<Bucket>, follows: bool) -> Arc<dyn Disk> {
-    Arc::new(PartialDisk { backing: Backing::new(bucket, follows.then(cache_limit_bytes)), writable: !follows })
+    Arc::new(PartialDisk {
+        backing: Backing::new(bucket, follows.then(cache_limit_bytes)),
+        writable: !follows,
+    })
 }
 
 fn disk_of(disk: Arc<dyn Disk>, store: &Path) -> Result<Arc<dyn Disk>, StoreError> {
@@ -44,20 +50,32 @@ fn disk_of(disk: Arc<dyn Disk>, store: &Path) -> Result<Arc<dyn Disk>, StoreErro
         // The download has completed in the meantime.
         Ok(None) => Ok(disk),
         Err(RemoteError::Store(error)) => Err(error),
-        Err(error) => Err(LogError::io(store, "find the rest of the store")(io::Error::other(error)).into()),
+        Err(error) => {
+            Err(LogError::io(store, "find the rest of the store")(io::Error::other(error)).into())
+        }
     }
 }
 
 /// Returns the writable disk for the thread that updates a read replica.
 pub fn disk_to_follow(bucket: &Arc<Bucket>) -> Arc<dyn Disk> {
-    Arc::new(PartialDisk { backing: Backing::new(bucket.clone(), Some(cache_limit_bytes())), writable: true })
+    Arc::new(PartialDisk {
+        backing: Backing::new(bucket.clone(), Some(cache_limit_bytes())),
+        writable: true,
+    })
 }
 
 /// Returns the disk for a rebase. It never evicts blocks, and cancels downloads once `stopped` is
 /// set.
 pub fn disk_to_rebase(bucket: &Arc<Bucket>, stopped: &Arc<AtomicBool>) -> Arc<dyn Disk> {
-    let backing = Backing { bucket: bucket.clone(), max_bytes: None, stopped: stopped.clone() };
-    Arc::new(PartialDisk { backing, writable: true })
+    let backing = Backing {
+        bucket: bucket.clone(),
+        max_bytes: None,
+        stopped: stopped.clone(),
+    };
+    Arc::new(PartialDisk {
+        backing,
+        writable: true,
+    })
 }
 
 struct PartialDisk {
@@ -67,9 +85,15 @@ struct PartialDisk {
 }
 
 /// Retries an operation on a pack's sparse file if the complete pack was not found.
-fn or_part<T>(path: &Path, done: io::Result<T>, with_part: impl Fn(&Path) -> io::Result<T>) -> io::Result<T> {
+fn or_part<T>(
+    path: &Path,
+    done: io::Result<T>,
+    with_part: impl Fn(&Path) -> io::Result<T>,
+) -> io::Result<T> {
     match done {
-        Err(error) if error.kind() == io::ErrorKind::NotFound && is_pack(path) => with_part(&data_path(path)),
+        Err(error) if error.kind() == io::ErrorKind::NotFound && is_pack(path) => {
+            with_part(&data_path(path))
+        }
         done => done,
     }
 }
@@ -96,7 +120,9 @@ impl Disk for PartialDisk {
     }
 
     fn stat(&self, path: &Path) -> io::Result<Stat> {
-        or_part(path, self.local().stat(path), |part| self.local().stat(part).or_else(|_| self.local().stat(path)))
+        or_part(path, self.local().stat(path), |part| {
+            self.local().stat(part).or_else(|_| self.local().stat(path))
+        })
     }
 
     fn space(&self, path: &Path) -> io::Result<maniac_disk::Space> {
@@ -106,10 +132,17 @@ impl Disk for PartialDisk {
     fn list(&self, directory: &Path) -> io::Result<Vec<OsString>> {
         let whole = |name: OsString| match Path::new(&name).extension() {
             Some(extension) if extension == "blocks" => None,
-            Some(extension) if extension == "part" => Path::new(&name).file_stem().map(OsString::from),
+            Some(extension) if extension == "part" => {
+                Path::new(&name).file_stem().map(OsString::from)
+            }
             _ => Some(name),
         };
-        let names: BTreeSet<OsString> = self.local().list(directory)?.into_iter().filter_map(whole).collect();
+        let names: BTreeSet<OsString> = self
+            .local()
+            .list(directory)?
+            .into_iter()
+            .filter_map(whole)
+            .collect();
         Ok(names.into_iter().collect())
     }
 
@@ -125,10 +158,17 @@ impl Disk for PartialDisk {
     }
 
     fn remove(&self, path: &Path) -> io::Result<()> {
-        or_part(path, self.local().remove(path), |_| remove_part(self.local(), path))
+        or_part(path, self.local().remove(path), |_| {
+            remove_part(self.local(), path)
+        })
     }
 
-    fn create_temporary(&self, directory: &Path, prefix: &str, suffix: &str) -> io::Result<(PathBuf, Box<dyn File>)> {
+    fn create_temporary(
+        &self,
+        directory: &Path,
+        prefix: &str,
+        suffix: &str,
+    ) -> io::Result<(PathBuf, Box<dyn File>)> {
         self.local().create_temporary(directory, prefix, suffix)
     }
 
@@ -158,7 +198,11 @@ impl Disk for PartialDisk {
 
     fn locks(&self, path: &Path) -> io::Result<Box<dyn Locks>> {
         // A store that cannot open its lock file falls back to read-only mode.
-        if self.writable { self.local().locks(path) } else { Err(io::ErrorKind::PermissionDenied.into()) }
+        if self.writable {
+            self.local().locks(path)
+        } else {
+            Err(io::ErrorKind::PermissionDenied.into())
+        }
     }
 
     fn shared_locks(&self, path: &Path) -> io::Result<Box<dyn Locks>> {

@@ -55,7 +55,9 @@ pub fn prepare_missing(
             }
             files::remove(disk, &path)?;
         }
-        missing.push(Arc::new(PartialPack::create(disk, &path, *pack).map_err(io(&path, "create"))?));
+        missing.push(Arc::new(
+            PartialPack::create(disk, &path, *pack).map_err(io(&path, "create"))?,
+        ));
     }
     Ok(missing)
 }
@@ -71,20 +73,39 @@ pub fn download(
 ) -> Result<(), RemoteError> {
     let disk = bucket.disk();
     let mut parts = Vec::new();
-    let missing: Vec<_> = objects.iter().filter(|expected| !expected.is_downloaded(disk)).collect();
+    let missing: Vec<_> = objects
+        .iter()
+        .filter(|expected| !expected.is_downloaded(disk))
+        .collect();
     // The many pieces of a segment share one file descriptor.
     for of_file in missing.chunk_by(|one, other| one.path == other.path) {
         let path = &of_file[0].path;
-        let file: Arc<dyn File> = disk.open(path, Open::Create).map_err(io(path, "create"))?.into();
-        parts.extend(of_file.iter().flat_map(|expected| expected.parts(0..expected.length, file.clone())));
+        let file: Arc<dyn File> = disk
+            .open(path, Open::Create)
+            .map_err(io(path, "create"))?
+            .into();
+        parts.extend(
+            of_file
+                .iter()
+                .flat_map(|expected| expected.parts(0..expected.length, file.clone())),
+        );
     }
     for pack in packs.iter().filter(|_| !fetches_all) {
         for blocks in pack.ends() {
             parts.extend(cache::missing_parts(pack, blocks)?);
         }
     }
-    cache::complete(bucket, "the restore", parts, if fetches_all { packs } else { &[] }, progress)?;
-    match missing.iter().find(|expected| !expected.is_downloaded(disk)) {
+    cache::complete(
+        bucket,
+        "the restore",
+        parts,
+        if fetches_all { packs } else { &[] },
+        progress,
+    )?;
+    match missing
+        .iter()
+        .find(|expected| !expected.is_downloaded(disk))
+    {
         None => Ok(()),
         Some(expected) => Err(bucket.corrupt(&expected.object, "it does not match its checksum")),
     }
@@ -105,30 +126,79 @@ impl Target for FileTarget {
 impl ObjectFile {
     pub fn piece(stored: &StoredPiece, path: PathBuf) -> ObjectFile {
         let (at, length, encoding) = (stored.piece.start, stored.length(), stored.encoding);
-        ObjectFile { object: stored.name(), path, at, length, checksum: stored.checksum, checked: length, encoding }
+        ObjectFile {
+            object: stored.name(),
+            path,
+            at,
+            length,
+            checksum: stored.checksum,
+            checked: length,
+            encoding,
+        }
     }
 
     pub fn pack(pack: &StoredPack, path: PathBuf) -> ObjectFile {
-        let StoredPack { length, checksum, encoding, .. } = *pack;
-        ObjectFile { object: pack.name(), path, at: 0, length, checksum, checked: length, encoding }
+        let StoredPack {
+            length,
+            checksum,
+            encoding,
+            ..
+        } = *pack;
+        ObjectFile {
+            object: pack.name(),
+            path,
+            at: 0,
+            length,
+            checksum,
+            checked: length,
+            encoding,
+        }
     }
 
     pub fn manifest(checkpoint: &StoredCheckpoint, path: PathBuf) -> ObjectFile {
-        let StoredCheckpoint { length, checksum, .. } = *checkpoint;
+        let StoredCheckpoint {
+            length, checksum, ..
+        } = *checkpoint;
         let checked = length.saturating_sub(8);
-        ObjectFile { object: checkpoint.name(), path, at: 0, length, checksum, checked, encoding: Encoding::Plain }
+        ObjectFile {
+            object: checkpoint.name(),
+            path,
+            at: 0,
+            length,
+            checksum,
+            checked,
+            encoding: Encoding::Plain,
+        }
     }
 
     /// Returns the requests that copy a range of the content to its position in `file`.
     pub fn parts(&self, range: Range<u64>, file: Arc<dyn File>) -> Vec<Part> {
-        let (table, to) = (SeekTable::of(self.encoding, self.length), Arc::new(FileTarget { file, start: self.at }));
-        let ranges = range.clone().step_by(REQUEST_BYTES as usize).map(|at| at..(at + REQUEST_BYTES).min(range.end));
-        ranges.map(|range| Part { object: self.object.clone(), range, table: table.clone(), to: to.clone() }).collect()
+        let (table, to) = (
+            SeekTable::of(self.encoding, self.length),
+            Arc::new(FileTarget {
+                file,
+                start: self.at,
+            }),
+        );
+        let ranges = range
+            .clone()
+            .step_by(REQUEST_BYTES as usize)
+            .map(|at| at..(at + REQUEST_BYTES).min(range.end));
+        ranges
+            .map(|range| Part {
+                object: self.object.clone(),
+                range,
+                table: table.clone(),
+                to: to.clone(),
+            })
+            .collect()
     }
 
     /// Returns true if the file has an intact copy of the object.
     pub fn is_downloaded(&self, disk: &dyn Disk) -> bool {
-        let Ok(file) = disk.open(&self.path, Open::Read) else { return false };
+        let Ok(file) = disk.open(&self.path, Open::Read) else {
+            return false;
+        };
         let read = |at: u64, bytes: &mut [u8]| file.read_exact_at(bytes, self.at + at);
         // A crash may have lost only the checksum at the end of a manifest.
         let mut trailer = [0; 8];

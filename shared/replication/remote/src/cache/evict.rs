@@ -17,7 +17,9 @@ const DEFAULT_CACHE_MB: u64 = 10_000;
 
 /// Returns the cache limit per bucket, which `MANIAC_CACHE_MB` can override.
 pub fn cache_limit_bytes() -> u64 {
-    let given = std::env::var("MANIAC_CACHE_MB").ok().and_then(|text| text.trim().parse().ok());
+    let given = std::env::var("MANIAC_CACHE_MB")
+        .ok()
+        .and_then(|text| text.trim().parse().ok());
     given.unwrap_or(DEFAULT_CACHE_MB).saturating_mul(1_000_000)
 }
 
@@ -32,7 +34,10 @@ pub fn evict_if_full(disk: &dyn Disk, chunks: &Path, max_bytes: u64) -> io::Resu
             pack => packs.push(pack?),
         }
     }
-    let used = packs.iter().map(|pack| pack.data().allocated_bytes()).sum::<io::Result<u64>>()?;
+    let used = packs
+        .iter()
+        .map(|pack| pack.data().allocated_bytes())
+        .sum::<io::Result<u64>>()?;
     if used <= max_bytes {
         return Ok(false);
     }
@@ -41,10 +46,19 @@ pub fn evict_if_full(disk: &dyn Disk, chunks: &Path, max_bytes: u64) -> io::Resu
         let [first, last] = pack.ends();
         for start in (first.end..last.start).step_by(RUN_BLOCKS as usize) {
             let run = start..(start + RUN_BLOCKS).min(last.start);
-            let cached = pack.sums(run.clone())?.iter().filter(|sum| **sum != 0).count();
+            let cached = pack
+                .sums(run.clone())?
+                .iter()
+                .filter(|sum| **sum != 0)
+                .count();
             if cached > 0 {
-                let rank =
-                    checksum(&[seed.to_le_bytes(), (u128::from(start) << 32 | n as u128).to_le_bytes()].concat());
+                let rank = checksum(
+                    &[
+                        seed.to_le_bytes(),
+                        (u128::from(start) << 32 | n as u128).to_le_bytes(),
+                    ]
+                    .concat(),
+                );
                 runs.push((rank, n, run, cached));
             }
         }

@@ -26,8 +26,14 @@ const FETCHING: &str = "fetching the rest of the store";
 pub type Progress<'a> = &'a dyn Fn(u64, u64) -> bool;
 
 /// Returns the requests for those of a pack's `blocks` that are missing.
-pub fn missing_parts(pack: &Arc<PartialPack>, blocks: Range<u64>) -> Result<Vec<Part>, RemoteError> {
-    Ok(pack.parts(&pack.missing(blocks).map_err(io(pack.path(), "read"))?, REQUEST_BLOCKS))
+pub fn missing_parts(
+    pack: &Arc<PartialPack>,
+    blocks: Range<u64>,
+) -> Result<Vec<Part>, RemoteError> {
+    Ok(pack.parts(
+        &pack.missing(blocks).map_err(io(pack.path(), "read"))?,
+        REQUEST_BLOCKS,
+    ))
 }
 
 /// Downloads `parts` and all missing blocks of `packs`, and finishes the packs. Returns the number of
@@ -39,7 +45,12 @@ pub fn complete(
     packs: &[Arc<PartialPack>],
     progress: Progress<'_>,
 ) -> Result<u64, RemoteError> {
-    let bytes = |parts: &[Part]| parts.iter().map(|part| part.range.end - part.range.start).sum::<u64>();
+    let bytes = |parts: &[Part]| {
+        parts
+            .iter()
+            .map(|part| part.range.end - part.range.start)
+            .sum::<u64>()
+    };
     let (mut batches, mut batch) = (Vec::new(), (parts, Vec::new()));
     for pack in packs {
         if bytes(&batch.0) >= BATCH_BYTES {
@@ -49,11 +60,19 @@ pub fn complete(
         batch.1.push(pack.clone());
     }
     batches.push(batch);
-    let (arrived, total) = (Arc::new(AtomicU64::new(0)), batches.iter().map(|(parts, _)| bytes(parts)).sum());
+    let (arrived, total) = (
+        Arc::new(AtomicU64::new(0)),
+        batches.iter().map(|(parts, _)| bytes(parts)).sum(),
+    );
     for (parts, packs) in batches {
-        fetch(bucket, what, parts, &arrived, &|| progress(arrived.load(Relaxed), total))?;
+        fetch(bucket, what, parts, &arrived, &|| {
+            progress(arrived.load(Relaxed), total)
+        })?;
         for pack in packs {
-            if !pack.finish(bucket.disk()).map_err(io(pack.path(), "complete"))? {
+            if !pack
+                .finish(bucket.disk())
+                .map_err(io(pack.path(), "complete"))?
+            {
                 return Err(bucket.corrupt(&pack.object(), "it does not match its checksum"));
             }
         }
@@ -80,15 +99,24 @@ pub fn fetch_rest(store: &Path, progress: Progress<'_>) -> Result<u64, RemoteErr
 }
 
 /// Like [`fetch_rest`], for a caller that holds the `Task::Fetch` lock.
-pub fn fetch_missing(disk: &Arc<dyn Disk>, store: &Path, progress: Progress<'_>) -> Result<u64, RemoteError> {
-    let Some(Origin { bucket, .. }) = origin::read(disk, store)? else { return Ok(0) };
+pub fn fetch_missing(
+    disk: &Arc<dyn Disk>,
+    store: &Path,
+    progress: Progress<'_>,
+) -> Result<u64, RemoteError> {
+    let Some(Origin { bucket, .. }) = origin::read(disk, store)? else {
+        return Ok(0);
+    };
     let disk = &**disk;
     let open = |path: &PathBuf| match PartialPack::open(disk, path) {
         // Another process has completed or removed it.
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => None,
         pack => Some(pack.map(Arc::new).map_err(io(path, "open"))),
     };
-    let packs = partial_packs(disk, store)?.iter().filter_map(open).collect::<Result<Vec<_>, _>>()?;
+    let packs = partial_packs(disk, store)?
+        .iter()
+        .filter_map(open)
+        .collect::<Result<Vec<_>, _>>()?;
     let total = complete(&bucket, FETCHING, Vec::new(), &packs, progress)?;
     if partial_packs(disk, store)?.is_empty() {
         let (dir, path) = (store.join("chunks"), store.join(ORIGIN));

@@ -31,7 +31,8 @@ fn key(bucket: &Bucket) -> (String, String) {
 
 pub fn remember(bucket: &Arc<Bucket>) {
     BUCKETS.lock().insert(key(bucket), bucket.clone());
-    GIVEN_OPTIONS.update(|given| drop(given.insert(key(bucket), bucket.given_options().to_owned())));
+    GIVEN_OPTIONS
+        .update(|given| drop(given.insert(key(bucket), bucket.given_options().to_owned())));
 }
 
 /// The contents of `ORIGIN`.
@@ -52,7 +53,11 @@ pub fn write_source(store: &Path, bucket: &Bucket) -> Result<(), RemoteError> {
 }
 
 fn write_file(path: &Path, bucket: &Bucket, follows: bool) -> Result<(), RemoteError> {
-    let text = format!("url {}\noptions {}\nfollows {follows}\n", bucket.url(), bucket.public_options());
+    let text = format!(
+        "url {}\noptions {}\nfollows {follows}\n",
+        bucket.url(),
+        bucket.public_options()
+    );
     files::write_synced(bucket.disk(), path, text.as_bytes())
 }
 
@@ -77,7 +82,11 @@ fn read_file(disk: &Arc<dyn Disk>, path: &Path) -> Result<Option<Origin>, Remote
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         text => text.map_err(failed(path, "read"))?,
     };
-    let line = |name: &str| text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')).unwrap_or("");
+    let line = |name: &str| {
+        text.lines()
+            .find_map(|line| line.strip_prefix(name)?.strip_prefix(' '))
+            .unwrap_or("")
+    };
     let wanted = (line("url").to_owned(), line("options").to_owned());
     let cached = BUCKETS.lock().get(&wanted).cloned();
     let bucket = match cached {
@@ -88,5 +97,8 @@ fn read_file(disk: &Arc<dyn Disk>, path: &Path) -> Result<Option<Origin>, Remote
             BUCKETS.lock().entry(key(&bucket)).or_insert(bucket).clone()
         }
     };
-    Ok(Some(Origin { bucket, follows: line("follows") == "true" }))
+    Ok(Some(Origin {
+        bucket,
+        follows: line("follows") == "true",
+    }))
 }

@@ -52,7 +52,8 @@ fn number_of(pack: &Path) -> Option<u32> {
 }
 
 pub fn is_pack(path: &Path) -> bool {
-    path.extension().is_some_and(|extension| extension == "pack")
+    path.extension()
+        .is_some_and(|extension| extension == "pack")
 }
 
 /// Returns the final paths of the partial packs in a directory.
@@ -73,22 +74,28 @@ impl PartialPack {
     /// Creates an empty partial pack, or reopens an earlier download of the same pack.
     pub fn create(disk: &dyn Disk, path: &Path, pack: StoredPack) -> io::Result<PartialPack> {
         match PartialPack::open(disk, path) {
-            Ok(found) if found.object() == pack.name() && found.pack.length == pack.length => return Ok(found),
+            Ok(found) if found.object() == pack.name() && found.pack.length == pack.length => {
+                return Ok(found);
+            }
             _ => (),
         }
-        disk.open(&data_path(path), Open::Replace)?.set_length(pack.length)?;
+        disk.open(&data_path(path), Open::Replace)?
+            .set_length(pack.length)?;
         let mut header = MAGIC.to_vec();
         header.put_u32_le(format_of(pack.encoding));
         header.put_u64_le(pack.length);
         header.put_u64_le(pack.checksum);
-        disk.open(&table_path(path), Open::Replace)?.write_all_at(&with_checksum(header), 0)?;
+        disk.open(&table_path(path), Open::Replace)?
+            .write_all_at(&with_checksum(header), 0)?;
         PartialPack::open(disk, path)
     }
 
     pub fn open(disk: &dyn Disk, path: &Path) -> io::Result<PartialPack> {
         // A user without write permission can still read the cached blocks.
         let open = |path: &Path| match disk.open(path, Open::Write) {
-            Err(error) if error.kind() == io::ErrorKind::PermissionDenied => disk.open(path, Open::Read),
+            Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
+                disk.open(path, Open::Read)
+            }
             opened => opened,
         };
         let (data, table) = (open(&data_path(path))?, open(&table_path(path))?);
@@ -108,7 +115,14 @@ impl PartialPack {
         let words = pack.length.div_ceil(BLOCK).div_ceil(64);
         let verified = (0..words).map(|_| AtomicU64::new(0)).collect();
         let seek_table = SeekTable::of(pack.encoding, pack.length);
-        Ok(PartialPack { path: path.to_owned(), data, table, pack, seek_table, verified })
+        Ok(PartialPack {
+            path: path.to_owned(),
+            data,
+            table,
+            pack,
+            seek_table,
+            verified,
+        })
     }
 
     pub fn data(&self) -> &dyn File {
@@ -159,13 +173,16 @@ impl PartialPack {
 
     /// Forces blocks to be verified again, because some may have been evicted.
     pub fn clear_verified(&self) {
-        self.verified.iter().for_each(|verified| verified.store(0, Relaxed));
+        self.verified
+            .iter()
+            .for_each(|verified| verified.store(0, Relaxed));
     }
 
     /// Frees the disk space of blocks. Concurrent readers may see zeroes.
     pub fn evict(&self, blocks: Range<u64>) -> io::Result<()> {
         let sums = vec![0; 8 * (blocks.end - blocks.start) as usize];
-        self.table.write_all_at(&sums, HEADER as u64 + 8 * blocks.start)?;
+        self.table
+            .write_all_at(&sums, HEADER as u64 + 8 * blocks.start)?;
         self.data.punch_hole(self.bytes_of(blocks))
     }
 
@@ -175,17 +192,24 @@ impl PartialPack {
         let (start, mut filled) = (HEADER as u64 + 8 * blocks.start, 0);
         // The table ends after the highest block that was ever downloaded.
         while filled < sums.len() {
-            match self.table.read_at(&mut sums[filled..], start + filled as u64)? {
+            match self
+                .table
+                .read_at(&mut sums[filled..], start + filled as u64)?
+            {
                 0 => break,
                 read => filled += read,
             }
         }
-        Ok(sums.chunks_exact(8).map(|sum| u64::from_le_bytes(sum.try_into().expect("eight bytes"))).collect())
+        Ok(sums
+            .chunks_exact(8)
+            .map(|sum| u64::from_le_bytes(sum.try_into().expect("eight bytes")))
+            .collect())
     }
 
     /// Returns true if the table lists all of these blocks. Their bytes are not checked.
     pub fn are_listed(&self, blocks: Range<u64>) -> bool {
-        self.sums(blocks).is_ok_and(|sums| sums.iter().all(|sum| *sum != 0))
+        self.sums(blocks)
+            .is_ok_and(|sums| sums.iter().all(|sum| *sum != 0))
     }
 
     /// Returns the blocks that are unlisted or do not match their checksums, as can happen after a
@@ -232,7 +256,10 @@ impl PartialPack {
     /// Verifies, syncs and renames a fully downloaded pack. If its checksum is wrong, this marks
     /// all blocks as missing and returns false.
     pub fn finish(&self, disk: &dyn Disk) -> io::Result<bool> {
-        if checksum_of(self.pack.length, |at, bytes| self.data.read_exact_at(bytes, at))? != self.pack.checksum {
+        if checksum_of(self.pack.length, |at, bytes| {
+            self.data.read_exact_at(bytes, at)
+        })? != self.pack.checksum
+        {
             self.table.set_length(HEADER as u64)?;
             return Ok(false);
         }
@@ -249,7 +276,10 @@ impl Target for PartialPack {
     fn put(&self, at: u64, bytes: &[u8]) -> io::Result<()> {
         self.data.write_all_at(bytes, at)?;
         let first = at / BLOCK;
-        let sums: Vec<u8> = bytes.chunks(BLOCK as usize).flat_map(|block| sum_of(block).to_le_bytes()).collect();
+        let sums: Vec<u8> = bytes
+            .chunks(BLOCK as usize)
+            .flat_map(|block| sum_of(block).to_le_bytes())
+            .collect();
         self.table.write_all_at(&sums, HEADER as u64 + 8 * first)?;
         (first..first + sums.len() as u64 / 8).for_each(|block| self.mark_verified(block));
         Ok(())
@@ -269,7 +299,15 @@ fn format_of(encoding: Encoding) -> u32 {
 fn decode(header: &[u8; HEADER], number: u32) -> Option<StoredPack> {
     let mut fields = Fields(strip_checksum(header)?);
     let (is_supported, format) = (fields.bytes(4)? == MAGIC, fields.u32()?);
-    let encoding = [Encoding::Plain, Encoding::Zstd].into_iter().find(|encoding| format_of(*encoding) == format)?;
+    let encoding = [Encoding::Plain, Encoding::Zstd]
+        .into_iter()
+        .find(|encoding| format_of(*encoding) == format)?;
     let (length, sum) = (fields.u64()?, fields.u64()?);
-    (is_supported && length > 0).then_some(StoredPack { number, length, checksum: sum, mark: 0, encoding })
+    (is_supported && length > 0).then_some(StoredPack {
+        number,
+        length,
+        checksum: sum,
+        mark: 0,
+        encoding,
+    })
 }

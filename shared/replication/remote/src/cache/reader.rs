@@ -47,7 +47,11 @@ pub struct Backing {
 
 impl Backing {
     pub fn new(bucket: Arc<Bucket>, max_bytes: Option<u64>) -> Backing {
-        Backing { bucket, max_bytes, stopped: Arc::default() }
+        Backing {
+            bucket,
+            max_bytes,
+            stopped: Arc::default(),
+        }
     }
 }
 
@@ -61,7 +65,11 @@ pub struct Reader {
 impl Reader {
     pub fn open(path: &Path, backing: Backing) -> io::Result<Reader> {
         let pack = Arc::new(PartialPack::open(backing.bucket.disk(), path)?);
-        Ok(Reader { pack, backing, fetching: Mutex::default() })
+        Ok(Reader {
+            pack,
+            backing,
+            fetching: Mutex::default(),
+        })
     }
 
     /// Downloads the missing blocks of a byte range.
@@ -70,14 +78,23 @@ impl Reader {
         if blocks.clone().all(|block| self.pack.is_verified(block)) {
             return Ok(());
         }
-        let (start, Backing { bucket, max_bytes, stopped }) = (Instant::now(), &self.backing);
+        let (
+            start,
+            Backing {
+                bucket,
+                max_bytes,
+                stopped,
+            },
+        ) = (Instant::now(), &self.backing);
         let is_interrupted = || stopped.load(Relaxed) || is_interrupted();
         let is_silent = || start.elapsed() >= TIMEOUT && !bucket.has_received_within(TIMEOUT);
         let should_continue = || !is_silent() && !is_interrupted();
         let failed = |error: RemoteError| match error.kind() {
-            Kind::Interrupted if is_silent() => {
-                io::Error::other(format!("{} has not answered for {} seconds", bucket.url(), TIMEOUT.as_secs()))
-            }
+            Kind::Interrupted if is_silent() => io::Error::other(format!(
+                "{} has not answered for {} seconds",
+                bucket.url(),
+                TIMEOUT.as_secs()
+            )),
             _ => io::Error::other(error),
         };
         let _guard = lock(&self.fetching, READING, &should_continue).map_err(failed)?;
@@ -94,28 +111,42 @@ impl Reader {
             missing = self.pack.missing(blocks)?;
         }
         // Another process may have fetched them meanwhile.
-        let (Some(&first), Some(&last)) = (missing.first(), missing.last()) else { return Ok(()) };
+        let (Some(&first), Some(&last)) = (missing.first(), missing.last()) else {
+            return Ok(());
+        };
         for prefetch_range in [self.prefetch_range(first), self.prefetch_range(last)] {
             missing.extend(self.pack.missing(prefetch_range)?);
         }
         missing.sort_unstable();
         missing.dedup();
-        fetch(bucket, READING, self.pack.parts(&missing, REQUEST_BLOCKS), &Arc::default(), &should_continue)
-            .map_err(failed)
+        fetch(
+            bucket,
+            READING,
+            self.pack.parts(&missing, REQUEST_BLOCKS),
+            &Arc::default(),
+            &should_continue,
+        )
+        .map_err(failed)
     }
 
     /// Returns the blocks to fetch with a missing block. The window doubles as long as an adjacent
     /// window of the same size is cached.
     fn prefetch_range(&self, block: u64) -> Range<u64> {
-        let largest = self
-            .backing
-            .max_bytes
-            .map_or(MAX_BLOCKS, |max_bytes| (max_bytes / BLOCK / 8).next_power_of_two().clamp(MIN_BLOCKS, MAX_BLOCKS));
+        let largest = self.backing.max_bytes.map_or(MAX_BLOCKS, |max_bytes| {
+            (max_bytes / BLOCK / 8)
+                .next_power_of_two()
+                .clamp(MIN_BLOCKS, MAX_BLOCKS)
+        });
         let (mut size, end) = (MIN_BLOCKS, self.pack.blocks());
         loop {
             let start = block / size * size;
-            let beside = [start.saturating_sub(size)..start, (start + size).min(end)..(start + 2 * size).min(end)];
-            let grows = beside.into_iter().any(|blocks| !blocks.is_empty() && self.pack.are_listed(blocks));
+            let beside = [
+                start.saturating_sub(size)..start,
+                (start + size).min(end)..(start + 2 * size).min(end),
+            ];
+            let grows = beside
+                .into_iter()
+                .any(|blocks| !blocks.is_empty() && self.pack.are_listed(blocks));
             if size == largest || !grows {
                 return start..(start + size).min(end);
             }
@@ -155,8 +186,11 @@ impl File for PartialFile {
     }
 
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
-        let count = buffer.len().min(self.0.pack.length().saturating_sub(offset) as usize);
-        self.read_exact_at(&mut buffer[..count], offset).map(|()| count)
+        let count = buffer
+            .len()
+            .min(self.0.pack.length().saturating_sub(offset) as usize);
+        self.read_exact_at(&mut buffer[..count], offset)
+            .map(|()| count)
     }
 
     fn punch_hole(&self, _: Range<u64>) -> io::Result<()> {
@@ -183,9 +217,18 @@ impl File for PartialFile {
             // The header and the chunk index are always verified, since their readers do not retry.
             let [first, last] = pack.ends();
             listed.resize(first.end as usize, false);
-            listed.extend(pack.sums(first.end..last.start)?.into_iter().map(|sum| sum != 0));
+            listed.extend(
+                pack.sums(first.end..last.start)?
+                    .into_iter()
+                    .map(|sum| sum != 0),
+            );
         }
-        Ok(Box::new(PartialMap { reader: self.0.clone(), map, listed, must_verify: AtomicBool::new(false) }))
+        Ok(Box::new(PartialMap {
+            reader: self.0.clone(),
+            map,
+            listed,
+            must_verify: AtomicBool::new(false),
+        }))
     }
 
     fn words(&self, _: bool) -> io::Result<Box<dyn Words>> {
@@ -217,9 +260,13 @@ impl Map for PartialMap {
 
     fn read(&self, offset: usize, length: usize) -> io::Result<&[u8]> {
         let is_listed = |at: usize| self.listed.get(at / BLOCK as usize) == Some(&true);
-        if length as u64 > BLOCK || self.must_verify.load(Relaxed) || !is_listed(offset) || !is_listed(offset + length)
+        if length as u64 > BLOCK
+            || self.must_verify.load(Relaxed)
+            || !is_listed(offset)
+            || !is_listed(offset + length)
         {
-            self.reader.ensure_present(offset as u64..(offset + length) as u64)?;
+            self.reader
+                .ensure_present(offset as u64..(offset + length) as u64)?;
         }
         Ok(self.map.slice(offset, length))
     }

@@ -28,8 +28,13 @@ fn content() -> Vec<u8> {
 }
 
 fn begin(dir: &Path, bucket: &str, options: &str) -> (PathBuf, Arc<Bucket>, StoredPack) {
-    let pack =
-        StoredPack { number: 7, length: LENGTH, checksum: checksum(&content()), mark: 0, encoding: Encoding::Plain };
+    let pack = StoredPack {
+        number: 7,
+        length: LENGTH,
+        checksum: checksum(&content()),
+        mark: 0,
+        encoding: Encoding::Plain,
+    };
     let path = dir.join("00000007.pack");
     PartialPack::create(&Os, &path, pack).unwrap();
     (path, Arc::new(Bucket::open(bucket, options).unwrap()), pack)
@@ -47,7 +52,10 @@ fn read_within(
     length: usize,
 ) -> io::Result<Vec<u8>> {
     // A new reader has no verified blocks, like one in another process.
-    let file = PartialFile(Arc::new(Reader::open(path, Backing::new(bucket.clone(), max_bytes))?));
+    let file = PartialFile(Arc::new(Reader::open(
+        path,
+        Backing::new(bucket.clone(), max_bytes),
+    )?));
     let mut copied = vec![0; length];
     file.read_exact_at(&mut copied, at)?;
     let map = file.map(LENGTH as usize)?;
@@ -61,18 +69,36 @@ fn refetches_corrupt_blocks() {
     let (path, bucket, pack) = begin(dir.path(), "memory:///damaged", "");
     bucket.put(&pack.name(), content.clone(), &|| true).unwrap();
     let write = |path: &Path, at: u64, bytes: &[u8]| {
-        fs::File::options().write(true).open(path).unwrap().write_all_at(bytes, at).unwrap();
+        fs::File::options()
+            .write(true)
+            .open(path)
+            .unwrap()
+            .write_all_at(bytes, at)
+            .unwrap();
     };
     let mut seed = 1_u64;
     for _ in 0..200 {
-        seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+        seed = seed
+            .wrapping_mul(6_364_136_223_846_793_005)
+            .wrapping_add(1_442_695_040_888_963_407);
         let (at, length) = ((seed >> 33) % LENGTH, (seed >> 20) as usize % 9000);
         let length = length.min((LENGTH - at) as usize);
-        assert_eq!(read(&path, &bucket, at, length).unwrap(), content[at as usize..][..length]);
+        assert_eq!(
+            read(&path, &bucket, at, length).unwrap(),
+            content[at as usize..][..length]
+        );
         match seed >> 62 {
             // Simulate a power cut that loses a block's bytes or its checksum.
-            0 => write(&data_path(&path), at / BLOCK * BLOCK, &[0; 5000][..length.min(5000)]),
-            1 => write(&table_path(&path), 32 + at / BLOCK * 8, &[(seed >> 40) as u8; 8]),
+            0 => write(
+                &data_path(&path),
+                at / BLOCK * BLOCK,
+                &[0; 5000][..length.min(5000)],
+            ),
+            1 => write(
+                &table_path(&path),
+                32 + at / BLOCK * 8,
+                &[(seed >> 40) as u8; 8],
+            ),
             _ => (),
         }
     }
@@ -90,8 +116,14 @@ fn stays_within_the_cache_limit() {
     let max_bytes = 16 * BLOCK;
     for n in 0..400 {
         let at = n * 7919 % 40 * BLOCK;
-        assert_eq!(read_within(&path, &bucket, Some(max_bytes), at, 5000).unwrap(), content[at as usize..][..5000]);
-        let taken = fs::File::open(data_path(&path)).unwrap().allocated_bytes().unwrap();
+        assert_eq!(
+            read_within(&path, &bucket, Some(max_bytes), at, 5000).unwrap(),
+            content[at as usize..][..5000]
+        );
+        let taken = fs::File::open(data_path(&path))
+            .unwrap()
+            .allocated_bytes()
+            .unwrap();
         // The last download may exceed the space that eviction has freed.
         assert!(taken <= max_bytes + 12 * BLOCK, "{taken} bytes");
     }
@@ -102,7 +134,10 @@ fn reports_a_missing_object() {
     let dir = tempfile::tempdir().unwrap();
     let (path, bucket, pack) = begin(dir.path(), "memory:///missing", "");
     let error = read(&path, &bucket, 5, 10).unwrap_err().to_string();
-    let expected = format!("memory:///missing: fetching {} failed: the object does not exist", pack.name());
+    let expected = format!(
+        "memory:///missing: fetching {} failed: the object does not exist",
+        pack.name()
+    );
     assert_eq!(error, expected);
 }
 

@@ -13,7 +13,8 @@ use maniac_disk::os::{access_for_copy, lock_whole_file, process_access};
 use maniac_disk::{Access, Disk};
 use object_store::path::Path;
 use object_store::{
-    Error, GetOptions, ObjectStore, ObjectStoreExt, PutMode, PutOptions, PutPayload, UpdateVersion, WriteMultipart,
+    Error, GetOptions, ObjectStore, ObjectStoreExt, PutMode, PutOptions, PutPayload, UpdateVersion,
+    WriteMultipart,
 };
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
@@ -81,7 +82,11 @@ impl Bucket {
     }
 
     /// Like `open`, with another local disk and clock.
-    pub(crate) fn open_on(disk: Arc<dyn Disk>, url: &str, options: &str) -> Result<Bucket, RemoteError> {
+    pub(crate) fn open_on(
+        disk: Arc<dyn Disk>,
+        url: &str,
+        options: &str,
+    ) -> Result<Bucket, RemoteError> {
         let url = url.trim_end_matches('/').to_owned();
         let location = location::parse(&url, options)?;
         Ok(Bucket::new(disk, url, location))
@@ -89,15 +94,34 @@ impl Bucket {
 
     fn new(disk: Arc<dyn Disk>, url: String, location: RemoteLocation) -> Bucket {
         let (requests, sent, transfer) = Default::default();
-        Bucket { location, parent: None, disk, url, requests, sent, transfer }
+        Bucket {
+            location,
+            parent: None,
+            disk,
+            url,
+            requests,
+            sent,
+            transfer,
+        }
     }
 
     /// Returns the prefix of a folder in this one, on the same connection.
     pub(crate) fn below(&self, name: &str) -> Bucket {
-        let folder = self.location.folder.as_ref().map(|folder| folder.join(name));
-        let location = RemoteLocation { prefix: self.path(name), folder, ..self.location.clone() };
+        let folder = self
+            .location
+            .folder
+            .as_ref()
+            .map(|folder| folder.join(name));
+        let location = RemoteLocation {
+            prefix: self.path(name),
+            folder,
+            ..self.location.clone()
+        };
         let below = Bucket::new(self.disk.clone(), format!("{}/{name}", self.url), location);
-        Bucket { parent: Some(self.location.prefix.clone()), ..below }
+        Bucket {
+            parent: Some(self.location.prefix.clone()),
+            ..below
+        }
     }
 
     /// Returns the local disk that downloads are written to, which also supplies the clock.
@@ -143,7 +167,10 @@ impl Bucket {
             return Ok(());
         }
         let reason = format!("{feature} needs conditional writes, which single_writer turns off");
-        Err(RemoteError::BadOptions { url: self.url.clone(), reason })
+        Err(RemoteError::BadOptions {
+            url: self.url.clone(),
+            reason,
+        })
     }
 
     /// Returns the options as they were given, with their secrets.
@@ -175,7 +202,11 @@ impl Bucket {
     }
 
     pub(crate) fn path(&self, name: &str) -> Path {
-        self.location.prefix.parts().chain(Path::from(name).parts()).collect()
+        self.location
+            .prefix
+            .parts()
+            .chain(Path::from(name).parts())
+            .collect()
     }
 
     pub(crate) fn storage(&self) -> Arc<dyn ObjectStore> {
@@ -185,16 +216,22 @@ impl Bucket {
     /// Returns the error for an object that cannot be decoded.
     pub fn unreadable(&self, object: &str, why: DecodeError) -> RemoteError {
         match why {
-            DecodeError::OtherFormat(found, supported) => {
-                RemoteError::OtherFormat { url: self.url.clone(), found, supported }
-            }
+            DecodeError::OtherFormat(found, supported) => RemoteError::OtherFormat {
+                url: self.url.clone(),
+                found,
+                supported,
+            },
             DecodeError::Corrupt(reason) => self.corrupt(object, reason),
         }
     }
 
     /// Returns the error for an object that is missing or corrupt.
     pub fn corrupt(&self, object: &str, reason: &str) -> RemoteError {
-        RemoteError::Corrupt { url: self.url.clone(), object: object.to_owned(), reason: reason.to_owned() }
+        RemoteError::Corrupt {
+            url: self.url.clone(),
+            object: object.to_owned(),
+            reason: reason.to_owned(),
+        }
     }
 
     fn failed(&self, action: &str, name: &str, error: &Error) -> RemoteError {
@@ -203,7 +240,12 @@ impl Bucket {
             _ if is_unsupported(error) => Kind::Input,
             _ => Kind::Unavailable,
         };
-        RemoteError::storage(&self.url, format!("{action} {name}").trim_end(), kind, reason(error))
+        RemoteError::storage(
+            &self.url,
+            format!("{action} {name}").trim_end(),
+            kind,
+            reason(error),
+        )
     }
 
     /// Counts a request, and blocks until it completes or is cancelled.
@@ -216,7 +258,9 @@ impl Bucket {
         self.requests.fetch_add(1, Relaxed);
         let _operation = self.location.activity.start_operation();
         let io = |error| RemoteError::storage(&self.url, what, Kind::Unavailable, error);
-        sync_await(future, should_continue).map_err(io)?.ok_or(RemoteError::Interrupted { what })
+        sync_await(future, should_continue)
+            .map_err(io)?
+            .ok_or(RemoteError::Interrupted { what })
     }
 
     /// Like `wait`, for a request that creates the object `name`.
@@ -253,14 +297,21 @@ impl Bucket {
         let (storage, path) = (self.storage(), self.path(name));
         let e_tag = seen.0.as_ref().and_then(|version| version.e_tag.clone());
         let read = async move {
-            let found = storage.get_opts(&path, GetOptions::new().with_if_none_match(e_tag)).await?;
-            let version = UpdateVersion { e_tag: found.meta.e_tag.clone(), version: found.meta.version.clone() };
+            let found = storage
+                .get_opts(&path, GetOptions::new().with_if_none_match(e_tag))
+                .await?;
+            let version = UpdateVersion {
+                e_tag: found.meta.e_tag.clone(),
+                version: found.meta.version.clone(),
+            };
             Ok((found.bytes().await?, ObjectVersion(Some(version))))
         };
         match self.wait(READING, read, should_continue)? {
             Ok(found) => Ok(Some(found)),
             Err(error) if lacks_bucket(&error) => Err(self.failed("reading", name, &error)),
-            Err(Error::NotFound { .. }) if seen.0.is_some() => Err(RemoteError::Empty { url: self.url().to_owned() }),
+            Err(Error::NotFound { .. }) if seen.0.is_some() => Err(RemoteError::Empty {
+                url: self.url().to_owned(),
+            }),
             Err(Error::NotFound { .. } | Error::NotModified { .. }) => Ok(None),
             Err(error) => Err(self.failed("reading", name, &error)),
         }
@@ -274,7 +325,11 @@ impl Bucket {
         should_continue: ShouldContinue<'_>,
     ) -> Result<Bytes, RemoteError> {
         let (storage, path) = (self.storage(), self.path(name));
-        let read = self.wait(READING, async move { storage.get_range(&path, range).await }, should_continue)?;
+        let read = self.wait(
+            READING,
+            async move { storage.get_range(&path, range).await },
+            should_continue,
+        )?;
         read.map_err(|error| self.failed("reading a range of", name, &error))
     }
 
@@ -294,9 +349,14 @@ impl Bucket {
         names: Vec<String>,
         should_continue: ShouldContinue<'_>,
     ) -> Result<Vec<Option<Bytes>>, RemoteError> {
-        let Some(more) = names.len().checked_sub(1) else { return Ok(Vec::new()) };
+        let Some(more) = names.len().checked_sub(1) else {
+            return Ok(Vec::new());
+        };
         self.requests.fetch_add(more as u64, Relaxed);
-        let objects: Vec<_> = names.into_iter().map(|name| (self.storage(), self.path(&name), name)).collect();
+        let objects: Vec<_> = names
+            .into_iter()
+            .map(|name| (self.storage(), self.path(&name), name))
+            .collect();
         let one = |(storage, path, name): (Arc<dyn ObjectStore>, Path, String)| async move {
             match async { storage.get(&path).await?.bytes().await }.await {
                 Err(Error::NotFound { .. }) => Ok(None),
@@ -304,17 +364,27 @@ impl Bucket {
             }
         };
         let requests: Vec<_> = objects.into_iter().map(one).collect();
-        let all = stream::iter(requests).buffered(2 * CONCURRENT_PARTS).try_collect();
-        self.wait(READING, all, should_continue)?.map_err(|(name, error)| self.failed("reading", &name, &error))
+        let all = stream::iter(requests)
+            .buffered(2 * CONCURRENT_PARTS)
+            .try_collect();
+        self.wait(READING, all, should_continue)?
+            .map_err(|(name, error)| self.failed("reading", &name, &error))
     }
 
     /// Writes an object unconditionally, which is idempotent for content-addressed names.
-    pub fn put(&self, name: &str, bytes: Vec<u8>, should_continue: ShouldContinue<'_>) -> Result<(), RemoteError> {
+    pub fn put(
+        &self,
+        name: &str,
+        bytes: Vec<u8>,
+        should_continue: ShouldContinue<'_>,
+    ) -> Result<(), RemoteError> {
         let (storage, path) = (self.storage(), self.path(name));
         self.sent.fetch_add(bytes.len() as u64, Relaxed);
         let write = async move { storage.put(&path, PutPayload::from(bytes)).await };
         let written = self.write(name, write, should_continue)?;
-        written.map(drop).map_err(|error| self.failed("writing", name, &error))
+        written
+            .map(drop)
+            .map_err(|error| self.failed("writing", name, &error))
     }
 
     /// Returns true if an object exists, and its size fits `length` bytes of content.
@@ -328,7 +398,10 @@ impl Bucket {
         let (storage, path) = (self.storage(), self.path(name));
         let is_whole = async move {
             match SeekTable::of(encoding, length) {
-                Some(table) => table.locate(&*storage, &path, 0..length).await.map(|range| range.is_some()),
+                Some(table) => table
+                    .locate(&*storage, &path, 0..length)
+                    .await
+                    .map(|range| range.is_some()),
                 None => storage.head(&path).await.map(|meta| meta.size == length),
             }
         };
@@ -339,10 +412,21 @@ impl Bucket {
     }
 
     /// Returns the server's time of an object's last write, in milliseconds since the Unix epoch.
-    pub(crate) fn written_ms(&self, name: &str, should_continue: ShouldContinue<'_>) -> Result<i64, RemoteError> {
+    pub(crate) fn written_ms(
+        &self,
+        name: &str,
+        should_continue: ShouldContinue<'_>,
+    ) -> Result<i64, RemoteError> {
         let (storage, path) = (self.storage(), self.path(name));
-        let found = self.wait(READING, async move { storage.head(&path).await }, should_continue)?;
-        Ok(found.map_err(|error| self.failed("reading", name, &error))?.last_modified.timestamp_millis())
+        let found = self.wait(
+            READING,
+            async move { storage.head(&path).await },
+            should_continue,
+        )?;
+        Ok(found
+            .map_err(|error| self.failed("reading", name, &error))?
+            .last_modified
+            .timestamp_millis())
     }
 
     /// Makes the server copy objects from the parent prefix, if there is one. Missing objects are
@@ -352,9 +436,14 @@ impl Bucket {
         names: &[String],
         should_continue: ShouldContinue<'_>,
     ) -> Result<(), RemoteError> {
-        let Some(parent) = &self.parent else { return Ok(()) };
+        let Some(parent) = &self.parent else {
+            return Ok(());
+        };
         let copy = |name: &String| {
-            let from: Path = parent.parts().chain(Path::from(name.as_str()).parts()).collect();
+            let from: Path = parent
+                .parts()
+                .chain(Path::from(name.as_str()).parts())
+                .collect();
             let (storage, to) = (self.storage(), self.path(name));
             async move {
                 match storage.copy(&from, &to).await {
@@ -364,9 +453,14 @@ impl Bucket {
             }
         };
         // In a folder, `write` prepares the directory of each object.
-        for names in names.chunks(if self.folder().is_some() { 1 } else { CONCURRENT_COPIES }) {
+        for names in names.chunks(if self.folder().is_some() {
+            1
+        } else {
+            CONCURRENT_COPIES
+        }) {
             let all = futures_util::future::try_join_all(names.iter().map(copy));
-            self.write(&names[0], all, should_continue)?.map_err(|error| self.failed("copying", "objects", &error))?;
+            self.write(&names[0], all, should_continue)?
+                .map_err(|error| self.failed("copying", "objects", &error))?;
         }
         Ok(())
     }
@@ -400,17 +494,29 @@ impl Bucket {
         should_continue: ShouldContinue<'_>,
     ) -> Result<(), RemoteError> {
         let part_bytes = PART.max(content.length.div_ceil(MAX_PARTS)) as usize;
-        let (mut upload, mut part) = (None, Vec::with_capacity(part_bytes.min(content.length as usize)));
+        let (mut upload, mut part) = (
+            None,
+            Vec::with_capacity(part_bytes.min(content.length as usize)),
+        );
         content.encode(|bytes, content_bytes| {
             let (fitting, rest) = bytes.split_at(bytes.len().min(part_bytes - part.len()));
             part.extend_from_slice(fitting);
             if !rest.is_empty() {
-                upload = Some(self.put_part(name, upload.take(), std::mem::take(&mut part), should_continue)?);
+                upload = Some(self.put_part(
+                    name,
+                    upload.take(),
+                    std::mem::take(&mut part),
+                    should_continue,
+                )?);
                 part.reserve_exact(part_bytes);
                 part.extend_from_slice(rest);
             }
             self.advance_transfer(content_bytes as u64);
-            if should_continue() { Ok(()) } else { Err(RemoteError::Interrupted { what: WRITING }) }
+            if should_continue() {
+                Ok(())
+            } else {
+                Err(RemoteError::Interrupted { what: WRITING })
+            }
         })?;
         if upload.is_none() {
             return self.put(name, part, should_continue);
@@ -418,9 +524,16 @@ impl Bucket {
         let mut upload = self.put_part(name, upload, part, should_continue)?;
         let finish = async move {
             upload.parts().wait_for_capacity(0).await?;
-            upload.parts.take().expect("it is unfinished").finish().await
+            upload
+                .parts
+                .take()
+                .expect("it is unfinished")
+                .finish()
+                .await
         };
-        self.write(name, finish, should_continue)?.map(drop).map_err(|error| self.failed("writing", name, &error))
+        self.write(name, finish, should_continue)?
+            .map(drop)
+            .map_err(|error| self.failed("writing", name, &error))
     }
 
     /// Starts to send a part, and waits until another one may follow. The first part begins the
@@ -435,8 +548,14 @@ impl Bucket {
         let failed = |error: Error| self.failed("writing", name, &error);
         let (storage, path, part_bytes) = (self.storage(), self.path(name), part.len());
         let begin = async move {
-            let parts = WriteMultipart::new_with_chunk_size(storage.put_multipart(&path).await?, part_bytes);
-            Ok(MultipartUpload { parts: Some(parts), runtime: Handle::current() })
+            let parts = WriteMultipart::new_with_chunk_size(
+                storage.put_multipart(&path).await?,
+                part_bytes,
+            );
+            Ok(MultipartUpload {
+                parts: Some(parts),
+                runtime: Handle::current(),
+            })
         };
         let mut upload = match upload {
             Some(upload) => upload,
@@ -459,7 +578,9 @@ impl Bucket {
     /// Returns the access for a store that is made from the bucket at `path`. The readers of object
     /// storage are unknown, so its copies are private.
     pub fn access_for_copy(&self, path: &std::path::Path) -> Access {
-        let of_folder = self.folder().and_then(|folder| access_for_copy(folder.0, path).ok());
+        let of_folder = self
+            .folder()
+            .and_then(|folder| access_for_copy(folder.0, path).ok());
         of_folder.unwrap_or_else(|| process_access().private())
     }
 
@@ -484,7 +605,11 @@ impl Bucket {
             match folder {
                 Some(folder) => swap_file(&*storage, &folder, &path, mode, payload).await,
                 None if has_single_writer => compare_and_put(&*storage, &path, mode, payload).await,
-                None => storage.put_opts(&path, payload, PutOptions::from(mode)).await,
+                None => {
+                    storage
+                        .put_opts(&path, payload, PutOptions::from(mode))
+                        .await
+                }
             }
         };
         match self.write(name, write, should_continue)? {
@@ -495,7 +620,10 @@ impl Bucket {
     }
 
     /// Lists all objects under the prefix.
-    pub fn list(&self, should_continue: ShouldContinue<'_>) -> Result<Vec<ListedObject>, RemoteError> {
+    pub fn list(
+        &self,
+        should_continue: ShouldContinue<'_>,
+    ) -> Result<Vec<ListedObject>, RemoteError> {
         self.list_after(None, should_continue)
     }
 
@@ -505,8 +633,11 @@ impl Bucket {
         name: Option<&str>,
         should_continue: ShouldContinue<'_>,
     ) -> Result<Vec<ListedObject>, RemoteError> {
-        let (storage, prefix, offset) =
-            (self.storage(), self.location.prefix.clone(), name.map(|name| self.path(name)));
+        let (storage, prefix, offset) = (
+            self.storage(),
+            self.location.prefix.clone(),
+            name.map(|name| self.path(name)),
+        );
         let list = async move {
             let objects = match offset {
                 Some(offset) => storage.list_with_offset(Some(&prefix), &offset),
@@ -517,23 +648,40 @@ impl Bucket {
         let listed = self.wait("listing object storage", list, should_continue)?;
         let listed = listed.map_err(|error| self.failed("listing", "", &error))?;
         let named = listed.into_iter().filter_map(|object| {
-            let name: Path = object.location.prefix_match(&self.location.prefix)?.collect();
+            let name: Path = object
+                .location
+                .prefix_match(&self.location.prefix)?
+                .collect();
             let written_ms = object.last_modified.timestamp_millis();
-            Some(ListedObject { name: name.into(), bytes: object.size, written_ms })
+            Some(ListedObject {
+                name: name.into(),
+                bytes: object.size,
+                written_ms,
+            })
         });
         Ok(named.collect())
     }
 
     /// Deletes an object if it exists.
-    pub fn delete(&self, name: &str, should_continue: ShouldContinue<'_>) -> Result<(), RemoteError> {
+    pub fn delete(
+        &self,
+        name: &str,
+        should_continue: ShouldContinue<'_>,
+    ) -> Result<(), RemoteError> {
         let (storage, path) = (self.storage(), self.path(name));
-        match self.wait("removing from object storage", async move { storage.delete(&path).await }, should_continue)? {
+        match self.wait(
+            "removing from object storage",
+            async move { storage.delete(&path).await },
+            should_continue,
+        )? {
             Ok(()) | Err(Error::NotFound { .. }) => {
                 // In a folder, each segment and each history has a directory. Removing it fails
                 // unless it is empty.
                 if let Some(folder) = self.folder() {
-                    let nested =
-                        name.rmatch_indices('/').map(|(end, _)| &name[..end]).filter(|path| path.contains('/'));
+                    let nested = name
+                        .rmatch_indices('/')
+                        .map(|(end, _)| &name[..end])
+                        .filter(|path| path.contains('/'));
                     nested.for_each(|path| drop(std::fs::remove_dir(folder.0.join(path))));
                 }
                 Ok(())
@@ -557,7 +705,11 @@ impl MultipartUpload {
 
 impl Drop for MultipartUpload {
     fn drop(&mut self) {
-        drop(self.parts.take().map(|parts| self.runtime.spawn(parts.abort())));
+        drop(
+            self.parts
+                .take()
+                .map(|parts| self.runtime.spawn(parts.abort())),
+        );
     }
 }
 
@@ -567,7 +719,10 @@ impl ObjectVersion {
 
     /// Returns true if the server has given the object a version id.
     pub(crate) fn has_id(&self) -> bool {
-        self.0.as_ref().and_then(|seen| seen.version.as_deref()).is_some_and(|id| !["", "null"].contains(&id))
+        self.0
+            .as_ref()
+            .and_then(|seen| seen.version.as_deref())
+            .is_some_and(|id| !["", "null"].contains(&id))
     }
 }
 
@@ -580,10 +735,13 @@ async fn compare_and_put(
 ) -> object_store::Result<object_store::PutResult> {
     match (storage.head(path).await, mode) {
         (Err(Error::NotFound { .. }), PutMode::Create) => storage.put(path, payload).await,
-        (Ok(found), PutMode::Update(expected)) if found.e_tag == expected.e_tag => storage.put(path, payload).await,
-        (Ok(_) | Err(Error::NotFound { .. }), _) => {
-            Err(Error::Precondition { path: path.to_string(), source: "another writer has replaced it".into() })
+        (Ok(found), PutMode::Update(expected)) if found.e_tag == expected.e_tag => {
+            storage.put(path, payload).await
         }
+        (Ok(_) | Err(Error::NotFound { .. }), _) => Err(Error::Precondition {
+            path: path.to_string(),
+            source: "another writer has replaced it".into(),
+        }),
         (Err(error), _) => Err(error),
     }
 }
@@ -596,7 +754,10 @@ async fn swap_file(
     mode: PutMode,
     payload: PutPayload,
 ) -> object_store::Result<object_store::PutResult> {
-    let io = |source: std::io::Error| Error::Generic { store: "folder", source: source.into() };
+    let io = |source: std::io::Error| Error::Generic {
+        store: "folder",
+        source: source.into(),
+    };
     // Blocking is acceptable here, since the lock is held for only one write.
     let _lock = lock_whole_file(&folder.join("lock")).map_err(io)?;
     if let PutMode::Update(expected) = &mode {
@@ -607,5 +768,7 @@ async fn swap_file(
         }
         return storage.put(path, payload).await;
     }
-    storage.put_opts(path, payload, PutOptions::from(mode)).await
+    storage
+        .put_opts(path, payload, PutOptions::from(mode))
+        .await
 }

@@ -30,7 +30,11 @@ pub struct Content<'a> {
 
 impl<'a> Content<'a> {
     pub fn plain(length: u64, read: ReadAt<'a>) -> Content<'a> {
-        Content { length, read, encoding: Encoding::Plain }
+        Content {
+            length,
+            read,
+            encoding: Encoding::Plain,
+        }
     }
 
     /// Chooses compression if it pays. The choice depends only on the bytes, so that a resumed upload
@@ -44,14 +48,20 @@ impl<'a> Content<'a> {
             compressed += compress(&sample).len();
         }
         Ok(if compressed < sampled - sampled / MIN_SAVING {
-            Content { encoding: Encoding::Zstd, ..plain }
+            Content {
+                encoding: Encoding::Zstd,
+                ..plain
+            }
         } else {
             plain
         })
     }
 
     /// Passes the object to `write` in pieces, each with the number of content bytes that it holds.
-    pub fn encode(&self, mut write: impl FnMut(&[u8], usize) -> Result<(), RemoteError>) -> Result<(), RemoteError> {
+    pub fn encode(
+        &self,
+        mut write: impl FnMut(&[u8], usize) -> Result<(), RemoteError>,
+    ) -> Result<(), RemoteError> {
         let mut sizes = Vec::new();
         for at in (0..self.length).step_by(FRAME_BYTES as usize) {
             let bytes = self.frame_at(at)?;
@@ -59,7 +69,11 @@ impl<'a> Content<'a> {
             write(frame.as_ref().unwrap_or(&bytes), bytes.len())?;
             sizes.extend(frame.map(|frame| frame.len() as u32));
         }
-        if sizes.is_empty() { Ok(()) } else { write(&encode_table(&sizes, self.length), 0) }
+        if sizes.is_empty() {
+            Ok(())
+        } else {
+            write(&encode_table(&sizes, self.length), 0)
+        }
     }
 
     fn frame_at(&self, at: u64) -> Result<Vec<u8>, RemoteError> {

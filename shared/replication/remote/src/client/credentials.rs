@@ -39,23 +39,40 @@ impl Profile {
         let variable = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());
         let home = || variable("HOME").map(PathBuf::from);
         let file = |name: &str, default: &str| {
-            let path = variable(name).map(PathBuf::from).or_else(|| Some(home()?.join(".aws").join(default)))?;
+            let path = variable(name)
+                .map(PathBuf::from)
+                .or_else(|| Some(home()?.join(".aws").join(default)))?;
             read_user_file(&path).ok()
         };
         let name = variable("AWS_PROFILE").unwrap_or_else(|| "default".to_owned());
         let config = file("AWS_CONFIG_FILE", "config").unwrap_or_default();
         let secrets = file("AWS_SHARED_CREDENTIALS_FILE", "credentials").unwrap_or_default();
-        let sections =
-            [section(&config, &format!("profile {name}")), section(&config, &name), section(&secrets, &name)];
-        Profile { name, settings: sections.into_iter().flatten().collect() }
+        let sections = [
+            section(&config, &format!("profile {name}")),
+            section(&config, &name),
+            section(&secrets, &name),
+        ];
+        Profile {
+            name,
+            settings: sections.into_iter().flatten().collect(),
+        }
     }
 
     fn fill(&self, mut builder: AmazonS3Builder) -> AmazonS3Builder {
         let mut names = vec!["region", "endpoint_url"];
-        if builder.get_config_value(&AmazonS3ConfigKey::AccessKeyId).is_none() {
+        if builder
+            .get_config_value(&AmazonS3ConfigKey::AccessKeyId)
+            .is_none()
+        {
             match self.program() {
-                Some(program) => builder = builder.with_credentials(Arc::new(RenewingProvider::new(program))),
-                None => names.extend(["aws_access_key_id", "aws_secret_access_key", "aws_session_token"]),
+                Some(program) => {
+                    builder = builder.with_credentials(Arc::new(RenewingProvider::new(program)))
+                }
+                None => names.extend([
+                    "aws_access_key_id",
+                    "aws_secret_access_key",
+                    "aws_session_token",
+                ]),
             }
         }
         for name in names {
@@ -71,13 +88,32 @@ impl Profile {
     /// and single sign-on are delegated to the AWS CLI.
     fn program(&self) -> Option<Program> {
         let has = |name: &str| self.settings.contains_key(name);
-        if ["role_arn", "sso_session", "sso_start_url", "login_session"].into_iter().any(has) {
-            let command = ["aws", "configure", "export-credentials", "--profile", &self.name].map(str::to_owned);
-            return Some(Program { title: format!("`{}`", command.join(" ")), command: command.into() });
+        if ["role_arn", "sso_session", "sso_start_url", "login_session"]
+            .into_iter()
+            .any(has)
+        {
+            let command = [
+                "aws",
+                "configure",
+                "export-credentials",
+                "--profile",
+                &self.name,
+            ]
+            .map(str::to_owned);
+            return Some(Program {
+                title: format!("`{}`", command.join(" ")),
+                command: command.into(),
+            });
         }
-        let line = self.settings.get("credential_process").filter(|_| !has("aws_access_key_id"))?;
+        let line = self
+            .settings
+            .get("credential_process")
+            .filter(|_| !has("aws_access_key_id"))?;
         let title = format!("the credential_process of profile \"{}\"", self.name);
-        Some(Program { title, command: ["/bin/sh", "-c", line].map(str::to_owned).into() })
+        Some(Program {
+            title,
+            command: ["/bin/sh", "-c", line].map(str::to_owned).into(),
+        })
     }
 }
 
@@ -85,8 +121,15 @@ impl Profile {
 fn section(text: &str, name: &str) -> Vec<(String, String)> {
     let indent = |line: &str| line.len() - line.trim_start().len();
     let (mut inside, mut last_indent, mut found) = (false, usize::MAX, Vec::new());
-    for line in text.lines().filter(|line| !line.trim_start().starts_with(['#', ';'])) {
-        if let Some((header, _)) = line.trim().strip_prefix('[').and_then(|line| line.split_once(']')) {
+    for line in text
+        .lines()
+        .filter(|line| !line.trim_start().starts_with(['#', ';']))
+    {
+        if let Some((header, _)) = line
+            .trim()
+            .strip_prefix('[')
+            .and_then(|line| line.split_once(']'))
+        {
             (inside, last_indent) = (header.trim() == name, usize::MAX);
         } else if inside
             && indent(line) <= last_indent
@@ -109,20 +152,30 @@ struct Program {
 impl Program {
     fn run(&self, timeout: Duration) -> Result<Keys, String> {
         let mut command = Command::new(&self.command[0]);
-        command.args(&self.command[1..]).stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null());
+        command
+            .args(&self.command[1..])
+            .stdin(Stdio::null())
+            .stdout(Stdio::piped())
+            .stderr(Stdio::null());
         let failed = |error: std::io::Error| format!("can't be run: {error}");
         let (mut child, began) = (command.spawn().map_err(failed)?, Os.monotonic_ns());
         // The output fits into the pipe's buffer, so the process can exit before it is read.
         while child.try_wait().map_err(failed)?.is_none() {
             if Duration::from_nanos(Os.monotonic_ns() - began) > timeout {
                 child.kill().and_then(|()| child.wait()).map_err(failed)?;
-                return Err(format!("has not answered within {} seconds", timeout.as_secs()));
+                return Err(format!(
+                    "has not answered within {} seconds",
+                    timeout.as_secs()
+                ));
             }
             Os.sleep(POLL_INTERVAL);
         }
         let output = child.wait_with_output().map_err(failed)?;
         if !output.status.success() {
-            return Err(format!("has failed ({}): run it yourself to see why", output.status));
+            return Err(format!(
+                "has failed ({}): run it yourself to see why",
+                output.status
+            ));
         }
         let keys = Keys::read(&output.stdout, Os.now_ms());
         keys.ok_or_else(|| "has not printed JSON with AccessKeyId and SecretAccessKey".to_owned())
@@ -149,7 +202,15 @@ impl Keys {
             None => i64::MAX,
         };
         let renew_ms = expire_ms - MARGIN_MS.min((expire_ms - now_ms) / 2);
-        Some(Keys { credential: Arc::new(AwsCredential { key_id, secret_key, token }), renew_ms, expire_ms })
+        Some(Keys {
+            credential: Arc::new(AwsCredential {
+                key_id,
+                secret_key,
+                token,
+            }),
+            renew_ms,
+            expire_ms,
+        })
     }
 }
 
@@ -161,7 +222,10 @@ struct RenewingProvider {
 
 impl RenewingProvider {
     fn new(program: Program) -> RenewingProvider {
-        RenewingProvider { program, keys: Arc::default() }
+        RenewingProvider {
+            program,
+            keys: Arc::default(),
+        }
     }
 
     async fn keys(&self) -> Result<Arc<AwsCredential>, String> {
@@ -179,7 +243,9 @@ impl RenewingProvider {
                 valid.map(|keys| keys.credential.clone()).ok_or(error)
             }
         };
-        tokio::task::spawn_blocking(renew).await.map_err(|error| error.to_string())?
+        tokio::task::spawn_blocking(renew)
+            .await
+            .map_err(|error| error.to_string())?
     }
 }
 
@@ -194,10 +260,12 @@ impl CredentialProvider for RenewingProvider {
     type Credential = AwsCredential;
 
     async fn get_credential(&self) -> object_store::Result<Arc<AwsCredential>> {
-        self.keys().await.map_err(|reason| object_store::Error::Generic {
-            store: "S3",
-            source: format!("{} {reason}", self.program.title).into(),
-        })
+        self.keys()
+            .await
+            .map_err(|reason| object_store::Error::Generic {
+                store: "S3",
+                source: format!("{} {reason}", self.program.title).into(),
+            })
     }
 }
 
@@ -207,21 +275,32 @@ mod tests {
     use crate::client::runtime::sync_await;
 
     fn profile(settings: &str) -> Profile {
-        Profile { name: "dev".into(), settings: section(&format!("[dev]\n{settings}"), "dev").into_iter().collect() }
+        Profile {
+            name: "dev".into(),
+            settings: section(&format!("[dev]\n{settings}"), "dev")
+                .into_iter()
+                .collect(),
+        }
     }
 
     fn key_id(renewed: &Arc<RenewingProvider>) -> Result<String, String> {
         let renewed = renewed.clone();
-        let got = sync_await(async move { renewed.get_credential().await }, &|| true).unwrap().unwrap();
-        got.map(|credential| credential.key_id.clone()).map_err(|error| error.to_string())
+        let got = sync_await(async move { renewed.get_credential().await }, &|| true)
+            .unwrap()
+            .unwrap();
+        got.map(|credential| credential.key_id.clone())
+            .map_err(|error| error.to_string())
     }
 
     #[test]
     fn reads_one_section() {
-        let text =
-            "[default]\n  a = A\n  B=b\n[profile dev] # x\n# no = 1\nregion=eu\ns3 =\n  region = 1\n[other]\nregion=no";
-        let settings_of =
-            |name| section(text, name).into_iter().map(|(key, value)| key + ":" + &value).collect::<Vec<_>>();
+        let text = "[default]\n  a = A\n  B=b\n[profile dev] # x\n# no = 1\nregion=eu\ns3 =\n  region = 1\n[other]\nregion=no";
+        let settings_of = |name| {
+            section(text, name)
+                .into_iter()
+                .map(|(key, value)| key + ":" + &value)
+                .collect::<Vec<_>>()
+        };
         assert_eq!(settings_of("profile dev"), ["region:eu", "s3:"]);
         assert_eq!(settings_of("default"), ["a:A", "b:b"]);
         assert!(settings_of("missing").is_empty());
@@ -229,27 +308,43 @@ mod tests {
 
     #[test]
     fn a_role_comes_before_keys_and_keys_before_a_process() {
-        let command = |settings| profile(settings).program().map(|program| program.command.join(" "));
+        let command = |settings| {
+            profile(settings)
+                .program()
+                .map(|program| program.command.join(" "))
+        };
         let by_aws = Some("aws configure export-credentials --profile dev".to_owned());
         assert_eq!(command("role_arn = x\naws_access_key_id = A"), by_aws);
         assert_eq!(command("sso_session = x"), by_aws);
-        assert_eq!(command("credential_process = keys\naws_access_key_id = A"), None);
-        assert_eq!(command("credential_process = keys --of=me"), Some("/bin/sh -c keys --of=me".to_owned()));
+        assert_eq!(
+            command("credential_process = keys\naws_access_key_id = A"),
+            None
+        );
+        assert_eq!(
+            command("credential_process = keys --of=me"),
+            Some("/bin/sh -c keys --of=me".to_owned())
+        );
     }
 
     #[test]
     fn keys_are_renewed_when_they_expire() {
         let directory = tempfile::tempdir().unwrap();
         let file = directory.path().join("keys");
-        let program = profile(&format!("credential_process = cat {}", file.display())).program().unwrap();
+        let program = profile(&format!("credential_process = cat {}", file.display()))
+            .program()
+            .unwrap();
         let renewed = Arc::new(RenewingProvider::new(program));
         let give = |id: &str, year: u32| {
-            let keys =
-                format!(r#""AccessKeyId": "{id}", "SecretAccessKey": "s", "Expiration": "{year}-01-01T00:00:00Z""#);
+            let keys = format!(
+                r#""AccessKeyId": "{id}", "SecretAccessKey": "s", "Expiration": "{year}-01-01T00:00:00Z""#
+            );
             std::fs::write(&file, format!("{{{keys}}}")).unwrap();
             key_id(&renewed).unwrap()
         };
-        assert_eq!([give("a", 2000), give("b", 3000), give("c", 3000)], ["a", "b", "b"]);
+        assert_eq!(
+            [give("a", 2000), give("b", 3000), give("c", 3000)],
+            ["a", "b", "b"]
+        );
 
         // If a renewal fails, the old credentials are used until they expire.
         std::fs::remove_file(&file).unwrap();
@@ -261,18 +356,31 @@ mod tests {
 
     #[test]
     fn a_program_that_hangs_is_ended() {
-        let program = profile("credential_process = exec sleep 1000").program().unwrap();
-        assert!(program.run(Duration::ZERO).is_err_and(|error| error.contains("has not answered")));
+        let program = profile("credential_process = exec sleep 1000")
+            .program()
+            .unwrap();
+        assert!(
+            program
+                .run(Duration::ZERO)
+                .is_err_and(|error| error.contains("has not answered"))
+        );
     }
 
     #[test]
     fn errors_have_nothing_that_a_program_was_given_or_printed() {
-        for (line, expected) in
-            [("echo s3cret; exit 3", "has failed (exit status: 3)"), ("echo s3cret", "has not printed")]
-        {
-            let program = profile(&format!("credential_process = {line}")).program().unwrap();
+        for (line, expected) in [
+            ("echo s3cret; exit 3", "has failed (exit status: 3)"),
+            ("echo s3cret", "has not printed"),
+        ] {
+            let program = profile(&format!("credential_process = {line}"))
+                .program()
+                .unwrap();
             let error = key_id(&Arc::new(RenewingProvider::new(program))).unwrap_err();
-            assert!(error.contains(&format!("of profile \"dev\" {expected}")) && !error.contains("s3cret"), "{error}");
+            assert!(
+                error.contains(&format!("of profile \"dev\" {expected}"))
+                    && !error.contains("s3cret"),
+                "{error}"
+            );
         }
     }
 }

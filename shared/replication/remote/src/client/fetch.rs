@@ -55,29 +55,46 @@ pub fn fetch(
     arrived: &Arc<AtomicU64>,
     should_continue: ShouldContinue<'_>,
 ) -> Result<(), RemoteError> {
-    let named = parts.into_iter().map(|part| (bucket.path(&part.object), part)).collect::<Vec<_>>();
+    let named = parts
+        .into_iter()
+        .map(|part| (bucket.path(&part.object), part))
+        .collect::<Vec<_>>();
     let (storage, arrived) = (bucket.storage(), arrived.clone());
     let all = async move {
         let one = |(path, part): (Path, Part)| {
             let (storage, arrived) = (storage.clone(), arrived.clone());
             async move {
                 let rest = part.range.clone();
-                let result = Download { storage: &*storage, path, rest, part: &part, arrived: &arrived }.run().await;
+                let result = Download {
+                    storage: &*storage,
+                    path,
+                    rest,
+                    part: &part,
+                    arrived: &arrived,
+                }
+                .run()
+                .await;
                 if let (Err(_), Some(table)) = (&result, &part.table) {
                     table.invalidate().await;
                 }
                 result.map_err(|(kind, reason)| (part.object, kind, reason))
             }
         };
-        stream::iter(named).map(one).buffer_unordered(CONCURRENT_REQUESTS).try_collect::<()>().await
+        stream::iter(named)
+            .map(one)
+            .buffer_unordered(CONCURRENT_REQUESTS)
+            .try_collect::<()>()
+            .await
     };
-    bucket.wait(what, all, should_continue)?.map_err(|(object, kind, reason)| RemoteError::Storage {
-        url: bucket.url().to_owned(),
-        action: format!("fetching {object}"),
-        reason,
-        kind,
-        object: Some(object),
-    })
+    bucket
+        .wait(what, all, should_continue)?
+        .map_err(|(object, kind, reason)| RemoteError::Storage {
+            url: bucket.url().to_owned(),
+            action: format!("fetching {object}"),
+            reason,
+            kind,
+            object: Some(object),
+        })
 }
 
 /// The download of one part.
@@ -114,12 +131,18 @@ impl Download<'_> {
                 Err(Failure::Remote(_)) if self.rest.start > start => continue,
                 Err(Failure::Remote(error)) if tried == MAX_ATTEMPTS || !is_refusal(&error) => {
                     // A range past the end gives a generic error, so check for a truncated object.
-                    return Err(match tokio::time::timeout(HEAD_TIMEOUT, self.storage.head(&self.path)).await {
-                        Ok(Ok(meta)) if self.part.table.is_none() && meta.size < self.rest.end => {
-                            (Kind::Corrupt, SHORTER.into())
-                        }
-                        _ => (Kind::Unavailable, reason(&error)),
-                    });
+                    return Err(
+                        match tokio::time::timeout(HEAD_TIMEOUT, self.storage.head(&self.path))
+                            .await
+                        {
+                            Ok(Ok(meta))
+                                if self.part.table.is_none() && meta.size < self.rest.end =>
+                            {
+                                (Kind::Corrupt, SHORTER.into())
+                            }
+                            _ => (Kind::Unavailable, reason(&error)),
+                        },
+                    );
                 }
                 Err(Failure::Remote(error)) => {
                     tracing::debug!(object = %self.path, error = %reason(&error), "download refused; retrying");
@@ -153,10 +176,15 @@ impl Download<'_> {
 
     /// Like `request`, for a compressed object. Only a request for some of the frames needs the table.
     async fn request_frames(&mut self, table: &SeekTable) -> Result<(), Failure> {
-        let range = if self.rest.start < FRAME_BYTES && self.rest.end.next_multiple_of(FRAME_BYTES) >= table.length {
+        let range = if self.rest.start < FRAME_BYTES
+            && self.rest.end.next_multiple_of(FRAME_BYTES) >= table.length
+        {
             None
         } else {
-            let range = table.locate(self.storage, &self.path, self.rest.clone()).await.map_err(Failure::Remote)?;
+            let range = table
+                .locate(self.storage, &self.path, self.rest.clone())
+                .await
+                .map_err(Failure::Remote)?;
             Some(range.ok_or(Failure::Corrupt("its seek table is corrupt"))?)
         };
         let (mut body, mut buffer) = (self.get(range).await?, Vec::new());
@@ -168,8 +196,10 @@ impl Download<'_> {
             while let Some(length) = frame_length(&buffer).filter(|_| !self.rest.is_empty()) {
                 let start = self.rest.start / FRAME_BYTES * FRAME_BYTES;
                 let end = table.length.min(start + FRAME_BYTES);
-                let content = decompress(&buffer[..length]).filter(|content| content.len() as u64 == end - start);
-                let wanted = (self.rest.start - start) as usize..(self.rest.end.min(end) - start) as usize;
+                let content = decompress(&buffer[..length])
+                    .filter(|content| content.len() as u64 == end - start);
+                let wanted =
+                    (self.rest.start - start) as usize..(self.rest.end.min(end) - start) as usize;
                 self.deliver(&content.ok_or(Failure::Corrupt(MISMATCH))?[wanted])?;
                 buffer.drain(..length);
             }
@@ -181,9 +211,16 @@ impl Download<'_> {
     }
 
     /// Requests a range of the stored bytes, or all of them.
-    async fn get(&self, range: Option<Range<u64>>) -> Result<BoxStream<'static, Result<Bytes, Error>>, Failure> {
+    async fn get(
+        &self,
+        range: Option<Range<u64>>,
+    ) -> Result<BoxStream<'static, Result<Bytes, Error>>, Failure> {
         let options = GetOptions::new().with_range(range);
-        let answer = self.storage.get_opts(&self.path, options).await.map_err(Failure::Remote)?;
+        let answer = self
+            .storage
+            .get_opts(&self.path, options)
+            .await
+            .map_err(Failure::Remote)?;
         let file = match answer.payload {
             GetResultPayload::Stream(body) => return Ok(body),
             // The library would read a file as a whole, or in pieces of a few KiB.
@@ -192,15 +229,27 @@ impl Download<'_> {
         let end = answer.range.end;
         let read = move |at: u64| {
             let (file, mut bytes) = (file.clone(), vec![0; (end - at).min(PIECE) as usize]);
-            let read = tokio::task::spawn_blocking(move || file.read_exact_at(&mut bytes, at).map(|()| bytes.into()));
-            async { read.await?.map_err(|source| Error::Generic { store: "folder", source: source.into() }) }
+            let read = tokio::task::spawn_blocking(move || {
+                file.read_exact_at(&mut bytes, at).map(|()| bytes.into())
+            });
+            async {
+                read.await?.map_err(|source| Error::Generic {
+                    store: "folder",
+                    source: source.into(),
+                })
+            }
         };
-        Ok(stream::iter(answer.range.step_by(PIECE as usize)).then(read).boxed())
+        Ok(stream::iter(answer.range.step_by(PIECE as usize))
+            .then(read)
+            .boxed())
     }
 
     /// Writes the next bytes of the range to the target.
     fn deliver(&mut self, bytes: &[u8]) -> Result<(), Failure> {
-        self.part.to.put(self.rest.start, bytes).map_err(Failure::Local)?;
+        self.part
+            .to
+            .put(self.rest.start, bytes)
+            .map_err(Failure::Local)?;
         self.arrived.fetch_add(bytes.len() as u64, Relaxed);
         self.rest.start += bytes.len() as u64;
         Ok(())
@@ -213,7 +262,9 @@ impl Download<'_> {
 
 fn is_refusal(error: &Error) -> bool {
     match error {
-        Error::PermissionDenied { .. } | Error::Unauthenticated { .. } | Error::Precondition { .. } => true,
+        Error::PermissionDenied { .. }
+        | Error::Unauthenticated { .. }
+        | Error::Precondition { .. } => true,
         // The error is wrapped if the server denies the resumption of an interrupted response.
         Error::Generic { source, .. } => source.downcast_ref().is_some_and(is_refusal),
         _ => false,

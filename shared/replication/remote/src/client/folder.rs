@@ -40,8 +40,13 @@ impl Folder<'_> {
         let (access, parent) = (self.access_from(store)?, self.0.parent().unwrap_or(self.0));
         let is_new = Os.stat(self.0).is_err();
         create_durably(parent)?;
-        Os.create_directory_for(self.0, access).map_err(failed(self.0, "creating the folder"))?;
-        if is_new { Os.sync_directory(parent).map_err(failed(parent, "fsync")) } else { Ok(()) }
+        Os.create_directory_for(self.0, access)
+            .map_err(failed(self.0, "creating the folder"))?;
+        if is_new {
+            Os.sync_directory(parent).map_err(failed(parent, "fsync"))
+        } else {
+            Ok(())
+        }
     }
 
     /// Closes the folder to the users who cannot read the store in the directory `store`.
@@ -54,9 +59,13 @@ impl Folder<'_> {
         if !is_exposed(self.0, access).map_err(failed(self.0, "reading the mode"))? {
             return Ok(());
         }
-        let is_ours = |name: &str| NAMES.contains(&name.split_once('#').map_or(name, |(name, _)| name));
+        let is_ours =
+            |name: &str| NAMES.contains(&name.split_once('#').map_or(name, |(name, _)| name));
         let names = Os.list(self.0).map_err(failed(self.0, "listing"))?;
-        let restricted = match names.iter().find(|name| !name.to_str().is_some_and(is_ours)) {
+        let restricted = match names
+            .iter()
+            .find(|name| !name.to_str().is_some_and(is_ours))
+        {
             Some(name) => Err(std::io::Error::other(format!(
                 "users who cannot read the database could read this copy, and the folder also holds {}. Choose a new \
                  folder, or run chmod go= on this one",
@@ -69,11 +78,17 @@ impl Folder<'_> {
 
     /// Runs `write`, which creates an object. If this process is root, the object and its
     /// directories get the folder's owner.
-    pub(crate) fn write<T>(self, name: &str, write: impl FnOnce() -> Result<T, RemoteError>) -> Result<T, RemoteError> {
+    pub(crate) fn write<T>(
+        self,
+        name: &str,
+        write: impl FnOnce() -> Result<T, RemoteError>,
+    ) -> Result<T, RemoteError> {
         let path = self.0.join(name);
         path.parent().map_or(Ok(()), create_durably)?;
         let written = write();
-        inherit_owner(&path).map_err(failed(&path, "changing the owner")).and(written)
+        inherit_owner(&path)
+            .map_err(failed(&path, "changing the owner"))
+            .and(written)
     }
 
     /// Removes the files of killed uploads, which a listing omits. The caller holds the upload
@@ -84,7 +99,10 @@ impl Folder<'_> {
             let directory = self.0.join(&folder);
             for name in Os.list(&directory).map_err(failed(&directory, "listing"))? {
                 let (path, name) = (directory.join(&name), format!("{folder}{}", name.display()));
-                if name.split_once('#').is_some_and(|(name, _)| name == ROOT_NAME || is_collectable(name)) {
+                if name
+                    .split_once('#')
+                    .is_some_and(|(name, _)| name == ROOT_NAME || is_collectable(name))
+                {
                     Os.remove(&path).map_err(failed(&path, "deleting"))?;
                 } else if (folder == "log/" || name == "log" || name == "chunks")
                     && Os.stat(&path).is_ok_and(|stat| stat.is_directory)
@@ -107,7 +125,11 @@ fn failed(path: &Path, action: &str) -> impl FnOnce(std::io::Error) -> RemoteErr
 
 /// Creates a directory and its missing ancestors.
 fn create_durably(path: &Path) -> Result<(), RemoteError> {
-    let Some(parent) = path.parent().filter(|_| Os.stat(path).is_err()) else { return Ok(()) };
+    let Some(parent) = path.parent().filter(|_| Os.stat(path).is_err()) else {
+        return Ok(());
+    };
     create_durably(parent)?;
-    Os.create_directories(path).and_then(|()| Os.sync_directory(parent)).map_err(failed(path, "creating the folder"))
+    Os.create_directories(path)
+        .and_then(|()| Os.sync_directory(parent))
+        .map_err(failed(path, "creating the folder"))
 }

@@ -15,7 +15,9 @@ use crate::format::{Archive, DecodeError, Index, own_checksum};
 const ARCHIVE: usize = 4096;
 
 fn decode(bucket: &Bucket, name: &str, bytes: Option<&[u8]>) -> Result<(u128, Index), RemoteError> {
-    let decoded = bytes.ok_or(DecodeError::Corrupt("it is missing")).and_then(Index::decode);
+    let decoded = bytes
+        .ok_or(DecodeError::Corrupt("it is missing"))
+        .and_then(Index::decode);
     decoded.map_err(|why| bucket.unreadable(name, why))
 }
 
@@ -26,7 +28,14 @@ impl Index {
         name: &str,
         should_continue: ShouldContinue<'_>,
     ) -> Result<(u128, Index), RemoteError> {
-        decode(bucket, name, bucket.get(name, should_continue)?.as_ref().map(|(bytes, _)| &bytes[..]))
+        decode(
+            bucket,
+            name,
+            bucket
+                .get(name, should_continue)?
+                .as_ref()
+                .map(|(bytes, _)| &bytes[..]),
+        )
     }
 
     /// Prepends the contents of the archives. Those that the index `before` has are not fetched
@@ -38,7 +47,11 @@ impl Index {
         should_continue: ShouldContinue<'_>,
     ) -> Result<(), RemoteError> {
         let cached = |archive: &Archive| before?.archive(archive);
-        let new = self.archives.iter().filter(|archive| cached(archive).is_none()).map(Archive::name);
+        let new = self
+            .archives
+            .iter()
+            .filter(|archive| cached(archive).is_none())
+            .map(Archive::name);
         let mut fetched = bucket.get_all(new.collect(), should_continue)?.into_iter();
         let (mut checkpoints, mut pieces) = (Vec::new(), Vec::new());
         for archive in &self.archives {
@@ -46,8 +59,15 @@ impl Index {
                 Some(contents) => contents,
                 None => decode(bucket, &archive.name(), fetched.next().flatten().as_deref())?.1,
             };
-            let short = || bucket.corrupt(&archive.name(), "it has fewer entries than the index records");
-            checkpoints.extend_from_slice(last(&contents.checkpoints, archive.checkpoints).ok_or_else(short)?);
+            let short = || {
+                bucket.corrupt(
+                    &archive.name(),
+                    "it has fewer entries than the index records",
+                )
+            };
+            checkpoints.extend_from_slice(
+                last(&contents.checkpoints, archive.checkpoints).ok_or_else(short)?,
+            );
             pieces.extend_from_slice(last(&contents.pieces, archive.pieces).ok_or_else(short)?);
         }
         self.checkpoints.splice(..0, checkpoints);
@@ -59,9 +79,13 @@ impl Index {
     fn archive(&self, wanted: &Archive) -> Option<Index> {
         let (mut checkpoints, mut pieces) = (&self.checkpoints[..], &self.pieces[..]);
         for archive in &self.archives {
-            let contents = (checkpoints.split_off(..archive.checkpoints)?, pieces.split_off(..archive.pieces)?);
+            let contents = (
+                checkpoints.split_off(..archive.checkpoints)?,
+                pieces.split_off(..archive.pieces)?,
+            );
             if archive.checksum == wanted.checksum {
-                let has_all = archive.checkpoints >= wanted.checkpoints && archive.pieces >= wanted.pieces;
+                let has_all =
+                    archive.checkpoints >= wanted.checkpoints && archive.pieces >= wanted.pieces;
                 return has_all.then(|| Index {
                     checkpoints: contents.0.to_vec(),
                     pieces: contents.1.to_vec(),
@@ -80,15 +104,32 @@ impl Index {
         should_continue: ShouldContinue<'_>,
     ) -> Result<(), RemoteError> {
         // The newest checkpoint and the log after it always stay in the index itself.
-        let Some((newest, older)) = self.checkpoints.split_last() else { return Ok(()) };
+        let Some((newest, older)) = self.checkpoints.split_last() else {
+            return Ok(());
+        };
         let (checkpoints, pieces) = self.archived();
-        let end = self.pieces.partition_point(|stored| stored.piece.segment < newest.segment);
-        let Some(pieces) = self.pieces.get(pieces..end).filter(|pieces| pieces.len() >= ARCHIVE) else { return Ok(()) };
+        let end = self
+            .pieces
+            .partition_point(|stored| stored.piece.segment < newest.segment);
+        let Some(pieces) = self
+            .pieces
+            .get(pieces..end)
+            .filter(|pieces| pieces.len() >= ARCHIVE)
+        else {
+            return Ok(());
+        };
         let checkpoints = older.get(checkpoints..).unwrap_or_default().to_vec();
-        let old = Index { checkpoints, pieces: pieces.to_vec(), ..Index::default() };
+        let old = Index {
+            checkpoints,
+            pieces: pieces.to_vec(),
+            ..Index::default()
+        };
         let bytes = old.encode(store);
-        let archive =
-            Archive { checksum: own_checksum(&bytes), checkpoints: old.checkpoints.len(), pieces: old.pieces.len() };
+        let archive = Archive {
+            checksum: own_checksum(&bytes),
+            checkpoints: old.checkpoints.len(),
+            pieces: old.pieces.len(),
+        };
         bucket.put(&archive.name(), bytes, should_continue)?;
         self.archives.push(archive);
         Ok(())
@@ -98,12 +139,17 @@ impl Index {
     /// archives that become empty.
     pub fn expire(&mut self, mut checkpoints: usize, mut pieces: usize) -> Vec<Archive> {
         for archive in &mut self.archives {
-            for (has, expired) in [(&mut archive.checkpoints, &mut checkpoints), (&mut archive.pieces, &mut pieces)] {
+            for (has, expired) in [
+                (&mut archive.checkpoints, &mut checkpoints),
+                (&mut archive.pieces, &mut pieces),
+            ] {
                 let contents = (*has).min(*expired);
                 (*has, *expired) = (*has - contents, *expired - contents);
             }
         }
-        self.archives.extract_if(.., |archive| archive.checkpoints + archive.pieces == 0).collect()
+        self.archives
+            .extract_if(.., |archive| archive.checkpoints + archive.pieces == 0)
+            .collect()
     }
 }
 

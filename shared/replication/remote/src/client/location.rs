@@ -72,11 +72,19 @@ impl RemoteLocation {
     /// Returns the client. After the server has rejected a request, the credentials are read again
     /// from their files or their program, because they may have been rotated.
     pub fn storage(&self) -> Arc<dyn ObjectStore> {
-        let Client { storage, url, options } = &*self.client;
+        let Client {
+            storage,
+            url,
+            options,
+        } = &*self.client;
         if self.activity.take_rejection() {
             match parse_with(url, options, self.activity.clone()) {
-                Ok(renewed) if renewed.server == self.server => *storage.lock() = renewed.client.storage.lock().clone(),
-                Ok(_) => tracing::warn!("the profile now names another endpoint; keeping the old credentials"),
+                Ok(renewed) if renewed.server == self.server => {
+                    *storage.lock() = renewed.client.storage.lock().clone()
+                }
+                Ok(_) => tracing::warn!(
+                    "the profile now names another endpoint; keeping the old credentials"
+                ),
                 Err(error) => tracing::warn!(%error, "cannot read the credentials again"),
             }
         }
@@ -87,16 +95,27 @@ impl RemoteLocation {
 /// The buckets of `memory:` URLs. Only unit tests have them, because such a backup would be lost
 /// with its process.
 #[cfg(test)]
-static MEMORY: Mutex<BTreeMap<String, Arc<object_store::memory::InMemory>>> = Mutex::new(BTreeMap::new());
+static MEMORY: Mutex<BTreeMap<String, Arc<object_store::memory::InMemory>>> =
+    Mutex::new(BTreeMap::new());
 
 /// Parses a URL and its options, which are a JSON object or empty.
 pub fn parse(text: &str, options: &str) -> Result<RemoteLocation, RemoteError> {
     parse_with(text, options, Arc::default())
 }
 
-fn parse_with(text: &str, json: &str, activity: Arc<Activity>) -> Result<RemoteLocation, RemoteError> {
-    let bad = |reason: &str| RemoteError::BadUrl { url: public_url(text), reason: reason.to_owned() };
-    let bad_options = |reason: String| RemoteError::BadOptions { url: public_url(text), reason };
+fn parse_with(
+    text: &str,
+    json: &str,
+    activity: Arc<Activity>,
+) -> Result<RemoteLocation, RemoteError> {
+    let bad = |reason: &str| RemoteError::BadUrl {
+        url: public_url(text),
+        reason: reason.to_owned(),
+    };
+    let bad_options = |reason: String| RemoteError::BadOptions {
+        url: public_url(text),
+        reason,
+    };
     let mut options = object(json).map_err(bad_options)?;
     take_flag(&mut options, INTEGRITY_CHECK).map_err(bad_options)?;
     let public: Map<String, Value> = options
@@ -104,20 +123,32 @@ fn parse_with(text: &str, json: &str, activity: Arc<Activity>) -> Result<RemoteL
         .filter(|(name, value)| !is_secret(name, value))
         .map(|(name, value)| (name.clone(), Value::String(value.clone())))
         .collect();
-    let interval = options.remove("upload_interval").map_or(Ok(DEFAULT_INTERVAL), |text| interval(&text));
+    let interval = options
+        .remove("upload_interval")
+        .map_or(Ok(DEFAULT_INTERVAL), |text| interval(&text));
     let interval = interval.map_err(bad_options)?;
-    let lease_timeout = options.remove("lease_timeout").map_or(Ok(DEFAULT_LEASE_TIMEOUT), |text| {
-        duration::parse_option("lease_timeout", &text, Duration::from_secs(1)).map_err(bad_options)
-    })?;
+    let lease_timeout =
+        options
+            .remove("lease_timeout")
+            .map_or(Ok(DEFAULT_LEASE_TIMEOUT), |text| {
+                duration::parse_option("lease_timeout", &text, Duration::from_secs(1))
+                    .map_err(bad_options)
+            })?;
     let has_single_writer = take_flag(&mut options, "single_writer").map_err(bad_options)?;
     let fetch_mode = match options.remove("fetch").as_deref() {
         None | Some("now") => FetchMode::Now,
         Some("background") => FetchMode::Background,
         Some("on_demand") => FetchMode::OnDemand,
-        Some(other) => return Err(bad_options(format!("fetch must be now, background or on_demand, not \"{other}\""))),
+        Some(other) => {
+            return Err(bad_options(format!(
+                "fetch must be now, background or on_demand, not \"{other}\""
+            )));
+        }
     };
 
-    let url: Url = text.parse().map_err(|_| bad("it is not a URL such as s3://bucket/prefix"))?;
+    let url: Url = text
+        .parse()
+        .map_err(|_| bad("it is not a URL such as s3://bucket/prefix"))?;
     if !url.username().is_empty() || url.password().is_some() || url.query().is_some() {
         return Err(bad(
             "the URL must not contain a user, a password or a query string: give credentials and options in \
@@ -128,58 +159,100 @@ fn parse_with(text: &str, json: &str, activity: Arc<Activity>) -> Result<RemoteL
     let (scheme, prefix) = ObjectStoreScheme::parse(&url).map_err(|_| unknown_scheme())?;
     install_tls_provider();
     let (mut folder, mut server) = (None, String::new());
-    let retry = RetryConfig { retry_timeout: TIMEOUT, ..RetryConfig::default() };
+    let retry = RetryConfig {
+        retry_timeout: TIMEOUT,
+        ..RetryConfig::default()
+    };
     let connector = Connector(activity.clone());
     let built: object_store::Result<Arc<dyn ObjectStore>> = match scheme {
         ObjectStoreScheme::AmazonS3 => {
             let with = |builder: AmazonS3Builder, key, value: &str| match key {
-                AmazonS3ConfigKey::Endpoint => builder.with_config(AmazonS3ConfigKey::S3Endpoint, value),
+                AmazonS3ConfigKey::Endpoint => {
+                    builder.with_config(AmazonS3ConfigKey::S3Endpoint, value)
+                }
                 key => builder.with_config(key, value),
             };
-            let builder = AmazonS3Builder::from_env().with_url(text).with_retry(retry).with_http_connector(connector);
+            let builder = AmazonS3Builder::from_env()
+                .with_url(text)
+                .with_retry(retry)
+                .with_http_connector(connector);
             // Unlike in `object_store`, the option `endpoint` overrides AWS_ENDPOINT_URL_S3.
-            let builder = with_profile(with_one_endpoint(configured(builder, &options, with).map_err(bad_options)?));
+            let builder = with_profile(with_one_endpoint(
+                configured(builder, &options, with).map_err(bad_options)?,
+            ));
             check_requests(&builder).map_err(bad_options)?;
             let endpoint = builder.get_config_value(&AmazonS3ConfigKey::Endpoint);
             server.extend(endpoint.clone());
             // S3 requires checksums with Object Lock, but not all compatible servers support them.
-            let builder = if endpoint.is_none() { builder.with_checksum_algorithm(Checksum::SHA256) } else { builder };
+            let builder = if endpoint.is_none() {
+                builder.with_checksum_algorithm(Checksum::SHA256)
+            } else {
+                builder
+            };
             let plain = endpoint.is_some_and(|endpoint| endpoint.starts_with("http://"));
-            builder.with_allow_http(plain).build().map(|built| Arc::new(built) as _)
+            builder
+                .with_allow_http(plain)
+                .build()
+                .map(|built| Arc::new(built) as _)
         }
         ObjectStoreScheme::GoogleCloudStorage => {
-            let builder =
-                GoogleCloudStorageBuilder::from_env().with_url(text).with_retry(retry).with_http_connector(connector);
-            let builder = configured(builder, &options, |builder, key, value| builder.with_config(key, value));
-            builder.map_err(bad_options)?.build().map(|built| Arc::new(built) as _)
+            let builder = GoogleCloudStorageBuilder::from_env()
+                .with_url(text)
+                .with_retry(retry)
+                .with_http_connector(connector);
+            let builder = configured(builder, &options, |builder, key, value| {
+                builder.with_config(key, value)
+            });
+            builder
+                .map_err(bad_options)?
+                .build()
+                .map(|built| Arc::new(built) as _)
         }
         ObjectStoreScheme::MicrosoftAzure => {
-            let builder =
-                MicrosoftAzureBuilder::from_env().with_url(text).with_retry(retry).with_http_connector(connector);
-            let builder = configured(builder, &options, |builder, key, value| builder.with_config(key, value));
+            let builder = MicrosoftAzureBuilder::from_env()
+                .with_url(text)
+                .with_retry(retry)
+                .with_http_connector(connector);
+            let builder = configured(builder, &options, |builder, key, value| {
+                builder.with_config(key, value)
+            });
             let builder = builder.map_err(bad_options)?;
             let keys = [AzureConfigKey::Endpoint, AzureConfigKey::AccountName];
             server.extend(keys.iter().filter_map(|key| builder.get_config_value(key)));
-            let builder = if server.starts_with("http://") { builder.with_allow_http(true) } else { builder };
+            let builder = if server.starts_with("http://") {
+                builder.with_allow_http(true)
+            } else {
+                builder
+            };
             builder.build().map(|built| Arc::new(built) as _)
         }
         ObjectStoreScheme::Local => {
             reject_options(&options).map_err(bad_options)?;
-            folder = Some(
-                url.to_file_path().map_err(|()| bad("it has no path on this machine: write file:///absolute/path"))?,
-            );
+            folder = Some(url.to_file_path().map_err(|()| {
+                bad("it has no path on this machine: write file:///absolute/path")
+            })?);
             Ok(Arc::new(LocalFileSystem::new().with_fsync(true)))
         }
         #[cfg(test)]
         ObjectStoreScheme::Memory => Ok(MEMORY.lock().entry(text.to_owned()).or_default().clone()),
         ObjectStoreScheme::Http => {
-            return Err(bad("a web server doesn't support conditional writes: use object storage"));
+            return Err(bad(
+                "a web server doesn't support conditional writes: use object storage",
+            ));
         }
         _ => return Err(unknown_scheme()),
     };
     let storage = Mutex::new(built.map_err(|error| bad(&reason(&error)))?);
-    let client = Arc::new(Client { storage, url: text.to_owned(), options: json.to_owned() });
-    let public_options = if public.is_empty() { String::new() } else { Value::Object(public).to_string() };
+    let client = Arc::new(Client {
+        storage,
+        url: text.to_owned(),
+        options: json.to_owned(),
+    });
+    let public_options = if public.is_empty() {
+        String::new()
+    } else {
+        Value::Object(public).to_string()
+    };
     Ok(RemoteLocation {
         client,
         activity,
@@ -197,24 +270,38 @@ fn parse_with(text: &str, json: &str, activity: Arc<Activity>) -> Result<RemoteL
 /// Returns the `file://` URL of an absolute path.
 pub fn folder_url(path: &std::path::Path) -> String {
     // Parsing resolves `..`, which `object_store` rejects.
-    let url = Url::from_file_path(path).ok().and_then(|url| Url::parse(url.as_str()).ok());
+    let url = Url::from_file_path(path)
+        .ok()
+        .and_then(|url| Url::parse(url.as_str()).ok());
     url.map_or_else(|| path.display().to_string(), String::from)
 }
 
 /// Copies the endpoint for S3 to the general one, over which it takes precedence.
 fn with_one_endpoint(builder: AmazonS3Builder) -> AmazonS3Builder {
-    builder.get_config_value(&AmazonS3ConfigKey::S3Endpoint).into_iter().fold(builder, AmazonS3Builder::with_endpoint)
+    builder
+        .get_config_value(&AmazonS3ConfigKey::S3Endpoint)
+        .into_iter()
+        .fold(builder, AmazonS3Builder::with_endpoint)
 }
 
 /// Rejects settings that would make `object_store` panic when it signs a request.
 fn check_requests(builder: &AmazonS3Builder) -> Result<(), String> {
     use AmazonS3ConfigKey::{AccessKeyId, Endpoint, Region, Token};
     for key in [Endpoint, Region, AccessKeyId, Token] {
-        if builder.get_config_value(&key).is_some_and(|value| !value.chars().all(|char| char.is_ascii_graphic())) {
-            return Err(format!("{} must not contain a space, a line break or a non-ASCII character", key.as_ref()));
+        if builder
+            .get_config_value(&key)
+            .is_some_and(|value| !value.chars().all(|char| char.is_ascii_graphic()))
+        {
+            return Err(format!(
+                "{} must not contain a space, a line break or a non-ASCII character",
+                key.as_ref()
+            ));
         }
     }
-    let is_web = |text: String| text.parse::<Url>().is_ok_and(|url| ["http", "https"].contains(&url.scheme()));
+    let is_web = |text: String| {
+        text.parse::<Url>()
+            .is_ok_and(|url| ["http", "https"].contains(&url.scheme()))
+    };
     match builder.get_config_value(&Endpoint).is_none_or(is_web) {
         true => Ok(()),
         false => Err("the endpoint is not a URL such as http://localhost:9000".into()),
@@ -232,9 +319,11 @@ fn is_secret(name: &str, value: &str) -> bool {
 const INTEGRITY_CHECK: &str = "integrity_check";
 
 fn take_flag(options: &mut BTreeMap<String, String>, name: &str) -> Result<bool, String> {
-    options
-        .remove(name)
-        .map_or(Ok(false), |value| value.parse().map_err(|_| format!("{name} must be true or false, not \"{value}\"")))
+    options.remove(name).map_or(Ok(false), |value| {
+        value
+            .parse()
+            .map_err(|_| format!("{name} must be true or false, not \"{value}\""))
+    })
 }
 
 /// Returns true if the JSON options ask the host to run an integrity check after a restore.
@@ -247,12 +336,15 @@ fn object(text: &str) -> Result<BTreeMap<String, String>, String> {
     if text.trim().is_empty() {
         return Ok(BTreeMap::new());
     }
-    let expected = || "they must be a JSON object, such as '{\"region\": \"eu-central-1\"}'".to_owned();
+    let expected =
+        || "they must be a JSON object, such as '{\"region\": \"eu-central-1\"}'".to_owned();
     let values: Map<String, Value> = serde_json::from_str(text).map_err(|_| expected())?;
     let option = |(name, value)| match value {
         Value::String(text) => Ok((name, text)),
         Value::Bool(_) | Value::Number(_) => Ok((name, value.to_string())),
-        _ => Err(format!("\"{name}\" must be a string, a number or a boolean")),
+        _ => Err(format!(
+            "\"{name}\" must be a string, a number or a boolean"
+        )),
     };
     values.into_iter().map(option).collect()
 }
@@ -269,7 +361,10 @@ fn configured<B, K: FromStr>(
 }
 
 fn reject_options(options: &BTreeMap<String, String>) -> Result<(), String> {
-    options.keys().next().map_or(Ok(()), |name| Err(unknown(name)))
+    options
+        .keys()
+        .next()
+        .map_or(Ok(()), |name| Err(unknown(name)))
 }
 
 fn unknown(name: &str) -> String {
@@ -290,14 +385,28 @@ mod tests {
 
     #[test]
     fn public_options_omit_secrets() {
-        let options =
-            r#"{"region": "x", "aws_secret_access_key": "s3cret", "access_key_id": "id", "upload_interval": "5s"}"#;
+        let options = r#"{"region": "x", "aws_secret_access_key": "s3cret", "access_key_id": "id", "upload_interval": "5s"}"#;
         let location = parse("s3://bucket/some/prefix", options).unwrap();
-        assert_eq!(location.public_options, r#"{"region":"x","upload_interval":"5s"}"#);
-        assert_eq!((location.interval.as_secs(), location.prefix.as_ref()), (5, "some/prefix"));
-        assert!(is_secret("proxy_url", "http://me:s3cret@proxy:3128") && !is_secret("proxy_url", "http://proxy:3128"));
-        assert!(is_secret("proxy_url", "me:s3cret@proxy:3128") && is_secret("endpoint", "https://token@host"));
-        assert!(is_secret("aws_sse_customer_key_base64", "a2V5") && !is_secret("aws_sse_kms_key_id", "alias/backups"));
+        assert_eq!(
+            location.public_options,
+            r#"{"region":"x","upload_interval":"5s"}"#
+        );
+        assert_eq!(
+            (location.interval.as_secs(), location.prefix.as_ref()),
+            (5, "some/prefix")
+        );
+        assert!(
+            is_secret("proxy_url", "http://me:s3cret@proxy:3128")
+                && !is_secret("proxy_url", "http://proxy:3128")
+        );
+        assert!(
+            is_secret("proxy_url", "me:s3cret@proxy:3128")
+                && is_secret("endpoint", "https://token@host")
+        );
+        assert!(
+            is_secret("aws_sse_customer_key_base64", "a2V5")
+                && !is_secret("aws_sse_kms_key_id", "alias/backups")
+        );
     }
 
     #[test]
@@ -306,12 +415,32 @@ mod tests {
             ("bucket/prefix", "", "it is not a URL"),
             ("ftp://host/x", "", "its scheme is not known"),
             ("https://example.com/x", "", "a web server doesn't"),
-            ("s3://id:secret@bucket/x", "", "must not contain a user, a password or a query string"),
+            (
+                "s3://id:secret@bucket/x",
+                "",
+                "must not contain a user, a password or a query string",
+            ),
             ("s3://bucket/x", "region", "they must be a JSON object"),
-            ("s3://bucket/x", r#"{"regoin": "x"}"#, "\"regoin\" is not an option of this storage type"),
-            ("file:///tmp/x", r#"{"region": "x"}"#, "\"region\" is not an option of this storage type"),
-            ("s3://bucket/x", r#"{"upload_interval": "soon"}"#, "upload_interval must be a duration"),
-            ("s3://bucket/x", r#"{"fetch": "never"}"#, "fetch must be now, background or on_demand"),
+            (
+                "s3://bucket/x",
+                r#"{"regoin": "x"}"#,
+                "\"regoin\" is not an option of this storage type",
+            ),
+            (
+                "file:///tmp/x",
+                r#"{"region": "x"}"#,
+                "\"region\" is not an option of this storage type",
+            ),
+            (
+                "s3://bucket/x",
+                r#"{"upload_interval": "soon"}"#,
+                "upload_interval must be a duration",
+            ),
+            (
+                "s3://bucket/x",
+                r#"{"fetch": "never"}"#,
+                "fetch must be now, background or on_demand",
+            ),
         ] {
             let message = refused(url, options);
             assert!(message.contains(expected), "{url} {options}: {message}");

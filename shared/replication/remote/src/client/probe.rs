@@ -18,20 +18,30 @@ const VERSIONED: &str = "the bucket has versioning, so each upload and each rene
 ///
 /// # Errors
 /// `BadUrl` if the server lacks one of these features, and `Storage` if a request fails.
-pub fn probe(bucket: &Bucket, should_continue: ShouldContinue<'_>) -> Result<Vec<String>, RemoteError> {
+pub fn probe(
+    bucket: &Bucket,
+    should_continue: ShouldContinue<'_>,
+) -> Result<Vec<String>, RemoteError> {
     // In a folder, Maniac implements the conditions itself.
     if bucket.folder().is_some() {
         return Ok(Vec::new());
     }
-    let name = format!("{FOLDER}/{:016x}", bucket.disk().random().unwrap_or_default() as u64);
+    let name = format!(
+        "{FOLDER}/{:016x}",
+        bucket.disk().random().unwrap_or_default() as u64
+    );
     bucket.put(&name, b"first".to_vec(), should_continue)?;
     let checked = check_requests(bucket, &name, should_continue);
     // The credentials need not allow deletes.
     let undeleted = bucket.delete(&name, should_continue).err();
     // Google Cloud Storage numbers the generations of an object even if it keeps only one.
     let is_versioned = checked?.has_id() && !bucket.url().starts_with("gs:");
-    let warnings = undeleted.map(|error| format!("expired history will stay in the bucket: {error}")).into_iter();
-    Ok(warnings.chain(is_versioned.then(|| VERSIONED.to_owned())).collect())
+    let warnings = undeleted
+        .map(|error| format!("expired history will stay in the bucket: {error}"))
+        .into_iter();
+    Ok(warnings
+        .chain(is_versioned.then(|| VERSIONED.to_owned()))
+        .collect())
 }
 
 /// Returns the first version of the object.
@@ -48,11 +58,18 @@ fn check_requests(
         let found = bucket.get(name, should_continue)?;
         found.ok_or_else(|| defect("does not return an object that was just written", UPGRADE))
     };
-    let remedy = if bucket.has_single_writer() { UPGRADE } else { SINGLE_WRITER };
-    let swaps = |seen: &ObjectVersion| match bucket.swap(name, seen, b"second".to_vec(), should_continue) {
-        Err(error) if error.kind() == Kind::Input => Err(defect("does not implement conditional writes", remedy)),
-        swapped => swapped.map(|version| version.is_some()),
+    let remedy = if bucket.has_single_writer() {
+        UPGRADE
+    } else {
+        SINGLE_WRITER
     };
+    let swaps =
+        |seen: &ObjectVersion| match bucket.swap(name, seen, b"second".to_vec(), should_continue) {
+            Err(error) if error.kind() == Kind::Input => {
+                Err(defect("does not implement conditional writes", remedy))
+            }
+            swapped => swapped.map(|version| version.is_some()),
+        };
     let (_, first) = read()?;
     // If a response is lost, the retry fails its condition although the write has succeeded.
     // A server may also reject a condition once, when it is under load.
@@ -60,15 +77,27 @@ fn check_requests(
         return Err(defect("rejects a write whose condition holds", remedy));
     } else if swaps(&first)? {
         return Err(defect(
-            if bucket.has_single_writer() { "has no usable ETags" } else { "ignores If-Match" },
+            if bucket.has_single_writer() {
+                "has no usable ETags"
+            } else {
+                "ignores If-Match"
+            },
             remedy,
         ));
     } else if swaps(&ObjectVersion::ABSENT)? {
         return Err(defect("ignores If-None-Match", remedy));
     } else if bucket.get_range(name, 1..4, should_continue)? != b"eco"[..] {
         return Err(defect("returns wrong bytes for a range", UPGRADE));
-    } else if !bucket.below(FOLDER).list(should_continue)?.iter().any(|object| name.ends_with(&object.name)) {
-        return Err(defect("does not list an object that was just written", UPGRADE));
+    } else if !bucket
+        .below(FOLDER)
+        .list(should_continue)?
+        .iter()
+        .any(|object| name.ends_with(&object.name))
+    {
+        return Err(defect(
+            "does not list an object that was just written",
+            UPGRADE,
+        ));
     }
     Ok(first)
 }
@@ -77,6 +106,11 @@ fn check_requests(
 ///
 /// # Errors
 /// `Storage` or `Interrupted` if the request fails.
-pub fn has_backup(bucket: &Bucket, should_continue: ShouldContinue<'_>) -> Result<bool, RemoteError> {
-    Ok(bucket.get(crate::format::ROOT_NAME, should_continue)?.is_some())
+pub fn has_backup(
+    bucket: &Bucket,
+    should_continue: ShouldContinue<'_>,
+) -> Result<bool, RemoteError> {
+    Ok(bucket
+        .get(crate::format::ROOT_NAME, should_continue)?
+        .is_some())
 }

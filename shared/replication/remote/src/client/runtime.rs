@@ -20,7 +20,10 @@ static RUNTIME: ProcessLocal<Mutex<Option<Arc<Runtime>>>> = ProcessLocal::new(Mu
 /// Selects `ring` for TLS. This must be called before the first client is built.
 pub fn install_tls_provider() {
     // This fails only if a provider is already installed.
-    #[expect(deprecated, reason = "the provider with post-quantum key exchange would add a second C library")]
+    #[expect(
+        deprecated,
+        reason = "the provider with post-quantum key exchange would add a second C library"
+    )]
     let _ = rustls::crypto::ring::default_provider().install_default();
 }
 
@@ -49,7 +52,9 @@ fn runtime() -> std::io::Result<Arc<Runtime>> {
     if let Some(runtime) = &*running {
         return Ok(runtime.clone());
     }
-    Ok(running.insert(Arc::new(new_runtime("maniac-remote", THREADS)?)).clone())
+    Ok(running
+        .insert(Arc::new(new_runtime("maniac-remote", THREADS)?))
+        .clone())
 }
 
 /// Blocks on a future, which is safe even on a thread of the host's own runtime. If the wait is
@@ -71,7 +76,9 @@ pub fn sync_await<T: Send + 'static>(
                 task.abort();
                 return Ok(None);
             }
-            Err(RecvTimeoutError::Disconnected) => return Err(std::io::Error::other("a request has panicked")),
+            Err(RecvTimeoutError::Disconnected) => {
+                return Err(std::io::Error::other("a request has panicked"));
+            }
         }
     }
 }

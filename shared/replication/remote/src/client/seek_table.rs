@@ -20,7 +20,12 @@ pub struct SeekTable {
 impl SeekTable {
     /// Returns `None` for a plain object.
     pub fn of(encoding: Encoding, length: u64) -> Option<Arc<SeekTable>> {
-        (encoding == Encoding::Zstd).then(|| Arc::new(SeekTable { length, offsets: Mutex::default() }))
+        (encoding == Encoding::Zstd).then(|| {
+            Arc::new(SeekTable {
+                length,
+                offsets: Mutex::default(),
+            })
+        })
     }
 
     /// Returns the range of the object that holds a range of its content, or `None` if the table is
@@ -35,11 +40,22 @@ impl SeekTable {
         if offsets.is_none() {
             // Azure has no ranges that count from the end.
             let end = storage.head(path).await?.size;
-            let Some(start) = end.checked_sub(table_bytes(self.length)) else { return Ok(None) };
-            *offsets = decode_table(&storage.get_range(path, start..end).await?, start, self.length);
+            let Some(start) = end.checked_sub(table_bytes(self.length)) else {
+                return Ok(None);
+            };
+            *offsets = decode_table(
+                &storage.get_range(path, start..end).await?,
+                start,
+                self.length,
+            );
         }
-        let (first, end) = (content.start / FRAME_BYTES, content.end.div_ceil(FRAME_BYTES));
-        Ok(offsets.as_ref().map(|offsets| offsets[first as usize]..offsets[end as usize]))
+        let (first, end) = (
+            content.start / FRAME_BYTES,
+            content.end.div_ceil(FRAME_BYTES),
+        );
+        Ok(offsets
+            .as_ref()
+            .map(|offsets| offsets[first as usize]..offsets[end as usize]))
     }
 
     /// Discards the table. A repair by another build may have compressed the content differently.

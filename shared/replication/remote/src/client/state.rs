@@ -11,8 +11,8 @@ use maniac_store::{LogPiece, LogPosition, Store, StoreError};
 use crate::client::bucket::{Bucket, ObjectVersion, ShouldContinue};
 use crate::error::RemoteError;
 use crate::format::{
-    Archive, FOREIGN, Index, ROOT_NAME, Root, StoredCheckpoint, StoredPack, StoredPiece, index_name,
-    is_diverged_history, is_index, own_checksum,
+    Archive, FOREIGN, Index, ROOT_NAME, Root, StoredCheckpoint, StoredPack, StoredPiece,
+    index_name, is_diverged_history, is_index, own_checksum,
 };
 
 /// The timestamp of garbage that the published root still refers to. `write_index` replaces it.
@@ -26,13 +26,21 @@ pub struct BucketState {
 }
 
 /// Reads only the root. Returns `None` if it is missing or unreadable.
-pub fn intact_root(bucket: &Bucket, should_continue: ShouldContinue<'_>) -> Result<Option<Root>, RemoteError> {
-    Ok(bucket.get(ROOT_NAME, should_continue)?.and_then(|(bytes, _)| Root::decode(&bytes).ok()))
+pub fn intact_root(
+    bucket: &Bucket,
+    should_continue: ShouldContinue<'_>,
+) -> Result<Option<Root>, RemoteError> {
+    Ok(bucket
+        .get(ROOT_NAME, should_continue)?
+        .and_then(|(bytes, _)| Root::decode(&bytes).ok()))
 }
 
 impl BucketState {
     /// Reads the root and its index. Returns `None` if there is no root.
-    pub fn read(bucket: &Bucket, should_continue: ShouldContinue<'_>) -> Result<Option<BucketState>, RemoteError> {
+    pub fn read(
+        bucket: &Bucket,
+        should_continue: ShouldContinue<'_>,
+    ) -> Result<Option<BucketState>, RemoteError> {
         BucketState::read_since(bucket, None, should_continue)
     }
 
@@ -45,19 +53,39 @@ impl BucketState {
     ) -> Result<Option<BucketState>, RemoteError> {
         loop {
             let last = before.map_or(&ObjectVersion::ABSENT, |before| &before.seen);
-            let Some((bytes, seen)) = bucket.get_if_changed(ROOT_NAME, last, should_continue)? else { return Ok(None) };
+            let Some((bytes, seen)) = bucket.get_if_changed(ROOT_NAME, last, should_continue)?
+            else {
+                return Ok(None);
+            };
             let root = Root::decode(&bytes).map_err(|why| bucket.unreadable(ROOT_NAME, why))?;
             if let Some(before) = before.filter(|before| before.root.index == root.index) {
-                return Ok(Some(BucketState { root, index: before.index.clone(), seen }));
+                return Ok(Some(BucketState {
+                    root,
+                    index: before.index.clone(),
+                    seen,
+                }));
             }
-            let Some(named) = root.index else { return Ok(Some(BucketState { root, index: Index::default(), seen })) };
+            let Some(named) = root.index else {
+                return Ok(Some(BucketState {
+                    root,
+                    index: Index::default(),
+                    seen,
+                }));
+            };
             let name = index_name(named);
-            let fetched = Index::fetch(bucket, &name, should_continue).and_then(|(store, mut index)| {
-                index.add_archives(bucket, before.map(|before| &before.index), should_continue)?;
-                Ok((store, index))
-            });
+            let fetched =
+                Index::fetch(bucket, &name, should_continue).and_then(|(store, mut index)| {
+                    index.add_archives(
+                        bucket,
+                        before.map(|before| &before.index),
+                        should_continue,
+                    )?;
+                    Ok((store, index))
+                });
             match fetched {
-                Ok((store, index)) if store == root.store => return Ok(Some(BucketState { root, index, seen })),
+                Ok((store, index)) if store == root.store => {
+                    return Ok(Some(BucketState { root, index, seen }));
+                }
                 Ok(_) => return Err(bucket.corrupt(&name, "it belongs to another store")),
                 // Retry if the index was replaced and deleted after the root was read.
                 Err(RemoteError::Corrupt { .. })
@@ -76,23 +104,38 @@ impl BucketState {
     /// Returns the end of the last log object, which excludes the root's inline tail.
     pub fn end_of_pieces(&self) -> Option<LogPosition> {
         let last = self.pieces().next_back()?.piece;
-        Some(LogPosition { version: last.last, segment: last.segment, offset: last.end })
+        Some(LogPosition {
+            version: last.last,
+            segment: last.segment,
+            offset: last.end,
+        })
     }
 
     /// Returns all log pieces in order, including the root's inline tail.
     pub fn log(&self) -> impl Iterator<Item = LogPiece> {
-        self.pieces().map(|stored| stored.piece).chain(self.root.tail.as_ref().map(|(piece, _)| *piece))
+        self.pieces()
+            .map(|stored| stored.piece)
+            .chain(self.root.tail.as_ref().map(|(piece, _)| *piece))
     }
 
     /// Returns true if the bucket has no version, or only a few changes of settings.
     pub fn is_unused(&self) -> bool {
-        let whole = self.root.tail.as_ref().filter(|(tail, _)| (tail.segment, tail.start) == (Version(1), 0));
+        let whole = self
+            .root
+            .tail
+            .as_ref()
+            .filter(|(tail, _)| (tail.segment, tail.start) == (Version(1), 0));
         let Some(mut entries) = whole.and_then(|(_, bytes)| bytes.get(HEADER as usize..)) else {
             return self.root.end.version == Version(0);
         };
         while !entries.is_empty() {
             match last_entry(entries) {
-                Some(last) if matches!(last.kind, Some(EntryKind::Retention | EntryKind::SizeLimits)) => {
+                Some(last)
+                    if matches!(
+                        last.kind,
+                        Some(EntryKind::Retention | EntryKind::SizeLimits)
+                    ) =>
+                {
                     entries = &entries[..entries.len() - last.length as usize];
                 }
                 _ => return false,
@@ -103,12 +146,19 @@ impl BucketState {
 
     /// Returns true if the log starts after version 1, but the bucket has no checkpoint.
     pub fn lacks_base(&self) -> bool {
-        self.index.checkpoints.is_empty() && self.log().next().is_some_and(|piece| piece.segment > Version(1))
+        self.index.checkpoints.is_empty()
+            && self
+                .log()
+                .next()
+                .is_some_and(|piece| piece.segment > Version(1))
     }
 
     /// Returns the newest checkpoint, if some of its packs are not the current writer's own.
     pub fn foreign(&self) -> Option<&StoredCheckpoint> {
-        self.index.checkpoints.last().filter(|newest| newest.packs.iter().any(|pack| pack.mark == FOREIGN))
+        self.index
+            .checkpoints
+            .last()
+            .filter(|newest| newest.packs.iter().any(|pack| pack.mark == FOREIGN))
     }
 
     /// Returns whether the store's log has the same bytes where the bucket's log ends, or `None` if
@@ -119,10 +169,17 @@ impl BucketState {
             return Ok(Some(end.version == Version(0)));
         }
         let mut last = [0; 8];
-        match store.replication_source().read_log(end.segment, end.offset.saturating_sub(8), &mut last) {
+        match store.replication_source().read_log(
+            end.segment,
+            end.offset.saturating_sub(8),
+            &mut last,
+        ) {
             Ok(()) => Ok(Some(last == self.root.last)),
             Err(StoreError::Log(LogError::Io { source, .. }))
-                if matches!(source.kind(), ErrorKind::NotFound | ErrorKind::UnexpectedEof) =>
+                if matches!(
+                    source.kind(),
+                    ErrorKind::NotFound | ErrorKind::UnexpectedEof
+                ) =>
             {
                 Ok((store.replication_source().log_start()? < end.version).then_some(false))
             }
@@ -138,47 +195,88 @@ impl BucketState {
             return Ok(Some((self.root.end, 0)));
         }
         // If the log has no entry, only the checkpoint has the commit time.
-        let at_end = self.index.checkpoints.last().filter(|at| at.version == self.root.end.version);
+        let at_end = self
+            .index
+            .checkpoints
+            .last()
+            .filter(|at| at.version == self.root.end.version);
         let time_ms = at_end.map_or(self.root.time_ms, |at| at.time_ms);
-        Ok(store.replication_source().end_of(self.root.end.version)?.filter(|(_, own_ms)| *own_ms == time_ms))
+        Ok(store
+            .replication_source()
+            .end_of(self.root.end.version)?
+            .filter(|(_, own_ms)| *own_ms == time_ms))
     }
 
     /// Returns true if the store has a different commit time for the bucket's newest version. This
     /// detects diverged histories that end with the same bytes.
     pub fn has_other_time(&self, store: &Arc<Store>) -> Result<bool, RemoteError> {
         // A piece without an entry has no reliable time.
-        let Some(newest) = self.log().filter(|piece| piece.last >= piece.segment).last() else { return Ok(false) };
-        Ok(store.replication_source().end_of(newest.last)?.is_some_and(|(_, own_ms)| own_ms != newest.time_ms))
+        let Some(newest) = self
+            .log()
+            .filter(|piece| piece.last >= piece.segment)
+            .last()
+        else {
+            return Ok(false);
+        };
+        Ok(store
+            .replication_source()
+            .end_of(newest.last)?
+            .is_some_and(|(_, own_ms)| own_ms != newest.time_ms))
     }
 
     /// Identifies the store, writer and key. Within a generation, a file name determines the bytes.
     pub fn generation(&self) -> String {
-        let Root { store, writer, key, .. } = &self.root;
+        let Root {
+            store, writer, key, ..
+        } = &self.root;
         // The trailing CRC is excluded, since the CRC of data followed by its CRC is a constant.
-        let key = Checksum::default().with(&key[..key.len().saturating_sub(8)]).value();
+        let key = Checksum::default()
+            .with(&key[..key.len().saturating_sub(8)])
+            .value();
         format!("{store:032x} {writer:032x} {key:016x}\n")
     }
 
     /// Returns the names of all objects that the root refers to, directly or indirectly.
     pub fn referenced(&self) -> BTreeSet<String> {
         let checkpoints = &self.index.checkpoints;
-        let packs = checkpoints.iter().flat_map(|checkpoint| &checkpoint.packs).map(StoredPack::name);
+        let packs = checkpoints
+            .iter()
+            .flat_map(|checkpoint| &checkpoint.packs)
+            .map(StoredPack::name);
         let named = checkpoints.iter().map(StoredCheckpoint::name).chain(packs);
         let named = named.chain(self.index.archives.iter().map(Archive::name));
-        named.chain(self.pieces().map(StoredPiece::name)).chain(self.root.index.map(index_name)).collect()
+        named
+            .chain(self.pieces().map(StoredPiece::name))
+            .chain(self.root.index.map(index_name))
+            .collect()
     }
 
     /// Moves the root's pieces into a new index and uploads it. The caller must publish the root.
-    pub fn write_index(&mut self, bucket: &Bucket, should_continue: ShouldContinue<'_>) -> Result<(), RemoteError> {
+    pub fn write_index(
+        &mut self,
+        bucket: &Bucket,
+        should_continue: ShouldContinue<'_>,
+    ) -> Result<(), RemoteError> {
         self.index.pieces.append(&mut self.root.pieces);
         self.index.key.clone_from(&self.root.key);
-        self.index.archive_old(bucket, self.root.store, should_continue)?;
-        self.index.garbage.extend(self.root.index.take().map(|index| (STILL_REFERENCED, index_name(index))));
+        self.index
+            .archive_old(bucket, self.root.store, should_continue)?;
+        self.index.garbage.extend(
+            self.root
+                .index
+                .take()
+                .map(|index| (STILL_REFERENCED, index_name(index))),
+        );
         // An expired object may have been uploaded again.
         let referenced = self.referenced();
-        self.index.garbage.retain(|(_, name)| !referenced.contains(name));
+        self.index
+            .garbage
+            .retain(|(_, name)| !referenced.contains(name));
         let now_ms = bucket.disk().now_ms();
-        self.index.garbage.iter_mut().for_each(|(since_ms, _)| *since_ms = now_ms.min(*since_ms));
+        self.index
+            .garbage
+            .iter_mut()
+            .for_each(|(since_ms, _)| *since_ms = now_ms.min(*since_ms));
         let bytes = self.index.encode(self.root.store);
         let named = (self.root.number + 1, own_checksum(&bytes));
         bucket.put(&index_name(named), bytes, should_continue)?;
@@ -190,10 +288,20 @@ impl BucketState {
     /// excluded, because it is the fallback if the current one is lost. So are the diverged
     /// histories, which the retention covers.
     pub fn garbage_since(&self, since_ms: i64) -> Vec<&str> {
-        let garbage = || self.index.garbage.iter().map(|(since_ms, name)| (*since_ms, name.as_str()));
-        let spare = garbage().map(|(_, name)| name).filter(|name| is_index(name)).max();
+        let garbage = || {
+            self.index
+                .garbage
+                .iter()
+                .map(|(since_ms, name)| (*since_ms, name.as_str()))
+        };
+        let spare = garbage()
+            .map(|(_, name)| name)
+            .filter(|name| is_index(name))
+            .max();
         garbage()
-            .filter(|(since, name)| *since <= since_ms && !is_diverged_history(name) && Some(*name) != spare)
+            .filter(|(since, name)| {
+                *since <= since_ms && !is_diverged_history(name) && Some(*name) != spare
+            })
             .map(|(_, name)| name)
             .collect()
     }
@@ -202,46 +310,98 @@ impl BucketState {
     /// Archived pieces are ignored, because archives are immutable.
     pub fn closed_segment_after(&self, after: Version) -> Vec<StoredPiece> {
         let unarchived = &self.index.pieces[self.index.archived().1..];
-        let later = &unarchived[unarchived.partition_point(|stored| stored.piece.segment <= after)..];
-        let mut later =
-            later.iter().chain(self.root.pieces.iter().filter(|stored| stored.piece.segment > after)).peekable();
-        let Some(segment) = later.peek().map(|first| first.piece.segment) else { return Vec::new() };
-        later.take_while(|stored| stored.piece.segment == segment && segment < self.root.end.segment).copied().collect()
+        let later =
+            &unarchived[unarchived.partition_point(|stored| stored.piece.segment <= after)..];
+        let mut later = later
+            .iter()
+            .chain(
+                self.root
+                    .pieces
+                    .iter()
+                    .filter(|stored| stored.piece.segment > after),
+            )
+            .peekable();
+        let Some(segment) = later.peek().map(|first| first.piece.segment) else {
+            return Vec::new();
+        };
+        later
+            .take_while(|stored| stored.piece.segment == segment && segment < self.root.end.segment)
+            .copied()
+            .collect()
     }
 
     /// Replaces the pieces that `whole` covers, and turns them into garbage. The caller must write the
     /// index.
     pub fn replace_pieces(&mut self, whole: StoredPiece) {
-        let (pieces, LogPiece { segment, start, end, .. }) = (&mut self.index.pieces, whole.piece);
+        let (
+            pieces,
+            LogPiece {
+                segment,
+                start,
+                end,
+                ..
+            },
+        ) = (&mut self.index.pieces, whole.piece);
         pieces.append(&mut self.root.pieces);
         let [start, end] = [start, end].map(|offset| {
-            pieces.partition_point(|stored| (stored.piece.segment, stored.piece.start) < (segment, offset))
+            pieces.partition_point(|stored| {
+                (stored.piece.segment, stored.piece.start) < (segment, offset)
+            })
         });
-        self.index.garbage.extend(pieces.splice(start..end, [whole]).map(|old| (STILL_REFERENCED, old.name())));
+        self.index.garbage.extend(
+            pieces
+                .splice(start..end, [whole])
+                .map(|old| (STILL_REFERENCED, old.name())),
+        );
     }
 
     /// Turns the matching checkpoints and pieces into garbage, along with the packs and archives
     /// that only they use. The predicates must match a prefix of each list.
-    pub fn drop_where(&mut self, checkpoint: impl Fn(&StoredCheckpoint) -> bool, piece: impl Fn(&StoredPiece) -> bool) {
+    pub fn drop_where(
+        &mut self,
+        checkpoint: impl Fn(&StoredCheckpoint) -> bool,
+        piece: impl Fn(&StoredPiece) -> bool,
+    ) {
         let (checkpoints, pieces) = (self.index.checkpoints.iter(), self.index.pieces.iter());
-        let (checkpoints, pieces) =
-            (checkpoints.filter(|at| checkpoint(at)).count(), pieces.filter(|at| piece(at)).count());
-        let mut gone: Vec<String> = self.index.expire(checkpoints, pieces).iter().map(Archive::name).collect();
-        let (old, kept): (Vec<_>, Vec<_>) =
-            std::mem::take(&mut self.index.checkpoints).into_iter().partition(&checkpoint);
+        let (checkpoints, pieces) = (
+            checkpoints.filter(|at| checkpoint(at)).count(),
+            pieces.filter(|at| piece(at)).count(),
+        );
+        let mut gone: Vec<String> = self
+            .index
+            .expire(checkpoints, pieces)
+            .iter()
+            .map(Archive::name)
+            .collect();
+        let (old, kept): (Vec<_>, Vec<_>) = std::mem::take(&mut self.index.checkpoints)
+            .into_iter()
+            .partition(&checkpoint);
         for at in old {
             gone.push(at.name());
-            let is_needed =
-                |pack: &StoredPack| kept.iter().any(|kept| kept.packs.iter().any(|its| its.name() == pack.name()));
-            gone.extend(at.packs.iter().filter(|pack| !is_needed(pack)).map(StoredPack::name));
+            let is_needed = |pack: &StoredPack| {
+                kept.iter()
+                    .any(|kept| kept.packs.iter().any(|its| its.name() == pack.name()))
+            };
+            gone.extend(
+                at.packs
+                    .iter()
+                    .filter(|pack| !is_needed(pack))
+                    .map(StoredPack::name),
+            );
         }
         self.index.checkpoints = kept;
         for pieces in [&mut self.index.pieces, &mut self.root.pieces] {
-            gone.extend(pieces.extract_if(.., |stored| piece(stored)).map(|stored| stored.name()));
+            gone.extend(
+                pieces
+                    .extract_if(.., |stored| piece(stored))
+                    .map(|stored| stored.name()),
+            );
         }
         gone.sort_unstable();
         gone.dedup();
-        self.index.garbage.extend(gone.into_iter().map(|name| (STILL_REFERENCED, name)));
+        self.index
+            .garbage
+            .extend(gone.into_iter().map(|name| (STILL_REFERENCED, name)));
     }
 }
 
@@ -253,22 +413,42 @@ mod tests {
     fn publish(bucket: &Bucket, state: &mut BucketState) {
         state.write_index(bucket, &|| true).unwrap();
         state.root.number += 1;
-        state.seen = bucket.swap(ROOT_NAME, &state.seen, state.root.encode(), &|| true).unwrap().unwrap();
+        state.seen = bucket
+            .swap(ROOT_NAME, &state.seen, state.root.encode(), &|| true)
+            .unwrap()
+            .unwrap();
     }
 
     /// Each round adds a thousand pieces and a checkpoint. Thirty rounds are retained.
     #[test]
     fn an_index_stays_small_and_its_archives_are_read_once() {
         let bucket = Bucket::open("memory:///archives", "").unwrap();
-        let mut state =
-            BucketState { root: Root::first(1, 2, Vec::new()), index: Index::default(), seen: ObjectVersion::ABSENT };
+        let mut state = BucketState {
+            root: Root::first(1, 2, Vec::new()),
+            index: Index::default(),
+            seen: ObjectVersion::ABSENT,
+        };
         let mut replica = None;
         for n in 1..=50_u64 {
             let (segment, time_ms) = (Version(n * 1000), n as i64);
-            let piece = |at: u64| LogPiece { segment, start: at, end: at + 1, last: Version(segment.0 + at), time_ms };
-            state.root.pieces.extend((0..1000).map(|at| StoredPiece::uncompressed(piece(at), at)));
-            let packs =
-                vec![StoredPack { number: n as u32, length: 1, checksum: 2, mark: 0, encoding: Encoding::Plain }];
+            let piece = |at: u64| LogPiece {
+                segment,
+                start: at,
+                end: at + 1,
+                last: Version(segment.0 + at),
+                time_ms,
+            };
+            state
+                .root
+                .pieces
+                .extend((0..1000).map(|at| StoredPiece::uncompressed(piece(at), at)));
+            let packs = vec![StoredPack {
+                number: n as u32,
+                length: 1,
+                checksum: 2,
+                mark: 0,
+                encoding: Encoding::Plain,
+            }];
             state.index.checkpoints.push(StoredCheckpoint {
                 version: segment,
                 time_ms,
@@ -281,23 +461,61 @@ mod tests {
             let base = Version(n.saturating_sub(29) * 1000);
             state.drop_where(|at| at.version < base, |stored| stored.piece.segment < base);
             // Pretend that the other garbage has been deleted.
-            state.index.garbage.retain(|(_, name)| name.starts_with("archive/"));
+            state
+                .index
+                .garbage
+                .retain(|(_, name)| name.starts_with("archive/"));
             let (requests, sent) = bucket.totals();
             publish(&bucket, &mut state);
-            assert!(bucket.totals().1 - sent < 350_000, "{n}: {} bytes", bucket.totals().1 - sent);
+            assert!(
+                bucket.totals().1 - sent < 350_000,
+                "{n}: {} bytes",
+                bucket.totals().1 - sent
+            );
             replica = BucketState::read_since(&bucket, replica.as_ref(), &|| true).unwrap();
-            assert!(bucket.totals().0 - requests <= 6, "root, index and an archive, written and read");
+            assert!(
+                bucket.totals().0 - requests <= 6,
+                "root, index and an archive, written and read"
+            );
             let reread = BucketState::read(&bucket, &|| true).unwrap();
-            assert!([&replica, &reread].iter().all(|read| read.as_ref().unwrap().index == state.index), "{n}");
+            assert!(
+                [&replica, &reread]
+                    .iter()
+                    .all(|read| read.as_ref().unwrap().index == state.index),
+                "{n}"
+            );
         }
-        assert_eq!((state.index.pieces.len(), state.index.archives.len()), (30_000, 5));
-        assert_eq!(state.index.garbage.iter().filter(|(_, name)| name.starts_with("archive/")).count(), 4);
+        assert_eq!(
+            (state.index.pieces.len(), state.index.archives.len()),
+            (30_000, 5)
+        );
+        assert_eq!(
+            state
+                .index
+                .garbage
+                .iter()
+                .filter(|(_, name)| name.starts_with("archive/"))
+                .count(),
+            4
+        );
 
         // If an archive is lost, the versions after it can still be restored.
-        bucket.delete(&state.index.archives[2].name(), &|| true).unwrap();
-        assert!(matches!(BucketState::read(&bucket, &|| true), Err(RemoteError::Corrupt { .. })));
-        let left = crate::client::salvage::salvage(&bucket, &|| true).unwrap().unwrap().state.index;
+        bucket
+            .delete(&state.index.archives[2].name(), &|| true)
+            .unwrap();
+        assert!(matches!(
+            BucketState::read(&bucket, &|| true),
+            Err(RemoteError::Corrupt { .. })
+        ));
+        let left = crate::client::salvage::salvage(&bucket, &|| true)
+            .unwrap()
+            .unwrap()
+            .state
+            .index;
         assert_eq!((left.pieces.len(), left.checkpoints.len()), (15_000, 15));
-        assert!(state.index.pieces.ends_with(&left.pieces) && state.index.checkpoints.ends_with(&left.checkpoints));
+        assert!(
+            state.index.pieces.ends_with(&left.pieces)
+                && state.index.checkpoints.ends_with(&left.checkpoints)
+        );
     }
 }

@@ -12,8 +12,8 @@ use futures_util::stream;
 use http_body_util::{BodyExt, StreamBody};
 use maniac_disk::os::read_user_file;
 use object_store::client::{
-    HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpResponseBody, HttpService,
-    ReqwestConnector,
+    HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse,
+    HttpResponseBody, HttpService, ReqwestConnector,
 };
 use object_store::{Certificate, ClientConfigKey, ClientOptions};
 use parking_lot::Mutex;
@@ -65,17 +65,27 @@ impl Activity {
     pub fn is_silent_for(&self, timeout: Duration) -> bool {
         let state = self.0.lock();
         let timeout = timeout + max_transfer_time(state.uploading_bytes);
-        state.operations > 0 && state.last_progress.max(state.last_start).is_some_and(|last| last.elapsed() > timeout)
+        state.operations > 0
+            && state
+                .last_progress
+                .max(state.last_start)
+                .is_some_and(|last| last.elapsed() > timeout)
     }
 
     pub fn has_received_within(&self, period: Duration) -> bool {
-        self.0.lock().last_progress.is_some_and(|last| last.elapsed() < period)
+        self.0
+            .lock()
+            .last_progress
+            .is_some_and(|last| last.elapsed() < period)
     }
 
     /// Returns true if the credentials should be read again, because the server has rejected a request.
     pub fn take_rejection(&self) -> bool {
         let mut state = self.0.lock();
-        let is_due = state.is_rejected && state.last_renewal.is_none_or(|last| last.elapsed() > RENEWAL_INTERVAL);
+        let is_due = state.is_rejected
+            && state
+                .last_renewal
+                .is_none_or(|last| last.elapsed() > RENEWAL_INTERVAL);
         if is_due {
             (state.is_rejected, state.last_renewal) = (false, Some(Instant::now()));
         }
@@ -86,7 +96,10 @@ impl Activity {
         let mut state = self.0.lock();
         state.operations += 1;
         state.uploading_bytes += bytes;
-        InFlight { activity: self, bytes }
+        InFlight {
+            activity: self,
+            bytes,
+        }
     }
 
     fn record_progress(&self) {
@@ -110,21 +123,31 @@ impl HttpConnector for Connector {
     fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
         let timeout = options.get_config_value(&ClientConfigKey::Timeout);
         let timeout = timeout.map_or(Ok(Duration::MAX), |text| humantime::parse_duration(&text));
-        let timeout =
-            timeout.map_err(|error| object_store::Error::Generic { store: "timeout", source: error.into() })?;
-        let options = ca_bundle()?
-            .into_iter()
-            .fold(options.clone().with_timeout_disabled(), ClientOptions::with_root_certificate);
+        let timeout = timeout.map_err(|error| object_store::Error::Generic {
+            store: "timeout",
+            source: error.into(),
+        })?;
+        let options = ca_bundle()?.into_iter().fold(
+            options.clone().with_timeout_disabled(),
+            ClientOptions::with_root_certificate,
+        );
         // A system without certificates can still use an http:// endpoint.
         let connect = |options: &ClientOptions| ReqwestConnector::default().connect(options);
-        let inner = connect(&options).or_else(|_| connect(&options.with_no_system_certificates(true)))?;
-        Ok(HttpClient::new(Client { inner, timeout, activity: self.0.clone() }))
+        let inner =
+            connect(&options).or_else(|_| connect(&options.with_no_system_certificates(true)))?;
+        Ok(HttpClient::new(Client {
+            inner,
+            timeout,
+            activity: self.0.clone(),
+        }))
     }
 }
 
 /// Returns the certificates in the file that `AWS_CA_BUNDLE` names.
 fn ca_bundle() -> object_store::Result<Vec<Certificate>> {
-    let Some(path) = std::env::var_os("AWS_CA_BUNDLE").filter(|path| !path.is_empty()) else { return Ok(Vec::new()) };
+    let Some(path) = std::env::var_os("AWS_CA_BUNDLE").filter(|path| !path.is_empty()) else {
+        return Ok(Vec::new());
+    };
     let pem = read_user_file(path.as_ref()).map_err(|error| object_store::Error::Generic {
         store: "AWS_CA_BUNDLE",
         source: format!("{} cannot be read: {error}", path.display()).into(),
@@ -136,7 +159,9 @@ fn ca_bundle() -> object_store::Result<Vec<Certificate>> {
 /// conditional write, but each caller of `Bucket::swap` recognizes its own earlier write.
 fn retry_if_closed(error: HttpError) -> HttpError {
     match error.kind() {
-        HttpErrorKind::Interrupted | HttpErrorKind::Unknown => HttpError::new(HttpErrorKind::Request, error),
+        HttpErrorKind::Interrupted | HttpErrorKind::Unknown => {
+            HttpError::new(HttpErrorKind::Request, error)
+        }
         _ => error,
     }
 }
@@ -152,32 +177,55 @@ struct Client {
 impl HttpService for Client {
     async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
         let bytes = request.body().content_length();
-        let completes_multipart =
-            request.method() == "POST" && request.uri().query().is_some_and(|query| query.contains("uploadId="));
-        let timeout = if completes_multipart { COMPLETE_MULTIPART_TIMEOUT } else { self.timeout };
+        let completes_multipart = request.method() == "POST"
+            && request
+                .uri()
+                .query()
+                .is_some_and(|query| query.contains("uploadId="));
+        let timeout = if completes_multipart {
+            COMPLETE_MULTIPART_TIMEOUT
+        } else {
+            self.timeout
+        };
         let _request = self.activity.start(bytes);
         let first_byte = timeout.saturating_add(max_transfer_time(bytes * CONCURRENT_PARTS));
         let is_range = request.headers().contains_key("range");
-        let mut response = within(first_byte, self.inner.execute(request)).await?.map_err(retry_if_closed)?;
+        let mut response = within(first_byte, self.inner.execute(request))
+            .await?
+            .map_err(retry_if_closed)?;
         // See findings/rclone-answers-a-range-with-200.sh. `object_store` checks the range itself.
-        if is_range && response.status() == StatusCode::OK && response.headers().contains_key("content-range") {
+        if is_range
+            && response.status() == StatusCode::OK
+            && response.headers().contains_key("content-range")
+        {
             *response.status_mut() = StatusCode::PARTIAL_CONTENT;
         }
         // `object_store` would retry this status like any other server error.
         if response.status() == StatusCode::NOT_IMPLEMENTED {
-            return Err(HttpError::new_boxed(HttpErrorKind::Unknown, NOT_IMPLEMENTED.into()));
+            return Err(HttpError::new_boxed(
+                HttpErrorKind::Unknown,
+                NOT_IMPLEMENTED.into(),
+            ));
         }
         // S3 answers an expired token with 400.
         self.activity.0.lock().is_rejected |= [400, 401, 403].contains(&response.status().as_u16());
         // A server that keeps answering with errors makes no progress.
-        let activity = response.status().is_success().then(|| self.activity.clone());
-        activity.iter().for_each(|activity| activity.record_progress());
+        let activity = response
+            .status()
+            .is_success()
+            .then(|| self.activity.clone());
+        activity
+            .iter()
+            .for_each(|activity| activity.record_progress());
         Ok(response.map(|body| {
-            let frames = stream::try_unfold((body, activity), move |(mut body, activity)| async move {
-                let frame = within(timeout, body.frame()).await?.transpose()?;
-                activity.iter().for_each(|activity| activity.record_progress());
-                Ok(frame.map(|frame| (frame, (body, activity))))
-            });
+            let frames =
+                stream::try_unfold((body, activity), move |(mut body, activity)| async move {
+                    let frame = within(timeout, body.frame()).await?.transpose()?;
+                    activity
+                        .iter()
+                        .for_each(|activity| activity.record_progress());
+                    Ok(frame.map(|frame| (frame, (body, activity))))
+                });
             HttpResponseBody::new(StreamBody::new(frames))
         }))
     }
@@ -185,7 +233,10 @@ impl HttpService for Client {
 
 async fn within<T>(timeout: Duration, future: impl Future<Output = T>) -> Result<T, HttpError> {
     tokio::time::timeout(timeout, future).await.map_err(|_| {
-        let message = format!("the server was silent for {} s (option \"timeout\")", timeout.as_secs());
+        let message = format!(
+            "the server was silent for {} s (option \"timeout\")",
+            timeout.as_secs()
+        );
         HttpError::new_boxed(HttpErrorKind::Timeout, message.into())
     })
 }

@@ -38,7 +38,8 @@ pub fn open(bytes: &[u8], magic: [u8; 4]) -> Result<Fields<'_>, DecodeError> {
     if format > FORMAT {
         return Err(DecodeError::OtherFormat(format, FORMAT));
     }
-    let body = strip_checksum(bytes).ok_or(DecodeError::Corrupt("it does not match its checksum"))?;
+    let body =
+        strip_checksum(bytes).ok_or(DecodeError::Corrupt("it does not match its checksum"))?;
     if format < FORMAT {
         return Err(DecodeError::OtherFormat(format, FORMAT));
     }
@@ -47,7 +48,9 @@ pub fn open(bytes: &[u8], magic: [u8; 4]) -> Result<Fields<'_>, DecodeError> {
 
 pub fn encoding(fields: &mut Fields<'_>) -> Option<Encoding> {
     let byte = fields.bytes(1)?[0];
-    [Encoding::Plain, Encoding::Zstd].into_iter().find(|encoding| *encoding as u8 == byte)
+    [Encoding::Plain, Encoding::Zstd]
+        .into_iter()
+        .find(|encoding| *encoding as u8 == byte)
 }
 
 const PIECE: usize = 40;
@@ -63,7 +66,13 @@ pub fn put_piece(out: &mut Vec<u8>, piece: &LogPiece) {
 pub fn piece(fields: &mut Fields<'_>) -> Option<LogPiece> {
     let (segment, start, end) = (Version(fields.u64()?), fields.u64()?, fields.u64()?);
     let (last, time_ms) = (Version(fields.u64()?), fields.u64()? as i64);
-    (start < end).then_some(LogPiece { segment, start, end, last, time_ms })
+    (start < end).then_some(LogPiece {
+        segment,
+        start,
+        end,
+        last,
+        time_ms,
+    })
 }
 
 pub fn put_pieces(out: &mut Vec<u8>, pieces: &[StoredPiece]) {
@@ -80,7 +89,12 @@ pub fn pieces(fields: &mut Fields<'_>) -> Option<Vec<StoredPiece>> {
     let stored = |fields: &mut Fields<'_>| {
         let (piece, checksum) = (piece(fields)?, fields.u64()?);
         let compressed_bytes = Some(fields.u64()?).filter(|bytes| *bytes > 0);
-        let stored = StoredPiece { piece, checksum, compressed_bytes, encoding: encoding(fields)? };
+        let stored = StoredPiece {
+            piece,
+            checksum,
+            compressed_bytes,
+            encoding: encoding(fields)?,
+        };
         (compressed_bytes.is_none() || piece.start == 0).then_some(stored)
     };
     let count = fields.count(PIECE + 8)?;

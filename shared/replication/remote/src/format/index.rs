@@ -26,7 +26,10 @@ impl Index {
     /// Returns the numbers of checkpoints and of pieces that are stored in archives.
     pub fn archived(&self) -> (usize, usize) {
         let sum = |count: fn(&Archive) -> usize| self.archives.iter().map(count).sum();
-        (sum(|archive| archive.checkpoints), sum(|archive| archive.pieces))
+        (
+            sum(|archive| archive.checkpoints),
+            sum(|archive| archive.pieces),
+        )
     }
 
     /// Encodes the index without its archived entries.
@@ -72,22 +75,39 @@ impl Index {
     /// Decodes the store id and the index, without its archived entries.
     pub fn decode(bytes: &[u8]) -> Result<(u128, Index), DecodeError> {
         let mut fields = open(bytes, INDEX)?;
-        fields.id().and_then(|store| Some((store, Index::read(&mut fields)?))).ok_or(TRUNCATED)
+        fields
+            .id()
+            .and_then(|store| Some((store, Index::read(&mut fields)?)))
+            .ok_or(TRUNCATED)
     }
 
     fn read(fields: &mut Fields<'_>) -> Option<Index> {
         let count = fields.count(44)?;
         let checkpoints = (0..count).map(|_| {
             let (version, time_ms) = (Version(fields.u64()?), fields.u64()? as i64);
-            let (segment, length, checksum) = (Version(fields.u64()?), fields.u64()?, fields.u64()?);
+            let (segment, length, checksum) =
+                (Version(fields.u64()?), fields.u64()?, fields.u64()?);
             let count = fields.count(28)?;
             let packs = (0..count).map(|_| {
                 let (number, length) = (fields.u32()?, fields.u64()?);
                 let (checksum, mark) = (fields.u64()?, fields.u64()?);
-                Some(StoredPack { number, length, checksum, mark, encoding: encoding(fields)? })
+                Some(StoredPack {
+                    number,
+                    length,
+                    checksum,
+                    mark,
+                    encoding: encoding(fields)?,
+                })
             });
             let packs = packs.collect::<Option<Vec<_>>>()?;
-            Some(StoredCheckpoint { version, time_ms, segment, length, checksum, packs })
+            Some(StoredCheckpoint {
+                version,
+                time_ms,
+                segment,
+                length,
+                checksum,
+                packs,
+            })
         });
         let checkpoints = checkpoints.collect::<Option<Vec<_>>>()?;
         let pieces = pieces(fields)?;
@@ -108,6 +128,12 @@ impl Index {
                 pieces: fields.u32()? as usize,
             })
         });
-        Some(Index { key, archives: archives.collect::<Option<Vec<_>>>()?, checkpoints, pieces, garbage })
+        Some(Index {
+            key,
+            archives: archives.collect::<Option<Vec<_>>>()?,
+            checkpoints,
+            pieces,
+            garbage,
+        })
     }
 }

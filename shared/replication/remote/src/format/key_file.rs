@@ -8,7 +8,8 @@ pub fn has_same_keys(one: &[u8], other: &[u8]) -> bool {
 /// Returns the number of data keys in a key file. More than one means that a key rotation is still
 /// re-encrypting files, so that their bytes may change.
 pub fn data_keys(key: &[u8]) -> u16 {
-    key.get(60..62).map_or(0, |count| u16::from_le_bytes([count[0], count[1]]))
+    key.get(60..62)
+        .map_or(0, |count| u16::from_le_bytes([count[0], count[1]]))
 }
 
 /// Returns the id of the master key, or `None` if the store is not encrypted.

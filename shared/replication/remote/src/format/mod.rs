@@ -15,7 +15,7 @@ pub use codec::{DecodeError, own_checksum};
 pub use index::Index;
 pub use lease::{LEASE_NAME, LeaseRecord};
 pub use objects::{
-    Archive, DIVERGED_FOLDER, Encoding, FOREIGN, StoredCheckpoint, StoredPack, StoredPiece, index_name, is_collectable,
-    is_diverged_history, is_index,
+    Archive, DIVERGED_FOLDER, Encoding, FOREIGN, StoredCheckpoint, StoredPack, StoredPiece,
+    index_name, is_collectable, is_diverged_history, is_index,
 };
 pub use root::{ROOT_NAME, Root};

@@ -35,13 +35,23 @@ pub struct StoredPiece {
 
 impl StoredPiece {
     pub fn uncompressed(piece: LogPiece, checksum: u64) -> StoredPiece {
-        StoredPiece { piece, checksum, compressed_bytes: None, encoding: Encoding::Plain }
+        StoredPiece {
+            piece,
+            checksum,
+            compressed_bytes: None,
+            encoding: Encoding::Plain,
+        }
     }
 
     /// Describes the file of a compressed segment.
     pub fn compressed(segment: Version, footer: &Footer, file: &[u8]) -> StoredPiece {
-        let piece =
-            LogPiece { segment, start: 0, end: footer.original_bytes, last: footer.last, time_ms: footer.time_ms };
+        let piece = LogPiece {
+            segment,
+            start: 0,
+            end: footer.original_bytes,
+            last: footer.last,
+            time_ms: footer.time_ms,
+        };
         StoredPiece {
             piece,
             checksum: checksum(file),
@@ -52,12 +62,18 @@ impl StoredPiece {
 
     /// Returns the length of the object's content in bytes.
     pub fn length(&self) -> u64 {
-        self.compressed_bytes.unwrap_or(self.piece.end - self.piece.start)
+        self.compressed_bytes
+            .unwrap_or(self.piece.end - self.piece.start)
     }
 
     pub fn name(&self) -> String {
         let LogPiece { segment, start, .. } = self.piece;
-        format!("log/{:016x}/{start:016x}-{:016x}{}", segment.0, self.checksum, self.encoding.suffix())
+        format!(
+            "log/{:016x}/{start:016x}-{:016x}{}",
+            segment.0,
+            self.checksum,
+            self.encoding.suffix()
+        )
     }
 }
 
@@ -77,7 +93,12 @@ pub const FOREIGN: u64 = 0;
 
 impl StoredPack {
     pub fn name(&self) -> String {
-        format!("chunks/{:08x}-{:016x}{}.pack", self.number, self.checksum, self.encoding.suffix())
+        format!(
+            "chunks/{:08x}-{:016x}{}.pack",
+            self.number,
+            self.checksum,
+            self.encoding.suffix()
+        )
     }
 }
 
@@ -96,7 +117,10 @@ pub struct StoredCheckpoint {
 
 impl StoredCheckpoint {
     pub fn name(&self) -> String {
-        format!("catalog/{:016x}-{:016x}.manifest", self.version.0, self.checksum)
+        format!(
+            "catalog/{:016x}-{:016x}.manifest",
+            self.version.0, self.checksum
+        )
     }
 }
 
@@ -146,6 +170,14 @@ const OBJECT_PATTERNS: [&str; 8] = [
 ];
 
 pub fn is_collectable(name: &str) -> bool {
-    let fits = |(form, byte): (u8, u8)| if form == b'#' { byte.is_ascii_hexdigit() } else { form == byte };
-    OBJECT_PATTERNS.iter().any(|form| form.len() == name.len() && form.bytes().zip(name.bytes()).all(fits))
+    let fits = |(form, byte): (u8, u8)| {
+        if form == b'#' {
+            byte.is_ascii_hexdigit()
+        } else {
+            form == byte
+        }
+    };
+    OBJECT_PATTERNS
+        .iter()
+        .any(|form| form.len() == name.len() && form.bytes().zip(name.bytes()).all(fits))
 }

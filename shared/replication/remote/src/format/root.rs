@@ -46,7 +46,11 @@ impl Root {
             writer,
             number: 0,
             written_ms: 0,
-            end: LogPosition { version: Version(0), segment: Version(0), offset: 0 },
+            end: LogPosition {
+                version: Version(0),
+                segment: Version(0),
+                offset: 0,
+            },
             time_ms: 0,
             last: [0; 8],
             index: None,
@@ -60,14 +64,18 @@ impl Root {
     /// Returns `tail_sent` if `piece` starts with the tail, and otherwise 0.
     pub fn sent_of(&self, piece: &LogPiece) -> u32 {
         match &self.tail {
-            Some((tail, _)) if (tail.segment, tail.start) == (piece.segment, piece.start) => self.tail_sent,
+            Some((tail, _)) if (tail.segment, tail.start) == (piece.segment, piece.start) => {
+                self.tail_sent
+            }
             _ => 0,
         }
     }
 
     /// Replaces the tail, and counts its upload.
     pub fn set_tail(&mut self, tail: Option<(LogPiece, Vec<u8>)>) {
-        self.tail_sent = tail.as_ref().map_or(0, |(piece, bytes)| self.sent_of(piece) + compress(bytes).len() as u32);
+        self.tail_sent = tail.as_ref().map_or(0, |(piece, bytes)| {
+            self.sent_of(piece) + compress(bytes).len() as u32
+        });
         self.tail = tail;
     }
 
@@ -109,8 +117,11 @@ impl Root {
     fn read(fields: &mut Fields<'_>) -> Option<Root> {
         let (store, writer) = (fields.id()?, fields.id()?);
         let (number, written_ms) = (fields.u64()?, fields.u64()? as i64);
-        let end =
-            LogPosition { version: Version(fields.u64()?), segment: Version(fields.u64()?), offset: fields.u64()? };
+        let end = LogPosition {
+            version: Version(fields.u64()?),
+            segment: Version(fields.u64()?),
+            offset: fields.u64()?,
+        };
         let (time_ms, last) = (fields.u64()? as i64, fields.bytes(8)?.try_into().ok()?);
         let index = Some((fields.u64()?, fields.u64()?)).filter(|index| *index != (0, 0));
         let length = fields.count(1)?;
@@ -121,9 +132,26 @@ impl Root {
             0 => None,
             length => {
                 let (piece, stored) = (piece(fields)?, fields.bytes(length)?);
-                Some((piece, decompress(stored).filter(|bytes| piece.end - piece.start == bytes.len() as u64)?))
+                Some((
+                    piece,
+                    decompress(stored)
+                        .filter(|bytes| piece.end - piece.start == bytes.len() as u64)?,
+                ))
             }
         };
-        Some(Root { store, writer, number, written_ms, end, time_ms, last, index, key, pieces, tail, tail_sent })
+        Some(Root {
+            store,
+            writer,
+            number,
+            written_ms,
+            end,
+            time_ms,
+            last,
+            index,
+            key,
+            pieces,
+            tail,
+            tail_sent,
+        })
     }
 }

@@ -19,18 +19,30 @@ const SEEKABLE_MAGIC: u32 = 0x8f92_eab1;
 
 /// Returns one frame, which has a checksum.
 pub fn compress(content: &[u8]) -> Vec<u8> {
-    let (mut context, mut frame) = (CCtx::create(), Vec::with_capacity(zstd_safe::compress_bound(content.len())));
-    for parameter in [CParameter::CompressionLevel(LEVEL), CParameter::ChecksumFlag(true)] {
-        context.set_parameter(parameter).expect("a parameter of every build");
+    let (mut context, mut frame) = (
+        CCtx::create(),
+        Vec::with_capacity(zstd_safe::compress_bound(content.len())),
+    );
+    for parameter in [
+        CParameter::CompressionLevel(LEVEL),
+        CParameter::ChecksumFlag(true),
+    ] {
+        context
+            .set_parameter(parameter)
+            .expect("a parameter of every build");
     }
-    context.compress2(&mut frame, content).expect("the buffer has the maximum size");
+    context
+        .compress2(&mut frame, content)
+        .expect("the buffer has the maximum size");
     frame
 }
 
 /// Returns the content of one frame, or `None` if the frame is corrupt.
 pub fn decompress(frame: &[u8]) -> Option<Vec<u8>> {
     let mut content = Vec::with_capacity(FRAME_BYTES as usize);
-    zstd_safe::decompress(&mut content, frame).ok().map(|_| content)
+    zstd_safe::decompress(&mut content, frame)
+        .ok()
+        .map(|_| content)
 }
 
 /// Returns the length of the first frame, or `None` if that frame is incomplete or corrupt.

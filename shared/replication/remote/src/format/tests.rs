@@ -6,9 +6,26 @@ use maniac_store::{LogPiece, LogPosition};
 use super::*;
 
 fn example() -> (Root, Index) {
-    let piece = LogPiece { segment: Version(1), start: 0, end: 5, last: Version(7), time_ms: 9 };
-    let stored = StoredPiece { piece, checksum: 11, compressed_bytes: Some(3), encoding: Encoding::Plain };
-    let pack = StoredPack { number: 1, length: 96, checksum: 5, mark: 6, encoding: Encoding::Zstd };
+    let piece = LogPiece {
+        segment: Version(1),
+        start: 0,
+        end: 5,
+        last: Version(7),
+        time_ms: 9,
+    };
+    let stored = StoredPiece {
+        piece,
+        checksum: 11,
+        compressed_bytes: Some(3),
+        encoding: Encoding::Plain,
+    };
+    let pack = StoredPack {
+        number: 1,
+        length: 96,
+        checksum: 5,
+        mark: 6,
+        encoding: Encoding::Zstd,
+    };
     let checkpoint = StoredCheckpoint {
         version: Version(4),
         time_ms: 8,
@@ -19,7 +36,11 @@ fn example() -> (Root, Index) {
     };
     let index = Index {
         key: vec![9; 120],
-        archives: vec![Archive { checksum: 12, checkpoints: 0, pieces: 0 }],
+        archives: vec![Archive {
+            checksum: 12,
+            checkpoints: 0,
+            pieces: 0,
+        }],
         checkpoints: vec![checkpoint],
         pieces: vec![stored],
         garbage: vec![(2, "log/1/2".into())],
@@ -29,7 +50,11 @@ fn example() -> (Root, Index) {
         writer: 2,
         number: 3,
         written_ms: 4,
-        end: LogPosition { version: Version(7), segment: Version(1), offset: 5 },
+        end: LogPosition {
+            version: Version(7),
+            segment: Version(1),
+            offset: 5,
+        },
         time_ms: 9,
         last: [1; 8],
         index: Some((3, 4)),
@@ -45,7 +70,10 @@ fn example() -> (Root, Index) {
 fn reads_what_it_wrote() {
     let (root, index) = example();
     assert_eq!(Root::decode(&root.encode()).unwrap(), root);
-    assert_eq!(Index::decode(&index.encode(root.store)).unwrap(), (root.store, index));
+    assert_eq!(
+        Index::decode(&index.encode(root.store)).unwrap(),
+        (root.store, index)
+    );
 }
 
 #[test]
@@ -62,7 +90,11 @@ fn other_formats_are_refused() {
     ] {
         let [root, index] = [root.encode(), index.encode(root.store)].map(|mut bytes| {
             bytes[4] = format;
-            if has_checksum { with_checksum(bytes[..bytes.len() - 8].to_vec()) } else { bytes }
+            if has_checksum {
+                with_checksum(bytes[..bytes.len() - 8].to_vec())
+            } else {
+                bytes
+            }
         });
         assert_eq!(Root::decode(&root).unwrap_err(), expected);
         assert_eq!(Index::decode(&index).unwrap_err(), expected);
@@ -72,7 +104,11 @@ fn other_formats_are_refused() {
 #[test]
 fn other_indexes_have_other_names() {
     let (root, index) = example();
-    let sums = [index.encode(root.store), Index::default().encode(root.store)].map(|bytes| own_checksum(&bytes));
+    let sums = [
+        index.encode(root.store),
+        Index::default().encode(root.store),
+    ]
+    .map(|bytes| own_checksum(&bytes));
     assert_ne!(sums[0], sums[1]);
 }
 

@@ -32,7 +32,10 @@ impl Default for Freshness {
 impl Freshness {
     /// Returns a bound for a reader that knows of no poll yet.
     pub fn new(max_staleness: Option<Duration>) -> Freshness {
-        Freshness { max_staleness, polled_ms: None }
+        Freshness {
+            max_staleness,
+            polled_ms: None,
+        }
     }
 
     /// Waits until the replica has everything that the bucket at `url` had `max_staleness` ago, or
@@ -41,21 +44,35 @@ impl Freshness {
     /// # Errors
     /// `Storage`, of the kind `Unavailable`, if polls fail or none ends within 30 seconds.
     pub fn wait(&mut self, replica: &Store, url: &str) -> Result<(), RemoteError> {
-        let Some(max_staleness) = self.max_staleness else { return Ok(()) };
+        let Some(max_staleness) = self.max_staleness else {
+            return Ok(());
+        };
         let disk = &*host_disk();
-        let oldest_ms = disk.now_ms().saturating_sub(max_staleness.as_millis().try_into().unwrap_or(i64::MAX));
+        let oldest_ms = disk
+            .now_ms()
+            .saturating_sub(max_staleness.as_millis().try_into().unwrap_or(i64::MAX));
         // A time in the future was recorded before the clock stepped back, and proves nothing.
-        let is_fresh = |polled_ms: Option<i64>| polled_ms.is_some_and(|ms| (oldest_ms..=disk.now_ms()).contains(&ms));
+        let is_fresh = |polled_ms: Option<i64>| {
+            polled_ms.is_some_and(|ms| (oldest_ms..=disk.now_ms()).contains(&ms))
+        };
         let mut waited = Duration::ZERO;
         while !is_fresh(self.polled_ms) {
             let bytes = read_whole(disk, &polled_path(replica.path()), u64::MAX).ok();
-            self.polled_ms = bytes.and_then(|bytes| bytes.try_into().ok()).map(i64::from_le_bytes);
+            self.polled_ms = bytes
+                .and_then(|bytes| bytes.try_into().ok())
+                .map(i64::from_le_bytes);
             if is_fresh(self.polled_ms) || !replica.is_in_place() {
                 break;
             }
-            let is_late = (waited >= TIMEOUT).then(|| format!("no poll has succeeded in {TIMEOUT:?}"));
+            let is_late =
+                (waited >= TIMEOUT).then(|| format!("no poll has succeeded in {TIMEOUT:?}"));
             if let Some(reason) = replica_failure(replica).or(is_late) {
-                return Err(RemoteError::storage(url, "refreshing the cache", Kind::Unavailable, reason));
+                return Err(RemoteError::storage(
+                    url,
+                    "refreshing the cache",
+                    Kind::Unavailable,
+                    reason,
+                ));
             }
             disk.sleep(PAUSE);
             waited += PAUSE;

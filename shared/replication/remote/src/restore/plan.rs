@@ -49,7 +49,9 @@ pub fn plan_restore<'a>(
         Some(VersionRef::Tag(_)) => unreachable!("a tag stands for a version"),
     };
     // A checkpoint is usable only if the bucket has the segment that follows it.
-    let fits = |at: &&StoredCheckpoint| at.version <= limit && at.time_ms <= time_ms && at.segment <= end.segment;
+    let fits = |at: &&StoredCheckpoint| {
+        at.version <= limit && at.time_ms <= time_ms && at.segment <= end.segment
+    };
     let checkpoint = state.index.checkpoints.iter().rfind(fits);
     let from = match checkpoint {
         Some(checkpoint) => checkpoint.segment,
@@ -65,17 +67,37 @@ pub fn plan_restore<'a>(
         }
         reached = stored.piece.last;
     }
-    let with_tail = tail.is_some_and(|tail| tail.segment >= from && (pieces.is_empty() || reached < limit));
-    let last = if with_tail { tail } else { pieces.last().map(|stored| stored.piece) };
+    let with_tail =
+        tail.is_some_and(|tail| tail.segment >= from && (pieces.is_empty() || reached < limit));
+    let last = if with_tail {
+        tail
+    } else {
+        pieces.last().map(|stored| stored.piece)
+    };
     let last = last.ok_or_else(|| out_of_range(asked))?.segment;
-    Ok(RestorePlan { checkpoint, later: &[], pieces, with_tail, last })
+    Ok(RestorePlan {
+        checkpoint,
+        later: &[],
+        pieces,
+        with_tail,
+        last,
+    })
 }
 
 /// Returns the version up to which the log must be read to find the version at a time.
 fn search_limit(state: &BucketState, time_ms: i64) -> Version {
-    let pieces: Vec<_> = state.log().filter(|piece| piece.last >= piece.segment).collect();
+    let pieces: Vec<_> = state
+        .log()
+        .filter(|piece| piece.last >= piece.segment)
+        .collect();
     let first = pieces.iter().rposition(|piece| piece.time_ms <= time_ms);
-    let mut search = TimeSearch::new(time_ms, (Version(0), first.map_or(time_ms, |first| pieces[first].time_ms)));
+    let mut search = TimeSearch::new(
+        time_ms,
+        (
+            Version(0),
+            first.map_or(time_ms, |first| pieces[first].time_ms),
+        ),
+    );
     let last = pieces[first.unwrap_or(0)..].iter().find(|piece| {
         search.visit(piece.last, piece.time_ms);
         search.is_complete()

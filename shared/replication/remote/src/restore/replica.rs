@@ -18,7 +18,9 @@ use maniac_disk::os::ProcessLocal;
 use maniac_disk::threads;
 use maniac_disk::{Disk, Locks, Open};
 use maniac_log::{LogError, Segment};
-use maniac_store::{GivenKey, KeyChoice, LogPiece, LogPosition, OpenOptions, Store, StoreError, Task, TaskLock};
+use maniac_store::{
+    GivenKey, KeyChoice, LogPiece, LogPosition, OpenOptions, Store, StoreError, Task, TaskLock,
+};
 use parking_lot::Mutex;
 
 use crate::cache::download::{ObjectFile, download, manifest_path, prepare_missing};
@@ -41,7 +43,8 @@ const PAUSE: Duration = Duration::from_millis(50);
 const CHECKPOINTS: usize = 2;
 
 /// The buckets that this process follows, by their URLs.
-static FOLLOWED: ProcessLocal<Mutex<BTreeMap<String, Weak<Store>>>> = ProcessLocal::new(Mutex::default);
+static FOLLOWED: ProcessLocal<Mutex<BTreeMap<String, Weak<Store>>>> =
+    ProcessLocal::new(Mutex::default);
 
 /// Opens a read-only replica of a bucket in the local cache, and keeps it up to date while it is
 /// open. If the bucket is unreachable, an existing replica is opened as it is.
@@ -51,8 +54,11 @@ static FOLLOWED: ProcessLocal<Mutex<BTreeMap<String, Weak<Store>>>> = ProcessLoc
 /// cache cannot be written.
 pub fn replica(url: &str, key: &KeyChoice) -> Result<Arc<Store>, RemoteError> {
     let location = url.trim_end_matches('/');
-    let SourceName { location: url, settings, .. } =
-        SourceName::parse(location).map_err(|reason| RemoteError::Refused { reason })?;
+    let SourceName {
+        location: url,
+        settings,
+        ..
+    } = SourceName::parse(location).map_err(|reason| RemoteError::Refused { reason })?;
     if let Some((name, _)) = settings.iter().find(|(name, _)| name != "cache_dir") {
         let reason = format!("the URL of a bucket has no setting {name}: it takes only cache_dir");
         return Err(RemoteError::Refused { reason });
@@ -75,8 +81,18 @@ pub fn replica(url: &str, key: &KeyChoice) -> Result<Arc<Store>, RemoteError> {
         return Ok(Store::open_with(&path, open_options(), key)?);
     }
     let bucket = Arc::new(bucket.map_or_else(open, Ok)?);
-    let given = key.find().map_err(|reason| StoreError::BadKey { path: url.into(), reason })?;
-    let mut updater = ReplicaUpdater { bucket, path: path.clone(), key: given, lock: None, store: None, state: None };
+    let given = key.find().map_err(|reason| StoreError::BadKey {
+        path: url.into(),
+        reason,
+    })?;
+    let mut updater = ReplicaUpdater {
+        bucket,
+        path: path.clone(),
+        key: given,
+        lock: None,
+        store: None,
+        state: None,
+    };
     // If the bucket is unreachable or is being uploaded again, readers get the cached version.
     let ignore_unavailable = |error: RemoteError| match error {
         RemoteError::Empty { .. } => Ok(true),
@@ -88,17 +104,30 @@ pub fn replica(url: &str, key: &KeyChoice) -> Result<Arc<Store>, RemoteError> {
         (updater.lock, updater.store) = (None, None);
         files::remove_directory(disk, &path)?;
         let started_ms = disk.now_ms();
-        restore_from(&updater.bucket, &path, None, FetchMode::OnDemand, true, &|_, _| true)?;
+        restore_from(
+            &updater.bucket,
+            &path,
+            None,
+            FetchMode::OnDemand,
+            true,
+            &|_, _| true,
+        )?;
         record_current(disk, &path, started_ms);
         record_failure(disk, &path, None);
     }
     let store = Store::open_with(&path, open_options(), key)?;
     drop(guard);
-    FOLLOWED.lock().insert(location.to_owned(), Arc::downgrade(&store));
+    FOLLOWED
+        .lock()
+        .insert(location.to_owned(), Arc::downgrade(&store));
     let reader = Arc::downgrade(&store);
     let run = move || {
         if let Err(panic) = threads::catch(|| updater.run(&reader)) {
-            record_failure(&*host_disk(), &path, Some(&RemoteError::Refused { reason: panic }));
+            record_failure(
+                &*host_disk(),
+                &path,
+                Some(&RemoteError::Refused { reason: panic }),
+            );
         }
     };
     // Without the thread, the replica stays at its current version.
@@ -121,15 +150,24 @@ pub fn replica_path(bucket: &Bucket, cache_dir: &str) -> Result<PathBuf, RemoteE
     let disk = bucket.disk();
     // An empty `cache_dir` has no absolute form, so it selects the default.
     let given = std::path::absolute(cache_dir).ok();
-    let cache = given.or_else(maniac_disk::os::cache_directory).unwrap_or_else(|| std::env::temp_dir().join("maniac"));
+    let cache = given
+        .or_else(maniac_disk::os::cache_directory)
+        .unwrap_or_else(|| std::env::temp_dir().join("maniac"));
     files::create_directories(disk, &cache).map_err(|error| {
-        let kind = if error.kind() == Kind::Full { Kind::Full } else { Kind::Unavailable };
+        let kind = if error.kind() == Kind::Full {
+            Kind::Full
+        } else {
+            Kind::Unavailable
+        };
         let reason = format!("{error}. Set MANIAC_CACHE_DIR to a writable directory");
         RemoteError::storage(bucket.url(), "creating the cache", kind, reason)
     })?;
     // A replica is private, so users who share the directory each have their own.
     let user = maniac_disk::os::process_access().user;
-    Ok(cache.join(format!("{:016x}-{user}.maniac", checksum(bucket.address().as_bytes()))))
+    Ok(cache.join(format!(
+        "{:016x}-{user}.maniac",
+        checksum(bucket.address().as_bytes())
+    )))
 }
 
 /// Polls a bucket, and applies its changes to the replica.
@@ -158,9 +196,17 @@ impl ReplicaUpdater {
             if matches!(self.poll(&is_read), Ok(false)) {
                 // If the removal fails, the next poll retries it.
                 let disk = self.bucket.disk();
-                let remove = |_lock| if is_read() { files::remove_directory(disk, &self.path) } else { Ok(()) };
+                let remove = |_lock| {
+                    if is_read() {
+                        files::remove_directory(disk, &self.path)
+                    } else {
+                        Ok(())
+                    }
+                };
                 match lock(disk, &self.path).and_then(remove) {
-                    Ok(()) => tracing::info!(url = self.bucket.url(), "discarded an outdated replica"),
+                    Ok(()) => {
+                        tracing::info!(url = self.bucket.url(), "discarded an outdated replica")
+                    }
                     Err(error) => tracing::warn!(%error, "cannot discard an outdated replica"),
                 }
             }
@@ -199,14 +245,23 @@ impl ReplicaUpdater {
                 record_current(disk, &self.path, started_ms);
                 return Ok(true);
             }
-            None => return Err(RemoteError::Empty { url: self.bucket.url().to_owned() }),
+            None => {
+                return Err(RemoteError::Empty {
+                    url: self.bucket.url().to_owned(),
+                });
+            }
         };
         if files::read_text(disk, &self.path.join(GENERATION)).ok() != Some(state.generation()) {
             return Ok(false);
         }
         if self.store.is_none() {
             let disk = disk_to_follow(&self.bucket);
-            self.store = Some(Store::open_on_with(disk, &self.path, OpenOptions::default(), self.key.as_ref())?);
+            self.store = Some(Store::open_on_with(
+                disk,
+                &self.path,
+                OpenOptions::default(),
+                self.key.as_ref(),
+            )?);
         }
         let store = self.store.as_ref().expect("it is open");
         let checkpoint = state.index.checkpoints.last();
@@ -219,11 +274,22 @@ impl ReplicaUpdater {
             return Ok(false);
         }
         // Checkpoints come before the log, because a bulk transaction cannot be read without its own.
-        let anywhere = LogPosition { version: Version(u64::MAX), segment: Version(u64::MAX), offset: 0 };
-        let newest =
-            store.replication_source().newest_checkpoint(anywhere)?.map_or(Version(0), |newest| newest.version);
+        let anywhere = LogPosition {
+            version: Version(u64::MAX),
+            segment: Version(u64::MAX),
+            offset: 0,
+        };
+        let newest = store
+            .replication_source()
+            .newest_checkpoint(anywhere)?
+            .map_or(Version(0), |newest| newest.version);
         let has_new_checkpoint = checkpoint.is_some_and(|at| at.version > newest.min(store.head()));
-        for checkpoint in state.index.checkpoints.iter().filter(|at| at.version > newest) {
+        for checkpoint in state
+            .index
+            .checkpoints
+            .iter()
+            .filter(|at| at.version > newest)
+        {
             if checkpoint.packs.iter().any(is_other) {
                 return Ok(false);
             }
@@ -231,8 +297,9 @@ impl ReplicaUpdater {
         }
         if !self.append_log(store, &state, should_continue)? {
             // The missing log has expired. Skip to the newest checkpoint, or wait for one.
-            let skipped =
-                checkpoint.map_or(Ok(false), |checkpoint| self.skip_to(store, &state, checkpoint, should_continue))?;
+            let skipped = checkpoint.map_or(Ok(false), |checkpoint| {
+                self.skip_to(store, &state, checkpoint, should_continue)
+            })?;
             if !skipped || !self.append_log(store, &state, should_continue)? {
                 return Ok(true);
             }
@@ -258,13 +325,20 @@ impl ReplicaUpdater {
             if segment < end.segment || segment == end.segment && piece.end <= end.position {
                 continue;
             }
-            let from = if segment == end.segment { end.position } else { 0 };
+            let from = if segment == end.segment {
+                end.position
+            } else {
+                0
+            };
             if start > from || segment > end.segment && segment != end.version.next() {
                 return Ok(false);
             }
-            store.log().shipping().append_bytes(segment, from, piece.end, |path| {
-                self.write(store, piece, &source, from, path, should_continue)
-            })?;
+            store
+                .log()
+                .shipping()
+                .append_bytes(segment, from, piece.end, |path| {
+                    self.write(store, piece, &source, from, path, should_continue)
+                })?;
         }
         Ok(true)
     }
@@ -278,17 +352,24 @@ impl ReplicaUpdater {
         checkpoint: &StoredCheckpoint,
         should_continue: ShouldContinue<'_>,
     ) -> Result<bool, RemoteError> {
-        let pieces: Vec<_> = sources(state).filter(|(piece, _)| piece.segment == checkpoint.segment).collect();
-        let (Some((first, _)), Some((last, _))) = (pieces.first(), pieces.last()) else { return Ok(false) };
+        let pieces: Vec<_> = sources(state)
+            .filter(|(piece, _)| piece.segment == checkpoint.segment)
+            .collect();
+        let (Some((first, _)), Some((last, _))) = (pieces.first(), pieces.last()) else {
+            return Ok(false);
+        };
         if first.start > 0 || last.last < checkpoint.version {
             return Ok(false);
         }
         self.download_checkpoint(checkpoint, should_continue)?;
-        store.log().shipping().skip_to(checkpoint.segment, last.end, |path| {
-            pieces
-                .iter()
-                .try_for_each(|(piece, source)| self.write(store, *piece, source, piece.start, path, should_continue))
-        })?;
+        store
+            .log()
+            .shipping()
+            .skip_to(checkpoint.segment, last.end, |path| {
+                pieces.iter().try_for_each(|(piece, source)| {
+                    self.write(store, *piece, source, piece.start, path, should_continue)
+                })
+            })?;
         store.pruner().keep_newest(1)?;
         Ok(true)
     }
@@ -308,17 +389,28 @@ impl ReplicaUpdater {
         let file = disk.open(path, Open::Write).map_err(io(path, "open"))?;
         let object = match source {
             PieceBytes::Root(bytes) => {
-                return file.write_all_at(&bytes[start as usize..], from).map_err(io(path, "write"));
+                return file
+                    .write_all_at(&bytes[start as usize..], from)
+                    .map_err(io(path, "write"));
             }
             PieceBytes::Object(stored) if stored.compressed_bytes.is_some() => {
-                let mut write = |bytes: &[u8], at| file.write_all_at(bytes, at).map_err(LogError::io(path, "write"));
+                let mut write = |bytes: &[u8], at| {
+                    file.write_all_at(bytes, at)
+                        .map_err(LogError::io(path, "write"))
+                };
                 let segment = self.download_compressed(store, stored, should_continue)?;
                 return Ok(segment.decompress(from..piece.end, &mut write)?);
             }
             PieceBytes::Object(stored) => ObjectFile::piece(stored, path.to_owned()),
         };
         let parts = object.parts(start..end, file.into());
-        fetch(&self.bucket, "following the bucket", parts, &Arc::default(), should_continue)
+        fetch(
+            &self.bucket,
+            "following the bucket",
+            parts,
+            &Arc::default(),
+            should_continue,
+        )
     }
 
     /// Downloads and opens a compressed segment, which has no name in the replica afterwards.
@@ -330,8 +422,17 @@ impl ReplicaUpdater {
     ) -> Result<Segment, RemoteError> {
         let (disk, path) = (self.bucket.disk(), self.path.join("download.new"));
         files::remove(disk, &path)?;
-        download(&self.bucket, &[ObjectFile::piece(stored, path.clone())], &[], false, &|_, _| should_continue())?;
-        let segment = store.log().shipping().downloaded_segment(stored.piece.segment, &path);
+        download(
+            &self.bucket,
+            &[ObjectFile::piece(stored, path.clone())],
+            &[],
+            false,
+            &|_, _| should_continue(),
+        )?;
+        let segment = store
+            .log()
+            .shipping()
+            .downloaded_segment(stored.piece.segment, &path);
         files::remove(disk, &path)?;
         Ok(segment?)
     }
@@ -347,8 +448,11 @@ impl ReplicaUpdater {
         let path = manifest_path(&self.path, checkpoint.version);
         let partial = path.with_extension("new");
         let manifest = ObjectFile::manifest(checkpoint, partial.clone());
-        download(&self.bucket, &[manifest], &packs, false, &|_, _| should_continue())?;
-        disk.rename(&partial, &path).map_err(io(&path, "rename a file to"))
+        download(&self.bucket, &[manifest], &packs, false, &|_, _| {
+            should_continue()
+        })?;
+        disk.rename(&partial, &path)
+            .map_err(io(&path, "rename a file to"))
     }
 }
 
@@ -361,6 +465,13 @@ enum PieceBytes<'a> {
 
 /// Returns the bucket's log pieces in order, with their locations.
 fn sources(state: &BucketState) -> impl Iterator<Item = (LogPiece, PieceBytes<'_>)> {
-    let tail = state.root.tail.as_ref().map(|(piece, bytes)| (*piece, PieceBytes::Root(bytes)));
-    state.pieces().map(|stored| (stored.piece, PieceBytes::Object(stored))).chain(tail)
+    let tail = state
+        .root
+        .tail
+        .as_ref()
+        .map(|(piece, bytes)| (*piece, PieceBytes::Root(bytes)));
+    state
+        .pieces()
+        .map(|stored| (stored.piece, PieceBytes::Object(stored)))
+        .chain(tail)
 }

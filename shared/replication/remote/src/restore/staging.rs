@@ -15,8 +15,8 @@ use maniac_disk::os::process_access;
 use maniac_disk::{Access, Disk, Open};
 use maniac_log::{LogError, segment_path, shorten, visit_headers};
 use maniac_store::{
-    GivenKey, KeyChoice, ORIGIN, OpenOptions, Store, StoreError, Task, TaskLock, TimeSearch, VersionRef, check_staging,
-    time_text,
+    GivenKey, KeyChoice, ORIGIN, OpenOptions, Store, StoreError, Task, TaskLock, TimeSearch,
+    VersionRef, check_staging, time_text,
 };
 
 use super::plan::{RestorePlan, plan_restore};
@@ -52,15 +52,29 @@ pub fn restore(
     let bucket = Arc::new(Bucket::open(url, options)?);
     let fetch = bucket.fetch_mode();
     let Some(VersionRef::Tag(name)) = at else {
-        return restore_from(&bucket, target, at, fetch, false, progress).map_err(|error| match error {
-            RemoteError::Empty { .. } | RemoteError::OutOfRange { newest: Version(0), .. } => error,
-            // A caller may take this kind as the permission to start with an empty database.
-            error if at.is_none() && error.kind() == Kind::NotFound => RemoteError::Unrestorable(error.into()),
-            error => error,
-        });
+        return restore_from(&bucket, target, at, fetch, false, progress).map_err(
+            |error| match error {
+                RemoteError::Empty { .. }
+                | RemoteError::OutOfRange {
+                    newest: Version(0), ..
+                } => error,
+                // A caller may take this kind as the permission to start with an empty database.
+                error if at.is_none() && error.kind() == Kind::NotFound => {
+                    RemoteError::Unrestorable(error.into())
+                }
+                error => error,
+            },
+        );
     };
     let version = version_of_tag(&bucket, target, name, progress)?;
-    let made = restore_from(&bucket, target, Some(&VersionRef::Version(version)), fetch, false, progress);
+    let made = restore_from(
+        &bucket,
+        target,
+        Some(&VersionRef::Version(version)),
+        fetch,
+        false,
+        progress,
+    );
     made.map_err(|error| match error {
         RemoteError::OutOfRange { url, oldest, .. } => {
             let reason = format!(
@@ -90,8 +104,17 @@ fn version_of_tag(
     remove()?;
     let tags = tags?;
     let names: Vec<&str> = tags.iter().map(|tag| tag.name.as_str()).collect();
-    let existing = || if names.is_empty() { "there are none".to_owned() } else { names.join(", ") };
-    let found = tags.iter().find(|tag| tag.name == name).map(|tag| tag.version);
+    let existing = || {
+        if names.is_empty() {
+            "there are none".to_owned()
+        } else {
+            names.join(", ")
+        }
+    };
+    let found = tags
+        .iter()
+        .find(|tag| tag.name == name)
+        .map(|tag| tag.version);
     Ok(found.ok_or_else(|| StoreError::NoSuchTag {
         path: bucket.url().into(),
         name: name.to_owned(),
@@ -132,11 +155,23 @@ pub fn restore_from(
             follows,
             needs_key: loss.is_some() && earlier.is_none(),
         };
-        let error = match assemble(bucket, &state, &staging, earlier.as_ref().or(at), attempt, progress) {
-            Ok((_, Some(needed))) if go_back_to(needed, bucket, &mut state, earlier.as_ref().or(at)) => continue,
+        let error = match assemble(
+            bucket,
+            &state,
+            &staging,
+            earlier.as_ref().or(at),
+            attempt,
+            progress,
+        ) {
+            Ok((_, Some(needed)))
+                if go_back_to(needed, bucket, &mut state, earlier.as_ref().or(at)) =>
+            {
+                continue;
+            }
             Ok((version, _)) => break version,
             Err(RemoteError::Store(error @ StoreError::MissingCheckpoint { checkpoint, .. })) => {
-                let has = |list: &[StoredCheckpoint]| list.iter().any(|at| at.version == checkpoint);
+                let has =
+                    |list: &[StoredCheckpoint]| list.iter().any(|at| at.version == checkpoint);
                 if has(&intact) && !has(&later) && !has(&state.index.checkpoints) {
                     // `go_back_to` has hidden it.
                     later = intact[state.index.checkpoints.len()..].to_vec();
@@ -151,42 +186,72 @@ pub fn restore_from(
         };
         let checkpoints = intact.len();
         let is_intact = |at: &StoredCheckpoint| {
-            !at.packs.iter().map(StoredPack::name).chain([at.name()]).any(|name| error.is_loss_of(&name))
+            !at.packs
+                .iter()
+                .map(StoredPack::name)
+                .chain([at.name()])
+                .any(|name| error.is_loss_of(&name))
         };
-        [&mut state.index.checkpoints, &mut intact, &mut later].into_iter().for_each(|list| list.retain(is_intact));
+        [&mut state.index.checkpoints, &mut intact, &mut later]
+            .into_iter()
+            .for_each(|list| list.retain(is_intact));
         let before = state
             .pieces()
             .take_while(|stored| !error.is_loss_of(&stored.name()))
             .last()
             .map(|stored| stored.piece.last);
-        let before =
-            before.filter(|_| state.pieces().any(|stored| error.is_loss_of(&stored.name()))).map(VersionRef::Version);
+        let before = before
+            .filter(|_| {
+                state
+                    .pieces()
+                    .any(|stored| error.is_loss_of(&stored.name()))
+            })
+            .map(VersionRef::Version);
         if before.is_some() && before != earlier {
             earlier = before;
         } else if intact.len() == checkpoints {
-            return Err(if matches!(error, RemoteError::OutOfRange { .. }) { loss.unwrap_or(error) } else { error });
+            return Err(if matches!(error, RemoteError::OutOfRange { .. }) {
+                loss.unwrap_or(error)
+            } else {
+                error
+            });
         }
         tracing::warn!(%error, "an object is lost; trying to restore without it");
         loss = Some(error);
     };
     if let (Some(_), Some(cause)) = (earlier, loss) {
-        return Err(RemoteError::Incomplete { cause: cause.into(), newest_intact: version });
+        return Err(RemoteError::Incomplete {
+            cause: cause.into(),
+            newest_intact: version,
+        });
     }
-    if let Some(cause) =
-        lost_end.filter(|_| version == state.root.end.version && at != Some(&VersionRef::Version(version)))
+    if let Some(cause) = lost_end
+        .filter(|_| version == state.root.end.version && at != Some(&VersionRef::Version(version)))
     {
-        return Err(RemoteError::Incomplete { cause: cause.into(), newest_intact: version });
+        return Err(RemoteError::Incomplete {
+            cause: cause.into(),
+            newest_intact: version,
+        });
     }
     if let (Some(VersionRef::Time(ms)), Version(0)) = (at, version) {
         files::remove_directory(disk, &staging)?;
         let (url, newest) = (bucket.url().to_owned(), state.root.end.version);
-        return Err(RemoteError::OutOfRange { url, asked: time_text(*ms), oldest: Version(1), newest });
+        return Err(RemoteError::OutOfRange {
+            url,
+            asked: time_text(*ms),
+            oldest: Version(1),
+            newest,
+        });
     }
     if !follows {
         origin::write_source(&staging, bucket)?;
     }
-    disk.rename(&staging, target).map_err(io(target, "rename the restored store to"))?;
-    let parent = staging.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
+    disk.rename(&staging, target)
+        .map_err(io(target, "rename the restored store to"))?;
+    let parent = staging
+        .parent()
+        .filter(|parent| !parent.as_os_str().is_empty())
+        .unwrap_or(Path::new("."));
     files::sync_directory(disk, parent)?;
     tracing::info!(url = bucket.url(), store = %target.display(), version = version.0, "restore finished");
     Ok(version)
@@ -194,7 +259,12 @@ pub fn restore_from(
 
 /// Hides the checkpoints after `version`, if the restore is possible without them. Returns true if
 /// any were hidden.
-fn go_back_to(version: Version, bucket: &Bucket, state: &mut BucketState, at: Option<&VersionRef>) -> bool {
+fn go_back_to(
+    version: Version,
+    bucket: &Bucket,
+    state: &mut BucketState,
+    at: Option<&VersionRef>,
+) -> bool {
     let all = &mut state.index.checkpoints;
     let later = all.split_off(all.partition_point(|checkpoint| checkpoint.version <= version));
     let is_possible = !later.is_empty() && plan_restore(bucket.url(), state, at).is_ok();
@@ -205,10 +275,18 @@ fn go_back_to(version: Version, bucket: &Bucket, state: &mut BucketState, at: Op
 }
 
 /// Creates the staging directory, and locks it against concurrent restores.
-fn lock_staging(disk: &dyn Disk, staging: &Path, target: &Path, access: Access) -> Result<TaskLock, RemoteError> {
+fn lock_staging(
+    disk: &dyn Disk,
+    staging: &Path,
+    target: &Path,
+    access: Access,
+) -> Result<TaskLock, RemoteError> {
     check_staging(disk, staging)?;
-    staging.parent().map_or(Ok(()), |parent| files::create_directories(disk, parent))?;
-    disk.create_directory_for(staging, access).map_err(io(staging, "create the directory"))?;
+    staging
+        .parent()
+        .map_or(Ok(()), |parent| files::create_directories(disk, parent))?;
+    disk.create_directory_for(staging, access)
+        .map_err(io(staging, "create the directory"))?;
     let busy = || StoreError::BadTarget {
         path: target.to_owned(),
         reason: "another restore is under way: wait for it, or choose another path".into(),
@@ -237,19 +315,36 @@ fn read_or_salvage(
         Err(error @ RemoteError::Corrupt { .. }) => Some(error),
         Err(error) => return Err(error),
     };
-    match if follows { Ok(None) } else { salvage(bucket, should_continue) } {
+    match if follows {
+        Ok(None)
+    } else {
+        salvage(bucket, should_continue)
+    } {
         Ok(Some(Salvaged { state, has_all })) => {
-            tracing::warn!(url, has_all, "bucket metadata is lost; reconstructed it from a listing");
+            tracing::warn!(
+                url,
+                has_all,
+                "bucket metadata is lost; reconstructed it from a listing"
+            );
             let missing = || bucket.corrupt(ROOT_NAME, "it is missing");
-            Ok((state, (!has_all).then(|| corruption.unwrap_or_else(missing))))
+            Ok((
+                state,
+                (!has_all).then(|| corruption.unwrap_or_else(missing)),
+            ))
         }
         Err(error @ RemoteError::Interrupted { .. }) => Err(error),
         Err(error) if corruption.is_none() => Err(error),
         Ok(None) if corruption.is_none() && !follows => {
-            let other = bucket.list(should_continue)?.into_iter().find(|object| !precedes_root(&object.name));
+            let other = bucket
+                .list(should_continue)?
+                .into_iter()
+                .find(|object| !precedes_root(&object.name));
             Err(match other {
                 Some(object) if object.name == ROOT_NAME => RemoteError::ConcurrentUpload { url },
-                Some(object) => RemoteError::NotEmpty { url, object: object.name },
+                Some(object) => RemoteError::NotEmpty {
+                    url,
+                    object: object.name,
+                },
                 None => RemoteError::Empty { url },
             })
         }
@@ -266,7 +361,10 @@ fn read_or_salvage(
 /// Returns true for the objects that may exist before a prefix gets its first root. A console creates
 /// a folder as an object with an empty name.
 fn precedes_root(name: &str) -> bool {
-    matches!(name.split('/').next(), Some("" | "lease" | "lock" | "probe"))
+    matches!(
+        name.split('/').next(),
+        Some("" | "lease" | "lock" | "probe")
+    )
 }
 
 /// The choices for one attempt to assemble a store.
@@ -289,8 +387,22 @@ pub fn download_span(
     key: Option<&GivenKey>,
     progress: Progress<'_>,
 ) -> Result<(), RemoteError> {
-    let attempt = Attempt { later: &[], key, fetch: FetchMode::OnDemand, follows: false, needs_key: false };
-    assemble(bucket, state, directory, Some(&VersionRef::Version(end)), attempt, progress).map(drop)
+    let attempt = Attempt {
+        later: &[],
+        key,
+        fetch: FetchMode::OnDemand,
+        follows: false,
+        needs_key: false,
+    };
+    assemble(
+        bucket,
+        state,
+        directory,
+        Some(&VersionRef::Version(end)),
+        attempt,
+        progress,
+    )
+    .map(drop)
 }
 
 /// Builds a store in the staging directory, reusing intact files. See `finish` for the result.
@@ -302,21 +414,38 @@ fn assemble(
     attempt: Attempt<'_>,
     progress: Progress<'_>,
 ) -> Result<(Version, Option<Version>), RemoteError> {
-    let (disk, Attempt { later, fetch, follows, .. }) = (bucket.disk(), attempt);
-    let plan = RestorePlan { later, ..plan_restore(bucket.url(), state, at)? };
+    let (
+        disk,
+        Attempt {
+            later,
+            fetch,
+            follows,
+            ..
+        },
+    ) = (bucket.disk(), attempt);
+    let plan = RestorePlan {
+        later,
+        ..plan_restore(bucket.url(), state, at)?
+    };
     for dir in ["log", "chunks", "catalog"].map(|name| staging.join(name)) {
         files::create_directories(disk, &dir)?;
     }
     remove_left_over(disk, staging, &plan)?;
     let mut objects: Vec<ObjectFile> = Vec::new();
     for stored in &plan.pieces {
-        objects.push(ObjectFile::piece(stored, segment_path(staging, stored.piece.segment)));
+        objects.push(ObjectFile::piece(
+            stored,
+            segment_path(staging, stored.piece.segment),
+        ));
     }
-    objects.extend(
-        plan.checkpoints()
-            .map(|checkpoint| ObjectFile::manifest(checkpoint, manifest_path(staging, checkpoint.version))),
-    );
-    let packs: BTreeMap<_, _> = plan.checkpoints().flat_map(|at| &at.packs).map(|pack| (pack.number, *pack)).collect();
+    objects.extend(plan.checkpoints().map(|checkpoint| {
+        ObjectFile::manifest(checkpoint, manifest_path(staging, checkpoint.version))
+    }));
+    let packs: BTreeMap<_, _> = plan
+        .checkpoints()
+        .flat_map(|at| &at.packs)
+        .map(|pack| (pack.number, *pack))
+        .collect();
     let packs = prepare_packs(disk, staging, &Vec::from_iter(packs.into_values()))?;
     let fetches_all = fetch == FetchMode::Now;
     download(bucket, &objects, &packs, fetches_all, progress)?;
@@ -327,19 +456,33 @@ fn assemble(
     if let Some((piece, bytes)) = state.root.tail.as_ref().filter(|_| plan.with_tail) {
         let path = segment_path(staging, piece.segment);
         let file = disk.open(&path, Open::Create);
-        file.and_then(|file| file.write_all_at(bytes, piece.start)).map_err(io(&path, "write"))?;
+        file.and_then(|file| file.write_all_at(bytes, piece.start))
+            .map_err(io(&path, "write"))?;
     }
     if !state.root.key.is_empty() {
         files::write_synced(disk, &staging.join("KEY"), &state.root.key)?;
     }
     if follows {
-        files::write(disk, &staging.join(GENERATION), state.generation().as_bytes())?;
+        files::write(
+            disk,
+            &staging.join(GENERATION),
+            state.generation().as_bytes(),
+        )?;
     }
     match at {
-        Some(VersionRef::Time(ms)) => match version_at(bucket.shared_disk(), staging, state, &plan, *ms)? {
-            Version(0) => Ok((Version(0), None)),
-            version => assemble(bucket, state, staging, Some(&VersionRef::Version(version)), attempt, progress),
-        },
+        Some(VersionRef::Time(ms)) => {
+            match version_at(bucket.shared_disk(), staging, state, &plan, *ms)? {
+                Version(0) => Ok((Version(0), None)),
+                version => assemble(
+                    bucket,
+                    state,
+                    staging,
+                    Some(&VersionRef::Version(version)),
+                    attempt,
+                    progress,
+                ),
+            }
+        }
         _ => finish(bucket, staging, &plan, at, attempt),
     }
 }
@@ -352,13 +495,26 @@ fn version_at(
     plan: &RestorePlan<'_>,
     time_ms: i64,
 ) -> Result<Version, StoreError> {
-    let start = plan.checkpoint.map_or((Version(0), time_ms), |at| (at.version, at.time_ms));
+    let start = plan
+        .checkpoint
+        .map_or((Version(0), time_ms), |at| (at.version, at.time_ms));
     // The clock may have stepped back at the checkpoint, which only an earlier commit reveals.
-    let earlier = state.log().filter(|piece| (piece.segment..start.0).contains(&piece.last)).last();
-    let mut search = TimeSearch::new(time_ms, earlier.map_or(start, |piece| (piece.last, piece.time_ms)));
+    let earlier = state
+        .log()
+        .filter(|piece| (piece.segment..start.0).contains(&piece.last))
+        .last();
+    let mut search = TimeSearch::new(
+        time_ms,
+        earlier.map_or(start, |piece| (piece.last, piece.time_ms)),
+    );
     search.visit(start.0, start.1);
     let key = ambient_key(staging)?;
-    for segment in BTreeSet::from_iter(plan.pieces.iter().map(|stored| stored.piece.segment).chain([plan.last])) {
+    for segment in BTreeSet::from_iter(
+        plan.pieces
+            .iter()
+            .map(|stored| stored.piece.segment)
+            .chain([plan.last]),
+    ) {
         visit_headers(disk, (staging, key.as_ref()), segment, |header| {
             if header.version > start.0 {
                 search.visit(header.version, header.time_ms);
@@ -370,8 +526,13 @@ fn version_at(
 
 /// Returns the staging directory for a target. Fails unless the target is absent or empty.
 fn staging_path(disk: &dyn Disk, target: &Path) -> Result<PathBuf, RemoteError> {
-    let bad = |reason: &str| StoreError::BadTarget { path: target.to_owned(), reason: reason.to_owned() };
-    let name = target.file_name().ok_or_else(|| bad("it is not the name of a directory"))?;
+    let bad = |reason: &str| StoreError::BadTarget {
+        path: target.to_owned(),
+        reason: reason.to_owned(),
+    };
+    let name = target
+        .file_name()
+        .ok_or_else(|| bad("it is not the name of a directory"))?;
     let is_free = match disk.list(target) {
         Ok(names) => names.is_empty(),
         Err(error) => error.kind() == std::io::ErrorKind::NotFound,
@@ -383,16 +544,25 @@ fn staging_path(disk: &dyn Disk, target: &Path) -> Result<PathBuf, RemoteError> 
 }
 
 /// Removes the unneeded files of an earlier attempt, which may have had another version or store.
-fn remove_left_over(disk: &dyn Disk, staging: &Path, plan: &RestorePlan<'_>) -> Result<(), RemoteError> {
+fn remove_left_over(
+    disk: &dyn Disk,
+    staging: &Path,
+    plan: &RestorePlan<'_>,
+) -> Result<(), RemoteError> {
     for path in ["HEAD", "KEY"].map(|name| staging.join(name)) {
         files::remove(disk, &path)?;
     }
     // Each segment is cut after its last piece. The root's inline tail is written again later.
     let mut ends = BTreeMap::from([(segment_path(staging, plan.last), 0)]);
     for stored in &plan.pieces {
-        ends.insert(segment_path(staging, stored.piece.segment), stored.piece.start + stored.length());
+        ends.insert(
+            segment_path(staging, stored.piece.segment),
+            stored.piece.start + stored.length(),
+        );
     }
-    let manifest = plan.checkpoint.map(|checkpoint| manifest_path(staging, checkpoint.version));
+    let manifest = plan
+        .checkpoint
+        .map(|checkpoint| manifest_path(staging, checkpoint.version));
     for dir in ["log", "catalog"].map(|name| staging.join(name)) {
         for path in files::list(disk, &dir)? {
             match ends.get(&path) {
@@ -410,12 +580,24 @@ fn remove_left_over(disk: &dyn Disk, staging: &Path, plan: &RestorePlan<'_>) -> 
 }
 
 /// Removes the unneeded packs of an earlier attempt, and returns the packs to download.
-fn prepare_packs(disk: &dyn Disk, staging: &Path, packs: &[StoredPack]) -> Result<Vec<Arc<PartialPack>>, RemoteError> {
+fn prepare_packs(
+    disk: &dyn Disk,
+    staging: &Path,
+    packs: &[StoredPack],
+) -> Result<Vec<Arc<PartialPack>>, RemoteError> {
     let (dir, origin) = (staging.join("chunks"), staging.join(ORIGIN));
     files::remove(disk, &origin)?;
     for path in files::list(disk, &dir)? {
-        let is_wanted = |name: &str| packs.iter().any(|pack| name.starts_with(&format!("{:08x}.", pack.number)));
-        if !path.file_name().and_then(|name| name.to_str()).is_some_and(is_wanted) {
+        let is_wanted = |name: &str| {
+            packs
+                .iter()
+                .any(|pack| name.starts_with(&format!("{:08x}.", pack.number)))
+        };
+        if !path
+            .file_name()
+            .and_then(|name| name.to_str())
+            .is_some_and(is_wanted)
+        {
             files::remove(disk, &path)?;
         }
     }
@@ -429,16 +611,28 @@ fn finish(
     staging: &Path,
     plan: &RestorePlan<'_>,
     at: Option<&VersionRef>,
-    Attempt { follows, needs_key, key, .. }: Attempt<'_>,
+    Attempt {
+        follows,
+        needs_key,
+        key,
+        ..
+    }: Attempt<'_>,
 ) -> Result<(Version, Option<Version>), RemoteError> {
     let disk = bucket.disk();
-    let version = shorten(bucket.shared_disk(), (staging, key), plan.last, |header| match at {
-        Some(VersionRef::Version(asked)) => header.version <= *asked,
-        _ => true,
-    })?;
+    let version = shorten(
+        bucket.shared_disk(),
+        (staging, key),
+        plan.last,
+        |header| match at {
+            Some(VersionRef::Version(asked)) => header.version <= *asked,
+            _ => true,
+        },
+    )?;
     for dir in ["log", "chunks", "catalog"].map(|name| staging.join(name)) {
         for path in files::list(disk, &dir)? {
-            disk.open(&path, Open::Read).and_then(|file| file.sync_all()).map_err(io(&path, "fsync"))?;
+            disk.open(&path, Open::Read)
+                .and_then(|file| file.sync_all())
+                .map_err(io(&path, "fsync"))?;
         }
         files::sync_directory(disk, &dir)?;
     }
@@ -448,9 +642,17 @@ fn finish(
         Ok(store) => {
             store.refresh()?;
             let start = store.replication_source().log_start()?;
-            Ok((version, store.replication_source().oldest_unpinned_reference().filter(|_| start > Version(0))))
+            Ok((
+                version,
+                store
+                    .replication_source()
+                    .oldest_unpinned_reference()
+                    .filter(|_| start > Version(0)),
+            ))
         }
-        Err(StoreError::Log(LogError::KeyMissing { .. } | LogError::WrongKey { .. })) if !needs_key => {
+        Err(StoreError::Log(LogError::KeyMissing { .. } | LogError::WrongKey { .. }))
+            if !needs_key =>
+        {
             Ok((version, None))
         }
         Err(error) => Err(error.into()),
@@ -460,10 +662,20 @@ fn finish(
 /// Opens a restored directory with the ambient key, without sharing it with other connections.
 fn open_staged(bucket: &Arc<Bucket>, path: &Path, follows: bool) -> Result<Arc<Store>, StoreError> {
     let key = ambient_key(path)?;
-    Store::open_on_with(cache::restored_disk(bucket.clone(), follows), path, OpenOptions::default(), key.as_ref())
+    Store::open_on_with(
+        cache::restored_disk(bucket.clone(), follows),
+        path,
+        OpenOptions::default(),
+        key.as_ref(),
+    )
 }
 
 /// Returns the key from the environment, if there is one. `store` is named in the error.
 fn ambient_key(store: &Path) -> Result<Option<GivenKey>, StoreError> {
-    KeyChoice::Ambient.find().map_err(|reason| StoreError::BadKey { path: store.to_owned(), reason })
+    KeyChoice::Ambient
+        .find()
+        .map_err(|reason| StoreError::BadKey {
+            path: store.to_owned(),
+            reason,
+        })
 }

@@ -14,7 +14,9 @@ use std::time::{Duration, Instant};
 use maniac_base::{Backoff, Kind, Version};
 use maniac_disk::os::ProcessLocal;
 use maniac_disk::{Condvar, Disk, threads};
-use maniac_store::{LogPosition, Remote, RemoteSetting, Retention, Store, Task, TaskLock, UploadProgress};
+use maniac_store::{
+    LogPosition, Remote, RemoteSetting, Retention, Store, Task, TaskLock, UploadProgress,
+};
 use parking_lot::Mutex;
 
 use crate::cache::fetch_in_background;
@@ -73,13 +75,23 @@ static RUNNING: ProcessLocal<Mutex<Vec<Arc<Upload>>>> = ProcessLocal::new(Mutex:
 fn running(store: &Arc<Store>) -> Option<Arc<Upload>> {
     let mut running = RUNNING.lock();
     running.retain(|upload| upload.store.strong_count() > 0);
-    running.iter().find(|upload| std::ptr::eq(upload.store.as_ptr(), &**store)).cloned()
+    running
+        .iter()
+        .find(|upload| std::ptr::eq(upload.store.as_ptr(), &**store))
+        .cloned()
 }
 
 /// Opens a store's bucket. That of a running upload is preferred, since it may have credentials.
 pub fn bucket_in_use(remote: &Remote) -> Result<Arc<Bucket>, RemoteError> {
-    let running = RUNNING.lock().iter().find(|upload| upload.remote == *remote).map(|upload| upload.bucket.clone());
-    running.map_or_else(|| Bucket::open(&remote.url, &remote.options).map(Arc::new), Ok)
+    let running = RUNNING
+        .lock()
+        .iter()
+        .find(|upload| upload.remote == *remote)
+        .map(|upload| upload.bucket.clone());
+    running.map_or_else(
+        || Bucket::open(&remote.url, &remote.options).map(Arc::new),
+        Ok,
+    )
 }
 
 /// Makes the store the writer of a bucket, saves that setting, and starts background uploads.
@@ -97,7 +109,12 @@ pub fn connect(
     replaces: bool,
     should_continue: ShouldContinue<'_>,
 ) -> Result<(), RemoteError> {
-    connect_bucket(store, Bucket::open(url, options)?, replaces, should_continue)
+    connect_bucket(
+        store,
+        Bucket::open(url, options)?,
+        replaces,
+        should_continue,
+    )
 }
 
 /// Like [`connect`], for an open bucket.
@@ -110,12 +127,25 @@ pub fn connect_bucket(
     let warnings = probe(&bucket, should_continue)?;
     // Readers notice a replaced history by its new writer.
     let writer = match replaces {
-        true => bucket.disk().random().map_err(io(store.path(), "find a random number for"))?,
+        true => bucket
+            .disk()
+            .random()
+            .map_err(io(store.path(), "find a random number for"))?,
         false => store.upload_state().writer_id(bucket.url())?,
     };
-    let remote = Remote { url: bucket.url().to_owned(), options: bucket.public_options().to_owned(), writer };
+    let remote = Remote {
+        url: bucket.url().to_owned(),
+        options: bucket.public_options().to_owned(),
+        writer,
+    };
     let mut uploader = Uploader::new(bucket, writer);
-    let lock = lock_task(uploader.bucket().disk(), store.path(), Task::Upload, WAITING, should_continue)?;
+    let lock = lock_task(
+        uploader.bucket().disk(),
+        store.path(),
+        Task::Upload,
+        WAITING,
+        should_continue,
+    )?;
     match uploader.claim(store, should_continue) {
         Err(RemoteError::Diverged { .. }) if replaces && !store.is_replica() => {
             uploader.supersede(store, should_continue)?
@@ -142,9 +172,16 @@ pub fn adopt(store: &Arc<Store>, setting: &RemoteSetting) -> Result<(), RemoteEr
         && *setting > store.upload_state().remote_setting()?
     {
         let remote = |url: String| {
-            store.upload_state().writer_id(&url).map(|writer| Remote { url, options: setting.options.clone(), writer })
+            store.upload_state().writer_id(&url).map(|writer| Remote {
+                url,
+                options: setting.options.clone(),
+                writer,
+            })
         };
-        store.upload_state().set_remote(setting.url.clone().map(remote).transpose()?.as_ref(), Some(setting.serial))?;
+        store.upload_state().set_remote(
+            setting.url.clone().map(remote).transpose()?.as_ref(),
+            Some(setting.serial),
+        )?;
     }
     resume(store)
 }
@@ -177,7 +214,9 @@ fn resume_on(disk: &Arc<dyn Disk>, store: &Arc<Store>) -> Result<(), RemoteError
     if !store.is_writable() || !has_bucket_duty(store) || running(store).is_some() {
         return Ok(());
     }
-    let Some(remote) = store.upload_state().remote()? else { return Ok(()) };
+    let Some(remote) = store.upload_state().remote()? else {
+        return Ok(());
+    };
     let bucket = Bucket::open_on(disk.clone(), &remote.url, &remote.options)?;
     let uploader = Uploader::new(bucket, remote.writer);
     start_thread(store, remote, uploader, false);
@@ -194,14 +233,22 @@ fn start_thread(store: &Arc<Store>, remote: Remote, uploader: Uploader, replaces
         failed: AtomicBool::new(false),
         lacks_root: AtomicBool::new(false),
         draining: AtomicUsize::new(0),
-        confirmed: Mutex::new(store.upload_state().progress().map_or(Version(0), |shipped| shipped.version)),
+        confirmed: Mutex::new(
+            store
+                .upload_state()
+                .progress()
+                .map_or(Version(0), |shipped| shipped.version),
+        ),
         seen: AtomicU64::new(0),
         urgent: Mutex::new(false),
         wakeup: Condvar::default(),
     });
     let before = {
         let mut running = RUNNING.lock();
-        match running.iter().position(|other| std::ptr::eq(other.store.as_ptr(), &**store)) {
+        match running
+            .iter()
+            .position(|other| std::ptr::eq(other.store.as_ptr(), &**store))
+        {
             Some(_) if !replaces => return,
             Some(n) => Some(std::mem::replace(&mut running[n], upload.clone())),
             None => {
@@ -234,7 +281,9 @@ pub fn wait(
     let (failures, start) = (store.upload_state().progress()?.failures, Instant::now());
     loop {
         if store.upload_state().remote()?.is_none() {
-            return Err(RemoteError::NoRemote { path: store.path().display().to_string() });
+            return Err(RemoteError::NoRemote {
+                path: store.path().display().to_string(),
+            });
         }
         resume(store)?;
         let shipped = store.upload_state().progress()?;
@@ -245,21 +294,32 @@ pub fn wait(
             return Ok(shipped.version);
         }
         if !should_continue() {
-            return Err(RemoteError::Interrupted { what: "waiting for the bucket" });
+            return Err(RemoteError::Interrupted {
+                what: "waiting for the bucket",
+            });
         }
         if shipped.is_store_corrupt && shipped.failures > failures {
-            return Err(RemoteError::CorruptStore { reason: shipped.error.unwrap_or_default() });
+            return Err(RemoteError::CorruptStore {
+                reason: shipped.error.unwrap_or_default(),
+            });
         }
         let lacks_root = || running(store).is_some_and(|upload| upload.lacks_root.load(Acquire));
         if shipped.refused || shipped.failures > failures && lacks_root() {
-            return Err(RemoteError::Refused { reason: shipped.error.unwrap_or_default() });
+            return Err(RemoteError::Refused {
+                reason: shipped.error.unwrap_or_default(),
+            });
         }
         if start.elapsed() >= timeout {
-            let cause = shipped.error.map_or_else(String::new, |error| format!(". The last error was: {error}"));
+            let cause = shipped.error.map_or_else(String::new, |error| {
+                format!(". The last error was: {error}")
+            });
             return not_uploaded(
                 store,
                 version,
-                format!("the timeout of {} ms has passed{cause}", timeout.as_millis()),
+                format!(
+                    "the timeout of {} ms has passed{cause}",
+                    timeout.as_millis()
+                ),
             );
         }
         if let Some(upload) = running(store) {
@@ -268,7 +328,10 @@ pub fn wait(
             watcher::wake(upload);
         }
         store.wait_until(Some(POLL_INTERVAL / 4), || {
-            store.upload_state().progress().is_ok_and(|now| now.version > shipped.version)
+            store
+                .upload_state()
+                .progress()
+                .is_ok_and(|now| now.version > shipped.version)
         })?;
     }
 }
@@ -276,7 +339,9 @@ pub fn wait(
 /// Returns the completed and the total bytes of the log or checkpoint that this process is uploading,
 /// or of its verification. Both are 0 if there is no such work.
 pub fn transfer_progress(store: &Arc<Store>) -> (u64, u64) {
-    running(store).and_then(|upload| upload.bucket.transfer()).unwrap_or_default()
+    running(store)
+        .and_then(|upload| upload.bucket.transfer())
+        .unwrap_or_default()
 }
 
 /// Deletes the objects that have been unreferenced for an hour. A `dry_run` only lists them.
@@ -291,7 +356,10 @@ pub fn collect_garbage(
     should_continue: ShouldContinue<'_>,
 ) -> Result<BucketGarbage, RemoteError> {
     with_uploader(store, should_continue, |uploader| {
-        let has_grace = !matches!(store.retention()?, Retention::Versions(0) | Retention::Time(0));
+        let has_grace = !matches!(
+            store.retention()?,
+            Retention::Versions(0) | Retention::Time(0)
+        );
         if !has_grace && !dry_run {
             uploader.expire_now(store, should_continue)?;
         }
@@ -310,7 +378,9 @@ pub fn verify(
     depth: Depth,
     should_continue: ShouldContinue<'_>,
 ) -> Result<Verification, RemoteError> {
-    with_uploader(store, should_continue, |uploader| verify::verify(uploader, store, depth, should_continue))
+    with_uploader(store, should_continue, |uploader| {
+        verify::verify(uploader, store, depth, should_continue)
+    })
 }
 
 /// Runs a maintenance task while no upload runs, and records the corruption that it reports.
@@ -320,15 +390,25 @@ pub fn with_uploader<T>(
     task: impl FnOnce(&mut Uploader) -> Result<T, RemoteError>,
 ) -> Result<T, RemoteError> {
     resume(store)?;
-    let no_remote = || RemoteError::NoRemote { path: store.path().display().to_string() };
+    let no_remote = || RemoteError::NoRemote {
+        path: store.path().display().to_string(),
+    };
     if store.is_replica() && !store.cluster_node().is_leader() {
         return Err(RemoteError::Refused {
-            reason: "in a cluster the leader writes to the bucket: run this in the leader's process".into(),
+            reason:
+                "in a cluster the leader writes to the bucket: run this in the leader's process"
+                    .into(),
         });
     }
     let upload = running(store).ok_or_else(no_remote)?;
     let mut uploader = lock(&upload.uploader, WAITING, should_continue)?;
-    let _lock = lock_task(uploader.bucket().disk(), store.path(), Task::Upload, WAITING, should_continue)?;
+    let _lock = lock_task(
+        uploader.bucket().disk(),
+        store.path(),
+        Task::Upload,
+        WAITING,
+        should_continue,
+    )?;
     record_corruption(store, task(&mut uploader))
 }
 
@@ -357,10 +437,14 @@ pub fn finish_on(disk: &Arc<dyn Disk>, store: &Arc<Store>) -> Result<(), RemoteE
         return Ok(());
     }
     if !store.is_in_place() {
-        let Some(upload) = running(store).filter(|upload| *upload.confirmed.lock() < store.head()) else {
+        let Some(upload) = running(store).filter(|upload| *upload.confirmed.lock() < store.head())
+        else {
             return Ok(());
         };
-        let reason = format!("{} was moved or deleted while it was open", store.path().display());
+        let reason = format!(
+            "{} was moved or deleted while it was open",
+            store.path().display()
+        );
         return Err(RemoteError::NotUploaded {
             url: upload.remote.url.clone(),
             remote_version: *upload.confirmed.lock(),
@@ -373,17 +457,28 @@ pub fn finish_on(disk: &Arc<dyn Disk>, store: &Arc<Store>) -> Result<(), RemoteE
     }
     let head = store.head();
     resume_on(disk, store)?;
-    let Some(upload) = running(store) else { return Ok(()) };
-    let has_other_leader =
-        || store.replication_target().read_within(Duration::ZERO).is_ok() && !store.cluster_node().is_leader();
-    if !is_uploader(store) && (store.upload_state().progress()?.version >= head || has_other_leader()) {
+    let Some(upload) = running(store) else {
+        return Ok(());
+    };
+    let has_other_leader = || {
+        store
+            .replication_target()
+            .read_within(Duration::ZERO)
+            .is_ok()
+            && !store.cluster_node().is_leader()
+    };
+    if !is_uploader(store)
+        && (store.upload_state().progress()?.version >= head || has_other_leader())
+    {
         return Ok(());
     }
     upload.draining.fetch_add(1, Release);
     let drained = upload.drain(store, head);
     upload.draining.fetch_sub(1, Release);
     match drained {
-        Err(error) if store.upload_state().progress()?.version < head => not_uploaded(store, head, error.to_string()),
+        Err(error) if store.upload_state().progress()?.version < head => {
+            not_uploaded(store, head, error.to_string())
+        }
         _ => Ok(()),
     }
 }
@@ -399,34 +494,55 @@ fn is_uploader(store: &Store) -> bool {
 }
 
 fn not_uploaded<T>(store: &Store, wanted: Version, reason: String) -> Result<T, RemoteError> {
-    let (url, remote_version) =
-        (store.upload_state().remote()?.unwrap_or_default().url, store.upload_state().progress()?.version);
-    Err(RemoteError::NotUploaded { url, remote_version, wanted, reason })
+    let (url, remote_version) = (
+        store.upload_state().remote()?.unwrap_or_default().url,
+        store.upload_state().progress()?.version,
+    );
+    Err(RemoteError::NotUploaded {
+        url,
+        remote_version,
+        wanted,
+        reason,
+    })
 }
 
 /// An upload whose store is closed has work too: its thread must unregister it.
 impl Watched for Upload {
     fn has_urgent_work(&self) -> bool {
-        self.store.upgrade().is_none_or(|store| store.head().0 != self.seen.load(Acquire))
+        self.store
+            .upgrade()
+            .is_none_or(|store| store.head().0 != self.seen.load(Acquire))
     }
 
     fn has_work(&self) -> bool {
-        let (Some(store), Some(mut uploader)) = (self.store.upgrade(), self.uploader.try_lock()) else { return true };
+        let (Some(store), Some(mut uploader)) = (self.store.upgrade(), self.uploader.try_lock())
+        else {
+            return true;
+        };
         let state = store.upload_state();
         *self.urgent.lock()
             || !self.is_registered()
             || state.remote().ok().flatten().as_ref() != Some(&self.remote)
             || state.progress().ok().is_none_or(|progress| {
-                self.is_due(&store, &uploader, &progress) || self.is_verification_due(&store, &progress)
+                self.is_due(&store, &uploader, &progress)
+                    || self.is_verification_due(&store, &progress)
             })
             || uploader.has_compaction_due(&store)
     }
 
     /// After a panic, a new upload replaces this one, whose state may be inconsistent.
     fn run(self: Arc<Self>) {
-        let Err(panic) = threads::catch(|| self.clone().upload_until_idle()) else { return };
+        let Err(panic) = threads::catch(|| self.clone().upload_until_idle()) else {
+            return;
+        };
         let record = |store: Arc<Store>| -> Result<(), RemoteError> {
-            let _lock = lock_task(self.bucket.disk(), store.path(), Task::Upload, WAITING, &|| true)?;
+            let _lock = lock_task(
+                self.bucket.disk(),
+                store.path(),
+                Task::Upload,
+                WAITING,
+                &|| true,
+            )?;
             let before = store.upload_state().progress()?;
             Ok(store.upload_state().set_progress(&UploadProgress {
                 failures: before.failures + 1,
@@ -456,7 +572,11 @@ impl Upload {
                 self.sleep(POLL_INTERVAL);
                 continue;
             }
-            if store.upload_state().remote().is_ok_and(|remote| remote.as_ref() != Some(&self.remote)) {
+            if store
+                .upload_state()
+                .remote()
+                .is_ok_and(|remote| remote.as_ref() != Some(&self.remote))
+            {
                 // Another process has changed the store's bucket setting.
                 RUNNING.lock().retain(|upload| !Arc::ptr_eq(upload, &self));
                 if let Err(error) = resume(&store) {
@@ -467,7 +587,9 @@ impl Upload {
             self.seen.store(store.head().0, Release);
             let sent = {
                 let mut uploader = self.uploader.lock();
-                let sent = self.send(&store, &mut uploader, is_uploader(&store), &|| self.is_registered());
+                let sent = self.send(&store, &mut uploader, is_uploader(&store), &|| {
+                    self.is_registered()
+                });
                 if sent.is_ok()
                     && let Err(error) = self.compact(&store, &mut uploader)
                 {
@@ -498,8 +620,10 @@ impl Upload {
                     let pause = backoff.next_delay();
                     tracing::warn!(%error, backoff = ?pause, "upload failed");
                     // Jitter keeps clients that failed together from retrying together.
-                    let jittered = pause
-                        .mul_f64(0.5 + self.bucket.disk().random().map_or(0, |random| random % 500) as f64 / 1000.0);
+                    let jittered = pause.mul_f64(
+                        0.5 + self.bucket.disk().random().map_or(0, |random| random % 500) as f64
+                            / 1000.0,
+                    );
                     self.bucket.disk().sleep(jittered.min(URGENT_BACKOFF));
                     self.sleep(jittered.saturating_sub(URGENT_BACKOFF));
                 }
@@ -510,14 +634,23 @@ impl Upload {
 
     /// Sends until the bucket has `head`.
     fn drain(&self, store: &Arc<Store>, head: Version) -> Result<(), RemoteError> {
-        let refused = |reason: &str| Err(RemoteError::Refused { reason: reason.into() });
+        let refused = |reason: &str| {
+            Err(RemoteError::Refused {
+                reason: reason.into(),
+            })
+        };
         let is_alive = || !self.bucket.is_silent_for(CLOSE_TIMEOUT);
-        let UploadProgress { failures, mut bytes, .. } = store.upload_state().progress()?;
+        let UploadProgress {
+            failures,
+            mut bytes,
+            ..
+        } = store.upload_state().progress()?;
         let (mut progressed_at, mut failing_since) = (Instant::now(), None);
         loop {
             let sent = lock(&self.uploader, WAITING, &is_alive).and_then(|mut uploader| {
                 let writes = is_uploader(store) || uploader.read_owned(&is_alive).is_ok();
-                self.send(store, &mut uploader, writes, &is_alive).map(|_| writes)
+                self.send(store, &mut uploader, writes, &is_alive)
+                    .map(|_| writes)
             });
             let shipped = store.upload_state().progress()?;
             if shipped.bytes != bytes {
@@ -526,13 +659,25 @@ impl Upload {
             let keeps_failing = (sent.is_err() || shipped.failures > failures)
                 && failing_since.get_or_insert_with(Instant::now).elapsed() > CLOSE_TIMEOUT;
             match sent {
-                _ if shipped.version >= head || store.upload_state().remote()?.is_none() => return Ok(()),
-                Err(RemoteError::Interrupted { .. }) => return refused("the bucket does not answer"),
-                Err(error) if keeps_failing || shipped.is_store_corrupt || self.lacks_root.load(Acquire) => {
+                _ if shipped.version >= head || store.upload_state().remote()?.is_none() => {
+                    return Ok(());
+                }
+                Err(RemoteError::Interrupted { .. }) => {
+                    return refused("the bucket does not answer");
+                }
+                Err(error)
+                    if keeps_failing
+                        || shipped.is_store_corrupt
+                        || self.lacks_root.load(Acquire) =>
+                {
                     return Err(error);
                 }
-                _ if shipped.refused || keeps_failing => return refused(&shipped.error.unwrap_or_default()),
-                Ok(false) => return refused("only the leader uploads, and this node cannot reach one"),
+                _ if shipped.refused || keeps_failing => {
+                    return refused(&shipped.error.unwrap_or_default());
+                }
+                Ok(false) => {
+                    return refused("only the leader uploads, and this node cannot reach one");
+                }
                 Ok(true) if progressed_at.elapsed() > OTHER_PROCESS_TIMEOUT => {
                     return refused("another process is still uploading");
                 }
@@ -547,38 +692,61 @@ impl Upload {
 
     /// Takes the upload lock, unless another process holds it or has changed the store's bucket.
     fn try_lock(&self, store: &Store) -> Result<Option<TaskLock>, RemoteError> {
-        let Some(lock) = TaskLock::take(self.bucket.disk(), store.path(), Task::Upload)? else { return Ok(None) };
+        let Some(lock) = TaskLock::take(self.bucket.disk(), store.path(), Task::Upload)? else {
+            return Ok(None);
+        };
         Ok((store.upload_state().remote()?.as_ref() == Some(&self.remote)).then_some(lock))
     }
 
     fn allows_housekeeping(&self, store: &Store) -> bool {
         // Only an upload reports a silent bucket.
-        let delays_upload = store.head() > *self.confirmed.lock() && self.bucket.is_silent_for(MAX_SILENCE);
+        let delays_upload =
+            store.head() > *self.confirmed.lock() && self.bucket.is_silent_for(MAX_SILENCE);
         self.is_registered() && self.draining.load(Acquire) == 0 && !delays_upload
     }
 
     fn is_verification_due(&self, store: &Store, progress: &UploadProgress) -> bool {
-        let is_old = self.bucket.disk().now_ms().abs_diff(progress.verified_ms) >= VERIFY_INTERVAL_MS as u64;
+        let is_old =
+            self.bucket.disk().now_ms().abs_diff(progress.verified_ms) >= VERIFY_INTERVAL_MS as u64;
         is_old && progress.version > Version(0) && !progress.refused && is_uploader(store)
     }
 
     /// Runs the daily verification, unless another process is uploading.
-    fn verify_if_due(&self, store: &Arc<Store>, uploader: &mut Uploader) -> Result<(), RemoteError> {
+    fn verify_if_due(
+        &self,
+        store: &Arc<Store>,
+        uploader: &mut Uploader,
+    ) -> Result<(), RemoteError> {
         let (uploads, should_continue) = (store.upload_state(), || self.allows_housekeeping(store));
         if !self.is_verification_due(store, &uploads.progress()?) || !should_continue() {
             return Ok(());
         }
-        let Some(_lock) = self.try_lock(store)? else { return Ok(()) };
-        let delay_ms = match record_corruption(store, verify::verify(uploader, store, Depth::Quick, &should_continue)) {
+        let Some(_lock) = self.try_lock(store)? else {
+            return Ok(());
+        };
+        let delay_ms = match record_corruption(
+            store,
+            verify::verify(uploader, store, Depth::Quick, &should_continue),
+        ) {
             Ok(_) => return Ok(()),
             Err(_) if !should_continue() => return Ok(()),
             Err(error) => {
-                record_warnings(store, &[format!("the daily verification has failed: {error}")])?;
-                if error.kind() == Kind::Corrupt { VERIFY_INTERVAL_MS } else { VERIFY_RETRY_MS }
+                record_warnings(
+                    store,
+                    &[format!("the daily verification has failed: {error}")],
+                )?;
+                if error.kind() == Kind::Corrupt {
+                    VERIFY_INTERVAL_MS
+                } else {
+                    VERIFY_RETRY_MS
+                }
             }
         };
         let verified_ms = self.bucket.disk().now_ms() + delay_ms - VERIFY_INTERVAL_MS;
-        Ok(uploads.set_progress(&UploadProgress { verified_ms, ..uploads.progress()? })?)
+        Ok(uploads.set_progress(&UploadProgress {
+            verified_ms,
+            ..uploads.progress()?
+        })?)
     }
 
     /// Replaces the pieces of one segment with its compressed file, unless another process is uploading.
@@ -587,9 +755,15 @@ impl Upload {
         if !should_continue() || !is_uploader(store) || !uploader.has_compaction_due(store) {
             return Ok(());
         }
-        let Some(_lock) = self.try_lock(store)? else { return Ok(()) };
+        let Some(_lock) = self.try_lock(store)? else {
+            return Ok(());
+        };
         let before = self.bucket.totals();
-        let compacted = uploader.compact(store, store.upload_state().progress()?.version, &should_continue);
+        let compacted = uploader.compact(
+            store,
+            store.upload_state().progress()?.version,
+            &should_continue,
+        );
         let (now, mut progress) = (self.bucket.totals(), store.upload_state().progress()?);
         progress.requests += now.0 - before.0;
         progress.bytes += now.1 - before.1;
@@ -602,7 +776,10 @@ impl Upload {
 
     /// Returns false once uploads are turned off, or another upload has replaced this one.
     fn is_registered(&self) -> bool {
-        RUNNING.lock().iter().any(|upload| std::ptr::eq(&**upload, self))
+        RUNNING
+            .lock()
+            .iter()
+            .any(|upload| std::ptr::eq(&**upload, self))
     }
 
     /// Sleeps for `time`, or until a caller waits for the upload.
@@ -616,7 +793,9 @@ impl Upload {
 
     fn is_due(&self, store: &Store, uploader: &Uploader, progress: &UploadProgress) -> bool {
         !progress.refused
-            && (store.head() > progress.version || self.failed.load(Acquire) || uploader.has_checkpoint_due(store))
+            && (store.head() > progress.version
+                || self.failed.load(Acquire)
+                || uploader.has_checkpoint_due(store))
     }
 
     /// Uploads new commits unless another process is uploading, and saves the progress for all
@@ -638,7 +817,9 @@ impl Upload {
             self.bucket.disk().sleep(MIN_BACKOFF);
             uploader.observe(store, should_continue)
         });
-        let Some(_lock) = self.try_lock(store)? else { return Ok(false) };
+        let Some(_lock) = self.try_lock(store)? else {
+            return Ok(false);
+        };
         // Read the progress again: another process may have uploaded before the lock was taken.
         let before = store.upload_state().progress()?;
         if !writes && uploader.has_seen_another() {
@@ -648,33 +829,57 @@ impl Upload {
         let report = || {
             if reported_at.get().elapsed() >= REPORT_INTERVAL {
                 reported_at.set(Instant::now());
-                let silence = self
-                    .bucket
-                    .is_silent_for(MAX_SILENCE)
-                    .then(|| format!("{} does not answer: check the server and the network", self.bucket.url()));
-                report_progress(store, before.bytes + self.bucket.totals().1 - bytes, before.error.clone().or(silence));
+                let silence = self.bucket.is_silent_for(MAX_SILENCE).then(|| {
+                    format!(
+                        "{} does not answer: check the server and the network",
+                        self.bucket.url()
+                    )
+                });
+                report_progress(
+                    store,
+                    before.bytes + self.bucket.totals().1 - bytes,
+                    before.error.clone().or(silence),
+                );
             }
             should_continue()
         };
-        let sent = observed.unwrap_or_else(|| uploader.flush(store, before.version, &report).map(Some));
+        let sent =
+            observed.unwrap_or_else(|| uploader.flush(store, before.version, &report).map(Some));
         let now = uploader.bucket().totals();
         let totals = UploadProgress {
             requests: before.requests + now.0 - requests,
             bytes: before.bytes + now.1 - bytes,
-            foreign: if sent.is_ok() { uploader.foreign(store) } else { before.foreign },
+            foreign: if sent.is_ok() {
+                uploader.foreign(store)
+            } else {
+                before.foreign
+            },
             interval_ms: self.bucket.interval().as_millis() as u64,
-            verified_ms: if before.verified_ms == 0 { self.bucket.disk().now_ms() } else { before.verified_ms },
+            verified_ms: if before.verified_ms == 0 {
+                self.bucket.disk().now_ms()
+            } else {
+                before.verified_ms
+            },
             is_store_corrupt: false,
             ..before.clone()
         };
         self.failed.store(sent.is_err(), Release);
         let lacks_root = matches!(
             sent,
-            Err(RemoteError::Empty { .. } | RemoteError::Corrupt { .. } | RemoteError::OtherFormat { .. })
+            Err(RemoteError::Empty { .. }
+                | RemoteError::Corrupt { .. }
+                | RemoteError::OtherFormat { .. })
         );
         self.lacks_root.store(lacks_root, Release);
         match sent {
-            Ok(Some((LogPosition { version, segment, offset }, time_ms))) if writes || version > before.version => {
+            Ok(Some((
+                LogPosition {
+                    version,
+                    segment,
+                    offset,
+                },
+                time_ms,
+            ))) if writes || version > before.version => {
                 *self.confirmed.lock() = version;
                 if writes {
                     tracing::info!(
@@ -685,8 +890,11 @@ impl Upload {
                     );
                 }
                 let since_ms = before.orphans_ms;
-                let orphans_ms =
-                    if writes { collect_orphans(since_ms, store, uploader, should_continue) } else { since_ms };
+                let orphans_ms = if writes {
+                    collect_orphans(since_ms, store, uploader, should_continue)
+                } else {
+                    since_ms
+                };
                 store.upload_state().set_progress(&UploadProgress {
                     version,
                     segment,
@@ -729,7 +937,11 @@ fn report_progress(store: &Store, bytes: u64, error: Option<String>) {
     let state = store.upload_state();
     if let Ok(progress) = state.progress()
         && (progress.bytes != bytes || progress.error != error)
-        && let Err(error) = state.set_progress(&UploadProgress { bytes, error, ..progress })
+        && let Err(error) = state.set_progress(&UploadProgress {
+            bytes,
+            error,
+            ..progress
+        })
     {
         tracing::debug!(%error, "cannot save the progress of the upload");
     }
@@ -737,12 +949,19 @@ fn report_progress(store: &Store, bytes: u64, error: Option<String>) {
 
 /// Deletes the objects that interrupted uploads may have left since `since_ms`, once the grace
 /// period has passed. Returns the new value of `since_ms`, where 0 means that there are none.
-fn collect_orphans(since_ms: i64, store: &Store, uploader: &mut Uploader, should_continue: ShouldContinue<'_>) -> i64 {
+fn collect_orphans(
+    since_ms: i64,
+    store: &Store,
+    uploader: &mut Uploader,
+    should_continue: ShouldContinue<'_>,
+) -> i64 {
     let now_ms = store.now_ms();
     if since_ms == 0 || now_ms <= since_ms + GRACE_MS {
         return since_ms;
     }
-    let Err(error) = uploader.collect(store, false, true, should_continue) else { return 0 };
+    let Err(error) = uploader.collect(store, false, true, should_continue) else {
+        return 0;
+    };
     uploader.record_gc_failure(error, now_ms);
     now_ms
 }

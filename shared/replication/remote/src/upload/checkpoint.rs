@@ -48,7 +48,10 @@ impl CheckpointSender {
     ) -> Result<StoredCheckpoint, RemoteError> {
         store.upload_state().expect_orphans()?;
         let mut own = self.own(store, &state.index.checkpoints, state.root.writer, files)?;
-        if let Some(onto) = state.foreign().filter(|onto| store.is_replica() && !own.has_all_of(onto)) {
+        if let Some(onto) = state
+            .foreign()
+            .filter(|onto| store.is_replica() && !own.has_all_of(onto))
+        {
             let packs = rebase(bucket, store, files.version, onto, should_continue);
             match packs.and_then(|packs| Outgoing::rebased(store, files, onto, &packs)) {
                 Ok(rebased) if rebased.bytes() + rebased.bytes() / SAVING < own.bytes() => {
@@ -71,8 +74,13 @@ impl CheckpointSender {
         self.failures = 0;
         store.upload_state().clear_rebase_directory();
         let new = Vec::from_iter(own.new.iter().map(|(number, ..)| *number));
-        if !store.replication_source().check_checkpoint(files.version, &new, should_continue)? {
-            return Err(RemoteError::Interrupted { what: "checking a checkpoint" });
+        if !store
+            .replication_source()
+            .check_checkpoint(files.version, &new, should_continue)?
+        {
+            return Err(RemoteError::Interrupted {
+                what: "checking a checkpoint",
+            });
         }
         own.send(bucket, files, should_continue)
     }
@@ -86,17 +94,27 @@ impl CheckpointSender {
         files: &CheckpointFiles,
     ) -> Result<Outgoing, RemoteError> {
         let mut own = Outgoing::open(store, store.path(), files)?;
-        let open = |number: u32| LocalFile::open(store, pack_path(store.path(), number)).map(|file| (number, file));
-        let open: Vec<_> = files.packs.iter().copied().map(open).collect::<Result<_, _>>()?;
+        let open = |number: u32| {
+            LocalFile::open(store, pack_path(store.path(), number)).map(|file| (number, file))
+        };
+        let open: Vec<_> = files
+            .packs
+            .iter()
+            .copied()
+            .map(open)
+            .collect::<Result<_, _>>()?;
         let sums = std::mem::take(&mut self.sums);
         for (number, file) in open {
             let mark = file.mark(writer)?;
             let candidates = uploaded.iter().flat_map(|at| &at.packs);
-            let mut candidates =
-                candidates.filter(|pack| pack.number == number && pack.length == file.length).peekable();
+            let mut candidates = candidates
+                .filter(|pack| pack.number == number && pack.length == file.length)
+                .peekable();
             let mut same = candidates.clone().find(|pack| pack.mark == mark);
             if same.is_none() && candidates.peek().is_some() {
-                let checksum = sums.get(&mark).map_or_else(|| file.checksum(), |sum| Ok(*sum))?;
+                let checksum = sums
+                    .get(&mark)
+                    .map_or_else(|| file.checksum(), |sum| Ok(*sum))?;
                 self.sums.insert(mark, checksum);
                 same = candidates.find(|pack| pack.checksum == checksum);
             }
@@ -111,9 +129,17 @@ impl CheckpointSender {
 
 impl Outgoing {
     /// Opens the manifest. The caller adds the packs.
-    fn open(store: &Store, directory: &Path, files: &CheckpointFiles) -> Result<Outgoing, RemoteError> {
+    fn open(
+        store: &Store,
+        directory: &Path,
+        files: &CheckpointFiles,
+    ) -> Result<Outgoing, RemoteError> {
         let manifest = LocalFile::open(store, manifest_path(directory, files.version))?;
-        Ok(Outgoing { manifest, uploaded: Vec::new(), new: Vec::new() })
+        Ok(Outgoing {
+            manifest,
+            uploaded: Vec::new(),
+            new: Vec::new(),
+        })
     }
 
     fn rebased(
@@ -127,7 +153,11 @@ impl Outgoing {
         for number in packs.iter().copied() {
             match onto.packs.iter().find(|pack| pack.number == number) {
                 Some(pack) => rebased.uploaded.push(*pack),
-                None => rebased.new.push((number, FOREIGN, LocalFile::open(store, pack_path(&directory, number))?)),
+                None => rebased.new.push((
+                    number,
+                    FOREIGN,
+                    LocalFile::open(store, pack_path(&directory, number))?,
+                )),
             }
         }
         Ok(rebased)
@@ -150,11 +180,23 @@ impl Outgoing {
         should_continue: ShouldContinue<'_>,
     ) -> Result<StoredCheckpoint, RemoteError> {
         bucket.begin_transfer(self.bytes());
-        let Outgoing { manifest, uploaded: mut packs, new } = self;
+        let Outgoing {
+            manifest,
+            uploaded: mut packs,
+            new,
+        } = self;
         for (number, mark, file) in new {
             let read = |at: u64, bytes: &mut [u8]| file.read(at, bytes);
-            let content @ Content { length, encoding, .. } = Content::compressible(file.length, &read)?;
-            let pack = StoredPack { number, length, checksum: file.checksum()?, mark, encoding };
+            let content @ Content {
+                length, encoding, ..
+            } = Content::compressible(file.length, &read)?;
+            let pack = StoredPack {
+                number,
+                length,
+                checksum: file.checksum()?,
+                mark,
+                encoding,
+            };
             bucket.put_file(&pack.name(), content, should_continue)?;
             packs.push(pack);
         }
@@ -162,8 +204,20 @@ impl Outgoing {
         let mut sum = [0; 8];
         manifest.read(manifest.length.saturating_sub(8), &mut sum)?;
         let (length, checksum) = (manifest.length, own_checksum(&sum));
-        let CheckpointFiles { version, time_ms, segment, .. } = *files;
-        let checkpoint = StoredCheckpoint { version, time_ms, segment, length, checksum, packs };
+        let CheckpointFiles {
+            version,
+            time_ms,
+            segment,
+            ..
+        } = *files;
+        let checkpoint = StoredCheckpoint {
+            version,
+            time_ms,
+            segment,
+            length,
+            checksum,
+            packs,
+        };
         bucket.put_file(
             &checkpoint.name(),
             Content::plain(length, &|at, bytes| manifest.read(at, bytes)),

@@ -27,20 +27,31 @@ pub fn merge_small_pieces(
     should_continue: ShouldContinue<'_>,
 ) -> Result<(), RemoteError> {
     let (pieces, segment) = (state.root.pieces.clone(), state.root.end.segment);
-    let runs = pieces.split(|stored| stored.piece.segment != segment || stored.length() > MAX_INLINE_BYTES);
+    let runs = pieces
+        .split(|stored| stored.piece.segment != segment || stored.length() > MAX_INLINE_BYTES);
     for run in runs.filter(|run| run.len() >= MIN_MERGED_PIECES) {
-        let piece = LogPiece { start: run[0].piece.start, ..run[run.len() - 1].piece };
+        let piece = LogPiece {
+            start: run[0].piece.start,
+            ..run[run.len() - 1].piece
+        };
         // The segment may have been pruned or re-encrypted.
         let local = match store.log().shipping().segment(segment) {
             Err(error) if error.is_missing_file() => return Ok(()),
             segment => LocalPiece::new(store, segment?, piece)?,
         };
         let is_unchanged = |stored: &StoredPiece| {
-            let read = |at: u64, out: &mut [u8]| local.read(stored.piece.start - piece.start + at, out);
+            let read =
+                |at: u64, out: &mut [u8]| local.read(stored.piece.start - piece.start + at, out);
             checksum_of(stored.length(), read).is_ok_and(|sum| sum == stored.checksum)
         };
         if run.iter().all(is_unchanged) {
-            state.replace_pieces(send_piece(bucket, store, piece, &|at, out| local.read(at, out), should_continue)?);
+            state.replace_pieces(send_piece(
+                bucket,
+                store,
+                piece,
+                &|at, out| local.read(at, out),
+                should_continue,
+            )?);
         }
     }
     Ok(())
@@ -55,10 +66,16 @@ pub struct LogCompactor {
 
 impl LogCompactor {
     /// Returns the pieces of the next segment that can be replaced. This makes no request.
-    pub fn next(&mut self, store: &Store, state: &BucketState) -> Result<Option<Vec<StoredPiece>>, StoreError> {
+    pub fn next(
+        &mut self,
+        store: &Store,
+        state: &BucketState,
+    ) -> Result<Option<Vec<StoredPiece>>, StoreError> {
         loop {
             let pieces = state.closed_segment_after(self.visited);
-            let Some(first) = pieces.first() else { return Ok(None) };
+            let Some(first) = pieces.first() else {
+                return Ok(None);
+            };
             if first.compressed_bytes.is_none() && first.piece.start == 0 {
                 match SegmentInfo::read(&**store.disk(), store.path(), first.piece.segment) {
                     Ok(Some(info)) => return Ok(info.is_compressed.then_some(pieces)),
@@ -83,7 +100,9 @@ impl LogCompactor {
         let segment = store.log().shipping().segment(pieces[0].piece.segment)?;
         for stored in pieces {
             if !should_continue() {
-                return Err(RemoteError::Interrupted { what: "compacting the log in the bucket" });
+                return Err(RemoteError::Interrupted {
+                    what: "compacting the log in the bucket",
+                });
             }
             if !has_bytes_of(&segment, stored)? {
                 return Ok(None);

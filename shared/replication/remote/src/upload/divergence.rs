@@ -49,14 +49,18 @@ pub fn compare(
     match uploader.read_continuable(store, should_continue) {
         Ok(state) if newest > state.root.end.version => Ok(Comparison::Ahead),
         Ok(_) => Ok(Comparison::Equal),
-        Err(RemoteError::AnotherStore { .. } | RemoteError::Diverged { .. }) if newest == Version(0) => {
+        Err(RemoteError::AnotherStore { .. } | RemoteError::Diverged { .. })
+            if newest == Version(0) =>
+        {
             Ok(Comparison::Behind)
         }
         Err(RemoteError::AnotherStore { .. }) => Ok(Comparison::Unrelated),
-        Err(RemoteError::Diverged { .. }) => match has_received(uploader.bucket(), store, newest, should_continue)? {
-            true => Ok(Comparison::Behind),
-            false => Ok(Comparison::Diverged),
-        },
+        Err(RemoteError::Diverged { .. }) => {
+            match has_received(uploader.bucket(), store, newest, should_continue)? {
+                true => Ok(Comparison::Behind),
+                false => Ok(Comparison::Diverged),
+            }
+        }
         Err(error) => Err(error),
     }
 }
@@ -66,16 +70,29 @@ pub fn compare(
 ///
 /// # Errors
 /// `Storage` if the root cannot be requested.
-pub fn is_last_writer(bucket: &Bucket, store: &Path, should_continue: ShouldContinue<'_>) -> Result<bool, RemoteError> {
-    let Some(UploadRecord { writer, version }) = UploadRecord::read(bucket.disk(), store) else { return Ok(false) };
+pub fn is_last_writer(
+    bucket: &Bucket,
+    store: &Path,
+    should_continue: ShouldContinue<'_>,
+) -> Result<bool, RemoteError> {
+    let Some(UploadRecord { writer, version }) = UploadRecord::read(bucket.disk(), store) else {
+        return Ok(false);
+    };
     Ok(intact_root(bucket, should_continue)?.is_some_and(|root| {
-        WriterId(writer).is_standalone(root.writer) && version.is_none_or(|version| version >= root.end.version)
+        WriterId(writer).is_standalone(root.writer)
+            && version.is_none_or(|version| version >= root.end.version)
     }))
 }
 
 fn newest_commit(store: &Arc<Store>) -> Result<Version, RemoteError> {
     store.refresh()?;
-    Ok(store.refs().all_branches()?.iter().map(|branch| branch.head).max().unwrap_or_default())
+    Ok(store
+        .refs()
+        .all_branches()?
+        .iter()
+        .map(|branch| branch.head)
+        .max()
+        .unwrap_or_default())
 }
 
 /// Returns true if the prefix is known to have received the store's `version`.
@@ -86,19 +103,38 @@ fn has_received(
     should_continue: ShouldContinue<'_>,
 ) -> Result<bool, RemoteError> {
     let state = BucketState::read(bucket, should_continue)?;
-    let Some(state) = state.filter(|state| state.root.end.version >= version) else { return Ok(false) };
+    let Some(state) = state.filter(|state| state.root.end.version >= version) else {
+        return Ok(false);
+    };
     // A restored store may begin with a checkpoint that follows its newest commit.
     let (source, uploads) = (store.replication_source(), store.upload_state());
-    let oldest =
-        source.oldest_checkpoint(state.root.end)?.filter(|_| source.end_of(version).is_ok_and(|end| end.is_none()));
+    let oldest = source
+        .oldest_checkpoint(state.root.end)?
+        .filter(|_| source.end_of(version).is_ok_and(|end| end.is_none()));
     let version = oldest.map_or(version, |oldest| oldest.version.max(version));
-    let Some((end, time_ms)) = source.end_of(version)? else { return Ok(false) };
-    let checkpoints = state.index.checkpoints.iter().map(|at| (at.version, at.time_ms));
-    if state.log().map(|piece| (piece.last, piece.time_ms)).chain(checkpoints).any(|at| at == (version, time_ms)) {
+    let Some((end, time_ms)) = source.end_of(version)? else {
+        return Ok(false);
+    };
+    let checkpoints = state
+        .index
+        .checkpoints
+        .iter()
+        .map(|at| (at.version, at.time_ms));
+    if state
+        .log()
+        .map(|piece| (piece.last, piece.time_ms))
+        .chain(checkpoints)
+        .any(|at| at == (version, time_ms))
+    {
         return Ok(true);
     }
-    let covers = |piece: &LogPiece| piece.segment == end.segment && piece.start < end.offset && end.offset <= piece.end;
-    let (piece, bytes) = match (state.pieces().find(|stored| covers(&stored.piece)), &state.root.tail) {
+    let covers = |piece: &LogPiece| {
+        piece.segment == end.segment && piece.start < end.offset && end.offset <= piece.end
+    };
+    let (piece, bytes) = match (
+        state.pieces().find(|stored| covers(&stored.piece)),
+        &state.root.tail,
+    ) {
         (None, Some((tail, bytes))) if covers(tail) => (*tail, Some(bytes.clone())),
         (Some(stored), _) if stored.compressed_bytes.is_none() => {
             let object = bucket.get(&stored.name(), should_continue)?;
@@ -110,14 +146,25 @@ fn has_received(
         }
         // The bucket has compressed or pruned that part of the log.
         _ => {
-            let is_destination = uploads.remote()?.is_some_and(|remote| remote.url == bucket.url());
+            let is_destination = uploads
+                .remote()?
+                .is_some_and(|remote| remote.url == bucket.url());
             return Ok(is_destination && uploads.progress()?.version >= version);
         }
     };
     let segment = store.log().shipping().segment(end.segment)?;
     let mut own = vec![0; (end.offset - piece.start) as usize];
     // In a diverged log, the piece need not begin at an entry.
-    LocalPiece::new(store, segment, LogPiece { start: 0, end: end.offset, ..piece })?.read(piece.start, &mut own)?;
+    LocalPiece::new(
+        store,
+        segment,
+        LogPiece {
+            start: 0,
+            end: end.offset,
+            ..piece
+        },
+    )?
+    .read(piece.start, &mut own)?;
     Ok(end.segment <= version && bytes.is_some_and(|bytes| bytes.starts_with(&own)))
 }
 
@@ -133,19 +180,40 @@ pub fn upload_diverged(
     should_continue: ShouldContinue<'_>,
 ) -> Result<(String, bool), RemoteError> {
     let bucket = Bucket::open(url, options)?;
-    let _lock = lock_task(bucket.disk(), store.path(), Task::Upload, "uploading a diverged history", should_continue)?;
-    let writer = bucket.disk().random().map_err(io(store.path(), "find a random number for"))?;
+    let _lock = lock_task(
+        bucket.disk(),
+        store.path(),
+        Task::Upload,
+        "uploading a diverged history",
+        should_continue,
+    )?;
+    let writer = bucket
+        .disk()
+        .random()
+        .map_err(io(store.path(), "find a random number for"))?;
     let (newest, mut found) = (newest_commit(store)?, None);
     // The name begins with a part of the store's id, so that other stores need not be read.
-    let name = histories::folder_name(DIVERGED, (store.id().0 as u64) << 32 | u64::from(writer as u32));
+    let name = histories::folder_name(
+        DIVERGED,
+        (store.id().0 as u64) << 32 | u64::from(writer as u32),
+    );
     let own = format!("{}/{}", bucket.url(), &name[..name.len() - 8]);
     let folders = histories::list(&bucket, should_continue)?;
-    for (_, folder) in folders.into_iter().filter(|(_, folder)| folder.url().starts_with(&own)) {
+    for (_, folder) in folders
+        .into_iter()
+        .filter(|(_, folder)| folder.url().starts_with(&own))
+    {
         let uploader = Uploader::new(folder, writer);
         match uploader.read_continuable(store, should_continue) {
-            Ok(state) if state.root.end.version >= newest => return Ok((uploader.bucket().url().to_owned(), false)),
+            Ok(state) if state.root.end.version >= newest => {
+                return Ok((uploader.bucket().url().to_owned(), false));
+            }
             Ok(_) => found = Some(uploader),
-            Err(RemoteError::Diverged { .. } | RemoteError::AnotherStore { .. } | RemoteError::Corrupt { .. }) => (),
+            Err(
+                RemoteError::Diverged { .. }
+                | RemoteError::AnotherStore { .. }
+                | RemoteError::Corrupt { .. },
+            ) => (),
             Err(error) => return Err(error),
         }
     }

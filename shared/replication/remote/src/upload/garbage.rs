@@ -33,7 +33,12 @@ impl Uploader {
         let state = self.read_owned(should_continue)?;
         let (referenced, old) = (state.referenced(), self.bucket().disk().now_ms() - GRACE_MS);
         // The index records when these became garbage. For other objects, their age counts.
-        let listed: BTreeSet<&str> = state.index.garbage.iter().map(|(_, name)| name.as_str()).collect();
+        let listed: BTreeSet<&str> = state
+            .index
+            .garbage
+            .iter()
+            .map(|(_, name)| name.as_str())
+            .collect();
         let due: BTreeSet<&str> = state.garbage_since(old).into_iter().collect();
         let mut garbage = BucketGarbage::default();
         let objects = self.bucket().list(should_continue)?;
@@ -63,8 +68,15 @@ impl Uploader {
             if self.bucket().has_single_writer() {
                 self.read_owned(should_continue)?;
             }
-            garbage.objects.iter().try_for_each(|name| self.bucket().delete(name, should_continue))?;
-            tracing::info!(objects = garbage.objects.len(), bytes = garbage.bytes, "bucket garbage collected");
+            garbage
+                .objects
+                .iter()
+                .try_for_each(|name| self.bucket().delete(name, should_continue))?;
+            tracing::info!(
+                objects = garbage.objects.len(),
+                bytes = garbage.bytes,
+                "bucket garbage collected"
+            );
         }
         Ok(garbage)
     }

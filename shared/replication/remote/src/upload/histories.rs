@@ -37,36 +37,65 @@ pub struct History {
 ///
 /// # Errors
 /// `BadUrl`, `BadOptions` or `Storage` if the bucket is unusable.
-pub fn histories(url: &str, options: &str, should_continue: ShouldContinue<'_>) -> Result<Vec<History>, RemoteError> {
+pub fn histories(
+    url: &str,
+    options: &str,
+    should_continue: ShouldContinue<'_>,
+) -> Result<Vec<History>, RemoteError> {
     let bucket = Bucket::open(url, options)?;
     let diverged = list(&bucket, should_continue)?;
     let mut found = Vec::new();
     for (kind, bucket) in [("current".to_owned(), bucket)].into_iter().chain(diverged) {
-        let (newest, key_id) = match bucket.get(ROOT_NAME, should_continue)?.map(|(bytes, _)| Root::decode(&bytes)) {
-            Some(Ok(Root { end, time_ms, key, .. })) if end.version > Version(0) => {
-                (Some((end.version, time_ms)), master_key_id(&key))
-            }
+        let (newest, key_id) = match bucket
+            .get(ROOT_NAME, should_continue)?
+            .map(|(bytes, _)| Root::decode(&bytes))
+        {
+            Some(Ok(Root {
+                end, time_ms, key, ..
+            })) if end.version > Version(0) => (Some((end.version, time_ms)), master_key_id(&key)),
             Some(Err(_)) => (None, None),
             _ => continue,
         };
-        found.push(History { url: bucket.url().to_owned(), kind, newest, key_id });
+        found.push(History {
+            url: bucket.url().to_owned(),
+            kind,
+            newest,
+            key_id,
+        });
     }
-    found.sort_by_key(|history| (history.kind != "current", history.newest.map(|(_, time_ms)| time_ms)));
+    found.sort_by_key(|history| {
+        (
+            history.kind != "current",
+            history.newest.map(|(_, time_ms)| time_ms),
+        )
+    });
     Ok(found)
 }
 
 /// Returns the kind and the prefix of each diverged history.
-pub fn list(bucket: &Bucket, should_continue: ShouldContinue<'_>) -> Result<Vec<(String, Bucket)>, RemoteError> {
+pub fn list(
+    bucket: &Bucket,
+    should_continue: ShouldContinue<'_>,
+) -> Result<Vec<(String, Bucket)>, RemoteError> {
     let objects = bucket.below(DIVERGED_FOLDER).list(should_continue)?;
     let history = |object: &ListedObject| {
-        let (name, _) = object.name.split_once('/').filter(|(_, rest)| *rest == ROOT_NAME)?;
-        Some((name.split_once('-')?.0.to_owned(), bucket.below(&format!("{DIVERGED_FOLDER}/{name}"))))
+        let (name, _) = object
+            .name
+            .split_once('/')
+            .filter(|(_, rest)| *rest == ROOT_NAME)?;
+        Some((
+            name.split_once('-')?.0.to_owned(),
+            bucket.below(&format!("{DIVERGED_FOLDER}/{name}")),
+        ))
     };
     Ok(objects.iter().filter_map(history).collect())
 }
 
 /// Returns the URL of each diverged history, even if it is incomplete.
-pub fn folders(bucket: &Bucket, should_continue: ShouldContinue<'_>) -> Result<Vec<String>, RemoteError> {
+pub fn folders(
+    bucket: &Bucket,
+    should_continue: ShouldContinue<'_>,
+) -> Result<Vec<String>, RemoteError> {
     let diverged = bucket.below(DIVERGED_FOLDER);
     let objects = diverged.list(should_continue)?;
     let data = objects
@@ -86,10 +115,16 @@ pub fn folder_name(kind: &str, id: u64) -> String {
 
 /// Keeps the published history as a diverged one, and schedules its expiry in `state`, which will
 /// replace it. A retry copies only the objects that are still missing.
-pub fn keep(bucket: &Bucket, state: &mut BucketState, should_continue: ShouldContinue<'_>) -> Result<(), RemoteError> {
-    let published =
-        BucketState::read(bucket, should_continue)?.filter(|published| published.root.number == state.root.number);
-    let published = published.ok_or_else(|| RemoteError::ConcurrentUpload { url: bucket.url().to_owned() })?;
+pub fn keep(
+    bucket: &Bucket,
+    state: &mut BucketState,
+    should_continue: ShouldContinue<'_>,
+) -> Result<(), RemoteError> {
+    let published = BucketState::read(bucket, should_continue)?
+        .filter(|published| published.root.number == state.root.number);
+    let published = published.ok_or_else(|| RemoteError::ConcurrentUpload {
+        url: bucket.url().to_owned(),
+    })?;
     let (root, mut missing) = (published.root.encode(), published.referenced());
     let name = folder_name(REPLACED, own_checksum(&root));
     let diverged = bucket.below(&name);
@@ -98,18 +133,23 @@ pub fn keep(bucket: &Bucket, state: &mut BucketState, should_continue: ShouldCon
     }
     diverged.copy_from_parent(&Vec::from_iter(missing), should_continue)?;
     diverged.put(ROOT_NAME, root, should_continue)?;
-    tracing::warn!(url = diverged.url(), "the bucket's history is replaced; a copy is kept for the retention");
+    tracing::warn!(
+        url = diverged.url(),
+        "the bucket's history is replaced; a copy is kept for the retention"
+    );
     state.index.garbage.push((bucket.disk().now_ms(), name));
     Ok(())
 }
 
 /// Returns the time before which a replaced history has expired, in milliseconds since the epoch.
 pub fn retained_since(store: &Store) -> Result<i64, RemoteError> {
-    Ok(store.now_ms().saturating_sub_unsigned(match store.retention()? {
-        Retention::Time(ms) => ms,
-        Retention::Versions(0) => 0,
-        Retention::Versions(_) => DEFAULT_RETENTION_MS,
-    }))
+    Ok(store
+        .now_ms()
+        .saturating_sub_unsigned(match store.retention()? {
+            Retention::Time(ms) => ms,
+            Retention::Versions(0) => 0,
+            Retention::Versions(_) => DEFAULT_RETENTION_MS,
+        }))
 }
 
 /// Selects the objects of the replaced histories that were last written before `since_ms`. Roots
@@ -120,26 +160,51 @@ pub fn expired(objects: &[ListedObject], since_ms: i64) -> Vec<&ListedObject> {
         let (id, name) = object.name.strip_prefix(&prefix)?.split_once('/')?;
         (is_collectable(name) || [ROOT_NAME, LEASE_NAME].contains(&name)).then_some((id, object))
     });
-    let retained: BTreeSet<_> =
-        replaced.clone().filter(|(_, object)| object.written_ms > since_ms).map(|(id, _)| id).collect();
-    let mut expired: Vec<_> = replaced.filter(|(id, _)| !retained.contains(id)).map(|(_, object)| object).collect();
+    let retained: BTreeSet<_> = replaced
+        .clone()
+        .filter(|(_, object)| object.written_ms > since_ms)
+        .map(|(id, _)| id)
+        .collect();
+    let mut expired: Vec<_> = replaced
+        .filter(|(id, _)| !retained.contains(id))
+        .map(|(_, object)| object)
+        .collect();
     expired.sort_by_key(|object| !object.name.ends_with(ROOT_NAME));
     expired
 }
 
 /// Deletes the replaced histories that were last written before `since_ms`.
-pub fn delete_expired(bucket: &Bucket, since_ms: i64, should_continue: ShouldContinue<'_>) -> Result<(), RemoteError> {
+pub fn delete_expired(
+    bucket: &Bucket,
+    since_ms: i64,
+    should_continue: ShouldContinue<'_>,
+) -> Result<(), RemoteError> {
     let objects = bucket.list(should_continue)?;
-    expired(&objects, since_ms).iter().try_for_each(|object| bucket.delete(&object.name, should_continue))
+    expired(&objects, since_ms)
+        .iter()
+        .try_for_each(|object| bucket.delete(&object.name, should_continue))
 }
 
 /// Returns true if the store has every version of the bucket that the retention covers.
 pub fn has_history_of(store: &Store, state: &BucketState) -> Result<bool, RemoteError> {
     let start = store.replication_source().log_start()?.next();
-    if state.log().next().is_none_or(|first| start <= first.segment) {
+    if state
+        .log()
+        .next()
+        .is_none_or(|first| start <= first.segment)
+    {
         return Ok(true);
     }
-    let anywhere = LogPosition { version: store.head(), segment: Version(u64::MAX), offset: 0 };
-    let Some(oldest) = store.replication_source().oldest_checkpoint(anywhere)? else { return Ok(false) };
-    Ok(store.replication_source().retention_base(&[(oldest.version, oldest.time_ms)])?.is_some())
+    let anywhere = LogPosition {
+        version: store.head(),
+        segment: Version(u64::MAX),
+        offset: 0,
+    };
+    let Some(oldest) = store.replication_source().oldest_checkpoint(anywhere)? else {
+        return Ok(false);
+    };
+    Ok(store
+        .replication_source()
+        .retention_base(&[(oldest.version, oldest.time_ms)])?
+        .is_some())
 }

@@ -81,7 +81,11 @@ impl Lease {
     /// Returns the lease that this process has opened and not released, if there is one.
     pub fn find(url: &str, store: &Path) -> Option<Arc<Lease>> {
         let url = url.trim_end_matches('/');
-        LEASES.lock().iter().find(|lease| lease.bucket.url() == url && lease.store == store).cloned()
+        LEASES
+            .lock()
+            .iter()
+            .find(|lease| lease.bucket.url() == url && lease.store == store)
+            .cloned()
     }
 
     /// Like [`Lease::find`], but prepares a new lease if necessary. This makes no request. `store` is
@@ -96,8 +100,18 @@ impl Lease {
         let bucket = Bucket::open(url, options)?;
         let (record, version) = (LeaseRecord::default(), ObjectVersion::ABSENT);
         let lease = Arc::new(Lease {
-            token: format!("{:032x}", bucket.disk().random().map_err(io(store, "find a random number for"))?),
-            name: format!("{}:{}", host_id().split(' ').next().unwrap_or_default(), store.display()),
+            token: format!(
+                "{:032x}",
+                bucket
+                    .disk()
+                    .random()
+                    .map_err(io(store, "find a random number for"))?
+            ),
+            name: format!(
+                "{}:{}",
+                host_id().split(' ').next().unwrap_or_default(),
+                store.display()
+            ),
             bucket,
             store: store.to_owned(),
             known: Mutex::new(KnownLease {
@@ -125,19 +139,34 @@ impl Lease {
     ///
     /// # Errors
     /// `Storage` or `Interrupted` if a request fails. A later call recognizes a write that succeeded.
-    pub fn acquire(self: &Arc<Self>, asks: bool, should_continue: ShouldContinue<'_>) -> Result<(), RemoteError> {
+    pub fn acquire(
+        self: &Arc<Self>,
+        asks: bool,
+        should_continue: ShouldContinue<'_>,
+    ) -> Result<(), RemoteError> {
         if asks {
             self.bucket.require_conditions("a handover")?;
         }
-        let (disk, known) = (self.bucket.disk(), &mut *lock(&self.known, WAITING, should_continue)?);
+        let (disk, known) = (
+            self.bucket.disk(),
+            &mut *lock(&self.known, WAITING, should_continue)?,
+        );
         while self.due.lock().is_none() {
             let is_shared = lease_file::is_locked(disk, &self.store);
             if asks || !is_shared {
                 known.refresh(&self.bucket, should_continue)?;
             }
             if is_shared || !self.may_take(known, should_continue)? {
-                *self.state.lock() = if is_shared { LeaseState::Shared } else { known.taken() };
-                return if asks { self.ask(known, should_continue) } else { Ok(()) };
+                *self.state.lock() = if is_shared {
+                    LeaseState::Shared
+                } else {
+                    known.taken()
+                };
+                return if asks {
+                    self.ask(known, should_continue)
+                } else {
+                    Ok(())
+                };
             }
             if let Some(folder) = self.bucket.folder().filter(|_| Store::is_at(&self.store)) {
                 folder.create_for(&self.store)?;
@@ -147,7 +176,9 @@ impl Lease {
                 *self.due.lock() = Some(Instant::now() + self.interval());
                 if !watcher::park(self.clone()) {
                     self.end(LeaseState::Released);
-                    return Err(io(&self.store, "start a thread for")(std::io::ErrorKind::WouldBlock.into()));
+                    return Err(io(&self.store, "start a thread for")(
+                        std::io::ErrorKind::WouldBlock.into(),
+                    ));
                 }
             }
         }
@@ -165,7 +196,9 @@ impl Lease {
         *self.due.lock() = None;
         let (known, start) = (&mut *self.known.lock(), Instant::now());
         let released = match known.record.token == self.token {
-            true => self.rewrite(known, Duration::ZERO, &|| start.elapsed() < RELEASE_TIMEOUT).map(drop),
+            true => self
+                .rewrite(known, Duration::ZERO, &|| start.elapsed() < RELEASE_TIMEOUT)
+                .map(drop),
             false => Ok(()),
         };
         self.end(LeaseState::Released);
@@ -182,18 +215,35 @@ impl Lease {
         self.bucket.lease_timeout() / RENEWALS_PER_TIMEOUT
     }
 
-    fn may_take(&self, known: &KnownLease, should_continue: ShouldContinue<'_>) -> Result<bool, RemoteError> {
+    fn may_take(
+        &self,
+        known: &KnownLease,
+        should_continue: ShouldContinue<'_>,
+    ) -> Result<bool, RemoteError> {
         Ok(known.record.token == self.token
             || known.since.elapsed() >= known.timeout()
             || lease_file::has_token(self.bucket.disk(), &self.store, &known.record.token)
             || has_expired(&self.bucket, &known.record, should_continue)?)
     }
 
-    fn ask(&self, known: &mut KnownLease, should_continue: ShouldContinue<'_>) -> Result<(), RemoteError> {
-        known.predecessor = Some((known.record.holder.clone(), Instant::now())).filter(|(name, _)| *name != self.name);
+    fn ask(
+        &self,
+        known: &mut KnownLease,
+        should_continue: ShouldContinue<'_>,
+    ) -> Result<(), RemoteError> {
+        known.predecessor = Some((known.record.holder.clone(), Instant::now()))
+            .filter(|(name, _)| *name != self.name);
         if known.record.successor.is_none() {
-            let request = LeaseRecord { successor: Some(self.name.clone()), ..known.record.clone() };
-            self.bucket.swap(LEASE_NAME, &known.version, request.encode(), should_continue)?;
+            let request = LeaseRecord {
+                successor: Some(self.name.clone()),
+                ..known.record.clone()
+            };
+            self.bucket.swap(
+                LEASE_NAME,
+                &known.version,
+                request.encode(),
+                should_continue,
+            )?;
         }
         Ok(())
     }
@@ -202,7 +252,9 @@ impl Lease {
     fn save_token(&self) {
         let disk = self.bucket.disk();
         let mut file = self.file.lock();
-        if Store::is_at(&self.store) && (file.is_none() || !lease_file::has_token(disk, &self.store, &self.token)) {
+        if Store::is_at(&self.store)
+            && (file.is_none() || !lease_file::has_token(disk, &self.store, &self.token))
+        {
             *file = None;
             *file = lease_file::write(disk, &self.store, &self.token)
                 .inspect_err(|error| tracing::warn!(%error, "cannot save the token of the lease"))
@@ -226,7 +278,12 @@ impl Lease {
             timeout_ms: timeout.as_millis().try_into().unwrap_or(u32::MAX),
             successor: None,
         };
-        let written = self.bucket.swap(LEASE_NAME, &known.version, known.record.encode(), should_continue)?;
+        let written = self.bucket.swap(
+            LEASE_NAME,
+            &known.version,
+            known.record.encode(),
+            should_continue,
+        )?;
         Ok(written.map(|version| known.version = version).is_some())
     }
 
@@ -248,7 +305,11 @@ impl Lease {
             if !known.record.token.is_empty() && known.record.token != self.token {
                 return Ok(known.taken());
             }
-            let state = known.record.successor.take().map_or(LeaseState::Held, LeaseState::Requested);
+            let state = known
+                .record
+                .successor
+                .take()
+                .map_or(LeaseState::Held, LeaseState::Requested);
             if self.write(known, timeout, should_continue)? {
                 return Ok(state);
             }
@@ -263,11 +324,16 @@ impl Lease {
         if !is_held() {
             return;
         }
-        let protected = known.predecessor.clone().filter(|(_, since)| since.elapsed() / HAND_BACK_TIMEOUTS < timeout);
+        let protected = known
+            .predecessor
+            .clone()
+            .filter(|(_, since)| since.elapsed() / HAND_BACK_TIMEOUTS < timeout);
         let (earlier, mut delay) = (known.successor.take(), self.interval());
         match self.rewrite(known, timeout, &is_held) {
             Ok(taken @ LeaseState::Taken(..)) => return self.end(taken),
-            Ok(LeaseState::Requested(name)) if protected.is_none_or(|(protected, _)| protected != name) => {
+            Ok(LeaseState::Requested(name))
+                if protected.is_none_or(|(protected, _)| protected != name) =>
+            {
                 match earlier {
                     Some(_) => *self.state.lock() = LeaseState::Requested(name.clone()),
                     None => delay = delay.min(RECHECK_DELAY),
@@ -281,7 +347,10 @@ impl Lease {
             }
         }
         self.save_token();
-        self.due.lock().iter_mut().for_each(|due| *due = Instant::now() + delay);
+        self.due
+            .lock()
+            .iter_mut()
+            .for_each(|due| *due = Instant::now() + delay);
     }
 }
 
@@ -309,7 +378,11 @@ impl Watched for Lease {
 }
 
 impl KnownLease {
-    fn refresh(&mut self, bucket: &Bucket, should_continue: ShouldContinue<'_>) -> Result<(), RemoteError> {
+    fn refresh(
+        &mut self,
+        bucket: &Bucket,
+        should_continue: ShouldContinue<'_>,
+    ) -> Result<(), RemoteError> {
         let (record, version) = read(bucket, should_continue)?;
         if (&record.token, record.number) != (&self.record.token, self.record.number) {
             self.since = Instant::now();
@@ -328,9 +401,13 @@ impl KnownLease {
 }
 
 /// Reads the lease. One that is missing or malformed is free.
-fn read(bucket: &Bucket, should_continue: ShouldContinue<'_>) -> Result<(LeaseRecord, ObjectVersion), RemoteError> {
-    let (bytes, version) =
-        bucket.get(LEASE_NAME, should_continue)?.unwrap_or((Default::default(), ObjectVersion::ABSENT));
+fn read(
+    bucket: &Bucket,
+    should_continue: ShouldContinue<'_>,
+) -> Result<(LeaseRecord, ObjectVersion), RemoteError> {
+    let (bytes, version) = bucket
+        .get(LEASE_NAME, should_continue)?
+        .unwrap_or((Default::default(), ObjectVersion::ABSENT));
     Ok((serde_json::from_slice(&bytes).unwrap_or_default(), version))
 }
 
@@ -342,22 +419,35 @@ fn has_expired(
     should_continue: ShouldContinue<'_>,
 ) -> Result<bool, RemoteError> {
     let limit_ms = i64::from(record.timeout_ms) + SERVER_TICK_MS;
-    if record.timeout_ms == 0 || bucket.disk().now_ms().abs_diff(record.renewed_ms) <= limit_ms as u64 {
+    if record.timeout_ms == 0
+        || bucket.disk().now_ms().abs_diff(record.renewed_ms) <= limit_ms as u64
+    {
         return Ok(record.timeout_ms == 0);
     }
     const CLOCK: &str = "probe/0000000000000000";
     bucket.put(CLOCK, Vec::new(), should_continue)?;
-    Ok(bucket.written_ms(CLOCK, should_continue)? - bucket.written_ms(LEASE_NAME, should_continue)? > limit_ms)
+    Ok(bucket.written_ms(CLOCK, should_continue)?
+        - bucket.written_ms(LEASE_NAME, should_continue)?
+        > limit_ms)
 }
 
 /// Fails with `Leased` while a service holds the lease for another store directory.
-pub fn check_not_taken(bucket: &Bucket, store: &Path, should_continue: ShouldContinue<'_>) -> Result<(), RemoteError> {
+pub fn check_not_taken(
+    bucket: &Bucket,
+    store: &Path,
+    should_continue: ShouldContinue<'_>,
+) -> Result<(), RemoteError> {
     let (disk, (record, _)) = (bucket.disk(), read(bucket, should_continue)?);
+    let is_own = |lease: &Arc<Lease>| {
+        lease.token == record.token && disk.resolve(&lease.store).is_ok_and(|path| path == store)
+    };
     let is_own =
-        |lease: &Arc<Lease>| lease.token == record.token && disk.resolve(&lease.store).is_ok_and(|path| path == store);
-    let is_own = LEASES.lock().iter().any(is_own) || lease_file::has_token(disk, store, &record.token);
+        LEASES.lock().iter().any(is_own) || lease_file::has_token(disk, store, &record.token);
     match is_own || has_expired(bucket, &record, should_continue)? {
         true => Ok(()),
-        false => Err(RemoteError::Leased { url: bucket.url().to_owned(), holder: record.holder }),
+        false => Err(RemoteError::Leased {
+            url: bucket.url().to_owned(),
+            holder: record.holder,
+        }),
     }
 }

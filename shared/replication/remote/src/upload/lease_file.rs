@@ -14,12 +14,16 @@ const LEASE: &str = "LEASE";
 /// Returns true if the last lease of this store directory had the token.
 pub fn has_token(disk: &dyn Disk, store: &Path, token: &str) -> bool {
     let path = store.join(LEASE);
-    disk.stat(&path).is_ok_and(|stat| read_text(disk, &path).is_ok_and(|text| text == line(token, stat.identity.1)))
+    disk.stat(&path).is_ok_and(|stat| {
+        read_text(disk, &path).is_ok_and(|text| text == line(token, stat.identity.1))
+    })
 }
 
 /// Returns true if a running process holds a lease for this store directory.
 pub fn is_locked(disk: &dyn Disk, store: &Path) -> bool {
-    disk.shared_locks(&store.join(LEASE)).and_then(|file| file.is_held_elsewhere(0..1)).unwrap_or(false)
+    disk.shared_locks(&store.join(LEASE))
+        .and_then(|file| file.is_held_elsewhere(0..1))
+        .unwrap_or(false)
 }
 
 /// Locks the file and writes the token. Dropping the result unlocks it.

@@ -20,13 +20,27 @@ pub struct LocalFile {
 impl LocalFile {
     /// Opens a file through the store's disk, which fetches the missing parts of a partial pack.
     pub fn open(store: &Store, path: PathBuf) -> Result<LocalFile, RemoteError> {
-        let file = store.disk().open(&path, Open::Read).map_err(io(&path, "open"))?;
-        let Stat { length, identity: (_, inode), .. } = file.stat().map_err(io(&path, "stat"))?;
-        Ok(LocalFile { file, path, inode, length })
+        let file = store
+            .disk()
+            .open(&path, Open::Read)
+            .map_err(io(&path, "open"))?;
+        let Stat {
+            length,
+            identity: (_, inode),
+            ..
+        } = file.stat().map_err(io(&path, "stat"))?;
+        Ok(LocalFile {
+            file,
+            path,
+            inode,
+            length,
+        })
     }
 
     pub fn read(&self, at: u64, bytes: &mut [u8]) -> Result<(), RemoteError> {
-        self.file.read_exact_at(bytes, at).map_err(io(&self.path, "read"))
+        self.file
+            .read_exact_at(bytes, at)
+            .map_err(io(&self.path, "read"))
     }
 
     pub fn checksum(&self) -> Result<u64, RemoteError> {
@@ -40,6 +54,15 @@ impl LocalFile {
         let (mut header, mut footer) = ([0; 56], [0; 24]);
         self.read(0, &mut header)?;
         self.read(self.length.saturating_sub(32), &mut footer)?;
-        Ok(checksum(&[&writer.to_le_bytes()[..], &self.inode.to_le_bytes(), &header, &footer].concat()).max(1))
+        Ok(checksum(
+            &[
+                &writer.to_le_bytes()[..],
+                &self.inode.to_le_bytes(),
+                &header,
+                &footer,
+            ]
+            .concat(),
+        )
+        .max(1))
     }
 }

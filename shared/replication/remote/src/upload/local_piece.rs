@@ -19,25 +19,47 @@ pub struct LocalPiece {
 }
 
 impl LocalPiece {
-    pub fn new(store: &Store, segment: Segment, piece: LogPiece) -> Result<LocalPiece, RemoteError> {
-        let decompressed = segment.compressed_file().map(|_| decompress(store, &segment, piece)).transpose()?;
-        Ok(LocalPiece { segment, start: piece.start, decompressed })
+    pub fn new(
+        store: &Store,
+        segment: Segment,
+        piece: LogPiece,
+    ) -> Result<LocalPiece, RemoteError> {
+        let decompressed = segment
+            .compressed_file()
+            .map(|_| decompress(store, &segment, piece))
+            .transpose()?;
+        Ok(LocalPiece {
+            segment,
+            start: piece.start,
+            decompressed,
+        })
     }
 
     /// Reads bytes at an offset from the start of the piece.
     pub fn read(&self, at: u64, bytes: &mut [u8]) -> Result<(), RemoteError> {
         match &self.decompressed {
-            Some(file) => file.read_exact_at(bytes, at).map_err(io(self.segment.path(), "read a copy of")),
+            Some(file) => file
+                .read_exact_at(bytes, at)
+                .map_err(io(self.segment.path(), "read a copy of")),
             None => Ok(self.segment.read(self.start + at, bytes)?),
         }
     }
 }
 
-fn decompress(store: &Store, segment: &Segment, piece: LogPiece) -> Result<Box<dyn File>, RemoteError> {
+fn decompress(
+    store: &Store,
+    segment: &Segment,
+    piece: LogPiece,
+) -> Result<Box<dyn File>, RemoteError> {
     let (disk, dir) = (&**store.disk(), store.path().join("log"));
-    let (path, file) = disk.create_temporary(&dir, "segment-", ".new").map_err(io(&dir, "create a file in"))?;
+    let (path, file) = disk
+        .create_temporary(&dir, "segment-", ".new")
+        .map_err(io(&dir, "create a file in"))?;
     files::remove(disk, &path)?;
-    let mut write = |bytes: &[u8], at| file.write_all_at(bytes, at - piece.start).map_err(LogError::io(&path, "write"));
+    let mut write = |bytes: &[u8], at| {
+        file.write_all_at(bytes, at - piece.start)
+            .map_err(LogError::io(&path, "write"))
+    };
     segment.decompress(piece.start..piece.end, &mut write)?;
     Ok(file)
 }
@@ -50,8 +72,13 @@ pub fn send_piece(
     read: ReadAt<'_>,
     should_continue: ShouldContinue<'_>,
 ) -> Result<StoredPiece, RemoteError> {
-    let content @ Content { length, encoding, .. } = Content::compressible(piece.end - piece.start, read)?;
-    let stored = StoredPiece { encoding, ..StoredPiece::uncompressed(piece, files::checksum_of(length, read)?) };
+    let content @ Content {
+        length, encoding, ..
+    } = Content::compressible(piece.end - piece.start, read)?;
+    let stored = StoredPiece {
+        encoding,
+        ..StoredPiece::uncompressed(piece, files::checksum_of(length, read)?)
+    };
     store.upload_state().expect_orphans()?;
     bucket.put_file(&stored.name(), content, should_continue)?;
     Ok(stored)
@@ -64,10 +91,16 @@ pub fn send_compressed(
     segment: &Segment,
     should_continue: ShouldContinue<'_>,
 ) -> Result<Option<StoredPiece>, RemoteError> {
-    let Some((footer, file)) = segment.compressed_file() else { return Ok(None) };
+    let Some((footer, file)) = segment.compressed_file() else {
+        return Ok(None);
+    };
     segment.check_range(0..segment.file_length()?)?;
     let stored = StoredPiece::compressed(segment.first, footer, file);
     store.upload_state().expect_orphans()?;
-    bucket.put_file(&stored.name(), Content::plain(stored.length(), &read_from(file)), should_continue)?;
+    bucket.put_file(
+        &stored.name(),
+        Content::plain(stored.length(), &read_from(file)),
+        should_continue,
+    )?;
     Ok(Some(stored))
 }

@@ -34,21 +34,43 @@ pub struct UploadPlan {
 impl UploadPlan {
     /// Plans the upload of `pieces`, the local log after the bucket's last log object. Returns
     /// `None` if the bucket is up to date.
-    pub fn new(state: &BucketState, mut pieces: Vec<LogPiece>, change: LogChange) -> Option<UploadPlan> {
+    pub fn new(
+        state: &BucketState,
+        mut pieces: Vec<LogPiece>,
+        change: LogChange,
+    ) -> Option<UploadPlan> {
         let newest = *pieces.last()?;
-        let LogPosition { version, segment, .. } = state.root.end;
+        let LogPosition {
+            version, segment, ..
+        } = state.root.end;
         if change == LogChange::Appended && (newest.last, newest.segment) == (version, segment) {
             return None;
         }
         let inline = pieces.pop_if(|piece| {
-            piece.end - piece.start <= MAX_INLINE_BYTES && state.root.sent_of(piece) < MAX_INLINE_SENT_BYTES
+            piece.end - piece.start <= MAX_INLINE_BYTES
+                && state.root.sent_of(piece) < MAX_INLINE_SENT_BYTES
         });
-        let end = LogPosition { version: newest.last, segment: newest.segment, offset: newest.end };
+        let end = LogPosition {
+            version: newest.last,
+            segment: newest.segment,
+            offset: newest.end,
+        };
         // An empty segment has no commit time, so the piece before it may have to supply one.
-        let stored = pieces.last().copied().or_else(|| state.pieces().next_back().map(|stored| stored.piece));
-        let timed = [newest].into_iter().chain(stored).find(|piece| piece.last == end.version && piece.time_ms != 0);
+        let stored = pieces
+            .last()
+            .copied()
+            .or_else(|| state.pieces().next_back().map(|stored| stored.piece));
+        let timed = [newest]
+            .into_iter()
+            .chain(stored)
+            .find(|piece| piece.last == end.version && piece.time_ms != 0);
         let time_ms = timed.map_or(state.root.time_ms, |piece| piece.time_ms);
-        Some(UploadPlan { objects: pieces, inline, end, time_ms })
+        Some(UploadPlan {
+            objects: pieces,
+            inline,
+            end,
+            time_ms,
+        })
     }
 }
 
@@ -69,8 +91,17 @@ pub fn choose_checkpoint(state: &BucketState, step_ms: u64, is_needed: bool) -> 
     }
     let newest = state.index.checkpoints.last().map(|at| at.version);
     let is_newer = |stored: &&StoredPiece| newest.is_none_or(|version| stored.piece.last > version);
-    let bytes: u64 = state.pieces().filter(is_newer).map(|stored| stored.piece.end - stored.piece.start).sum();
-    let since_ms = state.index.checkpoints.last().map(|at| at.time_ms).or_else(|| Some(state.log().next()?.time_ms));
+    let bytes: u64 = state
+        .pieces()
+        .filter(is_newer)
+        .map(|stored| stored.piece.end - stored.piece.start)
+        .sum();
+    let since_ms = state
+        .index
+        .checkpoints
+        .last()
+        .map(|at| at.time_ms)
+        .or_else(|| Some(state.log().next()?.time_ms));
     let is_old = since_ms.is_some_and(|since_ms| state.root.time_ms.abs_diff(since_ms) >= step_ms);
     if bytes >= CHECKPOINT_UPLOAD_BYTES || is_old || is_needed {
         CheckpointChoice::Newest
@@ -88,30 +119,59 @@ mod tests {
     use crate::format::{Index, Root, StoredCheckpoint};
 
     fn piece(segment: u64, bytes: u64, last: u64, time_ms: i64) -> LogPiece {
-        LogPiece { segment: Version(segment), start: 0, end: bytes, last: Version(last), time_ms }
+        LogPiece {
+            segment: Version(segment),
+            start: 0,
+            end: bytes,
+            last: Version(last),
+            time_ms,
+        }
     }
 
     fn bucket_with(pieces: &[LogPiece]) -> BucketState {
         let mut root = Root::first(1, 2, Vec::new());
         for &piece in pieces {
             root.pieces.push(StoredPiece::uncompressed(piece, 0));
-            root.end = LogPosition { version: piece.last, segment: piece.segment, offset: piece.end };
+            root.end = LogPosition {
+                version: piece.last,
+                segment: piece.segment,
+                offset: piece.end,
+            };
             root.time_ms = piece.time_ms;
         }
-        BucketState { root, index: Index::default(), seen: ObjectVersion::ABSENT }
+        BucketState {
+            root,
+            index: Index::default(),
+            seen: ObjectVersion::ABSENT,
+        }
     }
 
     #[test]
     fn only_a_small_last_piece_is_inlined() {
-        let plan = |pieces| UploadPlan::new(&bucket_with(&[]), pieces, LogChange::Appended).unwrap();
-        let (first, small, large) =
-            (piece(1, 100, 3, 30), piece(4, MAX_INLINE_BYTES, 5, 50), piece(4, MAX_INLINE_BYTES + 1, 5, 50));
-        let end = LogPosition { version: Version(5), segment: Version(4), offset: MAX_INLINE_BYTES };
+        let plan =
+            |pieces| UploadPlan::new(&bucket_with(&[]), pieces, LogChange::Appended).unwrap();
+        let (first, small, large) = (
+            piece(1, 100, 3, 30),
+            piece(4, MAX_INLINE_BYTES, 5, 50),
+            piece(4, MAX_INLINE_BYTES + 1, 5, 50),
+        );
+        let end = LogPosition {
+            version: Version(5),
+            segment: Version(4),
+            offset: MAX_INLINE_BYTES,
+        };
         assert_eq!(
             plan(vec![first, small]),
-            UploadPlan { objects: vec![first], inline: Some(small), end, time_ms: 50 }
+            UploadPlan {
+                objects: vec![first],
+                inline: Some(small),
+                end,
+                time_ms: 50
+            }
         );
-        let UploadPlan { objects, inline, .. } = plan(vec![first, large]);
+        let UploadPlan {
+            objects, inline, ..
+        } = plan(vec![first, large]);
         assert_eq!((objects, inline), (vec![first, large], None));
     }
 
@@ -119,15 +179,24 @@ mod tests {
     fn an_uploaded_version_is_sent_again_only_if_it_was_rewritten() {
         let pieces = vec![piece(1, 100, 3, 30)];
         let state = bucket_with(&pieces);
-        assert_eq!(UploadPlan::new(&state, pieces.clone(), LogChange::Appended), None);
-        assert_eq!(UploadPlan::new(&state, Vec::new(), LogChange::Rewritten), None);
+        assert_eq!(
+            UploadPlan::new(&state, pieces.clone(), LogChange::Appended),
+            None
+        );
+        assert_eq!(
+            UploadPlan::new(&state, Vec::new(), LogChange::Rewritten),
+            None
+        );
         assert!(UploadPlan::new(&state, pieces, LogChange::Rewritten).is_some());
     }
 
     #[test]
     fn an_empty_segment_is_uploaded_with_the_time_of_the_last_commit() {
         let (full, empty) = (piece(1, 100, 3, 30), piece(4, 64, 3, 0));
-        for (state, pieces) in [(bucket_with(&[]), vec![full, empty]), (bucket_with(&[full]), vec![empty])] {
+        for (state, pieces) in [
+            (bucket_with(&[]), vec![full, empty]),
+            (bucket_with(&[full]), vec![empty]),
+        ] {
             let plan = UploadPlan::new(&state, pieces, LogChange::Appended).unwrap();
             assert_eq!((plan.end.segment, plan.time_ms), (Version(4), 30));
         }
@@ -135,8 +204,14 @@ mod tests {
 
     #[test]
     fn a_checkpoint_is_due_by_need_age_or_size() {
-        let mut state = bucket_with(&[piece(4, 100, 5, 50), piece(6, CHECKPOINT_UPLOAD_BYTES - 1, 7, 70)]);
-        assert_eq!(choose_checkpoint(&state, 21, false), CheckpointChoice::Oldest);
+        let mut state = bucket_with(&[
+            piece(4, 100, 5, 50),
+            piece(6, CHECKPOINT_UPLOAD_BYTES - 1, 7, 70),
+        ]);
+        assert_eq!(
+            choose_checkpoint(&state, 21, false),
+            CheckpointChoice::Oldest
+        );
         let (version, segment) = (Version(5), Version(6));
         state.index.checkpoints.push(StoredCheckpoint {
             version,
@@ -146,10 +221,22 @@ mod tests {
             checksum: 0,
             packs: Vec::new(),
         });
-        assert_eq!(choose_checkpoint(&state, 21, false), CheckpointChoice::NotDue);
-        assert_eq!(choose_checkpoint(&state, 21, true), CheckpointChoice::Newest);
-        assert_eq!(choose_checkpoint(&state, 20, false), CheckpointChoice::Newest);
+        assert_eq!(
+            choose_checkpoint(&state, 21, false),
+            CheckpointChoice::NotDue
+        );
+        assert_eq!(
+            choose_checkpoint(&state, 21, true),
+            CheckpointChoice::Newest
+        );
+        assert_eq!(
+            choose_checkpoint(&state, 20, false),
+            CheckpointChoice::Newest
+        );
         state.root.pieces[1].piece.end += 1;
-        assert_eq!(choose_checkpoint(&state, 21, false), CheckpointChoice::Newest);
+        assert_eq!(
+            choose_checkpoint(&state, 21, false),
+            CheckpointChoice::Newest
+        );
     }
 }

@@ -33,19 +33,30 @@ pub fn rebase(
     onto: &StoredCheckpoint,
     should_continue: ShouldContinue<'_>,
 ) -> Result<Vec<u32>, RemoteError> {
-    let (directory, stopped) = (store.upload_state().rebase_directory(), Arc::new(AtomicBool::new(false)));
+    let (directory, stopped) = (
+        store.upload_state().rebase_directory(),
+        Arc::new(AtomicBool::new(false)),
+    );
     prepare(bucket, &directory, onto, should_continue)?;
     let disk = disk_to_rebase(bucket, &stopped);
     // Pack reads cannot call `should_continue`, so another thread works while this one polls.
     thread::scope(|scope| {
-        let run = || store.rebaser().rebase(version, onto.version, &disk, &|| !stopped.load(Relaxed));
-        let thread = thread::Builder::new().name("maniac-rebase".into()).spawn_scoped(scope, run);
+        let run = || {
+            store
+                .rebaser()
+                .rebase(version, onto.version, &disk, &|| !stopped.load(Relaxed))
+        };
+        let thread = thread::Builder::new()
+            .name("maniac-rebase".into())
+            .spawn_scoped(scope, run);
         let thread = thread.map_err(io(&directory, "start a thread for"))?;
         while !thread.is_finished() {
             stopped.fetch_or(!should_continue(), Relaxed);
             thread::sleep(POLL_INTERVAL);
         }
-        Ok(thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))?)
+        Ok(thread
+            .join()
+            .unwrap_or_else(|panic| std::panic::resume_unwind(panic))?)
     })
 }
 
@@ -61,8 +72,14 @@ fn prepare(
     // The manifest is written last, so if it is intact, the existing packs belong to it.
     let is_known = manifest.is_downloaded(disk);
     let path_of = |pack: &StoredPack| pack_path(directory, pack.number);
-    let packs = onto.packs.iter().map(path_of).flat_map(|path| [data_path(&path), table_path(&path), path]);
-    let kept: BTreeSet<PathBuf> = packs.chain(is_known.then(|| manifest.path.clone())).collect();
+    let packs = onto
+        .packs
+        .iter()
+        .map(path_of)
+        .flat_map(|path| [data_path(&path), table_path(&path), path]);
+    let kept: BTreeSet<PathBuf> = packs
+        .chain(is_known.then(|| manifest.path.clone()))
+        .collect();
     for folder in ["catalog", "chunks"].map(|name| directory.join(name)) {
         files::create_directories(disk, &folder)?;
         for path in files::list(disk, &folder)? {
@@ -71,7 +88,17 @@ fn prepare(
             }
         }
     }
-    let unsure: Vec<StoredPack> =
-        onto.packs.iter().filter(|pack| !is_known || disk.stat(&path_of(pack)).is_err()).copied().collect();
-    download(bucket, &[manifest], &prepare_missing(disk, directory, &unsure)?, false, &|_, _| should_continue())
+    let unsure: Vec<StoredPack> = onto
+        .packs
+        .iter()
+        .filter(|pack| !is_known || disk.stat(&path_of(pack)).is_err())
+        .copied()
+        .collect();
+    download(
+        bucket,
+        &[manifest],
+        &prepare_missing(disk, directory, &unsure)?,
+        false,
+        &|_, _| should_continue(),
+    )
 }

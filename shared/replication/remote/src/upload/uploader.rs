@@ -67,7 +67,8 @@ pub struct Uploader {
 
 impl Uploader {
     pub fn new(bucket: Bucket, writer: u128) -> Uploader {
-        let (bucket, checkpoints, compactor) = (Arc::new(bucket), Default::default(), Default::default());
+        let (bucket, checkpoints, compactor) =
+            (Arc::new(bucket), Default::default(), Default::default());
         Uploader {
             bucket,
             writer: WriterId(writer),
@@ -96,7 +97,11 @@ impl Uploader {
 
     /// Becomes the bucket's writer, provided that the store has all of the bucket's commits, and
     /// that no other copy holds the lease.
-    pub fn claim(&mut self, store: &Arc<Store>, should_continue: ShouldContinue<'_>) -> Result<(), RemoteError> {
+    pub fn claim(
+        &mut self,
+        store: &Arc<Store>,
+        should_continue: ShouldContinue<'_>,
+    ) -> Result<(), RemoteError> {
         self.check_cluster(store)?;
         let mut state = self.read_continuable(store, should_continue)?;
         // The cluster's leader takes over with its next upload.
@@ -122,7 +127,11 @@ impl Uploader {
     }
 
     /// Keeps the bucket's history as a diverged one, and uploads the store in its place.
-    pub fn supersede(&mut self, store: &Arc<Store>, should_continue: ShouldContinue<'_>) -> Result<(), RemoteError> {
+    pub fn supersede(
+        &mut self,
+        store: &Arc<Store>,
+        should_continue: ShouldContinue<'_>,
+    ) -> Result<(), RemoteError> {
         check_not_taken(&self.bucket, store.path(), should_continue)?;
         let mut state = self.read(should_continue)?;
         histories::keep(&self.bucket, &mut state, should_continue)?;
@@ -130,17 +139,30 @@ impl Uploader {
     }
 
     /// Fails if a prefix without a root still has versions that the store would displace.
-    fn check_rootless(&self, store: &Arc<Store>, should_continue: ShouldContinue<'_>) -> Result<(), RemoteError> {
-        let Some(Salvaged { state, .. }) = salvage(&self.bucket, should_continue)? else { return Ok(()) };
+    fn check_rootless(
+        &self,
+        store: &Arc<Store>,
+        should_continue: ShouldContinue<'_>,
+    ) -> Result<(), RemoteError> {
+        let Some(Salvaged { state, .. }) = salvage(&self.bucket, should_continue)? else {
+            return Ok(());
+        };
         let (url, newest) = (self.bucket.url().to_owned(), state.root.end.version);
         if ![0, store.id().0].contains(&state.root.store) {
             return Err(RemoteError::AnotherStore { url });
-        } else if newest > store.refresh()? || state.has_other_time(store)? || !has_history_of(store, &state)? {
+        } else if newest > store.refresh()?
+            || state.has_other_time(store)?
+            || !has_history_of(store, &state)?
+        {
             let reason = format!(
                 "it is missing, and the prefix has history up to version {newest} that this store lacks. Choose a \
                  new prefix, and keep this one for restores"
             );
-            return Err(RemoteError::Corrupt { url, object: ROOT_NAME.to_owned(), reason });
+            return Err(RemoteError::Corrupt {
+                url,
+                object: ROOT_NAME.to_owned(),
+                reason,
+            });
         }
         Ok(())
     }
@@ -153,7 +175,11 @@ impl Uploader {
         should_continue: ShouldContinue<'_>,
     ) -> Result<BucketState, RemoteError> {
         let url = || self.bucket.url().to_owned();
-        if self.bucket.folder().is_some_and(|folder| folder.0.starts_with(store.path())) {
+        if self
+            .bucket
+            .folder()
+            .is_some_and(|folder| folder.0.starts_with(store.path()))
+        {
             let reason = "it lies in the store itself: choose a directory outside the store".into();
             return Err(RemoteError::BadUrl { url: url(), reason });
         }
@@ -161,12 +187,23 @@ impl Uploader {
         Ok(match BucketState::read(&self.bucket, should_continue)? {
             None => {
                 self.check_rootless(store, should_continue)?;
-                BucketState { root: first, index: Index::default(), seen: ObjectVersion::ABSENT }
+                BucketState {
+                    root: first,
+                    index: Index::default(),
+                    seen: ObjectVersion::ABSENT,
+                }
             }
             // Another store has claimed the prefix, but has uploaded no commit.
             Some(mut state) if state.root.store != first.store && state.is_unused() => {
                 state.drop_where(|_| true, |_| true);
-                BucketState { root: Root { number: state.root.number, index: state.root.index, ..first }, ..state }
+                BucketState {
+                    root: Root {
+                        number: state.root.number,
+                        index: state.root.index,
+                        ..first
+                    },
+                    ..state
+                }
             }
             Some(state) if state.root.store != store.id().0 => {
                 return Err(RemoteError::AnotherStore { url: url() });
@@ -180,7 +217,9 @@ impl Uploader {
             Some(state) => {
                 let has_all = match state.is_continued_by(store)? {
                     Some(true) => !state.has_other_time(store)?,
-                    Some(false) if has_same_keys(&checked_key_file(store)?, &state.root.key) => false,
+                    Some(false) if has_same_keys(&checked_key_file(store)?, &state.root.key) => {
+                        false
+                    }
                     _ => state.end_in(store)?.is_some(),
                 };
                 if !has_all {
@@ -206,7 +245,10 @@ impl Uploader {
         match self.send(store, state, false, should_continue) {
             // A process died between publishing and saving its progress, or a new writer took over.
             Err(RemoteError::ConcurrentUpload { .. }) => {
-                tracing::debug!(url = self.bucket.url(), "upload was overtaken; rereading the root");
+                tracing::debug!(
+                    url = self.bucket.url(),
+                    "upload was overtaken; rereading the root"
+                );
                 let state = self.read_writable(store, should_continue)?;
                 self.send(store, state, false, should_continue)
             }
@@ -223,8 +265,19 @@ impl Uploader {
         should_continue: ShouldContinue<'_>,
     ) -> Result<(), RemoteError> {
         state.drop_where(|_| true, |_| true);
-        let Root { store: id, writer, number, index, key, .. } = state.root;
-        state.root = Root { number, index, ..Root::first(id, writer, key) };
+        let Root {
+            store: id,
+            writer,
+            number,
+            index,
+            key,
+            ..
+        } = state.root;
+        state.root = Root {
+            number,
+            index,
+            ..Root::first(id, writer, key)
+        };
         self.send(store, state, true, should_continue).map(drop)
     }
 
@@ -241,7 +294,11 @@ impl Uploader {
     }
 
     /// Uploads the newest checkpoint although it is not due, so that the history before it expires.
-    pub fn expire_now(&mut self, store: &Arc<Store>, should_continue: ShouldContinue<'_>) -> Result<(), RemoteError> {
+    pub fn expire_now(
+        &mut self,
+        store: &Arc<Store>,
+        should_continue: ShouldContinue<'_>,
+    ) -> Result<(), RemoteError> {
         self.flush(store, Version(0), should_continue)?;
         let mut state = self.state.take().expect("an upload has succeeded");
         if self.send_checkpoints(store, &mut state, true, should_continue)? {
@@ -263,31 +320,53 @@ impl Uploader {
             changed => self.observed = changed?.or_else(|| self.observed.take()),
         }
         self.state = None;
-        self.observed.as_ref().filter(|state| !state.lacks_base()).map_or(Ok(None), |state| state.end_in(store))
+        self.observed
+            .as_ref()
+            .filter(|state| !state.lacks_base())
+            .map_or(Ok(None), |state| state.end_in(store))
     }
 
     /// Returns the checkpoint that this node's next one would be rebased onto, going by the cached
     /// state.
     pub fn foreign(&self, store: &Store) -> Option<Version> {
-        let state = self.state.as_ref().or(self.observed.as_ref()).filter(|_| store.is_replica())?;
-        let newest = if self.has_written(state) { state.foreign() } else { state.index.checkpoints.last() };
+        let state = self
+            .state
+            .as_ref()
+            .or(self.observed.as_ref())
+            .filter(|_| store.is_replica())?;
+        let newest = if self.has_written(state) {
+            state.foreign()
+        } else {
+            state.index.checkpoints.last()
+        };
         newest.map(|newest| newest.version)
     }
 
     /// Returns true if the last observed root was written by another node.
     pub fn has_seen_another(&self) -> bool {
-        self.observed.as_ref().is_some_and(|state| !self.has_written(state))
+        self.observed
+            .as_ref()
+            .is_some_and(|state| !self.has_written(state))
     }
 
     /// Returns true if a local checkpoint is due for upload. This makes no request.
     pub fn has_checkpoint_due(&self, store: &Store) -> bool {
-        self.state.as_ref().is_some_and(|state| due(store, state, false).is_ok_and(|due| due.is_some()))
+        self.state
+            .as_ref()
+            .is_some_and(|state| due(store, state, false).is_ok_and(|due| due.is_some()))
     }
 
     /// Returns true if `compact` has a segment to replace. This makes no request.
     pub fn has_compaction_due(&mut self, store: &Store) -> bool {
-        let state = self.state.as_ref().filter(|state| self.writer.matches(state.root.writer));
-        state.is_some_and(|state| self.compactor.next(store, state).is_ok_and(|next| next.is_some()))
+        let state = self
+            .state
+            .as_ref()
+            .filter(|state| self.writer.matches(state.root.writer));
+        state.is_some_and(|state| {
+            self.compactor
+                .next(store, state)
+                .is_ok_and(|next| next.is_some())
+        })
     }
 
     /// Replaces the pieces of one segment with the store's compressed file. `shipped` is as in `flush`.
@@ -297,12 +376,18 @@ impl Uploader {
         shipped: Version,
         should_continue: ShouldContinue<'_>,
     ) -> Result<(), RemoteError> {
-        let is_current =
-            |state: &BucketState| state.root.end.version == shipped && self.writer.matches(state.root.writer);
-        let Some(mut state) = self.state.take().filter(is_current) else { return Ok(()) };
+        let is_current = |state: &BucketState| {
+            state.root.end.version == shipped && self.writer.matches(state.root.writer)
+        };
+        let Some(mut state) = self.state.take().filter(is_current) else {
+            return Ok(());
+        };
         if let Some(pieces) = self.compactor.next(store, &state)? {
             let segment = pieces[0].piece.segment;
-            if let Some(whole) = self.compactor.send(&self.bucket, store, &pieces, should_continue)? {
+            if let Some(whole) =
+                self.compactor
+                    .send(&self.bucket, store, &pieces, should_continue)?
+            {
                 state.replace_pieces(whole);
                 state.write_index(&self.bucket, should_continue)?;
                 self.publish(store, &mut state, should_continue)?;
@@ -322,30 +407,49 @@ impl Uploader {
         should_continue: ShouldContinue<'_>,
     ) -> Result<(LogPosition, i64), RemoteError> {
         self.check_cluster(store)?;
-        self.bucket.folder().map_or(Ok(()), |folder| folder.restrict_to(store.path()))?;
+        self.bucket
+            .folder()
+            .map_or(Ok(()), |folder| folder.restrict_to(store.path()))?;
         let Root { number, index, .. } = state.root;
         let takes_over = !self.has_written(&state);
         if takes_over {
-            tracing::info!(url = self.bucket.url(), "taking over uploads from another writer");
+            tracing::info!(
+                url = self.bucket.url(),
+                "taking over uploads from another writer"
+            );
             store.upload_state().clear_rebase_directory();
         }
         self.writer.sign(store.is_replica(), &mut state);
         let newest = state.index.checkpoints.last().map(|at| at.version);
-        let sent = self.send_log(store, &mut state, takes_over || replaces, None, should_continue)?;
-        let mut is_whole =
-            self.send_checkpoints(store, &mut state, sent == LogVisibility::AwaitingCheckpoint, should_continue)?;
+        let sent = self.send_log(
+            store,
+            &mut state,
+            takes_over || replaces,
+            None,
+            should_continue,
+        )?;
+        let mut is_whole = self.send_checkpoints(
+            store,
+            &mut state,
+            sent == LogVisibility::AwaitingCheckpoint,
+            should_continue,
+        )?;
         if !is_whole {
             // Stop at the new checkpoint, so that no later entry can require yet another one.
-            let made =
-                store.checkpointer().run_blocking(should_continue)?.map_or(state.root.end.version, |made| made.version);
+            let made = store
+                .checkpointer()
+                .run_blocking(should_continue)?
+                .map_or(state.root.end.version, |made| made.version);
             self.send_log(store, &mut state, false, Some(made), should_continue)?;
             is_whole = self.send_checkpoints(store, &mut state, true, should_continue)?;
         }
         if !is_whole {
-            return Err(RemoteError::ConcurrentUpload { url: self.bucket.url().to_owned() });
+            return Err(RemoteError::ConcurrentUpload {
+                url: self.bucket.url().to_owned(),
+            });
         }
-        let is_changed =
-            sent != LogVisibility::Published || state.index.checkpoints.last().map(|at| at.version) != newest;
+        let is_changed = sent != LogVisibility::Published
+            || state.index.checkpoints.last().map(|at| at.version) != newest;
         if expire(store, &mut state)? || is_changed {
             state.write_index(&self.bucket, should_continue)?;
             self.publish(store, &mut state, should_continue)?;
@@ -375,10 +479,19 @@ impl Uploader {
         should_continue: ShouldContinue<'_>,
     ) -> Result<bool, RemoteError> {
         while let Some(checkpoint) = due(store, state, needs_more)? {
-            let CheckpointFiles { version, segment, offset, .. } = checkpoint;
+            let CheckpointFiles {
+                version,
+                segment,
+                offset,
+                ..
+            } = checkpoint;
             let lacks = store.refs().log_references_older(
                 version,
-                LogPosition { version, segment, offset },
+                LogPosition {
+                    version,
+                    segment,
+                    offset,
+                },
                 state.root.end.version,
             )?;
             if lacks && !state.lacks_base() && !checkpoint.has_bulk_tree {
@@ -388,8 +501,14 @@ impl Uploader {
                 }
                 break;
             }
-            let sent = self.checkpoints.send(&self.bucket, store, state, &checkpoint, should_continue)?;
-            tracing::info!(url = self.bucket.url(), version = version.0, "checkpoint uploaded");
+            let sent =
+                self.checkpoints
+                    .send(&self.bucket, store, state, &checkpoint, should_continue)?;
+            tracing::info!(
+                url = self.bucket.url(),
+                version = version.0,
+                "checkpoint uploaded"
+            );
             state.index.checkpoints.push(sent);
             needs_more = lacks;
         }
@@ -398,16 +517,25 @@ impl Uploader {
     }
 
     fn check_cluster(&self, store: &Store) -> Result<(), RemoteError> {
-        if store.is_replica() { self.bucket.require_conditions("a cluster") } else { Ok(()) }
+        if store.is_replica() {
+            self.bucket.require_conditions("a cluster")
+        } else {
+            Ok(())
+        }
     }
 
     fn read(&self, should_continue: ShouldContinue<'_>) -> Result<BucketState, RemoteError> {
         let state = BucketState::read(&self.bucket, should_continue)?;
-        state.ok_or_else(|| RemoteError::Empty { url: self.bucket.url().to_owned() })
+        state.ok_or_else(|| RemoteError::Empty {
+            url: self.bucket.url().to_owned(),
+        })
     }
 
     fn diverged(&self, state: &BucketState) -> RemoteError {
-        RemoteError::Diverged { url: self.bucket.url().to_owned(), remote_version: state.root.end.version }
+        RemoteError::Diverged {
+            url: self.bucket.url().to_owned(),
+            remote_version: state.root.end.version,
+        }
     }
 
     fn has_written(&self, state: &BucketState) -> bool {
@@ -416,7 +544,8 @@ impl Uploader {
 
     /// Returns true if a root is this directory's, or that of another node of its cluster.
     pub fn may_overwrite(&self, store: &Store, root: &Root) -> bool {
-        root.store == store.id().0 && (self.writer.matches(root.writer) || store.is_replica() && is_node(root.writer))
+        root.store == store.id().0
+            && (self.writer.matches(root.writer) || store.is_replica() && is_node(root.writer))
     }
 
     /// Reads the bucket's state, and fails unless this store may write next. A cluster's leader may
@@ -439,16 +568,23 @@ impl Uploader {
         // The last writer needs no majority: it uploads only committed entries, under a condition.
         if !self.has_written(&state) {
             // This node may have been deposed, or may not have applied all commits yet.
-            store.replication_target().read_within(std::time::Duration::ZERO)?;
+            store
+                .replication_target()
+                .read_within(std::time::Duration::ZERO)?;
             if !store.cluster_node().is_leader() {
                 return Err(RemoteError::ConcurrentUpload { url });
             }
             let remote_version = state.root.end.version;
             if !self.may_overwrite(store, &state.root) {
-                return Err(RemoteError::Fenced { url, remote_version });
+                return Err(RemoteError::Fenced {
+                    url,
+                    remote_version,
+                });
             }
             // The comparison is impossible if this node's log starts after the bucket's end.
-            if remote_version >= store.replication_source().log_start()? && state.end_in(store)?.is_none() {
+            if remote_version >= store.replication_source().log_start()?
+                && state.end_in(store)?.is_none()
+            {
                 return Err(self.diverged(&state));
             }
         }
@@ -456,11 +592,17 @@ impl Uploader {
     }
 
     /// Reads the bucket's state, and fails unless this directory wrote the root.
-    pub fn read_owned(&self, should_continue: ShouldContinue<'_>) -> Result<BucketState, RemoteError> {
+    pub fn read_owned(
+        &self,
+        should_continue: ShouldContinue<'_>,
+    ) -> Result<BucketState, RemoteError> {
         let url = self.bucket.url().to_owned();
         match self.read(should_continue)? {
             state if self.has_written(&state) => Ok(state),
-            state => Err(RemoteError::Fenced { url, remote_version: state.root.end.version }),
+            state => Err(RemoteError::Fenced {
+                url,
+                remote_version: state.root.end.version,
+            }),
         }
     }
 
@@ -477,18 +619,32 @@ impl Uploader {
         let key = checked_key_file(store)?;
         // Another node's segment may end with the same bytes, yet be encrypted with another salt.
         let is_other = self.has_other_files(store, state, &key)? || takes_over;
-        let before = if is_other { state.end_in(store)?.map(|(end, _)| end) } else { Some(state.root.end) };
+        let before = if is_other {
+            state.end_in(store)?.map(|(end, _)| end)
+        } else {
+            Some(state.root.end)
+        };
         let mut restarts_log = is_other && !self.bridge(store, state, &key, should_continue)?;
         let pieces = loop {
-            let pieces = store.replication_source().log_pieces(state.end_of_pieces(), checkpoint);
+            let pieces = store
+                .replication_source()
+                .log_pieces(state.end_of_pieces(), checkpoint);
             let has = |tail: &LogPiece| match &pieces {
-                Ok(pieces) => pieces.iter().any(|piece| (piece.segment, piece.start) == (tail.segment, tail.start)),
+                Ok(pieces) => pieces
+                    .iter()
+                    .any(|piece| (piece.segment, piece.start) == (tail.segment, tail.start)),
                 Err(error) => !matches!(error, StoreError::Log(LogError::Purged { .. })),
             };
             match state.root.tail.take() {
                 // The local log no longer supplies the inline tail, so preserve it as an object.
                 Some((tail, bytes)) if !restarts_log && !has(&tail) => {
-                    state.root.pieces.push(send_piece(&self.bucket, store, tail, &read_from(&bytes), should_continue)?);
+                    state.root.pieces.push(send_piece(
+                        &self.bucket,
+                        store,
+                        tail,
+                        &read_from(&bytes),
+                        should_continue,
+                    )?);
                 }
                 tail => {
                     state.root.tail = tail;
@@ -500,7 +656,10 @@ impl Uploader {
             Ok(pieces) if !restarts_log => pieces,
             // The log must also be replaced if the store has pruned entries that the bucket lacks.
             Ok(_) | Err(StoreError::Log(LogError::Purged { .. })) => {
-                tracing::info!(url = self.bucket.url(), "cannot continue the log in the bucket; replacing it");
+                tracing::info!(
+                    url = self.bucket.url(),
+                    "cannot continue the log in the bucket; replacing it"
+                );
                 if !state.lacks_base() && !has_history_of(store, state)? {
                     histories::keep(&self.bucket, state, should_continue)?;
                 }
@@ -516,17 +675,29 @@ impl Uploader {
             Some(_) => LogVisibility::AwaitingCheckpoint,
             None => LogVisibility::Published,
         };
-        let change = if is_other || restarts_log { LogChange::Rewritten } else { LogChange::Appended };
-        let Some(plan) = UploadPlan::new(state, pieces, change) else { return Ok(sent) };
+        let change = if is_other || restarts_log {
+            LogChange::Rewritten
+        } else {
+            LogChange::Appended
+        };
+        let Some(plan) = UploadPlan::new(state, pieces, change) else {
+            return Ok(sent);
+        };
         self.execute(store, state, &plan, should_continue)?;
-        let start = LogPosition { version: Version(0), segment: Version(1), offset: 0 };
+        let start = LogPosition {
+            version: Version(0),
+            segment: Version(1),
+            offset: 0,
+        };
         let before = before.filter(|before| !restarts_log && before.version > Version(0));
         let unchecked = match state.index.checkpoints.last() {
             Some(checkpoint) => before.map(|before| (checkpoint.version, before)),
             None => (!state.lacks_base()).then(|| (Version(0), before.unwrap_or(start))),
         };
         if let Some((checkpoint, before)) = unchecked
-            && store.refs().log_references_older(checkpoint, before, plan.end.version)?
+            && store
+                .refs()
+                .log_references_older(checkpoint, before, plan.end.version)?
         {
             return Ok(LogVisibility::AwaitingCheckpoint);
         } else if sent != LogVisibility::Published {
@@ -548,30 +719,53 @@ impl Uploader {
         plan: &UploadPlan,
         should_continue: ShouldContinue<'_>,
     ) -> Result<(), RemoteError> {
-        self.bucket.begin_transfer(plan.objects.iter().map(|piece| piece.end - piece.start).sum());
+        self.bucket.begin_transfer(
+            plan.objects
+                .iter()
+                .map(|piece| piece.end - piece.start)
+                .sum(),
+        );
         for &piece in &plan.objects {
             // One handle serves checksum and upload, since re-encryption may replace the file.
             let segment = store.log().shipping().segment(piece.segment)?;
             // The last segment stays uncompressed, so that a restore can append to it without a key.
             let is_whole = piece.start == 0 && piece.segment < plan.end.segment;
-            if is_whole && let Some(whole) = send_compressed(&self.bucket, store, &segment, should_continue)? {
-                self.bucket.advance_transfer(piece.end.saturating_sub(whole.length()));
+            if is_whole
+                && let Some(whole) =
+                    send_compressed(&self.bucket, store, &segment, should_continue)?
+            {
+                self.bucket
+                    .advance_transfer(piece.end.saturating_sub(whole.length()));
                 state.root.pieces.push(whole);
                 continue;
             }
             segment.check_range(piece.start..piece.end)?;
             let local = LocalPiece::new(store, segment, piece)?;
             let read = |at: u64, out: &mut [u8]| local.read(at, out);
-            state.root.pieces.push(send_piece(&self.bucket, store, piece, &read, should_continue)?);
+            state.root.pieces.push(send_piece(
+                &self.bucket,
+                store,
+                piece,
+                &read,
+                should_continue,
+            )?);
         }
         let with_bytes = |piece: LogPiece| {
             let mut bytes = vec![0; (piece.end - piece.start) as usize];
             let segment = store.log().shipping().segment(piece.segment)?;
             segment.read(piece.start, &mut bytes)?;
-            segment.check_range(piece.start..piece.end).map(|()| (piece, bytes))
+            segment
+                .check_range(piece.start..piece.end)
+                .map(|()| (piece, bytes))
         };
-        state.root.set_tail(plan.inline.map(with_bytes).transpose()?);
-        store.replication_source().read_log(plan.end.segment, plan.end.offset - 8, &mut state.root.last)?;
+        state
+            .root
+            .set_tail(plan.inline.map(with_bytes).transpose()?);
+        store.replication_source().read_log(
+            plan.end.segment,
+            plan.end.offset - 8,
+            &mut state.root.last,
+        )?;
         (state.root.end, state.root.time_ms) = (plan.end, plan.time_ms);
         Ok(())
     }
@@ -579,14 +773,26 @@ impl Uploader {
     /// Returns true if the bucket's log has other bytes than the local one, because of a key
     /// rotation or because another node wrote it. Fails with `Diverged` if neither explains the
     /// difference.
-    fn has_other_files(&self, store: &Store, state: &BucketState, key: &[u8]) -> Result<bool, RemoteError> {
+    fn has_other_files(
+        &self,
+        store: &Store,
+        state: &BucketState,
+        key: &[u8],
+    ) -> Result<bool, RemoteError> {
         let is_continued = state.is_continued_by(store)?.unwrap_or(true);
         let has_rekeyed = !has_same_keys(key, &state.root.key);
         let is_ahead = state.root.end.version > store.head();
-        if !is_continued && (is_ahead || !has_rekeyed && data_keys(key) <= 1 && !store.is_replica()) {
+        if !is_continued && (is_ahead || !has_rekeyed && data_keys(key) <= 1 && !store.is_replica())
+        {
             // A corrupt entry differs too, but has another remedy.
-            if !is_ahead && let Some((end, _)) = store.replication_source().end_of(state.root.end.version)? {
-                store.log().shipping().segment(end.segment)?.check_range(0..end.offset)?;
+            if !is_ahead
+                && let Some((end, _)) = store.replication_source().end_of(state.root.end.version)?
+            {
+                store
+                    .log()
+                    .shipping()
+                    .segment(end.segment)?
+                    .check_range(0..end.offset)?;
             }
             return Err(self.diverged(state));
         }
@@ -605,11 +811,26 @@ impl Uploader {
         // If the bucket's log lacks its base checkpoint, no local checkpoint can replace it.
         let has_base = state.log().next().is_some() && !state.lacks_base();
         let is_usable = has_base && has_same_keys(key, &state.root.key) && data_keys(key) <= 1;
-        let Some((end, _)) = state.end_in(store)?.filter(|_| is_usable) else { return Ok(false) };
+        let Some((end, _)) = state.end_in(store)?.filter(|_| is_usable) else {
+            return Ok(false);
+        };
         // An empty segment is superseded by the local segment of the same name.
-        let tail = state.root.tail.take().filter(|(tail, _)| tail.last >= tail.segment);
-        for (piece, bytes) in tail.into_iter().chain(store.replication_source().bridge(end)?) {
-            state.root.pieces.push(send_piece(&self.bucket, store, piece, &read_from(&bytes), should_continue)?);
+        let tail = state
+            .root
+            .tail
+            .take()
+            .filter(|(tail, _)| tail.last >= tail.segment);
+        for (piece, bytes) in tail
+            .into_iter()
+            .chain(store.replication_source().bridge(end)?)
+        {
+            state.root.pieces.push(send_piece(
+                &self.bucket,
+                store,
+                piece,
+                &read_from(&bytes),
+                should_continue,
+            )?);
         }
         Ok(state.end_of_pieces().is_some())
     }
@@ -623,21 +844,34 @@ impl Uploader {
         should_continue: ShouldContinue<'_>,
     ) -> Result<(), RemoteError> {
         if !has_same_keys(&state.root.key, &checked_key_file(store)?) {
-            return Err(RemoteError::ConcurrentUpload { url: self.bucket.url().to_owned() });
+            return Err(RemoteError::ConcurrentUpload {
+                url: self.bucket.url().to_owned(),
+            });
         }
         self.write_root(state, should_continue)
     }
 
-    fn write_root(&self, state: &mut BucketState, should_continue: ShouldContinue<'_>) -> Result<(), RemoteError> {
+    fn write_root(
+        &self,
+        state: &mut BucketState,
+        should_continue: ShouldContinue<'_>,
+    ) -> Result<(), RemoteError> {
         state.root.number += 1;
         state.root.written_ms = self.bucket.disk().now_ms();
-        match self.bucket.swap(ROOT_NAME, &state.seen, state.root.encode(), should_continue)? {
+        match self
+            .bucket
+            .swap(ROOT_NAME, &state.seen, state.root.encode(), should_continue)?
+        {
             Some(seen) => state.seen = seen,
             // Either another writer won, or this write succeeded and its response was lost.
             None => {
-                let now = BucketState::read(&self.bucket, should_continue)?.filter(|now| now.root == state.root);
-                state.seen =
-                    now.ok_or_else(|| RemoteError::ConcurrentUpload { url: self.bucket.url().to_owned() })?.seen;
+                let now = BucketState::read(&self.bucket, should_continue)?
+                    .filter(|now| now.root == state.root);
+                state.seen = now
+                    .ok_or_else(|| RemoteError::ConcurrentUpload {
+                        url: self.bucket.url().to_owned(),
+                    })?
+                    .seen;
             }
         }
         Ok(())
@@ -656,15 +890,18 @@ impl Uploader {
         should_continue: ShouldContinue<'_>,
     ) -> Result<bool, RemoteError> {
         let old = self.bucket.disk().now_ms() - GRACE_MS;
-        if self.gc_failure.as_ref().is_some_and(|(_, tried_ms)| *tried_ms > old) {
+        if self
+            .gc_failure
+            .as_ref()
+            .is_some_and(|(_, tried_ms)| *tried_ms > old)
+        {
             return Ok(false);
         }
         self.gc_failure = None;
         let (mut due, retained_ms) = (state.garbage_since(old), histories::retained_since(store)?);
-        let histories =
-            state.index.garbage.iter().filter(|(since_ms, name)| {
-                is_diverged_history(name) && since_ms.saturating_add(GRACE_MS) <= retained_ms
-            });
+        let histories = state.index.garbage.iter().filter(|(since_ms, name)| {
+            is_diverged_history(name) && since_ms.saturating_add(GRACE_MS) <= retained_ms
+        });
         due.extend(histories.map(|(_, name)| name.as_str()));
         if due.iter().all(|name| is_index(name) && !is_new) {
             return Ok(false);
@@ -673,7 +910,9 @@ impl Uploader {
         for name in due {
             let deleted = match name {
                 _ if referenced.contains(name) => Ok(()),
-                _ if is_diverged_history(name) => histories::delete_expired(&self.bucket, retained_ms, should_continue),
+                _ if is_diverged_history(name) => {
+                    histories::delete_expired(&self.bucket, retained_ms, should_continue)
+                }
                 _ => self.bucket.delete(name, should_continue),
             };
             match deleted {
@@ -685,7 +924,10 @@ impl Uploader {
                 }
             }
         }
-        state.index.garbage.retain(|(_, name)| !removed.contains(name));
+        state
+            .index
+            .garbage
+            .retain(|(_, name)| !removed.contains(name));
         Ok(removed.iter().any(|name| !is_index(name)))
     }
 }
@@ -696,30 +938,57 @@ fn checked_key_file(store: &Store) -> Result<Vec<u8>, RemoteError> {
     let key = store.replication_source().key_file()?.unwrap_or_default();
     if store.is_encrypted() && strip_checksum(&key).is_none() {
         let reason = "it is missing, or does not match its checksum".to_owned();
-        return Err(LogError::Corrupt { path: store.path().join("KEY"), offset: 0, reason }.into());
+        return Err(LogError::Corrupt {
+            path: store.path().join("KEY"),
+            offset: 0,
+            reason,
+        }
+        .into());
     }
     Ok(key)
 }
 
 /// Turns the objects that precede the store's retention into garbage. Returns true if any did.
 fn expire(store: &Store, state: &mut BucketState) -> Result<bool, RemoteError> {
-    let times: Vec<(Version, i64)> = state.index.checkpoints.iter().map(|at| (at.version, at.time_ms)).collect();
-    let Some(base) = store.replication_source().retention_base(&times)? else { return Ok(false) };
-    let (version, segment, before) = (times[base].0, state.index.checkpoints[base].segment, state.index.garbage.len());
-    state.drop_where(|at| at.version < version, |stored| stored.piece.segment < segment);
+    let times: Vec<(Version, i64)> = state
+        .index
+        .checkpoints
+        .iter()
+        .map(|at| (at.version, at.time_ms))
+        .collect();
+    let Some(base) = store.replication_source().retention_base(&times)? else {
+        return Ok(false);
+    };
+    let (version, segment, before) = (
+        times[base].0,
+        state.index.checkpoints[base].segment,
+        state.index.garbage.len(),
+    );
+    state.drop_where(
+        |at| at.version < version,
+        |stored| stored.piece.segment < segment,
+    );
     Ok(state.index.garbage.len() > before)
 }
 
 /// Returns the local checkpoint that should be uploaded now, if any.
-fn due(store: &Store, state: &BucketState, is_needed: bool) -> Result<Option<CheckpointFiles>, RemoteError> {
+fn due(
+    store: &Store,
+    state: &BucketState,
+    is_needed: bool,
+) -> Result<Option<CheckpointFiles>, RemoteError> {
     let newest = state.index.checkpoints.last().map(|at| at.version);
     let step_ms = store.retention()?.step_ms(GRACE_MS as u64);
     // The bucket's log may come from another node, which has different segment boundaries.
     let fits = |files: &CheckpointFiles| {
-        state.log().any(|piece| piece.segment == files.segment && piece.last >= files.version)
+        state
+            .log()
+            .any(|piece| piece.segment == files.segment && piece.last >= files.version)
     };
     match choose_checkpoint(state, step_ms, is_needed) {
-        CheckpointChoice::Oldest => Ok(store.replication_source().oldest_checkpoint(state.root.end)?),
+        CheckpointChoice::Oldest => Ok(store
+            .replication_source()
+            .oldest_checkpoint(state.root.end)?),
         CheckpointChoice::NotDue => Ok(None),
         CheckpointChoice::Newest => Ok(store
             .replication_source()

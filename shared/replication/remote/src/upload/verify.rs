@@ -61,18 +61,34 @@ pub fn verify(
     let (uploads, verified_ms) = (store.upload_state(), uploader.bucket().disk().now_ms());
     record_warnings(store, &probe(uploader.bucket(), should_continue)?)?;
     // A listing cannot show that a known corruption is gone.
-    let depth = if uploads.progress()?.corruption.is_some() { Depth::Full } else { depth };
+    let depth = if uploads.progress()?.corruption.is_some() {
+        Depth::Full
+    } else {
+        depth
+    };
     let verification = repair_all(uploader, store, depth, should_continue)?;
-    uploads.set_progress(&UploadProgress { corruption: None, verified_ms, ..uploads.progress()? })?;
+    uploads.set_progress(&UploadProgress {
+        corruption: None,
+        verified_ms,
+        ..uploads.progress()?
+    })?;
     Ok(verification)
 }
 
 /// Replaces the warnings in the store's status. The caller holds the lock for uploads.
 pub fn record_warnings(store: &Store, warnings: &[String]) -> Result<(), RemoteError> {
-    let (progress, warning) = (store.upload_state().progress()?, (!warnings.is_empty()).then(|| warnings.join("; ")));
+    let (progress, warning) = (
+        store.upload_state().progress()?,
+        (!warnings.is_empty()).then(|| warnings.join("; ")),
+    );
     if progress.warning != warning {
-        warnings.iter().for_each(|warning| tracing::warn!(store = %store.path().display(), "{warning}"));
-        store.upload_state().set_progress(&UploadProgress { warning, ..progress })?;
+        warnings
+            .iter()
+            .for_each(|warning| tracing::warn!(store = %store.path().display(), "{warning}"));
+        store.upload_state().set_progress(&UploadProgress {
+            warning,
+            ..progress
+        })?;
     }
     Ok(())
 }
@@ -87,14 +103,28 @@ fn repair_all(
     let mut result = Verification::default();
     let (state, lost) = match uploader.read_writable(store, should_continue) {
         Ok(state) => (state, None),
-        Err(RemoteError::Empty { .. }) => (reconstruct(uploader, store, should_continue)?, Some(ROOT_NAME.to_owned())),
-        Err(RemoteError::Corrupt { object, .. }) => (reconstruct(uploader, store, should_continue)?, Some(object)),
+        Err(RemoteError::Empty { .. }) => (
+            reconstruct(uploader, store, should_continue)?,
+            Some(ROOT_NAME.to_owned()),
+        ),
+        Err(RemoteError::Corrupt { object, .. }) => {
+            (reconstruct(uploader, store, should_continue)?, Some(object))
+        }
         Err(error) => return Err(error),
     };
     let objects = data_objects(store, &state);
     result.checked = objects.len();
     result.repaired.extend(lost.clone());
-    if let Some(object) = repair(&bucket, store, &objects, depth, &mut result.repaired, should_continue)?.or(lost) {
+    if let Some(object) = repair(
+        &bucket,
+        store,
+        &objects,
+        depth,
+        &mut result.repaired,
+        should_continue,
+    )?
+    .or(lost)
+    {
         if !has_history_of(store, &state)? {
             let reason = "this store lacks its contents, and has less history than the bucket. Give --remote or \
                           maniac_remote a new prefix, and keep this one for its older versions";
@@ -105,7 +135,14 @@ fn repair_all(
         // The upload has skipped the objects that existed, and the lost metadata may have hidden them.
         let mut unchecked = data_objects(store, &uploader.read_owned(should_continue)?);
         unchecked.retain(|name, _| !objects.contains_key(name));
-        if let Some(object) = repair(&bucket, store, &unchecked, depth, &mut result.repaired, should_continue)? {
+        if let Some(object) = repair(
+            &bucket,
+            store,
+            &unchecked,
+            depth,
+            &mut result.repaired,
+            should_continue,
+        )? {
             let reason = "the store has replaced its file during the repair. Call maniac_remote_verify() again";
             return Err(bucket.corrupt(&object, reason));
         }
@@ -123,8 +160,11 @@ fn repair(
     repaired: &mut Vec<String>,
     should_continue: ShouldContinue<'_>,
 ) -> Result<Option<String>, RemoteError> {
-    let lengths: BTreeMap<_, _> =
-        bucket.list(should_continue)?.into_iter().map(|object| (object.name, object.bytes)).collect();
+    let lengths: BTreeMap<_, _> = bucket
+        .list(should_continue)?
+        .into_iter()
+        .map(|object| (object.name, object.bytes))
+        .collect();
     if depth == Depth::Full {
         bucket.begin_transfer(objects.values().map(|(expected, _)| expected.checked).sum());
     }
@@ -133,11 +173,19 @@ fn repair(
         let is_whole = match expected.encoding {
             Encoding::Plain => lengths.get(name) == Some(&expected.length),
             // The index does not have the compressed size.
-            Encoding::Zstd if depth == Depth::Quick => lengths.get(name).is_some_and(|length| *length > 0),
-            Encoding::Zstd => bucket.has_whole(name, expected.length, expected.encoding, should_continue)?,
+            Encoding::Zstd if depth == Depth::Quick => {
+                lengths.get(name).is_some_and(|length| *length > 0)
+            }
+            Encoding::Zstd => {
+                bucket.has_whole(name, expected.length, expected.encoding, should_continue)?
+            }
         };
         if !is_whole || depth == Depth::Full && !is_intact(bucket, expected, should_continue)? {
-            tracing::warn!(url = bucket.url(), object = name, "object is missing or corrupt");
+            tracing::warn!(
+                url = bucket.url(),
+                object = name,
+                "object is missing or corrupt"
+            );
             if !upload_again(bucket, store, expected, *piece, should_continue)? {
                 irreparable = Some(name.clone());
             }
@@ -162,22 +210,34 @@ fn reconstruct(
         Some((bytes, seen)) => (Root::decode(&bytes).ok(), seen),
         None => (None, ObjectVersion::ABSENT),
     };
-    if let Some(root) = root.as_ref().filter(|root| !uploader.may_overwrite(store, root)) {
-        return Err(RemoteError::Fenced { url, remote_version: root.end.version });
+    if let Some(root) = root
+        .as_ref()
+        .filter(|root| !uploader.may_overwrite(store, root))
+    {
+        return Err(RemoteError::Fenced {
+            url,
+            remote_version: root.end.version,
+        });
     }
     // Without a root, only the lease shows that another instance has taken over.
     if root.is_none() {
         check_not_taken(bucket, store.path(), should_continue)?;
     }
-    let empty =
-        || BucketState { root: Root::first(0, 0, Vec::new()), index: Index::default(), seen: ObjectVersion::ABSENT };
+    let empty = || BucketState {
+        root: Root::first(0, 0, Vec::new()),
+        index: Index::default(),
+        seen: ObjectVersion::ABSENT,
+    };
     let mut state = salvage(bucket, should_continue)?.map_or_else(empty, |salvaged| salvaged.state);
     if ![0, store.id().0].contains(&state.root.store) {
         return Err(RemoteError::AnotherStore { url });
     }
     let remote_version = root.as_ref().unwrap_or(&state.root).end.version;
     if remote_version > store.refresh()? || state.has_other_time(store)? {
-        return Err(RemoteError::Diverged { url, remote_version });
+        return Err(RemoteError::Diverged {
+            url,
+            remote_version,
+        });
     }
     (state.seen, state.root.store) = (seen, store.id().0);
     state.root.number = root.map_or(0, |root| root.number);
@@ -188,16 +248,27 @@ fn reconstruct(
 fn data_objects(store: &Store, state: &BucketState) -> Objects {
     let pieces = state.pieces().map(|stored| {
         let object = ObjectFile::piece(stored, segment_path(store.path(), stored.piece.segment));
-        (object, stored.compressed_bytes.is_none().then_some(stored.piece))
+        (
+            object,
+            stored.compressed_bytes.is_none().then_some(stored.piece),
+        )
     });
     let mut objects = Vec::new();
     for checkpoint in &state.index.checkpoints {
-        objects.push(ObjectFile::manifest(checkpoint, manifest_path(store.path(), checkpoint.version)));
-        objects
-            .extend(checkpoint.packs.iter().map(|pack| ObjectFile::pack(pack, pack_path(store.path(), pack.number))));
+        objects.push(ObjectFile::manifest(
+            checkpoint,
+            manifest_path(store.path(), checkpoint.version),
+        ));
+        objects.extend(
+            checkpoint
+                .packs
+                .iter()
+                .map(|pack| ObjectFile::pack(pack, pack_path(store.path(), pack.number))),
+        );
     }
     let all = pieces.chain(objects.into_iter().map(|object| (object, None)));
-    all.map(|object| (object.0.object.clone(), object)).collect()
+    all.map(|object| (object.0.object.clone(), object))
+        .collect()
 }
 
 /// Computes the checksum of one part, whose bytes arrive in order.
@@ -219,17 +290,39 @@ fn is_intact(
     expected: &ObjectFile,
     should_continue: ShouldContinue<'_>,
 ) -> Result<bool, RemoteError> {
-    let ObjectFile { object, length, checked, checksum, encoding, .. } = expected;
-    let to = Arc::new(ChecksumTarget { bucket: bucket.clone(), sum: Mutex::default() });
+    let ObjectFile {
+        object,
+        length,
+        checked,
+        checksum,
+        encoding,
+        ..
+    } = expected;
+    let to = Arc::new(ChecksumTarget {
+        bucket: bucket.clone(),
+        sum: Mutex::default(),
+    });
     let table = SeekTable::of(*encoding, *length);
-    let part = Part { object: object.clone(), range: 0..*checked, table, to: to.clone() };
-    match fetch(bucket, VERIFYING, vec![part], &Arc::default(), should_continue) {
+    let part = Part {
+        object: object.clone(),
+        range: 0..*checked,
+        table,
+        to: to.clone(),
+    };
+    match fetch(
+        bucket,
+        VERIFYING,
+        vec![part],
+        &Arc::default(),
+        should_continue,
+    ) {
         Err(error) if error.is_loss_of(object) => return Ok(false),
         fetched => fetched?,
     }
     // A manifest ends with its checksum.
     let has_trailer = checked == length
-        || bucket.get_range(object, *checked..*length, should_continue)? == checksum.to_le_bytes()[..];
+        || bucket.get_range(object, *checked..*length, should_continue)?
+            == checksum.to_le_bytes()[..];
     Ok(has_trailer && to.sum.lock().value() == *checksum)
 }
 
@@ -245,14 +338,25 @@ fn upload_again(
         if !checksum_of(expected.checked, read).is_ok_and(|sum| sum == expected.checksum) {
             return Ok(false);
         }
-        let content = Content { length: expected.length, read, encoding: expected.encoding };
-        bucket.overwrite_file(&expected.object, content, should_continue).map(|()| true)
+        let content = Content {
+            length: expected.length,
+            read,
+            encoding: expected.encoding,
+        };
+        bucket
+            .overwrite_file(&expected.object, content, should_continue)
+            .map(|()| true)
     };
     let Some(piece) = piece else {
-        let Ok(file) = LocalFile::open(store, expected.path.clone()) else { return Ok(false) };
+        let Ok(file) = LocalFile::open(store, expected.path.clone()) else {
+            return Ok(false);
+        };
         return overwrite(&|at, bytes| file.read(at, bytes));
     };
     let segment = store.log().shipping().segment(piece.segment).ok();
-    let Some(local) = segment.and_then(|segment| LocalPiece::new(store, segment, piece).ok()) else { return Ok(false) };
+    let Some(local) = segment.and_then(|segment| LocalPiece::new(store, segment, piece).ok())
+    else {
+        return Ok(false);
+    };
     overwrite(&|at, bytes| local.read(at, bytes))
 }

@@ -38,7 +38,10 @@ static PARKED: ProcessLocal<Mutex<Parked>> = ProcessLocal::new(Mutex::default);
 pub fn park(task: Arc<dyn Watched>) -> bool {
     let mut parked = PARKED.lock();
     if !parked.has_watcher {
-        if Os.spawn("maniac-watch", Box::new(threads::restarting(watch))).is_err() {
+        if Os
+            .spawn("maniac-watch", Box::new(threads::restarting(watch)))
+            .is_err()
+        {
             return false;
         }
         parked.has_watcher = true;
@@ -50,7 +53,13 @@ pub fn park(task: Arc<dyn Watched>) -> bool {
 /// Gives a task a thread if it is parked.
 pub fn wake(task: Arc<dyn Watched>) {
     let mut parked = PARKED.lock();
-    let Some(index) = parked.tasks.iter().position(|other| Arc::ptr_eq(other, &task)) else { return };
+    let Some(index) = parked
+        .tasks
+        .iter()
+        .position(|other| Arc::ptr_eq(other, &task))
+    else {
+        return;
+    };
     match Os.spawn("maniac-upload", Box::new(move || task.run())) {
         Ok(()) => drop(parked.tasks.remove(index)),
         Err(error) => tracing::warn!(%error, "cannot start the upload thread; retrying"),
@@ -70,7 +79,9 @@ fn watch() {
         parked.tasks.rotate_left(FULL_CHECKS.min(tasks.len()));
         drop(parked);
         for (index, task) in tasks.into_iter().enumerate() {
-            if task.has_urgent_work() || index < FULL_CHECKS && threads::catch(|| task.has_work()).unwrap_or(true) {
+            if task.has_urgent_work()
+                || index < FULL_CHECKS && threads::catch(|| task.has_work()).unwrap_or(true)
+            {
                 wake(task);
             }
         }

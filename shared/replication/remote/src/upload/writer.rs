@@ -49,7 +49,9 @@ impl WriterId {
         } else if !self.matches(state.root.writer) {
             state.root.writer = as_node(self.0, state.root.number);
             let newest = state.index.checkpoints.last_mut().into_iter();
-            newest.flat_map(|newest| &mut newest.packs).for_each(|pack| pack.mark = FOREIGN);
+            newest
+                .flat_map(|newest| &mut newest.packs)
+                .for_each(|pack| pack.mark = FOREIGN);
         } else if !is_node(state.root.writer) {
             state.root.writer = as_node(self.0, state.root.number);
         }

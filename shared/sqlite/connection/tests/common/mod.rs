@@ -43,17 +43,33 @@ pub fn first_page(counter: u32) -> [u8; PAGE] {
     page[..16].copy_from_slice(b"SQLite format 3\0");
     page[16..18].copy_from_slice(&(PAGE as u16).to_be_bytes());
     page[18..24].copy_from_slice(&[1, 1, 0, 64, 32, 32]);
-    for (at, number) in [(COUNTER, counter), (28, 1 + TABLES as u32), (40, 1), (44, 4), (56, 1), (92, counter)] {
+    for (at, number) in [
+        (COUNTER, counter),
+        (28, 1 + TABLES as u32),
+        (40, 1),
+        (44, 4),
+        (56, 1),
+        (92, counter),
+    ] {
         page[at..at + 4].copy_from_slice(&number.to_be_bytes());
     }
     let cells: Vec<_> = (0..TABLES)
         .map(|n| {
-            let (name, sql) = (format!("t{n}"), format!("CREATE TABLE t{n}(id INTEGER PRIMARY KEY, v)"));
+            let (name, sql) = (
+                format!("t{n}"),
+                format!("CREATE TABLE t{n}(id INTEGER PRIMARY KEY, v)"),
+            );
             let text = |text: &str| 13 + 2 * text.len() as u8;
             let mut record = vec![6, text("table"), text(&name), text(&name), 1, text(&sql)];
-            [&b"table"[..], name.as_bytes(), name.as_bytes(), &[2 + n as u8], sql.as_bytes()]
-                .iter()
-                .for_each(|part| record.extend_from_slice(part));
+            [
+                &b"table"[..],
+                name.as_bytes(),
+                name.as_bytes(),
+                &[2 + n as u8],
+                sql.as_bytes(),
+            ]
+            .iter()
+            .for_each(|part| record.extend_from_slice(part));
             (1 + n as i64, record)
         })
         .collect();
@@ -65,7 +81,14 @@ pub fn first_page(counter: u32) -> [u8; PAGE] {
 pub fn table_page(rows: &Rows) -> [u8; PAGE] {
     let mut page = [0; PAGE];
     let record = |v: &i64| [&[3, 0, 6][..], &v.to_be_bytes()].concat();
-    leaf(&mut page, 0, &rows.iter().map(|(id, v)| (*id, record(v))).collect::<Vec<_>>());
+    leaf(
+        &mut page,
+        0,
+        &rows
+            .iter()
+            .map(|(id, v)| (*id, record(v)))
+            .collect::<Vec<_>>(),
+    );
     page
 }
 
@@ -73,16 +96,27 @@ pub fn rows_of(page: &[u8]) -> Rows {
     let u16_at = |at: usize| usize::from(u16::from_be_bytes(page[at..at + 2].try_into().unwrap()));
     let row = |n: usize| {
         let cell = u16_at(8 + 2 * n);
-        (i64::from(page[cell + 1]), i64::from_be_bytes(page[cell + 5..cell + 13].try_into().unwrap()))
+        (
+            i64::from(page[cell + 1]),
+            i64::from_be_bytes(page[cell + 5..cell + 13].try_into().unwrap()),
+        )
     };
-    if page[0] == 0 { Rows::new() } else { (0..u16_at(3)).map(row).collect() }
+    if page[0] == 0 {
+        Rows::new()
+    } else {
+        (0..u16_at(3)).map(row).collect()
+    }
 }
 
 /// What a snapshot holds.
 pub fn tables_of(pages: &dyn PageSource) -> Tables {
     std::array::from_fn(|n| {
         let page = PageNo(2 + n as u32);
-        if page.0 > pages.page_count() { Rows::new() } else { rows_of(&pages.page(page).unwrap()) }
+        if page.0 > pages.page_count() {
+            Rows::new()
+        } else {
+            rows_of(&pages.page(page).unwrap())
+        }
     })
 }
 
@@ -93,7 +127,11 @@ pub fn read_table(database: &mut Database, table: usize) -> Result<Rows, Connect
     Ok(rows_of(&page))
 }
 
-pub fn write_table(database: &mut Database, table: usize, rows: &Rows) -> Result<(), ConnectionError> {
+pub fn write_table(
+    database: &mut Database,
+    table: usize,
+    rows: &Rows,
+) -> Result<(), ConnectionError> {
     database.write(&table_page(rows), ((1 + table) * PAGE) as u64)
 }
 
@@ -134,12 +172,20 @@ pub fn changes_of(changeset: &[u8]) -> Vec<Change> {
         match item.unwrap() {
             Item::Table(header) => table = header.name.to_owned(),
             Item::Change(change) => {
-                let column = |record: Option<maniac_changeset::Record<'_>>, n: usize| match record?.values().nth(n)? {
+                let column = |record: Option<maniac_changeset::Record<'_>>, n: usize| match record?
+                    .values()
+                    .nth(n)?
+                {
                     Some(Value::Integer(v)) => Some(v),
                     _ => None,
                 };
                 let key = column(change.old, 0).or(column(change.new, 0)).unwrap();
-                changes.push((table.clone(), key, column(change.old, 1), column(change.new, 1)));
+                changes.push((
+                    table.clone(),
+                    key,
+                    column(change.old, 1),
+                    column(change.new, 1),
+                ));
             }
         }
     }

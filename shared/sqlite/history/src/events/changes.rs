@@ -22,7 +22,10 @@ enum Part {
 }
 
 fn schema_change(table: &Arc<EventTable>, members: String) -> Part {
-    Part::One(Change { table: table.clone(), kind: ChangeKind::Schema(members) })
+    Part::One(Change {
+        table: table.clone(),
+        kind: ChangeKind::Schema(members),
+    })
 }
 
 /// The remaining changes of a step. Rows are read on demand.
@@ -35,16 +38,35 @@ pub struct Changes {
 impl Changes {
     /// Returns the definitions of all tables, and then their rows.
     pub fn of_snapshot(publication: &mut Publication, state: &State, origin: &Origin) -> Changes {
-        let tables: Vec<_> = state.schema.tables.iter().filter_map(|table| publication.table(table)).collect();
-        let mut parts: VecDeque<_> = tables.iter().map(|table| schema_change(table, table.defined(None))).collect();
+        let tables: Vec<_> = state
+            .schema
+            .tables
+            .iter()
+            .filter_map(|table| publication.table(table))
+            .collect();
+        let mut parts: VecDeque<_> = tables
+            .iter()
+            .map(|table| schema_change(table, table.defined(None)))
+            .collect();
         for table in tables.iter().filter(|_| *origin != Origin::Schema) {
             if *origin == Origin::Replacement {
-                let kind = ChangeKind::Data { op: "t", key: table.empty_key(), before: None, after: None };
-                parts.push_back(Part::One(Change { table: table.clone(), kind }));
+                let kind = ChangeKind::Data {
+                    op: "t",
+                    key: table.empty_key(),
+                    before: None,
+                    after: None,
+                };
+                parts.push_back(Part::One(Change {
+                    table: table.clone(),
+                    kind,
+                }));
             }
             parts.push_back(Part::Scan(TableScan::new(state, table, "r")));
         }
-        Changes { parts, ..Changes::default() }
+        Changes {
+            parts,
+            ..Changes::default()
+        }
     }
 
     /// Drops the tables that only the `previous` selection has, and creates those that it lacks.
@@ -56,7 +78,11 @@ impl Changes {
     ) -> Changes {
         let mut parts = VecDeque::new();
         let is_selected = |table: &Table| publication.selection().includes(&table.name);
-        let changed = state.schema.tables.iter().filter(|table| is_selected(table) != previous.includes(&table.name));
+        let changed = state
+            .schema
+            .tables
+            .iter()
+            .filter(|table| is_selected(table) != previous.includes(&table.name));
         for table in changed.filter_map(|table| publication.describe(table)) {
             let scan = |op| has_rows.then(|| Part::Scan(TableScan::new(state, &table, op)));
             let both = match is_selected(&table.definition) {
@@ -65,7 +91,10 @@ impl Changes {
             };
             parts.extend(both.into_iter().flatten());
         }
-        Changes { parts, ..Changes::default() }
+        Changes {
+            parts,
+            ..Changes::default()
+        }
     }
 
     /// Returns the changes of a transaction. `before` is given if the schema has changed.
@@ -81,10 +110,14 @@ impl Changes {
         let (mut parts, mut definitions, mut scans) = (VecDeque::new(), Vec::new(), Vec::new());
         let mut skipped = Vec::new();
         let pairs = before.into_iter().flat_map(|before| {
-            match_changed(&before.schema, &after.schema).into_iter().map(move |pair| (before, pair))
+            match_changed(&before.schema, &after.schema)
+                .into_iter()
+                .map(move |pair| (before, pair))
         });
         for (before, pair) in pairs {
-            let mut published = |table: &Option<Arc<Table>>| table.as_ref().and_then(|table| publication.table(table));
+            let mut published = |table: &Option<Arc<Table>>| {
+                table.as_ref().and_then(|table| publication.table(table))
+            };
             let (old, new) = (published(&pair.old), published(&pair.new));
             if let (Some(old), Some(new)) = (&old, &new)
                 && new.continues(old, &pair)
@@ -93,8 +126,12 @@ impl Changes {
                     definitions.push(schema_change(new, new.defined(Some(&pair))));
                 }
                 if new.reshapes(old) {
-                    parts.push_back(Part::Scan(TableScan::new(before, old, "d").except(&after, new)));
-                    scans.push(Part::Scan(TableScan::new(&after, new, "c").except(before, old)));
+                    parts.push_back(Part::Scan(
+                        TableScan::new(before, old, "d").except(&after, new),
+                    ));
+                    scans.push(Part::Scan(
+                        TableScan::new(&after, new, "c").except(before, old),
+                    ));
                     skipped.push(new.definition.name.clone());
                 }
                 continue;
@@ -112,10 +149,21 @@ impl Changes {
         parts.extend(definitions.into_iter().chain(scans));
         pieces.narrow(|name| {
             !skipped.iter().any(|skipped| skipped == name)
-                && after.schema.table(name).is_none_or(|table| publication.table(table).is_some())
+                && after
+                    .schema
+                    .table(name)
+                    .is_none_or(|table| publication.table(table).is_some())
         });
-        parts.push_back(Part::Changeset(ChangesetRows::new(pieces, after.snapshot, after.schema, skipped)));
-        Changes { parts, ..Changes::default() }
+        parts.push_back(Part::Changeset(ChangesetRows::new(
+            pieces,
+            after.snapshot,
+            after.schema,
+            skipped,
+        )));
+        Changes {
+            parts,
+            ..Changes::default()
+        }
     }
 
     /// Returns true if another change follows.

@@ -23,29 +23,52 @@ pub enum Form {
     /// See `push_value`.
     Stored { is_blob: bool },
     /// `holds_numbers` is false if SQLite converts the column's numbers to text.
-    Declared { kind: ColumnType, holds_numbers: bool, unit: TimeUnit },
+    Declared {
+        kind: ColumnType,
+        holds_numbers: bool,
+        unit: TimeUnit,
+    },
 }
 
 impl Form {
     /// The form that every value fits.
-    pub const TEXT: Form = Form::Declared { kind: ColumnType::Varchar, holds_numbers: true, unit: TimeUnit::Auto };
+    pub const TEXT: Form = Form::Declared {
+        kind: ColumnType::Varchar,
+        holds_numbers: true,
+        unit: TimeUnit::Auto,
+    };
 
     pub fn of(column: &Column, encoding: Encoding) -> Form {
         let (declared, holds_numbers) = (&column.declared_type, column.affinity != Affinity::Text);
         match encoding.is_typed() {
             true => match ColumnType::of_declared(declared).physical() {
-                ColumnType::Vector(_) => {
-                    Form::Declared { kind: ColumnType::Blob, holds_numbers, unit: encoding.time_unit }
-                }
-                kind => Form::Declared { kind, holds_numbers, unit: encoding.time_unit },
+                ColumnType::Vector(_) => Form::Declared {
+                    kind: ColumnType::Blob,
+                    holds_numbers,
+                    unit: encoding.time_unit,
+                },
+                kind => Form::Declared {
+                    kind,
+                    holds_numbers,
+                    unit: encoding.time_unit,
+                },
             },
-            false => Form::Stored { is_blob: declared.to_ascii_uppercase().contains("BLOB") },
+            false => Form::Stored {
+                is_blob: declared.to_ascii_uppercase().contains("BLOB"),
+            },
         }
     }
 
     /// Returns true if the size of a number decides its unit.
     pub fn guesses_unit(self) -> bool {
-        matches!(self, Form::Declared { kind: ColumnType::Date | ColumnType::Timestamp, unit: TimeUnit::Auto, .. })
+        matches!(
+            self,
+            Form::Declared {
+                kind: ColumnType::Date | ColumnType::Timestamp,
+                unit: TimeUnit::Auto,
+                ..
+            }
+        )
     }
 
     /// Appends a value. Returns false, and appends nothing, if it does not fit.
@@ -53,7 +76,8 @@ impl Form {
         match self {
             Form::Stored { is_blob } => push_value(out, value, is_blob),
             Form::Declared { kind, unit, .. } => {
-                return fit_in_unit(value, kind, unit).is_some_and(|it| push_cell(out, it.cell(), kind));
+                return fit_in_unit(value, kind, unit)
+                    .is_some_and(|it| push_cell(out, it.cell(), kind));
             }
         }
         true
@@ -61,9 +85,17 @@ impl Form {
 
     /// Returns true for at most one of the values that fit and are written alike.
     pub fn is_canonical(self, value: &Value<'_>) -> bool {
-        let Form::Declared { kind, holds_numbers, .. } = self else { return true };
+        let Form::Declared {
+            kind,
+            holds_numbers,
+            ..
+        } = self
+        else {
+            return true;
+        };
         match (kind, value) {
-            (ColumnType::Double, _) | (ColumnType::Varchar | ColumnType::Decimal { .. }, Value::Integer(_)) => true,
+            (ColumnType::Double, _)
+            | (ColumnType::Varchar | ColumnType::Decimal { .. }, Value::Integer(_)) => true,
             (ColumnType::Decimal { .. }, Value::Real(number)) => has_short_text(*number),
             (ColumnType::Varchar, Value::Text(text)) if holds_numbers => {
                 str::from_utf8(text).is_ok_and(|text| text.parse::<i64>().is_err())
@@ -75,7 +107,10 @@ impl Form {
 
 impl EventColumn {
     pub fn new(column: &Column, encoding: Encoding) -> EventColumn {
-        EventColumn { name: quoted(&column.name), form: Form::of(column, encoding) }
+        EventColumn {
+            name: quoted(&column.name),
+            form: Form::of(column, encoding),
+        }
     }
 }
 
@@ -86,7 +121,9 @@ fn push_cell(out: &mut String, cell: Cell<'_>, kind: ColumnType) -> bool {
         (Cell::Integer(unscaled), ColumnType::Decimal { scale, .. }) => {
             out.push_str(&unscaled_text(unscaled.into(), scale))
         }
-        (Cell::Wide(unscaled), ColumnType::Decimal { scale, .. }) => out.push_str(&unscaled_text(unscaled, scale)),
+        (Cell::Wide(unscaled), ColumnType::Decimal { scale, .. }) => {
+            out.push_str(&unscaled_text(unscaled, scale))
+        }
         (Cell::Integer(number), _) => push_integer(out, number),
         (Cell::Wide(bits), ColumnType::Uuid) => {
             let hex = format!("{bits:032x}");
@@ -105,7 +142,9 @@ fn push_cell(out: &mut String, cell: Cell<'_>, kind: ColumnType) -> bool {
             ]);
         }
         // JSON has no infinities.
-        (Cell::Double(number), _) if number.is_finite() => push_value(out, &Value::Real(number), false),
+        (Cell::Double(number), _) if number.is_finite() => {
+            push_value(out, &Value::Real(number), false)
+        }
         (Cell::Bytes(bytes), ColumnType::Blob) => push_value(out, &Value::Blob(bytes.into()), true),
         (Cell::Bytes(text), _) => push_value(out, &Value::Text(text.into()), false),
         _ => return false,

@@ -12,7 +12,14 @@ const BOOLEAN: &str = r#""type":"boolean""#;
 
 /// Returns a message with its schema.
 pub fn wrap(kind: &str, payload: &str) -> String {
-    [r#"{"schema":{"#, kind, r#","optional":false},"payload":"#, payload, "}"].concat()
+    [
+        r#"{"schema":{"#,
+        kind,
+        r#","optional":false},"payload":"#,
+        payload,
+        "}",
+    ]
+    .concat()
 }
 
 /// `name` is a JSON string.
@@ -21,13 +28,21 @@ pub fn field(name: &str, kind: &str, is_optional: bool) -> String {
 }
 
 pub fn structure(name: &str, fields: &[String]) -> String {
-    format!(r#""type":"struct","fields":[{}],"name":"{name}""#, fields.join(","))
+    format!(
+        r#""type":"struct","fields":[{}],"name":"{name}""#,
+        fields.join(",")
+    )
 }
 
 /// Returns a structure of names and types. A question mark after a name makes the field optional.
 fn record(name: &str, fields: &[(&str, &str)]) -> String {
-    let named =
-        |(name, kind): &(&str, &str)| field(&format!("\"{}\"", name.trim_end_matches('?')), kind, name.ends_with('?'));
+    let named = |(name, kind): &(&str, &str)| {
+        field(
+            &format!("\"{}\"", name.trim_end_matches('?')),
+            kind,
+            name.ends_with('?'),
+        )
+    };
     structure(name, &fields.iter().map(named).collect::<Vec<_>>())
 }
 
@@ -36,7 +51,8 @@ fn array(item: &str) -> String {
 }
 
 pub fn column(kind: ColumnType) -> String {
-    let logical = |base: &str, name: &str| format!(r#""type":"{base}","name":"{name}","version":1"#);
+    let logical =
+        |base: &str, name: &str| format!(r#""type":"{base}","name":"{name}","version":1"#);
     match kind {
         ColumnType::Boolean => BOOLEAN.into(),
         ColumnType::BigInt => INT64.into(),
@@ -44,7 +60,9 @@ pub fn column(kind: ColumnType) -> String {
         ColumnType::Blob => r#""type":"bytes""#.into(),
         ColumnType::Decimal { width, scale } => {
             let decimal = logical("bytes", "org.apache.kafka.connect.data.Decimal");
-            format!(r#"{decimal},"parameters":{{"scale":"{scale}","connect.decimal.precision":"{width}"}}"#)
+            format!(
+                r#"{decimal},"parameters":{{"scale":"{scale}","connect.decimal.precision":"{width}"}}"#
+            )
         }
         ColumnType::Date => logical("int32", "io.debezium.time.Date"),
         ColumnType::Time => logical("int64", "io.debezium.time.MicroTime"),
@@ -56,16 +74,54 @@ pub fn column(kind: ColumnType) -> String {
 }
 
 static SOURCE: ProcessLocal<String> = ProcessLocal::new(|| {
-    let names = ["version", "connector", "name", "ts_ms", "db", "schema", "branch", "txId", "snapshot", "table"];
-    let fields = names.map(|name| (name, if matches!(name, "ts_ms" | "txId") { INT64 } else { STRING }));
+    let names = [
+        "version",
+        "connector",
+        "name",
+        "ts_ms",
+        "db",
+        "schema",
+        "branch",
+        "txId",
+        "snapshot",
+        "table",
+    ];
+    let fields = names.map(|name| {
+        (
+            name,
+            if matches!(name, "ts_ms" | "txId") {
+                INT64
+            } else {
+                STRING
+            },
+        )
+    });
     record("io.debezium.connector.maniac.Source", &fields)
 });
 
 /// The members of an envelope after its rows.
 static METADATA: ProcessLocal<String> = ProcessLocal::new(|| {
-    let block = record("event.block", &[("id", STRING), ("total_order", INT64), ("data_collection_order", INT64)]);
-    let required = [field(r#""source""#, &SOURCE, false), field(r#""op""#, STRING, false)];
-    [required, [field(r#""ts_ms""#, INT64, true), field(r#""transaction""#, &block, true)]].concat().join(",")
+    let block = record(
+        "event.block",
+        &[
+            ("id", STRING),
+            ("total_order", INT64),
+            ("data_collection_order", INT64),
+        ],
+    );
+    let required = [
+        field(r#""source""#, &SOURCE, false),
+        field(r#""op""#, STRING, false),
+    ];
+    [
+        required,
+        [
+            field(r#""ts_ms""#, INT64, true),
+            field(r#""transaction""#, &block, true),
+        ],
+    ]
+    .concat()
+    .join(",")
 });
 
 /// Returns a data event with its schema, given the types of its rows.
@@ -90,12 +146,24 @@ pub fn wrap_envelope(topic: &str, before: &str, after: &str, payload: &str) -> S
 pub type TopicTypes = ProcessLocal<[String; 2]>;
 
 pub static HEARTBEAT: TopicTypes = ProcessLocal::new(|| {
-    let key = record("io.debezium.connector.common.ServerNameKey", &[("serverName", STRING)]);
-    [key, record("io.debezium.connector.common.Heartbeat", &[("ts_ms", INT64)])]
+    let key = record(
+        "io.debezium.connector.common.ServerNameKey",
+        &[("serverName", STRING)],
+    );
+    [
+        key,
+        record(
+            "io.debezium.connector.common.Heartbeat",
+            &[("ts_ms", INT64)],
+        ),
+    ]
 });
 
 pub static TRANSACTION: TopicTypes = ProcessLocal::new(|| {
-    let collections = array(&record("event.collection", &[("data_collection", STRING), ("event_count", INT64)]));
+    let collections = array(&record(
+        "event.collection",
+        &[("data_collection", STRING), ("event_count", INT64)],
+    ));
     let fields = [
         ("status", STRING),
         ("id", STRING),
@@ -104,8 +172,17 @@ pub static TRANSACTION: TopicTypes = ProcessLocal::new(|| {
         ("event_count?", INT64),
         ("data_collections?", &collections),
     ];
-    let key = record("io.debezium.connector.common.TransactionMetadataKey", &[("id", STRING)]);
-    [key, record("io.debezium.connector.common.TransactionMetadataValue", &fields)]
+    let key = record(
+        "io.debezium.connector.common.TransactionMetadataKey",
+        &[("id", STRING)],
+    );
+    [
+        key,
+        record(
+            "io.debezium.connector.common.TransactionMetadataValue",
+            &fields,
+        ),
+    ]
 });
 
 pub static SCHEMA_CHANGE: TopicTypes = ProcessLocal::new(|| {
@@ -116,11 +193,18 @@ pub static SCHEMA_CHANGE: TopicTypes = ProcessLocal::new(|| {
         ("optional", BOOLEAN),
         ("previousName?", STRING),
     ];
-    let (names, columns) = (array(STRING), array(&record("io.debezium.connector.schema.Column", &column)));
-    let table =
-        record("io.debezium.connector.schema.Table", &[("primaryKeyColumnNames", &names), ("columns", &columns)]);
-    let changes =
-        array(&record("io.debezium.connector.schema.Change", &[("type", STRING), ("id", STRING), ("table?", &table)]));
+    let (names, columns) = (
+        array(STRING),
+        array(&record("io.debezium.connector.schema.Column", &column)),
+    );
+    let table = record(
+        "io.debezium.connector.schema.Table",
+        &[("primaryKeyColumnNames", &names), ("columns", &columns)],
+    );
+    let changes = array(&record(
+        "io.debezium.connector.schema.Change",
+        &[("type", STRING), ("id", STRING), ("table?", &table)],
+    ));
     let fields = [
         ("source", SOURCE.as_str()),
         ("ts_ms", INT64),
@@ -129,6 +213,12 @@ pub static SCHEMA_CHANGE: TopicTypes = ProcessLocal::new(|| {
         ("ddl", STRING),
         ("tableChanges", &changes),
     ];
-    let key = record("io.debezium.connector.maniac.SchemaChangeKey", &[("databaseName", STRING)]);
-    [key, record("io.debezium.connector.maniac.SchemaChangeValue", &fields)]
+    let key = record(
+        "io.debezium.connector.maniac.SchemaChangeKey",
+        &[("databaseName", STRING)],
+    );
+    [
+        key,
+        record("io.debezium.connector.maniac.SchemaChangeValue", &fields),
+    ]
 });

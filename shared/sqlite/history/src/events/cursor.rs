@@ -3,7 +3,9 @@
 use std::sync::Arc;
 
 use maniac_base::Value;
-use maniac_sqlite_format::{Database, FormatError, RecordFields, RowLayout, Schema, Selection, TreePage, full_payload};
+use maniac_sqlite_format::{
+    Database, FormatError, RecordFields, RowLayout, Schema, Selection, TreePage, full_payload,
+};
 use maniac_store::Snapshot;
 
 use super::table::EventTable;
@@ -24,11 +26,18 @@ pub struct RowCursor<'s> {
 
 impl<'s> RowCursor<'s> {
     /// Returns `None` if the database is empty.
-    pub fn open(snapshot: &'s Snapshot, table: &Arc<EventTable>) -> Result<Option<RowCursor<'s>>, FormatError> {
+    pub fn open(
+        snapshot: &'s Snapshot,
+        table: &Arc<EventTable>,
+    ) -> Result<Option<RowCursor<'s>>, FormatError> {
         Ok(Database::open(snapshot)?.map(|database| RowCursor {
             database,
             table: table.clone(),
-            layout: RowLayout::new(&table.definition, database.header().encoding, Selection::Changeset),
+            layout: RowLayout::new(
+                &table.definition,
+                database.header().encoding,
+                Selection::Changeset,
+            ),
             previous: None,
             payload: Vec::new(),
             fields: RecordFields::default(),
@@ -43,25 +52,50 @@ impl<'s> RowCursor<'s> {
         rowid: Option<i64>,
         keyed: &[Value<'_>],
     ) -> Result<Option<Vec<Value<'_>>>, FormatError> {
-        let EventTable { definition, key, .. } = &*self.table;
-        let rowid = rowid.or_else(|| definition.rowid_alias.and_then(|_| keyed[key[0]].as_integer()));
+        let EventTable {
+            definition, key, ..
+        } = &*self.table;
+        let rowid = rowid.or_else(|| {
+            definition
+                .rowid_alias
+                .and_then(|_| keyed[key[0]].as_integer())
+        });
         self.previous = match rowid {
-            Some(rowid) => match self.previous.take().and_then(|previous| nearby(previous, rowid)) {
+            Some(rowid) => match self
+                .previous
+                .take()
+                .and_then(|previous| nearby(previous, rowid))
+            {
                 None => self.database.seek(definition.root, rowid)?,
                 found => found,
             },
             None => {
-                let key: Vec<_> = key.iter().map(|index| keyed[*index].clone().into_owned()).collect();
+                let key: Vec<_> = key
+                    .iter()
+                    .map(|index| keyed[*index].clone().into_owned())
+                    .collect();
                 self.database.seek_row(schema, definition, &key)?
             }
         };
-        let Some((page, index)) = &self.previous else { return Ok(None) };
+        let Some((page, index)) = &self.previous else {
+            return Ok(None);
+        };
         let cell = page.cell(*index)?;
         self.payload.clear();
-        self.payload.extend_from_slice(&full_payload(&self.database, &cell)?);
-        self.fields.parse(&self.payload).map_err(|what| FormatError::malformed(cell.page, cell.offset, what))?;
-        let row: Vec<_> = self.layout.row(cell.rowid, &self.payload, &self.fields).values().collect();
-        Ok((rowid.is_some() || key.iter().all(|index| row[*index] == keyed[*index])).then_some(row))
+        self.payload
+            .extend_from_slice(&full_payload(&self.database, &cell)?);
+        self.fields
+            .parse(&self.payload)
+            .map_err(|what| FormatError::malformed(cell.page, cell.offset, what))?;
+        let row: Vec<_> = self
+            .layout
+            .row(cell.rowid, &self.payload, &self.fields)
+            .values()
+            .collect();
+        Ok(
+            (rowid.is_some() || key.iter().all(|index| row[*index] == keyed[*index]))
+                .then_some(row),
+        )
     }
 }
 

@@ -65,8 +65,15 @@ pub struct Step {
 
 impl Step {
     /// `time_ms` is the time that the events show.
-    pub fn new(publication: &Publication, id: &StepId, time_ms: i64, origin: Origin, changes: Changes) -> Step {
-        let (name, branch, version) = (&publication.name, quoted(&publication.branch), id.version.0);
+    pub fn new(
+        publication: &Publication,
+        id: &StepId,
+        time_ms: i64,
+        origin: Origin,
+        changes: Changes,
+    ) -> Step {
+        let (name, branch, version) =
+            (&publication.name, quoted(&publication.branch), id.version.0);
         let source = format!(
             r#""source":{{"version":"{}","connector":"maniac","name":"{name}","ts_ms":{time_ms},"db":"{name}","schema":"main","branch":{branch},"txId":{version}"#,
             env!("CARGO_PKG_VERSION")
@@ -82,7 +89,9 @@ impl Step {
             events: 0,
             checksum: Checksum::default(),
             source,
-            trailer: format!(r#"","ts_ms":{time_ms},"transaction":{{"id":"{version}","total_order":"#),
+            trailer: format!(
+                r#"","ts_ms":{time_ms},"transaction":{{"id":"{version}","total_order":"#
+            ),
             total: 0,
             counts: Vec::new(),
             indexes: HashMap::new(),
@@ -109,16 +118,27 @@ impl Step {
                 self.phase = Phase::Done;
                 return Ok(None);
             }
-            Phase::Begin if self.is_snapshot() || self.changes.has_next(publication)? => {
-                self.boundary(publication, "begin", r#""event_count":null,"data_collections":null"#)
-            }
+            Phase::Begin if self.is_snapshot() || self.changes.has_next(publication)? => self
+                .boundary(
+                    publication,
+                    "begin",
+                    r#""event_count":null,"data_collections":null"#,
+                ),
             // The consumer's position must advance, or the retention would overtake it.
             Phase::Begin => {
                 self.phase = Phase::Done;
                 let name = &publication.name;
-                let (key, value) =
-                    (format!(r#"{{"serverName":"{name}"}}"#), format!(r#"{{"ts_ms":{}}}"#, self.time_ms));
-                self.metadata("heartbeat", format!("{name}.heartbeat"), &connect::HEARTBEAT, key, value)
+                let (key, value) = (
+                    format!(r#"{{"serverName":"{name}"}}"#),
+                    format!(r#"{{"ts_ms":{}}}"#, self.time_ms),
+                );
+                self.metadata(
+                    "heartbeat",
+                    format!("{name}.heartbeat"),
+                    &connect::HEARTBEAT,
+                    key,
+                    value,
+                )
             }
             Phase::Tombstone(topic, key) => self.event("tombstone", topic, key, None),
             Phase::Changes => match self.changes.next(publication)? {
@@ -129,19 +149,44 @@ impl Step {
         Ok(Some(event))
     }
 
-    fn event(&mut self, op: &'static str, topic: String, key: String, value: Option<String>) -> Event {
+    fn event(
+        &mut self,
+        op: &'static str,
+        topic: String,
+        key: String,
+        value: Option<String>,
+    ) -> Event {
         self.events += 1;
         let position = match self.phase {
             Phase::Done => std::mem::take(&mut self.position),
             _ => self.progress().text(&self.position),
         };
-        Event { version: self.version, op, topic, key, value, position }
+        Event {
+            version: self.version,
+            op,
+            topic,
+            key,
+            value,
+            position,
+        }
     }
 
     /// Returns an event that has no row.
-    fn metadata(&mut self, op: &'static str, topic: String, types: &TopicTypes, key: String, value: String) -> Event {
+    fn metadata(
+        &mut self,
+        op: &'static str,
+        topic: String,
+        types: &TopicTypes,
+        key: String,
+        value: String,
+    ) -> Event {
         match self.has_schemas {
-            true => self.event(op, topic, connect::wrap(&types[0], &key), Some(connect::wrap(&types[1], &value))),
+            true => self.event(
+                op,
+                topic,
+                connect::wrap(&types[0], &key),
+                Some(connect::wrap(&types[1], &value)),
+            ),
             false => self.event(op, topic, key, Some(value)),
         }
     }
@@ -149,19 +194,37 @@ impl Step {
     fn boundary(&mut self, publication: &Publication, op: &'static str, counts: &str) -> Event {
         let (status, version, time_ms) = (op.to_ascii_uppercase(), self.version.0, self.time_ms);
         let snapshot = self.is_snapshot();
-        let value =
-            format!(r#"{{"status":"{status}","id":"{version}","ts_ms":{time_ms},"snapshot":{snapshot},{counts}}}"#);
+        let value = format!(
+            r#"{{"status":"{status}","id":"{version}","ts_ms":{time_ms},"snapshot":{snapshot},{counts}}}"#
+        );
         let key = format!(r#"{{"id":"{version}"}}"#);
-        self.metadata(op, format!("{}.transaction", publication.name), &connect::TRANSACTION, key, value)
+        self.metadata(
+            op,
+            format!("{}.transaction", publication.name),
+            &connect::TRANSACTION,
+            key,
+            value,
+        )
     }
 
     fn end(&mut self, publication: &Publication) -> Event {
         self.phase = Phase::Done;
         let collection = |(name, count): &(String, u64)| {
-            format!(r#"{{"data_collection":"main.{},"event_count":{count}}}"#, &name[1..])
+            format!(
+                r#"{{"data_collection":"main.{},"event_count":{count}}}"#,
+                &name[1..]
+            )
         };
-        let collections = self.counts.iter().map(collection).collect::<Vec<_>>().join(",");
-        let counts = format!(r#""event_count":{},"data_collections":[{collections}]"#, self.total);
+        let collections = self
+            .counts
+            .iter()
+            .map(collection)
+            .collect::<Vec<_>>()
+            .join(",");
+        let counts = format!(
+            r#""event_count":{},"data_collections":[{collections}]"#,
+            self.total
+        );
         self.boundary(publication, "end", &counts)
     }
 
@@ -176,13 +239,27 @@ impl Step {
             false if matches!(kind, ChangeKind::Data { op: "r", .. }) => "incremental",
             false => "false",
         };
-        let source = [&self.source, r#","snapshot":""#, snapshot, r#"","table":"#, &table.name, "}"];
+        let source = [
+            &self.source,
+            r#","snapshot":""#,
+            snapshot,
+            r#"","table":"#,
+            &table.name,
+            "}",
+        ];
         let (op, key, before, after) = match kind {
-            ChangeKind::Data { op, key, before, after } => (op, key, before, after),
+            ChangeKind::Data {
+                op,
+                key,
+                before,
+                after,
+            } => (op, key, before, after),
             ChangeKind::Schema(members) => {
                 let (name, source, time_ms) = (&publication.name, source.concat(), self.time_ms);
                 let database = format!(r#""databaseName":"{name}""#);
-                let value = format!(r#"{{{source},"ts_ms":{time_ms},{database},"schemaName":"main",{members}}}"#);
+                let value = format!(
+                    r#"{{{source},"ts_ms":{time_ms},{database},"schemaName":"main",{members}}}"#
+                );
                 self.checksum.with(members.as_bytes());
                 return Ok(self.metadata(
                     "schema",
@@ -193,11 +270,17 @@ impl Step {
                 ));
             }
         };
-        let kinds = [&before, &after].map(|row| row.as_ref().map_or(&table.row_kind, |row| &row.kind));
-        let [before, after] = [&before, &after].map(|row| row.as_ref().map_or("null", |row| &row.json));
-        let mut value = String::with_capacity(before.len() + after.len() + self.source.len() + table.name.len() + 200);
+        let kinds =
+            [&before, &after].map(|row| row.as_ref().map_or(&table.row_kind, |row| &row.kind));
+        let [before, after] =
+            [&before, &after].map(|row| row.as_ref().map_or("null", |row| &row.json));
+        let mut value = String::with_capacity(
+            before.len() + after.len() + self.source.len() + table.name.len() + 200,
+        );
         value.extend([r#"{"before":"#, before, r#","after":"#, after, ","]);
-        self.checksum.with(table.name.as_bytes()).with(value.as_bytes());
+        self.checksum
+            .with(table.name.as_bytes())
+            .with(value.as_bytes());
         value.extend(source);
         value.extend([r#","op":""#, op, &self.trailer]);
         let order = self.count(&table);
@@ -216,8 +299,15 @@ impl Step {
 
     /// Counts a data event, and returns its number among those of its table, from 1.
     fn count(&mut self, table: &EventTable) -> u64 {
-        if self.counts.get(self.latest).is_none_or(|(name, _)| *name != table.name) {
-            self.latest = *self.indexes.entry(table.name.clone()).or_insert(self.counts.len());
+        if self
+            .counts
+            .get(self.latest)
+            .is_none_or(|(name, _)| *name != table.name)
+        {
+            self.latest = *self
+                .indexes
+                .entry(table.name.clone())
+                .or_insert(self.counts.len());
             if self.latest == self.counts.len() {
                 self.counts.push((table.name.clone(), 0));
             }

@@ -37,12 +37,21 @@ pub enum TimeUnit {
     Milliseconds,
 }
 
-const UNITS: [(&str, TimeUnit); 3] =
-    [("auto", TimeUnit::Auto), ("seconds", TimeUnit::Seconds), ("milliseconds", TimeUnit::Milliseconds)];
-const FORMATS: [(&str, Format); 3] =
-    [("connect", Format::Connect), ("payload", Format::Payload), ("stored", Format::Stored)];
-const POLICIES: [(&str, OnMismatch); 3] =
-    [("error", OnMismatch::Error), ("text", OnMismatch::Text), ("null", OnMismatch::Null)];
+const UNITS: [(&str, TimeUnit); 3] = [
+    ("auto", TimeUnit::Auto),
+    ("seconds", TimeUnit::Seconds),
+    ("milliseconds", TimeUnit::Milliseconds),
+];
+const FORMATS: [(&str, Format); 3] = [
+    ("connect", Format::Connect),
+    ("payload", Format::Payload),
+    ("stored", Format::Stored),
+];
+const POLICIES: [(&str, OnMismatch); 3] = [
+    ("error", OnMismatch::Error),
+    ("text", OnMismatch::Text),
+    ("null", OnMismatch::Null),
+];
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Encoding {
@@ -53,11 +62,17 @@ pub struct Encoding {
 
 /// Returns the value of an option that has one of several names.
 pub fn choose<T: Copy>(option: &str, text: &str, choices: &[(&str, T)]) -> Result<T, HistoryError> {
-    choices.iter().find(|(name, _)| *name == text).map(|(_, choice)| *choice).ok_or_else(|| {
-        let mut names = Vec::from_iter(choices.iter().map(|(name, _)| *name));
-        let (last, others) = (names.pop().unwrap_or_default(), names.join("', '"));
-        HistoryError::BadEventOption(format!("{option} must be '{others}' or '{last}'; got '{text}'"))
-    })
+    choices
+        .iter()
+        .find(|(name, _)| *name == text)
+        .map(|(_, choice)| *choice)
+        .ok_or_else(|| {
+            let mut names = Vec::from_iter(choices.iter().map(|(name, _)| *name));
+            let (last, others) = (names.pop().unwrap_or_default(), names.join("', '"));
+            HistoryError::BadEventOption(format!(
+                "{option} must be '{others}' or '{last}'; got '{text}'"
+            ))
+        })
 }
 
 impl Encoding {
@@ -70,8 +85,11 @@ impl Encoding {
     ) -> Result<Encoding, HistoryError> {
         Ok(Encoding {
             format: format.map_or(Ok(self.format), |text| choose("format", text, &FORMATS))?,
-            on_mismatch: on_mismatch.map_or(Ok(self.on_mismatch), |text| choose("on_mismatch", text, &POLICIES))?,
-            time_unit: time_unit.map_or(Ok(self.time_unit), |text| choose("time_unit", text, &UNITS))?,
+            on_mismatch: on_mismatch.map_or(Ok(self.on_mismatch), |text| {
+                choose("on_mismatch", text, &POLICIES)
+            })?,
+            time_unit: time_unit
+                .map_or(Ok(self.time_unit), |text| choose("time_unit", text, &UNITS))?,
         })
     }
 
@@ -91,19 +109,34 @@ impl Encoding {
             TimeUnit::Seconds => Some('s'),
             TimeUnit::Milliseconds => Some('m'),
         };
-        [self.format as u8, self.on_mismatch as u8].into_iter().map(char::from).chain(unit).collect()
+        [self.format as u8, self.on_mismatch as u8]
+            .into_iter()
+            .map(char::from)
+            .chain(unit)
+            .collect()
     }
 
     /// Parses the letters at the start of `text`, and returns the rest too.
     pub fn of_letters(text: &str) -> Option<(Encoding, &str)> {
         let (letters, rest) = text.split_at_checked(2)?;
-        let (_, format) = FORMATS.into_iter().find(|(_, format)| *format as u8 == letters.as_bytes()[0])?;
-        let (_, on_mismatch) = POLICIES.into_iter().find(|(_, policy)| *policy as u8 == letters.as_bytes()[1])?;
+        let (_, format) = FORMATS
+            .into_iter()
+            .find(|(_, format)| *format as u8 == letters.as_bytes()[0])?;
+        let (_, on_mismatch) = POLICIES
+            .into_iter()
+            .find(|(_, policy)| *policy as u8 == letters.as_bytes()[1])?;
         let (time_unit, rest) = match rest.split_at_checked(1) {
             Some(("s", rest)) => (TimeUnit::Seconds, rest),
             Some(("m", rest)) => (TimeUnit::Milliseconds, rest),
             _ => (TimeUnit::Auto, rest),
         };
-        Some((Encoding { format, on_mismatch, time_unit }, rest))
+        Some((
+            Encoding {
+                format,
+                on_mismatch,
+                time_unit,
+            },
+            rest,
+        ))
     }
 }

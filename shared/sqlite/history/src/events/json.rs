@@ -19,7 +19,9 @@ pub fn push_value(out: &mut String, value: &Value<'_>, is_blob_column: bool) {
     match value {
         Value::Null => out.push_str("null"),
         Value::Integer(number) => push_integer(out, *number),
-        Value::Real(number) if number.is_finite() => out.push_str(ryu::Buffer::new().format_finite(*number)),
+        Value::Real(number) if number.is_finite() => {
+            out.push_str(ryu::Buffer::new().format_finite(*number))
+        }
         Value::Real(number) if *number > 0.0 => out.push_str(r#"{"real":"Infinity"}"#),
         Value::Real(_) => out.push_str(r#"{"real":"-Infinity"}"#),
         Value::Text(bytes) => match str::from_utf8(bytes) {
@@ -35,7 +37,9 @@ pub fn push_value(out: &mut String, value: &Value<'_>, is_blob_column: bool) {
 
 fn needs_escapes(text: &str) -> bool {
     // Without an early exit, the compiler vectorises the loop.
-    text.bytes().fold(false, |found, byte| found | (byte < b' ') | (byte == b'"') | (byte == b'\\'))
+    text.bytes().fold(false, |found, byte| {
+        found | (byte < b' ') | (byte == b'"') | (byte == b'\\')
+    })
 }
 
 fn push_base64(out: &mut String, prefix: &str, bytes: &[u8], suffix: &str) {

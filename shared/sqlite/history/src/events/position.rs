@@ -24,7 +24,10 @@ pub enum Origin {
     /// The consumer gets only the definitions of the tables.
     Schema,
     /// The consumer has the step's version, but of other tables.
-    Selection { previous: TableSelection, has_rows: bool },
+    Selection {
+        previous: TableSelection,
+        has_rows: bool,
+    },
 }
 
 /// Identifies a step: the events that take a consumer to one version.
@@ -79,16 +82,29 @@ impl Position {
                     },
                     version => Origin::Version(Version(version.parse().ok()?)),
                 };
-                Some(Progress { origin, events: events.parse().ok()?, checksum: checksum.parse().ok()? })
+                Some(Progress {
+                    origin,
+                    events: events.parse().ok()?,
+                    checksum: checksum.parse().ok()?,
+                })
             }
             _ => return None,
         };
         let (source, options) = publication.split_once('-')?;
         let (encoding, selection) = Encoding::of_letters(options)?;
         let selection = TableSelection::parse(selection)?;
-        let (source, version) = (u64::from_str_radix(source, 16).ok()?, Version(version.parse().ok()?));
+        let (source, version) = (
+            u64::from_str_radix(source, 16).ok()?,
+            Version(version.parse().ok()?),
+        );
         Some(Position {
-            step: StepId { source, encoding, selection, version, time_ms: time_ms.parse().ok()? },
+            step: StepId {
+                source,
+                encoding,
+                selection,
+                version,
+                time_ms: time_ms.parse().ok()?,
+            },
             progress,
         })
     }
@@ -98,7 +114,8 @@ impl FromStr for Position {
     type Err = HistoryError;
 
     fn from_str(text: &str) -> Result<Position, HistoryError> {
-        let invalid = || format!("\"{text}\" is not a position: copy the whole position of an event");
+        let invalid =
+            || format!("\"{text}\" is not a position: copy the whole position of an event");
         Position::parse(text).ok_or_else(|| HistoryError::BadEventOption(invalid()))
     }
 }
@@ -107,7 +124,10 @@ impl StepId {
     /// Returns the position after the step's last event.
     pub fn text(&self) -> String {
         let (letters, selection) = (self.encoding.letters(), self.selection.text());
-        format!("{PREFIX}{:016x}-{letters}{selection}:{}:{}", self.source, self.version.0, self.time_ms)
+        format!(
+            "{PREFIX}{:016x}-{letters}{selection}:{}:{}",
+            self.source, self.version.0, self.time_ms
+        )
     }
 }
 

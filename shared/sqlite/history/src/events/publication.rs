@@ -36,20 +36,37 @@ fn is_allowed(character: char) -> bool {
 
 /// Returns the source's file name up to its first dot, followed by the branch unless that is `main`.
 fn default_name(source: &str, branch_name: &str) -> Result<String, HistoryError> {
-    let file = SourceName::parse(source).map_err(HistoryError::BadEventOption)?.file_name();
-    let unnamed =
-        || HistoryError::BadEventOption("a cluster's URL has no name for the topics: give name (--name)".into());
+    let file = SourceName::parse(source)
+        .map_err(HistoryError::BadEventOption)?
+        .file_name();
+    let unnamed = || {
+        HistoryError::BadEventOption(
+            "a cluster's URL has no name for the topics: give name (--name)".into(),
+        )
+    };
     let file = file.ok_or_else(unnamed)?;
-    let stem = file.split('.').find(|part| !part.is_empty()).unwrap_or("maniac");
-    let name = if branch_name == "main" { stem.to_owned() } else { format!("{stem}-{branch_name}") };
+    let stem = file
+        .split('.')
+        .find(|part| !part.is_empty())
+        .unwrap_or("maniac");
+    let name = if branch_name == "main" {
+        stem.to_owned()
+    } else {
+        format!("{stem}-{branch_name}")
+    };
     Ok(name.replace(|character| !is_allowed(character), "_"))
 }
 
 fn parse_tables(json: &str) -> Result<Vec<String>, HistoryError> {
-    let invalid = || format!("tables must be a JSON array of names, such as '[\"orders\"]'; got '{json}'");
-    let names = serde_json::from_str::<Vec<String>>(json).ok().filter(|names| !names.is_empty());
+    let invalid =
+        || format!("tables must be a JSON array of names, such as '[\"orders\"]'; got '{json}'");
+    let names = serde_json::from_str::<Vec<String>>(json)
+        .ok()
+        .filter(|names| !names.is_empty());
     let mut names = names.ok_or_else(|| HistoryError::BadEventOption(invalid()))?;
-    names.iter_mut().for_each(|name| name.make_ascii_lowercase());
+    names
+        .iter_mut()
+        .for_each(|name| name.make_ascii_lowercase());
     names.sort();
     names.dedup();
     Ok(names)
@@ -68,18 +85,37 @@ impl Publication {
         let source = url.unwrap_or_else(|| store.path().to_string_lossy().into_owned());
         let name = name.map_or_else(|| default_name(&source, &branch_name), Ok)?;
         if name.is_empty() || !name.chars().all(is_allowed) {
-            let message = format!("the name \"{name}\" cannot start a topic: use only ASCII letters, digits, _ and -");
+            let message = format!(
+                "the name \"{name}\" cannot start a topic: use only ASCII letters, digits, _ and -"
+            );
             return Err(HistoryError::BadEventOption(message));
         }
         let requested = tables.map(parse_tables).transpose()?.unwrap_or_default();
         let [first, second] = store.id().halves();
-        let identity: Vec<u8> = [first, second, branch.0.into()].into_iter().flat_map(u64::to_le_bytes).collect();
+        let identity: Vec<u8> = [first, second, branch.0.into()]
+            .into_iter()
+            .flat_map(u64::to_le_bytes)
+            .collect();
         let (source, selection) = (checksum(&identity), TableSelection::of(&requested));
-        Ok(Publication { name, branch: branch_name, encoding, source, requested, selection, tables: HashMap::new() })
+        Ok(Publication {
+            name,
+            branch: branch_name,
+            encoding,
+            source,
+            requested,
+            selection,
+            tables: HashMap::new(),
+        })
     }
 
     pub fn step_id(&self, version: Version, time_ms: i64) -> StepId {
-        StepId { source: self.source, encoding: self.encoding, selection: self.selection.clone(), version, time_ms }
+        StepId {
+            source: self.source,
+            encoding: self.encoding,
+            selection: self.selection.clone(),
+            version,
+            time_ms,
+        }
     }
 
     /// Returns the tables of a step, or `None` if it is from another store or branch.
@@ -109,8 +145,16 @@ impl Publication {
         version: Version,
         known: &TableSelection,
     ) -> Result<(), HistoryError> {
-        let is_ordinary = |name: &&String| schema.table(name).is_some_and(|table| table.kind == TableKind::Ordinary);
-        let Some(name) = self.requested.iter().find(|name| !known.names(name) && !is_ordinary(name)) else {
+        let is_ordinary = |name: &&String| {
+            schema
+                .table(name)
+                .is_some_and(|table| table.kind == TableKind::Ordinary)
+        };
+        let Some(name) = self
+            .requested
+            .iter()
+            .find(|name| !known.names(name) && !is_ordinary(name))
+        else {
             return Ok(());
         };
         let advice = match schema.table(name).map(|table| &table.kind) {
@@ -125,12 +169,17 @@ impl Publication {
 
     /// Like `table`, regardless of the selection.
     pub fn describe(&self, table: &Arc<Table>) -> Option<Arc<EventTable>> {
-        (table.kind == TableKind::Ordinary).then(|| Arc::new(EventTable::new(&self.name, table, self.encoding)))
+        (table.kind == TableKind::Ordinary)
+            .then(|| Arc::new(EventTable::new(&self.name, table, self.encoding)))
     }
 
     /// Returns the form of a table's events, or `None` if the table is not published.
     pub fn table(&mut self, table: &Arc<Table>) -> Option<Arc<EventTable>> {
-        if let Some(known) = self.tables.get(&table.name).filter(|known| Arc::ptr_eq(&known.definition, table)) {
+        if let Some(known) = self
+            .tables
+            .get(&table.name)
+            .filter(|known| Arc::ptr_eq(&known.definition, table))
+        {
             return Some(known.clone());
         }
         if !self.selection.includes(&table.name) {

@@ -30,7 +30,12 @@ pub enum ChangeKind {
     /// The members that `EventTable::defined` or `EventTable::dropped` returns.
     Schema(String),
     /// `op` is Debezium's code: `r`, `c`, `u`, `d`, or `t` for a truncation without rows.
-    Data { op: &'static str, key: String, before: Option<Image>, after: Option<Image> },
+    Data {
+        op: &'static str,
+        key: String,
+        before: Option<Image>,
+        after: Option<Image>,
+    },
 }
 
 /// Appends a data change, and returns the size of its rows in bytes.
@@ -41,11 +46,25 @@ pub fn push(
     [before, after]: [Option<(&Arc<EventTable>, &[Value<'_>])>; 2],
 ) -> Result<usize, HistoryError> {
     let (table, keyed) = after.or(before).expect("a change has a row");
-    let [before, after] = [before, after].map(|side| side.map(|(table, row)| table.image(rowid, row)).transpose());
+    let [before, after] =
+        [before, after].map(|side| side.map(|(table, row)| table.image(rowid, row)).transpose());
     let (key, before, after) = (table.key_json(rowid, keyed), before?, after?);
-    let bytes = key.len() + before.iter().chain(&after).map(|image| image.json.len()).sum::<usize>();
+    let bytes = key.len()
+        + before
+            .iter()
+            .chain(&after)
+            .map(|image| image.json.len())
+            .sum::<usize>();
     if before != after {
-        out.push_back(Change { table: table.clone(), kind: ChangeKind::Data { op, key, before, after } });
+        out.push_back(Change {
+            table: table.clone(),
+            kind: ChangeKind::Data {
+                op,
+                key,
+                before,
+                after,
+            },
+        });
     }
     Ok(bytes)
 }
@@ -79,19 +98,40 @@ struct Section {
 }
 
 impl ChangesetRows {
-    pub fn new(pieces: Pieces, snapshot: Arc<Snapshot>, schema: Arc<Schema>, skipped: Vec<String>) -> Self {
-        ChangesetRows { pieces, changeset: Vec::new(), snapshot, schema, skipped, header: None, at: 0, section: None }
+    pub fn new(
+        pieces: Pieces,
+        snapshot: Arc<Snapshot>,
+        schema: Arc<Schema>,
+        skipped: Vec<String>,
+    ) -> Self {
+        ChangesetRows {
+            pieces,
+            changeset: Vec::new(),
+            snapshot,
+            schema,
+            skipped,
+            header: None,
+            at: 0,
+            section: None,
+        }
     }
 
     /// Appends some rows. Returns false once the changeset has no more.
-    pub fn read(&mut self, publication: &mut Publication, out: &mut VecDeque<Change>) -> Result<bool, HistoryError> {
+    pub fn read(
+        &mut self,
+        publication: &mut Publication,
+        out: &mut VecDeque<Change>,
+    ) -> Result<bool, HistoryError> {
         if self.at == self.changeset.len() {
-            let Some(piece) = self.pieces.next().transpose()? else { return Ok(false) };
+            let Some(piece) = self.pieces.next().transpose()? else {
+                return Ok(false);
+            };
             (self.changeset, self.header, self.at) = (piece, None, 0);
         }
         let version = self.snapshot.version();
         let malformed = |source| HistoryError::Changeset { version, source };
-        let mut reader = Reader::resume(&self.changeset, self.header, self.at).map_err(malformed)?;
+        let mut reader =
+            Reader::resume(&self.changeset, self.header, self.at).map_err(malformed)?;
         let (mut bytes, mut cursor) = (0, None);
         while bytes < CHUNK_BYTES {
             let offset = reader.offset();
@@ -100,32 +140,53 @@ impl ChangesetRows {
                 None => break,
                 Some(Item::Change(change)) => change,
                 Some(Item::Table(header)) => {
-                    let Target { table: name, null_key } = Target::of(&header);
-                    let table = self.schema.table(name).ok_or_else(|| mismatch("the schema lacks the table"))?;
-                    let table = publication.table(table).filter(|_| !self.skipped.contains(&table.name));
+                    let Target {
+                        table: name,
+                        null_key,
+                    } = Target::of(&header);
+                    let table = self
+                        .schema
+                        .table(name)
+                        .ok_or_else(|| mismatch("the schema lacks the table"))?;
+                    let table = publication
+                        .table(table)
+                        .filter(|_| !self.skipped.contains(&table.name));
                     let section = table.map(|table| {
                         let has_rowid = null_key || table.key.is_empty();
-                        Section { table, has_rowid, units: UnitCheck::default(), scanned: None }
+                        Section {
+                            table,
+                            has_rowid,
+                            units: UnitCheck::default(),
+                            scanned: None,
+                        }
                     });
-                    if section
-                        .as_ref()
-                        .is_some_and(|it| it.table.width() + usize::from(it.has_rowid) != header.columns())
-                    {
+                    if section.as_ref().is_some_and(|it| {
+                        it.table.width() + usize::from(it.has_rowid) != header.columns()
+                    }) {
                         return Err(mismatch("the table has other columns in the schema"));
                     }
                     (self.header, self.section, cursor) = (Some(offset), section, None);
                     continue;
                 }
             };
-            let Some(section) = &mut self.section else { continue };
+            let Some(section) = &mut self.section else {
+                continue;
+            };
             let (rowid, mut row) = section.split(change.keyed());
             bytes += match (change.op, change.new) {
                 (Op::Update, Some(new)) => {
                     if cursor.is_none() {
-                        cursor = RowCursor::open(&self.snapshot, &section.table).map_err(schema_failed(version))?;
+                        cursor = RowCursor::open(&self.snapshot, &section.table)
+                            .map_err(schema_failed(version))?;
                     }
-                    let cursor = cursor.as_mut().ok_or_else(|| mismatch("the database is empty"))?;
-                    let rest = || Reader::resume(&self.changeset, self.header, offset).into_iter().flatten();
+                    let cursor = cursor
+                        .as_mut()
+                        .ok_or_else(|| mismatch("the database is empty"))?;
+                    let rest = || {
+                        Reader::resume(&self.changeset, self.header, offset)
+                            .into_iter()
+                            .flatten()
+                    };
                     let after = section.find(cursor, &self.schema, rowid, &row, rest);
                     let after = after.map_err(schema_failed(version))?;
                     let after = after.ok_or_else(|| mismatch("the table lacks the updated row"))?;
@@ -134,8 +195,15 @@ impl ChangesetRows {
                             row[index] = after[index].clone();
                         }
                     }
-                    section.units.check(&self.snapshot, &section.table, &after)?;
-                    push(out, "u", rowid, [Some((&section.table, &row)), Some((&section.table, &after))])?
+                    section
+                        .units
+                        .check(&self.snapshot, &section.table, &after)?;
+                    push(
+                        out,
+                        "u",
+                        rowid,
+                        [Some((&section.table, &row)), Some((&section.table, &after))],
+                    )?
                 }
                 (Op::Insert, _) => {
                     section.units.check(&self.snapshot, &section.table, &row)?;
@@ -153,7 +221,12 @@ impl Section {
     /// Returns a record's rowid and its row, in which undefined values are NULL.
     fn split<'c>(&self, record: Record<'c>) -> (Option<i64>, Vec<Value<'c>>) {
         let mut values = record.values().map(Option::unwrap_or_default);
-        let rowid = self.has_rowid.then(|| values.next().and_then(|rowid| rowid.as_integer()).unwrap_or(0));
+        let rowid = self.has_rowid.then(|| {
+            values
+                .next()
+                .and_then(|rowid| rowid.as_integer())
+                .unwrap_or(0)
+        });
         let mut row = Vec::with_capacity(self.table.width());
         row.extend(values);
         (rowid, row)
@@ -177,7 +250,11 @@ impl Section {
             self.scanned = Some(self.scan(&database, rest())?);
         }
         let key = self.table.key_json(rowid, keyed);
-        Ok(self.scanned.as_mut().and_then(|rows| rows.remove(&key)).filter(|row| !row.is_empty()))
+        Ok(self
+            .scanned
+            .as_mut()
+            .and_then(|rows| rows.remove(&key))
+            .filter(|row| !row.is_empty()))
     }
 
     /// Reads the rows that the remaining changes update, in one pass over the table.
@@ -186,16 +263,29 @@ impl Section {
         database: &Database<'_>,
         rest: impl Iterator<Item = Result<Item<'c>, ChangesetError>>,
     ) -> Result<HashMap<String, Vec<Value<'static>>>, FormatError> {
-        let changes = rest.map_while(|item| if let Ok(Item::Change(change)) = item { Some(change) } else { None });
+        let changes = rest.map_while(|item| {
+            if let Ok(Item::Change(change)) = item {
+                Some(change)
+            } else {
+                None
+            }
+        });
         let key = |change: changeset::Change<'_>| {
             let (rowid, row) = self.split(change.keyed());
             (self.table.key_json(rowid, &row), Vec::new())
         };
-        let mut updated: HashMap<_, _> = changes.filter(|change| change.op == Op::Update).map(key).collect();
+        let mut updated: HashMap<_, _> = changes
+            .filter(|change| change.op == Op::Update)
+            .map(key)
+            .collect();
         let mut rows = Rows::new(database, &self.table.definition, Selection::Changeset)?;
         while let Some(row) = rows.next()? {
             let values: Vec<Value<'_>> = row.values().collect();
-            if let Some(found) = updated.get_mut(&self.table.key_json(self.has_rowid.then_some(row.rowid), &values)) {
+            if let Some(found) = updated.get_mut(
+                &self
+                    .table
+                    .key_json(self.has_rowid.then_some(row.rowid), &values),
+            ) {
                 *found = values.into_iter().map(Value::into_owned).collect();
             }
         }

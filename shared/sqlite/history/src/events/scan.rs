@@ -52,7 +52,10 @@ impl TableScan {
     /// Excepts the rows that are also in a table with the same key. A scan that deletes skips
     /// them, and one that creates reports them as updated.
     pub fn except(self, state: &State, table: &Arc<EventTable>) -> TableScan {
-        TableScan { counterpart: Some((state.clone(), table.clone())), ..self }
+        TableScan {
+            counterpart: Some((state.clone(), table.clone())),
+            ..self
+        }
     }
 
     /// Appends some rows. Returns false once the table has no more.
@@ -61,11 +64,16 @@ impl TableScan {
         self.chunks += 1;
         if self.chunks.is_multiple_of(CHUNKS_PER_RELEASE) {
             snapshot.release();
-            self.counterpart.iter().for_each(|(state, _)| state.snapshot.release());
+            self.counterpart
+                .iter()
+                .for_each(|(state, _)| state.snapshot.release());
         }
         let failed = |error| schema_failed(snapshot.version())(error);
-        let Some(database) = Database::open(snapshot).map_err(failed)? else { return Ok(false) };
-        let mut rows = Rows::new(&database, &table.definition, Selection::Changeset).map_err(failed)?;
+        let Some(database) = Database::open(snapshot).map_err(failed)? else {
+            return Ok(false);
+        };
+        let mut rows =
+            Rows::new(&database, &table.definition, Selection::Changeset).map_err(failed)?;
         if let Some(position) = &self.position {
             rows.resume(position).map_err(failed)?;
         }
@@ -75,17 +83,29 @@ impl TableScan {
             cursors = own.zip(RowCursor::open(&state.snapshot, other).map_err(failed)?);
         }
         while bytes < CHUNK_BYTES {
-            let Some(row) = rows.next().map_err(failed)? else { return Ok(false) };
+            let Some(row) = rows.next().map_err(failed)? else {
+                return Ok(false);
+            };
             let values: Vec<Value<'_>> = row.values().collect();
             if self.op != "d" {
                 self.units.check(snapshot, table, &values)?;
             }
-            let (rowid, own) = (table.needs_rowid(&values).then_some(row.rowid), Some((table, &values[..])));
-            let found = cursors.as_mut().map_or(Ok(None), |cursors| self.find(cursors, rowid, &values));
-            bytes += match (self.op, found.map_err(failed)?.zip(self.counterpart.as_ref())) {
+            let (rowid, own) = (
+                table.needs_rowid(&values).then_some(row.rowid),
+                Some((table, &values[..])),
+            );
+            let found = cursors
+                .as_mut()
+                .map_or(Ok(None), |cursors| self.find(cursors, rowid, &values));
+            bytes += match (
+                self.op,
+                found.map_err(failed)?.zip(self.counterpart.as_ref()),
+            ) {
                 ("d", Some(_)) => size_of_val(&values[..]),
                 ("d", None) => push(out, "d", rowid, [own, None])?,
-                (_, Some((before, (_, old)))) => push(out, "u", rowid, [Some((old, &before)), own])?,
+                (_, Some((before, (_, old)))) => {
+                    push(out, "u", rowid, [Some((old, &before)), own])?
+                }
                 (op, None) => push(out, op, rowid, [None, own])?,
             };
         }
@@ -101,11 +121,19 @@ impl TableScan {
         rowid: Option<i64>,
         row: &[Value<'_>],
     ) -> Result<Option<Vec<Value<'c>>>, FormatError> {
-        let (Some((state, other)), Some(_)) = (&self.counterpart, own.seek(&self.state.schema, rowid, row)?) else {
+        let (Some((state, other)), Some(_)) =
+            (&self.counterpart, own.seek(&self.state.schema, rowid, row)?)
+        else {
             return Ok(None);
         };
         let mut keyed = vec![Value::Null; other.width()];
-        other.key.iter().zip(&self.table.key).for_each(|(to, from)| keyed[*to] = row[*from].clone());
-        Ok(theirs.seek(&state.schema, rowid, &keyed)?.filter(|found| other.needs_rowid(found) == rowid.is_some()))
+        other
+            .key
+            .iter()
+            .zip(&self.table.key)
+            .for_each(|(to, from)| keyed[*to] = row[*from].clone());
+        Ok(theirs
+            .seek(&state.schema, rowid, &keyed)?
+            .filter(|found| other.needs_rowid(found) == rowid.is_some()))
     }
 }

@@ -35,11 +35,18 @@ impl TableSelection {
     }
 
     pub fn text(&self) -> String {
-        self.0.iter().map(|hash| format!("{hash:0DIGITS$x}")).collect()
+        self.0
+            .iter()
+            .map(|hash| format!("{hash:0DIGITS$x}"))
+            .collect()
     }
 
     pub fn parse(text: &str) -> Option<TableSelection> {
         let hash = |start| u64::from_str_radix(text.get(start..start + DIGITS)?, 16).ok();
-        (0..text.len()).step_by(DIGITS).map(hash).collect::<Option<_>>().map(TableSelection)
+        (0..text.len())
+            .step_by(DIGITS)
+            .map(hash)
+            .collect::<Option<_>>()
+            .map(TableSelection)
     }
 }

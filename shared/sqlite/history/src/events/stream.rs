@@ -18,13 +18,15 @@ use crate::pieces::Pieces;
 use crate::{Bookmark, HistoryError, Stream, StreamReader, commit_time, schema_of};
 
 const PRUNED: &str = "the retention has pruned that part of the history";
-const DIVERGED: &str = "the store has been restored or has lost commits, and no longer has that version";
+const DIVERGED: &str =
+    "the store has been restored or has lost commits, and no longer has that version";
 const FOREIGN: &str = "the position is from another store or branch";
-const OTHER_ENCODING: &str =
-    "the earlier events have another format or on_mismatch or time_unit, which omitting the option keeps";
-const INCOMPLETE: &str = "the consumer has a part of a transaction or snapshot whose other values do not fit";
+const OTHER_ENCODING: &str = "the earlier events have another format or on_mismatch or time_unit, which omitting the option keeps";
+const INCOMPLETE: &str =
+    "the consumer has a part of a transaction or snapshot whose other values do not fit";
 
-const REPLACE: &str = "The snapshot mode when_needed replaces the consumer's tables with a new snapshot";
+const REPLACE: &str =
+    "The snapshot mode when_needed replaces the consumer's tables with a new snapshot";
 const TRUNCATE: &str = "The consumer's rows are unknown, so they cannot be deleted. Start an empty consumer on a new \
     sink. If the consumers apply the operation t, which Flink and Pathway do not, you can instead use the snapshot \
     mode when_needed or always with replace_by (--replace-by) 'truncate'";
@@ -45,7 +47,12 @@ pub enum SnapshotMode {
 impl SnapshotMode {
     pub fn parse(text: &str) -> Result<SnapshotMode, HistoryError> {
         use SnapshotMode::{Always, Initial, NoData, WhenNeeded};
-        let modes = [("initial", Initial), ("when_needed", WhenNeeded), ("always", Always), ("no_data", NoData)];
+        let modes = [
+            ("initial", Initial),
+            ("when_needed", WhenNeeded),
+            ("always", Always),
+            ("no_data", NoData),
+        ];
         choose("snapshot", text, &modes)
     }
 }
@@ -62,8 +69,19 @@ pub enum ReplaceBy {
 impl ReplaceBy {
     /// Only the format `stored` truncates by default, because Debezium's consumers do not read it.
     pub fn parse(text: Option<&str>, encoding: Encoding) -> Result<ReplaceBy, HistoryError> {
-        let text = text.unwrap_or(if encoding.is_typed() { "delete" } else { "truncate" });
-        choose("replace_by", text, &[("delete", ReplaceBy::Delete), ("truncate", ReplaceBy::Truncate)])
+        let text = text.unwrap_or(if encoding.is_typed() {
+            "delete"
+        } else {
+            "truncate"
+        });
+        choose(
+            "replace_by",
+            text,
+            &[
+                ("delete", ReplaceBy::Delete),
+                ("truncate", ReplaceBy::Truncate),
+            ],
+        )
     }
 }
 
@@ -104,7 +122,10 @@ pub struct Events {
 }
 
 fn is_pruned(error: &HistoryError) -> bool {
-    matches!(error, HistoryError::Store(StoreError::HistoryPruned { .. } | StoreError::BeforeHistory { .. }))
+    matches!(
+        error,
+        HistoryError::Store(StoreError::HistoryPruned { .. } | StoreError::BeforeHistory { .. })
+    )
 }
 
 impl Events {
@@ -118,7 +139,10 @@ impl Events {
         replace_by: ReplaceBy,
     ) -> Result<Events, HistoryError> {
         let (store, branch) = stream.source();
-        let snapshot = end.map_or_else(|| Ok(store.newest_snapshot(branch)?.1), |end| store.snapshot(branch, end))?;
+        let snapshot = end.map_or_else(
+            || Ok(store.newest_snapshot(branch)?.1),
+            |end| store.snapshot(branch, end),
+        )?;
         let mut events = Events {
             stream: stream.clone(),
             encoding: publication.encoding,
@@ -134,17 +158,26 @@ impl Events {
         };
         let last = events.end.version();
         let known = match &start {
-            Start::Position(position) => events.publication.selection_of(&position.step).unwrap_or_default(),
+            Start::Position(position) => events
+                .publication
+                .selection_of(&position.step)
+                .unwrap_or_default(),
             _ => TableSelection::default(),
         };
         if known != *events.publication.selection() {
-            events.publication.check_selection(&*events.stream.schema(last)?, last, &known)?;
+            events
+                .publication
+                .check_selection(&*events.stream.schema(last)?, last, &known)?;
         }
         match (start, mode) {
-            (_, SnapshotMode::Always) if replace_by == ReplaceBy::Truncate => events.restart(Origin::Replacement)?,
+            (_, SnapshotMode::Always) if replace_by == ReplaceBy::Truncate => {
+                events.restart(Origin::Replacement)?
+            }
             (Start::Snapshot, SnapshotMode::NoData) => events.restart(Origin::Schema)?,
             (Start::Snapshot, _) => events.restart(Origin::Snapshot)?,
-            (Start::Version(from), _) if from > last => return Err(HistoryError::Backwards { from, to: last }),
+            (Start::Version(from), _) if from > last => {
+                return Err(HistoryError::Backwards { from, to: last });
+            }
             (Start::Version(from), _) => {
                 events.version = from;
                 if mode == SnapshotMode::Always {
@@ -152,24 +185,38 @@ impl Events {
                 }
             }
             (Start::Position(Position { step, .. }), _) if end.is_some() && step.version > last => {
-                return Err(HistoryError::Backwards { from: step.version, to: last });
+                return Err(HistoryError::Backwards {
+                    from: step.version,
+                    to: last,
+                });
             }
             (Start::Position(position), _) => {
                 events.version = position.step.version;
-                events.resume(position).or_else(|error| events.recover(error))?;
+                events
+                    .resume(position)
+                    .or_else(|error| events.recover(error))?;
             }
         }
         Ok(events)
     }
 
     fn lost(&self, reason: &'static str) -> HistoryError {
-        let remedy = if self.replace_by == ReplaceBy::Truncate { REPLACE } else { TRUNCATE };
-        HistoryError::PositionLost { version: self.version, reason, remedy }
+        let remedy = if self.replace_by == ReplaceBy::Truncate {
+            REPLACE
+        } else {
+            TRUNCATE
+        };
+        HistoryError::PositionLost {
+            version: self.version,
+            reason,
+            remedy,
+        }
     }
 
     fn plan_replacement(&mut self) {
         if *self.publication.selection() != TableSelection::none() {
-            self.planned.push_back(Planned::Selection(TableSelection::none()));
+            self.planned
+                .push_back(Planned::Selection(TableSelection::none()));
         }
         self.planned.push_back(Planned::Snapshot);
     }
@@ -184,11 +231,21 @@ impl Events {
 
     /// Starts a new snapshot if the error is a lost position and the mode allows it.
     fn recover(&mut self, error: HistoryError) -> Result<(), HistoryError> {
-        match if is_pruned(&error) { self.lost(PRUNED) } else { error } {
-            HistoryError::PositionLost { version, reason, .. }
-                if (self.mode, self.replace_by) == (SnapshotMode::WhenNeeded, ReplaceBy::Truncate) =>
+        match if is_pruned(&error) {
+            self.lost(PRUNED)
+        } else {
+            error
+        } {
+            HistoryError::PositionLost {
+                version, reason, ..
+            } if (self.mode, self.replace_by)
+                == (SnapshotMode::WhenNeeded, ReplaceBy::Truncate) =>
             {
-                tracing::warn!(version = version.0, reason, "events cannot continue; taking a new snapshot");
+                tracing::warn!(
+                    version = version.0,
+                    reason,
+                    "events cannot continue; taking a new snapshot"
+                );
                 self.restart(Origin::Replacement)
             }
             HistoryError::EventMismatch { .. } | HistoryError::EventTimeUnit { .. }
@@ -202,13 +259,21 @@ impl Events {
 
     /// Checks that the position belongs to this history, and skips the delivered events of its step.
     fn resume(&mut self, Position { step: id, progress }: Position) -> Result<(), HistoryError> {
-        let selection = self.publication.selection_of(&id).ok_or_else(|| self.lost(FOREIGN))?;
+        let selection = self
+            .publication
+            .selection_of(&id)
+            .ok_or_else(|| self.lost(FOREIGN))?;
         let mut replaces = self.mode == SnapshotMode::Always || selection == TableSelection::none();
         if !self.encoding.continues(id.encoding) {
-            replaces |= (self.mode, self.replace_by) == (SnapshotMode::WhenNeeded, ReplaceBy::Delete);
+            replaces |=
+                (self.mode, self.replace_by) == (SnapshotMode::WhenNeeded, ReplaceBy::Delete);
             if !replaces {
                 let version = self.version;
-                return Err(HistoryError::PositionLost { version, reason: OTHER_ENCODING, remedy: REPLACE });
+                return Err(HistoryError::PositionLost {
+                    version,
+                    reason: OTHER_ENCODING,
+                    remedy: REPLACE,
+                });
             }
             self.publication.encoding = id.encoding;
         }
@@ -221,7 +286,9 @@ impl Events {
         if id.version > self.end.version() || self.has_diverged(&id)? {
             return Err(self.lost(DIVERGED));
         }
-        let Some(progress) = progress else { return Ok(()) };
+        let Some(progress) = progress else {
+            return Ok(());
+        };
         match progress.origin.clone() {
             Origin::Version(from) => {
                 self.version = from;
@@ -230,7 +297,9 @@ impl Events {
             origin => self.begin_snapshot(self.snapshot(id.version)?, origin)?,
         }
         if let Some(step) = self.step.as_mut().filter(|_| self.version == id.version) {
-            while step.progress().events < progress.events && step.next(&mut self.publication)?.is_some() {}
+            while step.progress().events < progress.events
+                && step.next(&mut self.publication)?.is_some()
+            {}
             if step.progress() == progress {
                 return Ok(());
             }
@@ -240,11 +309,23 @@ impl Events {
 
     /// Returns true if the branch has another transaction at the step's version, or none.
     fn has_diverged(&self, id: &StepId) -> Result<bool, HistoryError> {
-        let ((store, branch), time_ms) = (self.stream.source(), Some(id.time_ms).filter(|time_ms| *time_ms != 0));
-        Ok(match (Bookmark { store: store.id(), branch, version: id.version, time_ms }).find_in(store)? {
-            Presence::Unknown => self.snapshot(id.version)?.version() != id.version,
-            presence => presence != Presence::Present,
-        })
+        let ((store, branch), time_ms) = (
+            self.stream.source(),
+            Some(id.time_ms).filter(|time_ms| *time_ms != 0),
+        );
+        Ok(
+            match (Bookmark {
+                store: store.id(),
+                branch,
+                version: id.version,
+                time_ms,
+            })
+            .find_in(store)?
+            {
+                Presence::Unknown => self.snapshot(id.version)?.version() != id.version,
+                presence => presence != Presence::Present,
+            },
+        )
     }
 
     fn commit_time(&self, version: Version) -> Result<Option<i64>, HistoryError> {
@@ -253,7 +334,11 @@ impl Events {
     }
 
     fn snapshot(&self, version: Version) -> Result<Arc<Snapshot>, HistoryError> {
-        if version == self.end.version() { Ok(self.end.clone()) } else { self.stream.snapshot(version).map(Arc::new) }
+        if version == self.end.version() {
+            Ok(self.end.clone())
+        } else {
+            self.stream.snapshot(version).map(Arc::new)
+        }
     }
 
     fn begin(&mut self, version: Version, time_ms: Option<i64>, origin: Origin, changes: Changes) {
@@ -263,7 +348,11 @@ impl Events {
         self.version = version;
     }
 
-    fn begin_snapshot(&mut self, snapshot: Arc<Snapshot>, origin: Origin) -> Result<(), HistoryError> {
+    fn begin_snapshot(
+        &mut self,
+        snapshot: Arc<Snapshot>,
+        origin: Origin,
+    ) -> Result<(), HistoryError> {
         let (version, schema) = (snapshot.version(), schema_of(&snapshot)?);
         let state = State { snapshot, schema };
         let changes = match &origin {
@@ -279,8 +368,14 @@ impl Events {
 
     /// Changes the consumer's tables at the version that it has.
     fn begin_selection(&mut self, requested: TableSelection) -> Result<(), HistoryError> {
-        let (previous, has_rows) = (self.publication.select(requested), self.mode != SnapshotMode::NoData);
-        self.begin_snapshot(self.snapshot(self.version)?, Origin::Selection { previous, has_rows })
+        let (previous, has_rows) = (
+            self.publication.select(requested),
+            self.mode != SnapshotMode::NoData,
+        );
+        self.begin_snapshot(
+            self.snapshot(self.version)?,
+            Origin::Selection { previous, has_rows },
+        )
     }
 
     /// Starts the next transaction. There is one up to `limit`.
@@ -301,10 +396,18 @@ impl Events {
                 _ => return Err(deferred.unwrap_or_else(|| self.lost(DIVERGED))),
             };
             if let Some(unreadable) = entry.unreadable.first() {
-                let what = unreadable.table.as_ref().map_or("the database".into(), |name| format!("table {name}"));
+                let what = unreadable
+                    .table
+                    .as_ref()
+                    .map_or("the database".into(), |name| format!("table {name}"));
                 let (version, reason) = (entry.version, unreadable.reason.clone());
-                deferred.get_or_insert(HistoryError::EventsDeferred { version, what, reason });
-            } else if deferred.is_some() || entry.base > self.version || entry.reaches != entry.base {
+                deferred.get_or_insert(HistoryError::EventsDeferred {
+                    version,
+                    what,
+                    reason,
+                });
+            } else if deferred.is_some() || entry.base > self.version || entry.reaches != entry.base
+            {
                 return self.begin_difference(self.snapshot(entry.version)?);
             } else {
                 self.reader = Some(reader);
@@ -315,29 +418,56 @@ impl Events {
 
     fn begin_entry(&mut self, entry: &Entry, pieces: Pieces) -> Result<(), HistoryError> {
         let (before, schema) = match self.stream.schema_change(entry)? {
-            Some(change) => {
-                (Some(State { snapshot: self.snapshot(self.version)?, schema: change.before }), change.after)
-            }
+            Some(change) => (
+                Some(State {
+                    snapshot: self.snapshot(self.version)?,
+                    schema: change.before,
+                }),
+                change.after,
+            ),
             None => (None, self.stream.schema(entry.version)?),
         };
-        let after = State { snapshot: self.snapshot(entry.version)?, schema };
-        let changes = Changes::of_transaction(&mut self.publication, before.as_ref(), after, pieces);
-        self.begin(entry.version, Some(entry.time_ms), Origin::Version(self.version), changes);
+        let after = State {
+            snapshot: self.snapshot(entry.version)?,
+            schema,
+        };
+        let changes =
+            Changes::of_transaction(&mut self.publication, before.as_ref(), after, pieces);
+        self.begin(
+            entry.version,
+            Some(entry.time_ms),
+            Origin::Version(self.version),
+            changes,
+        );
         Ok(())
     }
 
     fn begin_difference(&mut self, newer: Arc<Snapshot>) -> Result<(), HistoryError> {
-        let state = |snapshot: Arc<Snapshot>| schema_of(&snapshot).map(|schema| State { snapshot, schema });
-        let (version, before, after) = (newer.version(), state(self.snapshot(self.version)?)?, state(newer)?);
+        let state =
+            |snapshot: Arc<Snapshot>| schema_of(&snapshot).map(|schema| State { snapshot, schema });
+        let (version, before, after) = (
+            newer.version(),
+            state(self.snapshot(self.version)?)?,
+            state(newer)?,
+        );
         let (_, pieces) = difference_in_pieces(&before.snapshot, &after.snapshot)?;
         let changes = Changes::of_transaction(&mut self.publication, Some(&before), after, pieces);
-        self.begin(version, self.commit_time(version)?, Origin::Version(self.version), changes);
+        self.begin(
+            version,
+            self.commit_time(version)?,
+            Origin::Version(self.version),
+            changes,
+        );
         Ok(())
     }
 
     fn read(&mut self) -> Result<Option<Event>, HistoryError> {
         loop {
-            let begun = match self.step.as_mut().map_or(Ok(None), |step| step.next(&mut self.publication)) {
+            let begun = match self
+                .step
+                .as_mut()
+                .map_or(Ok(None), |step| step.next(&mut self.publication))
+            {
                 Ok(Some(event)) => return Ok(Some(event)),
                 Err(error) => Err(error),
                 Ok(None) => match self.planned.pop_front() {
@@ -359,6 +489,8 @@ impl Iterator for Events {
         if self.has_failed {
             return None;
         }
-        self.read().inspect_err(|_| self.has_failed = true).transpose()
+        self.read()
+            .inspect_err(|_| self.has_failed = true)
+            .transpose()
     }
 }

@@ -58,7 +58,11 @@ fn topic(prefix: &str, table: &str) -> String {
 /// Returns a JSON string that starts with `name` and differs from all column names.
 fn unused_name(table: &Table, name: &str) -> String {
     let mut name = name.to_owned();
-    while table.columns.iter().any(|column| column.name.eq_ignore_ascii_case(&name)) {
+    while table
+        .columns
+        .iter()
+        .any(|column| column.name.eq_ignore_ascii_case(&name))
+    {
         name.push('_');
     }
     quoted(&name)
@@ -66,14 +70,23 @@ fn unused_name(table: &Table, name: &str) -> String {
 
 impl EventTable {
     pub fn new(prefix: &str, table: &Arc<Table>, encoding: Encoding) -> EventTable {
-        let columns: Vec<_> = table.changeset_columns().map(|(_, column)| EventColumn::new(column, encoding)).collect();
-        let in_row = |column| table.changeset_columns().position(|(index, _)| index == column);
+        let columns: Vec<_> = table
+            .changeset_columns()
+            .map(|(_, column)| EventColumn::new(column, encoding))
+            .collect();
+        let in_row = |column| {
+            table
+                .changeset_columns()
+                .position(|(index, _)| index == column)
+        };
         let mut new = EventTable {
             definition: table.clone(),
             topic: topic(prefix, &table.name),
             name: quoted(&table.name),
             key: table.key_columns().into_iter().filter_map(in_row).collect(),
-            guessed_times: (0..columns.len()).filter(|index| columns[*index].form.guesses_unit()).collect(),
+            guessed_times: (0..columns.len())
+                .filter(|index| columns[*index].form.guesses_unit())
+                .collect(),
             columns,
             rowid: unused_name(table, ROWID_COLUMN),
             encoding,
@@ -81,8 +94,17 @@ impl EventTable {
             row_kind: None,
         };
         if encoding.format == Format::Connect {
-            new.key_kind = Some(new.kind("Key", &new.fields(new.key.is_empty(), new.key.iter().copied(), &[])));
-            new.row_kind = Some(new.kind("Value", &new.fields(new.key.is_empty(), 0..new.width(), &[])).into());
+            new.key_kind = Some(new.kind(
+                "Key",
+                &new.fields(new.key.is_empty(), new.key.iter().copied(), &[]),
+            ));
+            new.row_kind = Some(
+                new.kind(
+                    "Value",
+                    &new.fields(new.key.is_empty(), 0..new.width(), &[]),
+                )
+                .into(),
+            );
         }
         new
     }
@@ -101,7 +123,10 @@ impl EventTable {
     pub fn key_json(&self, rowid: Option<i64>, row: &[Value<'_>]) -> String {
         let key = if rowid.is_some() { &[][..] } else { &self.key };
         let (mut json, texts) = self.object(rowid, key.iter().copied(), row, 32);
-        let is_canonical = texts.is_empty() && key.iter().all(|i| self.columns[*i].form.is_canonical(&row[*i]));
+        let is_canonical = texts.is_empty()
+            && key
+                .iter()
+                .all(|i| self.columns[*i].form.is_canonical(&row[*i]));
         let stored = (!is_canonical).then(|| unused_name(&self.definition, STORED_KEY));
         if let Some(name) = &stored {
             let literals: Vec<_> = key.iter().map(|index| sql_literal(&row[*index])).collect();
@@ -121,7 +146,11 @@ impl EventTable {
 
     /// Returns the key of a truncation. A compacted Kafka topic refuses a message without a key.
     pub fn empty_key(&self) -> String {
-        if self.key_kind.is_some() { connect::wrap(&self.kind("Key", &[]), "{}") } else { "{}".into() }
+        if self.key_kind.is_some() {
+            connect::wrap(&self.kind("Key", &[]), "{}")
+        } else {
+            "{}".into()
+        }
     }
 
     /// Returns a whole row. `rowid` is given if it identifies the row.
@@ -131,16 +160,28 @@ impl EventTable {
     pub fn image(&self, rowid: Option<i64>, row: &[Value<'_>]) -> Result<Image, HistoryError> {
         let (json, texts) = self.object(rowid, 0..self.width(), row, 32 * (self.width() + 1));
         if self.encoding.on_mismatch == OnMismatch::Error
-            && let Some((_, column)) = texts.first().and_then(|index| self.definition.changeset_columns().nth(*index))
+            && let Some((_, column)) = texts
+                .first()
+                .and_then(|index| self.definition.changeset_columns().nth(*index))
         {
             let (table, declared) = (self.definition.name.clone(), column.declared_type.clone());
-            return Err(HistoryError::EventMismatch { table, column: column.name.clone(), declared });
-        }
-        let kind =
-            self.row_kind.as_ref().map(|kind| match texts.is_empty() && rowid.is_some() == self.key.is_empty() {
-                true => kind.clone(),
-                false => self.kind("Value", &self.fields(rowid.is_some(), 0..self.width(), &texts)).into(),
+            return Err(HistoryError::EventMismatch {
+                table,
+                column: column.name.clone(),
+                declared,
             });
+        }
+        let kind = self.row_kind.as_ref().map(|kind| {
+            match texts.is_empty() && rowid.is_some() == self.key.is_empty() {
+                true => kind.clone(),
+                false => self
+                    .kind(
+                        "Value",
+                        &self.fields(rowid.is_some(), 0..self.width(), &texts),
+                    )
+                    .into(),
+            }
+        });
         Ok(Image { json, kind })
     }
 
@@ -150,13 +191,22 @@ impl EventTable {
 
     /// Returns the schemas of the members of an `object`. Kafka compares keys as bytes, so nothing
     /// but a key column's name and form may affect them.
-    fn fields(&self, has_rowid: bool, indexes: impl Iterator<Item = usize>, texts: &[usize]) -> Vec<String> {
+    fn fields(
+        &self,
+        has_rowid: bool,
+        indexes: impl Iterator<Item = usize>,
+        texts: &[usize],
+    ) -> Vec<String> {
         let field = |index: usize| {
             let kind = match self.columns[index].form {
                 Form::Declared { kind, .. } if !texts.contains(&index) => connect::column(kind),
                 _ => connect::STRING.into(),
             };
-            connect::field(&self.columns[index].name, &kind, has_rowid || !self.key.contains(&index))
+            connect::field(
+                &self.columns[index].name,
+                &kind,
+                has_rowid || !self.key.contains(&index),
+            )
         };
         let rowid = has_rowid.then(|| connect::field(&self.rowid, connect::INT64, false));
         rowid.into_iter().chain(indexes.map(field)).collect()
@@ -204,16 +254,28 @@ impl EventTable {
         let same_encoding = self.encoding.is_typed()
             || self.definition.changeset_columns().all(|(index, column)| {
                 let before = pair.columns[index].map(|before| &old.definition.columns[before]);
-                before.is_none_or(|before| Form::of(before, self.encoding) == Form::of(column, self.encoding))
+                before.is_none_or(|before| {
+                    Form::of(before, self.encoding) == Form::of(column, self.encoding)
+                })
             });
-        let same_key = self.key.iter().map(|i| &self.columns[*i]).eq(old.key.iter().map(|i| &old.columns[*i]));
+        let same_key = self
+            .key
+            .iter()
+            .map(|i| &self.columns[*i])
+            .eq(old.key.iter().map(|i| &old.columns[*i]));
         self.topic == old.topic && self.rowid == old.rowid && same_key && same_encoding
     }
 
     /// Returns the members `ddl` and `tableChanges` of the event that drops the table.
     pub fn dropped(&self) -> String {
-        let ddl = quoted(&format!("DROP TABLE {}", quote_identifier(&self.definition.name)));
-        format!(r#""ddl":{ddl},"tableChanges":[{{"type":"DROP","id":{},"table":null}}]"#, self.name)
+        let ddl = quoted(&format!(
+            "DROP TABLE {}",
+            quote_identifier(&self.definition.name)
+        ));
+        format!(
+            r#""ddl":{ddl},"tableChanges":[{{"type":"DROP","id":{},"table":null}}]"#,
+            self.name
+        )
     }
 
     /// Returns the same members for the event that creates the table, or alters it as in `pair`.
@@ -223,10 +285,15 @@ impl EventTable {
         if self.key.is_empty() {
             let previous = if pair.is_some() { &self.rowid } else { "null" };
             let rest = r#""typeName":"INTEGER","position":0,"optional":false,"defaultValue":null"#;
-            columns.push(format!(r#"{{"name":{},{rest},"previousName":{previous}}}"#, self.rowid));
+            columns.push(format!(
+                r#"{{"name":{},{rest},"previousName":{previous}}}"#,
+                self.rowid
+            ));
         }
-        for (n, ((index, column), own)) in table.changeset_columns().zip(&self.columns).enumerate() {
-            let previous = pair.and_then(|pair| Some(&pair.old.as_ref()?.columns[pair.columns[index]?].name));
+        for (n, ((index, column), own)) in table.changeset_columns().zip(&self.columns).enumerate()
+        {
+            let previous =
+                pair.and_then(|pair| Some(&pair.old.as_ref()?.columns[pair.columns[index]?].name));
             let mut default = String::new();
             if !own.form.push(&mut default, &column.default_value()) {
                 default.push_str("null");
@@ -240,10 +307,27 @@ impl EventTable {
                 previous.map_or_else(|| "null".to_owned(), |name| quoted(name)),
             ));
         }
-        let key: Vec<&str> = self.key.iter().map(|index| self.columns[*index].name.as_str()).collect();
-        let key = if key.is_empty() { self.rowid.clone() } else { key.join(",") };
-        let definition = format!(r#"{{"primaryKeyColumnNames":[{key}],"columns":[{}]}}"#, columns.join(","));
-        let (ddl, kind) = (quoted(&table.sql), if pair.is_some() { "ALTER" } else { "CREATE" });
-        format!(r#""ddl":{ddl},"tableChanges":[{{"type":"{kind}","id":{},"table":{definition}}}]"#, self.name)
+        let key: Vec<&str> = self
+            .key
+            .iter()
+            .map(|index| self.columns[*index].name.as_str())
+            .collect();
+        let key = if key.is_empty() {
+            self.rowid.clone()
+        } else {
+            key.join(",")
+        };
+        let definition = format!(
+            r#"{{"primaryKeyColumnNames":[{key}],"columns":[{}]}}"#,
+            columns.join(",")
+        );
+        let (ddl, kind) = (
+            quoted(&table.sql),
+            if pair.is_some() { "ALTER" } else { "CREATE" },
+        );
+        format!(
+            r#""ddl":{ddl},"tableChanges":[{{"type":"{kind}","id":{},"table":{definition}}}]"#,
+            self.name
+        )
     }
 }

@@ -9,9 +9,22 @@ use super::table::EventTable;
 
 fn table(name: &str, columns: &str) -> EventTable {
     let sql = Some(format!("CREATE TABLE \"{name}\"({columns})"));
-    let row = SchemaRow { rowid: 1, kind: "table".into(), name: name.into(), table_name: name.into(), root: 2, sql };
-    let stored = super::Encoding::default().with(Some("stored"), None, None).unwrap();
-    EventTable::new("shop", &Arc::new(Table::from_row(&row, TableKind::Ordinary, Encoding::Utf8).unwrap()), stored)
+    let row = SchemaRow {
+        rowid: 1,
+        kind: "table".into(),
+        name: name.into(),
+        table_name: name.into(),
+        root: 2,
+        sql,
+    };
+    let stored = super::Encoding::default()
+        .with(Some("stored"), None, None)
+        .unwrap();
+    EventTable::new(
+        "shop",
+        &Arc::new(Table::from_row(&row, TableKind::Ordinary, Encoding::Utf8).unwrap()),
+        stored,
+    )
 }
 
 #[test]
@@ -20,10 +33,18 @@ fn distinct_values_stay_distinct() {
         (Value::Null, true, "null"),
         (Value::Integer(i64::MIN), false, "-9223372036854775808"),
         (Value::Real(1.0), false, "1.0"),
-        (Value::Real(f64::NEG_INFINITY), false, r#"{"real":"-Infinity"}"#),
+        (
+            Value::Real(f64::NEG_INFINITY),
+            false,
+            r#"{"real":"-Infinity"}"#,
+        ),
         (Value::text("é\"\n"), false, r#""é\"\n""#),
         (Value::text("/w=="), true, r#"{"text":"/w=="}"#),
-        (Value::Text(vec![255].into()), false, r#"{"text_base64":"/w=="}"#),
+        (
+            Value::Text(vec![255].into()),
+            false,
+            r#"{"text_base64":"/w=="}"#,
+        ),
         (Value::Blob(vec![255].into()), true, r#""/w==""#),
         (Value::Blob(vec![255].into()), false, r#"{"blob":"/w=="}"#),
     ] {
@@ -35,10 +56,21 @@ fn distinct_values_stay_distinct() {
 
 #[test]
 fn positions_round_trip_and_partial_ones_are_refused() {
-    for progress in ["", ":6:2:99", ":s:1:0", ":r:1:0", ":t:1:0", ":d0000000000ef:1:0", ":n:1:18446744073709551615"] {
+    for progress in [
+        "",
+        ":6:2:99",
+        ":s:1:0",
+        ":r:1:0",
+        ":t:1:0",
+        ":d0000000000ef:1:0",
+        ":n:1:18446744073709551615",
+    ] {
         let text = format!("e2:00000000000000ab-cn0000000000cd:7:1000{progress}");
         let Position { step, progress } = text.parse().unwrap();
-        assert_eq!(progress.map_or(step.text(), |progress| progress.text(&step.text())), text);
+        assert_eq!(
+            progress.map_or(step.text(), |progress| progress.text(&step.text())),
+            text
+        );
     }
     for text in [
         "7",
@@ -58,8 +90,13 @@ fn positions_round_trip_and_partial_ones_are_refused() {
 
 #[test]
 fn distinct_tables_have_distinct_topics() {
-    for (name, expected) in [("Order_1", "Order_1"), ("a.b", "a-2Eb"), ("a-2Eb", "a-2D2Eb"), ("é", "-C3-A9"), ("", "-")]
-    {
+    for (name, expected) in [
+        ("Order_1", "Order_1"),
+        ("a.b", "a-2Eb"),
+        ("a-2Eb", "a-2D2Eb"),
+        ("é", "-C3-A9"),
+        ("", "-"),
+    ] {
         assert_eq!(table(name, "a").topic, format!("shop.main.{expected}"));
     }
 }
@@ -76,6 +113,10 @@ fn the_key_is_the_declared_one_or_else_the_rowid() {
         ("_ROWID_, b, c", r#"{"_rowid__":9}"#),
     ] {
         let table = table("t", columns);
-        assert_eq!(table.key_json(table.needs_rowid(&row).then_some(9), &row), expected, "{columns}");
+        assert_eq!(
+            table.key_json(table.needs_rowid(&row).then_some(9), &row),
+            expected,
+            "{columns}"
+        );
     }
 }

@@ -20,7 +20,11 @@ pub fn apparent_unit(value: &Value<'_>) -> Option<TimeUnit> {
 }
 
 /// Like `fit`, but reads the integers of dates and times in `unit`.
-pub fn fit_in_unit<'a>(value: &'a Value<'_>, kind: ColumnType, unit: TimeUnit) -> Option<Fitted<'a>> {
+pub fn fit_in_unit<'a>(
+    value: &'a Value<'_>,
+    kind: ColumnType,
+    unit: TimeUnit,
+) -> Option<Fitted<'a>> {
     use ColumnType::{Date, Time, Timestamp};
     let milliseconds = match (kind, value, unit) {
         (Date | Time | Timestamp, Value::Integer(number), TimeUnit::Milliseconds) => number,
@@ -32,7 +36,8 @@ pub fn fit_in_unit<'a>(value: &'a Value<'_>, kind: ColumnType, unit: TimeUnit) -
         _ => return fit(value, kind),
     };
     let micros = milliseconds.checked_mul(1000)?;
-    let day = Some(micros.div_euclid(MICROS_PER_DAY)).filter(|day| (YEAR_1..YEAR_10000).contains(day))?;
+    let day =
+        Some(micros.div_euclid(MICROS_PER_DAY)).filter(|day| (YEAR_1..YEAR_10000).contains(day))?;
     let number = match kind {
         Date => (micros % MICROS_PER_DAY == 0).then_some(day)?,
         Time => (day == 0).then_some(micros)?,

@@ -25,19 +25,35 @@ pub struct UnitCheck {
 impl UnitCheck {
     /// # Errors
     /// `EventTimeUnit` if the row has a number in a column that seems to have both units.
-    pub fn check(&mut self, snapshot: &Snapshot, table: &EventTable, row: &[Value<'_>]) -> Result<(), HistoryError> {
-        if table.guessed_times.iter().all(|index| row[*index].as_integer().is_none()) {
+    pub fn check(
+        &mut self,
+        snapshot: &Snapshot,
+        table: &EventTable,
+        row: &[Value<'_>],
+    ) -> Result<(), HistoryError> {
+        if table
+            .guessed_times
+            .iter()
+            .all(|index| row[*index].as_integer().is_none())
+        {
             return Ok(());
         }
         if self.seen.is_empty() {
-            self.sample(snapshot, table).map_err(schema_failed(snapshot.version()))?;
+            self.sample(snapshot, table)
+                .map_err(schema_failed(snapshot.version()))?;
         }
         self.record(table, row);
         let mixed = self.seen.iter().position(|seen| *seen == [true; 2]);
-        match mixed.and_then(|at| table.definition.changeset_columns().nth(table.guessed_times[at])) {
-            Some((_, column)) => {
-                Err(HistoryError::EventTimeUnit { table: table.definition.name.clone(), column: column.name.clone() })
-            }
+        match mixed.and_then(|at| {
+            table
+                .definition
+                .changeset_columns()
+                .nth(table.guessed_times[at])
+        }) {
+            Some((_, column)) => Err(HistoryError::EventTimeUnit {
+                table: table.definition.name.clone(),
+                column: column.name.clone(),
+            }),
             None => Ok(()),
         }
     }
@@ -52,7 +68,9 @@ impl UnitCheck {
 
     fn sample(&mut self, snapshot: &Snapshot, table: &EventTable) -> Result<(), FormatError> {
         self.seen = vec![[false; 2]; table.guessed_times.len()];
-        let Some(database) = Database::open(snapshot)? else { return Ok(()) };
+        let Some(database) = Database::open(snapshot)? else {
+            return Ok(());
+        };
         let mut rows = Rows::new(&database, &table.definition, Selection::Changeset)?;
         for _ in 0..SAMPLE_ROWS {
             let Some(row) = rows.next()? else { break };

@@ -28,7 +28,12 @@ pub const BRANCHES: Relation = Relation {
 /// `Store` if the log cannot be read.
 pub fn branches(store: &Arc<Store>) -> Result<Rows, HistoryError> {
     let branches = store.refs().all_branches()?;
-    let name_of = |id| branches.binary_search_by_key(&id, |branch| branch.id).ok().map(|n| branches[n].name.clone());
+    let name_of = |id| {
+        branches
+            .binary_search_by_key(&id, |branch| branch.id)
+            .ok()
+            .map(|n| branches[n].name.clone())
+    };
     let row = |branch: &maniac_store::Branch| {
         Ok(vec![
             Field::text(&branch.name),
@@ -36,10 +41,16 @@ pub fn branches(store: &Arc<Store>) -> Result<Rows, HistoryError> {
             Field::count(branch.fork.0),
             Field::count(branch.head.0),
             // `main` has no creation time of its own.
-            if branch.created_ms == 0 { Field::Null } else { Field::Time(branch.created_ms) },
+            if branch.created_ms == 0 {
+                Field::Null
+            } else {
+                Field::Time(branch.created_ms)
+            },
             Field::count(branch.pages),
             Field::count(branch.commits),
         ])
     };
-    Ok(Box::new(branches.iter().map(row).collect::<Vec<_>>().into_iter()))
+    Ok(Box::new(
+        branches.iter().map(row).collect::<Vec<_>>().into_iter(),
+    ))
 }

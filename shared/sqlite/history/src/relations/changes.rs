@@ -44,8 +44,12 @@ pub struct ChangesOf {
 /// # Errors
 /// Fails if a bound is invalid or the log cannot be read.
 pub fn changes(store: &Arc<Store>, branch: BranchId, of: ChangesOf) -> Result<Rows, HistoryError> {
-    let from = of.from.map_or(Ok(Version(0)), |point| point.version(store, branch))?;
-    let to = of.to.map_or_else(|| Ok(store.head()), |point| point.version(store, branch))?;
+    let from = of
+        .from
+        .map_or(Ok(Version(0)), |point| point.version(store, branch))?;
+    let to = of
+        .to
+        .map_or_else(|| Ok(store.head()), |point| point.version(store, branch))?;
     store.refs().resolve(branch, VersionRef::Version(to))?;
     if from > to {
         // A start after the head is reported as a future version.
@@ -55,7 +59,13 @@ pub fn changes(store: &Arc<Store>, branch: BranchId, of: ChangesOf) -> Result<Ro
     let (after, up_to) = of.within;
     let reader = Stream::new(store, branch).follow(after.map_or(from, |after| after.max(from)))?;
     let to = up_to.map_or(to, |up_to| up_to.min(to));
-    Ok(Box::new(Changes { reader: reader.up_to(to), to, table: of.table, at: None, unreadable: VecDeque::new() }))
+    Ok(Box::new(Changes {
+        reader: reader.up_to(to),
+        to,
+        table: of.table,
+        at: None,
+        unreadable: VecDeque::new(),
+    }))
 }
 
 struct Changes {
@@ -85,15 +95,24 @@ impl Iterator for Changes {
             match self.reader.next_in_pieces()? {
                 Ok((entry, _)) if entry.version > self.to => return None,
                 Ok((entry, pieces)) => {
-                    let tables = entry.unreadable.iter().filter(|unreadable| is_asked(&self.table, unreadable));
+                    let tables = entry
+                        .unreadable
+                        .iter()
+                        .filter(|unreadable| is_asked(&self.table, unreadable));
                     self.unreadable = tables.map(|table| unreadable(&entry, table)).collect();
                     if pieces.is_empty() {
                         continue;
                     }
-                    let Entry { version, time_ms, .. } = entry;
+                    let Entry {
+                        version, time_ms, ..
+                    } = entry;
                     match self.reader.stream().schema(version) {
                         Ok(schema) => {
-                            self.at = Some((version, time_ms, pieces.rows(version, schema, self.table.clone())))
+                            self.at = Some((
+                                version,
+                                time_ms,
+                                pieces.rows(version, schema, self.table.clone()),
+                            ))
                         }
                         Err(error) => return Some(Err(error)),
                     }
@@ -105,7 +124,14 @@ impl Iterator for Changes {
 }
 
 pub(super) fn changed(version: Version, time_ms: i64, row: TableRow) -> Row {
-    let TableRow { table, op, key, old, new, shadow_of } = row;
+    let TableRow {
+        table,
+        op,
+        key,
+        old,
+        new,
+        shadow_of,
+    } = row;
     vec![
         Field::count(version.0),
         Field::Time(time_ms),

@@ -57,14 +57,26 @@ impl Point {
     pub fn snapshot(&self, store: &Arc<Store>, branch: BranchId) -> Result<Snapshot, HistoryError> {
         let at = match self {
             Point::Version(version) => VersionRef::parse(&version.to_string())?,
-            Point::Text(text) => match store.refs().all_branches()?.into_iter().find(|branch| branch.name == *text) {
+            Point::Text(text) => match store
+                .refs()
+                .all_branches()?
+                .into_iter()
+                .find(|branch| branch.name == *text)
+            {
                 Some(branch) => return Ok(store.newest_snapshot(branch.id)?.1),
                 None => match VersionRef::parse(text) {
-                    Ok(VersionRef::Tag(name)) => match store.refs().tags()?.into_iter().find(|tag| tag.name == name) {
+                    Ok(VersionRef::Tag(name)) => match store
+                        .refs()
+                        .tags()?
+                        .into_iter()
+                        .find(|tag| tag.name == name)
+                    {
                         Some(tag) => return Ok(store.snapshot(tag.branch, tag.version)?),
                         None => return Err(HistoryError::BadPoint { asked: name }),
                     },
-                    at => at.map_err(|_| HistoryError::BadPoint { asked: text.clone() })?,
+                    at => at.map_err(|_| HistoryError::BadPoint {
+                        asked: text.clone(),
+                    })?,
                 },
             },
         };
@@ -85,7 +97,11 @@ pub fn diff(from: &Snapshot, to: &Snapshot, only: Option<String>) -> Result<Rows
         && !has_table(to, &name)?
         && !has_table(from, &name)?
     {
-        return Err(HistoryError::NoSuchTable { name, from: from.version(), to: version });
+        return Err(HistoryError::NoSuchTable {
+            name,
+            from: from.version(),
+            to: version,
+        });
     }
     Ok(Box::new(rows.map(|row| row.map(fields))))
 }
@@ -94,20 +110,53 @@ pub fn diff(from: &Snapshot, to: &Snapshot, only: Option<String>) -> Result<Rows
 ///
 /// # Errors
 /// `BadFilter` without a table, and `BadKey` if the key does not fit it. Also fails like [`diff`].
-pub fn row_diff(from: &Snapshot, to: &Snapshot, table: Option<String>, key: String) -> Result<Rows, HistoryError> {
-    let mut probe = RowProbe::new(to, table.ok_or(HistoryError::BadFilter("a key needs a table"))?, key)?;
+pub fn row_diff(
+    from: &Snapshot,
+    to: &Snapshot,
+    table: Option<String>,
+    key: String,
+) -> Result<Rows, HistoryError> {
+    let mut probe = RowProbe::new(
+        to,
+        table.ok_or(HistoryError::BadFilter("a key needs a table"))?,
+        key,
+    )?;
     match probe.compare(from, to)? {
         Some(step) => Ok(Box::new(step.change().map(fields).into_iter().map(Ok))),
-        None => Err(HistoryError::NoSuchTable { name: probe.table, from: from.version(), to: to.version() }),
+        None => Err(HistoryError::NoSuchTable {
+            name: probe.table,
+            from: from.version(),
+            to: to.version(),
+        }),
     }
 }
 
-fn fields(TableRow { table, op, key, old, new, shadow_of }: TableRow) -> Row {
-    vec![Field::Text(table), Field::text(op.name()), Field::Text(key), old.into(), new.into(), shadow_of.into()]
+fn fields(
+    TableRow {
+        table,
+        op,
+        key,
+        old,
+        new,
+        shadow_of,
+    }: TableRow,
+) -> Row {
+    vec![
+        Field::Text(table),
+        Field::text(op.name()),
+        Field::Text(key),
+        old.into(),
+        new.into(),
+        shadow_of.into(),
+    ]
 }
 
 fn has_table(snapshot: &Snapshot, name: &str) -> Result<bool, HistoryError> {
     // A diff reports the schema, the header and the counters under names with SQLite's own prefix.
     let is_internal = name.to_ascii_lowercase().starts_with("sqlite_");
-    Ok(is_internal || sound_schema_of(snapshot)?.rows.iter().any(|row| row.name.eq_ignore_ascii_case(name)))
+    Ok(is_internal
+        || sound_schema_of(snapshot)?
+            .rows
+            .iter()
+            .any(|row| row.name.eq_ignore_ascii_case(name)))
 }

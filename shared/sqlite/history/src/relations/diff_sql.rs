@@ -30,59 +30,124 @@ pub const DIFF_SQL: Relation = Relation {
 ///
 /// # Errors
 /// `NoSuchTable` if neither snapshot has the table. Also fails if a snapshot is unreadable.
-pub fn diff_sql(from: &Snapshot, to: &Snapshot, only: Option<String>) -> Result<Rows, HistoryError> {
+pub fn diff_sql(
+    from: &Snapshot,
+    to: &Snapshot,
+    only: Option<String>,
+) -> Result<Rows, HistoryError> {
     let (older, newer) = (schema_of(from)?, schema_of(to)?);
-    let (old, new) = (objects(&older, only.as_deref()), objects(&newer, only.as_deref()));
+    let (old, new) = (
+        objects(&older, only.as_deref()),
+        objects(&newer, only.as_deref()),
+    );
     if let Some(name) = only.clone().filter(|_| old.is_empty() && new.is_empty()) {
-        return Err(HistoryError::NoSuchTable { name, from: from.version(), to: to.version() });
+        return Err(HistoryError::NoSuchTable {
+            name,
+            from: from.version(),
+            to: to.version(),
+        });
     }
-    let definitions = |rows: &[&SchemaRow]| rows.iter().map(|row| row.sql.clone()).collect::<HashSet<_>>();
+    let definitions = |rows: &[&SchemaRow]| {
+        rows.iter()
+            .map(|row| row.sql.clone())
+            .collect::<HashSet<_>>()
+    };
     let common = &definitions(&old) & &definitions(&new);
     let [kept, created] = [true, false].map(|is_kept| -> HashSet<_> {
-        let tables = new.iter().filter(|row| is_relation(row) && common.contains(&row.sql) == is_kept);
+        let tables = new
+            .iter()
+            .filter(|row| is_relation(row) && common.contains(&row.sql) == is_kept);
         tables.map(|row| row.name.to_ascii_lowercase()).collect()
     });
     let list = |source: &dyn PageSource, pages: &[PageNo], tables: &HashSet<String>| {
-        let is_wanted: TableFilter<'_> = &mut |table, _| tables.contains(&table.name.to_ascii_lowercase());
-        let listed = Tracker::with_selection(source, Selection::ByRowid)
-            .and_then(|tracker| tracker.list_rows(source, &ScannedSnapshot::new(to), pages, Some(is_wanted)));
-        listed.map(|(_, rows)| rows).map_err(|source| HistoryError::Diff { version: to.version(), source })
+        let is_wanted: TableFilter<'_> =
+            &mut |table, _| tables.contains(&table.name.to_ascii_lowercase());
+        let listed = Tracker::with_selection(source, Selection::ByRowid).and_then(|tracker| {
+            tracker.list_rows(source, &ScannedSnapshot::new(to), pages, Some(is_wanted))
+        });
+        listed
+            .map(|(_, rows)| rows)
+            .map_err(|source| HistoryError::Diff {
+                version: to.version(),
+                source,
+            })
     };
-    let changes = list(&ScannedSnapshot::new(from), &from.differing_pages(to)?, &kept)?;
-    let contents = (!created.is_empty()).then(|| list(&EmptyDatabase, &[], &created)).transpose()?;
-    let written: HashSet<_> = changes.counts().map(|(table, _)| table.to_ascii_lowercase()).chain(created).collect();
+    let changes = list(
+        &ScannedSnapshot::new(from),
+        &from.differing_pages(to)?,
+        &kept,
+    )?;
+    let contents = (!created.is_empty())
+        .then(|| list(&EmptyDatabase, &[], &created))
+        .transpose()?;
+    let written: HashSet<_> = changes
+        .counts()
+        .map(|(table, _)| table.to_ascii_lowercase())
+        .chain(created)
+        .collect();
     let is_replaced = |row: &&SchemaRow| {
         let table = row.table_name.to_ascii_lowercase();
-        !common.contains(&row.sql) || !kept.contains(&table) || row.kind == "trigger" && written.contains(&table)
+        !common.contains(&row.sql)
+            || !kept.contains(&table)
+            || row.kind == "trigger" && written.contains(&table)
     };
-    let [(old_tables, old_others), (new_tables, new_others)] = [old, new]
-        .map(|rows| -> (Vec<_>, Vec<_>) { rows.into_iter().filter(is_replaced).partition(|row| is_relation(row)) });
+    let [(old_tables, old_others), (new_tables, new_others)] =
+        [old, new].map(|rows| -> (Vec<_>, Vec<_>) {
+            rows.into_iter()
+                .filter(is_replaced)
+                .partition(|row| is_relation(row))
+        });
 
     let mut start = vec!["PRAGMA foreign_keys = OFF;".to_owned(), "BEGIN;".to_owned()];
-    start.extend(old_others.into_iter().chain(old_tables).flat_map(drop_object));
+    start.extend(
+        old_others
+            .into_iter()
+            .chain(old_tables)
+            .flat_map(drop_object),
+    );
     start.extend(new_tables.into_iter().flat_map(create_object));
     let mut end: Vec<_> = new_others.into_iter().flat_map(create_object).collect();
-    end.extend(settings(&Settings::read(from)?, &Settings::read(to)?, &written, only.is_none()));
+    end.extend(settings(
+        &Settings::read(from)?,
+        &Settings::read(to)?,
+        &written,
+        only.is_none(),
+    ));
     end.push("COMMIT;".to_owned());
 
     let (snapshots, to) = ([from.clone(), to.clone()], to.clone());
-    let pieces =
-        [changes].into_iter().chain(contents).flat_map(move |rows| Pieces::Listed(rows, Box::new(snapshots.clone())));
-    let batches =
-        [Ok(start)].into_iter().chain(pieces.map(move |piece| statements(&piece?, &to, &newer))).chain([Ok(end)]);
-    Ok(Box::new(batches.flat_map(|batch| match batch {
-        Ok(statements) => statements.into_iter().map(|sql| Ok(vec![Field::Text(sql)])).collect(),
-        Err(error) => vec![Err(error)],
+    let pieces = [changes]
+        .into_iter()
+        .chain(contents)
+        .flat_map(move |rows| Pieces::Listed(rows, Box::new(snapshots.clone())));
+    let batches = [Ok(start)]
+        .into_iter()
+        .chain(pieces.map(move |piece| statements(&piece?, &to, &newer)))
+        .chain([Ok(end)]);
+    Ok(Box::new(batches.flat_map(|batch| {
+        match batch {
+            Ok(statements) => statements
+                .into_iter()
+                .map(|sql| Ok(vec![Field::Text(sql)]))
+                .collect(),
+            Err(error) => vec![Err(error)],
+        }
     })))
 }
 
 /// Returns the application's objects, or `only` those of one table and its shadow tables.
 fn objects<'s>(schema: &'s Schema, only: Option<&str>) -> Vec<&'s SchemaRow> {
     let belongs = |table: &str, only: &str| {
-        table.eq_ignore_ascii_case(only) || shadow_of(schema, table).is_some_and(|of| of.eq_ignore_ascii_case(only))
+        table.eq_ignore_ascii_case(only)
+            || shadow_of(schema, table).is_some_and(|of| of.eq_ignore_ascii_case(only))
     };
-    let rows = schema.rows.iter().map(|row| &**row).filter(|row| !row.name.starts_with("sqlite_"));
-    rows.filter(|row| only.is_none_or(|only| belongs(&row.table_name, only))).collect()
+    let rows = schema
+        .rows
+        .iter()
+        .map(|row| &**row)
+        .filter(|row| !row.name.starts_with("sqlite_"));
+    rows.filter(|row| only.is_none_or(|only| belongs(&row.table_name, only)))
+        .collect()
 }
 
 fn is_relation(row: &SchemaRow) -> bool {
@@ -95,40 +160,72 @@ fn text(text: &str) -> String {
 
 /// As in the shell's `.dump`, a virtual table is defined without calling its module.
 fn edit_schema(statement: String) -> Vec<String> {
-    vec!["PRAGMA writable_schema = ON;".to_owned(), statement, "PRAGMA writable_schema = RESET;".to_owned()]
+    vec![
+        "PRAGMA writable_schema = ON;".to_owned(),
+        statement,
+        "PRAGMA writable_schema = RESET;".to_owned(),
+    ]
 }
 
 fn drop_object(row: &SchemaRow) -> Vec<String> {
     match (&*row.kind, row.root) {
-        ("table", 0) => {
-            edit_schema(format!("DELETE FROM sqlite_schema WHERE type = 'table' AND name = {};", text(&row.name)))
-        }
-        (kind, _) => vec![format!("DROP {} {};", kind.to_ascii_uppercase(), quote_identifier(&row.name))],
+        ("table", 0) => edit_schema(format!(
+            "DELETE FROM sqlite_schema WHERE type = 'table' AND name = {};",
+            text(&row.name)
+        )),
+        (kind, _) => vec![format!(
+            "DROP {} {};",
+            kind.to_ascii_uppercase(),
+            quote_identifier(&row.name)
+        )],
     }
 }
 
 fn create_object(row: &SchemaRow) -> Vec<String> {
     let (name, sql) = (text(&row.name), row.sql.as_deref().unwrap_or_default());
     // A trailing comment would swallow the semicolon.
-    let end = tokens(sql).and_then(|tokens| Some(tokens.last()?.end())).unwrap_or(sql.len());
+    let end = tokens(sql)
+        .and_then(|tokens| Some(tokens.last()?.end()))
+        .unwrap_or(sql.len());
     match (&*row.kind, row.root) {
-        ("table", 0) => {
-            edit_schema(format!("INSERT INTO sqlite_schema VALUES ('table', {name}, {name}, 0, {});", text(sql)))
-        }
+        ("table", 0) => edit_schema(format!(
+            "INSERT INTO sqlite_schema VALUES ('table', {name}, {name}, 0, {});",
+            text(sql)
+        )),
         _ => vec![format!("{};", &sql[..end])],
     }
 }
 
 /// Sets the counters of the `written` tables, and if `is_whole` also the other changed settings.
-fn settings(old: &Settings, new: &Settings, written: &HashSet<String>, is_whole: bool) -> Vec<String> {
-    let header = new.header.iter().filter(|(name, value)| is_whole && old.header[*name] != **value);
-    let mut statements: Vec<_> = header.map(|(name, value)| format!("PRAGMA {name} = {value};")).collect();
-    for table in old.sequences.keys().chain(new.sequences.keys()).collect::<BTreeSet<_>>() {
+fn settings(
+    old: &Settings,
+    new: &Settings,
+    written: &HashSet<String>,
+    is_whole: bool,
+) -> Vec<String> {
+    let header = new
+        .header
+        .iter()
+        .filter(|(name, value)| is_whole && old.header[*name] != **value);
+    let mut statements: Vec<_> = header
+        .map(|(name, value)| format!("PRAGMA {name} = {value};"))
+        .collect();
+    for table in old
+        .sequences
+        .keys()
+        .chain(new.sequences.keys())
+        .collect::<BTreeSet<_>>()
+    {
         let (name, counter) = (text(table), new.sequences.get(table));
-        if written.contains(&table.to_ascii_lowercase()) || is_whole && old.sequences.get(table) != counter {
+        if written.contains(&table.to_ascii_lowercase())
+            || is_whole && old.sequences.get(table) != counter
+        {
             statements.push(format!("DELETE FROM sqlite_sequence WHERE name = {name};"));
-            statements
-                .extend(counter.map(|counter| format!("INSERT INTO sqlite_sequence VALUES ({name}, {counter});")));
+            statements.extend(
+                counter.map(|counter| {
+                    format!("INSERT INTO sqlite_sequence VALUES ({name}, {counter});")
+                }),
+            );
         }
     }
     statements
@@ -137,9 +234,14 @@ fn settings(old: &Settings, new: &Settings, written: &HashSet<String>, is_whole:
 fn statements(piece: &[u8], to: &Snapshot, schema: &Schema) -> Result<Vec<String>, HistoryError> {
     let (mut statements, mut current) = (Vec::new(), None);
     for item in Reader::new(piece) {
-        match item.map_err(|source| HistoryError::Changeset { version: to.version(), source })? {
+        match item.map_err(|source| HistoryError::Changeset {
+            version: to.version(),
+            source,
+        })? {
             Item::Table(header) => {
-                let table = schema.table(header.name).expect("the rows were listed under this schema");
+                let table = schema
+                    .table(header.name)
+                    .expect("the rows were listed under this schema");
                 current = Some((header, RowStatements::new(to, schema, table)?));
             }
             Item::Change(change) => {

@@ -3,7 +3,9 @@
 use maniac_store::VersionRef;
 
 use super::{Field, Point, Relation, Rows, Type};
-use crate::events::{Encoding, Event, Events, Position, Publication, ReplaceBy, SnapshotMode, Start};
+use crate::events::{
+    Encoding, Event, Events, Position, Publication, ReplaceBy, SnapshotMode, Start,
+};
 use crate::{HistoryError, Stream};
 
 /// The declaration of `maniac_events`.
@@ -54,7 +56,10 @@ pub struct EventsOf {
 /// or `EventTimeUnit`.
 pub fn events(stream: &Stream, of: EventsOf) -> Result<Rows, HistoryError> {
     let (store, branch) = stream.source();
-    let mode = of.snapshot.as_deref().map_or(Ok(SnapshotMode::Initial), SnapshotMode::parse)?;
+    let mode = of
+        .snapshot
+        .as_deref()
+        .map_or(Ok(SnapshotMode::Initial), SnapshotMode::parse)?;
     let resolve = |point: Point| {
         let version = point.version(store, branch)?;
         Ok::<_, HistoryError>(store.refs().resolve(branch, VersionRef::Version(version))?)
@@ -65,13 +70,44 @@ pub fn events(stream: &Stream, of: EventsOf) -> Result<Rows, HistoryError> {
         Some(Point::Text(text)) if Position::is_meant(&text) => Start::Position(text.parse()?),
         Some(point) => Start::Version(resolve(point)?),
     };
-    let earlier = if let Start::Position(position) = &start { position.step.encoding } else { Encoding::default() };
-    let encoding = earlier.with(of.format.as_deref(), of.on_mismatch.as_deref(), of.time_unit.as_deref())?;
-    let replace_by = ReplaceBy::parse(of.replace_by.as_deref(), encoding)?;
-    let publication = Publication::new(store, branch, (of.name, of.url), of.tables.as_deref(), encoding)?;
-    let row = |Event { version, op, topic, key, value, position }| {
-        let (topic, key, position) = (Field::Text(topic), Field::Text(key), Field::Text(position));
-        vec![Field::count(version.0), Field::text(op), topic, key, value.into(), position]
+    let earlier = if let Start::Position(position) = &start {
+        position.step.encoding
+    } else {
+        Encoding::default()
     };
-    Ok(Box::new(Events::new(stream, publication, start, to, mode, replace_by)?.map(move |event| event.map(row))))
+    let encoding = earlier.with(
+        of.format.as_deref(),
+        of.on_mismatch.as_deref(),
+        of.time_unit.as_deref(),
+    )?;
+    let replace_by = ReplaceBy::parse(of.replace_by.as_deref(), encoding)?;
+    let publication = Publication::new(
+        store,
+        branch,
+        (of.name, of.url),
+        of.tables.as_deref(),
+        encoding,
+    )?;
+    let row = |Event {
+                   version,
+                   op,
+                   topic,
+                   key,
+                   value,
+                   position,
+               }| {
+        let (topic, key, position) = (Field::Text(topic), Field::Text(key), Field::Text(position));
+        vec![
+            Field::count(version.0),
+            Field::text(op),
+            topic,
+            key,
+            value.into(),
+            position,
+        ]
+    };
+    Ok(Box::new(
+        Events::new(stream, publication, start, to, mode, replace_by)?
+            .map(move |event| event.map(row)),
+    ))
 }

@@ -8,7 +8,12 @@ use super::{Field, Relation, Rows, Type};
 pub const FSCK: Relation = Relation {
     name: "maniac_fsck",
     description: "Checks the store's files and lists any corruption.",
-    columns: &[("file", Type::Text), ("byte_offset", Type::Integer), ("problem", Type::Text), ("kind", Type::Text)],
+    columns: &[
+        ("file", Type::Text),
+        ("byte_offset", Type::Integer),
+        ("problem", Type::Text),
+        ("kind", Type::Text),
+    ],
 };
 
 /// Returns the rows of `maniac_fsck`.
@@ -16,7 +21,12 @@ pub fn fsck(issues: Vec<FsckIssue>) -> Rows {
     let row = |issue: FsckIssue| {
         let offset = issue.offset.map_or(Field::Null, Field::count);
         let kind = Field::text(issue.kind.codes().name);
-        Ok(vec![Field::text(issue.file.display().to_string()), offset, Field::Text(issue.reason), kind])
+        Ok(vec![
+            Field::text(issue.file.display().to_string()),
+            offset,
+            Field::Text(issue.reason),
+            kind,
+        ])
     };
     Box::new(issues.into_iter().map(row))
 }

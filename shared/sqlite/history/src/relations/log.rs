@@ -55,32 +55,64 @@ pub struct LogOf {
 /// exist, or the log cannot be read.
 pub fn log(store: &Arc<Store>, branch: BranchId, of: LogOf) -> Result<Rows, HistoryError> {
     let search = LogSearch::new(store, branch, of.table, of.op.as_deref())?;
-    let since = match of.since.map(|point| bound(store, branch, &point, 1)).transpose() {
+    let since = match of
+        .since
+        .map(|point| bound(store, branch, &point, 1))
+        .transpose()
+    {
         Err(HistoryError::Store(StoreError::HistoryPruned { .. })) => None,
         since => since?,
     };
-    let until = of.until.map(|point| bound(store, branch, &point, 0)).transpose()?;
+    let until = of
+        .until
+        .map(|point| bound(store, branch, &point, 0))
+        .transpose()?;
     let mut after = since.max(of.within.0).unwrap_or(Version(0));
-    let up_to = until.into_iter().chain(of.within.1).min().unwrap_or(Version(u64::MAX));
+    let up_to = until
+        .into_iter()
+        .chain(of.within.1)
+        .min()
+        .unwrap_or(Version(u64::MAX));
     loop {
         let mut found = match of.key.clone() {
             Some(key) => search.clone().by_key(key, after, up_to)?,
             None => search.clone().by_table(after, up_to)?,
         };
         match found.next() {
-            Some(Err(HistoryError::Store(StoreError::HistoryPruned { oldest, .. }))) if oldest > after => {
+            Some(Err(HistoryError::Store(StoreError::HistoryPruned { oldest, .. })))
+                if oldest > after =>
+            {
                 after = oldest
             }
-            first => return Ok(Box::new(first.into_iter().chain(found).map(|summary| Ok(row(&summary?))))),
+            first => {
+                return Ok(Box::new(
+                    first
+                        .into_iter()
+                        .chain(found)
+                        .map(|summary| Ok(row(&summary?))),
+                ));
+            }
         }
     }
 }
 
 /// Resolves a bound. A time is moved back by `earlier_ms`, and may lie outside the history.
-fn bound(store: &Arc<Store>, branch: BranchId, point: &Point, earlier_ms: i64) -> Result<Version, HistoryError> {
-    let Point::Text(text) = point else { return point.version(store, branch) };
-    let VersionRef::Time(ms) = VersionRef::parse(text)? else { return point.version(store, branch) };
-    match store.refs().resolve(branch, VersionRef::Time(ms.saturating_sub(earlier_ms))) {
+fn bound(
+    store: &Arc<Store>,
+    branch: BranchId,
+    point: &Point,
+    earlier_ms: i64,
+) -> Result<Version, HistoryError> {
+    let Point::Text(text) = point else {
+        return point.version(store, branch);
+    };
+    let VersionRef::Time(ms) = VersionRef::parse(text)? else {
+        return point.version(store, branch);
+    };
+    match store
+        .refs()
+        .resolve(branch, VersionRef::Time(ms.saturating_sub(earlier_ms)))
+    {
         Err(StoreError::BeforeHistory { .. }) => Ok(Version(0)),
         Err(StoreError::Future { .. }) => Ok(store.head()),
         version => Ok(version?),
@@ -88,10 +120,16 @@ fn bound(store: &Arc<Store>, branch: BranchId, point: &Point, earlier_ms: i64) -
 }
 
 /// Returns the changes by table, such as `{"t":{"delete":2,"schema":["drop index i"]}}`.
-fn operations(Summary { counts, objects, .. }: &Summary) -> String {
+fn operations(
+    Summary {
+        counts, objects, ..
+    }: &Summary,
+) -> String {
     let mut tables = json!({});
     for (table, rows) in &counts.tables {
-        let counted = ROW_OPERATIONS.into_iter().map(|(name, op)| (name, rows.of(op)));
+        let counted = ROW_OPERATIONS
+            .into_iter()
+            .map(|(name, op)| (name, rows.of(op)));
         tables[table] = counted.filter(|(_, rows)| *rows > 0).collect();
     }
     for object in objects {
@@ -105,7 +143,13 @@ fn operations(Summary { counts, objects, .. }: &Summary) -> String {
     tables.to_string()
 }
 
-fn row(summary @ Summary { entry, counts, objects }: &Summary) -> Row {
+fn row(
+    summary @ Summary {
+        entry,
+        counts,
+        objects,
+    }: &Summary,
+) -> Row {
     let kind = match (entry.kind, entry.schema.is_empty()) {
         (EntryKind::Transaction, _) if !entry.unreadable.is_empty() => "unreadable",
         (EntryKind::Transaction, _) if entry.is_resync => "resync",
@@ -123,21 +167,46 @@ fn row(summary @ Summary { entry, counts, objects }: &Summary) -> Row {
         (EntryKind::Membership, _) => "membership",
         (EntryKind::Blank, _) => "blank",
     };
-    let sums = ROW_OPERATIONS.map(|(_, op)| counts.tables.iter().map(|(_, rows)| rows.of(op)).sum::<u64>());
-    let count = |rows: u64| if entry.unreadable.is_empty() { Field::count(rows) } else { Field::Null };
+    let sums = ROW_OPERATIONS.map(|(_, op)| {
+        counts
+            .tables
+            .iter()
+            .map(|(_, rows)| rows.of(op))
+            .sum::<u64>()
+    });
+    let count = |rows: u64| {
+        if entry.unreadable.is_empty() {
+            Field::count(rows)
+        } else {
+            Field::Null
+        }
+    };
     let [inserts, updates, deletes] = sums.map(count);
     let mut tables = JsonObject::default();
-    counts.tables.iter().for_each(|(table, rows)| tables.add(table, &Value::Integer(rows.total() as i64)));
+    counts
+        .tables
+        .iter()
+        .for_each(|(table, rows)| tables.add(table, &Value::Integer(rows.total() as i64)));
     // The number of changed rows is unknown for an unreadable table.
     let unreadable = || entry.unreadable.iter();
-    unreadable().filter_map(|unreadable| unreadable.table.as_ref()).for_each(|table| tables.add(table, &Value::Null));
+    unreadable()
+        .filter_map(|unreadable| unreadable.table.as_ref())
+        .for_each(|table| tables.add(table, &Value::Null));
     let none = counts.is_estimate || unreadable().any(|unreadable| unreadable.table.is_none());
     vec![
         Field::count(entry.version.0),
         Field::Time(entry.time_ms),
         Field::text(kind),
-        if none { Field::Null } else { Field::Text(tables.finish()) },
-        if counts.is_estimate { Field::Null } else { count(sums.iter().sum()) },
+        if none {
+            Field::Null
+        } else {
+            Field::Text(tables.finish())
+        },
+        if counts.is_estimate {
+            Field::Null
+        } else {
+            count(sums.iter().sum())
+        },
         Field::count(entry.pages.len() as u64),
         Field::count(entry.bytes),
         inserts,

@@ -31,27 +31,39 @@ pub const MIGRATIONS: Relation = Relation {
 /// # Errors
 /// Fails if the store or a migration's record cannot be read.
 pub fn migrations(store: &Arc<Store>) -> Result<Rows, HistoryError> {
-    let rows = Record::all(store)?.into_iter().map(row).collect::<Result<Vec<_>, _>>()?;
+    let rows = Record::all(store)?
+        .into_iter()
+        .map(row)
+        .collect::<Result<Vec<_>, _>>()?;
     Ok(Box::new(rows.into_iter().map(Ok)))
 }
 
 fn row(record: Record) -> Result<Row, HistoryError> {
     let integer = |number: Option<i64>| number.map_or(Field::Null, Field::Integer);
     // The lag is unknown if a part of the source's log has been pruned.
-    let replayed =
-        record.migrated()?.filter(|_| record.state < State::Completed).and_then(|work| record.replayed(&work).ok());
-    let lag = replayed
-        .and_then(|replayed| Stream::new(&record.store, record.source).pending(replayed.version(), usize::MAX).ok());
+    let replayed = record
+        .migrated()?
+        .filter(|_| record.state < State::Completed)
+        .and_then(|work| record.replayed(&work).ok());
+    let lag = replayed.and_then(|replayed| {
+        Stream::new(&record.store, record.source)
+            .pending(replayed.version(), usize::MAX)
+            .ok()
+    });
     Ok(vec![
         Field::text(&record.name),
         Field::Text(record.store.refs().branch_by_id(record.source)?.name),
         Field::text(record.state.name()),
         Field::Integer(record.percent.into()),
         integer(lag.map(|(count, _)| count as i64)),
-        integer(lag.map(|(_, since)| since.map_or(0, |since| (record.store.now_ms() - since).max(0)))),
+        integer(
+            lag.map(|(_, since)| since.map_or(0, |since| (record.store.now_ms() - since).max(0))),
+        ),
         integer(record.cutover_version()?.map(|version| version.0 as i64)),
         record.error.into(),
         Field::Text(record.script),
-        (!record.warnings.is_empty()).then(|| record.warnings.join("\n")).into(),
+        (!record.warnings.is_empty())
+            .then(|| record.warnings.join("\n"))
+            .into(),
     ])
 }

@@ -38,33 +38,63 @@ const OVERDUE_MS: i64 = 60_000;
 /// # Errors
 /// `Store` if these files cannot be read.
 pub fn remote(store: &Arc<Store>) -> Result<Rows, HistoryError> {
-    let Some(remote) = store.upload_state().remote()? else { return Ok(Box::new(std::iter::empty())) };
+    let Some(remote) = store.upload_state().remote()? else {
+        return Ok(Box::new(std::iter::empty()));
+    };
     let (head, shipped) = (store.refresh()?, store.upload_state().progress()?);
     let versions = head.0.saturating_sub(shipped.version.0);
     // The lag is the age of the oldest commit not yet uploaded, or else an upper bound of it.
-    let oldest = store.replication_source().end_of(shipped.version.next()).ok().flatten();
+    let oldest = store
+        .replication_source()
+        .end_of(shipped.version.next())
+        .ok()
+        .flatten();
     // The first entries of a cluster that was founded empty have no time.
     let oldest_ms = oldest
         .filter(|(_, time_ms)| *time_ms != 0)
-        .map_or(shipped.time_ms.max(store.created_ms()), |(_, time_ms)| time_ms);
-    let ms = if versions == 0 { 0 } else { store.now_ms() - oldest_ms };
-    let is_idle = || !TaskLock::is_taken(&**store.disk(), store.path(), Task::Upload).unwrap_or(false);
+        .map_or(shipped.time_ms.max(store.created_ms()), |(_, time_ms)| {
+            time_ms
+        });
+    let ms = if versions == 0 {
+        0
+    } else {
+        store.now_ms() - oldest_ms
+    };
+    let is_idle =
+        || !TaskLock::is_taken(&**store.disk(), store.path(), Task::Upload).unwrap_or(false);
     let stopped = (ms > OVERDUE_MS + shipped.interval_ms as i64 && is_idle()).then(|| {
         let advice = match store.is_replica() {
             true => "See maniac_remote on the leader",
-            false => "No process is uploading: open the store in SQLite and call maniac_wait_remote()",
+            false => {
+                "No process is uploading: open the store in SQLite and call maniac_wait_remote()"
+            }
         };
-        format!("a commit from {} s ago is not in the bucket. {advice}", ms / 1000)
+        format!(
+            "a commit from {} s ago is not in the bucket. {advice}",
+            ms / 1000
+        )
     });
     // A checkpoint may be pruned while it is read, which must not fail the status.
-    let pack_bytes = if versions == 0 { 0 } else { bulk_bytes(store, shipped.version, head).unwrap_or(0) };
+    let pack_bytes = if versions == 0 {
+        0
+    } else {
+        bulk_bytes(store, shipped.version, head).unwrap_or(0)
+    };
     let store_corruption = shipped.error.clone().filter(|_| shipped.is_store_corrupt);
-    let warning =
-        shipped.gc_error.iter().chain(&shipped.warning).cloned().reduce(|one, other| format!("{one}; {other}"));
+    let warning = shipped
+        .gc_error
+        .iter()
+        .chain(&shipped.warning)
+        .cloned()
+        .reduce(|one, other| format!("{one}; {other}"));
     let row = vec![
         Field::Text(remote.url),
         Field::count(shipped.version.0),
-        if shipped.time_ms == 0 { Field::Null } else { Field::Time(shipped.time_ms) },
+        if shipped.time_ms == 0 {
+            Field::Null
+        } else {
+            Field::Time(shipped.time_ms)
+        },
         Field::count(versions),
         Field::count(store.upload_state().bytes_behind(&shipped)? + pack_bytes),
         Field::Integer(ms.max(0)),
@@ -72,7 +102,11 @@ pub fn remote(store: &Arc<Store>) -> Result<Rows, HistoryError> {
         Field::count(shipped.bytes),
         Field::count(shipped.failures),
         shipped.corruption.or(shipped.error).or(stopped).into(),
-        if shipped.interval_ms == 0 { Field::Null } else { Field::count(shipped.interval_ms) },
+        if shipped.interval_ms == 0 {
+            Field::Null
+        } else {
+            Field::count(shipped.interval_ms)
+        },
         store_corruption.into(),
         warning.into(),
     ];
@@ -87,9 +121,14 @@ fn bulk_bytes(store: &Store, uploaded: Version, head: Version) -> Result<u64, St
         segment: head.next(),
         offset: 0,
     };
-    let (source, mut packs, mut after) = (store.replication_source(), BTreeSet::new(), before(uploaded).version);
-    while let Some(next) =
-        source.next_checkpoint(after, before(head))?.filter(|next| next.has_bulk_tree && next.version > after)
+    let (source, mut packs, mut after) = (
+        store.replication_source(),
+        BTreeSet::new(),
+        before(uploaded).version,
+    );
+    while let Some(next) = source
+        .next_checkpoint(after, before(head))?
+        .filter(|next| next.has_bulk_tree && next.version > after)
     {
         after = next.version;
         packs.extend(next.packs);

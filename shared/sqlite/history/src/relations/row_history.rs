@@ -20,7 +20,12 @@ pub const ROW_HISTORY: Relation = Relation {
 pub const BLAME: Relation = Relation {
     name: "maniac_blame",
     description: "Lists the columns of one row, each with the version that last changed it.",
-    columns: &[("column_name", Type::Text), ("version", Type::Integer), ("time", Type::Time), ("value", Type::Text)],
+    columns: &[
+        ("column_name", Type::Text),
+        ("version", Type::Integer),
+        ("time", Type::Time),
+        ("value", Type::Text),
+    ],
 };
 
 /// The log can only be read forwards, so it is read in ranges that double between these lengths.
@@ -31,11 +36,21 @@ const MAX_SPAN: u64 = 1 << 16;
 ///
 /// # Errors
 /// `BadKey` if the key does not fit the table. Also fails if the table or the log is unreadable.
-pub fn row_history(at: &Snapshot, table: String, key: String, after: Version) -> Result<Rows, HistoryError> {
-    let mut trail = Trail { oldest: after, ..Trail::new(at, RowProbe::new(at, table, key)?) };
-    let row = |(version, time_ms, step): (_, _, RowStep)| Some(changed(version, time_ms, step.change()?));
+pub fn row_history(
+    at: &Snapshot,
+    table: String,
+    key: String,
+    after: Version,
+) -> Result<Rows, HistoryError> {
+    let mut trail = Trail {
+        oldest: after,
+        ..Trail::new(at, RowProbe::new(at, table, key)?)
+    };
+    let row =
+        |(version, time_ms, step): (_, _, RowStep)| Some(changed(version, time_ms, step.change()?));
     Ok(Box::new(
-        std::iter::from_fn(move || trail.previous().transpose()).filter_map(move |step| step.map(row).transpose()),
+        std::iter::from_fn(move || trail.previous().transpose())
+            .filter_map(move |step| step.map(row).transpose()),
     ))
 }
 
@@ -45,8 +60,14 @@ pub fn row_history(at: &Snapshot, table: String, key: String, after: Version) ->
 /// `NoSuchRow` if the snapshot lacks the row. Also fails like [`row_history`].
 pub fn blame(at: &Snapshot, table: String, key: String) -> Result<Rows, HistoryError> {
     let mut probe = RowProbe::new(at, table, key)?;
-    let Some((table, values)) = probe.compare(at, at)?.and_then(|step| step.tables.new.zip(step.new)) else {
-        return Err(HistoryError::NoSuchRow { table: probe.table, version: at.version() });
+    let Some((table, values)) = probe
+        .compare(at, at)?
+        .and_then(|step| step.tables.new.zip(step.new))
+    else {
+        return Err(HistoryError::NoSuchRow {
+            table: probe.table,
+            version: at.version(),
+        });
     };
     // A pending row has the index of its column at the version that the search has reached.
     let (mut rows, mut pending) = (Vec::new(), Vec::new());
@@ -54,18 +75,40 @@ pub fn blame(at: &Snapshot, table: String, key: String) -> Result<Rows, HistoryE
         let mut json = String::new();
         push_exact(&mut json, value);
         pending.push((rows.len(), index));
-        rows.push(vec![Field::text(&column.name), Field::Null, Field::Null, Field::Text(json)]);
+        rows.push(vec![
+            Field::text(&column.name),
+            Field::Null,
+            Field::Null,
+            Field::Text(json),
+        ]);
     }
     let mut trail = Trail::new(at, probe);
     while !pending.is_empty()
-        && let Some((version, time_ms, RowStep { tables, old, new, .. })) = trail.previous()?
+        && let Some((
+            version,
+            time_ms,
+            RowStep {
+                tables, old, new, ..
+            },
+        )) = trail.previous()?
     {
         pending.retain_mut(|(row, column)| {
-            let is_same = |source: &usize| old.iter().zip(&new).any(|(old, new)| old[*source] == new[*column]);
-            let source = tables.columns.get(*column).copied().flatten().filter(is_same);
+            let is_same = |source: &usize| {
+                old.iter()
+                    .zip(&new)
+                    .any(|(old, new)| old[*source] == new[*column])
+            };
+            let source = tables
+                .columns
+                .get(*column)
+                .copied()
+                .flatten()
+                .filter(is_same);
             match source {
                 Some(source) => *column = source,
-                None => (rows[*row][1], rows[*row][2]) = (Field::count(version.0), Field::Time(time_ms)),
+                None => {
+                    (rows[*row][1], rows[*row][2]) = (Field::count(version.0), Field::Time(time_ms))
+                }
             }
             source.is_some()
         });
@@ -87,33 +130,64 @@ struct Trail {
 
 impl Trail {
     fn new(at: &Snapshot, probe: RowProbe) -> Trail {
-        Trail { at: at.clone(), probe, oldest: Version(0), up_to: at.version(), span: MIN_SPAN, candidates: Vec::new() }
+        Trail {
+            at: at.clone(),
+            probe,
+            oldest: Version(0),
+            up_to: at.version(),
+            span: MIN_SPAN,
+            candidates: Vec::new(),
+        }
     }
 
     fn previous(&mut self) -> Result<Option<(Version, i64, RowStep)>, HistoryError> {
         loop {
             while self.candidates.is_empty() && self.up_to > self.oldest {
                 match self.read_range() {
-                    Err(StoreError::HistoryPruned { oldest, .. }) if oldest > self.oldest => self.oldest = oldest,
+                    Err(StoreError::HistoryPruned { oldest, .. }) if oldest > self.oldest => {
+                        self.oldest = oldest
+                    }
                     result => result?,
                 }
             }
-            let Some((base, version, time_ms)) = self.candidates.pop() else { return Ok(None) };
+            let Some((base, version, time_ms)) = self.candidates.pop() else {
+                return Ok(None);
+            };
             let snapshot = |version| self.at.store().snapshot(self.at.branch(), version);
-            let Some(step) = self.probe.compare(&snapshot(base)?, &snapshot(version)?)? else { continue };
-            if let Some(old) = step.tables.old.as_ref().filter(|old| !old.name.eq_ignore_ascii_case(&self.probe.table))
+            let Some(step) = self.probe.compare(&snapshot(base)?, &snapshot(version)?)? else {
+                continue;
+            };
+            if let Some(old) = step
+                .tables
+                .old
+                .as_ref()
+                .filter(|old| !old.name.eq_ignore_ascii_case(&self.probe.table))
             {
-                (self.probe.table, self.up_to, self.candidates) = (old.name.clone(), base, Vec::new());
+                (self.probe.table, self.up_to, self.candidates) =
+                    (old.name.clone(), base, Vec::new());
             }
             return Ok(Some((version, time_ms, step)));
         }
     }
 
     fn read_range(&mut self) -> Result<(), StoreError> {
-        let (after, mut found) = (Version(self.up_to.0.saturating_sub(self.span)).max(self.oldest), Vec::new());
-        for entry in self.at.store().entries(self.at.branch(), after)?.up_to(self.up_to).transactions() {
+        let (after, mut found) = (
+            Version(self.up_to.0.saturating_sub(self.span)).max(self.oldest),
+            Vec::new(),
+        );
+        for entry in self
+            .at
+            .store()
+            .entries(self.at.branch(), after)?
+            .up_to(self.up_to)
+            .transactions()
+        {
             let entry = entry?;
-            found.extend(self.probe.may_change(&entry).then_some((entry.base, entry.version, entry.time_ms)));
+            found.extend(self.probe.may_change(&entry).then_some((
+                entry.base,
+                entry.version,
+                entry.time_ms,
+            )));
         }
         (self.candidates, self.up_to, self.span) = (found, after, MAX_SPAN.min(2 * self.span));
         Ok(())

@@ -60,7 +60,11 @@ pub fn store(store: &Arc<Store>, branch: BranchId, version: Version) -> Result<R
         Field::count(status.segments),
         Field::count(status.index_bytes),
         Field::count(status.page_images),
-        if status.checkpoint == Version(0) { Field::Null } else { Field::count(status.checkpoint.0) },
+        if status.checkpoint == Version(0) {
+            Field::Null
+        } else {
+            Field::count(status.checkpoint.0)
+        },
         Field::count(status.pack_bytes),
         Field::count(status.plain_bytes),
         Field::count(status.packs),

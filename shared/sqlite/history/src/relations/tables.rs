@@ -24,7 +24,9 @@ pub fn declared(column: &Column) -> String {
     match column.generated {
         Generated::No => column.declared_type.clone(),
         Generated::Stored | Generated::Virtual => {
-            format!("{} {}", column.declared_type, Generated::SUFFIX).trim().to_string()
+            format!("{} {}", column.declared_type, Generated::SUFFIX)
+                .trim()
+                .to_string()
         }
     }
 }
@@ -32,26 +34,54 @@ pub fn declared(column: &Column) -> String {
 /// Returns the rows of `maniac_tables`. VIRTUAL columns come last and have no position, since their
 /// values are not stored.
 pub fn tables(schema: &Schema) -> Rows {
-    let tables = schema.tables.iter().filter(|table| matches!(table.kind, TableKind::Ordinary));
+    let tables = schema
+        .tables
+        .iter()
+        .filter(|table| matches!(table.kind, TableKind::Ordinary));
     let rows: Vec<Row> = tables.flat_map(|table| columns(table)).collect();
     Box::new(rows.into_iter().map(Ok))
 }
 
 fn columns(table: &Table) -> Vec<Row> {
     let row = |column: &str, position: Field, declared: String, key: Field| {
-        vec![Field::text(&table.name), Field::text(column), position, Field::Text(declared), key]
+        vec![
+            Field::text(&table.name),
+            Field::text(column),
+            position,
+            Field::Text(declared),
+            key,
+        ]
     };
     let by_rowid = matches!(table.key_form(), KeyForm::Rowid);
     let mut rows = Vec::new();
     if by_rowid {
-        rows.push(row(ROWID_COLUMN, Field::Integer(0), "INTEGER".into(), Field::Integer(1)));
+        rows.push(row(
+            ROWID_COLUMN,
+            Field::Integer(0),
+            "INTEGER".into(),
+            Field::Integer(1),
+        ));
     }
     for (index, column) in table.selected_columns(Selection::Stored) {
-        let key = if by_rowid { 0 } else { table.key_position(index) };
+        let key = if by_rowid {
+            0
+        } else {
+            table.key_position(index)
+        };
         let position = Field::Integer(rows.len() as i64);
-        rows.push(row(&column.name, position, declared(column), Field::count(key)));
+        rows.push(row(
+            &column.name,
+            position,
+            declared(column),
+            Field::count(key),
+        ));
     }
-    let without_values = table.columns.iter().filter(|column| column.generated == Generated::Virtual);
-    rows.extend(without_values.map(|column| row(&column.name, Field::Null, declared(column), Field::Null)));
+    let without_values = table
+        .columns
+        .iter()
+        .filter(|column| column.generated == Generated::Virtual);
+    rows.extend(
+        without_values.map(|column| row(&column.name, Field::Null, declared(column), Field::Null)),
+    );
     rows
 }

@@ -11,7 +11,12 @@ use crate::HistoryError;
 pub const TAGS: Relation = Relation {
     name: "maniac_tags",
     description: "Lists the tags in order of name.",
-    columns: &[("name", Type::Text), ("branch", Type::Text), ("version", Type::Integer), ("created_at", Type::Time)],
+    columns: &[
+        ("name", Type::Text),
+        ("branch", Type::Text),
+        ("version", Type::Integer),
+        ("created_at", Type::Time),
+    ],
 };
 
 /// Returns the rows of `maniac_tags`.
@@ -21,8 +26,16 @@ pub const TAGS: Relation = Relation {
 pub fn tags(store: &Arc<Store>) -> Result<Rows, HistoryError> {
     let (tags, branches) = (store.refs().tags()?, store.refs().all_branches()?);
     let row = move |tag: maniac_store::Tag| {
-        let branch = branches.iter().find(|branch| branch.id == tag.branch).map(|branch| branch.name.clone());
-        Ok(vec![Field::Text(tag.name), branch.into(), Field::count(tag.version.0), Field::Time(tag.created_ms)])
+        let branch = branches
+            .iter()
+            .find(|branch| branch.id == tag.branch)
+            .map(|branch| branch.name.clone());
+        Ok(vec![
+            Field::Text(tag.name),
+            branch.into(),
+            Field::count(tag.version.0),
+            Field::Time(tag.created_ms),
+        ])
     };
     Ok(Box::new(tags.into_iter().map(row)))
 }

@@ -52,7 +52,8 @@ pub(super) fn affinity_of(declared: &str) -> Affinity {
             return Affinity::Integer;
         } else if seen.ends_with(b"char") || seen.ends_with(b"clob") || seen.ends_with(b"text") {
             affinity = Affinity::Text;
-        } else if seen.ends_with(b"blob") && matches!(affinity, Affinity::Numeric | Affinity::Real) {
+        } else if seen.ends_with(b"blob") && matches!(affinity, Affinity::Numeric | Affinity::Real)
+        {
             affinity = Affinity::Blob;
         } else if (seen.ends_with(b"real") || seen.ends_with(b"floa") || seen.ends_with(b"doub"))
             && affinity == Affinity::Numeric
@@ -74,7 +75,9 @@ impl Affinity {
             (Affinity::Real, Value::Integer(value)) => Value::Real(value as f64),
             (Affinity::Numeric | Affinity::Integer | Affinity::Real, Value::Text(text)) => {
                 match std::str::from_utf8(&text).ok().and_then(parse_number) {
-                    Some(Value::Integer(value)) if self == Affinity::Real => Value::Real(value as f64),
+                    Some(Value::Integer(value)) if self == Affinity::Real => {
+                        Value::Real(value as f64)
+                    }
                     Some(Value::Real(value)) if self != Affinity::Real => numeric(value),
                     Some(number) => number,
                     None => Value::Text(text),
@@ -102,7 +105,9 @@ pub(super) fn parse_number(text: &str) -> Option<Value<'static>> {
     let well_formed = text.len() - digits.len() <= 1
         && digits.starts_with(|c: char| c.is_ascii_digit() || c == '.')
         && digits.contains(|c: char| c.is_ascii_digit())
-        && digits.bytes().all(|b| b.is_ascii_digit() || matches!(b, b'.' | b'e' | b'E' | b'+' | b'-'));
+        && digits
+            .bytes()
+            .all(|b| b.is_ascii_digit() || matches!(b, b'.' | b'e' | b'E' | b'+' | b'-'));
     if !well_formed {
         return None;
     }
@@ -122,10 +127,16 @@ fn real_text(value: f64) -> String {
         return "0.0".into();
     }
     if value.is_infinite() {
-        return if value > 0.0 { "Inf".into() } else { "-Inf".into() };
+        return if value > 0.0 {
+            "Inf".into()
+        } else {
+            "-Inf".into()
+        };
     }
     let scientific = format!("{value:.14e}");
-    let Some((mantissa, exponent)) = scientific.split_once('e') else { return scientific };
+    let Some((mantissa, exponent)) = scientific.split_once('e') else {
+        return scientific;
+    };
     let exponent: i32 = exponent.parse().unwrap_or(0);
     let sign = if mantissa.starts_with('-') { "-" } else { "" };
     let all: String = mantissa.chars().filter(char::is_ascii_digit).collect();
@@ -191,8 +202,13 @@ mod tests {
     fn only_whole_numbers_convert() {
         assert_eq!(parse_number(" 12 "), Some(Value::Integer(12)));
         assert_eq!(parse_number("-1.5e2"), Some(Value::Real(-150.0)));
-        assert_eq!(parse_number("9223372036854775808"), Some(Value::Real(9223372036854775808.0)));
-        for text in ["", "abc", "1a", "--1", "1 2", "inf", "nan", "0x10", "1e", "."] {
+        assert_eq!(
+            parse_number("9223372036854775808"),
+            Some(Value::Real(9223372036854775808.0))
+        );
+        for text in [
+            "", "abc", "1a", "--1", "1 2", "inf", "nan", "0x10", "1e", ".",
+        ] {
             assert_eq!(parse_number(text), None, "{text}");
         }
     }

@@ -30,7 +30,10 @@ pub struct SchemaChanges {
 impl SchemaChanges {
     /// Returns the virtual tables on the old or the new side of the changes.
     fn virtual_tables(&self, side: fn(&Changed<SchemaRow>) -> Option<&Arc<SchemaRow>>) -> Modules {
-        self.rows.iter().filter_map(|changed| Module::of(side(changed)?)).collect()
+        self.rows
+            .iter()
+            .filter_map(|changed| Module::of(side(changed)?))
+            .collect()
     }
 }
 
@@ -43,8 +46,11 @@ impl Schema {
     pub fn changes(&self, db: &Database<'_>, rowids: &[i64]) -> Result<SchemaChanges, FormatError> {
         let mut changes = SchemaChanges::default();
         for &rowid in rowids {
-            let old =
-                self.rows.binary_search_by_key(&rowid, |row| row.rowid).ok().map(|index| self.rows[index].clone());
+            let old = self
+                .rows
+                .binary_search_by_key(&rowid, |row| row.rowid)
+                .ok()
+                .map(|index| self.rows[index].clone());
             let new = row_at(db, rowid)?.map(Arc::new);
             if old != new {
                 changes.rows.push(Changed { rowid, old, new });
@@ -59,21 +65,35 @@ impl Schema {
                 affected.insert(*rowid, new.clone());
             }
         }
-        let mut modules = if affected.is_empty() { Modules::new() } else { self.modules() };
+        let mut modules = if affected.is_empty() {
+            Modules::new()
+        } else {
+            self.modules()
+        };
         let dropped = changes.virtual_tables(|row| row.old.as_ref());
         let created = changes.virtual_tables(|row| row.new.as_ref());
         modules.retain(|name, _| !dropped.contains_key(name));
         for name in dropped.keys().chain(created.keys()) {
             // Creating or dropping a virtual table changes which tables are shadow tables.
-            for row in self.rows.iter().filter(|row| row.is_table() && may_be_shadow(&row.name, name)) {
-                affected.entry(row.rowid).or_insert_with(|| Some(row.clone()));
+            for row in self
+                .rows
+                .iter()
+                .filter(|row| row.is_table() && may_be_shadow(&row.name, name))
+            {
+                affected
+                    .entry(row.rowid)
+                    .or_insert_with(|| Some(row.clone()));
             }
         }
         modules.extend(created);
         for (rowid, row) in affected {
-            let old = self.tables.binary_search_by_key(&rowid, |table| table.schema_rowid);
+            let old = self
+                .tables
+                .binary_search_by_key(&rowid, |table| table.schema_rowid);
             let old = old.ok().map(|index| self.tables[index].clone());
-            let new = row.filter(|row| row.is_table()).map(|row| table(&row, &modules, db.header().encoding));
+            let new = row
+                .filter(|row| row.is_table())
+                .map(|row| table(&row, &modules, db.header().encoding));
             let new = new.transpose()?;
             if old != new {
                 changes.tables.push(Changed { rowid, old, new });
@@ -85,7 +105,9 @@ impl Schema {
     /// Applies the changes to this schema.
     pub fn apply(&mut self, changes: &SchemaChanges) {
         put(&mut self.rows, &changes.rows, |row| row.rowid);
-        put(&mut self.tables, &changes.tables, |table| table.schema_rowid);
+        put(&mut self.tables, &changes.tables, |table| {
+            table.schema_rowid
+        });
     }
 
     /// Returns the schema of `db`, sharing unchanged objects with `self`. See [`Schema::changes`].
@@ -100,9 +122,10 @@ impl Schema {
 
     fn modules(&self) -> Modules {
         let module = |table: &Arc<Table>| match &table.kind {
-            TableKind::Virtual { module } => {
-                Some((table.name.to_ascii_lowercase(), Module::new(module.clone(), &table.sql)))
-            }
+            TableKind::Virtual { module } => Some((
+                table.name.to_ascii_lowercase(),
+                Module::new(module.clone(), &table.sql),
+            )),
             _ => None,
         };
         self.tables.iter().filter_map(module).collect()
@@ -111,7 +134,8 @@ impl Schema {
 
 /// Returns true if `name` starts with the virtual table name `of` and an underscore.
 fn may_be_shadow(name: &str, of: &str) -> bool {
-    name.split_at_checked(of.len()).is_some_and(|(start, end)| start.eq_ignore_ascii_case(of) && end.starts_with('_'))
+    name.split_at_checked(of.len())
+        .is_some_and(|(start, end)| start.eq_ignore_ascii_case(of) && end.starts_with('_'))
 }
 
 fn put<T>(list: &mut Vec<Arc<T>>, changes: &[Changed<T>], rowid_of: fn(&T) -> i64) {

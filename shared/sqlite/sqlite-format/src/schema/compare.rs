@@ -8,13 +8,21 @@ pub fn same_statement(one: &str, other: &str) -> bool {
     if one == other {
         return true;
     }
-    let (Some(one), Some(other)) = (tokens(one), tokens(other)) else { return false };
-    one.len() == other.len() && one.iter().zip(&other).all(|(one, other)| same_token(one, other))
+    let (Some(one), Some(other)) = (tokens(one), tokens(other)) else {
+        return false;
+    };
+    one.len() == other.len()
+        && one
+            .iter()
+            .zip(&other)
+            .all(|(one, other)| same_token(one, other))
 }
 
 fn same_token(one: &Token<'_>, other: &Token<'_>) -> bool {
     match (one.kind, other.kind) {
-        (Kind::Word, Kind::Word) | (Kind::Blob, Kind::Blob) => one.text.eq_ignore_ascii_case(other.text),
+        (Kind::Word, Kind::Word) | (Kind::Blob, Kind::Blob) => {
+            one.text.eq_ignore_ascii_case(other.text)
+        }
         (Kind::Name, Kind::Name) => one.unquoted() == other.unquoted(),
         (one_kind, other_kind) => one_kind == other_kind && one.text == other.text,
     }
@@ -58,28 +66,58 @@ mod tests {
         let base = "CREATE VIEW v AS SELECT t.a, u.b FROM t, u";
         let ours = "CREATE VIEW v AS SELECT t.\"x\", u.b /* mine */ FROM t, u";
         let merged = merged_statement(base, ours, "CREATE VIEW v AS SELECT t.a, u.y FROM t, u");
-        assert_eq!(merged.as_deref(), Some("CREATE VIEW v AS SELECT t.\"x\", u.y /* mine */ FROM t, u"));
-        assert_eq!(merged_statement(base, ours, "CREATE VIEW v AS SELECT t.z, u.b FROM t, u"), None);
-        assert_eq!(merged_statement(base, ours, "CREATE VIEW v AS SELECT t.a FROM t, u"), None);
+        assert_eq!(
+            merged.as_deref(),
+            Some("CREATE VIEW v AS SELECT t.\"x\", u.y /* mine */ FROM t, u")
+        );
+        assert_eq!(
+            merged_statement(base, ours, "CREATE VIEW v AS SELECT t.z, u.b FROM t, u"),
+            None
+        );
+        assert_eq!(
+            merged_statement(base, ours, "CREATE VIEW v AS SELECT t.a FROM t, u"),
+            None
+        );
     }
 
     #[test]
     fn keywords_are_bare_words() {
-        assert!(has_keyword("CREATE TABLE t(id INTEGER PRIMARY KEY autoincrement)", "autoincrement"));
-        assert!(!has_keyword("CREATE TABLE t(\"autoincrement\" -- autoincrement\n)", "autoincrement"));
+        assert!(has_keyword(
+            "CREATE TABLE t(id INTEGER PRIMARY KEY autoincrement)",
+            "autoincrement"
+        ));
+        assert!(!has_keyword(
+            "CREATE TABLE t(\"autoincrement\" -- autoincrement\n)",
+            "autoincrement"
+        ));
     }
 
     #[test]
     fn space_comments_and_case_are_ignored() {
-        assert!(same_statement("CREATE TABLE t(a INT, b)", "create table T ( a int -- one\n, /* two */ b )"));
-        assert!(same_statement("CREATE TABLE \"t\"(a)", "CREATE TABLE [t](a)"));
+        assert!(same_statement(
+            "CREATE TABLE t(a INT, b)",
+            "create table T ( a int -- one\n, /* two */ b )"
+        ));
+        assert!(same_statement(
+            "CREATE TABLE \"t\"(a)",
+            "CREATE TABLE [t](a)"
+        ));
     }
 
     #[test]
     fn strings_and_quoted_names_are_significant() {
-        assert!(!same_statement("CREATE TABLE t(a DEFAULT 'x')", "CREATE TABLE t(a DEFAULT 'X')"));
-        assert!(!same_statement("CREATE VIEW v AS SELECT \"x\"", "CREATE VIEW v AS SELECT x"));
+        assert!(!same_statement(
+            "CREATE TABLE t(a DEFAULT 'x')",
+            "CREATE TABLE t(a DEFAULT 'X')"
+        ));
+        assert!(!same_statement(
+            "CREATE VIEW v AS SELECT \"x\"",
+            "CREATE VIEW v AS SELECT x"
+        ));
         assert!(!same_statement("CREATE TABLE t(a)", "CREATE TABLE t(a, b)"));
-        assert!(!same_statement("CREATE VIEW v AS SELECT 'open", "CREATE VIEW v AS  SELECT 'open"));
+        assert!(!same_statement(
+            "CREATE VIEW v AS SELECT 'open",
+            "CREATE VIEW v AS  SELECT 'open"
+        ));
     }
 }

@@ -24,9 +24,20 @@ pub(super) struct Definition {
 }
 
 /// Words that end a column's type, since SQLite doesn't take them as names.
-const AFTER_TYPE: [&str; 10] =
-    ["constraint", "default", "null", "not", "primary", "unique", "check", "references", "collate", "as"];
-pub(super) const TABLE_CONSTRAINTS: [&str; 5] = ["constraint", "primary", "unique", "check", "foreign"];
+const AFTER_TYPE: [&str; 10] = [
+    "constraint",
+    "default",
+    "null",
+    "not",
+    "primary",
+    "unique",
+    "check",
+    "references",
+    "collate",
+    "as",
+];
+pub(super) const TABLE_CONSTRAINTS: [&str; 5] =
+    ["constraint", "primary", "unique", "check", "foreign"];
 
 struct Parser<'t> {
     text: &'t str,
@@ -39,7 +50,12 @@ struct Parser<'t> {
 pub(super) fn parse(text: &str) -> Result<Definition, String> {
     let tokens = tokens(text).ok_or("a quote is not closed")?;
     let definition = Definition::default();
-    let mut parser = Parser { text, tokens, at: 0, definition };
+    let mut parser = Parser {
+        text,
+        tokens,
+        at: 0,
+        definition,
+    };
     parser.statement()?;
     Ok(parser.definition)
 }
@@ -48,7 +64,10 @@ pub(super) fn parse(text: &str) -> Result<Definition, String> {
 pub(super) fn virtual_module(text: &str) -> Option<String> {
     let tokens = tokens(text)?;
     let is_virtual = tokens.first()?.is("create") && tokens.get(1)?.is("virtual");
-    let using = tokens.iter().position(|token| token.is("using")).filter(|_| is_virtual)?;
+    let using = tokens
+        .iter()
+        .position(|token| token.is("using"))
+        .filter(|_| is_virtual)?;
     Some(tokens.get(using + 1)?.unquoted())
 }
 
@@ -70,7 +89,10 @@ impl<'t> Parser<'t> {
     }
 
     fn name(&mut self) -> Result<Token<'t>, String> {
-        let token = self.peek().filter(Token::can_be_name).ok_or("a name is missing")?;
+        let token = self
+            .peek()
+            .filter(Token::can_be_name)
+            .ok_or("a name is missing")?;
         self.at += 1;
         Ok(token)
     }
@@ -83,7 +105,9 @@ impl<'t> Parser<'t> {
             if token.is_sign("(") {
                 depth += 1;
             } else if token.is_sign(")") {
-                depth = depth.checked_sub(1).ok_or("an unexpected closing parenthesis")?;
+                depth = depth
+                    .checked_sub(1)
+                    .ok_or("an unexpected closing parenthesis")?;
                 if depth == 0 {
                     return Ok(());
                 }
@@ -152,7 +176,10 @@ impl<'t> Parser<'t> {
         let name = self.name()?.unquoted();
         let start = self.peek().map_or(self.text.len(), |token| token.start);
         let mut end = start;
-        while let Some(token) = self.peek().filter(|token| token.can_be_name() && !token.is_any(&AFTER_TYPE)) {
+        while let Some(token) = self
+            .peek()
+            .filter(|token| token.can_be_name() && !token.is_any(&AFTER_TYPE))
+        {
             self.at += 1;
             end = token.end();
         }
@@ -201,7 +228,8 @@ impl<'t> Parser<'t> {
             } else if token.is("default") {
                 self.default_value(index)?;
             } else if token.is("collate") {
-                self.definition.columns[index].collation = Collation::named(&self.name()?.unquoted());
+                self.definition.columns[index].collation =
+                    Collation::named(&self.name()?.unquoted());
             } else if token.is("primary") && self.accept("key") {
                 let descending = self.accept("desc");
                 self.definition.has_key = true;
@@ -211,17 +239,29 @@ impl<'t> Parser<'t> {
                 if is_integer(column) && !descending {
                     self.definition.rowid_alias = Some(index);
                 }
-                self.definition.key = vec![KeyPart { column: index, collation: Collation::Unset, descending }];
+                self.definition.key = vec![KeyPart {
+                    column: index,
+                    collation: Collation::Unset,
+                    descending,
+                }];
                 if self.definition.rowid_alias != Some(index) {
                     self.definition.unique.push(self.definition.key.clone());
                 }
             } else if token.is("unique") {
-                let part = KeyPart { column: index, collation: Collation::Unset, descending: false };
+                let part = KeyPart {
+                    column: index,
+                    collation: Collation::Unset,
+                    descending: false,
+                };
                 self.definition.unique.push(vec![part]);
             } else if token.is("as") {
                 self.skip_parentheses()?;
                 let stored = self.accept("stored");
-                self.definition.columns[index].generated = if stored { Generated::Stored } else { Generated::Virtual };
+                self.definition.columns[index].generated = if stored {
+                    Generated::Stored
+                } else {
+                    Generated::Virtual
+                };
             }
         }
         Err("the column list is not closed".into())
@@ -233,12 +273,18 @@ impl<'t> Parser<'t> {
         if self.peek().is_some_and(|token| token.is_sign("(")) {
             self.skip_parentheses()?;
         } else {
-            while self.peek().is_some_and(|token| token.is_sign("-") || token.is_sign("+")) {
+            while self
+                .peek()
+                .is_some_and(|token| token.is_sign("-") || token.is_sign("+"))
+            {
                 self.at += 1;
             }
             self.at += 1;
         }
-        let tokens = self.tokens.get(first..self.at).ok_or("a default value is missing")?;
+        let tokens = self
+            .tokens
+            .get(first..self.at)
+            .ok_or("a default value is missing")?;
         let (Some(start), Some(end)) = (tokens.first(), tokens.last()) else {
             return Err("a default value is missing".into());
         };
@@ -291,18 +337,33 @@ impl<'t> Parser<'t> {
     fn key_parts(&mut self) -> Result<Vec<KeyPart>, String> {
         let open = self.at;
         self.skip_parentheses()?;
-        let inside = self.tokens.get(open + 1..self.at - 1).ok_or("a key has no columns")?.to_vec();
+        let inside = self
+            .tokens
+            .get(open + 1..self.at - 1)
+            .ok_or("a key has no columns")?
+            .to_vec();
         let mut parts = Vec::new();
         for term in inside.split(|token| token.is_sign(",")) {
             // A name may stand in parentheses of its own.
-            let mut words = term.iter().filter(|token| !token.is_sign("(") && !token.is_sign(")"));
+            let mut words = term
+                .iter()
+                .filter(|token| !token.is_sign("(") && !token.is_sign(")"));
             let Some(name) = words.next().filter(|token| token.can_be_name()) else {
                 return Err("a key has an expression in it".into());
             };
             let name = name.unquoted();
-            let column = self.definition.columns.iter().position(|column| column.name.eq_ignore_ascii_case(&name));
-            let column = column.ok_or_else(|| format!("the key names {name}, which is not a column"))?;
-            let mut part = KeyPart { column, collation: Collation::Unset, descending: false };
+            let column = self
+                .definition
+                .columns
+                .iter()
+                .position(|column| column.name.eq_ignore_ascii_case(&name));
+            let column =
+                column.ok_or_else(|| format!("the key names {name}, which is not a column"))?;
+            let mut part = KeyPart {
+                column,
+                collation: Collation::Unset,
+                descending: false,
+            };
             while let Some(word) = words.next() {
                 if word.is("collate") {
                     let collation = words.next().ok_or("a collation is missing")?;

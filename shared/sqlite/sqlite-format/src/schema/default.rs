@@ -21,10 +21,18 @@ use crate::text::{utf8_to_utf16, utf16_to_utf8};
 const MAX_DEPTH: usize = 50;
 
 /// Evaluates a DEFAULT clause and applies `affinity`. Returns `None` if it is not a constant.
-pub(super) fn constant(sql: &str, affinity: Affinity, encoding: Encoding) -> Option<Value<'static>> {
+pub(super) fn constant(
+    sql: &str,
+    affinity: Affinity,
+    encoding: Encoding,
+) -> Option<Value<'static>> {
     let tokens = tokens(sql)?;
     let bare = !tokens.first()?.is_sign("(");
-    let mut expression = Expression { tokens: &tokens, at: 0, encoding };
+    let mut expression = Expression {
+        tokens: &tokens,
+        at: 0,
+        encoding,
+    };
     let value = expression.term(affinity, bare, 0)?;
     (expression.at == tokens.len()).then(|| value.stored(encoding))
 }
@@ -79,7 +87,9 @@ impl Term {
             },
             (Affinity::Text, None) => Term::Value(Value::Text(text)),
             (Affinity::Integer, None) => Term::Value(Value::Integer(integer_prefix(&text))),
-            (Affinity::Integer, Some(Value::Real(value))) => Term::Value(Value::Integer(value as i64)),
+            (Affinity::Integer, Some(Value::Real(value))) => {
+                Term::Value(Value::Integer(value as i64))
+            }
             (target, None) => Term::Value(target.apply(number_prefix(&text))),
             (target, Some(value)) => Term::Value(target.apply(value)),
         }
@@ -93,7 +103,9 @@ impl Term {
             Term::Value(value) => value,
         };
         Term::Value(match number {
-            Value::Integer(value) => value.checked_neg().map_or(Value::Real(-(value as f64)), Value::Integer),
+            Value::Integer(value) => value
+                .checked_neg()
+                .map_or(Value::Real(-(value as f64)), Value::Integer),
             Value::Real(value) => Value::Real(-value),
             other => other,
         })
@@ -125,11 +137,19 @@ impl<'t> Expression<'t> {
             return self.term(affinity, bare, depth + 1);
         }
         if token.is_sign("-") {
-            if let Some(number) = self.tokens.get(self.at).filter(|token| token.kind == Kind::Number) {
+            if let Some(number) = self
+                .tokens
+                .get(self.at)
+                .filter(|token| token.kind == Kind::Number)
+            {
                 self.at += 1;
                 return number_literal(number.text, true, affinity).map(Term::Value);
             }
-            return Some(self.term(affinity, bare, depth + 1)?.negated().apply(affinity));
+            return Some(
+                self.term(affinity, bare, depth + 1)?
+                    .negated()
+                    .apply(affinity),
+            );
         }
         if token.is_sign("(") {
             let value = self.term(affinity, bare, depth + 1)?;
@@ -142,7 +162,9 @@ impl<'t> Expression<'t> {
             Kind::Word if token.is("null") => Some(Value::Null),
             Kind::Word if token.is("true") => Some(affinity.apply(Value::Integer(1))),
             Kind::Word if token.is("false") => Some(affinity.apply(Value::Integer(0))),
-            Kind::Word if token.is_any(&["current_time", "current_date", "current_timestamp"]) => None,
+            Kind::Word if token.is_any(&["current_time", "current_date", "current_timestamp"]) => {
+                None
+            }
             Kind::Word if token.is("cast") => return self.cast(affinity, depth),
             // DEFAULT word means the text of the word.
             Kind::Word | Kind::Name if bare => Some(affinity.apply(owned_text(token.unquoted()))),
@@ -154,13 +176,17 @@ impl<'t> Expression<'t> {
     /// Returns the index of the first matching token from `from` on, outside nested parentheses.
     fn outermost(&self, from: usize, is: impl Fn(&Token<'t>) -> bool) -> Option<usize> {
         let mut open = 0;
-        self.tokens.iter().enumerate().skip(from).find_map(|(index, token)| {
-            if open == 0 && is(token) {
-                return Some(index);
-            }
-            open += i32::from(token.is_sign("(")) - i32::from(token.is_sign(")"));
-            None
-        })
+        self.tokens
+            .iter()
+            .enumerate()
+            .skip(from)
+            .find_map(|(index, token)| {
+                if open == 0 && is(token) {
+                    return Some(index);
+                }
+                open += i32::from(token.is_sign("(")) - i32::from(token.is_sign(")"));
+                None
+            })
     }
 
     fn cast(&mut self, affinity: Affinity, depth: usize) -> Option<Term> {
@@ -170,7 +196,10 @@ impl<'t> Expression<'t> {
         let from = self.at;
         let end = self.outermost(from, |token| token.is("as"))?;
         let close = self.outermost(end, |token| token.is_sign(")"))?;
-        let words: Vec<&str> = self.tokens[end + 1..close].iter().map(|token| token.text).collect();
+        let words: Vec<&str> = self.tokens[end + 1..close]
+            .iter()
+            .map(|token| token.text)
+            .collect();
         let target = affinity_of(&words.join(" "));
         let value = self.term(target, false, depth + 1)?;
         if self.at != end {
@@ -185,7 +214,11 @@ fn number_literal(text: &str, negative: bool, affinity: Affinity) -> Option<Valu
     let text: String = text.chars().filter(|&c| c != '_').collect();
     if let Some(hex) = text.strip_prefix("0x").or_else(|| text.strip_prefix("0X")) {
         let value = u64::from_str_radix(hex, 16).ok()? as i64;
-        return Some(affinity.apply(Value::Integer(if negative { value.wrapping_neg() } else { value })));
+        return Some(affinity.apply(Value::Integer(if negative {
+            value.wrapping_neg()
+        } else {
+            value
+        })));
     }
     let text = if negative { format!("-{text}") } else { text };
     if let Ok(value) = text.parse::<i64>() {
@@ -196,7 +229,11 @@ fn number_literal(text: &str, negative: bool, affinity: Affinity) -> Option<Valu
         return Some(owned_text(text));
     }
     let value = text.parse::<f64>().ok()?;
-    Some(if affinity == Affinity::Blob { Value::Real(value) } else { affinity.apply(Value::Real(value)) })
+    Some(if affinity == Affinity::Blob {
+        Value::Real(value)
+    } else {
+        affinity.apply(Value::Real(value))
+    })
 }
 
 fn blob_literal(text: &str) -> Option<Value<'static>> {
@@ -213,8 +250,12 @@ fn blob_literal(text: &str) -> Option<Value<'static>> {
 fn number_prefix(text: &[u8]) -> Value<'static> {
     let text = String::from_utf8_lossy(text);
     let text = text.trim_start_matches(|c: char| c.is_ascii_whitespace());
-    let ends = (1..=text.len()).rev().filter(|&end| text.is_char_boundary(end));
-    ends.filter_map(|end| parse_number(&text[..end])).next().unwrap_or(Value::Integer(0))
+    let ends = (1..=text.len())
+        .rev()
+        .filter(|&end| text.is_char_boundary(end));
+    ends.filter_map(|end| parse_number(&text[..end]))
+        .next()
+        .unwrap_or(Value::Integer(0))
 }
 
 /// Parses the signed integer prefix of `text`, saturating on overflow.
@@ -225,9 +266,16 @@ fn integer_prefix(text: &[u8]) -> i64 {
         [b'+', digits @ ..] => (false, digits),
         digits => (false, digits),
     };
-    let digits = digits.iter().take_while(|byte| byte.is_ascii_digit()).map(|byte| i64::from(byte - b'0'));
+    let digits = digits
+        .iter()
+        .take_while(|byte| byte.is_ascii_digit())
+        .map(|byte| i64::from(byte - b'0'));
     digits.fold(0, |value: i64, digit| {
         let value = value.saturating_mul(10);
-        if negative { value.saturating_sub(digit) } else { value.saturating_add(digit) }
+        if negative {
+            value.saturating_sub(digit)
+        } else {
+            value.saturating_add(digit)
+        }
     })
 }

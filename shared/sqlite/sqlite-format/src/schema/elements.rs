@@ -32,7 +32,11 @@ impl<'t> TableText<'t> {
         if !head.first()?.is("create") || !head.iter().take(3).any(|token| token.is("table")) {
             return None;
         }
-        let mut table = TableText { columns: Vec::new(), constraints: Vec::new(), options: "" };
+        let mut table = TableText {
+            columns: Vec::new(),
+            constraints: Vec::new(),
+            options: "",
+        };
         let (mut depth, mut first) = (0usize, open + 1);
         for (at, token) in tokens.iter().enumerate().skip(open + 1) {
             if token.is_sign("(") {
@@ -54,8 +58,13 @@ impl<'t> TableText<'t> {
     fn add(&mut self, sql: &'t str, element: &[Token<'t>]) {
         match element {
             [] => {}
-            [first, ..] if first.is_any(&TABLE_CONSTRAINTS) => self.constraints.push(text(sql, element)),
-            [name, rest @ ..] => self.columns.push(ColumnText { name: name.text, definition: text(sql, rest) }),
+            [first, ..] if first.is_any(&TABLE_CONSTRAINTS) => {
+                self.constraints.push(text(sql, element))
+            }
+            [name, rest @ ..] => self.columns.push(ColumnText {
+                name: name.text,
+                definition: text(sql, rest),
+            }),
         }
     }
 }
@@ -77,8 +86,19 @@ mod tests {
         let sql = "create table \"t\" (id INTEGER PRIMARY KEY, -- the key\n [a b] DECIMAL(1, 2) DEFAULT (f(1,2)),\n c, \
                    UNIQUE(c, id), CHECK (c > 0)) STRICT";
         let table = TableText::read(sql).unwrap();
-        let columns: Vec<_> = table.columns.iter().map(|column| (column.name, column.definition)).collect();
-        assert_eq!(columns, [("id", "INTEGER PRIMARY KEY"), ("[a b]", "DECIMAL(1, 2) DEFAULT (f(1,2))"), ("c", "")]);
+        let columns: Vec<_> = table
+            .columns
+            .iter()
+            .map(|column| (column.name, column.definition))
+            .collect();
+        assert_eq!(
+            columns,
+            [
+                ("id", "INTEGER PRIMARY KEY"),
+                ("[a b]", "DECIMAL(1, 2) DEFAULT (f(1,2))"),
+                ("c", "")
+            ]
+        );
         assert_eq!(table.constraints, ["UNIQUE(c, id)", "CHECK (c > 0)"]);
         assert_eq!(table.options, "STRICT");
     }

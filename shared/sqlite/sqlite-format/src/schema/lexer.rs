@@ -67,7 +67,12 @@ pub fn quote_identifier(name: &str) -> String {
 
 /// Returns the quoted names, separated by commas.
 pub fn column_list(names: impl IntoIterator<Item = impl AsRef<str>>) -> String {
-    Vec::from_iter(names.into_iter().map(|name| quote_identifier(name.as_ref()))).join(", ")
+    Vec::from_iter(
+        names
+            .into_iter()
+            .map(|name| quote_identifier(name.as_ref())),
+    )
+    .join(", ")
 }
 
 /// Returns `text` as an SQL string literal.
@@ -108,17 +113,26 @@ pub fn tokens(text: &str) -> Option<Vec<Token<'_>>> {
                 continue;
             }
             b'-' if bytes.get(at + 1) == Some(&b'-') => {
-                at += bytes[at..].iter().position(|&b| b == b'\n').unwrap_or(bytes.len() - at);
+                at += bytes[at..]
+                    .iter()
+                    .position(|&b| b == b'\n')
+                    .unwrap_or(bytes.len() - at);
                 continue;
             }
             b'/' if bytes.get(at + 1) == Some(&b'*') => {
                 // A comment may run to the end of the text.
-                at = text[at + 2..].find("*/").map_or(bytes.len(), |end| at + 2 + end + 2);
+                at = text[at + 2..]
+                    .find("*/")
+                    .map_or(bytes.len(), |end| at + 2 + end + 2);
                 continue;
             }
             quote @ (b'"' | b'`' | b'\'') => {
                 at = end_of_quoted(bytes, at, quote)?;
-                if quote == b'\'' { Kind::String } else { Kind::Name }
+                if quote == b'\'' {
+                    Kind::String
+                } else {
+                    Kind::Name
+                }
             }
             b'[' => {
                 at += bytes[at..].iter().position(|&b| b == b']')? + 1;
@@ -137,7 +151,10 @@ pub fn tokens(text: &str) -> Option<Vec<Token<'_>>> {
                 Kind::Number
             }
             b if is_word(b) => {
-                at += bytes[at..].iter().position(|&b| !is_word(b)).unwrap_or(bytes.len() - at);
+                at += bytes[at..]
+                    .iter()
+                    .position(|&b| !is_word(b))
+                    .unwrap_or(bytes.len() - at);
                 Kind::Word
             }
             _ => {
@@ -145,7 +162,11 @@ pub fn tokens(text: &str) -> Option<Vec<Token<'_>>> {
                 Kind::Other
             }
         };
-        tokens.push(Token { kind, text: &text[start..at], start });
+        tokens.push(Token {
+            kind,
+            text: &text[start..at],
+            start,
+        });
     }
     Some(tokens)
 }
@@ -185,7 +206,11 @@ mod tests {
     use super::*;
 
     fn texts(sql: &str) -> Vec<&str> {
-        tokens(sql).unwrap().iter().map(|token| token.text).collect()
+        tokens(sql)
+            .unwrap()
+            .iter()
+            .map(|token| token.text)
+            .collect()
     }
 
     #[test]
@@ -204,14 +229,21 @@ mod tests {
     #[test]
     fn a_quoted_identifier_is_one_token() {
         for name in ["", "select", "a\"; DROP TABLE t; --"] {
-            let names: Vec<_> = tokens(&quote_identifier(name)).unwrap().iter().map(Token::unquoted).collect();
+            let names: Vec<_> = tokens(&quote_identifier(name))
+                .unwrap()
+                .iter()
+                .map(Token::unquoted)
+                .collect();
             assert_eq!(names, [name]);
         }
     }
 
     #[test]
     fn numbers_keep_their_exponent() {
-        assert_eq!(texts("1.5e-3-2 .5 0x1e+1 1_000"), ["1.5e-3", "-", "2", ".5", "0x1e", "+", "1", "1_000"]);
+        assert_eq!(
+            texts("1.5e-3-2 .5 0x1e+1 1_000"),
+            ["1.5e-3", "-", "2", ".5", "0x1e", "+", "1", "1_000"]
+        );
     }
 
     #[test]

@@ -28,7 +28,10 @@ impl ModuleCall {
     pub fn parse(sql: &str) -> Option<ModuleCall> {
         let tokens = tokens(sql)?;
         let is_virtual = tokens.first()?.is("create") && tokens.get(1)?.is("virtual");
-        let using = tokens.iter().position(|token| token.is("using")).filter(|_| is_virtual)?;
+        let using = tokens
+            .iter()
+            .position(|token| token.is("using"))
+            .filter(|_| is_virtual)?;
         let module = tokens.get(using + 1)?.unquoted().to_ascii_lowercase();
         let mut arguments = Vec::new();
         let (mut depth, mut start) = (0_u32, using + 3);
@@ -51,19 +54,33 @@ impl ModuleCall {
 
     /// Returns the value of the argument `name = value`. The name is case-insensitive.
     pub fn option(&self, name: &str) -> Option<&str> {
-        let found = self.arguments.iter().find(|argument| argument.name.eq_ignore_ascii_case(name));
+        let found = self
+            .arguments
+            .iter()
+            .find(|argument| argument.name.eq_ignore_ascii_case(name));
         found.and_then(|argument| argument.value.as_deref())
     }
 }
 
 impl ModuleArgument {
     fn new(sql: &str, tokens: &[Token<'_>]) -> ModuleArgument {
-        let name = tokens.first().filter(|token| token.can_be_name()).map(Token::unquoted).unwrap_or_default();
-        let value = tokens.get(1).filter(|sign| sign.is_sign("=")).map(|_| match &tokens[2..] {
-            [only] => only.unquoted(),
-            value => text(sql, value).to_owned(),
-        });
-        ModuleArgument { name, value, text: text(sql, tokens).to_owned() }
+        let name = tokens
+            .first()
+            .filter(|token| token.can_be_name())
+            .map(Token::unquoted)
+            .unwrap_or_default();
+        let value = tokens
+            .get(1)
+            .filter(|sign| sign.is_sign("="))
+            .map(|_| match &tokens[2..] {
+                [only] => only.unquoted(),
+                value => text(sql, value).to_owned(),
+            });
+        ModuleArgument {
+            name,
+            value,
+            text: text(sql, tokens).to_owned(),
+        }
     }
 }
 
@@ -79,17 +96,39 @@ mod tests {
         )
         .unwrap();
         assert_eq!(call.module, "fts5");
-        let names: Vec<_> = call.arguments.iter().map(|argument| argument.name.as_str()).collect();
-        assert_eq!(names, ["title", "a \"b", "c", "content", "prefix", "tokenize", "content_rowid"]);
+        let names: Vec<_> = call
+            .arguments
+            .iter()
+            .map(|argument| argument.name.as_str())
+            .collect();
+        assert_eq!(
+            names,
+            [
+                "title",
+                "a \"b",
+                "c",
+                "content",
+                "prefix",
+                "tokenize",
+                "content_rowid"
+            ]
+        );
         assert_eq!(call.option("content"), Some(""));
         assert_eq!(call.option("CONTENT_ROWID"), Some("id"));
-        assert_eq!(call.option("tokenize"), Some("unicode61 remove_diacritics 2"));
+        assert_eq!(
+            call.option("tokenize"),
+            Some("unicode61 remove_diacritics 2")
+        );
         assert_eq!(call.option("title"), None);
         assert_eq!(call.arguments[2].text, "c UNINDEXED");
-        let call = ModuleCall::parse("CREATE VIRTUAL TABLE r USING rtree(id, a, b, +f(x, y))").unwrap();
+        let call =
+            ModuleCall::parse("CREATE VIRTUAL TABLE r USING rtree(id, a, b, +f(x, y))").unwrap();
         assert_eq!(call.arguments.len(), 4);
         assert_eq!(call.arguments[3].text, "+f(x, y)");
-        for none in ["CREATE VIRTUAL TABLE t USING m", "CREATE VIRTUAL TABLE t USING m()"] {
+        for none in [
+            "CREATE VIRTUAL TABLE t USING m",
+            "CREATE VIRTUAL TABLE t USING m()",
+        ] {
             assert_eq!(ModuleCall::parse(none).unwrap().arguments, [], "{none}");
         }
         assert_eq!(ModuleCall::parse("CREATE TABLE t(a)"), None);

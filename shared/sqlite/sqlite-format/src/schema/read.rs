@@ -9,7 +9,8 @@ use super::module::ModuleCall;
 use super::row::{InvalidSchemaRow, SchemaRow};
 use super::table::{Table, TableKind};
 use crate::{
-    Cell, Database, Encoding, FieldSource, FormatError, RecordFields, RowLayout, TreePage, TreeWalk, full_payload,
+    Cell, Database, Encoding, FieldSource, FormatError, RecordFields, RowLayout, TreePage,
+    TreeWalk, full_payload,
 };
 
 /// The root page of `sqlite_schema`.
@@ -28,9 +29,13 @@ impl Module {
     /// `sql` is the CREATE VIRTUAL TABLE statement.
     pub fn new(name: String, sql: &str) -> Module {
         // A contentless FTS5 table can still keep its UNINDEXED columns in `_content`.
-        let has_option = ModuleCall::parse(sql)
-            .is_some_and(|call| call.option("content").is_some() && call.option("contentless_unindexed") != Some("1"));
-        Module { has_no_content: has_option && !name.eq_ignore_ascii_case("fts3"), name }
+        let has_option = ModuleCall::parse(sql).is_some_and(|call| {
+            call.option("content").is_some() && call.option("contentless_unindexed") != Some("1")
+        });
+        Module {
+            has_no_content: has_option && !name.eq_ignore_ascii_case("fts3"),
+            name,
+        }
     }
 
     /// Returns the lower-case table name and the module, if the row defines a virtual table.
@@ -41,12 +46,13 @@ impl Module {
 
     fn has_shadow(&self, suffix: &str) -> bool {
         let matches = |name: &&str| match name.strip_suffix("##") {
-            Some(stem) => {
-                suffix.strip_prefix(stem).is_some_and(|number| number.len() == 2 && number.parse::<u8>().is_ok())
-            }
+            Some(stem) => suffix
+                .strip_prefix(stem)
+                .is_some_and(|number| number.len() == 2 && number.parse::<u8>().is_ok()),
             None => *name == suffix,
         };
-        shadow_names(&self.name).iter().any(matches) && !(self.has_no_content && suffix == "content")
+        shadow_names(&self.name).iter().any(matches)
+            && !(self.has_no_content && suffix == "content")
     }
 }
 
@@ -70,7 +76,15 @@ fn shadow_names(module: &str) -> &'static [&'static str] {
         "fts5" => &["data", "idx", "content", "docsize", "config"],
         "rtree" | "rtree_i32" | "geopoly" => &["node", "rowid", "parent"],
         // sqlite-vec 0.1.9. `##` is the number of a column.
-        "vec0" => &["info", "chunks", "rowids", "auxiliary", "vector_chunks##", "metadatachunks##", "metadatatext##"],
+        "vec0" => &[
+            "info",
+            "chunks",
+            "rowids",
+            "auxiliary",
+            "vector_chunks##",
+            "metadatachunks##",
+            "metadatatext##",
+        ],
         _ => &[],
     }
 }
@@ -159,7 +173,10 @@ impl Schema {
         let modules = modules_of(&rows);
         let mut tables = Vec::new();
         rows.retain(|row| {
-            let read = row.is_table().then(|| table(row, &modules, layout.encoding)).transpose();
+            let read = row
+                .is_table()
+                .then(|| table(row, &modules, layout.encoding))
+                .transpose();
             match read {
                 Ok(read) => tables.extend(read),
                 Err(error) => {
@@ -183,7 +200,8 @@ impl Schema {
     /// pointer.
     pub fn share(&mut self, other: &Schema) {
         fn share<T: PartialEq>(list: &mut [Arc<T>], other: &[Arc<T>], number: fn(&T) -> i64) {
-            let others: HashMap<i64, &Arc<T>> = other.iter().map(|one| (number(one), one)).collect();
+            let others: HashMap<i64, &Arc<T>> =
+                other.iter().map(|one| (number(one), one)).collect();
             for one in list {
                 if let Some(other) = others.get(&number(one)).filter(|other| other == &&one) {
                     *one = (*other).clone();
@@ -204,37 +222,60 @@ impl Schema {
 
     fn of(rows: Vec<Arc<SchemaRow>>, encoding: Encoding) -> Result<Schema, FormatError> {
         let modules = modules_of(&rows);
-        let tables = rows.iter().filter(|row| row.is_table()).map(|row| table(row, &modules, encoding));
-        Ok(Schema { tables: tables.collect::<Result<_, _>>()?, rows })
+        let tables = rows
+            .iter()
+            .filter(|row| row.is_table())
+            .map(|row| table(row, &modules, encoding));
+        Ok(Schema {
+            tables: tables.collect::<Result<_, _>>()?,
+            rows,
+        })
     }
 
     /// Finds a table by its case-insensitive name.
     pub fn table(&self, name: &str) -> Option<&Arc<Table>> {
-        self.tables.iter().find(|table| table.name.eq_ignore_ascii_case(name))
+        self.tables
+            .iter()
+            .find(|table| table.name.eq_ignore_ascii_case(name))
     }
 
     /// Returns the root page of the table's primary key index, if it has a separate one.
     pub fn key_index(&self, table: &Table) -> Option<PageNo> {
         let name = format!("sqlite_autoindex_{}_{}", table.name, table.key_index?);
-        let found = self.rows.iter().find(|row| row.kind == "index" && row.name.eq_ignore_ascii_case(&name));
+        let found = self
+            .rows
+            .iter()
+            .find(|row| row.kind == "index" && row.name.eq_ignore_ascii_case(&name));
         found.map(|row| PageNo(row.root))
     }
 
     /// Iterates over the root pages of all b-trees except `sqlite_schema`.
     pub fn roots(&self) -> impl Iterator<Item = PageNo> + '_ {
-        self.rows.iter().filter(|row| row.root != 0).map(|row| PageNo(row.root))
+        self.rows
+            .iter()
+            .filter(|row| row.root != 0)
+            .map(|row| PageNo(row.root))
     }
 }
 
-pub(super) fn table(row: &SchemaRow, modules: &Modules, encoding: Encoding) -> Result<Arc<Table>, FormatError> {
+pub(super) fn table(
+    row: &SchemaRow,
+    modules: &Modules,
+    encoding: Encoding,
+) -> Result<Arc<Table>, FormatError> {
     let table = Table::from_row(row, table_kind(&row.name, modules), encoding);
-    table.map(Arc::new).map_err(|reason| FormatError::Schema { table: row.name.clone(), reason })
+    table.map(Arc::new).map_err(|reason| FormatError::Schema {
+        table: row.name.clone(),
+        reason,
+    })
 }
 
 fn table_kind(name: &str, modules: &Modules) -> TableKind {
     let lower = name.to_ascii_lowercase();
     if let Some(module) = modules.get(&lower) {
-        return TableKind::Virtual { module: module.name.clone() };
+        return TableKind::Virtual {
+            module: module.name.clone(),
+        };
     }
     if lower.starts_with("sqlite_") {
         return TableKind::Internal;
@@ -242,7 +283,9 @@ fn table_kind(name: &str, modules: &Modules) -> TableKind {
     // The owner's name may hold underscores itself.
     let owner = lower.match_indices('_').find_map(|(i, _)| {
         let module = modules.get(&lower[..i])?;
-        module.has_shadow(&lower[i + 1..]).then(|| name[..i].to_string())
+        module
+            .has_shadow(&lower[i + 1..])
+            .then(|| name[..i].to_string())
     });
     owner.map_or(TableKind::Ordinary, |of| TableKind::Shadow { of })
 }
@@ -259,15 +302,27 @@ fn lower_case<'b>(value: Value<'_>, buffer: &'b mut String) -> &'b str {
 
 /// The columns type, name, tbl_name, rootpage and sql.
 fn schema_layout(db: &Database<'_>) -> RowLayout {
-    let field = |index| FieldSource::Field { index, real: false, default: Value::Null };
-    RowLayout { encoding: db.header().encoding, sources: (0..5).map(field).collect() }
+    let field = |index| FieldSource::Field {
+        index,
+        real: false,
+        default: Value::Null,
+    };
+    RowLayout {
+        encoding: db.header().encoding,
+        sources: (0..5).map(field).collect(),
+    }
 }
 
 /// Reads the row of `sqlite_schema` with the given rowid, if it exists.
 pub(super) fn row_at(db: &Database<'_>, rowid: i64) -> Result<Option<SchemaRow>, FormatError> {
     let found = db.seek(ROOT, rowid)?;
     let read = |(page, index): (TreePage<'_>, usize)| {
-        schema_row(db, &schema_layout(db), &page.cell(index)?, &mut RecordFields::default())
+        schema_row(
+            db,
+            &schema_layout(db),
+            &page.cell(index)?,
+            &mut RecordFields::default(),
+        )
     };
     found.map(read).transpose()
 }
@@ -278,7 +333,10 @@ fn schema_row(
     cell: &Cell<'_>,
     fields: &mut RecordFields,
 ) -> Result<SchemaRow, FormatError> {
-    read_row(db, layout, cell, fields)?.map_err(|row| FormatError::Schema { table: row.name, reason: row.reason })
+    read_row(db, layout, cell, fields)?.map_err(|row| FormatError::Schema {
+        table: row.name,
+        reason: row.reason,
+    })
 }
 
 /// Reads a schema row. The outer error means a corrupt page, the inner one invalid column values.
@@ -289,7 +347,9 @@ fn read_row(
     fields: &mut RecordFields,
 ) -> Result<Result<SchemaRow, InvalidSchemaRow>, FormatError> {
     let payload = full_payload(db, cell)?;
-    fields.parse(&payload).map_err(|what| FormatError::malformed(cell.page, cell.offset, what))?;
+    fields
+        .parse(&payload)
+        .map_err(|what| FormatError::malformed(cell.page, cell.offset, what))?;
     let text = |i| match layout.value(i, cell.rowid, &payload, fields) {
         Value::Text(bytes) => Some(String::from_utf8_lossy(&bytes).into_owned()),
         _ => None,
@@ -308,9 +368,22 @@ fn read_row(
     if let Some(reason) = reason {
         let is_table = !["index", "view", "trigger"].contains(&kind.as_deref().unwrap_or_default());
         let (rowid, name, reason) = (cell.rowid, name.unwrap_or_default(), reason.to_owned());
-        return Ok(Err(InvalidSchemaRow { rowid, name, is_table, root, reason }));
+        return Ok(Err(InvalidSchemaRow {
+            rowid,
+            name,
+            is_table,
+            root,
+            reason,
+        }));
     }
     let named = |text: Option<String>| text.unwrap_or_default();
     let (kind, name, table_name) = (named(kind), named(name), named(table_name));
-    Ok(Ok(SchemaRow { rowid: cell.rowid, kind, name, table_name, root, sql: text(4) }))
+    Ok(Ok(SchemaRow {
+        rowid: cell.rowid,
+        kind,
+        name,
+        table_name,
+        root,
+        sql: text(4),
+    }))
 }

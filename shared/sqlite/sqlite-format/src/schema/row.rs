@@ -27,12 +27,19 @@ impl SchemaRow {
 
     /// Returns true for a unique index, which every automatic index is.
     pub fn is_unique_index(&self) -> bool {
-        self.kind == "index" && self.sql.as_ref().is_none_or(|sql| has_keyword(sql, "unique"))
+        self.kind == "index"
+            && self
+                .sql
+                .as_ref()
+                .is_none_or(|sql| has_keyword(sql, "unique"))
     }
 
     /// The module of a virtual table.
     pub(super) fn module(&self) -> Option<String> {
-        self.sql.as_deref().filter(|_| self.is_table()).and_then(virtual_module)
+        self.sql
+            .as_deref()
+            .filter(|_| self.is_table())
+            .and_then(virtual_module)
     }
 }
 

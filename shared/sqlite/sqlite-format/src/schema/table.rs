@@ -112,9 +112,14 @@ impl Table {
             };
             KeyPart { collation, ..part }
         };
-        let unique = definition.unique.into_iter().map(|parts| parts.into_iter().map(named).collect());
-        let (key, unique): (Vec<KeyPart>, Vec<Vec<KeyPart>>) =
-            (definition.key.into_iter().map(named).collect(), unique.collect());
+        let unique = definition
+            .unique
+            .into_iter()
+            .map(|parts| parts.into_iter().map(named).collect());
+        let (key, unique): (Vec<KeyPart>, Vec<Vec<KeyPart>>) = (
+            definition.key.into_iter().map(named).collect(),
+            unique.collect(),
+        );
         table.key = key;
         if table.rowid_alias.is_none()
             && !table.without_rowid
@@ -128,7 +133,10 @@ impl Table {
             }
         }
         for column in &mut table.columns {
-            column.default = column.default_sql.as_deref().and_then(|sql| constant(sql, column.affinity, encoding));
+            column.default = column
+                .default_sql
+                .as_deref()
+                .and_then(|sql| constant(sql, column.affinity, encoding));
         }
         if table.strict || table.without_rowid {
             for part in &table.key {
@@ -145,19 +153,30 @@ impl Table {
     /// See [`Table::from_row`].
     pub fn from_sql(name: &str, sql: &str, encoding: Encoding) -> Result<Table, String> {
         let (kind, sql) = ("table".into(), Some(sql.into()));
-        let row = SchemaRow { rowid: 0, kind, name: name.into(), table_name: name.into(), root: 0, sql };
+        let row = SchemaRow {
+            rowid: 0,
+            kind,
+            name: name.into(),
+            table_name: name.into(),
+            root: 0,
+            sql,
+        };
         Table::from_row(&row, TableKind::Ordinary, encoding)
     }
 
     /// Returns the index of the column with this case-insensitive name.
     pub fn position(&self, name: &str) -> Option<usize> {
-        self.columns.iter().position(|column| column.name.eq_ignore_ascii_case(name))
+        self.columns
+            .iter()
+            .position(|column| column.name.eq_ignore_ascii_case(name))
     }
 
     /// Returns true if the table has a foreign key to the table with this name.
     pub fn refers_to(&self, parent: &str) -> bool {
         let tokens = tokens(&self.sql).unwrap_or_default();
-        tokens.windows(2).any(|pair| pair[0].is("references") && pair[1].unquoted().eq_ignore_ascii_case(parent))
+        tokens
+            .windows(2)
+            .any(|pair| pair[0].is("references") && pair[1].unquoted().eq_ignore_ascii_case(parent))
     }
 
     /// Computes `stored`: declaration order, but with the key first in a WITHOUT ROWID table.
@@ -165,7 +184,8 @@ impl Table {
         let mut parts: Vec<KeyPart> = Vec::new();
         if self.without_rowid {
             for part in &self.key {
-                let is_duplicate = |seen: &KeyPart| seen.column == part.column && seen.collation == part.collation;
+                let is_duplicate =
+                    |seen: &KeyPart| seen.column == part.column && seen.collation == part.collation;
                 if !parts.iter().any(is_duplicate) {
                     parts.push(part.clone());
                 }
@@ -173,7 +193,8 @@ impl Table {
             self.stored = parts.iter().map(|part| part.column).collect();
         }
         for (i, column) in self.columns.iter().enumerate() {
-            if column.generated != Generated::Virtual && !parts.iter().any(|part| part.column == i) {
+            if column.generated != Generated::Virtual && !parts.iter().any(|part| part.column == i)
+            {
                 self.stored.push(i);
             }
         }
@@ -199,7 +220,8 @@ impl Table {
             return KeyForm::Rowid;
         }
         let can_be_null = |part: &KeyPart| !self.columns[part.column].not_null;
-        let nullable = self.rowid_alias.is_none() && !self.without_rowid && self.key.iter().any(can_be_null);
+        let nullable =
+            self.rowid_alias.is_none() && !self.without_rowid && self.key.iter().any(can_be_null);
         KeyForm::Declared { nullable }
     }
 
@@ -215,7 +237,10 @@ impl Table {
 
     /// Iterates over the selected columns, with their indexes.
     pub fn selected_columns(&self, selection: Selection) -> impl Iterator<Item = (usize, &Column)> {
-        self.columns.iter().enumerate().filter(move |(_, column)| selection.has(column))
+        self.columns
+            .iter()
+            .enumerate()
+            .filter(move |(_, column)| selection.has(column))
     }
 
     /// Returns a column's 1-based position in the declared key, or 0, as in a changeset header.
@@ -229,9 +254,15 @@ impl Table {
 /// same columns and collations share one index, which has the sort order of the first.
 fn index_of<'a>(key: &[KeyPart], unique: &'a [Vec<KeyPart>]) -> Option<(usize, &'a [KeyPart])> {
     let same = |a: &[KeyPart], b: &[KeyPart]| {
-        a.iter().map(|part| (part.column, &part.collation)).eq(b.iter().map(|part| (part.column, &part.collation)))
+        a.iter()
+            .map(|part| (part.column, &part.collation))
+            .eq(b.iter().map(|part| (part.column, &part.collation)))
     };
-    let is_first = |index: &usize| !unique[..*index].iter().any(|parts| same(parts, &unique[*index]));
+    let is_first = |index: &usize| {
+        !unique[..*index]
+            .iter()
+            .any(|parts| same(parts, &unique[*index]))
+    };
     let index = unique.iter().position(|parts| same(parts, key))?;
     Some(((0..=index).filter(is_first).count(), &unique[index]))
 }

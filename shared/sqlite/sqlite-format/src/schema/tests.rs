@@ -16,11 +16,16 @@ fn encoded_table(sql: &str, encoding: Encoding) -> Table {
         root: 2,
         sql: Some(sql.into()),
     };
-    Table::from_row(&row, TableKind::Ordinary, encoding).unwrap_or_else(|reason| panic!("{sql}: {reason}"))
+    Table::from_row(&row, TableKind::Ordinary, encoding)
+        .unwrap_or_else(|reason| panic!("{sql}: {reason}"))
 }
 
 fn columns(sql: &str) -> Vec<(String, String)> {
-    table(sql).columns.into_iter().map(|column| (column.name, column.declared_type)).collect()
+    table(sql)
+        .columns
+        .into_iter()
+        .map(|column| (column.name, column.declared_type))
+        .collect()
 }
 
 #[test]
@@ -28,10 +33,16 @@ fn only_integer_primary_key_is_the_rowid() {
     for (sql, alias) in [
         ("CREATE TABLE t(a INTEGER PRIMARY KEY)", Some(0)),
         ("CREATE TABLE t(a integer primary key asc)", Some(0)),
-        ("CREATE TABLE t(a INTEGER PRIMARY KEY AUTOINCREMENT, b)", Some(0)),
+        (
+            "CREATE TABLE t(a INTEGER PRIMARY KEY AUTOINCREMENT, b)",
+            Some(0),
+        ),
         ("CREATE TABLE t(a INTEGER PRIMARY KEY DESC)", None),
         ("CREATE TABLE t(b, a INTEGER, PRIMARY KEY(a DESC))", Some(1)),
-        ("CREATE TABLE t(b, \"A\" \"INTEGER\", PRIMARY KEY('a' COLLATE nocase))", Some(1)),
+        (
+            "CREATE TABLE t(b, \"A\" \"INTEGER\", PRIMARY KEY('a' COLLATE nocase))",
+            Some(1),
+        ),
         ("CREATE TABLE t(a INT PRIMARY KEY)", None),
         ("CREATE TABLE t(a INTEGER PRIMARY KEY) WITHOUT ROWID", None),
         ("CREATE TABLE t(a INTEGER, b, PRIMARY KEY(a, b))", None),
@@ -55,9 +66,16 @@ fn types_end_where_constraints_start() {
         ("f", ""),
         ("g", "my type"),
     ];
-    assert_eq!(columns(sql), expected.map(|(a, b)| (a.to_string(), b.to_string())));
+    assert_eq!(
+        columns(sql),
+        expected.map(|(a, b)| (a.to_string(), b.to_string()))
+    );
     let table = table(sql);
-    let generated: Vec<_> = table.columns.iter().map(|column| column.generated).collect();
+    let generated: Vec<_> = table
+        .columns
+        .iter()
+        .map(|column| column.generated)
+        .collect();
     assert_eq!(generated[4..6], [Generated::Stored, Generated::Virtual]);
     assert_eq!(table.columns[3].collation, Collation::Rtrim);
     assert_eq!(table.columns[2].default_sql.as_deref(), Some("1"));
@@ -71,7 +89,14 @@ fn a_key_without_rowid_comes_first_in_the_record() {
     let sql = "CREATE TABLE t(a, b TEXT COLLATE NOCASE, c, d AS (a), PRIMARY KEY(c DESC, b, c)) STRICT, WITHOUT ROWID";
     let table = table(sql);
     assert_eq!(table.stored, [2, 1, 0]);
-    assert_eq!((table.key_position(2), table.key_position(1), table.key_position(0)), (1, 2, 0));
+    assert_eq!(
+        (
+            table.key_position(2),
+            table.key_position(1),
+            table.key_position(0)
+        ),
+        (1, 2, 0)
+    );
     assert!(table.key[0].descending && table.key[1].collation == Collation::NoCase);
     assert_eq!(table.key_form(), KeyForm::Declared { nullable: false });
     let twice = self::table("CREATE TABLE t(a, b, PRIMARY KEY(a, a COLLATE nocase)) WITHOUT ROWID");
@@ -83,11 +108,18 @@ fn a_declared_key_may_hold_null_unless_something_forbids_it() {
     for (sql, nullable) in [
         ("CREATE TABLE t(a TEXT PRIMARY KEY)", true),
         ("CREATE TABLE t(a TEXT PRIMARY KEY NOT NULL)", false),
-        ("CREATE TABLE t(a TEXT NOT NULL, b, PRIMARY KEY(a, b))", true),
+        (
+            "CREATE TABLE t(a TEXT NOT NULL, b, PRIMARY KEY(a, b))",
+            true,
+        ),
         ("CREATE TABLE t(a TEXT PRIMARY KEY) STRICT", false),
         ("CREATE TABLE t(a INTEGER PRIMARY KEY)", false),
     ] {
-        assert_eq!(table(sql).key_form(), KeyForm::Declared { nullable }, "{sql}");
+        assert_eq!(
+            table(sql).key_form(),
+            KeyForm::Declared { nullable },
+            "{sql}"
+        );
     }
 }
 
@@ -108,18 +140,27 @@ fn defaults_of_added_columns_match_sqlite() {
         ("DEFAULT NULL", Value::Null),
         ("DEFAULT (-(-7))", Value::Integer(7)),
         ("DEFAULT -9223372036854775808", Value::Integer(i64::MIN)),
-        ("DEFAULT 9223372036854775808", Value::Real(9223372036854775808.0)),
+        (
+            "DEFAULT 9223372036854775808",
+            Value::Real(9223372036854775808.0),
+        ),
         ("DEFAULT 0x10", Value::Integer(16)),
         ("DEFAULT +.5e1", Value::Real(5.0)),
         ("NUMERIC DEFAULT 2.0", Value::Integer(2)),
         ("BLOB DEFAULT 1.0", Value::Real(1.0)),
         ("DEFAULT (CAST('12abc' AS INTEGER))", Value::Integer(12)),
         ("DEFAULT (CAST('1e3' AS INTEGER))", Value::Integer(1000)),
-        ("DEFAULT (CAST((CAST(12 AS VARCHAR(10))) AS DECIMAL(5, 2)))", Value::Integer(12)),
+        (
+            "DEFAULT (CAST((CAST(12 AS VARCHAR(10))) AS DECIMAL(5, 2)))",
+            Value::Integer(12),
+        ),
         ("DEFAULT (CAST('1e3x' AS INTEGER))", Value::Integer(1)),
         ("DEFAULT (CAST(x'316533' AS INTEGER))", Value::Integer(1)),
         ("DEFAULT (CAST(x'316533' AS NUMERIC))", Value::Integer(1000)),
-        ("DEFAULT (CAST(' -99999999999999999999x' AS INTEGER))", Value::Integer(i64::MIN)),
+        (
+            "DEFAULT (CAST(' -99999999999999999999x' AS INTEGER))",
+            Value::Integer(i64::MIN),
+        ),
         ("DEFAULT (- '12abc')", Value::Integer(-12)),
         ("REAL DEFAULT (- '1e2abc')", Value::Real(-100.0)),
         ("DEFAULT (- x'ff31')", Value::Integer(0)),
@@ -130,8 +171,17 @@ fn defaults_of_added_columns_match_sqlite() {
         assert_eq!(table.columns[1].default, Some(expected), "{definition}");
     }
     let strict = table("CREATE TABLE t(a, b ANY DEFAULT '12') STRICT");
-    assert_eq!(strict.columns[1].default, Some(Value::text("12")), "ANY keeps a value as it is");
-    for definition in ["DEFAULT CURRENT_TIMESTAMP", "DEFAULT (random())", "DEFAULT (1 + 1)", ""] {
+    assert_eq!(
+        strict.columns[1].default,
+        Some(Value::text("12")),
+        "ANY keeps a value as it is"
+    );
+    for definition in [
+        "DEFAULT CURRENT_TIMESTAMP",
+        "DEFAULT (random())",
+        "DEFAULT (1 + 1)",
+        "",
+    ] {
         let table = table(&format!("CREATE TABLE t(a, b {definition})"));
         assert_eq!(table.columns[1].default, None, "{definition}");
     }
@@ -142,19 +192,71 @@ fn defaults_of_added_columns_match_sqlite() {
 fn casts_in_defaults_depend_on_the_encoding() {
     let blob = |bytes: &[u8]| Value::Blob(bytes.to_vec().into());
     for (definition, utf8, utf16) in [
-        ("DEFAULT (CAST(x'ff6100' AS TEXT))", Value::Text(b"\xffa\0".into()), Value::text("\u{fffd}a")),
-        ("DEFAULT (CAST(x'61' AS TEXT))", Value::text("a"), Value::text("")),
-        ("DEFAULT (CAST(x'31003200' AS TEXT))", Value::text("1\x002\x00"), Value::text("1\x002\x00")),
-        ("INT DEFAULT (CAST(x'31323334' AS TEXT))", Value::Integer(1234), Value::Integer(1234)),
-        ("DEFAULT (CAST(CAST(x'ff61' AS BLOB) AS TEXT))", Value::Text(b"\xffa".into()), Value::text("\u{fffd}a")),
-        ("DEFAULT (CAST('é1' AS BLOB))", blob("é1".as_bytes()), blob(b"\xe9\x001\0")),
-        ("TEXT DEFAULT (CAST(1.5 AS BLOB))", blob(b"1.5"), blob(b"1\0.\x005\0")),
-        ("DEFAULT (CAST(- x'3132' AS BLOB))", blob(b"-12"), blob(b"-\x001\x002\0")),
-        ("DEFAULT (CAST(CAST(x'ff6100' AS TEXT) AS BLOB))", blob(b"\xffa\0"), blob(b"\xfd\xffa\0")),
-        ("DEFAULT (CAST(CAST('é' AS BLOB) AS TEXT))", Value::text("é"), Value::text("é")),
-        ("DEFAULT (CAST(CAST('12' AS BLOB) AS REAL))", Value::Real(12.0), Value::Real(12.0)),
-        ("DEFAULT (- CAST('12' AS BLOB))", Value::Integer(-12), Value::Integer(-12)),
-        ("DEFAULT (CAST(x'3132' AS INTEGER))", Value::Integer(12), Value::Integer(12)),
+        (
+            "DEFAULT (CAST(x'ff6100' AS TEXT))",
+            Value::Text(b"\xffa\0".into()),
+            Value::text("\u{fffd}a"),
+        ),
+        (
+            "DEFAULT (CAST(x'61' AS TEXT))",
+            Value::text("a"),
+            Value::text(""),
+        ),
+        (
+            "DEFAULT (CAST(x'31003200' AS TEXT))",
+            Value::text("1\x002\x00"),
+            Value::text("1\x002\x00"),
+        ),
+        (
+            "INT DEFAULT (CAST(x'31323334' AS TEXT))",
+            Value::Integer(1234),
+            Value::Integer(1234),
+        ),
+        (
+            "DEFAULT (CAST(CAST(x'ff61' AS BLOB) AS TEXT))",
+            Value::Text(b"\xffa".into()),
+            Value::text("\u{fffd}a"),
+        ),
+        (
+            "DEFAULT (CAST('é1' AS BLOB))",
+            blob("é1".as_bytes()),
+            blob(b"\xe9\x001\0"),
+        ),
+        (
+            "TEXT DEFAULT (CAST(1.5 AS BLOB))",
+            blob(b"1.5"),
+            blob(b"1\0.\x005\0"),
+        ),
+        (
+            "DEFAULT (CAST(- x'3132' AS BLOB))",
+            blob(b"-12"),
+            blob(b"-\x001\x002\0"),
+        ),
+        (
+            "DEFAULT (CAST(CAST(x'ff6100' AS TEXT) AS BLOB))",
+            blob(b"\xffa\0"),
+            blob(b"\xfd\xffa\0"),
+        ),
+        (
+            "DEFAULT (CAST(CAST('é' AS BLOB) AS TEXT))",
+            Value::text("é"),
+            Value::text("é"),
+        ),
+        (
+            "DEFAULT (CAST(CAST('12' AS BLOB) AS REAL))",
+            Value::Real(12.0),
+            Value::Real(12.0),
+        ),
+        (
+            "DEFAULT (- CAST('12' AS BLOB))",
+            Value::Integer(-12),
+            Value::Integer(-12),
+        ),
+        (
+            "DEFAULT (CAST(x'3132' AS INTEGER))",
+            Value::Integer(12),
+            Value::Integer(12),
+        ),
         ("TEXT DEFAULT x'4142'", blob(b"AB"), blob(b"AB")),
     ] {
         let default = |encoding| {
@@ -162,12 +264,19 @@ fn casts_in_defaults_depend_on_the_encoding() {
             table.columns[1].default.clone()
         };
         assert_eq!(default(Encoding::Utf8), Some(utf8), "{definition}");
-        assert_eq!(default(Encoding::Utf16Le), Some(utf16.clone()), "{definition}");
+        assert_eq!(
+            default(Encoding::Utf16Le),
+            Some(utf16.clone()),
+            "{definition}"
+        );
         if !matches!(utf16, Value::Blob(_)) {
             assert_eq!(default(Encoding::Utf16Be), Some(utf16), "{definition}");
         }
     }
-    let big_endian = encoded_table("CREATE TABLE t(a, b DEFAULT (CAST('é1' AS BLOB)))", Encoding::Utf16Be);
+    let big_endian = encoded_table(
+        "CREATE TABLE t(a, b DEFAULT (CAST('é1' AS BLOB)))",
+        Encoding::Utf16Be,
+    );
     assert_eq!(big_endian.columns[1].default, Some(blob(b"\0\xe9\x001")));
 }
 
@@ -182,18 +291,38 @@ fn shadow_and_internal_tables_are_marked() {
         sql: Some(sql.into()),
     };
     let rows = vec![
-        row("my_docs", 0, "CREATE VIRTUAL TABLE my_docs USING fts5(body)"),
-        row("my_docs_data", 2, "CREATE TABLE 'my_docs_data'(id INTEGER PRIMARY KEY, block BLOB)"),
+        row(
+            "my_docs",
+            0,
+            "CREATE VIRTUAL TABLE my_docs USING fts5(body)",
+        ),
+        row(
+            "my_docs_data",
+            2,
+            "CREATE TABLE 'my_docs_data'(id INTEGER PRIMARY KEY, block BLOB)",
+        ),
         row("my_docs_other", 3, "CREATE TABLE my_docs_other(a)"),
-        row("sqlite_sequence", 4, "CREATE TABLE sqlite_sequence(name,seq)"),
+        row(
+            "sqlite_sequence",
+            4,
+            "CREATE TABLE sqlite_sequence(name,seq)",
+        ),
     ];
     let schema = Schema::from_rows(rows, Encoding::Utf8).unwrap();
-    let kinds: Vec<_> = schema.tables.iter().map(|table| table.kind.clone()).collect();
+    let kinds: Vec<_> = schema
+        .tables
+        .iter()
+        .map(|table| table.kind.clone())
+        .collect();
     assert_eq!(
         kinds,
         [
-            TableKind::Virtual { module: "fts5".into() },
-            TableKind::Shadow { of: "my_docs".into() },
+            TableKind::Virtual {
+                module: "fts5".into()
+            },
+            TableKind::Shadow {
+                of: "my_docs".into()
+            },
             TableKind::Ordinary,
             TableKind::Internal,
         ]
@@ -223,7 +352,10 @@ fn invalid_definitions_are_errors() {
             root: 2,
             sql: Some(sql.into()),
         };
-        assert!(Table::from_row(&row, TableKind::Ordinary, Encoding::Utf8).is_err(), "{sql}");
+        assert!(
+            Table::from_row(&row, TableKind::Ordinary, Encoding::Utf8).is_err(),
+            "{sql}"
+        );
     }
 }
 
@@ -237,9 +369,18 @@ fn finds_the_automatic_index_of_the_key() {
         ("CREATE TABLE t(a UNIQUE, b UNIQUE, c PRIMARY KEY)", Some(3)),
         ("CREATE TABLE t(a UNIQUE, b PRIMARY KEY UNIQUE, c)", Some(2)),
         ("CREATE TABLE t(a UNIQUE PRIMARY KEY, b UNIQUE)", Some(1)),
-        ("CREATE TABLE t(a, b, UNIQUE(b, a), UNIQUE(b, a DESC), PRIMARY KEY(a, b))", Some(2)),
-        ("CREATE TABLE t(a, b, UNIQUE(a), UNIQUE(a COLLATE nocase), PRIMARY KEY(a COLLATE nocase))", Some(2)),
-        ("CREATE TABLE t(a COLLATE nocase, UNIQUE(a), UNIQUE(a COLLATE nocase), PRIMARY KEY(a))", Some(1)),
+        (
+            "CREATE TABLE t(a, b, UNIQUE(b, a), UNIQUE(b, a DESC), PRIMARY KEY(a, b))",
+            Some(2),
+        ),
+        (
+            "CREATE TABLE t(a, b, UNIQUE(a), UNIQUE(a COLLATE nocase), PRIMARY KEY(a COLLATE nocase))",
+            Some(2),
+        ),
+        (
+            "CREATE TABLE t(a COLLATE nocase, UNIQUE(a), UNIQUE(a COLLATE nocase), PRIMARY KEY(a))",
+            Some(1),
+        ),
         ("CREATE TABLE t(a INTEGER PRIMARY KEY DESC)", Some(1)),
     ] {
         assert_eq!(table(sql).key_index, index, "{sql}");

@@ -29,7 +29,10 @@ pub struct BlockCipher {
 impl BlockCipher {
     pub fn new(key: &DataKey, header: &[u8], footer: &Footer) -> BlockCipher {
         let cipher = key.cipher(Purpose::CompressedSegment, &footer.salt);
-        BlockCipher { cipher, context: [header, &footer.encode()].concat() }
+        BlockCipher {
+            cipher,
+            context: [header, &footer.encode()].concat(),
+        }
     }
 }
 
@@ -48,7 +51,14 @@ pub struct BlockWriter<'a, E> {
 
 impl<'a, E> BlockWriter<'a, E> {
     pub fn new(start: u64, cipher: Option<BlockCipher>, write: WriteAt<'a, E>) -> Self {
-        BlockWriter { write, cipher, zstd: CCtx::create(), buffer: Vec::new(), blocks: Vec::new(), end: start }
+        BlockWriter {
+            write,
+            cipher,
+            zstd: CCtx::create(),
+            buffer: Vec::new(),
+            blocks: Vec::new(),
+            end: start,
+        }
     }
 
     pub fn push(&mut self, mut bytes: &[u8]) -> Result<(), E> {
@@ -62,13 +72,23 @@ impl<'a, E> BlockWriter<'a, E> {
 
     fn flush(&mut self) -> Result<(), E> {
         let mut stored = Vec::with_capacity(zstd_safe::compress_bound(self.buffer.len()));
-        self.zstd.compress(&mut stored, &self.buffer, LEVEL).expect("the output buffer has the maximum size");
+        self.zstd
+            .compress(&mut stored, &self.buffer, LEVEL)
+            .expect("the output buffer has the maximum size");
         if let Some(BlockCipher { cipher, context }) = &self.cipher {
-            let tag = cipher.encrypt(counter_nonce(self.blocks.len() as u64), context, &mut stored);
+            let tag = cipher.encrypt(
+                counter_nonce(self.blocks.len() as u64),
+                context,
+                &mut stored,
+            );
             stored.extend_from_slice(&tag);
         }
         (self.write)(&stored, self.end)?;
-        self.blocks.push(StoredBlock { offset: self.end, length: stored.len() as u32, checksum: checksum(&stored) });
+        self.blocks.push(StoredBlock {
+            offset: self.end,
+            length: stored.len() as u32,
+            checksum: checksum(&stored),
+        });
         self.end += stored.len() as u64;
         self.buffer.clear();
         Ok(())
@@ -111,7 +131,14 @@ impl BlockReader {
         cache: Arc<BlockCache>,
     ) -> BlockReader {
         let id = cache.readers.fetch_add(1, Relaxed);
-        BlockReader { map, blocks, content_bytes: footer.content_bytes, cipher, cache, id }
+        BlockReader {
+            map,
+            blocks,
+            content_bytes: footer.content_bytes,
+            cipher,
+            cache,
+            id,
+        }
     }
 
     /// Returns the whole file.
@@ -134,39 +161,65 @@ impl BlockReader {
 
     /// Verifies every block. An error includes the block's offset in the file.
     pub fn check(&self) -> Result<(), (u64, Defect)> {
-        let check = |n: usize| self.decompress(n).map(drop).map_err(|defect| (self.blocks[n].offset, defect));
+        let check = |n: usize| {
+            self.decompress(n)
+                .map(drop)
+                .map_err(|defect| (self.blocks[n].offset, defect))
+        };
         (0..self.blocks.len()).try_for_each(check)
     }
 
     /// Frees the cached blocks and the mapped pages.
     pub fn release(&self) {
         if let Some(cached) = &mut *self.cache.blocks.lock() {
-            let own: Vec<_> = cached.iter().map(|(key, _)| *key).filter(|(reader, _)| *reader == self.id).collect();
+            let own: Vec<_> = cached
+                .iter()
+                .map(|(key, _)| *key)
+                .filter(|(reader, _)| *reader == self.id)
+                .collect();
             own.iter().for_each(|key| drop(cached.pop(key)));
         }
         self.map.release();
     }
 
     fn block(&self, n: usize) -> Result<Arc<Vec<u8>>, Defect> {
-        if let Some(block) = self.cache.blocks.lock().as_mut().and_then(|cached| cached.get(&(self.id, n))) {
+        if let Some(block) = self
+            .cache
+            .blocks
+            .lock()
+            .as_mut()
+            .and_then(|cached| cached.get(&(self.id, n)))
+        {
             return Ok(block.clone());
         }
         let block = Arc::new(self.decompress(n)?);
-        self.cache.blocks.lock().get_or_insert_with(|| LruCache::new(CACHED_BLOCKS)).put((self.id, n), block.clone());
+        self.cache
+            .blocks
+            .lock()
+            .get_or_insert_with(|| LruCache::new(CACHED_BLOCKS))
+            .put((self.id, n), block.clone());
         Ok(block)
     }
 
     fn decompress(&self, n: usize) -> Result<Vec<u8>, Defect> {
-        let StoredBlock { offset, length, checksum: sum } = self.blocks[n];
+        let StoredBlock {
+            offset,
+            length,
+            checksum: sum,
+        } = self.blocks[n];
         let stored = self.map.slice(offset as usize, length as usize);
         if checksum(stored) != sum {
-            return Err(Defect::Corrupt("a compressed block does not match its checksum"));
+            return Err(Defect::Corrupt(
+                "a compressed block does not match its checksum",
+            ));
         }
-        let decrypt =
-            |BlockCipher { cipher, context }: &BlockCipher| cipher.decrypt(counter_nonce(n as u64), context, stored);
+        let decrypt = |BlockCipher { cipher, context }: &BlockCipher| {
+            cipher.decrypt(counter_nonce(n as u64), context, stored)
+        };
         let decrypted = self.cipher.as_ref().map(decrypt).transpose();
-        let decrypted =
-            decrypted.map_err(|_| Defect::Corrupt("a compressed block has been altered, or belongs elsewhere"))?;
+        let decrypted = decrypted.map_err(|_| {
+            Defect::Corrupt("a compressed block has been altered, or belongs elsewhere")
+        })?;
         let expected = (self.content_bytes - n as u64 * BLOCK_BYTES).min(BLOCK_BYTES) as usize;
         let mut block = Vec::with_capacity(expected);
         match zstd_safe::decompress(&mut block, decrypted.as_deref().unwrap_or(stored)) {

@@ -5,7 +5,8 @@ use maniac_base::PageNo;
 use super::footer::Footer;
 use crate::entry::{Defect, EntryRef, Header};
 
-const INVALID: Defect = Defect::Corrupt("the entries of a compressed segment do not match its footer");
+const INVALID: Defect =
+    Defect::Corrupt("the entries of a compressed segment do not match its footer");
 
 /// The positions of one entry.
 pub struct EntryPosition {
@@ -37,24 +38,54 @@ pub struct Directory {
 
 impl Directory {
     /// Parses and validates the heads. `start` is the offset of the first entry before compression.
-    pub fn new(heads: Vec<u8>, footer: &Footer, start: u64, is_encrypted: bool) -> Result<Directory, Defect> {
+    pub fn new(
+        heads: Vec<u8>,
+        footer: &Footer,
+        start: u64,
+        is_encrypted: bool,
+    ) -> Result<Directory, Defect> {
         let (mut entries, mut frames) = (Vec::new(), Vec::new());
         let (mut head, mut offset, mut content) = (0, start, footer.head_bytes);
         while head < heads.len() {
             let entry = EntryRef::of_head(&heads[head..], is_encrypted)?;
-            entries.push(EntryPosition { offset, head, parts: content, first_frame: frames.len() });
-            let position = |(page, length)| FramePosition { page, length, offset: 0 };
-            frames.extend(entry.frames().map(|frame| position((frame.page, frame.stored.decrypted().bytes()))));
+            entries.push(EntryPosition {
+                offset,
+                head,
+                parts: content,
+                first_frame: frames.len(),
+            });
+            let position = |(page, length)| FramePosition {
+                page,
+                length,
+                offset: 0,
+            };
+            frames.extend(
+                entry
+                    .frames()
+                    .map(|frame| position((frame.page, frame.stored.decrypted().bytes()))),
+            );
             head += entry.header.head_bytes();
             offset = offset.checked_add(entry.header.length).ok_or(INVALID)?;
-            content = content.checked_add(entry.header.plain_part_lengths().iter().sum()).ok_or(INVALID)?;
+            content = content
+                .checked_add(entry.header.plain_part_lengths().iter().sum())
+                .ok_or(INVALID)?;
         }
         for n in frame_order(frames.iter().map(|frame| frame.page)) {
             frames[n].offset = content;
-            content = content.checked_add(frames[n].length.into()).ok_or(INVALID)?;
+            content = content
+                .checked_add(frames[n].length.into())
+                .ok_or(INVALID)?;
         }
         let is_complete = (offset, content) == (footer.original_bytes, footer.content_bytes);
-        if is_complete { Ok(Directory { heads, entries, frames }) } else { Err(INVALID) }
+        if is_complete {
+            Ok(Directory {
+                heads,
+                entries,
+                frames,
+            })
+        } else {
+            Err(INVALID)
+        }
     }
 
     pub fn entries(&self) -> &[EntryPosition] {
@@ -63,7 +94,9 @@ impl Directory {
 
     /// Returns the number of the entry that started at `offset` before compression.
     pub fn find(&self, offset: u64) -> Result<usize, Defect> {
-        let found = self.entries.binary_search_by_key(&offset, |entry| entry.offset);
+        let found = self
+            .entries
+            .binary_search_by_key(&offset, |entry| entry.offset);
         found.map_err(|_| Defect::Corrupt("no entry starts here"))
     }
 
@@ -76,7 +109,10 @@ impl Directory {
 
     /// Returns the offset and the length of an entry's frame in the content.
     pub fn frame(&self, entry: usize, page: PageNo) -> Result<(u64, u64), Defect> {
-        let end = self.entries.get(entry + 1).map_or(self.frames.len(), |next| next.first_frame);
+        let end = self
+            .entries
+            .get(entry + 1)
+            .map_or(self.frames.len(), |next| next.first_frame);
         let frames = &self.frames[self.entries[entry].first_frame..end];
         let found = frames.binary_search_by_key(&page, |frame| frame.page);
         let frame = frames[found.map_err(|_| Defect::Corrupt("an entry lacks a page"))?];

@@ -39,7 +39,13 @@ pub struct StoredBlock {
 
 impl Footer {
     pub(crate) fn encode(&self) -> Vec<u8> {
-        let numbers = [self.original_bytes, self.head_bytes, self.content_bytes, self.last.0, self.time_ms as u64];
+        let numbers = [
+            self.original_bytes,
+            self.head_bytes,
+            self.content_bytes,
+            self.last.0,
+            self.time_ms as u64,
+        ];
         [&self.salt[..], numbers.map(u64::to_le_bytes).as_flattened()].concat()
     }
 
@@ -56,7 +62,8 @@ impl Footer {
 
     /// Decodes the end of `file`, whose first block starts at the offset `start`.
     pub(crate) fn decode(file: &[u8], start: u64) -> Result<(Footer, Vec<StoredBlock>), Defect> {
-        const INVALID: Defect = Defect::Corrupt("the block table of a compressed segment is missing or corrupt");
+        const INVALID: Defect =
+            Defect::Corrupt("the block table of a compressed segment is missing or corrupt");
         let (rest, sum) = file.split_last_chunk::<CHECKSUM>().ok_or(INVALID)?;
         let (before, fields) = rest.split_last_chunk::<FOOTER>().ok_or(INVALID)?;
         let footer = Footer {
@@ -69,7 +76,9 @@ impl Footer {
         };
         let table_bytes = footer.content_bytes.div_ceil(BLOCK_BYTES) as usize * ITEM;
         let table = before.len().checked_sub(table_bytes).ok_or(INVALID)?;
-        if checksum(&rest[table..]) != u64::from_le_bytes(*sum) || footer.head_bytes > footer.content_bytes {
+        if checksum(&rest[table..]) != u64::from_le_bytes(*sum)
+            || footer.head_bytes > footer.content_bytes
+        {
             return Err(INVALID);
         }
         let mut end = start;
@@ -77,9 +86,17 @@ impl Footer {
             let length = item.u32_at(0);
             let offset = end;
             end += u64::from(length);
-            StoredBlock { offset, length, checksum: item.u64_at(4) }
+            StoredBlock {
+                offset,
+                length,
+                checksum: item.u64_at(4),
+            }
         });
         let blocks = blocks.collect();
-        if end == table as u64 { Ok((footer, blocks)) } else { Err(INVALID) }
+        if end == table as u64 {
+            Ok((footer, blocks))
+        } else {
+            Err(INVALID)
+        }
     }
 }

@@ -47,7 +47,13 @@ impl CompressedEntries {
         let (footer, blocks) = Footer::decode(map.slice(0, map.length()), start)?;
         let cipher = key.map(|key| BlockCipher::new(key, header, &footer));
         let blocks = BlockReader::new(map, (&footer, blocks), cipher, cache);
-        Ok(CompressedEntries { footer, blocks, start, is_encrypted: key.is_some(), directory: OnceLock::new() })
+        Ok(CompressedEntries {
+            footer,
+            blocks,
+            start,
+            is_encrypted: key.is_some(),
+            directory: OnceLock::new(),
+        })
     }
 
     pub fn footer(&self) -> &Footer {
@@ -63,7 +69,10 @@ impl CompressedEntries {
             let heads = self.blocks.read(0, self.footer.head_bytes)?;
             Directory::new(heads, &self.footer, self.start, self.is_encrypted)
         };
-        self.directory.get_or_init(read).as_ref().map_err(|defect| *defect)
+        self.directory
+            .get_or_init(read)
+            .as_ref()
+            .map_err(|defect| *defect)
     }
 
     /// Returns the entry that started at `offset` before compression.
@@ -82,6 +91,7 @@ impl EntryBodies for CompressedEntries {
     }
 
     fn parts(&self, entry: usize, offset: u64, length: u64) -> Result<Vec<u8>, Defect> {
-        self.blocks.read(self.directory()?.entries()[entry].parts + offset, length)
+        self.blocks
+            .read(self.directory()?.entries()[entry].parts + offset, length)
     }
 }

@@ -33,7 +33,9 @@ pub fn check(available: u64, read: &mut ReadAt<'_>) -> Result<Checked, LogError>
     }
     let mut head = vec![0; HEADER];
     read(0, &mut head)?;
-    let Ok(header) = Header::decode(&head) else { return Ok(Checked::Corrupt) };
+    let Ok(header) = Header::decode(&head) else {
+        return Ok(Checked::Corrupt);
+    };
     if header.length > available {
         return Ok(Checked::Truncated);
     }
@@ -52,7 +54,9 @@ pub fn check(available: u64, read: &mut ReadAt<'_>) -> Result<Checked, LogError>
     for item in head[header.size()..].chunks_exact(ITEM) {
         let stored = Stored::from_item(item);
         match stored.check(header.page_size) {
-            Err(newer @ Defect::Newer(..)) if header.kind.is_some() => return Ok(Checked::Newer(newer)),
+            Err(newer @ Defect::Newer(..)) if header.kind.is_some() => {
+                return Ok(Checked::Newer(newer));
+            }
             Err(Defect::Corrupt(_)) if header.kind.is_some() => return Ok(Checked::Corrupt),
             _ => (),
         }
@@ -80,10 +84,18 @@ pub fn check(available: u64, read: &mut ReadAt<'_>) -> Result<Checked, LogError>
     }
     let mut sum = [0; CHECKSUM];
     read(offset, &mut sum)?;
-    Ok(if body.value() == u64::from_le_bytes(sum) { Checked::Valid(header) } else { broken(&sum) })
+    Ok(if body.value() == u64::from_le_bytes(sum) {
+        Checked::Valid(header)
+    } else {
+        broken(&sum)
+    })
 }
 
 /// Classifies a checksum mismatch by the stored checksum.
 fn broken(sum: &[u8]) -> Checked {
-    if sum.u64_at(0) == 0 { Checked::Unwritten } else { Checked::Corrupt }
+    if sum.u64_at(0) == 0 {
+        Checked::Unwritten
+    } else {
+        Checked::Corrupt
+    }
 }

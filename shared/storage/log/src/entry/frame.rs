@@ -47,19 +47,31 @@ impl Stored {
 
     /// Returns true if the frame is encrypted.
     pub fn is_encrypted(self) -> bool {
-        self.0 >> 24 == Form::EncryptedImage as u32 || self.0 >> 24 == Form::EncryptedDifference as u32
+        self.0 >> 24 == Form::EncryptedImage as u32
+            || self.0 >> 24 == Form::EncryptedDifference as u32
     }
 
     /// Returns the form and length after encryption.
     pub(crate) fn encrypted(self) -> Stored {
-        let form = if self.is_image() { Form::EncryptedImage } else { Form::EncryptedDifference };
+        let form = if self.is_image() {
+            Form::EncryptedImage
+        } else {
+            Form::EncryptedDifference
+        };
         Stored::new(form, self.bytes() as usize + TAG)
     }
 
     /// Returns the form and length after decryption.
     pub(crate) fn decrypted(self) -> Stored {
-        let form = if self.is_image() { Form::Image } else { Form::Difference };
-        Stored::new(form, self.bytes() as usize - if self.is_encrypted() { TAG } else { 0 })
+        let form = if self.is_image() {
+            Form::Image
+        } else {
+            Form::Difference
+        };
+        Stored::new(
+            form,
+            self.bytes() as usize - if self.is_encrypted() { TAG } else { 0 },
+        )
     }
 
     /// Checks that the form is known, and that the length is valid for it.
@@ -74,7 +86,11 @@ impl Stored {
             }
             _ => return Err(Defect::Newer("a page of form", form)),
         };
-        if fits { Ok(()) } else { Err(Defect::Corrupt("a page has an invalid stored length")) }
+        if fits {
+            Ok(())
+        } else {
+            Err(Defect::Corrupt("a page has an invalid stored length"))
+        }
     }
 
     /// Decodes an item of the frame list.
@@ -111,6 +127,7 @@ pub fn frame_bytes(stored: Stored) -> u64 {
 
 /// Verifies a frame's checksum, and returns its stored bytes.
 pub fn check_frame(frame: &[u8], stored: Stored) -> Result<&[u8], Defect> {
-    let bytes = strip_checksum(frame).ok_or(Defect::Corrupt("a page does not match its checksum"))?;
+    let bytes =
+        strip_checksum(frame).ok_or(Defect::Corrupt("a page does not match its checksum"))?;
     Ok(&bytes[..stored.bytes() as usize])
 }

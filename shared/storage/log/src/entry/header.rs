@@ -104,7 +104,8 @@ impl Header {
 
     /// Returns true if the entry has derived changesets and no note.
     pub fn has_only_pages(&self) -> bool {
-        self.derived && u64::from(self.schema_len) + self.changeset_len + u64::from(self.note_len) == 0
+        self.derived
+            && u64::from(self.schema_len) + self.changeset_len + u64::from(self.note_len) == 0
     }
 
     /// Returns the newest version that was certainly durable before this entry was written.
@@ -128,12 +129,17 @@ impl Header {
     /// Returns the lengths of the three parts after decryption.
     pub(crate) fn plain_part_lengths(&self) -> [u64; 3] {
         let tag = if self.encrypted { TAG as u64 } else { 0 };
-        [Part::Schema, Part::Changeset, Part::Note].map(|part| self.part(part).1.saturating_sub(tag))
+        [Part::Schema, Part::Changeset, Part::Note]
+            .map(|part| self.part(part).1.saturating_sub(tag))
     }
 
     /// Returns the size of the header in bytes.
     pub(super) fn size(&self) -> usize {
-        if self.encrypted { HEADER + ENCRYPTION_HEADER_BYTES } else { HEADER }
+        if self.encrypted {
+            HEADER + ENCRYPTION_HEADER_BYTES
+        } else {
+            HEADER
+        }
     }
 
     /// Returns the byte offset of the first frame in the entry.
@@ -148,8 +154,15 @@ impl Header {
 
     /// Returns the offset and length of a part.
     pub(super) fn part(&self, part: Part) -> (u64, u64) {
-        let lengths = [u64::from(self.schema_len), self.changeset_len, u64::from(self.note_len)];
-        (self.parts_start() + lengths[..part as usize].iter().sum::<u64>(), lengths[part as usize])
+        let lengths = [
+            u64::from(self.schema_len),
+            self.changeset_len,
+            u64::from(self.note_len),
+        ];
+        (
+            self.parts_start() + lengths[..part as usize].iter().sum::<u64>(),
+            lengths[part as usize],
+        )
     }
 
     /// Returns the stored bytes of the schema changeset, the row changeset and the note.
@@ -177,7 +190,11 @@ impl Header {
         cipher: Option<(EntryContext<'_>, Nonce)>,
     ) -> Vec<u8> {
         // The body is appended to the same buffer, so reserve space for a small one.
-        let capacity = if self.length <= SMALL { self.length } else { self.frames_start() };
+        let capacity = if self.length <= SMALL {
+            self.length
+        } else {
+            self.frames_start()
+        };
         let mut head = Vec::with_capacity(capacity as usize);
         head.extend_from_slice(&self.encode());
         head.resize(self.size(), 0);
@@ -190,7 +207,11 @@ impl Header {
 
     /// Appends the checksum to a header and its frame list. An encrypted head first gets its nonce,
     /// and is authenticated for the given key and position.
-    pub(super) fn finish_head(&self, mut head: Vec<u8>, cipher: Option<(EntryContext<'_>, Nonce)>) -> Vec<u8> {
+    pub(super) fn finish_head(
+        &self,
+        mut head: Vec<u8>,
+        cipher: Option<(EntryContext<'_>, Nonce)>,
+    ) -> Vec<u8> {
         if let Some((context, nonce)) = cipher {
             head[at::NONCE..][..NONCE].copy_from_slice(&nonce);
             let tag = context.head_tag(nonce, &head[..at::TAG], &head[self.size()..]);
@@ -224,7 +245,13 @@ impl Header {
             (self.encrypted, ENCRYPTED),
             (self.fast_forward, FAST_FORWARD),
         ];
-        put(at::FLAGS, &[flags.iter().filter(|(set, _)| *set).fold(FORMS, |flags, (_, flag)| flags | flag)]);
+        put(
+            at::FLAGS,
+            &[flags
+                .iter()
+                .filter(|(set, _)| *set)
+                .fold(FORMS, |flags, (_, flag)| flags | flag)],
+        );
         put(at::UNSYNCED, &self.unsynced.to_le_bytes());
         put(at::LENGTH, &self.length.to_le_bytes());
         put(at::VERSION, &self.version.0.to_le_bytes());
@@ -245,8 +272,18 @@ impl Header {
 
     /// Returns the forms of the schema changeset, the row changeset and the note.
     fn part_forms(&self) -> [u8; 3] {
-        let empty = [self.schema_len == 0, self.changeset_len == 0, self.note_len == 0];
-        empty.map(|empty| if self.encrypted && !empty { ENCRYPTED_PART } else { 0 })
+        let empty = [
+            self.schema_len == 0,
+            self.changeset_len == 0,
+            self.note_len == 0,
+        ];
+        empty.map(|empty| {
+            if self.encrypted && !empty {
+                ENCRYPTED_PART
+            } else {
+                0
+            }
+        })
     }
 
     /// Returns the nonce of the encrypted entry that starts at `bytes`.
@@ -255,7 +292,11 @@ impl Header {
     }
 
     /// Verifies the tag of the head in `bytes`, which also proves the entry's position.
-    pub(super) fn authenticate(&self, bytes: &[u8], context: EntryContext<'_>) -> Result<(), Defect> {
+    pub(super) fn authenticate(
+        &self,
+        bytes: &[u8],
+        context: EntryContext<'_>,
+    ) -> Result<(), Defect> {
         let (header, tag) = bytes.split_at(at::TAG);
         let frames = &bytes[self.size()..self.head_end() as usize];
         context
@@ -296,14 +337,19 @@ impl Header {
         };
         // Validate the geometry before adding it up: the two long lengths could overflow the sums
         // below.
-        let size_ok = header.page_size.is_power_of_two() && (512..=65536).contains(&header.page_size);
+        let size_ok =
+            header.page_size.is_power_of_two() && (512..=65536).contains(&header.page_size);
         if !size_ok && header.frames > 0 {
-            return Err(Defect::Corrupt("an entry's page size is not a power of two from 512 to 65536"));
+            return Err(Defect::Corrupt(
+                "an entry's page size is not a power of two from 512 to 65536",
+            ));
         }
         if header.changeset_len.max(header.frame_bytes) > 1 << 48
             || header.body_end() + CHECKSUM as u64 != header.length
         {
-            return Err(Defect::Corrupt("an entry's length does not match its parts"));
+            return Err(Defect::Corrupt(
+                "an entry's length does not match its parts",
+            ));
         }
         Ok(header)
     }
@@ -321,7 +367,11 @@ impl Header {
         }
         let [schema, changeset, note] = self.part_forms();
         let expected = [schema, changeset, note, 0, 0, 0, 0, 0];
-        match bytes[at::PART_FORMS..HEADER].iter().zip(expected).find(|(form, expected)| *form != expected) {
+        match bytes[at::PART_FORMS..HEADER]
+            .iter()
+            .zip(expected)
+            .find(|(form, expected)| *form != expected)
+        {
             Some((form, _)) => Err(Defect::Newer("a part of an entry of form", *form)),
             None => Ok(()),
         }

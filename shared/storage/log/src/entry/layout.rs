@@ -22,7 +22,12 @@ impl Defect {
     pub fn at(self, path: &Path, offset: u64) -> LogError {
         match self {
             Defect::Corrupt(reason) => LogError::corrupt(path, offset, reason),
-            Defect::Newer(what, kind) => LogError::NewerEntry { path: path.to_owned(), offset, what, kind },
+            Defect::Newer(what, kind) => LogError::NewerEntry {
+                path: path.to_owned(),
+                offset,
+                what,
+                kind,
+            },
         }
     }
 }

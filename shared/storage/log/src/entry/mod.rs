@@ -67,7 +67,10 @@ pub trait EntryBodies: Sync {
 impl<'a> EntryRef<'a> {
     /// Parses the entry at the start of `bytes`, and verifies only its head. An encrypted store
     /// passes `context`.
-    pub(crate) fn open(bytes: &'a [u8], context: Option<EntryContext<'a>>) -> Result<EntryRef<'a>, Defect> {
+    pub(crate) fn open(
+        bytes: &'a [u8],
+        context: Option<EntryContext<'a>>,
+    ) -> Result<EntryRef<'a>, Defect> {
         if bytes.len() < HEADER {
             return Err(Defect::Corrupt("the log ends inside an entry's header"));
         }
@@ -78,18 +81,31 @@ impl<'a> EntryRef<'a> {
         let bytes = &bytes[..header.length as usize];
         let end = header.head_end() as usize;
         if checksum(&bytes[..end]) != bytes.u64_at(end) {
-            return Err(Defect::Corrupt("an entry's head does not match its checksum"));
+            return Err(Defect::Corrupt(
+                "an entry's head does not match its checksum",
+            ));
         }
         header.check_understood(bytes)?;
         match context {
             Some(context) if header.encrypted => header.authenticate(bytes, context)?,
-            Some(_) => return Err(Defect::Corrupt("an entry is not encrypted, but the store is")),
+            Some(_) => {
+                return Err(Defect::Corrupt(
+                    "an entry is not encrypted, but the store is",
+                ));
+            }
             None if header.encrypted => {
-                return Err(Defect::Corrupt("an entry is encrypted, but the store is not"));
+                return Err(Defect::Corrupt(
+                    "an entry is encrypted, but the store is not",
+                ));
             }
             None => (),
         }
-        EntryRef { header, bytes, body: Body::Inline(context.map(|context| context.cipher)) }.with_valid_frames()
+        EntryRef {
+            header,
+            bytes,
+            body: Body::Inline(context.map(|context| context.cipher)),
+        }
+        .with_valid_frames()
     }
 
     /// Parses and validates a head without a checksum. Only the header and the frame list of the
@@ -100,14 +116,30 @@ impl<'a> EntryRef<'a> {
         let bytes = bytes.get(..header.head_bytes()).ok_or(INCOMPLETE)?;
         header.check_understood(bytes)?;
         if header.kind.is_none() || header.encrypted != is_encrypted {
-            return Err(Defect::Corrupt("an entry does not belong in this compressed segment"));
+            return Err(Defect::Corrupt(
+                "an entry does not belong in this compressed segment",
+            ));
         }
-        EntryRef { header, bytes, body: Body::Inline(None) }.with_valid_frames()
+        EntryRef {
+            header,
+            bytes,
+            body: Body::Inline(None),
+        }
+        .with_valid_frames()
     }
 
     /// Combines a valid head with the body that `bodies` has under `number`.
-    pub(crate) fn detached(header: Header, head: &'a [u8], bodies: &'a dyn EntryBodies, number: usize) -> EntryRef<'a> {
-        EntryRef { header, bytes: head, body: Body::Detached(bodies, number) }
+    pub(crate) fn detached(
+        header: Header,
+        head: &'a [u8],
+        bodies: &'a dyn EntryBodies,
+        number: usize,
+    ) -> EntryRef<'a> {
+        EntryRef {
+            header,
+            bytes: head,
+            body: Body::Detached(bodies, number),
+        }
     }
 
     fn with_valid_frames(self) -> Result<EntryRef<'a>, Defect> {
@@ -116,13 +148,17 @@ impl<'a> EntryRef<'a> {
             if header.kind.is_some() {
                 frame.stored.check(header.page_size)?;
                 if frame.stored.is_encrypted() != header.encrypted {
-                    return Err(Defect::Corrupt("a page's encryption does not match its entry"));
+                    return Err(Defect::Corrupt(
+                        "a page's encryption does not match its entry",
+                    ));
                 }
             }
             total += frame.bytes();
         }
         if total != header.frame_bytes {
-            return Err(Defect::Corrupt("the total length of an entry's pages does not match its header"));
+            return Err(Defect::Corrupt(
+                "the total length of an entry's pages does not match its header",
+            ));
         }
         Ok(self)
     }
@@ -157,9 +193,13 @@ impl<'a> EntryRef<'a> {
             sum.with(&self.bytes[end - CHECKSUM..end]);
         }
         let end = self.header.body_end() as usize;
-        let sum = sum.with(&self.bytes[self.header.parts_start() as usize..end]).value();
+        let sum = sum
+            .with(&self.bytes[self.header.parts_start() as usize..end])
+            .value();
         if sum != self.bytes.u64_at(end) {
-            return Err(Defect::Corrupt("an entry's body does not match its checksum"));
+            return Err(Defect::Corrupt(
+                "an entry's body does not match its checksum",
+            ));
         }
         Ok(())
     }
@@ -173,7 +213,8 @@ impl<'a> EntryRef<'a> {
         for part in [Part::Schema, Part::Changeset, Part::Note] {
             self.part(part)?;
         }
-        self.frames().try_for_each(|frame| self.frame(&frame).map(drop))
+        self.frames()
+            .try_for_each(|frame| self.frame(&frame).map(drop))
     }
 
     /// Writes the entry to `sink` in the layout of an uncompressed segment. An encrypted entry needs
@@ -185,8 +226,13 @@ impl<'a> EntryRef<'a> {
         sink: &mut dyn FnMut(&[u8]) -> Result<(), E>,
     ) -> Result<(), E> {
         self.check_body().map_err(failed)?;
-        let pieces = cipher.map(|(context, nonce)| EntryCipher { cipher: context.cipher, nonce });
-        let head = self.header.finish_head(self.bytes[..self.header.head_bytes()].to_vec(), cipher);
+        let pieces = cipher.map(|(context, nonce)| EntryCipher {
+            cipher: context.cipher,
+            nonce,
+        });
+        let head = self
+            .header
+            .finish_head(self.bytes[..self.header.head_bytes()].to_vec(), cipher);
         let mut writer = BodyWriter::new(head, sink);
         for frame in self.frames() {
             let page = self.frame(&frame).map_err(failed)?;
@@ -205,8 +251,13 @@ impl<'a> EntryRef<'a> {
     }
 
     fn pieces(&self) -> Option<EntryCipher<'a>> {
-        let Body::Inline(Some(cipher)) = self.body else { return None };
-        Some(EntryCipher { cipher, nonce: Header::nonce(self.bytes) })
+        let Body::Inline(Some(cipher)) = self.body else {
+            return None;
+        };
+        Some(EntryCipher {
+            cipher,
+            nonce: Header::nonce(self.bytes),
+        })
     }
 
     /// Returns the frames in ascending page order.
@@ -215,7 +266,11 @@ impl<'a> EntryRef<'a> {
         let mut offset = self.header.frames_start();
         list.chunks_exact(frame::ITEM).map(move |item| {
             let page = PageNo(item.u32_at(0));
-            let frame = FrameRef { page, stored: Stored::from_item(item), offset };
+            let frame = FrameRef {
+                page,
+                stored: Stored::from_item(item),
+                offset,
+            };
             offset = offset.saturating_add(frame.bytes());
             frame
         })
@@ -226,7 +281,10 @@ impl<'a> EntryRef<'a> {
         if let Body::Detached(bodies, number) = self.body {
             return bodies.frame(number, frame.page).map(Cow::Owned);
         }
-        let stored = check_frame(&self.bytes[frame.offset as usize..][..frame.bytes() as usize], frame.stored)?;
+        let stored = check_frame(
+            &self.bytes[frame.offset as usize..][..frame.bytes() as usize],
+            frame.stored,
+        )?;
         match self.pieces() {
             Some(pieces) => decrypt_frame(&pieces, frame, stored).map(Cow::Owned),
             None => Ok(Cow::Borrowed(stored)),
@@ -251,8 +309,11 @@ impl<'a> EntryRef<'a> {
 
     /// Returns [`TransactionNote::checkpoint`], if the entry is an intact bulk transaction.
     pub fn bulk_checkpoint(&self) -> Option<maniac_base::Version> {
-        let is_candidate = self.header.fast_forward && self.header.frames == 0 && self.check_body().is_ok();
-        is_candidate.then(|| TransactionNote::decode(&self.note().ok()?)?.checkpoint).flatten()
+        let is_candidate =
+            self.header.fast_forward && self.header.frames == 0 && self.check_body().is_ok();
+        is_candidate
+            .then(|| TransactionNote::decode(&self.note().ok()?)?.checkpoint)
+            .flatten()
     }
 
     /// Returns the note, whose meaning depends on the entry's kind.
@@ -266,14 +327,22 @@ impl<'a> EntryRef<'a> {
     fn part(&self, part: Part) -> Result<Cow<'a, [u8]>, Defect> {
         if let Body::Detached(bodies, number) = self.body {
             let lengths = self.header.plain_part_lengths();
-            return bodies.parts(number, lengths[..part as usize].iter().sum(), lengths[part as usize]).map(Cow::Owned);
+            return bodies
+                .parts(
+                    number,
+                    lengths[..part as usize].iter().sum(),
+                    lengths[part as usize],
+                )
+                .map(Cow::Owned);
         }
         let (start, length) = self.header.part(part);
         let stored = &self.bytes[start as usize..][..length as usize];
         match self.pieces() {
             Some(pieces) if length > 0 => {
                 let decrypted = pieces.decrypt(Piece::Part(part as usize), start, stored);
-                decrypted.map(Cow::Owned).map_err(|_| Defect::Corrupt("a part of an entry has been altered"))
+                decrypted
+                    .map(Cow::Owned)
+                    .map_err(|_| Defect::Corrupt("a part of an entry has been altered"))
             }
             _ => Ok(Cow::Borrowed(stored)),
         }
@@ -290,14 +359,20 @@ pub fn decrypt_image(
     encrypted: &[u8],
     page: &mut [u8],
 ) -> Result<(), Defect> {
-    pieces.decrypt_into(Piece::Page(frame.page), frame.offset, encrypted, page).map_err(|_| ALTERED)
+    pieces
+        .decrypt_into(Piece::Page(frame.page), frame.offset, encrypted, page)
+        .map_err(|_| ALTERED)
 }
 
 /// The error for a page that fails authentication.
 const ALTERED: Defect = Defect::Corrupt("a page has been altered, or belongs elsewhere");
 
 /// Decrypts a frame whose checksum has been verified.
-pub fn decrypt_frame(pieces: &EntryCipher<'_>, frame: &FrameRef, stored: &[u8]) -> Result<Vec<u8>, Defect> {
+pub fn decrypt_frame(
+    pieces: &EntryCipher<'_>,
+    frame: &FrameRef,
+    stored: &[u8],
+) -> Result<Vec<u8>, Defect> {
     let decrypted = pieces.decrypt(Piece::Page(frame.page), frame.offset, stored);
     decrypted.map_err(|_| ALTERED)
 }

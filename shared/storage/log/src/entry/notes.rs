@@ -29,7 +29,11 @@ impl TransactionNote {
             out.extend(version.0.to_le_bytes());
         }
         out.extend(self.is_resync.then_some(1));
-        out.extend(self.checkpoint.into_iter().flat_map(|version| version.0.to_le_bytes()));
+        out.extend(
+            self.checkpoint
+                .into_iter()
+                .flat_map(|version| version.0.to_le_bytes()),
+        );
         out.extend(self.identity.into_iter().flat_map(u128::to_le_bytes));
         out
     }
@@ -38,21 +42,38 @@ impl TransactionNote {
     pub fn decode(note: &[u8]) -> Option<TransactionNote> {
         let (merged, identity) = match note.len() {
             0 | 12 => (note, None),
-            1 if note == [1] => return Some(TransactionNote { is_resync: true, ..TransactionNote::default() }),
+            1 if note == [1] => {
+                return Some(TransactionNote {
+                    is_resync: true,
+                    ..TransactionNote::default()
+                });
+            }
             8 | 9 | 20 => {
                 let (rest, version) = note.split_last_chunk()?;
                 let checkpoint = Some(Version(u64::from_le_bytes(*version)));
-                return Some(TransactionNote { checkpoint, ..TransactionNote::decode(rest)? });
+                return Some(TransactionNote {
+                    checkpoint,
+                    ..TransactionNote::decode(rest)?
+                });
             }
-            16 | 28 => {
-                note.split_last_chunk().map(|(merged, identity)| (merged, Some(u128::from_le_bytes(*identity))))?
-            }
+            16 | 28 => note
+                .split_last_chunk()
+                .map(|(merged, identity)| (merged, Some(u128::from_le_bytes(*identity))))?,
             _ => return None,
         };
-        let merged = merged.split_first_chunk::<4>().and_then(|(branch, version)| {
-            Some((BranchId(u32::from_le_bytes(*branch)), Version(u64::from_le_bytes(version.try_into().ok()?))))
-        });
-        Some(TransactionNote { merged, identity, ..TransactionNote::default() })
+        let merged = merged
+            .split_first_chunk::<4>()
+            .and_then(|(branch, version)| {
+                Some((
+                    BranchId(u32::from_le_bytes(*branch)),
+                    Version(u64::from_le_bytes(version.try_into().ok()?)),
+                ))
+            });
+        Some(TransactionNote {
+            merged,
+            identity,
+            ..TransactionNote::default()
+        })
     }
 }
 
@@ -105,6 +126,9 @@ impl TagNote {
     pub fn decode(note: &[u8]) -> Option<TagNote> {
         let (version, name) = note.split_first_chunk::<8>()?;
         let name = String::from_utf8(name.to_vec()).ok()?;
-        Some(TagNote { version: Version(u64::from_le_bytes(*version)), name })
+        Some(TagNote {
+            version: Version(u64::from_le_bytes(*version)),
+            name,
+        })
     }
 }

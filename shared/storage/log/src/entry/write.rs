@@ -24,7 +24,12 @@ pub struct BodyWriter<'a, E> {
 impl<'a, E> BodyWriter<'a, E> {
     /// Starts with `head` in the buffer.
     pub fn new(head: Vec<u8>, sink: &'a mut dyn FnMut(&[u8]) -> Result<(), E>) -> Self {
-        BodyWriter { sink, last: head.len(), buffer: head, sum: Checksum::default() }
+        BodyWriter {
+            sink,
+            last: head.len(),
+            buffer: head,
+            sum: Checksum::default(),
+        }
     }
 
     /// Adds a frame, whose stored bytes `put` appends.
@@ -46,14 +51,30 @@ impl<'a, E> BodyWriter<'a, E> {
     }
 
     /// Appends the two changesets, the note and the body checksum, and flushes the buffer.
-    pub fn finish(mut self, header: &Header, parts: [&[u8]; 3], cipher: Option<EntryCipher<'_>>) -> Result<(), E> {
-        for (part, bytes) in [Part::Schema, Part::Changeset, Part::Note].into_iter().zip(parts) {
+    pub fn finish(
+        mut self,
+        header: &Header,
+        parts: [&[u8]; 3],
+        cipher: Option<EntryCipher<'_>>,
+    ) -> Result<(), E> {
+        for (part, bytes) in [Part::Schema, Part::Changeset, Part::Note]
+            .into_iter()
+            .zip(parts)
+        {
             match cipher.filter(|_| !bytes.is_empty()) {
-                Some(cipher) => cipher.append(&mut self.buffer, Piece::Part(part as usize), header.part(part).0, bytes),
+                Some(cipher) => cipher.append(
+                    &mut self.buffer,
+                    Piece::Part(part as usize),
+                    header.part(part).0,
+                    bytes,
+                ),
                 None => self.buffer.extend_from_slice(bytes),
             }
         }
-        self.buffer.resize(self.buffer.len() + (header.body_end() - header.parts_end()) as usize, 0);
+        self.buffer.resize(
+            self.buffer.len() + (header.body_end() - header.parts_end()) as usize,
+            0,
+        );
         let sum = self.sum.with(&self.buffer[self.last..]).value();
         self.buffer.extend_from_slice(&sum.to_le_bytes());
         (self.sink)(&self.buffer)

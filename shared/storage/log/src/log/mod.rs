@@ -187,7 +187,9 @@ impl Log {
     /// Returns the newest version that readers may see. This normally costs one atomic load.
     pub fn visible(&self) -> Version {
         if !self.is_writable()
-            && let Err(error) = self.head.attach_shared(self.path(), self.id(), &self.claims)
+            && let Err(error) = self
+                .head
+                .attach_shared(self.path(), self.id(), &self.claims)
         {
             tracing::debug!(%error, "cannot open the shared HEAD; the next read will retry");
         }
@@ -200,7 +202,10 @@ impl Log {
     /// `NotAStore` if there is no segment; `Io` if the directory cannot be listed.
     pub fn start(&self) -> Result<Version, LogError> {
         let first = self.list()?.first().copied();
-        let none = || LogError::NotAStore { path: self.path().to_owned(), reason: "its log is empty".into() };
+        let none = || LogError::NotAStore {
+            path: self.path().to_owned(),
+            reason: "its log is empty".into(),
+        };
         Ok(Version(first.ok_or_else(none)?.0 - 1))
     }
 
@@ -216,7 +221,10 @@ impl Log {
     /// `Io` if the operating system reports an error.
     pub fn size(&self) -> Result<(usize, u64), LogError> {
         let segments = self.list()?;
-        let length = |first: &Version| match self.disk().stat(&segment::segment_path(self.path(), *first)) {
+        let length = |first: &Version| match self
+            .disk()
+            .stat(&segment::segment_path(self.path(), *first))
+        {
             Ok(stat) => Ok(stat.length),
             // The segment was purged concurrently.
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(0),
@@ -229,7 +237,10 @@ impl Log {
     /// Returns false if the log's directory has been deleted, moved or replaced since it was
     /// opened.
     pub fn is_in_place(&self) -> bool {
-        let (open, there) = (self.directory.stat(), self.disk().stat(&segment::log_dir(self.path())));
+        let (open, there) = (
+            self.directory.stat(),
+            self.disk().stat(&segment::log_dir(self.path())),
+        );
         there.is_ok_and(|there| open.is_ok_and(|open| open.identity == there.identity))
     }
 
@@ -252,8 +263,13 @@ impl Log {
         let header = draft.header(Version(0), 0, Version(0), false, segment.cipher().is_some());
         let start = segment::HEADER + header.frames_start();
         let nonce = self.files.nonce_for(&header)?;
-        let cipher = segment.cipher().zip(nonce).map(|(cipher, nonce)| EntryCipher { cipher, nonce });
-        draft.write_body(header, cipher, Vec::new(), start, &|bytes, offset| segment.write(bytes, offset))?;
+        let cipher = segment
+            .cipher()
+            .zip(nonce)
+            .map(|(cipher, nonce)| EntryCipher { cipher, nonce });
+        draft.write_body(header, cipher, Vec::new(), start, &|bytes, offset| {
+            segment.write(bytes, offset)
+        })?;
         segment.sync()?;
         Ok(Some(Box::new(Prepared { segment, nonce })))
     }
@@ -272,7 +288,10 @@ impl Log {
     ) -> Result<AppendedRange, E> {
         self.appender.with_lock(|tail| {
             if self.head.is_replica() {
-                return Err(LogError::Replica { path: self.path().to_owned() }.into());
+                return Err(LogError::Replica {
+                    path: self.path().to_owned(),
+                }
+                .into());
             }
             tail.repair()?;
             Ok(tail.append(durability, propose()?)?)
@@ -296,14 +315,23 @@ impl Log {
             self.head.publish(version);
             return Ok(());
         };
-        let discarded =
-            self.appender.with_lock(|tail| if self.head.sync_has_failed() { tail.discard_unsynced() } else { Ok(()) });
+        let discarded = self.appender.with_lock(|tail| {
+            if self.head.sync_has_failed() {
+                tail.discard_unsynced()
+            } else {
+                Ok(())
+            }
+        });
         if let Err(error) = discarded {
             tracing::warn!(%error, "cannot discard unsynced entries; the next writer will retry");
         }
         // Another writer may already have published this entry, together with a later one.
         let is_committed = durability != Durability::Full && self.head.visible() >= version;
-        if is_committed && !self.head.is_lost(version, truncations) { Ok(()) } else { Err(error) }
+        if is_committed && !self.head.is_lost(version, truncations) {
+            Ok(())
+        } else {
+            Err(error)
+        }
     }
 
     /// Takes the append lock, repairs the end of the log if necessary, and runs a closure.
@@ -311,8 +339,12 @@ impl Log {
     /// # Errors
     /// `ReadOnly` or `Forked` if this process may not write; `Io` if a file operation fails. Passes
     /// on the error of `run`.
-    pub fn with_appends_blocked<T, E: From<LogError>>(&self, run: impl FnOnce() -> Result<T, E>) -> Result<T, E> {
-        self.appender.with_lock(|tail| tail.repair().map_err(E::from).and_then(|()| run()))
+    pub fn with_appends_blocked<T, E: From<LogError>>(
+        &self,
+        run: impl FnOnce() -> Result<T, E>,
+    ) -> Result<T, E> {
+        self.appender
+            .with_lock(|tail| tail.repair().map_err(E::from).and_then(|()| run()))
     }
 
     /// Works like [`Log::with_appends_blocked`], but returns `None` if the log is read-only, if
@@ -341,7 +373,11 @@ impl Log {
     ///
     /// # Errors
     /// `Lost` if the version has been truncated; `Io` if an fsync failed.
-    pub fn durable_to(&self, version: Version, truncations: TruncationCount) -> Result<(), LogError> {
+    pub fn durable_to(
+        &self,
+        version: Version,
+        truncations: TruncationCount,
+    ) -> Result<(), LogError> {
         self.syncer.durable_to(version, truncations)
     }
 
@@ -350,7 +386,11 @@ impl Log {
     ///
     /// # Errors
     /// Fails like [`Log::durable_to`].
-    pub fn publish_up_to(&self, version: Version, truncations: TruncationCount) -> Result<(), LogError> {
+    pub fn publish_up_to(
+        &self,
+        version: Version,
+        truncations: TruncationCount,
+    ) -> Result<(), LogError> {
         self.syncer.publish_up_to(version, truncations)
     }
 
@@ -379,16 +419,29 @@ impl Log {
         let version = version.min(self.head.visible().min(self.head.durable()).next());
         // Keep the entries that Raft has not purged: a follower may still need them.
         let version = match self.files.replica_state()? {
-            Some(state) => version.min(state.purged.map_or(Version(0), |purged| purged.version).next()),
+            Some(state) => version.min(
+                state
+                    .purged
+                    .map_or(Version(0), |purged| purged.version)
+                    .next(),
+            ),
             None => version,
         };
         let segments = self.list()?;
         let unlink = |pair: &[Version]| {
             let path = segment_path(self.path(), pair[0]);
-            let file = self.disk().open(&path, Open::Read).map_err(LogError::io(&path, "open"))?;
+            let file = self
+                .disk()
+                .open(&path, Open::Read)
+                .map_err(LogError::io(&path, "open"))?;
             self.files.remove_segment(pair[0]).map(|()| file)
         };
-        segments.windows(2).take_while(|pair| pair[1] <= version).take(PURGE_BATCH).map(unlink).collect()
+        segments
+            .windows(2)
+            .take_while(|pair| pair[1] <= version)
+            .take(PURGE_BATCH)
+            .map(unlink)
+            .collect()
     }
 
     /// Starts a new segment if the active one has entries and at least `bytes` bytes, so that it
@@ -406,10 +459,15 @@ impl Log {
             tail.begin_append()?;
             let segment = self.syncer.active_segment()?;
             let first = end.version.next();
-            let ended =
-                tail.close_segment(&segment, end).and_then(|()| self.files.create_segment(first, self.disk().now_ms()));
+            let ended = tail
+                .close_segment(&segment, end)
+                .and_then(|()| self.files.create_segment(first, self.disk().now_ms()));
             self.syncer.release_segment();
-            tail.finish_append(ended.map(|_| LogEnd { version: end.version, segment: first, position: HEADER }))
+            tail.finish_append(ended.map(|_| LogEnd {
+                version: end.version,
+                segment: first,
+                position: HEADER,
+            }))
         })
     }
 }

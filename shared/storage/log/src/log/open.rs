@@ -30,7 +30,11 @@ impl Log {
     /// `KeyMissing`, `WrongKey` or `NotEncrypted`, before any file is changed, if `key` does not
     /// suit the store. Also fails if the log is missing, corrupt or too new, or in use by another
     /// build.
-    pub fn open(disk: Arc<dyn Disk>, path: PathBuf, key: Option<&GivenKey>) -> Result<Log, LogError> {
+    pub fn open(
+        disk: Arc<dyn Disk>,
+        path: PathBuf,
+        key: Option<&GivenKey>,
+    ) -> Result<Log, LogError> {
         Log::open_as(disk, path, key, Open::Write)
     }
 
@@ -38,17 +42,29 @@ impl Log {
     ///
     /// # Errors
     /// Fails like [`Log::open`].
-    pub fn open_to_read(disk: Arc<dyn Disk>, path: PathBuf, key: Option<&GivenKey>) -> Result<Log, LogError> {
+    pub fn open_to_read(
+        disk: Arc<dyn Disk>,
+        path: PathBuf,
+        key: Option<&GivenKey>,
+    ) -> Result<Log, LogError> {
         Log::open_as(disk, path, key, Open::Read)
     }
 
-    fn open_as(disk: Arc<dyn Disk>, path: PathBuf, key: Option<&GivenKey>, how: Open) -> Result<Log, LogError> {
+    fn open_as(
+        disk: Arc<dyn Disk>,
+        path: PathBuf,
+        key: Option<&GivenKey>,
+        how: Open,
+    ) -> Result<Log, LogError> {
         let is_encrypted = key::open(&*disk, &path, key)?.is_some();
         if segment::list(&*disk, &path)?.is_empty() {
             return Err(empty(&path));
         }
         // A file system or directory that this process may not write to can still be read.
-        let lock = match matches!(how, Open::Write).then(|| LockFile::open(&*disk, &path)).transpose() {
+        let lock = match matches!(how, Open::Write)
+            .then(|| LockFile::open(&*disk, &path))
+            .transpose()
+        {
             Ok(lock) => lock,
             Err(LogError::Io { source, .. }) if is_read_only(&source) => None,
             Err(error) => return Err(error),
@@ -59,7 +75,9 @@ impl Log {
             lock.share(LockName::Open)?;
         }
         let given = key.filter(|_| is_encrypted);
-        let keys = given.map(|given| Keys::begin(&disk, &path, given, lock.is_some()).map(Arc::new)).transpose()?;
+        let keys = given
+            .map(|given| Keys::begin(&disk, &path, given, lock.is_some()).map(Arc::new))
+            .transpose()?;
         Log::open_with_keys(disk, path, lock, claims, keys)
     }
 
@@ -69,7 +87,13 @@ impl Log {
     /// Fails like [`Log::open`].
     pub fn open_backup(&self, path: &Path) -> Result<Log, LogError> {
         let claims = Claims::open(&**self.disk(), &segment::log_dir(path))?;
-        Log::open_with_keys(self.disk().clone(), path.to_owned(), None, claims, self.keys().cloned())
+        Log::open_with_keys(
+            self.disk().clone(),
+            path.to_owned(),
+            None,
+            claims,
+            self.keys().cloned(),
+        )
     }
 
     fn open_with_keys(
@@ -85,23 +109,45 @@ impl Log {
         if let Some(keys) = data_keys
             && keys.store() != first.store.0
         {
-            return Err(LogError::corrupt(&path.join("KEY"), 8, "the file belongs to another store"));
+            return Err(LogError::corrupt(
+                &path.join("KEY"),
+                8,
+                "the file belongs to another store",
+            ));
         }
         let head = open_head(&disk, &path, first.store, lock.as_ref(), &claims, data_keys)?;
         let is_joining = || head.written() == Version(0) && disk.stat(&joining_path(&path)).is_ok();
         // A process may have been killed between writing `RAFT` and updating `HEAD`.
-        if lock.is_some() && !head.is_replica() && (ReplicaState::is_at(&*disk, &path) || is_joining()) {
+        if lock.is_some()
+            && !head.is_replica()
+            && (ReplicaState::is_at(&*disk, &path) || is_joining())
+        {
             head.set_replica();
         }
         let dir = segment::log_dir(&path);
-        let directory = disk.open(&dir, Open::Read).map_err(LogError::io(&dir, "open"))?;
+        let directory = disk
+            .open(&dir, Open::Read)
+            .map_err(LogError::io(&dir, "open"))?;
         let files = Arc::new(LogFiles::new(disk, path, first.store, keys, lock.is_some()));
         let (head, claims) = (Arc::new(head), Arc::new(claims));
         let syncer = Arc::new(Syncer::new(files.clone(), head.clone()));
         let lock = lock.map(|lock| AppendLock::new(lock, &head)).transpose()?;
-        let writer = lock.map(|lock| (lock, Tail::new(files.clone(), head.clone(), claims.clone(), syncer.clone())));
+        let writer = lock.map(|lock| {
+            (
+                lock,
+                Tail::new(files.clone(), head.clone(), claims.clone(), syncer.clone()),
+            )
+        });
         let appender = Appender::new(files.clone(), head.clone(), writer);
-        Ok(Log { files, head, claims, syncer, appender, directory, created_ms: first.created_ms })
+        Ok(Log {
+            files,
+            head,
+            claims,
+            syncer,
+            appender,
+            directory,
+            created_ms: first.created_ms,
+        })
     }
 
     /// Replaces this empty log by an empty log with another store's id and keys. Returns false if
@@ -110,7 +156,11 @@ impl Log {
     /// # Errors
     /// `ReadOnly` or `Forked` if this process may not write; `Io` if a file operation fails. The
     /// old log may already be removed.
-    pub fn replace_by_copy(&self, id: StoreId, keys: Option<(&[u8], OpenEnvelope)>) -> Result<bool, LogError> {
+    pub fn replace_by_copy(
+        &self,
+        id: StoreId,
+        keys: Option<(&[u8], OpenEnvelope)>,
+    ) -> Result<bool, LogError> {
         let (disk, path) = (self.disk(), self.path());
         // Prevent other processes from creating a log while there is none.
         let lock = lock_recovery(&**disk, path)?;
@@ -123,7 +173,9 @@ impl Log {
             }
             let (dir, head) = (segment::log_dir(path), path.join("HEAD"));
             disk.remove(&head).map_err(LogError::io(&head, "remove"))?;
-            let removed = disk.remove_directory(&dir).map_err(LogError::io(&dir, "remove"));
+            let removed = disk
+                .remove_directory(&dir)
+                .map_err(LogError::io(&dir, "remove"));
             let keys = |_| put_keys(&**disk, path, keys);
             let replaced = removed.and_then(|()| create_with(disk, path, &lock, Some(id), keys));
             // Make appends fail in processes that still have the old log open.
@@ -165,7 +217,10 @@ impl Log {
 }
 
 fn empty(path: &Path) -> LogError {
-    LogError::NotAStore { path: path.to_owned(), reason: "its log is empty".into() }
+    LogError::NotAStore {
+        path: path.to_owned(),
+        reason: "its log is empty".into(),
+    }
 }
 
 fn is_read_only(error: &std::io::Error) -> bool {

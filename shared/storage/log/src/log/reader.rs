@@ -38,10 +38,20 @@ impl Log {
     ///
     /// # Errors
     /// `Corrupt` if stored data is invalid; `Io` if a file cannot be read.
-    pub fn reader_at(self: &Arc<Self>, first: Version, offset: u64) -> Result<(LogReader, Cursor), LogError> {
+    pub fn reader_at(
+        self: &Arc<Self>,
+        first: Version,
+        offset: u64,
+    ) -> Result<(LogReader, Cursor), LogError> {
         let segments = boxcar::Vec::new();
         segments.push(self.files.shared_segment(first)?);
-        Ok((LogReader { log: self.clone(), segments }, Cursor { segment: 0, offset }))
+        Ok((
+            LogReader {
+                log: self.clone(),
+                segments,
+            },
+            Cursor { segment: 0, offset },
+        ))
     }
 }
 
@@ -63,17 +73,29 @@ impl LogReader {
         // Segments are named after their first version.
         if segment.first != active && cursor.offset >= segment.full_length(truncations)? {
             // After `reset_after`, an empty segment can briefly remain before the gap.
-            let purged = || LogError::Purged { path: log.path().to_owned(), version: next };
+            let purged = || LogError::Purged {
+                path: log.path().to_owned(),
+                version: next,
+            };
             if segment.first == next {
                 return Err(purged());
             }
             let is_there = || segment::exists(&**log.disk(), log.path(), next);
-            let opened = log.files.shared_segment(next).map_err(|error| if is_there() { error } else { purged() })?;
+            let opened = log
+                .files
+                .shared_segment(next)
+                .map_err(|error| if is_there() { error } else { purged() })?;
             // The pages that were scanned would otherwise stay resident.
             segment.release();
-            let known = self.segments.iter().find(|(_, segment)| Arc::ptr_eq(segment, &opened));
+            let known = self
+                .segments
+                .iter()
+                .find(|(_, segment)| Arc::ptr_eq(segment, &opened));
             let n = known.map_or_else(|| self.segments.push(opened.clone()), |(n, _)| n);
-            *cursor = Cursor { segment: n as u32, offset: HEADER };
+            *cursor = Cursor {
+                segment: n as u32,
+                offset: HEADER,
+            };
         }
         self.segment(cursor.segment).entry(cursor.offset)
     }
@@ -85,6 +107,8 @@ impl LogReader {
 
     /// Drops the mapped pages from the process's resident memory.
     pub fn release(&self) {
-        self.segments.iter().for_each(|(_, segment)| segment.release());
+        self.segments
+            .iter()
+            .for_each(|(_, segment)| segment.release());
     }
 }

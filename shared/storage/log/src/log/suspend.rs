@@ -37,17 +37,34 @@ impl SuspendedLog {
     pub fn new(log: &Arc<Log>) -> Result<Option<SuspendedLog>, LogError> {
         let lock_inode = log.appender.with_lock_file(|lock| lock.inode())?;
         log.syncer.flush();
-        let (directory, inodes) =
-            (stat(log, &log_dir(log.path()))?, [(SharedFile::Lock, lock_inode), (SharedFile::Head, log.head.inode())]);
-        if log.directory.stat().is_ok_and(|open| open.identity != directory.identity) {
+        let (directory, inodes) = (
+            stat(log, &log_dir(log.path()))?,
+            [
+                (SharedFile::Lock, lock_inode),
+                (SharedFile::Head, log.head.inode()),
+            ],
+        );
+        if log
+            .directory
+            .stat()
+            .is_ok_and(|open| open.identity != directory.identity)
+        {
             return Ok(None);
         }
         let (boot, written) = (log.head.boot(), log.head.written());
         log.syncer.set_suspended(true);
-        inodes.into_iter().for_each(|(file, inode)| log.claims.release(file, inode));
+        inodes
+            .into_iter()
+            .for_each(|(file, inode)| log.claims.release(file, inode));
         log.appender.with_lock_file(|lock| {
             lock.unlock(LockName::Open);
-            Ok(Some(SuspendedLog { log: log.clone(), directory, inodes, boot, written }))
+            Ok(Some(SuspendedLog {
+                log: log.clone(),
+                directory,
+                inodes,
+                boot,
+                written,
+            }))
         })
     }
 
@@ -58,14 +75,21 @@ impl SuspendedLog {
     /// Fails like [`Log::open`]. The log must then be dropped.
     pub fn resume(self, key: Option<&GivenKey>) -> Result<bool, LogError> {
         let log = &self.log;
-        log.appender.with_lock_file(|lock| lock.share(LockName::Open))?;
+        log.appender
+            .with_lock_file(|lock| lock.share(LockName::Open))?;
         key::open(&**log.disk(), log.path(), key).map(drop)?;
         // Claim the files before checking them, so that no other opener replaces them in between.
-        self.inodes.into_iter().try_for_each(|(file, inode)| log.claims.claim(file, inode))?;
+        self.inodes
+            .into_iter()
+            .try_for_each(|(file, inode)| log.claims.claim(file, inode))?;
         let [(_, lock_inode), (_, head_inode)] = self.inodes;
-        let (lock, head) = (stat(log, &log.path().join("LOCK"))?, stat(log, &log.path().join("HEAD"))?);
+        let (lock, head) = (
+            stat(log, &log.path().join("LOCK"))?,
+            stat(log, &log.path().join("HEAD"))?,
+        );
         let is_valid = stat(log, &log_dir(log.path()))? == self.directory
-            && (lock.identity.1, head.identity.1, head.length) == (lock_inode, head_inode, HEAD_BYTES as u64)
+            && (lock.identity.1, head.identity.1, head.length)
+                == (lock_inode, head_inode, HEAD_BYTES as u64)
             && log.head.belongs_to(log.id(), head_inode)
             && log.head.boot() == self.boot
             && !log.head.is_replica()
@@ -79,8 +103,12 @@ impl SuspendedLog {
     /// the log open, an entry after the recorded end is only a concurrent append.
     fn is_head_stale(&self) -> Result<bool, LogError> {
         let log = &self.log;
-        Ok(has_entry_after(&**log.disk(), log.path(), &*log.syncer.active_segment()?, log.head.end())?
-            && !log.claims.is_in_use(SharedFile::Head)?)
+        Ok(has_entry_after(
+            &**log.disk(),
+            log.path(),
+            &*log.syncer.active_segment()?,
+            log.head.end(),
+        )? && !log.claims.is_in_use(SharedFile::Head)?)
     }
 }
 

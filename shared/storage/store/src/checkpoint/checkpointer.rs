@@ -93,15 +93,24 @@ impl BulkTree<'_> {
                 .rename(&pack_path(own.directory(), number), &path)
                 .map_err(StoreError::io(&path, "rename a pack to"))?;
         }
-        log.disk().sync_directory(dir).map_err(StoreError::io(dir, "fsync"))?;
+        log.disk()
+            .sync_directory(dir)
+            .map_err(StoreError::io(dir, "fsync"))?;
         Ok(packs.and(own))
     }
 
     fn write(&self, base: &Root, writer: &mut Writer) -> Result<Root, StoreError> {
-        let root = self.pages.write_tree(base, self.transaction.page_count(), writer)?;
-        let failed =
-            |error| StoreError::io(self.pages.packs().directory(), "read a page for")(std::io::Error::other(error));
-        writer.update(&root, root.pages, self.buffered, &mut |no| self.transaction.page(no).map_err(failed))
+        let root = self
+            .pages
+            .write_tree(base, self.transaction.page_count(), writer)?;
+        let failed = |error| {
+            StoreError::io(self.pages.packs().directory(), "read a page for")(
+                std::io::Error::other(error),
+            )
+        };
+        writer.update(&root, root.pages, self.buffered, &mut |no| {
+            self.transaction.page(no).map_err(failed)
+        })
     }
 }
 
@@ -117,7 +126,11 @@ pub struct Checkpointer<'a> {
 
 impl<'a> Checkpointer<'a> {
     pub(crate) fn new(store: &'a Arc<Store>) -> Self {
-        Checkpointer { store, log: store.log(), epochs: store.epochs() }
+        Checkpointer {
+            store,
+            log: store.log(),
+            epochs: store.epochs(),
+        }
     }
 
     /// Writes a checkpoint of the head and prunes obsolete files. Returns `None` if there is
@@ -134,7 +147,10 @@ impl<'a> Checkpointer<'a> {
     ///
     /// # Errors
     /// As for [`Checkpointer::run`].
-    pub fn run_blocking(&self, should_continue: &dyn Fn() -> bool) -> Result<Option<Checkpoint>, StoreError> {
+    pub fn run_blocking(
+        &self,
+        should_continue: &dyn Fn() -> bool,
+    ) -> Result<Option<Checkpoint>, StoreError> {
         loop {
             match self.try_run(Trigger::Request)? {
                 Some(made) => return Ok(made),
@@ -152,14 +168,22 @@ impl<'a> Checkpointer<'a> {
     /// `Log` if the store is read-only, a segment is corrupt or a file operation fails. All segments
     /// stay readable.
     pub fn compress_history(&self, should_continue: &dyn Fn() -> bool) -> Result<(), StoreError> {
-        let Some(newest) = with_checkpoint_lock(self.log, || Ok(Manifest::read_all(self.log)?.pop()))? else {
+        let Some(newest) =
+            with_checkpoint_lock(self.log, || Ok(Manifest::read_all(self.log)?.pop()))?
+        else {
             return Ok(());
         };
         let compressor = self.log.compressor();
-        for segment in compressor.pending(newest.segment)?.into_iter().take_while(|_| should_continue()) {
+        for segment in compressor
+            .pending(newest.segment)?
+            .into_iter()
+            .take_while(|_| should_continue())
+        {
             compress(&compressor, segment, should_continue)?;
         }
-        with_checkpoint_lock(self.log, || self.pruner().prune(Pruning::Thorough).map(drop))
+        with_checkpoint_lock(self.log, || {
+            self.pruner().prune(Pruning::Thorough).map(drop)
+        })
     }
 
     fn pruner(&self) -> Pruner<'a> {
@@ -172,7 +196,9 @@ impl<'a> Checkpointer<'a> {
         let index = epoch.index.read();
         let (entries, bytes) = index.length();
         if entries >= limits.entries / OPENING_DIVISOR || bytes >= limits.bytes / OPENING_DIVISOR {
-            self.store.checkpoint_scheduler().set_due_at_close(index.last());
+            self.store
+                .checkpoint_scheduler()
+                .set_due_at_close(index.last());
         }
     }
 
@@ -192,12 +218,19 @@ impl<'a> Checkpointer<'a> {
 
     fn schedule(&self) {
         let scheduler = self.store.checkpoint_scheduler();
-        scheduler.spawn(self.log.disk(), self.store, |store| Checkpointer::new(store).run_automatic());
+        scheduler.spawn(self.log.disk(), self.store, |store| {
+            Checkpointer::new(store).run_automatic()
+        });
     }
 
     /// Returns the free bytes of the file system, or the maximum if they are unknown.
     fn free_bytes(&self) -> u64 {
-        self.log.disk().space(self.log.path()).ok().filter(|space| space.total > 0).map_or(u64::MAX, |space| space.free)
+        self.log
+            .disk()
+            .space(self.log.path())
+            .ok()
+            .filter(|space| space.total > 0)
+            .map_or(u64::MAX, |space| space.free)
     }
 
     /// Writes a checkpoint if the caller holds the process's last reference to the store, and a
@@ -235,13 +268,16 @@ impl<'a> Checkpointer<'a> {
     pub(crate) fn compress_if_followed(&self, time_limit: Duration) {
         let (disk, compressor) = (self.log.disk(), self.log.compressor());
         let length = |segment: &ClosedSegment| {
-            disk.stat(&segment_path(self.log.path(), segment.first)).map_or(0, |stat| stat.length)
+            disk.stat(&segment_path(self.log.path(), segment.first))
+                .map_or(0, |stat| stat.length)
         };
         let run = || -> Result<(), StoreError> {
             if self.store.followed_file().path()?.is_none() {
                 return Ok(());
             }
-            let Some(newest) = Manifest::read_all(self.log)?.pop() else { return Ok(()) };
+            let Some(newest) = Manifest::read_all(self.log)?.pop() else {
+                return Ok(());
+            };
             let (pending, start_ns) = (compressor.pending(newest.segment)?, disk.monotonic_ns());
             if pending.iter().map(length).sum::<u64>() < self.store.limits().segment_bytes {
                 return Ok(());
@@ -268,14 +304,22 @@ impl<'a> Checkpointer<'a> {
             || index.has_replaced_tree()
             || index.fast_forward_count() >= MAX_FAST_FORWARDS
             || bytes >= self.store.limits().bytes.min(self.size_step(&index))
-            || self.store.checkpoint_scheduler().is_short_of_space(bytes, || self.free_bytes())
+            || self
+                .store
+                .checkpoint_scheduler()
+                .is_short_of_space(bytes, || self.free_bytes())
             || index.spans_step(self.store.limits().age_ms);
-        due && self.store.is_writable() && !self.store.checkpoint_scheduler().failed_recently(&**self.log.disk())
+        due && self.store.is_writable()
+            && !self
+                .store
+                .checkpoint_scheduler()
+                .failed_recently(&**self.log.disk())
     }
 
     /// Returns the bytes of log in which history is pruned if it exceeds its maximum size.
     fn size_step(&self, index: &Index) -> u64 {
-        (index.size_limits().max_bytes_for(index.live_bytes()) / STEPS).max(self.store.limits().segment_bytes)
+        (index.size_limits().max_bytes_for(index.live_bytes()) / STEPS)
+            .max(self.store.limits().segment_bytes)
     }
 
     /// Returns the size from which a checkpoint ends the active segment, begun at `created_ms`.
@@ -285,11 +329,18 @@ impl<'a> Checkpointer<'a> {
         match (trigger, index.retention()) {
             _ if trigger == Trigger::GarbageCollection || index.spans_step(limits.age_ms) => 0,
             // If checkpoints are more frequent than steps, none of them spans one.
-            (_, Retention::Time(1..)) if index.last_time_ms() >= created_ms.saturating_add_unsigned(step_ms) => 0,
+            (_, Retention::Time(1..))
+                if index.last_time_ms() >= created_ms.saturating_add_unsigned(step_ms) =>
+            {
+                0
+            }
             // Fewer, larger segments compress better and are listed faster.
             (Trigger::Automatic, Retention::Time(DAY_MS..)) => {
                 let step = self.size_step(index).min(self.free_bytes() / STEPS);
-                step.clamp(limits.segment_bytes, limits.segment_bytes.saturating_mul(LONG_RETENTION_FACTOR))
+                step.clamp(
+                    limits.segment_bytes,
+                    limits.segment_bytes.saturating_mul(LONG_RETENTION_FACTOR),
+                )
             }
             _ => limits.segment_bytes,
         }
@@ -300,7 +351,13 @@ impl<'a> Checkpointer<'a> {
         let (retention, min_bytes) = {
             let now = self.epochs.borrow_current();
             let index = now.index.read();
-            (index.retention(), self.store.limits().segment_bytes.max(index.live_bytes() / 4))
+            (
+                index.retention(),
+                self.store
+                    .limits()
+                    .segment_bytes
+                    .max(index.live_bytes() / 4),
+            )
         };
         // The size includes entries before the newest checkpoint whose segment is still in use.
         matches!(retention, Retention::Versions(0) | Retention::Time(0))
@@ -314,19 +371,32 @@ impl<'a> Checkpointer<'a> {
             .try_run(Trigger::Automatic)
             .inspect_err(|error| self.store.corruption_marker().record(error.kind(), error))
             .err();
-        self.store.checkpoint_scheduler().record_outcome(&**self.log.disk(), failure);
+        self.store
+            .checkpoint_scheduler()
+            .record_outcome(&**self.log.disk(), failure);
     }
 
     /// Has the log before the newest checkpoint compressed in the background.
     fn schedule_compression(&self) -> Result<(), StoreError> {
         let checkpoints = Manifest::read_all(self.log)?;
-        let Some(newest) = checkpoints.last() else { return Ok(()) };
+        let Some(newest) = checkpoints.last() else {
+            return Ok(());
+        };
         let usage = DiskUsage::read(self.log, &checkpoints)?;
-        if usage.segments().first().is_some_and(|(first, _)| *first < newest.segment) {
+        if usage
+            .segments()
+            .first()
+            .is_some_and(|(first, _)| *first < newest.segment)
+        {
             let is_urgent = usage.history_bytes() > usage.allowance(newest.size_limits) / 2;
-            self.store
-                .compression_scheduler()
-                .schedule(self.log, Request { end: newest.segment, is_urgent, limits: newest.size_limits });
+            self.store.compression_scheduler().schedule(
+                self.log,
+                Request {
+                    end: newest.segment,
+                    is_urgent,
+                    limits: newest.size_limits,
+                },
+            );
         }
         Ok(())
     }
@@ -335,15 +405,26 @@ impl<'a> Checkpointer<'a> {
     fn try_run(&self, trigger: Trigger) -> Result<Option<Option<Checkpoint>>, StoreError> {
         self.store.check_process()?;
         if !self.store.is_writable() {
-            return Err(maniac_log::LogError::ReadOnly { path: self.log.path().to_owned() }.into());
+            return Err(maniac_log::LogError::ReadOnly {
+                path: self.log.path().to_owned(),
+            }
+            .into());
         }
-        let Some(_lock) = CheckpointLock::take(self.log, Duration::ZERO)? else { return Ok(None) };
+        let Some(_lock) = CheckpointLock::take(self.log, Duration::ZERO)? else {
+            return Ok(None);
+        };
         let made = match self.run_locked(trigger) {
             // Pruning may free the space that the next attempt needs.
-            Err(error) if error.kind() == Kind::Full => self.pruner().prune(Pruning::Thorough).and(Err(error)),
+            Err(error) if error.kind() == Kind::Full => {
+                self.pruner().prune(Pruning::Thorough).and(Err(error))
+            }
             made => made.and_then(|made| self.pruner().prune(Pruning::Automatic).map(|_| made)),
         };
-        let scheduled = if trigger == Trigger::Automatic { self.schedule_compression() } else { Ok(()) };
+        let scheduled = if trigger == Trigger::Automatic {
+            self.schedule_compression()
+        } else {
+            Ok(())
+        };
         made.and_then(|made| scheduled.map(|()| Some(made)))
     }
 
@@ -371,7 +452,10 @@ impl<'a> Checkpointer<'a> {
     }
 
     /// Like [`Checkpointer::run_locked`], but adds a version that the local history lacks.
-    pub(crate) fn run_pinning(&self, archived: &Snapshot) -> Result<Option<Checkpoint>, StoreError> {
+    pub(crate) fn run_pinning(
+        &self,
+        archived: &Snapshot,
+    ) -> Result<Option<Checkpoint>, StoreError> {
         self.write(Trigger::Request, None, Some(archived))
     }
 
@@ -389,7 +473,11 @@ impl<'a> Checkpointer<'a> {
         if version == self.epochs.current().index.read().start() {
             return Ok(None);
         }
-        let budget = if trigger == Trigger::Automatic { self.budget()? } else { u64::MAX };
+        let budget = if trigger == Trigger::Automatic {
+            self.budget()?
+        } else {
+            u64::MAX
+        };
         if budget < u64::MAX && self.pending_bytes()? > budget {
             return Ok(None);
         }
@@ -403,11 +491,23 @@ impl<'a> Checkpointer<'a> {
         };
         let (page_size, is_possible, segment_bytes) = {
             let index = epoch.index.read();
-            let page_size = bulk.map_or(index.page_size(), |bulk| bulk.transaction.page_size() as u32);
-            let is_possible = page_size > 0 && [0, page_size].contains(&index.page_size()) && !index.has_unknown();
+            let page_size = bulk.map_or(index.page_size(), |bulk| {
+                bulk.transaction.page_size() as u32
+            });
+            let is_possible = page_size > 0
+                && [0, page_size].contains(&index.page_size())
+                && !index.has_unknown();
             // A copy that starts with the first segment needs no checkpoint, so that segment must
             // not get a bulk transaction.
-            (page_size, is_possible, if bulk.is_some() { 0 } else { self.segment_bytes(&index, trigger, created_ms) })
+            (
+                page_size,
+                is_possible,
+                if bulk.is_some() {
+                    0
+                } else {
+                    self.segment_bytes(&index, trigger, created_ms)
+                },
+            )
         };
         if !is_possible || epoch.is_inside_group(version)? {
             return Ok(None);
@@ -415,17 +515,28 @@ impl<'a> Checkpointer<'a> {
         self.log.durable_to(version, self.log.truncations())?;
         // End the segment, so that the log before the checkpoint can be removed as whole files.
         let end = self.log.end_segment(segment_bytes)?;
-        let (segment, offset) = if end.version == version { (end.segment, end.position) } else { position };
+        let (segment, offset) = if end.version == version {
+            (end.segment, end.position)
+        } else {
+            position
+        };
         create_directories(self.log)?;
         let number = next_pack(self.log, epoch.index.read().last_pack())?;
-        let moved = bulk.into_iter().flat_map(|bulk| bulk.pages.packs().numbers());
-        let mut unreferenced =
-            UnreferencedPacks { log: self.log, numbers: moved.chain(number..number + MAX_NEW_PACKS).collect() };
+        let moved = bulk
+            .into_iter()
+            .flat_map(|bulk| bulk.pages.packs().numbers());
+        let mut unreferenced = UnreferencedPacks {
+            log: self.log,
+            numbers: moved.chain(number..number + MAX_NEW_PACKS).collect(),
+        };
         let none = packs_of(self.log, page_size, []);
         let packs = epoch.packs.as_ref().unwrap_or(&none);
-        let with_bulk = bulk.map(|bulk| bulk.move_into(self.log, packs)).transpose()?;
+        let with_bulk = bulk
+            .map(|bulk| bulk.move_into(self.log, packs))
+            .transpose()?;
         let packs = with_bulk.as_ref().unwrap_or(packs);
-        let (packs, dictionary, number) = with_dictionary(self.store, &epoch, version, packs, number)?;
+        let (packs, dictionary, number) =
+            with_dictionary(self.store, &epoch, version, packs, number)?;
         let compression = effective_compression(self.log, &epoch.index.read());
         let mut writer = Writer::begin(&packs, number, compression, dictionary)?;
         let mut draft = self.draft(&epoch, &mut writer)?;
@@ -435,17 +546,29 @@ impl<'a> Checkpointer<'a> {
                 let index = epoch.index.read();
                 StoredTrees::new(&index, draft.trees()).relatives(&index, (branch, at))
             };
-            let update = Update::of_all_pages(snapshot, relatives.iter().map(|tree| tree.root).collect());
+            let update =
+                Update::of_all_pages(snapshot, relatives.iter().map(|tree| tree.root).collect());
             let root = update.write(snapshot, &mut writer)?;
-            draft.pins.push(Pin { branch, at, version: at, root });
+            draft.pins.push(Pin {
+                branch,
+                at,
+                version: at,
+                root,
+            });
         }
-        let bulk_root = bulk.map(|bulk| bulk.write(&draft.branches[&bulk.branch].root, &mut writer)).transpose()?;
+        let bulk_root = bulk
+            .map(|bulk| bulk.write(&draft.branches[&bulk.branch].root, &mut writer))
+            .transpose()?;
         if draft.branches.values().any(|branch| branch.dropped)
             && let Some(oldest) = self.start_of_history()?
         {
             epoch.index.read().forget_expired(&mut draft, &oldest);
         }
-        let bytes = if writer.is_empty() { 0 } else { writer.finish()? };
+        let bytes = if writer.is_empty() {
+            0
+        } else {
+            writer.finish()?
+        };
         let packs = packs.with(packs.numbers().chain((bytes > 0).then_some(number)));
         let mut manifest = Manifest {
             segment,
@@ -460,42 +583,75 @@ impl<'a> Checkpointer<'a> {
         let is_full = trigger == Trigger::GarbageCollection;
         let copied = match bulk {
             Some(_) => 0,
-            None => compact(&mut manifest, &packs, number + 1, dictionary, is_full, self.budget()?)?,
+            None => compact(
+                &mut manifest,
+                &packs,
+                number + 1,
+                dictionary,
+                is_full,
+                self.budget()?,
+            )?,
         };
         // Keep the packs from here on: the manifest may exist even if writing it fails.
         unreferenced.numbers.clear();
         ManifestFiles::of(self.log).write(&manifest)?;
-        self.epochs.switch_to(Epoch::from_checkpoint(self.log, &manifest)?)?;
+        self.epochs
+            .switch_to(Epoch::from_checkpoint(self.log, &manifest)?)?;
         tracing::info!(store = %self.log.path().display(), %version, bytes, compacted_bytes = copied, "checkpoint finished");
-        Ok(Some(Checkpoint { version, bytes: bytes + copied }))
+        Ok(Some(Checkpoint {
+            version,
+            bytes: bytes + copied,
+        }))
     }
 
     /// Returns the checkpoint before which the log has been pruned, if it is readable.
     fn start_of_history(&self) -> Result<Option<Manifest>, StoreError> {
         let is_pruned = self.log.start()? > Version(0);
         let oldest = catalog::versions(self.log)?.first().copied();
-        Ok(oldest.filter(|_| is_pruned).and_then(|version| Manifest::read(self.log, version).ok()))
+        Ok(oldest
+            .filter(|_| is_pruned)
+            .and_then(|version| Manifest::read(self.log, version).ok()))
     }
 
     /// Writes the trees at the end of a private epoch, and returns their manifest without its
     /// packs.
-    pub(crate) fn draft(&self, epoch: &Arc<Epoch>, writer: &mut Writer) -> Result<Manifest, StoreError> {
+    pub(crate) fn draft(
+        &self,
+        epoch: &Arc<Epoch>,
+        writer: &mut Writer,
+    ) -> Result<Manifest, StoreError> {
         let cursor = *epoch.cursor.lock();
         let pinned: BTreeSet<Point> = {
             let index = epoch.index.read();
-            index.tags().map(|tag| (tag.branch, tag.version)).chain(index.ancestors()).collect()
+            index
+                .tags()
+                .map(|tag| (tag.branch, tag.version))
+                .chain(index.ancestors())
+                .collect()
         };
         let trees = self.write_trees(epoch, &pinned, writer)?;
-        let pins = pinned.iter().filter_map(|point| trees.get(point)).copied().collect();
+        let pins = pinned
+            .iter()
+            .filter_map(|point| trees.get(point))
+            .copied()
+            .collect();
         let index = epoch.index.read();
         let branches = index.branches_and_dropped().map(|(id, state)| {
             let tree = (!state.dropped).then(|| trees[&(id, state.head())]);
-            let (head, root) = tree.map_or((state.head(), Root::EMPTY), |tree| (tree.version, tree.root));
+            let (head, root) = tree.map_or((state.head(), Root::EMPTY), |tree| {
+                (tree.version, tree.root)
+            });
             (id, at_checkpoint(state, head, root))
         });
         let segment = epoch.log_reader.segment(cursor.segment).first;
         let settings = index.manifest_without_pages(effective_compression(self.log, &index));
-        Ok(Manifest { segment, offset: cursor.offset, branches: branches.collect(), pins, ..settings })
+        Ok(Manifest {
+            segment,
+            offset: cursor.offset,
+            branches: branches.collect(),
+            pins,
+            ..settings
+        })
     }
 
     /// Returns the trees of all heads and of the `pinned` versions, and writes those that the
@@ -508,21 +664,46 @@ impl<'a> Checkpointer<'a> {
     ) -> Result<BTreeMap<Point, Pin>, StoreError> {
         let index = epoch.index.read();
         let heads = BTreeSet::from_iter(index.branches().map(|(id, state)| (id, state.head())));
-        let mut trees = BTreeMap::from_iter(index.checkpoint_trees().map(|tree| ((tree.branch, tree.at), tree)));
-        let (mut stored, mut missing) = (StoredTrees::new(&index, trees.values().copied()), BTreeSet::new());
-        for &(branch, at) in heads.union(pinned).filter(|point| !trees.contains_key(point)) {
+        let mut trees = BTreeMap::from_iter(
+            index
+                .checkpoint_trees()
+                .map(|tree| ((tree.branch, tree.at), tree)),
+        );
+        let (mut stored, mut missing) = (
+            StoredTrees::new(&index, trees.values().copied()),
+            BTreeSet::new(),
+        );
+        for &(branch, at) in heads
+            .union(pinned)
+            .filter(|point| !trees.contains_key(point))
+        {
             // The second step is the version whose pages it took, as other branches may have done.
             let lineage = index.page_lineage(branch, at);
             let steps = lineage[..index.origin(&lineage).0].iter().take(2);
-            missing.extend(steps.filter(|step| !trees.contains_key(step)).map(|&(branch, at)| (at, branch)));
+            missing.extend(
+                steps
+                    .filter(|step| !trees.contains_key(step))
+                    .map(|&(branch, at)| (at, branch)),
+            );
         }
         drop(index);
         for (at, branch) in missing {
             let snapshot = Snapshot::from_epoch(self.store, epoch, branch, at);
-            let snapshot = if heads.contains(&(branch, at)) { Some(snapshot?) } else { unless_pruned(snapshot)? };
+            let snapshot = if heads.contains(&(branch, at)) {
+                Some(snapshot?)
+            } else {
+                unless_pruned(snapshot)?
+            };
             let Some(snapshot) = snapshot else { continue };
-            let root = stored.plan(epoch, &snapshot, snapshot.checkpoint_root())?.write(&snapshot, writer)?;
-            let tree = Pin { branch, at, version: snapshot.version(), root };
+            let root = stored
+                .plan(epoch, &snapshot, snapshot.checkpoint_root())?
+                .write(&snapshot, writer)?;
+            let tree = Pin {
+                branch,
+                at,
+                version: snapshot.version(),
+                root,
+            };
             stored.insert(&epoch.index.read(), tree);
             trees.insert((branch, at), tree);
         }

@@ -33,9 +33,25 @@ impl PackUsage {
         dictionary: u32,
     ) -> Result<PackUsage, StoreError> {
         let used = packs.live(&manifest.roots().copied().collect::<Vec<Root>>())?;
-        let of = |number: &u32| Ok((*number, (packs.content(*number)?, used.get(number).copied().unwrap_or(0))));
-        let packs = manifest.packs.iter().map(of).collect::<Result<_, StoreError>>()?;
-        Ok(PackUsage { packs, rewritten, kept: BTreeSet::from([dictionary]) })
+        let of = |number: &u32| {
+            Ok((
+                *number,
+                (
+                    packs.content(*number)?,
+                    used.get(number).copied().unwrap_or(0),
+                ),
+            ))
+        };
+        let packs = manifest
+            .packs
+            .iter()
+            .map(of)
+            .collect::<Result<_, StoreError>>()?;
+        Ok(PackUsage {
+            packs,
+            rewritten,
+            kept: BTreeSet::from([dictionary]),
+        })
     }
 
     /// Keeps the sparse packs with the most live bytes, so that at most `budget` bytes are copied.
@@ -57,13 +73,19 @@ impl PackUsage {
 
     /// Returns true if less than four fifths of a pack are live, or it must be rewritten.
     pub fn is_sparse(&self, pack: u32) -> bool {
-        let little = self.packs.get(&pack).is_none_or(|(length, used)| *used < length / 5 * 4);
+        let little = self
+            .packs
+            .get(&pack)
+            .is_none_or(|(length, used)| *used < length / 5 * 4);
         !self.kept.contains(&pack) && (little || self.rewritten.contains(&pack))
     }
 
     /// Returns the number and the live bytes of each sparse pack.
     pub fn sparse(&self) -> impl Iterator<Item = (u32, u64)> + '_ {
-        self.packs.iter().filter(|(pack, _)| self.is_sparse(**pack)).map(|(pack, (_, used))| (*pack, *used))
+        self.packs
+            .iter()
+            .filter(|(pack, _)| self.is_sparse(**pack))
+            .map(|(pack, (_, used))| (*pack, *used))
     }
 
     /// Returns true if a pack must be rewritten, or compaction frees more than the few page
@@ -75,12 +97,19 @@ impl PackUsage {
 
     /// Returns the live bytes of the packs that are not sparse.
     pub fn dense_bytes(&self) -> u64 {
-        self.packs.iter().filter(|(pack, _)| !self.is_sparse(**pack)).map(|(_, (_, used))| used).sum()
+        self.packs
+            .iter()
+            .filter(|(pack, _)| !self.is_sparse(**pack))
+            .map(|(_, (_, used))| used)
+            .sum()
     }
 }
 
 /// Returns the packs that use another compression method, and the small packs if there are many.
-pub(crate) fn packs_to_rewrite(manifest: &Manifest, packs: &Packs) -> Result<BTreeSet<u32>, StoreError> {
+pub(crate) fn packs_to_rewrite(
+    manifest: &Manifest,
+    packs: &Packs,
+) -> Result<BTreeSet<u32>, StoreError> {
     let (mut rewritten, mut small) = (BTreeSet::new(), Vec::new());
     for number in &manifest.packs {
         let pack = packs.pack(*number)?;
@@ -88,7 +117,9 @@ pub(crate) fn packs_to_rewrite(manifest: &Manifest, packs: &Packs) -> Result<BTr
         if has_pages && pack.header().compression.method != manifest.compression.method {
             rewritten.insert(*number);
         }
-        small.extend((pack.length() < SMALL_PACK_BYTES && !pack.header().has_dictionary).then_some(*number));
+        small.extend(
+            (pack.length() < SMALL_PACK_BYTES && !pack.header().has_dictionary).then_some(*number),
+        );
     }
     if small.len() > MAX_SMALL_PACKS {
         rewritten.extend(small);
@@ -107,8 +138,14 @@ pub(crate) fn compact(
     full: bool,
     budget: u64,
 ) -> Result<u64, StoreError> {
-    let lengths = manifest.packs.iter().map(|number| packs.length(*number)).collect::<Result<Vec<u64>, _>>()?;
-    let max_bytes = manifest.live_bytes.saturating_add(manifest.live_bytes / WASTE_DIVISOR + (256 << 10));
+    let lengths = manifest
+        .packs
+        .iter()
+        .map(|number| packs.length(*number))
+        .collect::<Result<Vec<u64>, _>>()?;
+    let max_bytes = manifest
+        .live_bytes
+        .saturating_add(manifest.live_bytes / WASTE_DIVISOR + (256 << 10));
     let rewritten = packs_to_rewrite(manifest, packs)?;
     if !full && rewritten.is_empty() && lengths.into_iter().sum::<u64>() <= max_bytes {
         return Ok(0);
@@ -132,7 +169,9 @@ pub(crate) fn compact(
     manifest.packs.extend((written > 0).then_some(number));
     if usage.sparse().next().is_some() {
         // Verify the result, because removing a miscounted pack would lose data.
-        packs.with(manifest.packs.iter().copied()).check_complete(manifest.roots())?;
+        packs
+            .with(manifest.packs.iter().copied())
+            .check_complete(manifest.roots())?;
     }
     manifest.live_bytes = usage.dense_bytes() + written;
     Ok(written)

@@ -35,17 +35,31 @@ pub(crate) fn with_dictionary(
             largest = Some(snapshot);
         }
     }
-    let known = packs.newest_dictionary()?.map(|(pack, dictionary)| (pack, dictionary.pages()));
+    let known = packs
+        .newest_dictionary()?
+        .map(|(pack, dictionary)| (pack, dictionary.pages()));
     let Some(largest) = largest else {
-        return Ok((packs.with(packs.numbers()), known.map_or(0, |(pack, _)| pack), number));
+        return Ok((
+            packs.with(packs.numbers()),
+            known.map_or(0, |(pack, _)| pack),
+            number,
+        ));
     };
     if let Some((pack, pages)) = known
         && largest.page_count() < pages.saturating_mul(RETRAIN_GROWTH)
     {
         return Ok((packs.with(packs.numbers()), pack, number));
     }
-    match Dictionary::train(&samples(&largest)?, largest.page_size(), largest.page_count()) {
-        None => Ok((packs.with(packs.numbers()), known.map_or(0, |(pack, _)| pack), number)),
+    match Dictionary::train(
+        &samples(&largest)?,
+        largest.page_size(),
+        largest.page_count(),
+    ) {
+        None => Ok((
+            packs.with(packs.numbers()),
+            known.map_or(0, |(pack, _)| pack),
+            number,
+        )),
         Some(dictionary) => {
             Writer::write_dictionary(packs, number, &dictionary)?;
             let with = packs.with(packs.numbers().chain([number]));
@@ -61,7 +75,11 @@ fn samples(snapshot: &Snapshot) -> Result<Vec<u8>, StoreError> {
     let mut samples = Vec::with_capacity(wanted * size);
     for n in 0..wanted {
         let no = PageNo((n as u64 * u64::from(count) / wanted as u64) as u32 + 1);
-        samples.extend_from_slice(&snapshot.page(no).map_err(|error| snapshot.read_error(&error))?);
+        samples.extend_from_slice(
+            &snapshot
+                .page(no)
+                .map_err(|error| snapshot.read_error(&error))?,
+        );
     }
     Ok(samples)
 }

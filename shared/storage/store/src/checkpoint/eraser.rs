@@ -16,7 +16,8 @@ use maniac_base::{BranchId, Version};
 use maniac_chunk::{Packs, Writer};
 use maniac_disk::replace_whole;
 use maniac_log::{
-    ClosedSegment, Defect, EntryKind, HEADER, LockFile, LockName, Log, SegmentInfo, TagNote, segment_path,
+    ClosedSegment, Defect, EntryKind, HEADER, LockFile, LockName, Log, SegmentInfo, TagNote,
+    segment_path,
 };
 
 use crate::checkpoint::checkpointer::{Checkpointer, UnreferencedPacks};
@@ -72,11 +73,20 @@ pub struct Eraser<'a> {
 
 impl<'a> Eraser<'a> {
     pub(crate) fn new(store: &'a Arc<Store>, first: Version) -> Self {
-        Eraser { store, log: store.log(), epochs: store.epochs(), first }
+        Eraser {
+            store,
+            log: store.log(),
+            epochs: store.epochs(),
+            first,
+        }
     }
 
     fn refuse<T>(&self, reason: impl Into<String>) -> Result<T, StoreError> {
-        Err(StoreError::CannotErase { path: self.log.path().to_owned(), version: self.first, reason: reason.into() })
+        Err(StoreError::CannotErase {
+            path: self.log.path().to_owned(),
+            version: self.first,
+            reason: reason.into(),
+        })
     }
 
     /// Checks that the erasure is possible, and finds what it would leave. Nothing is changed.
@@ -98,18 +108,33 @@ impl<'a> Eraser<'a> {
         } else if now.index.read().has_unknown() {
             return self.refuse("its log has entries that need a newer Maniac");
         }
-        let mut tags = Vec::from_iter(base.index.read().tags().map(|tag| (tag.name.clone(), tag.branch, tag.version)));
+        let mut tags = Vec::from_iter(
+            base.index
+                .read()
+                .tags()
+                .map(|tag| (tag.name.clone(), tag.branch, tag.version)),
+        );
         let (mut references, mut cursor) = (BTreeMap::new(), *base.cursor.lock());
-        let (mut reader, _) = self.log.reader_at(base.log_reader.segment(cursor.segment).first, 0)?;
+        let (mut reader, _) = self
+            .log
+            .reader_at(base.log_reader.segment(cursor.segment).first, 0)?;
         cursor.segment = 0;
         for last in first.0..head.0 {
             let entry = reader.read(Version(last), &mut cursor)?;
             let (header, corrupt) = (entry.header, |defect: Defect| defect.at(self.log.path(), 0));
-            if entry.bulk_checkpoint().is_some_and(|checkpoint| checkpoint < first) {
-                return self
-                    .refuse(format!("a large transaction was being committed. Name version {}", header.version));
+            if entry
+                .bulk_checkpoint()
+                .is_some_and(|checkpoint| checkpoint < first)
+            {
+                return self.refuse(format!(
+                    "a large transaction was being committed. Name version {}",
+                    header.version
+                ));
             }
-            if let Some((branch, at)) = referenced_by(&entry).map_err(corrupt)?.filter(|(_, at)| *at < first) {
+            if let Some((branch, at)) = referenced_by(&entry)
+                .map_err(corrupt)?
+                .filter(|(_, at)| *at < first)
+            {
                 references.insert((branch, at), header.version);
                 if header.kind == Some(EntryKind::Tagged) {
                     let note = TagNote::decode(&entry.note().map_err(corrupt)?);
@@ -119,13 +144,18 @@ impl<'a> Eraser<'a> {
             cursor.offset += header.length;
             // A reader keeps all its segments open.
             if cursor.segment > 0 {
-                (reader, cursor) = self.log.reader_at(reader.segment(cursor.segment).first, cursor.offset)?;
+                (reader, cursor) = self
+                    .log
+                    .reader_at(reader.segment(cursor.segment).first, cursor.offset)?;
             }
         }
         let (then, now) = (base.index.read(), now.index.read());
         let is_old = |branch, at| branch != BranchId::MAIN || at < then.version_at(branch, first);
         let mut holders = BTreeSet::new();
-        for (name, _, at) in tags.into_iter().filter(|(_, branch, at)| is_old(*branch, *at)) {
+        for (name, _, at) in tags
+            .into_iter()
+            .filter(|(_, branch, at)| is_old(*branch, *at))
+        {
             holders.insert(Holder {
                 kind: "tag",
                 is_dropped: now.tag(&name).is_none_or(|tag| tag.version != at),
@@ -133,12 +163,23 @@ impl<'a> Eraser<'a> {
             });
         }
         for (id, state) in now.branches_and_dropped().skip(1) {
-            let (main, fork) = *now.lineage(id, head).last().expect("a lineage has a branch");
+            let (main, fork) = *now
+                .lineage(id, head)
+                .last()
+                .expect("a lineage has a branch");
             if is_old(main, fork) && (id >= then.next_branch() || then.branch(id).is_some()) {
-                holders.insert(Holder { kind: "branch", name: state.name.clone(), is_dropped: state.dropped });
+                holders.insert(Holder {
+                    kind: "branch",
+                    name: state.name.clone(),
+                    is_dropped: state.dropped,
+                });
             }
         }
-        Ok(ErasurePlan { time_ms: then.last_time_ms(), holders, references })
+        Ok(ErasurePlan {
+            time_ms: then.last_time_ms(),
+            holders,
+            references,
+        })
     }
 
     /// Erases the local history. If the store has a bucket, the caller must hold the upload lock,
@@ -175,9 +216,17 @@ impl<'a> Eraser<'a> {
         settings.append_noop()?;
         // Background compression does not look before the newest compressed segment.
         if let [first, second, ..] = self.log.list()?[..]
-            && let Some(next) = SegmentInfo::read(disk, self.log.path(), second)?.filter(|next| next.is_compressed)
+            && let Some(next) =
+                SegmentInfo::read(disk, self.log.path(), second)?.filter(|next| next.is_compressed)
         {
-            compress(&self.log.compressor(), ClosedSegment { first, closed_ms: next.created_ms }, should_continue)?;
+            compress(
+                &self.log.compressor(),
+                ClosedSegment {
+                    first,
+                    closed_ms: next.created_ms,
+                },
+                should_continue,
+            )?;
         }
         Ok(plan)
     }
@@ -188,8 +237,13 @@ impl<'a> Eraser<'a> {
             Some((epoch, _)) => epoch,
             None if self.log.start()? == Version(0) => Epoch::from_log_start(self.log)?,
             None => {
-                let oldest = catalog::versions(self.log)?.first().copied().unwrap_or_default();
-                return self.refuse(format!("the local history starts at version {oldest}. Name that or a later one"));
+                let oldest = catalog::versions(self.log)?
+                    .first()
+                    .copied()
+                    .unwrap_or_default();
+                return self.refuse(format!(
+                    "the local history starts at version {oldest}. Name that or a later one"
+                ));
             }
         };
         epoch.read_to(version)?;
@@ -205,7 +259,11 @@ impl<'a> Eraser<'a> {
         should_continue: &dyn Fn() -> bool,
     ) -> Result<(), StoreError> {
         let (base, newest) = (self.epoch_to(self.first)?, self.epoch_to(head)?);
-        let mut kept = BTreeMap::from_iter(Manifest::read_all(self.log)?.into_iter().map(|at| (at.version, at)));
+        let mut kept = BTreeMap::from_iter(
+            Manifest::read_all(self.log)?
+                .into_iter()
+                .map(|at| (at.version, at)),
+        );
         kept.retain(|version, _| *version >= base.index.read().start());
         let numbers = BTreeSet::from_iter(kept.values().flat_map(|at| at.packs.iter().copied()));
         let old = packs_of(self.log, self.store.page_size(), numbers);
@@ -216,7 +274,10 @@ impl<'a> Eraser<'a> {
         // A dictionary and the two new checkpoints may need a pack each.
         let last_pack = scratch + kept.len() as u32 + 3;
         check_pack_number(last_pack, old.directory())?;
-        let mut unreferenced = UnreferencedPacks { log: self.log, numbers: (scratch..=last_pack).collect() };
+        let mut unreferenced = UnreferencedPacks {
+            log: self.log,
+            numbers: (scratch..=last_pack).collect(),
+        };
 
         let compression = effective_compression(self.log, &newest.index.read());
         let mut writer = Writer::begin(&old, scratch, compression, 0)?;
@@ -229,10 +290,20 @@ impl<'a> Eraser<'a> {
         writer.finish()?;
         let old = old.with(old.numbers().chain([scratch]));
 
-        let (new, dictionary, number) = with_dictionary(self.store, &newest, head, &old.with([]), scratch + 1)?;
-        let ((copies, originals), page_size) = (Default::default(), self.store.page_size() as usize);
-        let mut repacker =
-            Repacker { old: &old, new, page_size, compression, dictionary, copies, originals, should_continue };
+        let (new, dictionary, number) =
+            with_dictionary(self.store, &newest, head, &old.with([]), scratch + 1)?;
+        let ((copies, originals), page_size) =
+            (Default::default(), self.store.page_size() as usize);
+        let mut repacker = Repacker {
+            old: &old,
+            new,
+            page_size,
+            compression,
+            dictionary,
+            copies,
+            originals,
+            should_continue,
+        };
         for (manifest, number) in kept.values_mut().zip(number..) {
             repacker.repack(manifest, number)?;
             manifest.last_pack = last_pack;
@@ -248,10 +319,16 @@ impl<'a> Eraser<'a> {
     }
 
     fn check_space(&self, packs: &Packs) -> Result<(), StoreError> {
-        let copied = packs.numbers().map(|number| packs.length(number)).sum::<Result<u64, _>>()?;
+        let copied = packs
+            .numbers()
+            .map(|number| packs.length(number))
+            .sum::<Result<u64, _>>()?;
         let needed = copied + 2 * Checkpointer::new(self.store).pending_bytes()?;
         if needed > maintenance_budget(self.log, Settings::new(self.store).size_limits()?)? {
-            return self.refuse(format!("the disk has no room for a copy of {} MB", needed.div_ceil(1_000_000)));
+            return self.refuse(format!(
+                "the disk has no room for a copy of {} MB",
+                needed.div_ceil(1_000_000)
+            ));
         }
         Ok(())
     }
@@ -264,7 +341,9 @@ impl<'a> Eraser<'a> {
         writer: &mut Writer,
     ) -> Result<(), StoreError> {
         for (&(branch, at), &entry) in &plan.references {
-            let epoch = self.epochs.containing(&self.epochs.current(), Version(entry.0 - 1))?;
+            let epoch = self
+                .epochs
+                .containing(&self.epochs.current(), Version(entry.0 - 1))?;
             let snapshot = match Snapshot::from_epoch(self.store, &epoch, branch, at) {
                 Err(StoreError::HistoryPruned { .. }) => continue,
                 snapshot => snapshot?,
@@ -273,10 +352,21 @@ impl<'a> Eraser<'a> {
             let root = Update::of_all_pages(&snapshot, vec![main]).write(&snapshot, writer)?;
             let lineage = epoch.index.read().lineage(branch, at);
             for (_, manifest) in kept.range_mut(..entry) {
-                let known = lineage.iter().find(|(id, _)| manifest.branches.contains_key(id));
+                let known = lineage
+                    .iter()
+                    .find(|(id, _)| manifest.branches.contains_key(id));
                 let (branch, at) = *known.expect("main is there from the start");
-                if !manifest.pins.iter().any(|pin| (pin.branch, pin.at) == (branch, at)) {
-                    manifest.pins.push(Pin { branch, at, version: snapshot.version(), root });
+                if !manifest
+                    .pins
+                    .iter()
+                    .any(|pin| (pin.branch, pin.at) == (branch, at))
+                {
+                    manifest.pins.push(Pin {
+                        branch,
+                        at,
+                        version: snapshot.version(),
+                        root,
+                    });
                 }
             }
         }
@@ -285,10 +375,15 @@ impl<'a> Eraser<'a> {
 
     /// Makes a segment start with the first kept entry, and points the checkpoints to it. Until the
     /// old segment is removed, both lead to the same successor.
-    fn split_segment(&self, base: &Epoch, kept: &mut BTreeMap<Version, Manifest>) -> Result<(), StoreError> {
+    fn split_segment(
+        &self,
+        base: &Epoch,
+        kept: &mut BTreeMap<Version, Manifest>,
+    ) -> Result<(), StoreError> {
         let (start, mut cursor) = (self.first.next(), *base.cursor.lock());
         let mut point = |version, segment, offset| {
-            kept.entry(version).and_modify(|manifest| (manifest.segment, manifest.offset) = (segment, offset));
+            kept.entry(version)
+                .and_modify(|manifest| (manifest.segment, manifest.offset) = (segment, offset));
         };
         point(self.first, start, HEADER);
         base.log_reader.read(self.first, &mut cursor)?;
@@ -298,13 +393,17 @@ impl<'a> Eraser<'a> {
         }
         let (path, shipping) = (segment_path(self.log.path(), start), self.log.shipping());
         let bytes = shipping.excerpt(old.first, cursor.offset..old.file_length()?)?;
-        replace_whole(disk, &path, |file| file.write_all_at(&bytes, 0).and_then(|()| file.sync_all()))
-            .and_then(|_| disk.sync_directory(&self.log.path().join("log")))
-            .map_err(StoreError::io(&path, "write"))?;
+        replace_whole(disk, &path, |file| {
+            file.write_all_at(&bytes, 0).and_then(|()| file.sync_all())
+        })
+        .and_then(|_| disk.sync_directory(&self.log.path().join("log")))
+        .map_err(StoreError::io(&path, "write"))?;
         let (new, mut offset) = (shipping.segment(start)?, HEADER);
         while offset < bytes.len() as u64 {
             let entry = new.entry(offset)?;
-            entry.check_all().map_err(|defect| defect.at(&path, offset))?;
+            entry
+                .check_all()
+                .map_err(|defect| defect.at(&path, offset))?;
             offset += entry.header.length;
             point(entry.header.version, start, offset);
         }
@@ -316,12 +415,21 @@ impl<'a> Eraser<'a> {
     fn remove_temporary_segments(&self) -> Result<(), StoreError> {
         let (disk, directory) = (&**self.log.disk(), self.log.path().join("log"));
         for name in catalog::names_in(disk, &directory)? {
-            if name.to_str().is_some_and(|name| name.ends_with(".new") && !name.starts_with("segment-")) {
+            if name
+                .to_str()
+                .is_some_and(|name| name.ends_with(".new") && !name.starts_with("segment-"))
+            {
                 let path = directory.join(name);
-                disk.remove(&path).map_err(StoreError::io(&path, "remove"))?;
+                disk.remove(&path)
+                    .map_err(StoreError::io(&path, "remove"))?;
             }
         }
-        let sync = |path: std::path::PathBuf| disk.sync_directory(&path).map_err(StoreError::io(&path, "fsync"));
-        [directory, pack_directory(self.log)].into_iter().try_for_each(sync)
+        let sync = |path: std::path::PathBuf| {
+            disk.sync_directory(&path)
+                .map_err(StoreError::io(&path, "fsync"))
+        };
+        [directory, pack_directory(self.log)]
+            .into_iter()
+            .try_for_each(sync)
     }
 }

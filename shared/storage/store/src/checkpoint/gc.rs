@@ -35,7 +35,10 @@ pub struct Garbage {
 impl From<Vec<ObsoleteFile>> for Garbage {
     fn from(obsolete: Vec<ObsoleteFile>) -> Garbage {
         let bytes = obsolete.iter().map(|obsolete| obsolete.bytes).sum();
-        Garbage { files: obsolete.into_iter().map(|obsolete| obsolete.file).collect(), bytes }
+        Garbage {
+            files: obsolete.into_iter().map(|obsolete| obsolete.file).collect(),
+            bytes,
+        }
     }
 }
 
@@ -73,7 +76,9 @@ impl<'a> GarbageCollector<'a> {
                     removed = self
                         .pruner
                         .prune(Pruning::Complete)
-                        .inspect_err(|error| tracing::warn!(%error, "cannot free space for a checkpoint"))
+                        .inspect_err(
+                            |error| tracing::warn!(%error, "cannot free space for a checkpoint"),
+                        )
                         .unwrap_or_default();
                 }
                 if removed.is_empty() {
@@ -96,7 +101,9 @@ impl<'a> GarbageCollector<'a> {
         with_checkpoint_lock(self.log, || {
             let (head, mut checkpoints) = (self.epochs.refresh()?, Manifest::read_all(self.log)?);
             let sparse = self.newest_sparse()?.unwrap_or_default();
-            if checkpoints.last().is_none_or(|newest| newest.version < head)
+            if checkpoints
+                .last()
+                .is_none_or(|newest| newest.version < head)
                 || !sparse.is_empty()
                 || self.pins_obsolete_segment()?
             {
@@ -106,7 +113,10 @@ impl<'a> GarbageCollector<'a> {
             }
             let plan = self.pruner.plan(&checkpoints, Pruning::Complete)?;
             let (kept, end) = self.log.with_appends_blocked(|| {
-                Ok::<_, StoreError>((self.pruner.retained_set(&checkpoints, &plan)?, self.log.head().end()))
+                Ok::<_, StoreError>((
+                    self.pruner.retained_set(&checkpoints, &plan)?,
+                    self.log.head().end(),
+                ))
             })?;
             let mut segments = self.log.list()?;
             // The checkpoint would end the active segment.
@@ -116,7 +126,9 @@ impl<'a> GarbageCollector<'a> {
     }
 
     fn full_checkpoint(&self) -> Result<(), StoreError> {
-        if Checkpointer::new(self.store).run_locked(Trigger::GarbageCollection)?.is_none()
+        if Checkpointer::new(self.store)
+            .run_locked(Trigger::GarbageCollection)?
+            .is_none()
             && (self.newest_sparse()?.is_some() || self.pins_obsolete_segment()?)
         {
             // A version has at most one checkpoint, which is immutable, so add a version.
@@ -127,30 +139,55 @@ impl<'a> GarbageCollector<'a> {
     }
 
     /// Returns an approximate manifest for a checkpoint that would be written now.
-    fn next_checkpoint(&self, version: Version, newest: Option<&Manifest>, sparse: &[u32]) -> Manifest {
+    fn next_checkpoint(
+        &self,
+        version: Version,
+        newest: Option<&Manifest>,
+        sparse: &[u32],
+    ) -> Manifest {
         let epoch = self.epochs.current();
         let index = epoch.index.read();
         let packs = newest.iter().flat_map(|newest| &newest.packs).copied();
         let packs = packs.filter(|pack| !sparse.contains(pack)).collect();
         let settings = index.manifest_without_pages(effective_compression(self.log, &index));
-        Manifest { version, segment: version.next(), packs, ..settings }
+        Manifest {
+            version,
+            segment: version.next(),
+            packs,
+            ..settings
+        }
     }
 
     /// Returns true if no history is retained, but the newest checkpoint is in the middle of a
     /// segment and keeps it alive. Always false in a cluster, where a new version would need a
     /// quorum.
     fn pins_obsolete_segment(&self) -> Result<bool, StoreError> {
-        let keeps_nothing =
-            !self.log.is_replica() && matches!(self.epochs.retention()?, Retention::Versions(0) | Retention::Time(0));
-        Ok(keeps_nothing && Manifest::read_all(self.log)?.last().is_some_and(|newest| newest.segment <= newest.version))
+        let keeps_nothing = !self.log.is_replica()
+            && matches!(
+                self.epochs.retention()?,
+                Retention::Versions(0) | Retention::Time(0)
+            );
+        Ok(keeps_nothing
+            && Manifest::read_all(self.log)?
+                .last()
+                .is_some_and(|newest| newest.segment <= newest.version))
     }
 
     /// Returns the sparse packs of the newest checkpoint, if they are worth compacting.
     fn newest_sparse(&self) -> Result<Option<Vec<u32>>, StoreError> {
-        let Some(newest) = Manifest::read_all(self.log)?.pop() else { return Ok(None) };
+        let Some(newest) = Manifest::read_all(self.log)?.pop() else {
+            return Ok(None);
+        };
         let packs = newest.packs(self.log);
         let dictionary = packs.newest_dictionary()?.map_or(0, |(number, _)| number);
-        let usage = PackUsage::count(&newest, &packs, packs_to_rewrite(&newest, &packs)?, dictionary)?;
-        Ok(usage.is_worth_compacting().then(|| usage.sparse().map(|(pack, _)| pack).collect()))
+        let usage = PackUsage::count(
+            &newest,
+            &packs,
+            packs_to_rewrite(&newest, &packs)?,
+            dictionary,
+        )?;
+        Ok(usage
+            .is_worth_compacting()
+            .then(|| usage.sparse().map(|(pack, _)| pack).collect()))
     }
 }

@@ -23,13 +23,21 @@ pub(crate) fn next_pack(log: &Log, mut last: u32) -> Result<u32, StoreError> {
     for dir in [pack_directory(log), catalog::directory(log.path())] {
         for name in catalog::names_in(&**disk, &dir)? {
             let (path, name) = (dir.join(&name), name.to_string_lossy());
-            let number = |suffix| name.strip_suffix(suffix).and_then(|stem| u32::from_str_radix(stem, 16).ok());
+            let number = |suffix| {
+                name.strip_suffix(suffix)
+                    .and_then(|stem| u32::from_str_radix(stem, 16).ok())
+            };
             match number(BULK_SUFFIX) {
-                Some(first) if LockFile::open(&**disk, log.path())?.is_held_elsewhere(bulk_writer(first))? => {
+                Some(first)
+                    if LockFile::open(&**disk, log.path())?
+                        .is_held_elsewhere(bulk_writer(first))? =>
+                {
                     last = last.max(first.saturating_add(RESERVED));
                 }
                 Some(_) => remove_directory(log, &path),
-                None if name.ends_with(".new") => disk.remove(&path).map_err(StoreError::io(&path, "remove"))?,
+                None if name.ends_with(".new") => disk
+                    .remove(&path)
+                    .map_err(StoreError::io(&path, "remove"))?,
                 None => last = last.max(number(".pack").unwrap_or(0)),
             }
         }
@@ -41,7 +49,11 @@ pub(crate) fn next_pack(log: &Log, mut last: u32) -> Result<u32, StoreError> {
 /// Checks that enough pack numbers remain after `first`.
 pub(crate) fn check_pack_number(first: u32, directory: &Path) -> Result<(), StoreError> {
     if first >= PackAddress::MAX_PACK - RESERVED {
-        return Err(StoreError::corrupt(directory, 0, "no numbers are left for packs"));
+        return Err(StoreError::corrupt(
+            directory,
+            0,
+            "no numbers are left for packs",
+        ));
     }
     Ok(())
 }
@@ -50,7 +62,9 @@ pub(crate) fn check_pack_number(first: u32, directory: &Path) -> Result<(), Stor
 pub(crate) fn create_directories(log: &Log) -> Result<(), StoreError> {
     ensure_directory(&**log.disk(), &pack_directory(log))?;
     ensure_directory(&**log.disk(), &catalog::directory(log.path()))?;
-    log.disk().sync_directory(log.path()).map_err(StoreError::io(log.path(), "fsync"))
+    log.disk()
+        .sync_directory(log.path())
+        .map_err(StoreError::io(log.path(), "fsync"))
 }
 
 /// If this fails, the next checkpoint tries again.
@@ -72,12 +86,22 @@ pub(crate) struct Reservation {
 impl Reservation {
     pub fn new(log: &Arc<Log>, last_pack: u32) -> Result<Reservation, StoreError> {
         create_directories(log)?;
-        let (first, lock) = (next_pack(log, last_pack)?, LockFile::open(&**log.disk(), log.path())?);
+        let (first, lock) = (
+            next_pack(log, last_pack)?,
+            LockFile::open(&**log.disk(), log.path())?,
+        );
         lock.lock(bulk_writer(first))?;
         let directory = pack_directory(log).join(format!("{first:08x}{BULK_SUFFIX}"));
-        let reservation = Reservation { log: log.clone(), lock, numbers: first..first + RESERVED, directory };
+        let reservation = Reservation {
+            log: log.clone(),
+            lock,
+            numbers: first..first + RESERVED,
+            directory,
+        };
         let directory = &reservation.directory;
-        log.disk().create_directory(directory).map_err(StoreError::io(directory, "create the directory"))?;
+        log.disk()
+            .create_directory(directory)
+            .map_err(StoreError::io(directory, "create the directory"))?;
         Ok(reservation)
     }
 }

@@ -95,7 +95,12 @@ pub struct Pruner<'a> {
 
 impl<'a> Pruner<'a> {
     pub(crate) fn new(epochs: &'a EpochSet, limits: Limits) -> Self {
-        Pruner { log: epochs.log(), epochs, limits, headroom: 0 }
+        Pruner {
+            log: epochs.log(),
+            epochs,
+            limits,
+            headroom: 0,
+        }
     }
 
     pub(crate) fn with_headroom(self, headroom: u64) -> Self {
@@ -110,21 +115,32 @@ impl<'a> Pruner<'a> {
             return Ok(Vec::new());
         }
         let plan = self.plan(&checkpoints, pruning)?;
-        if let Some(base) = plan
-            .base
-            .filter(|base| *base > 0 || self.log.start().is_ok_and(|start| start.next() < checkpoints[0].segment))
-        {
+        if let Some(base) = plan.base.filter(|base| {
+            *base > 0
+                || self
+                    .log
+                    .start()
+                    .is_ok_and(|start| start.next() < checkpoints[0].segment)
+        }) {
             // The base and the newest checkpoint are about to become the only source of their
             // pages.
-            for checkpoint in BTreeSet::from([base, checkpoints.len() - 1]).into_iter().map(|n| &checkpoints[n]) {
-                checkpoint.packs(self.log).check_complete(checkpoint.roots())?;
+            for checkpoint in BTreeSet::from([base, checkpoints.len() - 1])
+                .into_iter()
+                .map(|n| &checkpoints[n])
+            {
+                checkpoint
+                    .packs(self.log)
+                    .check_complete(checkpoint.roots())?;
                 self.log.reader_at(checkpoint.segment, checkpoint.offset)?;
             }
         }
         // Creating a branch or tag checks under the same lock that its version still exists.
         let (copies, kept) = self.log.with_appends_blocked(|| {
             let kept = self.retained_set(&checkpoints, &plan)?;
-            Ok::<_, StoreError>((self.remove_checkpoints(&checkpoints, &kept.checkpoints)?, kept))
+            Ok::<_, StoreError>((
+                self.remove_checkpoints(&checkpoints, &kept.checkpoints)?,
+                kept,
+            ))
         })?;
         self.record_clock()?;
         Ok([copies, self.remove_obsolete(&kept)?].concat())
@@ -137,22 +153,35 @@ impl<'a> Pruner<'a> {
         let all = Manifest::read_all(self.log)?;
         let kept = Vec::from_iter(all.iter().skip_while(|at| at.version != first));
         let is_removed = self.log.with_appends_blocked(|| {
-            if kept.is_empty() || self.oldest_referenced()?.is_some_and(|oldest| oldest < first) {
+            if kept.is_empty()
+                || self
+                    .oldest_referenced()?
+                    .is_some_and(|oldest| oldest < first)
+            {
                 return Ok(false);
             }
             self.remove_checkpoints(&all, &kept).map(|_| true)
         })?;
         if is_removed {
-            self.remove_obsolete(&RetainedSet { segment: kept[0].segment, checkpoints: kept })?;
+            self.remove_obsolete(&RetainedSet {
+                segment: kept[0].segment,
+                checkpoints: kept,
+            })?;
         }
         Ok(is_removed)
     }
 
     /// Records the clock of an idle store, which has no commits that could confirm a later reading.
     fn record_clock(&self) -> Result<(), StoreError> {
-        let (now_ms, last_ms, before) =
-            (self.log.disk().now_ms(), self.epochs.last_time_ms(), ClockFile::read(self.log));
-        let (recent, mut clock) = (now_ms - clock_margin_ms(self.epochs.retention()?)..=now_ms, before);
+        let (now_ms, last_ms, before) = (
+            self.log.disk().now_ms(),
+            self.epochs.last_time_ms(),
+            ClockFile::read(self.log),
+        );
+        let (recent, mut clock) = (
+            now_ms - clock_margin_ms(self.epochs.retention()?)..=now_ms,
+            before,
+        );
         if last_ms < *recent.start() && !recent.contains(&clock.reading_ms) {
             clock.reading_ms = now_ms;
         }
@@ -172,12 +201,18 @@ impl<'a> Pruner<'a> {
     /// `Log` if a file operation fails. Some files may have been removed.
     pub fn keep_newest(&self, checkpoints: usize) -> Result<(), StoreError> {
         let all = Manifest::read_all(self.log)?;
-        let kept: Vec<&Manifest> = all[all.len().saturating_sub(checkpoints)..].iter().collect();
+        let kept: Vec<&Manifest> = all[all.len().saturating_sub(checkpoints)..]
+            .iter()
+            .collect();
         if kept.is_empty() {
             return Ok(());
         }
         self.remove_checkpoints(&all, &kept)?;
-        self.remove_obsolete(&RetainedSet { segment: kept[0].segment, checkpoints: kept }).map(drop)
+        self.remove_obsolete(&RetainedSet {
+            segment: kept[0].segment,
+            checkpoints: kept,
+        })
+        .map(drop)
     }
 
     /// Returns the version up to which the log could be removed if no other node needed it.
@@ -196,7 +231,11 @@ impl<'a> Pruner<'a> {
             usage.history_bytes() > self.allowance(&usage)
         };
         let is_purgeable = is_base && self.uploaded(&first, false)? > 0;
-        Ok(if is_purgeable { Version(first[0].segment.0.saturating_sub(1)) } else { Version(0) })
+        Ok(if is_purgeable {
+            Version(first[0].segment.0.saturating_sub(1))
+        } else {
+            Version(0)
+        })
     }
 
     /// Returns true if the first checkpoint is at or before the start of the retention period.
@@ -204,7 +243,9 @@ impl<'a> Pruner<'a> {
         let age_ms = self.epochs.last_time_ms().abs_diff(first[0].time_ms);
         let expired = match self.epochs.retention()? {
             // Only the later checkpoints can confirm that this time has passed.
-            Retention::Time(ms @ 1..) if age_ms >= ms => self.expired(&Manifest::read_all(self.log)?, 0)?,
+            Retention::Time(ms @ 1..) if age_ms >= ms => {
+                self.expired(&Manifest::read_all(self.log)?, 0)?
+            }
             _ => self.expired(first, 0)?,
         };
         Ok(expired > 0)
@@ -214,7 +255,11 @@ impl<'a> Pruner<'a> {
     fn remove_obsolete(&self, kept: &RetainedSet<'_>) -> Result<Vec<ObsoleteFile>, StoreError> {
         let disk = self.log.disk();
         let copies = catalog::list_copies(&**disk, self.log.path())?;
-        for checkpoint in kept.checkpoints.iter().filter(|kept| !copies.contains(&kept.version)) {
+        for checkpoint in kept
+            .checkpoints
+            .iter()
+            .filter(|kept| !copies.contains(&kept.version))
+        {
             catalog::copy(&**disk, self.log.path(), checkpoint.version)?;
         }
         let obsolete = self.obsolete_files(kept, &self.log.list()?)?;
@@ -222,11 +267,16 @@ impl<'a> Pruner<'a> {
             // Sync the catalog first. After a crash, a removed manifest must not reappear without
             // its packs, and a new one must not be lost along with its log.
             let dir = catalog::directory(self.log.path());
-            disk.sync_directory(&dir).map_err(StoreError::io(&dir, "fsync"))?;
+            disk.sync_directory(&dir)
+                .map_err(StoreError::io(&dir, "fsync"))?;
         }
-        for ObsoleteFile { file, .. } in obsolete.iter().filter(|obsolete| obsolete.file.starts_with("chunks")) {
+        for ObsoleteFile { file, .. } in obsolete
+            .iter()
+            .filter(|obsolete| obsolete.file.starts_with("chunks"))
+        {
             let path = self.log.path().join(file);
-            disk.remove(&path).map_err(StoreError::io(&path, "remove"))?;
+            disk.remove(&path)
+                .map_err(StoreError::io(&path, "remove"))?;
         }
         if self.log.start()?.next() < kept.segment {
             self.log.purge(kept.segment)?;
@@ -244,24 +294,43 @@ impl<'a> Pruner<'a> {
         segments: &[Version],
     ) -> Result<Vec<ObsoleteFile>, StoreError> {
         let (disk, dir) = (self.log.disk(), pack_directory(self.log));
-        let RetainedSet { checkpoints: kept, segment } = kept;
-        let packs: BTreeSet<u32> = kept.iter().flat_map(|kept| kept.packs.iter().copied()).collect();
+        let RetainedSet {
+            checkpoints: kept,
+            segment,
+        } = kept;
+        let packs: BTreeSet<u32> = kept
+            .iter()
+            .flat_map(|kept| kept.packs.iter().copied())
+            .collect();
         let is_obsolete = |name: &str| match name.rsplit_once('.') {
-            Some((number, "pack")) => u32::from_str_radix(number, 16).is_ok_and(|number| !packs.contains(&number)),
-            Some((version, "manifest")) => {
-                u64::from_str_radix(version, 16).is_ok_and(|at| kept.iter().all(|kept| kept.version.0 != at))
+            Some((number, "pack")) => {
+                u32::from_str_radix(number, 16).is_ok_and(|number| !packs.contains(&number))
             }
+            Some((version, "manifest")) => u64::from_str_radix(version, 16)
+                .is_ok_and(|at| kept.iter().all(|kept| kept.version.0 != at)),
             _ => false,
         };
         let names = catalog::names_in(&**disk, &dir)?;
-        let mut paths: Vec<PathBuf> =
-            names.iter().filter(|name| name.to_str().is_some_and(is_obsolete)).map(|name| dir.join(name)).collect();
+        let mut paths: Vec<PathBuf> = names
+            .iter()
+            .filter(|name| name.to_str().is_some_and(is_obsolete))
+            .map(|name| dir.join(name))
+            .collect();
         paths.sort_unstable();
         let before = segments.windows(2).take_while(|pair| pair[1] <= *segment);
         paths.extend(before.map(|pair| segment_path(self.log.path(), pair[0])));
         let obsolete = paths.into_iter().map(|path| {
-            let bytes = disk.stat(&path).map_err(StoreError::io(&path, "look at"))?.length;
-            Ok(ObsoleteFile { file: path.strip_prefix(self.log.path()).expect("it is in the store").to_owned(), bytes })
+            let bytes = disk
+                .stat(&path)
+                .map_err(StoreError::io(&path, "look at"))?
+                .length;
+            Ok(ObsoleteFile {
+                file: path
+                    .strip_prefix(self.log.path())
+                    .expect("it is in the store")
+                    .to_owned(),
+                bytes,
+            })
         });
         obsolete.collect()
     }
@@ -274,11 +343,18 @@ impl<'a> Pruner<'a> {
         plan: &PruningPlan,
     ) -> Result<RetainedSet<'e>, StoreError> {
         let referred = self.oldest_referenced()?;
-        let base = referred.map_or(checkpoints.len(), |oldest| checkpoints.partition_point(|at| at.version <= oldest));
+        let base = referred.map_or(checkpoints.len(), |oldest| {
+            checkpoints.partition_point(|at| at.version <= oldest)
+        });
         let base = base.checked_sub(1).min(plan.base);
-        let is_kept =
-            |(n, at): &(usize, &Manifest)| *n == 0 && plan.keeps_first || plan.intermediate.contains(&at.version);
-        let kept = checkpoints[base.unwrap_or(0)..].iter().enumerate().filter(is_kept).map(|(_, at)| at);
+        let is_kept = |(n, at): &(usize, &Manifest)| {
+            *n == 0 && plan.keeps_first || plan.intermediate.contains(&at.version)
+        };
+        let kept = checkpoints[base.unwrap_or(0)..]
+            .iter()
+            .enumerate()
+            .filter(is_kept)
+            .map(|(_, at)| at);
         Ok(RetainedSet {
             checkpoints: kept.collect(),
             segment: base.map_or(Version(0), |base| checkpoints[base].segment),
@@ -293,8 +369,13 @@ impl<'a> Pruner<'a> {
         self.epochs.refresh()?;
         let visited = TailReader::new(self.epochs).visit(|referred: &mut Vec<Version>, item| {
             let position = item.entry.position;
-            let entry = item.epoch.log_reader.segment(position.segment).entry(position.offset)?;
-            let found = referenced_by(&entry).map_err(|defect| defect.at(self.log.path(), position.offset))?;
+            let entry = item
+                .epoch
+                .log_reader
+                .segment(position.segment)
+                .entry(position.offset)?;
+            let found = referenced_by(&entry)
+                .map_err(|defect| defect.at(self.log.path(), position.offset))?;
             referred.extend(found.map(|(_, version)| version));
             Ok(true)
         })?;
@@ -304,12 +385,22 @@ impl<'a> Pruner<'a> {
 
     /// Removes manifests without syncing, because writers are blocked. `remove_obsolete` syncs.
     /// Returns the removed copies.
-    fn remove_checkpoints(&self, all: &[Manifest], kept: &[&Manifest]) -> Result<Vec<ObsoleteFile>, StoreError> {
+    fn remove_checkpoints(
+        &self,
+        all: &[Manifest],
+        kept: &[&Manifest],
+    ) -> Result<Vec<ObsoleteFile>, StoreError> {
         let (disk, store, mut copies) = (self.log.disk(), self.log.path(), Vec::new());
-        for gone in all.iter().filter(|one| kept.iter().all(|kept| kept.version != one.version)) {
+        for gone in all
+            .iter()
+            .filter(|one| kept.iter().all(|kept| kept.version != one.version))
+        {
             if let Ok(stat) = disk.stat(&catalog::path_of_copy(store, gone.version)) {
                 let file = catalog::path_of_copy(Path::new(""), gone.version);
-                copies.push(ObsoleteFile { file, bytes: stat.length });
+                copies.push(ObsoleteFile {
+                    file,
+                    bytes: stat.length,
+                });
             }
             catalog::remove(&**disk, store, gone.version)?;
         }
@@ -322,7 +413,11 @@ impl<'a> Pruner<'a> {
     /// then has every version that an entry may reference, however late the entry arrives.
     fn expired(&self, checkpoints: &[Manifest], slack_ms: i64) -> Result<usize, StoreError> {
         let (retention, is_node) = (self.epochs.retention()?, self.log.is_replica());
-        let now_ms = if is_node { self.epochs.last_time_ms() - slack_ms } else { self.log.disk().now_ms() };
+        let now_ms = if is_node {
+            self.epochs.last_time_ms() - slack_ms
+        } else {
+            self.log.disk().now_ms()
+        };
         let clock = ClockFile::read(self.log);
         // A time that a later commit has contradicted confirms nothing.
         let recorded = checkpoints
@@ -336,18 +431,27 @@ impl<'a> Pruner<'a> {
             let at = &checkpoints[*index];
             match retention {
                 Retention::Versions(versions) => {
-                    at.version.0 <= self.log.visible().0.saturating_sub(versions) && (!is_node || at.time_ms <= now_ms)
+                    at.version.0 <= self.log.visible().0.saturating_sub(versions)
+                        && (!is_node || at.time_ms <= now_ms)
                 }
                 Retention::Time(0) => at.time_ms <= now_ms,
                 // A checkpoint whose time has stepped back may be the one that is wrong.
                 Retention::Time(ms) => {
-                    let backdated_ms = if at.version >= clock.backdated { clock.backdated_until_ms } else { 0 };
-                    at.time_ms.max(checkpoints[index.saturating_sub(1)].time_ms).max(backdated_ms)
+                    let backdated_ms = if at.version >= clock.backdated {
+                        clock.backdated_until_ms
+                    } else {
+                        0
+                    };
+                    at.time_ms
+                        .max(checkpoints[index.saturating_sub(1)].time_ms)
+                        .max(backdated_ms)
                         <= confirmed_ms.saturating_sub_unsigned(ms)
                 }
             }
         };
-        Ok((0..checkpoints.len()).rfind(is_expired).map_or(0, |index| index + 1))
+        Ok((0..checkpoints.len())
+            .rfind(is_expired)
+            .map_or(0, |index| index + 1))
     }
 
     /// Returns the number of checkpoints before which everything has been uploaded.
@@ -359,28 +463,57 @@ impl<'a> Pruner<'a> {
     /// Returns the largest history that satisfies the size limits and leaves the headroom.
     fn allowance(&self, usage: &DiskUsage) -> u64 {
         let limits = self.epochs.borrow_current().index.read().size_limits();
-        let min_free = limits.min_free_bytes_of(usage.space()).saturating_add(self.headroom);
-        usage.allowance(SizeLimits { min_free_bytes: Some(min_free), ..limits })
+        let min_free = limits
+            .min_free_bytes_of(usage.space())
+            .saturating_add(self.headroom);
+        usage.allowance(SizeLimits {
+            min_free_bytes: Some(min_free),
+            ..limits
+        })
     }
 
     /// Selects the base and the checkpoints after it.
-    pub(crate) fn plan(&self, checkpoints: &[Manifest], pruning: Pruning) -> Result<PruningPlan, StoreError> {
-        let grace_ms = if pruning == Pruning::Complete { 0 } else { GRACE_PERIOD_MS };
-        let (expired, usage) = (self.expired(checkpoints, grace_ms)?, DiskUsage::read(self.log, checkpoints)?);
-        let (allowance, has_large_packs) = (self.allowance(&usage), usage.old_pack_bytes() > TOLERATED_PACK_BYTES);
-        let keeps_recent = usage.history_bytes() <= allowance && !(pruning == Pruning::Thorough && has_large_packs);
+    pub(crate) fn plan(
+        &self,
+        checkpoints: &[Manifest],
+        pruning: Pruning,
+    ) -> Result<PruningPlan, StoreError> {
+        let grace_ms = if pruning == Pruning::Complete {
+            0
+        } else {
+            GRACE_PERIOD_MS
+        };
+        let (expired, usage) = (
+            self.expired(checkpoints, grace_ms)?,
+            DiskUsage::read(self.log, checkpoints)?,
+        );
+        let (allowance, has_large_packs) = (
+            self.allowance(&usage),
+            usage.old_pack_bytes() > TOLERATED_PACK_BYTES,
+        );
+        let keeps_recent = usage.history_bytes() <= allowance
+            && !(pruning == Pruning::Thorough && has_large_packs);
         let recent_ms = self.log.disk().now_ms() - if keeps_recent { grace_ms } else { 0 };
-        let intermediate = self.intermediate_checkpoints(checkpoints, expired, recent_ms, &usage)?;
+        let intermediate =
+            self.intermediate_checkpoints(checkpoints, expired, recent_ms, &usage)?;
         let oversized = self.oversized(checkpoints, &intermediate, &usage, grace_ms);
         let uploaded = self.uploaded(checkpoints, grace_ms > 0)?;
         if oversized > expired {
-            let (store, bytes, is_waiting) = (self.log.path().display(), usage.history_bytes(), uploaded < oversized);
+            let (store, bytes, is_waiting) = (
+                self.log.path().display(),
+                usage.history_bytes(),
+                uploaded < oversized,
+            );
             tracing::warn!(%store, bytes, allowance, is_waiting, "the history exceeds its size limit");
         }
         let behind = expired.max(oversized);
         // Without a base, the first checkpoint is needed only if the log no longer starts before it.
         let keeps_first = behind > 0 || !has_large_packs || self.log.start()? > Version(0);
-        Ok(PruningPlan { base: behind.min(uploaded).checked_sub(1), intermediate, keeps_first })
+        Ok(PruningPlan {
+            base: behind.min(uploaded).checked_sub(1),
+            intermediate,
+            keeps_first,
+        })
     }
 
     /// Returns the number of checkpoints up to the oldest one with which the history would satisfy
@@ -393,17 +526,33 @@ impl<'a> Pruner<'a> {
         slack_ms: i64,
     ) -> usize {
         let allowance = self.allowance(usage);
-        let kept_after = |n: usize| checkpoints[n..].iter().filter(|at| intermediate.contains(&at.version));
-        if usage.history_bytes_with(Version(0), checkpoints.iter().take(1).chain(kept_after(0))) <= allowance {
+        let kept_after = |n: usize| {
+            checkpoints[n..]
+                .iter()
+                .filter(|at| intermediate.contains(&at.version))
+        };
+        if usage.history_bytes_with(Version(0), checkpoints.iter().take(1).chain(kept_after(0)))
+            <= allowance
+        {
             return 0;
         }
         let fits = |n: &usize| {
             let base = &checkpoints[*n];
-            usage.history_bytes_with(base.segment, [base].into_iter().chain(kept_after(*n))) <= allowance
+            usage.history_bytes_with(base.segment, [base].into_iter().chain(kept_after(*n)))
+                <= allowance
         };
-        let count = (0..checkpoints.len()).find(fits).map_or(checkpoints.len(), |n| n + 1);
-        let newest_ms = if self.log.is_replica() { self.epochs.last_time_ms() - slack_ms } else { i64::MAX };
-        checkpoints[..count].iter().take_while(|at| at.time_ms <= newest_ms).count()
+        let count = (0..checkpoints.len())
+            .find(fits)
+            .map_or(checkpoints.len(), |n| n + 1);
+        let newest_ms = if self.log.is_replica() {
+            self.epochs.last_time_ms() - slack_ms
+        } else {
+            i64::MAX
+        };
+        checkpoints[..count]
+            .iter()
+            .take_while(|at| at.time_ms <= newest_ms)
+            .count()
     }
 
     /// Selects the checkpoints to keep after the base:
@@ -427,13 +576,22 @@ impl<'a> Pruner<'a> {
         let max_gap_bytes = TARGET_BYTES.min(self.allowance(usage) / STEPS);
         let (mut intermediate, mut rest) = (BTreeSet::new(), usage.segments());
         for (n, checkpoint) in checkpoints.iter().enumerate() {
-            let (gap, after) = rest.split_at(rest.partition_point(|(first, _)| *first <= checkpoint.version));
+            let (gap, after) =
+                rest.split_at(rest.partition_point(|(first, _)| *first <= checkpoint.version));
             let is_far = gap.len() >= MAX_GAP_SEGMENTS
-                || gap.first().is_some_and(|(first, _)| checkpoint.version.0 - first.0 >= MAX_GAP_VERSIONS)
+                || gap
+                    .first()
+                    .is_some_and(|(first, _)| checkpoint.version.0 - first.0 >= MAX_GAP_VERSIONS)
                 || gap.iter().map(|(_, bytes)| bytes).sum::<u64>() >= max_gap_bytes.max(1);
-            let ends_step =
-                n + 1 >= expired && checkpoints.get(n + 1).is_none_or(|next| step(next) != step(checkpoint));
-            if ends_step || is_far || checkpoint.bulk_root.is_some() || checkpoint.time_ms > recent_ms {
+            let ends_step = n + 1 >= expired
+                && checkpoints
+                    .get(n + 1)
+                    .is_none_or(|next| step(next) != step(checkpoint));
+            if ends_step
+                || is_far
+                || checkpoint.bulk_root.is_some()
+                || checkpoint.time_ms > recent_ms
+            {
                 intermediate.insert(checkpoint.version);
                 rest = after;
             }

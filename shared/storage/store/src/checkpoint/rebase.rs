@@ -38,7 +38,10 @@ pub struct Rebaser<'a> {
 
 impl<'a> Rebaser<'a> {
     pub(crate) fn new(store: &'a Arc<Store>) -> Self {
-        Rebaser { store, log: store.log() }
+        Rebaser {
+            store,
+            log: store.log(),
+        }
     }
 
     /// Rebases the local checkpoint `version` onto the checkpoint `onto`, which must be in
@@ -55,32 +58,65 @@ impl<'a> Rebaser<'a> {
         should_continue: &dyn Fn() -> bool,
     ) -> Result<Vec<u32>, StoreError> {
         let directory = &UploadState::new(self.log).rebase_directory();
-        let files = ManifestFiles { disk: &**disk, store: directory, ..ManifestFiles::of(self.log) };
+        let files = ManifestFiles {
+            disk: &**disk,
+            store: directory,
+            ..ManifestFiles::of(self.log)
+        };
         let theirs = files.read_original(onto)?;
         let mut manifest = Manifest::read(self.log, version)?;
         let epoch = Arc::new(Epoch::from_checkpoint(self.log, &manifest)?);
         let packs = theirs.packs_in(disk, directory, self.store.id(), self.log.shared_keys());
-        let number = theirs.packs.iter().copied().fold(theirs.last_pack, u32::max).saturating_add(1);
+        let number = theirs
+            .packs
+            .iter()
+            .copied()
+            .fold(theirs.last_pack, u32::max)
+            .saturating_add(1);
         check_pack_number(number, packs.directory())?;
-        let (packs, dictionary, number) = with_dictionary(self.store, &epoch, version, &packs, number)?;
+        let (packs, dictionary, number) =
+            with_dictionary(self.store, &epoch, version, &packs, number)?;
         let own = manifest.packs(self.log);
-        let own_bytes = own.numbers().map(|number| own.length(number)).sum::<Result<u64, _>>()?;
+        let own_bytes = own
+            .numbers()
+            .map(|number| own.length(number))
+            .sum::<Result<u64, _>>()?;
         let mut writer = Writer::begin(&packs, number, manifest.compression, dictionary)?;
         if manifest.bulk_root.is_some() {
-            return Err(StoreError::Cluster { reason: "a checkpoint with a bulk tree cannot be rebased".into() });
+            return Err(StoreError::Cluster {
+                reason: "a checkpoint with a bulk tree cannot be rebased".into(),
+            });
         }
         let mut stored = StoredTrees::new(&epoch.index.read(), theirs.trees());
         for (tree, root) in manifest.trees_by_age() {
             let snapshot = Snapshot::from_epoch(self.store, &epoch, tree.branch, tree.at)?;
-            *root = write_in_pieces(stored.plan(&epoch, &snapshot, None)?, &snapshot, &mut writer, should_continue)?;
-            stored.insert(&epoch.index.read(), Pin { root: *root, ..tree });
+            *root = write_in_pieces(
+                stored.plan(&epoch, &snapshot, None)?,
+                &snapshot,
+                &mut writer,
+                should_continue,
+            )?;
+            stored.insert(
+                &epoch.index.read(),
+                Pin {
+                    root: *root,
+                    ..tree
+                },
+            );
         }
         let written = (!writer.is_empty()).then(|| writer.finish()).transpose()?;
         let packs = packs.with(packs.numbers().chain(written.map(|_| number)));
         (manifest.packs, manifest.last_pack) = (packs.sorted_numbers(), number);
         // This estimate triggers compaction if the database has shrunk, but not if it only grew.
         manifest.live_bytes = manifest.live_bytes.max(theirs.live_bytes).min(own_bytes);
-        compact(&mut manifest, &packs, number + 1, dictionary, false, u64::MAX)?;
+        compact(
+            &mut manifest,
+            &packs,
+            number + 1,
+            dictionary,
+            false,
+            u64::MAX,
+        )?;
         files.write(&manifest)?;
         Ok(manifest.packs)
     }

@@ -13,8 +13,12 @@ use crate::store::Store;
 pub(crate) fn referenced_by(entry: &EntryRef<'_>) -> Result<Option<(BranchId, Version)>, Defect> {
     let note = entry.note()?;
     Ok(match entry.header.kind {
-        Some(EntryKind::BranchCreated) => BranchNote::decode(&note).map(|note| (note.parent, note.fork)),
-        Some(EntryKind::Tagged) => TagNote::decode(&note).map(|note| (entry.header.branch, note.version)),
+        Some(EntryKind::BranchCreated) => {
+            BranchNote::decode(&note).map(|note| (note.parent, note.fork))
+        }
+        Some(EntryKind::Tagged) => {
+            TagNote::decode(&note).map(|note| (entry.header.branch, note.version))
+        }
         Some(EntryKind::Transaction) => TransactionNote::decode(&note).and_then(|note| note.merged),
         _ => None,
     })
@@ -30,12 +34,16 @@ pub(crate) fn references_before(
 ) -> Result<bool, StoreError> {
     let (log_reader, mut cursor) = store.log().reader_at(segment, offset.max(HEADER))?;
     let has = |(branch, at)| {
-        at >= checkpoint || Snapshot::at_version(store, branch, checkpoint).is_ok_and(|then| then.version() <= at)
+        at >= checkpoint
+            || Snapshot::at_version(store, branch, checkpoint)
+                .is_ok_and(|then| then.version() <= at)
     };
     let (mut version, mut found) = (after, false);
     while version < to && !found {
         let entry = log_reader.read(version, &mut cursor)?;
-        found = !referenced_by(&entry).map_err(|defect| defect.at(store.path(), cursor.offset))?.is_none_or(has)
+        found = !referenced_by(&entry)
+            .map_err(|defect| defect.at(store.path(), cursor.offset))?
+            .is_none_or(has)
             || entry.bulk_checkpoint() > Some(checkpoint);
         version = entry.header.version;
         cursor.offset += entry.header.length;

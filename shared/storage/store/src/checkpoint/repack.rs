@@ -40,11 +40,23 @@ impl Repacker<'_> {
                 Some(copy) => copy,
                 None => self.copy(root, &self.copies.relatives(&index, commit), &mut writer)?,
             };
-            self.copies.insert(&index, Pin { root: *root, ..tree });
+            self.copies.insert(
+                &index,
+                Pin {
+                    root: *root,
+                    ..tree
+                },
+            );
             self.originals.insert((tree.branch, tree.at), tree.root);
         }
         if let Some(root) = &mut manifest.bulk_root {
-            *root = self.copy(root, &self.copies.relatives(&index, (BranchId::MAIN, manifest.version)), &mut writer)?;
+            *root = self.copy(
+                root,
+                &self
+                    .copies
+                    .relatives(&index, (BranchId::MAIN, manifest.version)),
+                &mut writer,
+            )?;
         }
         if !writer.is_empty() {
             writer.finish()?;
@@ -54,8 +66,15 @@ impl Repacker<'_> {
         Ok(self.new.check_complete(manifest.roots())?)
     }
 
-    fn copy(&self, root: &Root, relatives: &[Pin], writer: &mut Writer) -> Result<Root, StoreError> {
-        let base = relatives.first().map(|base| (self.originals[&(base.branch, base.at)], base.root));
+    fn copy(
+        &self,
+        root: &Root,
+        relatives: &[Pin],
+        writer: &mut Writer,
+    ) -> Result<Root, StoreError> {
+        let base = relatives
+            .first()
+            .map(|base| (self.originals[&(base.branch, base.at)], base.root));
         let (before, copied) = base.unwrap_or((Root::EMPTY, Root::EMPTY));
         let similar = Vec::from_iter(relatives.iter().map(|tree| tree.root));
         let mut changed = before.differing(root, self.old)?;
@@ -63,9 +82,14 @@ impl Repacker<'_> {
         changed.extend((before.pages + 1..=root.pages).map(PageNo));
         writer.update_sharing(&copied, &similar, root.pages, &changed, &mut |no| {
             if !(self.should_continue)() {
-                return Err(StoreError::Interrupted { what: "the erasure" });
+                return Err(StoreError::Interrupted {
+                    what: "the erasure",
+                });
             }
-            Ok(self.old.page(root, no)?.unwrap_or_else(|| Cow::Owned(vec![0; self.page_size])))
+            Ok(self
+                .old
+                .page(root, no)?
+                .unwrap_or_else(|| Cow::Owned(vec![0; self.page_size])))
         })
     }
 }

@@ -33,12 +33,26 @@ impl Update {
     /// Compares every page of `snapshot` with the `similar` trees, of which the first is the base.
     pub fn of_all_pages(snapshot: &Snapshot, similar: Vec<Root>) -> Update {
         let base = similar.first().copied().unwrap_or(Root::EMPTY);
-        Update { base, changed: (1..=snapshot.page_count()).map(PageNo).collect(), similar }
+        Update {
+            base,
+            changed: (1..=snapshot.page_count()).map(PageNo).collect(),
+            similar,
+        }
     }
 
     pub fn write(&self, snapshot: &Snapshot, writer: &mut Writer) -> Result<Root, StoreError> {
-        let mut read = |no: PageNo| snapshot.page(no).map_err(|error| snapshot.read_error(&error).into());
-        writer.update_sharing(&self.base, &self.similar, snapshot.page_count(), &self.changed, &mut read)
+        let mut read = |no: PageNo| {
+            snapshot
+                .page(no)
+                .map_err(|error| snapshot.read_error(&error).into())
+        };
+        writer.update_sharing(
+            &self.base,
+            &self.similar,
+            snapshot.page_count(),
+            &self.changed,
+            &mut read,
+        )
     }
 }
 
@@ -58,7 +72,12 @@ impl StoredTrees {
 
     pub fn insert(&mut self, index: &Index, tree: Pin) {
         if tree.root.pages > 0 {
-            self.last = Some(*self.trees.entry(index.owner((tree.branch, tree.version))).or_insert(tree));
+            self.last = Some(
+                *self
+                    .trees
+                    .entry(index.owner((tree.branch, tree.version)))
+                    .or_insert(tree),
+            );
         }
     }
 
@@ -69,46 +88,90 @@ impl StoredTrees {
     /// Returns the trees that are likely to have pages of `point`, the most likely one first.
     pub fn relatives(&self, index: &Index, point: Point) -> Vec<Pin> {
         let (branch, at) = index.owner(point);
-        let merges = index.branch_or_dropped(branch).map_or(&[][..], |state| state.merges_up_to(at));
-        let sources = merges.iter().rev().take(MAX_SOURCES).map(|&(_, source, of)| (source, of));
+        let merges = index
+            .branch_or_dropped(branch)
+            .map_or(&[][..], |state| state.merges_up_to(at));
+        let sources = merges
+            .iter()
+            .rev()
+            .take(MAX_SOURCES)
+            .map(|&(_, source, of)| (source, of));
         let points = [point].into_iter().chain(sources);
-        points.flat_map(|at| [self.before(index, at), self.after(index, at)]).flatten().chain(self.last).collect()
+        points
+            .flat_map(|at| [self.before(index, at), self.after(index, at)])
+            .flatten()
+            .chain(self.last)
+            .collect()
     }
 
     /// Returns the newest tree from which commits lead to the pages of `point`.
     fn before(&self, index: &Index, (branch, at): Point) -> Option<Pin> {
-        index.page_lineage(branch, at).into_iter().find_map(|(branch, limit)| {
-            let since = index.last_fast_forward(branch, limit).unwrap_or_default();
-            self.trees.range((branch, since)..=(branch, limit)).next_back().map(|(_, tree)| *tree)
-        })
+        index
+            .page_lineage(branch, at)
+            .into_iter()
+            .find_map(|(branch, limit)| {
+                let since = index.last_fast_forward(branch, limit).unwrap_or_default();
+                self.trees
+                    .range((branch, since)..=(branch, limit))
+                    .next_back()
+                    .map(|(_, tree)| *tree)
+            })
     }
 
     fn after(&self, index: &Index, (branch, at): Point) -> Option<Pin> {
-        index.page_lineage(branch, at).into_iter().find_map(|(branch, limit)| {
-            self.trees.range((branch, limit)..=(branch, Version(u64::MAX))).next().map(|(_, tree)| *tree)
-        })
+        index
+            .page_lineage(branch, at)
+            .into_iter()
+            .find_map(|(branch, limit)| {
+                self.trees
+                    .range((branch, limit)..=(branch, Version(u64::MAX)))
+                    .next()
+                    .map(|(_, tree)| *tree)
+            })
     }
 
     /// Plans the tree of a snapshot of `epoch`. `origin` is the snapshot's tree in the epoch's
     /// checkpoint, if the new tree may refer to that.
-    pub fn plan(&self, epoch: &Arc<Epoch>, snapshot: &Snapshot, origin: Option<Root>) -> Result<Update, StoreError> {
+    pub fn plan(
+        &self,
+        epoch: &Arc<Epoch>,
+        snapshot: &Snapshot,
+        origin: Option<Root>,
+    ) -> Result<Update, StoreError> {
         let relatives = {
             let (index, point) = (epoch.index.read(), (snapshot.branch(), snapshot.version()));
             if let Some(base) = self.get(&index, point) {
-                return Ok(Update { base, changed: Vec::new(), similar: Vec::new() });
+                return Ok(Update {
+                    base,
+                    changed: Vec::new(),
+                    similar: Vec::new(),
+                });
             } else if let Some(base) = origin.filter(|_| self.before(&index, point).is_none()) {
                 // The pages descend from a bulk tree.
                 drop(index);
-                return Ok(Update { base, changed: snapshot.touched(), similar: Vec::new() });
+                return Ok(Update {
+                    base,
+                    changed: snapshot.touched(),
+                    similar: Vec::new(),
+                });
             }
             self.relatives(&index, point)
         };
         let similar = relatives.iter().map(|tree| tree.root).collect();
         if let Some(base) = relatives.first()
-            && let Some(then) = unless_pruned(Snapshot::from_epoch(snapshot.store(), epoch, base.branch, base.at))?
+            && let Some(then) = unless_pruned(Snapshot::from_epoch(
+                snapshot.store(),
+                epoch,
+                base.branch,
+                base.at,
+            ))?
             && (then.version(), then.page_count()) == (base.version, base.root.pages)
         {
-            return Ok(Update { base: base.root, changed: then.differing_pages(snapshot)?, similar });
+            return Ok(Update {
+                base: base.root,
+                changed: then.differing_pages(snapshot)?,
+                similar,
+            });
         }
         // A page that was lost with the start of the log fails here, instead of becoming zeroes.
         Ok(Update::of_all_pages(snapshot, similar))
@@ -116,7 +179,9 @@ impl StoredTrees {
 }
 
 /// Returns `None` for a version that is no longer stored.
-pub(crate) fn unless_pruned(snapshot: Result<Snapshot, StoreError>) -> Result<Option<Snapshot>, StoreError> {
+pub(crate) fn unless_pruned(
+    snapshot: Result<Snapshot, StoreError>,
+) -> Result<Option<Snapshot>, StoreError> {
     match snapshot {
         Err(StoreError::HistoryPruned { .. } | StoreError::BeforeHistory { .. }) => Ok(None),
         snapshot => snapshot.map(Some),

@@ -32,17 +32,41 @@ impl DiskUsage {
         let length = |path: &Path| match log.disk().stat(path) {
             // The file was pruned concurrently.
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(0),
-            stat => stat.map(|stat| stat.length).map_err(StoreError::io(path, "look at")),
+            stat => stat
+                .map(|stat| stat.length)
+                .map_err(StoreError::io(path, "look at")),
         };
         let segment = |first| Ok((first, length(&segment_path(log.path(), first))?));
-        let segments = log.list()?.into_iter().map(segment).collect::<Result<_, StoreError>>()?;
-        let numbers: BTreeSet<u32> = checkpoints.iter().flat_map(|checkpoint| &checkpoint.packs).copied().collect();
+        let segments = log
+            .list()?
+            .into_iter()
+            .map(segment)
+            .collect::<Result<_, StoreError>>()?;
+        let numbers: BTreeSet<u32> = checkpoints
+            .iter()
+            .flat_map(|checkpoint| &checkpoint.packs)
+            .copied()
+            .collect();
         let pack = |number| Ok((number, length(&pack_path(&pack_directory(log), number))?));
-        let mut old_packs: BTreeMap<u32, u64> = numbers.into_iter().map(pack).collect::<Result<_, StoreError>>()?;
-        let newest = checkpoints.last().into_iter().flat_map(|newest| &newest.packs);
+        let mut old_packs: BTreeMap<u32, u64> = numbers
+            .into_iter()
+            .map(pack)
+            .collect::<Result<_, StoreError>>()?;
+        let newest = checkpoints
+            .last()
+            .into_iter()
+            .flat_map(|newest| &newest.packs);
         let database_bytes = newest.filter_map(|number| old_packs.remove(number)).sum();
-        let space = log.disk().space(log.path()).map_err(StoreError::io(log.path(), "measure the file system of"))?;
-        Ok(DiskUsage { segments, old_packs, database_bytes, space })
+        let space = log
+            .disk()
+            .space(log.path())
+            .map_err(StoreError::io(log.path(), "measure the file system of"))?;
+        Ok(DiskUsage {
+            segments,
+            old_packs,
+            database_bytes,
+            space,
+        })
     }
 
     pub fn segments(&self) -> &[(Version, u64)] {
@@ -59,7 +83,11 @@ impl DiskUsage {
 
     /// Returns the size of the segments that start at or after `first`.
     pub fn log_bytes_from(&self, first: Version) -> u64 {
-        self.segments.iter().filter(|(segment, _)| *segment >= first).map(|(_, bytes)| bytes).sum()
+        self.segments
+            .iter()
+            .filter(|(segment, _)| *segment >= first)
+            .map(|(_, bytes)| bytes)
+            .sum()
     }
 
     pub fn old_pack_bytes(&self) -> u64 {
@@ -72,9 +100,17 @@ impl DiskUsage {
 
     /// Returns the size of the history if the log started with the segment `first`, and if only the
     /// checkpoints `kept` existed.
-    pub fn history_bytes_with<'m>(&self, first: Version, kept: impl Iterator<Item = &'m Manifest>) -> u64 {
+    pub fn history_bytes_with<'m>(
+        &self,
+        first: Version,
+        kept: impl Iterator<Item = &'m Manifest>,
+    ) -> u64 {
         let packs: BTreeSet<&u32> = kept.flat_map(|checkpoint| &checkpoint.packs).collect();
-        self.log_bytes_from(first) + packs.into_iter().filter_map(|number| self.old_packs.get(number)).sum::<u64>()
+        self.log_bytes_from(first)
+            + packs
+                .into_iter()
+                .filter_map(|number| self.old_packs.get(number))
+                .sum::<u64>()
     }
 
     /// Returns the largest history that satisfies the limits.

@@ -33,7 +33,11 @@ pub struct Appender<'a> {
 
 impl<'a> Appender<'a> {
     pub(crate) fn new(store: &'a Arc<Store>) -> Self {
-        Appender { store, log: store.log(), epochs: store.epochs() }
+        Appender {
+            store,
+            log: store.log(),
+            epochs: store.epochs(),
+        }
     }
 
     /// Appends and publishes entries atomically. `appended` receives the first version as soon as
@@ -48,36 +52,56 @@ impl<'a> Appender<'a> {
             return ClusterAppender::new(self.store).append(durability, requests, appended);
         }
         let written = self.log.append(durability, || self.propose(requests));
-        let written = written.inspect_err(|error| Checkpointer::new(self.store).schedule_after(error))?;
+        let written =
+            written.inspect_err(|error| Checkpointer::new(self.store).schedule_after(error))?;
         let first = written.start.version.next();
         appended(first, written.truncations);
         self.log.publish(durability, &written)?;
         self.epochs.refresh()?;
         Checkpointer::new(self.store).schedule_if_due();
-        self.store.reencryption_scheduler().spawn_if_due(self.log, self.store);
-        Ok(Appended { first, pending: None })
+        self.store
+            .reencryption_scheduler()
+            .spawn_if_due(self.log, self.store);
+        Ok(Appended {
+            first,
+            pending: None,
+        })
     }
 
     fn propose<'e>(&self, requests: Vec<AppendRequest<'e>>) -> Result<Proposal<'e>, StoreError> {
         for (version, truncations) in requests.iter().filter_map(|request| request.truncations) {
             if self.log.head().is_lost(version, truncations) {
-                return Err(LogError::Lost { path: self.log.path().to_owned(), version }.into());
+                return Err(LogError::Lost {
+                    path: self.log.path().to_owned(),
+                    version,
+                }
+                .into());
             }
         }
         let has_tail = self.epochs.refresh()? < self.log.head().written();
-        let mut tail = if has_tail { TailReader::new(self.epochs).summary()? } else { Tail::default() };
+        let mut tail = if has_tail {
+            TailReader::new(self.epochs).summary()?
+        } else {
+            Tail::default()
+        };
         // Control entries are checked against the index only, so publish a tail that affects them.
-        let lags = |request: &AppendRequest<'_>| request.is_control && tail.head(request.branch).is_some();
+        let lags =
+            |request: &AppendRequest<'_>| request.is_control && tail.head(request.branch).is_some();
         if tail.changes_branches || requests.iter().any(lags) {
             self.publish_up_to(self.log.head().written(), self.log.truncations())?;
             tail = Tail::default();
         }
-        let time_ms =
-            ClusterNode::new(self.store).commit_time(tail.time_ms.unwrap_or_else(|| self.store.last_time_ms()));
+        let time_ms = ClusterNode::new(self.store)
+            .commit_time(tail.time_ms.unwrap_or_else(|| self.store.last_time_ms()));
         let epoch = self.epochs.current();
         let index = epoch.index.read();
-        let drafts = requests.into_iter().map(|request| Ok(((request.draft)(&index, &tail)?, request.prepared)));
-        Ok(Proposal { drafts: drafts.collect::<Result<_, StoreError>>()?, time_ms })
+        let drafts = requests
+            .into_iter()
+            .map(|request| Ok(((request.draft)(&index, &tail)?, request.prepared)));
+        Ok(Proposal {
+            drafts: drafts.collect::<Result<_, StoreError>>()?,
+            time_ms,
+        })
     }
 
     /// Publishes the commits of a writer that died between writing and publishing them. Otherwise
@@ -98,14 +122,20 @@ impl<'a> Appender<'a> {
             Ok::<_, StoreError>(!held(writer(branch))? && !held(pending(branch))?)
         };
         // Readers do not wait for the append lock. The next reader tries again.
-        self.log.try_with_append_lock(is_abandoned, || match TailReader::new(self.epochs).touches(branch)? {
-            true => self.publish_up_to(head.written(), head.truncations()),
-            false => Ok(()),
+        self.log.try_with_append_lock(is_abandoned, || {
+            match TailReader::new(self.epochs).touches(branch)? {
+                true => self.publish_up_to(head.written(), head.truncations()),
+                false => Ok(()),
+            }
         })?;
         Ok(())
     }
 
-    fn publish_up_to(&self, version: Version, truncations: TruncationCount) -> Result<(), StoreError> {
+    fn publish_up_to(
+        &self,
+        version: Version,
+        truncations: TruncationCount,
+    ) -> Result<(), StoreError> {
         self.publish_within(Duration::MAX, version, truncations)
     }
 
@@ -142,10 +172,17 @@ impl<'a> Appender<'a> {
     fn written_head(&self, branch: BranchId) -> Result<Version, StoreError> {
         // Read the tail first: an entry that leaves it meanwhile is then found in the index.
         let has_tail = self.log.head().written() > self.log.head().visible();
-        let written =
-            has_tail.then(|| self.epochs.refresh().and_then(|_| TailReader::new(self.epochs).summary())).transpose()?;
+        let written = has_tail
+            .then(|| {
+                self.epochs
+                    .refresh()
+                    .and_then(|_| TailReader::new(self.epochs).summary())
+            })
+            .transpose()?;
         let head = self.store.branch_head(branch)?;
-        Ok(written.and_then(|tail| tail.head(branch)).map_or(head, |written| written.version))
+        Ok(written
+            .and_then(|tail| tail.head(branch))
+            .map_or(head, |written| written.version))
     }
 
     /// Returns the snapshot for the next transaction on a branch, including commits that are
@@ -154,7 +191,8 @@ impl<'a> Appender<'a> {
     /// # Errors
     /// `NoSuchBranch` or `BranchDropped` for an unknown branch.
     pub fn snapshot_to_write(&self, branch: BranchId) -> Result<Snapshot, StoreError> {
-        self.epochs.retry_if_pruned(|| self.snapshot_with_tail(branch))
+        self.epochs
+            .retry_if_pruned(|| self.snapshot_with_tail(branch))
     }
 
     fn snapshot_with_tail(&self, branch: BranchId) -> Result<Snapshot, StoreError> {
@@ -163,23 +201,36 @@ impl<'a> Appender<'a> {
         if self.log.head().written() == visible {
             return Snapshot::at_version(self.store, branch, visible);
         }
-        let Visited { found, epoch, end: base } =
-            TailReader::new(self.epochs).visit(|found: &mut BranchTail, item| {
-                found.changes_branches |= item.changes_branches;
-                if item.commits && item.entry.header.branch == branch {
-                    found.entries.push(item.entry.clone());
-                }
-                Ok(!found.changes_branches)
-            })?;
-        let BranchTail { entries, changes_branches } = found;
+        let Visited {
+            found,
+            epoch,
+            end: base,
+        } = TailReader::new(self.epochs).visit(|found: &mut BranchTail, item| {
+            found.changes_branches |= item.changes_branches;
+            if item.commits && item.entry.header.branch == branch {
+                found.entries.push(item.entry.clone());
+            }
+            Ok(!found.changes_branches)
+        })?;
+        let BranchTail {
+            entries,
+            changes_branches,
+        } = found;
         if changes_branches {
             self.publish_up_to(self.log.head().written(), truncations)?;
             return Ok(Snapshot::newest(self.store, branch)?.1);
         }
         self.epochs.known_branch(&epoch.index.read(), branch)?;
         let snapshot = Snapshot::from_epoch(self.store, &epoch, branch, base)?;
-        let Some(newest) = entries.last().map(|entry| entry.header) else { return Ok(snapshot) };
-        let ahead = TailOverlay { epoch, entries, truncations, is_acknowledged: false.into() };
+        let Some(newest) = entries.last().map(|entry| entry.header) else {
+            return Ok(snapshot);
+        };
+        let ahead = TailOverlay {
+            epoch,
+            entries,
+            truncations,
+            is_acknowledged: false.into(),
+        };
         Ok(snapshot.with(newest.version, newest.page_count, newest.page_size, ahead))
     }
 
@@ -194,12 +245,24 @@ impl<'a> Appender<'a> {
         loop {
             let draft: MakeDraft<'_> = Box::new(|index, tail| {
                 let draft = draft(index, tail)?;
-                let kinds = [EntryKind::BranchCreated, EntryKind::BranchDropped, EntryKind::BranchRenamed];
+                let kinds = [
+                    EntryKind::BranchCreated,
+                    EntryKind::BranchDropped,
+                    EntryKind::BranchRenamed,
+                ];
                 may_lose.set(self.log.is_replica() && kinds.contains(&draft.kind));
                 Ok(draft.into_draft())
             });
-            let request = AppendRequest { branch, is_control: true, truncations: None, prepared: None, draft };
-            let version = self.append(Durability::Full, vec![request], &mut |_, _| ())?.first;
+            let request = AppendRequest {
+                branch,
+                is_control: true,
+                truncations: None,
+                prepared: None,
+                draft,
+            };
+            let version = self
+                .append(Durability::Full, vec![request], &mut |_, _| ())?
+                .first;
             if !may_lose.get() || ClusterNode::new(self.store).took_effect(version)? {
                 return Ok(version);
             }

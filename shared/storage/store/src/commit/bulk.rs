@@ -53,18 +53,33 @@ impl BulkWrite {
         if log.is_replica() {
             return Ok(None);
         }
-        let Some(lock) = CheckpointLock::take(log, timeout)? else { return Ok(None) };
+        let Some(lock) = CheckpointLock::take(log, timeout)? else {
+            return Ok(None);
+        };
         store.epochs().switch_if_outdated()?;
         let last_pack = store.epochs().current().index.read().last_pack();
         let (reservation, key) = (Reservation::new(log, last_pack)?, newest_key(log)?);
         drop(lock);
         let compression = Settings::new(store).compression()?;
         let dictionary = (compression.method == Method::Zstd).then(train).flatten();
-        let packs = Packs::new(log.disk().clone(), reservation.directory.clone(), store.id().0, page_size, [])
-            .with_keys(log.shared_keys());
-        let (numbers, pack_bytes) = (reservation.numbers.clone(), store.limits().transaction_bytes);
+        let packs = Packs::new(
+            log.disk().clone(),
+            reservation.directory.clone(),
+            store.id().0,
+            page_size,
+            [],
+        )
+        .with_keys(log.shared_keys());
+        let (numbers, pack_bytes) = (
+            reservation.numbers.clone(),
+            store.limits().transaction_bytes,
+        );
         let pages = BulkPages::begin(packs, numbers, compression, dictionary.as_ref(), pack_bytes)?;
-        Ok(Some(BulkWrite { pages, _reservation: reservation, key }))
+        Ok(Some(BulkWrite {
+            pages,
+            _reservation: reservation,
+            key,
+        }))
     }
 
     /// Writes the checkpoint for a transaction on `branch`, whose packs are finished. `buffered` lists
@@ -77,7 +92,9 @@ impl BulkWrite {
         timeout: Duration,
     ) -> Result<Option<BulkCheckpoint>, StoreError> {
         let log = store.log();
-        let Some(lock) = CheckpointLock::take(log, timeout)? else { return Ok(None) };
+        let Some(lock) = CheckpointLock::take(log, timeout)? else {
+            return Ok(None);
+        };
         // A key rotation has not seen these packs, and may have retired their key.
         if log.is_replica() || newest_key(log)? != self.key {
             return Ok(None);
@@ -88,8 +105,15 @@ impl BulkWrite {
         if store.epochs().refresh()? == store.epochs().current().index.read().start() {
             Settings::new(store).append_noop()?;
         }
-        let made =
-            Checkpointer::new(store).run_with(&BulkTree { branch, pages: &self.pages, transaction, buffered })?;
-        Ok(made.map(|made| BulkCheckpoint { version: made.version, _lock: lock }))
+        let made = Checkpointer::new(store).run_with(&BulkTree {
+            branch,
+            pages: &self.pages,
+            transaction,
+            buffered,
+        })?;
+        Ok(made.map(|made| BulkCheckpoint {
+            version: made.version,
+            _lock: lock,
+        }))
     }
 }

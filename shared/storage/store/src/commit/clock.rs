@@ -27,7 +27,11 @@ pub(crate) struct CommitClock {
 
 impl CommitClock {
     pub fn new(epochs: Arc<EpochSet>) -> CommitClock {
-        CommitClock { log: epochs.log().clone(), epochs, slow_clock_ms: AtomicI64::new(0) }
+        CommitClock {
+            log: epochs.log().clone(),
+            epochs,
+            slow_clock_ms: AtomicI64::new(0),
+        }
     }
 
     /// Returns the time for a commit that follows one at `last_ms`. That is the clock's time,
@@ -41,19 +45,33 @@ impl CommitClock {
         }
         match self.was_clock_ahead(now_ms, last_ms) {
             Ok(Some(true)) => {
-                tracing::warn!(now_ms, last_ms, "the clock was ahead; commit times step back");
+                tracing::warn!(
+                    now_ms,
+                    last_ms,
+                    "the clock was ahead; commit times step back"
+                );
                 return now_ms;
             }
             Ok(None) => {}
             outcome @ (Ok(Some(false)) | Err(_)) => {
                 let error = outcome.err().map(tracing::field::display);
-                tracing::warn!(now_ms, last_ms, error, "the clock is behind the last commit");
+                tracing::warn!(
+                    now_ms,
+                    last_ms,
+                    error,
+                    "the clock is behind the last commit"
+                );
                 self.slow_clock_ms.store(now_ms, Relaxed);
             }
         }
         let clock = ClockFile::read(&self.log);
         if clock.backdated_until_ms != i64::MAX && (!self.log.is_replica() || is_leader()) {
-            ClockFile { backdated: self.log.visible().next(), backdated_until_ms: i64::MAX, ..clock }.write(&self.log);
+            ClockFile {
+                backdated: self.log.visible().next(),
+                backdated_until_ms: i64::MAX,
+                ..clock
+            }
+            .write(&self.log);
         }
         last_ms.max(clock.reading_ms)
     }
@@ -64,12 +82,16 @@ impl CommitClock {
         const HOUR_MS: i64 = 3_600_000;
         let (epoch, is_before_creation) = (self.epochs.current(), now_ms < self.log.created_ms());
         if is_before_creation
-            && (now_ms < MIN_PLAUSIBLE_MS || last_ms - self.log.created_ms() > HOUR_MS || self.log.is_replica())
+            && (now_ms < MIN_PLAUSIBLE_MS
+                || last_ms - self.log.created_ms() > HOUR_MS
+                || self.log.is_replica())
         {
             return Ok(Some(false));
         }
         let first_ms = match self.epochs.search_time(&epoch, now_ms, Reach::Local) {
-            Err(StoreError::HistoryPruned { oldest, .. }) => Manifest::read(&self.log, oldest)?.time_ms,
+            Err(StoreError::HistoryPruned { oldest, .. }) => {
+                Manifest::read(&self.log, oldest)?.time_ms
+            }
             search => search?.next_ms().unwrap_or(last_ms),
         };
         if !may_step_back(now_ms, first_ms, last_ms) {
@@ -80,9 +102,15 @@ impl CommitClock {
         let earlier = Version(self.log.visible().0.saturating_sub(3));
         let is_confirmed = || {
             self.epochs.containing(&epoch, earlier).is_ok_and(|epoch| {
-                epoch.index.read().entry(earlier.next()).is_some_and(|entry| entry.time_ms == last_ms)
+                epoch
+                    .index
+                    .read()
+                    .entry(earlier.next())
+                    .is_some_and(|entry| entry.time_ms == last_ms)
             })
         };
-        Ok((first_ms == last_ms && !is_before_creation || self.log.visible().0 >= 3 && is_confirmed()).then_some(true))
+        Ok((first_ms == last_ms && !is_before_creation
+            || self.log.visible().0 >= 3 && is_confirmed())
+        .then_some(true))
     }
 }

@@ -36,7 +36,11 @@ pub(crate) struct ClusterAppender<'a> {
 
 impl<'a> ClusterAppender<'a> {
     pub(crate) fn new(store: &'a Arc<Store>) -> Self {
-        ClusterAppender { store, log: store.log(), epochs: store.epochs() }
+        ClusterAppender {
+            store,
+            log: store.log(),
+            epochs: store.epochs(),
+        }
     }
 
     /// Commits one entry through the leader. For a transaction, success means that it had no
@@ -49,33 +53,58 @@ impl<'a> ClusterAppender<'a> {
     ) -> Result<Appended, StoreError> {
         let cluster = ClusterNode::new(self.store).cluster()?;
         let (Some(request), true) = (requests.pop(), requests.is_empty()) else {
-            let reason = "a transaction over several branches can't be committed in a cluster".into();
+            let reason =
+                "a transaction over several branches can't be committed in a cluster".into();
             return Err(StoreError::Cluster { reason });
         };
         let truncations = self.log.truncations();
         let entry = self.build_entry(request)?;
         let Some(id) = CommitId::of(&entry) else {
-            let (Acknowledged::Committed(version) | Acknowledged::Pending(version)) =
-                cluster.commit(self.store, &entry, truncations, Durability::Full, &mut |_| false)?;
-            return self.epochs.refresh().map(|_| Appended { first: version, pending: None });
+            let (Acknowledged::Committed(version) | Acknowledged::Pending(version)) = cluster
+                .commit(
+                    self.store,
+                    &entry,
+                    truncations,
+                    Durability::Full,
+                    &mut |_| false,
+                )?;
+            return self.epochs.refresh().map(|_| Appended {
+                first: version,
+                pending: None,
+            });
         };
         let mut reported = None;
-        let committed = cluster.commit(self.store, &entry, truncations, durability, &mut |version| {
-            // If the outcome is not known yet, it is reported after the entry is committed.
-            if reported.is_none() && TailReader::new(self.epochs).will_take_effect(version).unwrap_or(false) {
-                reported = Some(version);
-                appended(version, truncations);
-            }
-            reported == Some(version) && !self.store.is_lost(version, truncations)
-        });
+        let committed = cluster.commit(
+            self.store,
+            &entry,
+            truncations,
+            durability,
+            &mut |version| {
+                // If the outcome is not known yet, it is reported after the entry is committed.
+                if reported.is_none()
+                    && TailReader::new(self.epochs)
+                        .will_take_effect(version)
+                        .unwrap_or(false)
+                {
+                    reported = Some(version);
+                    appended(version, truncations);
+                }
+                reported == Some(version) && !self.store.is_lost(version, truncations)
+            },
+        );
         if let Ok(Acknowledged::Pending(version)) = committed {
             self.log.head().set_acknowledged(version);
             Checkpointer::new(self.store).schedule_if_due();
-            return Ok(Appended { first: version, pending: Some(PendingCommit { id, truncations }) });
+            return Ok(Appended {
+                first: version,
+                pending: Some(PendingCommit { id, truncations }),
+            });
         }
         let found = committed.and_then(|_| {
-            let (store, asked) =
-                (self.epochs.refresh().map_or(0, |_| self.store.page_size()), entry.header().page_size);
+            let (store, asked) = (
+                self.epochs.refresh().map_or(0, |_| self.store.page_size()),
+                entry.header().page_size,
+            );
             if store != 0 && store != asked {
                 return Err(StoreError::PageSize { store, asked });
             }
@@ -91,7 +120,9 @@ impl<'a> ClusterAppender<'a> {
             found.map_err(|error| match error.kind() {
                 Kind::Stale | Kind::Undecided => error,
                 // The lookup failed, but the transaction may have taken effect.
-                _ => StoreError::InDoubt { reason: error.to_string() },
+                _ => StoreError::InDoubt {
+                    reason: error.to_string(),
+                },
             })
         });
         let version = found.map_err(|error| match error {
@@ -105,14 +136,21 @@ impl<'a> ClusterAppender<'a> {
             appended(version, truncations);
         }
         Checkpointer::new(self.store).schedule_if_due();
-        Ok(Appended { first: version, pending: None })
+        Ok(Appended {
+            first: version,
+            pending: None,
+        })
     }
 
     /// Checks a request for conflicts and encodes it. The entry gets the term of its base if the
     /// base is not committed yet.
     pub(crate) fn build_entry(&self, request: AppendRequest<'_>) -> Result<EntryCopy, StoreError> {
         self.epochs.refresh()?;
-        let tail = if request.is_control { Tail::default() } else { TailReader::new(self.epochs).summary()? };
+        let tail = if request.is_control {
+            Tail::default()
+        } else {
+            TailReader::new(self.epochs).summary()?
+        };
         if let Some((version, truncations)) = request.truncations
             && self.store.is_lost(version, truncations)
         {
@@ -123,43 +161,64 @@ impl<'a> ClusterAppender<'a> {
         let term = tail.head(draft.branch).map_or(Term(0), |head| head.term);
         let note = match draft.kind {
             EntryKind::Transaction => {
-                let identity =
-                    self.log.disk().random().map_err(StoreError::io(self.log.path(), "find a random number for"))?;
+                let identity = self
+                    .log
+                    .disk()
+                    .random()
+                    .map_err(StoreError::io(self.log.path(), "find a random number for"))?;
                 let note = [&draft.note[..], &identity.to_le_bytes()].concat();
                 Cow::Owned(note)
             }
             _ => draft.note.clone(),
         };
-        Ok(Draft { note, term, ..draft }.copy(ClusterNode::new(self.store).commit_time(self.store.last_time_ms()))?)
+        Ok(Draft {
+            note,
+            term,
+            ..draft
+        }
+        .copy(ClusterNode::new(self.store).commit_time(self.store.last_time_ms()))?)
     }
 
     /// Returns the version of a transaction after the cluster has replied, or the reason why it had
     /// no effect. `term` and `truncations` are those of the proposal.
-    fn resolve_outcome(&self, id: CommitId, term: Term, truncations: TruncationCount) -> Result<Version, StoreError> {
+    fn resolve_outcome(
+        &self,
+        id: CommitId,
+        term: Term,
+        truncations: TruncationCount,
+    ) -> Result<Version, StoreError> {
         // Read these before the search, so that the search covers every entry they account for.
         let is_lost = self.store.is_lost(id.base, truncations);
-        let is_over = is_lost && ClusterNode::new(self.store).term_of(self.epochs.refresh()?)? > Some(term);
+        let is_over =
+            is_lost && ClusterNode::new(self.store).term_of(self.epochs.refresh()?)? > Some(term);
         match ClusterNode::new(self.store).committed_as(id)? {
             Some(version) => Ok(version),
             // No entry of the old leader can follow an entry of a later term.
             None if is_over => Err(self.store.lost(id.base).into()),
-            None if is_lost => {
-                Err(StoreError::InDoubt { reason: "the leader that received it is no longer available".into() })
-            }
+            None if is_lost => Err(StoreError::InDoubt {
+                reason: "the leader that received it is no longer available".into(),
+            }),
             None => {
                 let (name, head) = self.epochs.branch_name_and_head(id.branch)?;
                 conflict::check(&name, id.base, head)?;
-                Err(StoreError::Cluster { reason: "a transaction that was committed is not in the log".into() })
+                Err(StoreError::Cluster {
+                    reason: "a transaction that was committed is not in the log".into(),
+                })
             }
         }
     }
 
     /// Returns true if an entry that was expected to take effect did so, when its log is already
     /// pruned: the version is visible, it was not replaced, and its branch still exists.
-    fn is_committed_at(&self, version: Version, branch: BranchId, truncations: TruncationCount) -> bool {
+    fn is_committed_at(
+        &self,
+        version: Version,
+        branch: BranchId,
+        truncations: TruncationCount,
+    ) -> bool {
         // Read the head first: another entry can become visible under a truncated version.
-        let is_there =
-            self.epochs.refresh().is_ok_and(|head| head >= version) && !self.store.is_lost(version, truncations);
+        let is_there = self.epochs.refresh().is_ok_and(|head| head >= version)
+            && !self.store.is_lost(version, truncations);
         is_there && self.epochs.current().index.read().branch(branch).is_some()
     }
 }

@@ -62,26 +62,47 @@ pub(crate) struct EncodedTransaction<'a> {
 
 impl<'a> EncodedTransaction<'a> {
     pub(crate) fn new(commit: &Commit<'a>, checkpoint: Option<Version>) -> EncodedTransaction<'a> {
-        assert!(commit.lock.is_held(), "a commit without the branch's write lock");
-        let Commit { transaction, changed, payload, .. } = *commit;
+        assert!(
+            commit.lock.is_held(),
+            "a commit without the branch's write lock"
+        );
+        let Commit {
+            transaction,
+            changed,
+            payload,
+            ..
+        } = *commit;
         let stored = |page: &PageNo| match transaction.difference(*page) {
             Some(difference) => Stored::new(Form::Difference, difference.len()),
             None => Stored::new(Form::Image, transaction.page_size()),
         };
         let changed = if checkpoint.is_some() { &[] } else { changed };
         let pages = changed.iter().map(|page| (*page, stored(page))).collect();
-        EncodedTransaction { transaction, payload, pages, checkpoint }
+        EncodedTransaction {
+            transaction,
+            payload,
+            pages,
+            checkpoint,
+        }
     }
 
     fn bytes(&self, page: PageNo) -> Result<Cow<'_, [u8]>, LogError> {
         match self.transaction.difference(page) {
             Some(difference) => Ok(Cow::Borrowed(difference)),
-            None => self.transaction.page(page).map_err(|error| self.transaction.read_error(&error)),
+            None => self
+                .transaction
+                .page(page)
+                .map_err(|error| self.transaction.read_error(&error)),
         }
     }
 
     fn draft(&self) -> Draft<'_> {
-        let (base, &Payload { merged, is_resync, .. }) = (self.transaction.base(), self.payload);
+        let (
+            base,
+            &Payload {
+                merged, is_resync, ..
+            },
+        ) = (self.transaction.base(), self.payload);
         Draft {
             kind: EntryKind::Transaction,
             term: Term(0),
@@ -96,7 +117,13 @@ impl<'a> EncodedTransaction<'a> {
             derived: self.payload.derived,
             fast_forward: self.payload.fast_forward || self.checkpoint.is_some(),
             note: Cow::Owned(
-                TransactionNote { merged, is_resync, checkpoint: self.checkpoint, identity: None }.encode(),
+                TransactionNote {
+                    merged,
+                    is_resync,
+                    checkpoint: self.checkpoint,
+                    identity: None,
+                }
+                .encode(),
             ),
         }
     }
@@ -106,10 +133,17 @@ impl<'a> EncodedTransaction<'a> {
     pub(crate) fn request(&self, alone: bool) -> Result<AppendRequest<'_>, StoreError> {
         let store = self.transaction.base().store();
         let large = alone && self.pages.len() > LARGE_TRANSACTION_PAGES && !store.is_replica();
-        let prepared = if large { store.log().prepare(&self.draft())? } else { None };
+        let prepared = if large {
+            store.log().prepare(&self.draft())?
+        } else {
+            None
+        };
         let branch = self.transaction.base().branch();
-        let base_truncations =
-            self.transaction.base().truncations().map(|truncations| (self.transaction.base().version(), truncations));
+        let base_truncations = self
+            .transaction
+            .base()
+            .truncations()
+            .map(|truncations| (self.transaction.base().version(), truncations));
         Ok(AppendRequest {
             branch,
             is_control: false,
@@ -123,15 +157,23 @@ impl<'a> EncodedTransaction<'a> {
     fn check(&self, index: &Index, tail: &Tail) -> Result<(), StoreError> {
         let base = self.transaction.base();
         let state = base.store().epochs().known_branch(index, base.branch())?;
-        let head = tail.head(base.branch()).map_or(state.head(), |head| head.version);
+        let head = tail
+            .head(base.branch())
+            .map_or(state.head(), |head| head.version);
         conflict::check(&state.name, base.version(), head)?;
         let asked = self.transaction.page_size() as u32;
-        let have = if index.page_size() == 0 { tail.page_size } else { index.page_size() };
+        let have = if index.page_size() == 0 {
+            tail.page_size
+        } else {
+            index.page_size()
+        };
         if have != 0 && have != asked {
             return Err(StoreError::PageSize { store: have, asked });
         }
         match self.payload.merged {
-            Some(source) if self.payload.fast_forward => check_stored(base.store().epochs(), index, source),
+            Some(source) if self.payload.fast_forward => {
+                check_stored(base.store().epochs(), index, source)
+            }
             _ => Ok(()),
         }
     }
@@ -139,8 +181,12 @@ impl<'a> EncodedTransaction<'a> {
     /// Returns the pages that are worth caching, because reading them back is expensive.
     pub(crate) fn assembled(&self) -> impl Iterator<Item = (PageNo, Arc<[u8]>)> {
         // An image is read directly from the mapped log, unless it must be decrypted.
-        let keeps_images = self.transaction.base().store().is_encrypted() && self.pages.len() <= MAX_CACHED_IMAGES;
-        let pages = self.pages.iter().filter(move |(_, stored)| keeps_images || !stored.is_image());
+        let keeps_images =
+            self.transaction.base().store().is_encrypted() && self.pages.len() <= MAX_CACHED_IMAGES;
+        let pages = self
+            .pages
+            .iter()
+            .filter(move |(_, stored)| keeps_images || !stored.is_image());
         pages.filter_map(|(page, _)| Some((*page, self.transaction.shared(*page)?)))
     }
 
@@ -154,7 +200,9 @@ impl<'a> EncodedTransaction<'a> {
         for (page, image) in self.assembled() {
             if let Some(newest) = index.find(&lineage[..1], page) {
                 // Evict the previous image: it is rarely read, and its memory is warm for reuse.
-                index.older(newest).and_then(|older| assembled.pop(&index.location(older)));
+                index
+                    .older(newest)
+                    .and_then(|older| assembled.pop(&index.location(older)));
                 assembled.put(index.location(newest), image);
             }
         }
@@ -162,7 +210,11 @@ impl<'a> EncodedTransaction<'a> {
 }
 
 /// Checks that the source of a fast-forward still exists. Pruning takes the append lock too.
-fn check_stored(epochs: &EpochSet, index: &Index, (branch, at): (BranchId, Version)) -> Result<(), StoreError> {
+fn check_stored(
+    epochs: &EpochSet,
+    index: &Index,
+    (branch, at): (BranchId, Version),
+) -> Result<(), StoreError> {
     epochs.known_branch(index, branch)?;
     let log = epochs.log();
     let checkpoints = catalog::versions(log)?;
@@ -170,10 +222,14 @@ fn check_stored(epochs: &EpochSet, index: &Index, (branch, at): (BranchId, Versi
         // This process has not switched to the remaining checkpoints, which pin only heads and
         // tags.
         Some(oldest) if *oldest > index.start() => {
-            let is_tagged = index.tags().any(|tag| (tag.branch, tag.version) == (branch, at));
+            let is_tagged = index
+                .tags()
+                .any(|tag| (tag.branch, tag.version) == (branch, at));
             at < *oldest && !is_tagged && index.version_at(branch, *oldest) > at
         }
-        _ => epochs.pruned_dependency(index, &checkpoints, branch, at)?.is_some(),
+        _ => epochs
+            .pruned_dependency(index, &checkpoints, branch, at)?
+            .is_some(),
     };
     match is_pruned && log.start()? > Version(0) {
         true => Err(epochs.pruned_error(format!("version {at}"), checkpoints[0])),

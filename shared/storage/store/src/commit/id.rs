@@ -27,7 +27,8 @@ pub struct PendingCommit {
 impl CommitId {
     /// Returns the id of an entry, or `None` if it is not a proposed transaction.
     pub fn of(entry: &EntryCopy) -> Option<CommitId> {
-        let header = Some(entry.header()).filter(|header| header.kind == Some(EntryKind::Transaction))?;
+        let header =
+            Some(entry.header()).filter(|header| header.kind == Some(EntryKind::Transaction))?;
         Some(CommitId {
             branch: header.branch,
             base: header.base,
@@ -37,19 +38,33 @@ impl CommitId {
 
     /// Returns an `InDoubt` error that explains how to look up the outcome of this commit.
     pub fn in_doubt(self, reason: &str) -> StoreError {
-        StoreError::InDoubt { reason: format!("{reason}; maniac_committed('{self}') reports the outcome") }
+        StoreError::InDoubt {
+            reason: format!("{reason}; maniac_committed('{self}') reports the outcome"),
+        }
     }
 
     /// Parses the text that `Display` produces.
     pub fn parse(text: &str) -> Option<CommitId> {
-        let [branch, base, identity] = text.split('-').collect::<Vec<_>>()[..] else { return None };
-        let identity = u128::from_str_radix(identity, 16).ok().filter(|_| identity.len() == 32)?;
-        Some(CommitId { branch: BranchId(branch.parse().ok()?), base: Version(base.parse().ok()?), identity })
+        let [branch, base, identity] = text.split('-').collect::<Vec<_>>()[..] else {
+            return None;
+        };
+        let identity = u128::from_str_radix(identity, 16)
+            .ok()
+            .filter(|_| identity.len() == 32)?;
+        Some(CommitId {
+            branch: BranchId(branch.parse().ok()?),
+            base: Version(base.parse().ok()?),
+            identity,
+        })
     }
 }
 
 impl fmt::Display for CommitId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}-{}-{:032x}", self.branch.0, self.base.0, self.identity)
+        write!(
+            f,
+            "{}-{}-{:032x}",
+            self.branch.0, self.base.0, self.identity
+        )
     }
 }

@@ -39,11 +39,15 @@ struct Refusal {
 impl LeaseWait {
     /// Continues the series while another local connection has the write lock.
     pub fn refused_locally(&mut self, now: Duration) {
-        self.0 = self.0.take().filter(|last| now < last.at + GRACE).map(|last| Refusal {
-            at: now,
-            is_reported: true,
-            ..last
-        });
+        self.0 = self
+            .0
+            .take()
+            .filter(|last| now < last.at + GRACE)
+            .map(|last| Refusal {
+                at: now,
+                is_reported: true,
+                ..last
+            });
     }
 
     /// Calls `request` with the last two arguments of `Cluster::lease`, or repeats the last refusal
@@ -59,11 +63,18 @@ impl LeaseWait {
             LeaseAttempt::AfterSnapshot(waited) => (Duration::ZERO, waited, true),
         };
         let started = now();
-        let last = self.0.take().filter(|last| !is_reported || started < last.at + GRACE);
+        let last = self
+            .0
+            .take()
+            .filter(|last| !is_reported || started < last.at + GRACE);
         let outcome = match &last {
             None => request(sleep.max(GRACE), waited),
-            Some(last) if is_reported && !last.is_reported || !is_reported && last.overrun > sleep => {
-                last.no_leader.clone().map_or(Ok(None), |reason| Err(StoreError::NoLeader { reason }))
+            Some(last)
+                if is_reported && !last.is_reported || !is_reported && last.overrun > sleep =>
+            {
+                last.no_leader
+                    .clone()
+                    .map_or(Ok(None), |reason| Err(StoreError::NoLeader { reason }))
             }
             Some(_) => request(sleep, Duration::MAX),
         };
@@ -79,7 +90,12 @@ impl LeaseWait {
             Some(last) if is_reported && last.is_reported => at - started,
             Some(last) => (last.overrun + (at - started)).saturating_sub(sleep),
         };
-        self.0 = Some(Refusal { at, overrun, is_reported, no_leader });
+        self.0 = Some(Refusal {
+            at,
+            overrun,
+            is_reported,
+            no_leader,
+        });
         outcome
     }
 }
@@ -101,9 +117,14 @@ mod tests {
             let refuse = |wait: &mut LeaseWait, attempt| {
                 let request = |timeout: Duration, waited| {
                     clock.set(clock.get() + timeout.max(TIMEOUT.saturating_sub(waited)) + delay);
-                    Err(StoreError::NoLeader { reason: "silent".into() })
+                    Err(StoreError::NoLeader {
+                        reason: "silent".into(),
+                    })
                 };
-                assert!(matches!(wait.attempt(attempt, || clock.get(), request), Err(StoreError::NoLeader { .. })));
+                assert!(matches!(
+                    wait.attempt(attempt, || clock.get(), request),
+                    Err(StoreError::NoLeader { .. })
+                ));
             };
             refuse(&mut wait, LeaseAttempt::AfterSnapshot(waited));
             for retry in 0..600 {
@@ -116,9 +137,19 @@ mod tests {
                 }
             }
             let deadline = TIMEOUT + 600 * SLEEP;
-            assert!((deadline..=deadline + 2 * delay + SLEEP).contains(&clock.get()), "{delay:?}: {clock:?}");
-            let next = wait.attempt(LeaseAttempt::AfterSnapshot(waited), || clock.get(), |_, _| Ok(Some(Box::new(()))));
-            assert!(next.unwrap().is_some(), "the next statement makes its own request");
+            assert!(
+                (deadline..=deadline + 2 * delay + SLEEP).contains(&clock.get()),
+                "{delay:?}: {clock:?}"
+            );
+            let next = wait.attempt(
+                LeaseAttempt::AfterSnapshot(waited),
+                || clock.get(),
+                |_, _| Ok(Some(Box::new(()))),
+            );
+            assert!(
+                next.unwrap().is_some(),
+                "the next statement makes its own request"
+            );
         }
     }
 }

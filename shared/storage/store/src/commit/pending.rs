@@ -26,7 +26,10 @@ pub(crate) struct PendingCommits {
 
 impl PendingCommits {
     pub fn new(log: Arc<Log>) -> PendingCommits {
-        PendingCommits { log, overdue: Mutex::default() }
+        PendingCommits {
+            log,
+            overdue: Mutex::default(),
+        }
     }
 
     /// Returns the newest acknowledged version that is not visible yet. Without a cluster, this
@@ -39,7 +42,9 @@ impl PendingCommits {
     /// Waits until all pending commits are visible or lost. After a timeout, this process does not
     /// wait for the same commits again.
     pub fn wait(&self, timeout: impl FnOnce() -> Option<Duration>) -> Result<(), StoreError> {
-        let Some(pending) = self.newest() else { return Ok(()) };
+        let Some(pending) = self.newest() else {
+            return Ok(());
+        };
         let awaited = Some((pending, self.log.truncations()));
         if *self.overdue.lock() == awaited {
             return Ok(());

@@ -10,7 +10,8 @@ use crate::error::StoreError;
 use crate::index::Index;
 use crate::tail_reader::Tail;
 
-pub(crate) type MakeDraft<'a> = Box<dyn FnOnce(&Index, &Tail) -> Result<Draft<'a>, StoreError> + 'a>;
+pub(crate) type MakeDraft<'a> =
+    Box<dyn FnOnce(&Index, &Tail) -> Result<Draft<'a>, StoreError> + 'a>;
 
 /// A request to append one entry. `draft` builds or refuses it, given the latest index and tail.
 pub(crate) struct AppendRequest<'a> {
@@ -37,12 +38,26 @@ pub(crate) struct ControlEntry {
     note: Vec<u8>,
 }
 
-pub(crate) fn control_entry(kind: EntryKind, branch: BranchId, base: Version, note: Vec<u8>) -> ControlEntry {
-    ControlEntry { kind, branch, base, note }
+pub(crate) fn control_entry(
+    kind: EntryKind,
+    branch: BranchId,
+    base: Version,
+    note: Vec<u8>,
+) -> ControlEntry {
+    ControlEntry {
+        kind,
+        branch,
+        base,
+        note,
+    }
 }
 
 impl ControlEntry {
     pub fn into_draft<'a>(self) -> Draft<'a> {
-        Draft { branch: self.branch, base: self.base, ..Draft::of_note(self.kind, Cow::Owned(self.note)) }
+        Draft {
+            branch: self.branch,
+            base: self.base,
+            ..Draft::of_note(self.kind, Cow::Owned(self.note))
+        }
     }
 }

@@ -39,9 +39,15 @@ impl TimeSlice {
 
     /// Records a request for the lock. Returns true if a pause has ended a slice.
     pub fn requested(&mut self, now: u64) -> bool {
-        let Some(released) = self.released.take() else { return false };
+        let Some(released) = self.released.take() else {
+            return false;
+        };
         let is_prompt = now - released < PROMPT_NS;
-        self.credit = if is_prompt { MAX_CREDIT.min(self.credit + 1) } else { self.credit.saturating_sub(MIN_CREDIT) };
+        self.credit = if is_prompt {
+            MAX_CREDIT.min(self.credit + 1)
+        } else {
+            self.credit.saturating_sub(MIN_CREDIT)
+        };
         self.end.take_if(|_| !is_prompt).is_some()
     }
 
@@ -84,32 +90,54 @@ mod tests {
             counts.0 += u32::from(slice.requested(now));
             counts.1 += u32::from(slice.acquired(now, 8));
             slice.released(now);
-            now += if commit % commits_between_pauses == 0 { PROMPT_NS } else { 1 };
+            now += if commit % commits_between_pauses == 0 {
+                PROMPT_NS
+            } else {
+                1
+            };
         }
         counts
     }
 
     #[test]
     fn only_long_series_of_commits_earn_a_slice() {
-        assert_eq!([1, 2, 16, 100, 1000].map(run), [(0, 0), (0, 0), (0, 0), (9, 984), (0, 984)]);
+        assert_eq!(
+            [1, 2, 16, 100, 1000].map(run),
+            [(0, 0), (0, 0), (0, 0), (9, 984), (0, 984)]
+        );
     }
 
     #[test]
     fn an_fsync_is_shared_unless_it_is_faster_than_a_change_of_writers() {
-        let mut slice = TimeSlice { credit: MAX_CREDIT, ..TimeSlice::default() };
+        let mut slice = TimeSlice {
+            credit: MAX_CREDIT,
+            ..TimeSlice::default()
+        };
         assert!(slice.acquired(0, 2));
-        for (transaction_us, sync_us, is_kept) in
-            [(150, 100, true), (50, 100, false), (2000, 1000, false), (9000, 1, false)]
-        {
-            assert_eq!(slice.includes_sync(transaction_us * 1000, Duration::from_micros(sync_us)), is_kept);
+        for (transaction_us, sync_us, is_kept) in [
+            (150, 100, true),
+            (50, 100, false),
+            (2000, 1000, false),
+            (9000, 1, false),
+        ] {
+            assert_eq!(
+                slice.includes_sync(transaction_us * 1000, Duration::from_micros(sync_us)),
+                is_kept
+            );
         }
     }
 
     #[test]
     fn a_slice_is_shorter_in_a_longer_queue_and_is_not_extended() {
         for (queued, length) in [(2, 8_000_000), (8, 8_000_000), (64, 1_000_000)] {
-            let mut slice = TimeSlice { credit: MAX_CREDIT, ..TimeSlice::default() };
-            assert_eq!([0, length - 1, length].map(|now| slice.acquired(now, queued)), [true, true, false]);
+            let mut slice = TimeSlice {
+                credit: MAX_CREDIT,
+                ..TimeSlice::default()
+            };
+            assert_eq!(
+                [0, length - 1, length].map(|now| slice.acquired(now, queued)),
+                [true, true, false]
+            );
         }
     }
 }

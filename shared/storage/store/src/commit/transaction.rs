@@ -42,7 +42,10 @@ thread_local! {
 const MAX_SPARE: usize = 16;
 
 fn shared_page(bytes: &[u8]) -> Arc<[u8]> {
-    let spare = SPARE.try_with(|spare| spare.borrow_mut().pop()).ok().flatten();
+    let spare = SPARE
+        .try_with(|spare| spare.borrow_mut().pop())
+        .ok()
+        .flatten();
     if let Some(mut page) = spare.filter(|page| page.len() == bytes.len())
         && let Some(memory) = Arc::get_mut(&mut page)
     {
@@ -55,13 +58,24 @@ fn shared_page(bytes: &[u8]) -> Arc<[u8]> {
 impl Drop for Transaction {
     fn drop(&mut self) {
         // In the child of a fork, the files are the parent's.
-        std::mem::forget(self.bulk.take_if(|_| self.base.store().check_process().is_err()));
-        let written = std::mem::take(&mut self.pages).into_values().filter_map(|slot| match slot {
-            Slot::Memory(page) => Some(page),
-            Slot::Spilled(_) => None,
-        });
+        std::mem::forget(
+            self.bulk
+                .take_if(|_| self.base.store().check_process().is_err()),
+        );
+        let written = std::mem::take(&mut self.pages)
+            .into_values()
+            .filter_map(|slot| match slot {
+                Slot::Memory(page) => Some(page),
+                Slot::Spilled(_) => None,
+            });
         let read = self.verified.0.drain(..).map(|(_, page)| page);
-        for mut page in self.compared.drain(..).filter_map(|compared| compared.before).chain(read).chain(written) {
+        for mut page in self
+            .compared
+            .drain(..)
+            .filter_map(|compared| compared.before)
+            .chain(read)
+            .chain(written)
+        {
             if Arc::get_mut(&mut page).is_some() {
                 // This fails only while the thread exits, when the buffer is not needed.
                 let _ = SPARE.try_with(|spare| {
@@ -180,7 +194,10 @@ impl Transaction {
             self.page_size = bytes.len() as u32;
         }
         if bytes.len() != self.page_size as usize {
-            return Err(StoreError::PageSize { store: self.page_size, asked: bytes.len() as u32 });
+            return Err(StoreError::PageSize {
+                store: self.page_size,
+                asked: bytes.len() as u32,
+            });
         }
         self.page_count = self.page_count.max(no.0);
         // The comparison is stale now.
@@ -192,7 +209,9 @@ impl Transaction {
             },
             Some(Slot::Spilled(n)) => {
                 let at = *n * u64::from(self.page_size);
-                self.spill_file()?.write(bytes, at).map_err(StoreError::io(self.path(), "spill pages in"))?;
+                self.spill_file()?
+                    .write(bytes, at)
+                    .map_err(StoreError::io(self.path(), "spill pages in"))?;
             }
             None if self.free_memory > 0 => {
                 self.free_memory = self.free_memory.saturating_sub(bytes.len() as u64);
@@ -204,10 +223,14 @@ impl Transaction {
                 }
                 let n = self.spilled;
                 let at = n * u64::from(self.page_size);
-                self.spill_file()?.write(bytes, at).map_err(StoreError::io(self.path(), "spill pages in"))?;
+                self.spill_file()?
+                    .write(bytes, at)
+                    .map_err(StoreError::io(self.path(), "spill pages in"))?;
                 self.spilled += 1;
                 self.pages.insert(no, Slot::Spilled(n));
-                self.bulk.iter_mut().for_each(|bulk| bulk.get_mut().pages.remove(no));
+                self.bulk
+                    .iter_mut()
+                    .for_each(|bulk| bulk.get_mut().pages.remove(no));
             }
         }
         Ok(())
@@ -218,11 +241,18 @@ impl Transaction {
         if self.is_in_packs(no) {
             return Ok(false);
         } else if no.0 <= self.base.page_count()
-            && self.base.page(no).map_err(|error| self.read_error(&error))? == bytes
+            && self
+                .base
+                .page(no)
+                .map_err(|error| self.read_error(&error))?
+                == bytes
         {
             return Ok(true);
         } else if self.bulk.is_none() && self.spill.is_none() {
-            let bulk = BulkWrite::begin(self.base.store(), self.page_size, self.lock_timeout, || self.train())?;
+            let bulk =
+                BulkWrite::begin(self.base.store(), self.page_size, self.lock_timeout, || {
+                    self.train()
+                })?;
             self.bulk = bulk.map(|bulk| Box::new(RwLock::new(bulk)));
         }
         match self.bulk.as_mut().map(|bulk| &mut bulk.get_mut().pages) {
@@ -234,16 +264,25 @@ impl Transaction {
     /// Trains a dictionary on the pages in memory.
     fn train(&self) -> Option<Dictionary> {
         let step = 1 + self.pages.len() * self.page_size as usize / MAX_SAMPLE_BYTES;
-        let samples: Vec<_> = self.pages.keys().step_by(step).filter_map(|no| self.shared(*no)).collect();
+        let samples: Vec<_> = self
+            .pages
+            .keys()
+            .step_by(step)
+            .filter_map(|no| self.shared(*no))
+            .collect();
         Dictionary::train(&samples.concat(), self.page_size as usize, self.page_count)
     }
 
     fn is_in_packs(&self, no: PageNo) -> bool {
-        self.bulk.as_ref().is_some_and(|bulk| bulk.read().pages.contains(no))
+        self.bulk
+            .as_ref()
+            .is_some_and(|bulk| bulk.read().pages.contains(no))
     }
 
     fn has_packed_pages(&self) -> bool {
-        self.bulk.as_ref().is_some_and(|bulk| bulk.read().pages.numbers().next().is_some())
+        self.bulk
+            .as_ref()
+            .is_some_and(|bulk| bulk.read().pages.numbers().next().is_some())
     }
 
     /// Adds the pages in packs to a sorted list of the others.
@@ -257,11 +296,19 @@ impl Transaction {
 
     /// Writes all pages into a checkpoint, if some are in packs. Only the first call can do that.
     pub(crate) fn checkpoint(&self) -> Result<Option<BulkCheckpoint>, StoreError> {
-        let bulk = self.bulk.as_ref().filter(|bulk| self.has_packed_pages() && !bulk.read().pages.is_finished());
+        let bulk = self
+            .bulk
+            .as_ref()
+            .filter(|bulk| self.has_packed_pages() && !bulk.read().pages.is_finished());
         let Some(bulk) = bulk else { return Ok(None) };
         bulk.write().pages.finish()?;
         let buffered: Vec<PageNo> = self.pages.keys().copied().collect();
-        bulk.read().checkpoint(self.base.store(), self.base.branch(), (self, &buffered), self.lock_timeout)
+        bulk.read().checkpoint(
+            self.base.store(),
+            self.base.branch(),
+            (self, &buffered),
+            self.lock_timeout,
+        )
     }
 
     /// Returns the pages that may differ from the base, in order.
@@ -276,14 +323,20 @@ impl Transaction {
 
     /// Returns the bytes of the transaction's files.
     pub fn spilled_bytes(&self) -> u64 {
-        self.spilled * u64::from(self.page_size) + self.bulk.as_ref().map_or(0, |bulk| bulk.read().pages.bytes())
+        self.spilled * u64::from(self.page_size)
+            + self
+                .bulk
+                .as_ref()
+                .map_or(0, |bulk| bulk.read().pages.bytes())
     }
 
     /// Makes the database end after `pages` pages.
     pub fn truncate(&mut self, pages: u32) {
         self.page_count = pages;
         self.pages.retain(|no, _| no.0 <= pages);
-        self.bulk.iter_mut().for_each(|bulk| bulk.get_mut().pages.truncate(pages));
+        self.bulk
+            .iter_mut()
+            .for_each(|bulk| bulk.get_mut().pages.truncate(pages));
     }
 
     fn path(&self) -> &std::path::Path {
@@ -310,7 +363,10 @@ impl Transaction {
     pub fn changed(&mut self) -> Result<Vec<PageNo>, StoreError> {
         self.fill_gaps()?;
         let mut changed = Vec::with_capacity(self.pages.len());
-        let (mut same, mut compared) = (Vec::new(), Vec::with_capacity(self.pages.len().min(LARGE_TRANSACTION_PAGES)));
+        let (mut same, mut compared) = (
+            Vec::new(),
+            Vec::with_capacity(self.pages.len().min(LARGE_TRANSACTION_PAGES)),
+        );
         // Compute no differences for a large transaction, since they would be held in memory.
         let few = self.bulk.is_none() && self.pages.len() <= LARGE_TRANSACTION_PAGES;
         for no in self.pages.keys().copied() {
@@ -318,8 +374,10 @@ impl Transaction {
                 changed.push(no);
                 continue;
             }
-            let (before, own) =
-                self.base.stored_before(no, self.verified.take(no)).map_err(|error| self.read_error(&error))?;
+            let (before, own) = self
+                .base
+                .stored_before(no, self.verified.take(no))
+                .map_err(|error| self.read_error(&error))?;
             let now = self.page(no).map_err(|error| self.read_error(&error))?;
             let limit = if few && own { now.len() / 4 } else { 0 };
             let comparison = match before.bytes() {
@@ -335,11 +393,21 @@ impl Transaction {
                 let before = match before {
                     StoredPage::Assembled(page) => Some(page),
                     StoredPage::Opened(page) => Some(page.into()),
-                    StoredPage::Mapped(page) if compared.len() < VerifiedPages::MAX => Some(shared_page(page)),
+                    StoredPage::Mapped(page) if compared.len() < VerifiedPages::MAX => {
+                        Some(shared_page(page))
+                    }
                     StoredPage::Mapped(_) | StoredPage::Hole => None,
                 };
-                let difference = if let Comparison::Difference(bytes) = comparison { Some(bytes) } else { None };
-                compared.push(Compared { page: no, before, difference });
+                let difference = if let Comparison::Difference(bytes) = comparison {
+                    Some(bytes)
+                } else {
+                    None
+                };
+                compared.push(Compared {
+                    page: no,
+                    before,
+                    difference,
+                });
             }
         }
         self.compared = compared;
@@ -364,8 +432,12 @@ impl Transaction {
     /// # Errors
     /// `Log` if a page cannot be read.
     pub fn is_undone(&self) -> Result<bool, StoreError> {
-        let page =
-            |source: &dyn PageSource, no| source.page(no).map(Cow::into_owned).map_err(|error| self.read_error(&error));
+        let page = |source: &dyn PageSource, no| {
+            source
+                .page(no)
+                .map(Cow::into_owned)
+                .map_err(|error| self.read_error(&error))
+        };
         for no in self.pages.keys().copied() {
             if no.0 > self.base.page_count() || page(self, no)? != page(&self.base, no)? {
                 return Ok(false);
@@ -380,13 +452,18 @@ impl Transaction {
     }
 
     fn compared(&self, no: PageNo) -> Option<&Compared> {
-        let n = self.compared.binary_search_by_key(&no, |compared| compared.page).ok()?;
+        let n = self
+            .compared
+            .binary_search_by_key(&no, |compared| compared.page)
+            .ok()?;
         Some(&self.compared[n])
     }
 
     /// Returns true if the transaction changes nothing. Call [`Transaction::changed`] first.
     pub fn is_empty(&self) -> bool {
-        self.pages.is_empty() && !self.has_packed_pages() && self.page_count == self.base.page_count()
+        self.pages.is_empty()
+            && !self.has_packed_pages()
+            && self.page_count == self.base.page_count()
     }
 
     /// Returns true if so many pages changed that the changesets should be derived, not stored.
@@ -417,28 +494,43 @@ impl PageSource for Transaction {
     }
 
     fn page(&self, no: PageNo) -> Result<Cow<'_, [u8]>, PageError> {
-        let failed = |reason| PageError { page: no, kind: PageErrorKind::Io, reason };
+        let failed = |reason| PageError {
+            page: no,
+            kind: PageErrorKind::Io,
+            reason,
+        };
         match self.pages.get(&no) {
             Some(Slot::Memory(page)) => Ok(Cow::Borrowed(page)),
             Some(Slot::Spilled(n)) => {
                 let mut page = vec![0; self.page_size as usize];
                 let file = self.spill.as_ref().expect("a spilled page has a file");
-                file.read(&mut page, n * u64::from(self.page_size)).map_err(|error| failed(error.to_string()))?;
+                file.read(&mut page, n * u64::from(self.page_size))
+                    .map_err(|error| failed(error.to_string()))?;
                 Ok(Cow::Owned(page))
             }
-            None if no.0 == 0 || no.0 > self.page_count => Err(PageError::out_of_range(no, self.page_count)),
+            None if no.0 == 0 || no.0 > self.page_count => {
+                Err(PageError::out_of_range(no, self.page_count))
+            }
             None if let Some(bulk) = &self.bulk
-                && let Some(page) = bulk.read().pages.page(no).map_err(|error| failed(error.to_string()))? =>
+                && let Some(page) = bulk
+                    .read()
+                    .pages
+                    .page(no)
+                    .map_err(|error| failed(error.to_string()))? =>
             {
                 Ok(Cow::Owned(page))
             }
-            None if no.0 > self.base.page_count() => Ok(Cow::Owned(vec![0; self.page_size as usize])),
+            None if no.0 > self.base.page_count() => {
+                Ok(Cow::Owned(vec![0; self.page_size as usize]))
+            }
             None => self.base.page(no),
         }
     }
 
     fn changed_bytes(&self, no: PageNo) -> Range<usize> {
-        self.difference(no).and_then(delta::reach).unwrap_or(0..self.page_size as usize)
+        self.difference(no)
+            .and_then(delta::reach)
+            .unwrap_or(0..self.page_size as usize)
     }
 
     fn read(&self, no: PageNo, from: usize, out: &mut [u8]) -> Result<(), PageError> {
@@ -463,7 +555,11 @@ impl PageSource for Before<'_> {
     }
 
     fn page(&self, no: PageNo) -> Result<Cow<'_, [u8]>, PageError> {
-        match self.0.compared(no).and_then(|compared| compared.before.as_ref()) {
+        match self
+            .0
+            .compared(no)
+            .and_then(|compared| compared.before.as_ref())
+        {
             Some(page) => Ok(Cow::Borrowed(page)),
             None => self.0.base.page(no),
         }

@@ -45,7 +45,10 @@ pub struct WriteLock {
 impl WriteLock {
     pub(crate) fn new(store: &Arc<Store>, branch: BranchId) -> Result<WriteLock, StoreError> {
         if !store.is_writable() {
-            return Err(LogError::ReadOnly { path: store.path().to_owned() }.into());
+            return Err(LogError::ReadOnly {
+                path: store.path().to_owned(),
+            }
+            .into());
         }
         let file = Arc::new(LockFile::open(&**store.disk(), store.path())?);
         let ticket = Arc::new(QueueTicket::new(store.clone(), branch, file.clone()));
@@ -84,14 +87,18 @@ impl WriteLock {
     /// `Log` if the lock file cannot be used.
     pub fn try_acquire(&mut self) -> Result<bool, StoreError> {
         self.store.check_process()?;
-        if !self.held.get() && !self.ticket.must_wait() && self.file.try_lock(writer(self.branch))? {
+        if !self.held.get()
+            && !self.ticket.must_wait()
+            && self.file.try_lock(writer(self.branch))?
+        {
             self.held.set(true);
             self.is_in_transaction = true;
             self.refusals = self.ticket.acquired();
         }
         if !self.held.get() {
             self.ticket.refused();
-            self.lease_wait.refused_locally(Duration::from_nanos(self.store.disk().monotonic_ns()));
+            self.lease_wait
+                .refused_locally(Duration::from_nanos(self.store.disk().monotonic_ns()));
         }
         Ok(self.held.get())
     }
@@ -102,10 +109,13 @@ impl WriteLock {
     /// # Errors
     /// The errors of [`Cluster::lease`](crate::Cluster::lease).
     pub fn extend_to_cluster(&mut self, attempt: LeaseAttempt) -> Result<bool, StoreError> {
-        let Some(cluster) = self.store.cluster().filter(|_| self.store.is_replica()) else { return Ok(true) };
+        let Some(cluster) = self.store.cluster().filter(|_| self.store.is_replica()) else {
+            return Ok(true);
+        };
         let now = || Duration::from_nanos(self.store.disk().monotonic_ns());
         let request = |timeout, waited| cluster.lease(&self.store, self.branch, timeout, waited);
-        self.lease.set(self.lease_wait.attempt(attempt, now, request)?);
+        self.lease
+            .set(self.lease_wait.attempt(attempt, now, request)?);
         Ok(self.lease.get_mut().is_some())
     }
 
@@ -145,8 +155,8 @@ impl WriteLock {
     pub(crate) fn release_early(&self, base: &Snapshot, prepare: impl FnOnce(&Snapshot)) {
         let is_node = self.store.is_replica();
         // The writers of earlier in-flight commits finish first, and are likely to write again.
-        let follows_others =
-            base.overlay_commits() >= if is_node { WRITERS_PER_ROUND } else { 1 } && !base.is_acknowledged();
+        let follows_others = base.overlay_commits() >= if is_node { WRITERS_PER_ROUND } else { 1 }
+            && !base.is_acknowledged();
         if self.held.get()
             && !self.ticket.keeps_lock_to_sync() && (follows_others || has_waiters(&self.store, self.branch))
             && let Ok(snapshot) = Appender::new(&self.store).snapshot_to_write(self.branch)

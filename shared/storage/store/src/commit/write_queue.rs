@@ -108,7 +108,11 @@ impl QueueTicket {
         let start = disk.monotonic_ns();
         let end = start.saturating_add(u64::try_from(timeout.as_nanos()).unwrap_or(u64::MAX));
         let reservation = self.enter();
-        let looks_free = || self.locks.is_held_elsewhere(writer(self.branch)).is_ok_and(|held| !held);
+        let looks_free = || {
+            self.locks
+                .is_held_elsewhere(writer(self.branch))
+                .is_ok_and(|held| !held)
+        };
         let mut state = OUT;
         loop {
             let left = Duration::from_nanos(end.saturating_sub(disk.monotonic_ns()));
@@ -171,7 +175,8 @@ impl QueueTicket {
     /// Returns the unused time of a wait that has just ended, at most once per wait.
     pub fn remaining_wait(&self) -> Option<Duration> {
         let (woken, end) = self.woken.lock().take()?;
-        (self.now() - woken < STALE_AWAKE_NS).then(|| Duration::from_nanos(end.saturating_sub(woken)))
+        (self.now() - woken < STALE_AWAKE_NS)
+            .then(|| Duration::from_nanos(end.saturating_sub(woken)))
     }
 
     /// Records a failed attempt. A writer that keeps polling without `wait` eventually gets a slot.
@@ -179,10 +184,15 @@ impl QueueTicket {
         let now = self.now();
         let mut refusals = self.refusals.lock();
         let series = refusals.filter(|series| now - series.last < MAX_POLL_GAP_NS);
-        let Refusals { first, last } = series.unwrap_or(Refusals { first: now, last: now });
+        let Refusals { first, last } = series.unwrap_or(Refusals {
+            first: now,
+            last: now,
+        });
         *refusals = Some(Refusals { first, last: now });
         if now - first > MAX_POLLING_NS && self.store.log().head().queued() > 0 {
-            let Some(Reservation { slot, ticket }) = self.enter() else { return };
+            let Some(Reservation { slot, ticket }) = self.enter() else {
+                return;
+            };
             let slot = self.store.log().head().slot(slot);
             if slot.ticket.load(SeqCst) == ticket && slot.state.load(SeqCst) != GRANTED {
                 // The slot becomes stale relative to the expected time of the next attempt.
@@ -198,7 +208,11 @@ impl QueueTicket {
         let series = self.refusals.lock().take();
         let head = self.store.log().head();
         // The writers of a node share rounds of replication instead.
-        match self.slot().filter(|_| !self.store.is_replica()).map(|slot| (slot, self.now())) {
+        match self
+            .slot()
+            .filter(|_| !self.store.is_replica())
+            .map(|slot| (slot, self.now()))
+        {
             Some((slot, now)) if self.slice.lock().acquired(now, head.queued()) => {
                 slot.since.store(now, SeqCst);
                 slot.state.store(RETURNING, SeqCst);
@@ -210,7 +224,10 @@ impl QueueTicket {
 
     /// Wakes the next writer after a release of the lock, unless the time slice continues.
     pub(crate) fn released(&self) {
-        if let Some(slot) = self.slot().filter(|slot| slot.state.load(SeqCst) == RETURNING) {
+        if let Some(slot) = self
+            .slot()
+            .filter(|slot| slot.state.load(SeqCst) == RETURNING)
+        {
             let now = self.now();
             let (is_running, is_first) = {
                 let slice = self.slice.lock();
@@ -221,7 +238,9 @@ impl QueueTicket {
                 self.leave();
             } else if is_first {
                 // The next waiter must switch to the short poll interval.
-                wake_first(&self.store, self.branch, AWAKE, |other| !std::ptr::eq(other, slot));
+                wake_first(&self.store, self.branch, AWAKE, |other| {
+                    !std::ptr::eq(other, slot)
+                });
                 slot.since.store(self.now(), SeqCst);
             }
         }
@@ -230,7 +249,11 @@ impl QueueTicket {
 
     /// Returns true if the time slice continues during the fsync of a commit.
     pub(crate) fn keeps_lock_to_sync(&self) -> bool {
-        self.slot().is_some() && self.slice.lock().includes_sync(self.now(), self.store.log().sync_time())
+        self.slot().is_some()
+            && self
+                .slice
+                .lock()
+                .includes_sync(self.now(), self.store.log().sync_time())
     }
 
     /// Records the end of a write transaction, from which the writer's pause is measured.
@@ -260,7 +283,10 @@ impl QueueTicket {
         if self.slice.lock().requested(self.now()) {
             self.leave();
         }
-        let ticket = self.reservation.lock().map_or(u64::MAX, |reservation| reservation.ticket);
+        let ticket = self
+            .reservation
+            .lock()
+            .map_or(u64::MAX, |reservation| reservation.ticket);
         is_anyone_ahead(&self.store, self.branch, ticket)
     }
 
@@ -277,7 +303,11 @@ impl QueueTicket {
             let state = slot.state.load(SeqCst);
             let idle = now.saturating_sub(slot.since.load(SeqCst));
             let takable = state == FREE || state != CLAIMED && idle > ABANDONED_NS;
-            let taken = takable && slot.state.compare_exchange(state, CLAIMED, SeqCst, SeqCst).is_ok();
+            let taken = takable
+                && slot
+                    .state
+                    .compare_exchange(state, CLAIMED, SeqCst, SeqCst)
+                    .is_ok();
             if taken && state == FREE {
                 head.count_queued(1);
             }
@@ -301,11 +331,17 @@ impl QueueTicket {
     /// Leaves the queue, after taking the lock or giving up.
     pub fn leave(&self) {
         *self.refusals.lock() = None;
-        let Some(Reservation { slot, ticket }) = self.reservation.lock().take() else { return };
+        let Some(Reservation { slot, ticket }) = self.reservation.lock().take() else {
+            return;
+        };
         self.slice.lock().end();
         let head = self.store.log().head();
         let slot = head.slot(slot);
-        if slot.ticket.compare_exchange(ticket, 0, SeqCst, SeqCst).is_ok() {
+        if slot
+            .ticket
+            .compare_exchange(ticket, 0, SeqCst, SeqCst)
+            .is_ok()
+        {
             slot.state.store(FREE, SeqCst);
             head.count_queued(-1);
         }
@@ -335,7 +371,9 @@ fn is_waiting(slot: &Slot, now: u64) -> bool {
 /// Returns the slots of a branch that have an earlier ticket.
 fn ahead(store: &Store, branch: BranchId, ticket: u64) -> impl Iterator<Item = &Slot> {
     let slots = store.log().head().slots().iter();
-    slots.filter(move |slot| (1..ticket).contains(&slot.ticket.load(SeqCst)) && slot.branch.load(SeqCst) == branch.0)
+    slots.filter(move |slot| {
+        (1..ticket).contains(&slot.ticket.load(SeqCst)) && slot.branch.load(SeqCst) == branch.0
+    })
 }
 
 fn is_anyone_ahead(store: &Store, branch: BranchId, ticket: u64) -> bool {
@@ -347,7 +385,8 @@ fn is_anyone_ahead(store: &Store, branch: BranchId, ticket: u64) -> bool {
 fn follows_slice(store: &Store, branch: BranchId, ticket: u64) -> bool {
     let now = store.disk().monotonic_ns();
     let has_slice = |slot: &Slot| {
-        slot.state.load(SeqCst) == RETURNING && now.saturating_sub(slot.since.load(SeqCst)) < MAX_SLICE_NS
+        slot.state.load(SeqCst) == RETURNING
+            && now.saturating_sub(slot.since.load(SeqCst)) < MAX_SLICE_NS
     };
     ahead(store, branch, ticket).any(has_slice)
         && ahead(store, branch, ticket).all(|slot| has_slice(slot) || !is_waiting(slot, now))
@@ -357,7 +396,8 @@ fn follows_slice(store: &Store, branch: BranchId, ticket: u64) -> bool {
 pub(crate) fn has_waiters(store: &Store, branch: BranchId) -> bool {
     store.log().head().queued() > 0 && {
         let now = store.disk().monotonic_ns();
-        ahead(store, branch, u64::MAX).any(|slot| slot.state.load(SeqCst) != RETURNING && is_waiting(slot, now))
+        ahead(store, branch, u64::MAX)
+            .any(|slot| slot.state.load(SeqCst) != RETURNING && is_waiting(slot, now))
     }
 }
 
@@ -368,10 +408,17 @@ fn wake_first(store: &Store, branch: BranchId, state: u32, is_selected: impl Fn(
         return;
     }
     let now = store.disk().monotonic_ns();
-    let waiting = ahead(store, branch, u64::MAX).filter(|slot| is_waiting(slot, now) && is_selected(slot));
-    let Some(next) = waiting.min_by_key(|slot| slot.ticket.load(SeqCst)) else { return };
+    let waiting =
+        ahead(store, branch, u64::MAX).filter(|slot| is_waiting(slot, now) && is_selected(slot));
+    let Some(next) = waiting.min_by_key(|slot| slot.ticket.load(SeqCst)) else {
+        return;
+    };
     // A waiter that is not asleep retries on its own.
-    if next.state.compare_exchange(ASLEEP, state, SeqCst, SeqCst).is_ok() {
+    if next
+        .state
+        .compare_exchange(ASLEEP, state, SeqCst, SeqCst)
+        .is_ok()
+    {
         next.since.store(now, SeqCst);
         head.wake(next);
     }

@@ -22,9 +22,19 @@ impl BranchTable {
     pub fn new(states: impl IntoIterator<Item = (BranchId, BranchState)>, next: BranchId) -> Self {
         let states = BTreeMap::from_iter(states);
         let live = || states.iter().filter(|(_, state)| !state.dropped);
-        let names = live().map(|(id, state)| (state.name.clone(), *id)).collect();
-        let children = live().filter_map(|(id, state)| Some((state.parent?, *id))).collect();
-        BranchTable { states, next, names, children, forgotten: BranchState::forgotten() }
+        let names = live()
+            .map(|(id, state)| (state.name.clone(), *id))
+            .collect();
+        let children = live()
+            .filter_map(|(id, state)| Some((state.parent?, *id)))
+            .collect();
+        BranchTable {
+            states,
+            next,
+            names,
+            children,
+            forgotten: BranchState::forgotten(),
+        }
     }
 
     pub fn next_id(&self) -> BranchId {
@@ -50,27 +60,35 @@ impl BranchTable {
     }
 
     pub fn children(&self, id: BranchId) -> impl Iterator<Item = BranchId> {
-        self.children.range((id, BranchId(0))..=(id, BranchId(u32::MAX))).map(|(_, child)| *child)
+        self.children
+            .range((id, BranchId(0))..=(id, BranchId(u32::MAX)))
+            .map(|(_, child)| *child)
     }
 
     pub fn push(&mut self, state: BranchState) {
         self.names.insert(state.name.clone(), self.next);
-        self.children.extend(state.parent.map(|parent| (parent, self.next)));
+        self.children
+            .extend(state.parent.map(|parent| (parent, self.next)));
         self.states.insert(self.next, state);
         self.next.0 += 1;
     }
 
     /// Renames a branch, or returns false if it is not live.
     pub fn rename(&mut self, id: BranchId, name: String) -> bool {
-        let Some(state) = self.states.get_mut(&id).filter(|state| !state.dropped) else { return false };
-        self.names.remove(&std::mem::replace(&mut state.name, name.clone()));
+        let Some(state) = self.states.get_mut(&id).filter(|state| !state.dropped) else {
+            return false;
+        };
+        self.names
+            .remove(&std::mem::replace(&mut state.name, name.clone()));
         self.names.insert(name, id);
         true
     }
 
     /// Drops a branch, or returns false if it is not live.
     pub fn mark_dropped(&mut self, id: BranchId) -> bool {
-        let Some(state) = self.states.get_mut(&id).filter(|state| !state.dropped) else { return false };
+        let Some(state) = self.states.get_mut(&id).filter(|state| !state.dropped) else {
+            return false;
+        };
         state.dropped = true;
         self.names.remove(&state.name);
         if let Some(parent) = state.parent {

@@ -41,7 +41,12 @@ pub(super) struct AtCheckpoint {
 }
 
 impl BranchState {
-    pub(super) fn new(name: String, parent: Option<BranchId>, fork: Version, created_ms: i64) -> BranchState {
+    pub(super) fn new(
+        name: String,
+        parent: Option<BranchId>,
+        fork: Version,
+        created_ms: i64,
+    ) -> BranchState {
         BranchState {
             name,
             parent,
@@ -57,14 +62,41 @@ impl BranchState {
     }
 
     pub(super) fn at_checkpoint(branch: &BranchRecord) -> BranchState {
-        let BranchRecord { name, parent, fork, created_ms, dropped, head, commits, merges, root } = branch.clone();
-        let at_checkpoint = Some(AtCheckpoint { head, commits, root });
-        BranchState { dropped, at_checkpoint, merges, ..BranchState::new(name, parent, fork, created_ms) }
+        let BranchRecord {
+            name,
+            parent,
+            fork,
+            created_ms,
+            dropped,
+            head,
+            commits,
+            merges,
+            root,
+        } = branch.clone();
+        let at_checkpoint = Some(AtCheckpoint {
+            head,
+            commits,
+            root,
+        });
+        BranchState {
+            dropped,
+            at_checkpoint,
+            merges,
+            ..BranchState::new(name, parent, fork, created_ms)
+        }
     }
 
     pub(super) fn forgotten() -> BranchState {
-        let at_checkpoint = Some(AtCheckpoint { head: Version(0), commits: 0, root: Root::EMPTY });
-        BranchState { dropped: true, at_checkpoint, ..BranchState::new(String::new(), None, Version(0), 0) }
+        let at_checkpoint = Some(AtCheckpoint {
+            head: Version(0),
+            commits: 0,
+            root: Root::EMPTY,
+        });
+        BranchState {
+            dropped: true,
+            at_checkpoint,
+            ..BranchState::new(String::new(), None, Version(0), 0)
+        }
     }
 
     pub fn fork_point(&self) -> Option<Point> {
@@ -107,7 +139,10 @@ impl BranchState {
 
     /// Returns the newest indexed fast-forward at or before `at`, with its source.
     pub(super) fn fast_forward_at(&self, at: Version) -> Option<(Version, FastForward)> {
-        self.fast_forwards.iter().rfind(|(version, ..)| *version <= at).copied()
+        self.fast_forwards
+            .iter()
+            .rfind(|(version, ..)| *version <= at)
+            .copied()
     }
 
     /// Returns the branch's own newest indexed commit at or before `at`.
@@ -121,6 +156,8 @@ impl BranchState {
 
     /// Returns the branch's first indexed commit after `version`.
     pub fn commit_after(&self, version: Version) -> Option<Version> {
-        self.commits.get(self.commits.partition_point(|commit| *commit <= version)).copied()
+        self.commits
+            .get(self.commits.partition_point(|commit| *commit <= version))
+            .copied()
     }
 }

@@ -22,13 +22,28 @@ impl Index {
         };
         let pins = Vec::from_iter(draft.pins.iter().map(|pin| (pin.branch, pin.at)));
         let needless = self.needless_merges(horizon, &is_expired, &pins);
-        let mut pending = Vec::from_iter(draft.branches.keys().copied().filter(|id| !is_expired(*id)));
-        pending.extend(pins.iter().map(|(branch, _)| *branch).chain(draft.tags.iter().map(|tag| tag.branch)));
+        let mut pending =
+            Vec::from_iter(draft.branches.keys().copied().filter(|id| !is_expired(*id)));
+        pending.extend(
+            pins.iter()
+                .map(|(branch, _)| *branch)
+                .chain(draft.tags.iter().map(|tag| tag.branch)),
+        );
         let mut unreached = std::mem::take(&mut draft.branches);
         while let Some(id) = pending.pop() {
-            let Some(mut record) = unreached.remove(&id) else { continue };
-            record.merges.retain(|(version, ..)| !needless.contains(&(id, *version)));
-            pending.extend(record.merges.iter().map(|(_, source, _)| *source).chain(record.parent));
+            let Some(mut record) = unreached.remove(&id) else {
+                continue;
+            };
+            record
+                .merges
+                .retain(|(version, ..)| !needless.contains(&(id, *version)));
+            pending.extend(
+                record
+                    .merges
+                    .iter()
+                    .map(|(_, source, _)| *source)
+                    .chain(record.parent),
+            );
             draft.branches.insert(id, record);
         }
     }
@@ -36,11 +51,21 @@ impl Index {
     /// Returns a version before which neither the disk nor a bucket retains history.
     fn horizon(&self, oldest: &Manifest) -> Version {
         // A size limit prunes the disk early. Only the creation times of branches date that part.
-        let dated = self.branches.iter().map(|(_, state)| (state.fork, state.created_ms));
+        let dated = self
+            .branches
+            .iter()
+            .map(|(_, state)| (state.fork, state.created_ms));
         let expired = dated
             .chain([(oldest.version, oldest.time_ms)])
-            .filter(|at| self.retention.starts_after(*at, (self.last(), self.last_time_ms())));
-        expired.map(|(version, _)| version).max().unwrap_or_default().min(oldest.version)
+            .filter(|at| {
+                self.retention
+                    .starts_after(*at, (self.last(), self.last_time_ms()))
+            });
+        expired
+            .map(|(version, _)| version)
+            .max()
+            .unwrap_or_default()
+            .min(oldest.version)
     }
 
     /// Returns merges of expired branches without which all readable versions keep their bases.
@@ -53,7 +78,12 @@ impl Index {
         // All paths from a readable version into the expired history lead through these tips.
         let mut tips = BTreeSet::from_iter(pins.iter().copied());
         for (id, state) in self.branches.iter().filter(|(id, _)| !is_expired(*id)) {
-            tips.extend(state.fork_point().into_iter().chain([(id, state.head().min(horizon))]));
+            tips.extend(
+                state
+                    .fork_point()
+                    .into_iter()
+                    .chain([(id, state.head().min(horizon))]),
+            );
         }
         let (mut candidates, mut anchors) = (BTreeSet::new(), BTreeSet::new());
         for (merge, source) in self.all_merges() {

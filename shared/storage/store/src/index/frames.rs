@@ -55,7 +55,13 @@ impl Frames {
     }
 
     /// Adds a frame as the new head of the chain that starts at `older`.
-    pub fn push(&mut self, older: Option<FrameId>, entry: u32, offset: u32, stored: Stored) -> FrameId {
+    pub fn push(
+        &mut self,
+        older: Option<FrameId>,
+        entry: u32,
+        offset: u32,
+        stored: Stored,
+    ) -> FrameId {
         let (frames, id) = (&self.0, self.0.len() as u32);
         let (older, jump, depth) = match older {
             None => (NONE, id, 0),
@@ -66,7 +72,14 @@ impl Frames {
                 (older, if even { further } else { older }, parent.depth + 1)
             }
         };
-        self.0.push(Frame { entry, older, jump, depth, offset, stored });
+        self.0.push(Frame {
+            entry,
+            older,
+            jump,
+            depth,
+            offset,
+            stored,
+        });
         FrameId(id)
     }
 
@@ -84,7 +97,11 @@ impl Frames {
                 return Some(FrameId(id));
             }
             let jump = &self.0[frame.jump as usize];
-            id = if u64::from(jump.entry) < entries || frame.jump == id { frame.older } else { frame.jump };
+            id = if u64::from(jump.entry) < entries || frame.jump == id {
+                frame.older
+            } else {
+                frame.jump
+            };
         }
         None
     }
@@ -92,12 +109,17 @@ impl Frames {
     /// Counts the differences since the last full image, including this frame.
     pub fn differences(&self, id: FrameId) -> usize {
         let chain = std::iter::successors(Some(id), |id| self.older(*id));
-        chain.take_while(|id| !self.get(*id).stored.is_image()).count()
+        chain
+            .take_while(|id| !self.get(*id).stored.is_image())
+            .count()
     }
 
     /// Returns the first frame after the first `entries` entries.
     pub fn first_after(&self, entries: u64) -> FrameId {
-        FrameId(self.0.partition_point(|frame| u64::from(frame.entry) < entries) as u32)
+        FrameId(
+            self.0
+                .partition_point(|frame| u64::from(frame.entry) < entries) as u32,
+        )
     }
 }
 
@@ -114,7 +136,11 @@ pub struct Location {
 
 impl Location {
     pub fn frame(&self, page: PageNo) -> FrameRef {
-        FrameRef { page, stored: self.stored, offset: 8 * u64::from(self.offset) }
+        FrameRef {
+            page,
+            stored: self.stored,
+            offset: 8 * u64::from(self.offset),
+        }
     }
 }
 
@@ -147,7 +173,12 @@ impl Heads {
         if self.0.len() <= at / Heads::LEAF {
             self.0.resize_with(at / Heads::LEAF + 1, || None);
         }
-        let empty = || Box::new(HeadLeaf { newest: NONE, slots: [NONE; Heads::LEAF] });
+        let empty = || {
+            Box::new(HeadLeaf {
+                newest: NONE,
+                slots: [NONE; Heads::LEAF],
+            })
+        };
         let leaf = self.0[at / Heads::LEAF].get_or_insert_with(empty);
         leaf.newest = frame;
         leaf.slots[at % Heads::LEAF] = frame;
@@ -155,15 +186,29 @@ impl Heads {
 
     /// Returns the pages whose newest frame is `first` or later.
     pub fn since(&self, FrameId(first): FrameId) -> impl Iterator<Item = PageNo> + '_ {
-        let leaves = self.0.iter().enumerate().filter_map(|(n, leaf)| Some((n, leaf.as_ref()?)));
-        leaves.filter(move |(_, leaf)| leaf.newest >= first).flat_map(move |(n, leaf)| {
-            // `NONE` wraps to 0. Few slots qualify, so a vectorized test skips whole blocks.
-            let is_recent = move |frame: &u32| frame.wrapping_add(1) > first;
-            let blocks = (n * Heads::LEAF..).step_by(Heads::BLOCK).zip(leaf.slots.as_chunks::<{ Heads::BLOCK }>().0);
-            let blocks = blocks.filter(move |(_, block)| block.iter().fold(false, |any, frame| any | is_recent(frame)));
-            let slots = blocks.flat_map(|(start, block)| (start..).zip(block));
-            slots.filter(move |(_, frame)| is_recent(frame)).map(|(page, _)| PageNo(page as u32))
-        })
+        let leaves = self
+            .0
+            .iter()
+            .enumerate()
+            .filter_map(|(n, leaf)| Some((n, leaf.as_ref()?)));
+        leaves
+            .filter(move |(_, leaf)| leaf.newest >= first)
+            .flat_map(move |(n, leaf)| {
+                // `NONE` wraps to 0. Few slots qualify, so a vectorized test skips whole blocks.
+                let is_recent = move |frame: &u32| frame.wrapping_add(1) > first;
+                let blocks = (n * Heads::LEAF..)
+                    .step_by(Heads::BLOCK)
+                    .zip(leaf.slots.as_chunks::<{ Heads::BLOCK }>().0);
+                let blocks = blocks.filter(move |(_, block)| {
+                    block
+                        .iter()
+                        .fold(false, |any, frame| any | is_recent(frame))
+                });
+                let slots = blocks.flat_map(|(start, block)| (start..).zip(block));
+                slots
+                    .filter(move |(_, frame)| is_recent(frame))
+                    .map(|(page, _)| PageNo(page as u32))
+            })
     }
 
     /// Returns all pages that have a frame.

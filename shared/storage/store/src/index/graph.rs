@@ -35,20 +35,43 @@ pub struct VersionGraph<'i> {
 impl<'i> VersionGraph<'i> {
     /// Builds the graph. Later calls may name only `points`, and the results of other calls.
     pub fn new(index: &'i Index, points: &BTreeSet<Point>) -> Self {
-        let forks = index.branches.iter().filter_map(|(_, state)| state.fork_point());
-        let merges = index.all_merges().flat_map(|(merge, source)| [merge, source]);
-        let mut points = Vec::from_iter(points.iter().copied().chain(forks).chain(merges).map(|at| index.owner(at)));
+        let forks = index
+            .branches
+            .iter()
+            .filter_map(|(_, state)| state.fork_point());
+        let merges = index
+            .all_merges()
+            .flat_map(|(merge, source)| [merge, source]);
+        let mut points = Vec::from_iter(
+            points
+                .iter()
+                .copied()
+                .chain(forks)
+                .chain(merges)
+                .map(|at| index.owner(at)),
+        );
         points.sort_unstable_by_key(|&(branch, version)| (version, branch));
         points.dedup();
         let sources = FxHashMap::from_iter(index.all_merges());
-        let (mut nodes, mut positions, mut newest) = (Vec::new(), FxHashMap::default(), FxHashMap::default());
+        let (mut nodes, mut positions, mut newest) =
+            (Vec::new(), FxHashMap::default(), FxHashMap::default());
         for (n, point) in points.into_iter().enumerate() {
             let find = |point: Point| positions.get(&index.owner(point)).copied();
-            let previous = newest.insert(point.0, n).or_else(|| find(index.branches[point.0].fork_point()?));
-            nodes.push(Node { point, previous, source: sources.get(&point).copied().and_then(find) });
+            let previous = newest
+                .insert(point.0, n)
+                .or_else(|| find(index.branches[point.0].fork_point()?));
+            nodes.push(Node {
+                point,
+                previous,
+                source: sources.get(&point).copied().and_then(find),
+            });
             positions.insert(point, n);
         }
-        VersionGraph { index, nodes, positions }
+        VersionGraph {
+            index,
+            nodes,
+            positions,
+        }
     }
 
     fn position(&self, point: Point) -> usize {
@@ -75,16 +98,28 @@ impl<'i> VersionGraph<'i> {
         // In this order, the tips that include a version of a shared branch are consecutive.
         tips.sort_by_cached_key(|&(branch, at)| {
             let state = &self.index.branches[branch];
-            let merged = state.merges_up_to(at).last().map(|&(_, source, of)| (source, of));
-            state.fork_point().map_or((branch, at), |fork| merged.unwrap_or(fork))
+            let merged = state
+                .merges_up_to(at)
+                .last()
+                .map(|&(_, source, of)| (source, of));
+            state
+                .fork_point()
+                .map_or((branch, at), |fork| merged.unwrap_or(fork))
         });
         let numbers = self.number(tips.into_iter());
-        let (mut reached, mut found) = (vec![(RangeSet::default(), 0); self.nodes.len()], Vec::new());
+        let (mut reached, mut found) =
+            (vec![(RangeSet::default(), 0); self.nodes.len()], Vec::new());
         for (n, node) in self.nodes.iter().enumerate().rev() {
             let (mut tips, max_child_tips) = std::mem::take(&mut reached[n]);
             found.extend((tips.len() > max_child_tips).then_some(node.point));
-            numbers[n].into_iter().for_each(|number| tips.insert(number));
-            for parent in node.previous.into_iter().chain(node.source.filter(|_| !ignored.contains(&node.point))) {
+            numbers[n]
+                .into_iter()
+                .for_each(|number| tips.insert(number));
+            for parent in node
+                .previous
+                .into_iter()
+                .chain(node.source.filter(|_| !ignored.contains(&node.point)))
+            {
                 let (all, max) = &mut reached[parent];
                 all.extend(&tips);
                 *max = tips.len().max(*max);
@@ -97,20 +132,30 @@ impl<'i> VersionGraph<'i> {
     pub fn neutral_merges(&self, anchors: &BTreeSet<Point>) -> BTreeSet<Point> {
         let mut last_child = vec![None; self.nodes.len()];
         for (n, node) in self.nodes.iter().enumerate() {
-            node.parents().for_each(|parent| last_child[parent] = Some(n));
+            node.parents()
+                .for_each(|parent| last_child[parent] = Some(n));
         }
-        let numbers = self.number(anchors.iter().copied().filter(|at| last_child[self.position(*at)].is_some()));
-        let (mut included, mut found) = (vec![RangeSet::default(); self.nodes.len()], BTreeSet::new());
+        let numbers = self.number(
+            anchors
+                .iter()
+                .copied()
+                .filter(|at| last_child[self.position(*at)].is_some()),
+        );
+        let (mut included, mut found) =
+            (vec![RangeSet::default(); self.nodes.len()], BTreeSet::new());
         for (n, node) in self.nodes.iter().enumerate() {
-            let [mut own, merged] =
-                [node.previous, node.source].map(|parent| parent.map(|n| included[n].clone()).unwrap_or_default());
+            let [mut own, merged] = [node.previous, node.source]
+                .map(|parent| parent.map(|n| included[n].clone()).unwrap_or_default());
             found.extend((node.source.is_some() && own == merged).then_some(node.point));
             if last_child[n].is_some() {
                 own.extend(&merged);
                 numbers[n].into_iter().for_each(|number| own.insert(number));
                 included[n] = own;
             }
-            for parent in node.parents().filter(|parent| last_child[*parent] == Some(n)) {
+            for parent in node
+                .parents()
+                .filter(|parent| last_child[*parent] == Some(n))
+            {
                 included[parent] = RangeSet::default();
             }
         }

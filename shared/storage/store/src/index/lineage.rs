@@ -39,7 +39,10 @@ pub type Lineage = SmallVec<[(BranchId, Version); 2]>;
 
 /// Returns the newest version of a branch that a lineage includes.
 fn limit(lineage: &Lineage, id: BranchId) -> Option<Version> {
-    lineage.iter().find(|(branch, _)| *branch == id).map(|(_, at)| *at)
+    lineage
+        .iter()
+        .find(|(branch, _)| *branch == id)
+        .map(|(_, at)| *at)
 }
 
 /// Returns true if a lineage includes a version of a branch.
@@ -73,7 +76,9 @@ impl Index {
 
     /// Returns the newest indexed commit up to `at` that has replaced all pages of a branch.
     pub fn last_fast_forward(&self, branch: BranchId, at: Version) -> Option<Version> {
-        self.branches[branch].fast_forward_at(at).map(|(version, _)| version)
+        self.branches[branch]
+            .fast_forward_at(at)
+            .map(|(version, _)| version)
     }
 
     /// Returns the first commit of a lineage whose merge brought `ancestor` into it.
@@ -83,16 +88,31 @@ impl Index {
         }
         let mut merges: Vec<_> = self.merges(lineage, ancestor.1).collect();
         merges.sort_unstable();
-        merges.into_iter().find(|(_, from, of)| self.includes((*from, *of), ancestor)).map(|(version, ..)| version)
+        merges
+            .into_iter()
+            .find(|(_, from, of)| self.includes((*from, *of), ancestor))
+            .map(|(version, ..)| version)
     }
 
     /// Returns the branches, even dropped ones, that merges have brought into a lineage and whose
     /// names are `wanted`.
-    pub fn merged_branches(&self, lineage: &Lineage, wanted: &dyn Fn(&str) -> bool) -> Vec<MergedBranch> {
-        let named = self.branches.iter().filter(|(_, state)| wanted(&state.name));
+    pub fn merged_branches(
+        &self,
+        lineage: &Lineage,
+        wanted: &dyn Fn(&str) -> bool,
+    ) -> Vec<MergedBranch> {
+        let named = self
+            .branches
+            .iter()
+            .filter(|(_, state)| wanted(&state.name));
         let merged = named.filter_map(|(id, state)| {
             let version = self.merge_of(lineage, (id, state.fork.next()))?;
-            Some(MergedBranch { version, id, parent: state.parent?, name: state.name.clone() })
+            Some(MergedBranch {
+                version,
+                id,
+                parent: state.parent?,
+                name: state.name.clone(),
+            })
         });
         merged.collect()
     }
@@ -106,7 +126,10 @@ impl Index {
         lineage.iter().flat_map(move |&(branch, at)| {
             let merges = &self.branches[branch].merges;
             let first = merges.partition_point(|(version, ..)| *version <= after);
-            merges[first..].iter().copied().take_while(move |(version, ..)| *version <= at)
+            merges[first..]
+                .iter()
+                .copied()
+                .take_while(move |(version, ..)| *version <= at)
         })
     }
 
@@ -115,7 +138,9 @@ impl Index {
         for (n, (branch, limit)) in lineage.iter().enumerate() {
             match self.branches[*branch].fast_forward_at(*limit) {
                 Some((_, FastForward::Merged(..))) => continue,
-                Some((version, FastForward::Bulk(root))) => return (n + 1, Origin::Checkpoint(version, root)),
+                Some((version, FastForward::Bulk(root))) => {
+                    return (n + 1, Origin::Checkpoint(version, root));
+                }
                 None => (),
             }
             if *limit < self.start
@@ -124,7 +149,9 @@ impl Index {
                 return (n + 1, Origin::Checkpoint(version, root));
             }
             match &self.branches[*branch].at_checkpoint {
-                Some(at) if *limit >= at.head => return (n + 1, Origin::Checkpoint(at.head, at.root)),
+                Some(at) if *limit >= at.head => {
+                    return (n + 1, Origin::Checkpoint(at.head, at.root));
+                }
                 // The branch had no commit of its own yet, so continue with its parent.
                 Some(_) if lineage.get(n + 1).is_some_and(|(_, next)| next == limit) => (),
                 Some(_) => return (n + 1, Origin::Before),
@@ -139,22 +166,43 @@ impl Index {
     /// examines only the frames written after their shared versions, and ignores pages from before
     /// the index.
     pub fn differing(&self, a: &Lineage, b: &Lineage) -> Vec<PageNo> {
-        let common = a.iter().rev().zip(b.iter().rev()).take_while(|(one, other)| one == other).count();
+        let common = a
+            .iter()
+            .rev()
+            .zip(b.iter().rev())
+            .take_while(|(one, other)| one == other)
+            .count();
         let own = [&a[..a.len() - common], &b[..b.len() - common]];
-        let mut branches: SmallVec<[BranchId; 4]> = own.into_iter().flatten().map(|(branch, _)| *branch).collect();
+        let mut branches: SmallVec<[BranchId; 4]> = own
+            .into_iter()
+            .flatten()
+            .map(|(branch, _)| *branch)
+            .collect();
         branches.sort_unstable();
         branches.dedup();
         let mut pages: Vec<PageNo> = Vec::new();
         for branch in branches {
             let state = &self.branches[branch];
             let [one, other] = own.map(|steps| -> SmallVec<[Version; 2]> {
-                steps.iter().filter(|(id, _)| *id == branch).map(|(_, limit)| *limit).collect()
+                steps
+                    .iter()
+                    .filter(|(id, _)| *id == branch)
+                    .map(|(_, limit)| *limit)
+                    .collect()
             });
             let shared = match (&one[..], &other[..]) {
-                ([one], [other]) if state.fast_forward_at(*one) == state.fast_forward_at(*other) => *one.min(other),
+                ([one], [other])
+                    if state.fast_forward_at(*one) == state.fast_forward_at(*other) =>
+                {
+                    *one.min(other)
+                }
                 _ => Version(0),
             };
-            pages.extend(state.heads.since(self.frames.first_after(self.entries_to(shared))));
+            pages.extend(
+                state
+                    .heads
+                    .since(self.frames.first_after(self.entries_to(shared))),
+            );
         }
         pages.sort_unstable();
         pages.dedup();
@@ -177,18 +225,29 @@ impl Index {
 
     /// Returns the newest indexed commit of a lineage or its prefix.
     pub fn newest_commit(&self, lineage: &[(BranchId, Version)]) -> Option<Version> {
-        lineage.iter().find_map(|(branch, limit)| self.branches[*branch].commit_at(*limit))
+        lineage
+            .iter()
+            .find_map(|(branch, limit)| self.branches[*branch].commit_at(*limit))
     }
 
     /// Returns the versions before the index that forks, tags and merges reference and the
     /// checkpoint lacks.
     pub fn unpinned_references(&self) -> Vec<Version> {
-        let forks = self.branches.iter().filter(|(_, branch)| branch.at_checkpoint.is_none());
+        let forks = self
+            .branches
+            .iter()
+            .filter(|(_, branch)| branch.at_checkpoint.is_none());
         let forks = forks.filter_map(|(_, branch)| branch.fork_point());
         let tags = self.tags.values().map(|tag| (tag.branch, tag.version));
-        let merges = self.all_merges().filter(|(merge, _)| merge.1 > self.start).map(|(_, source)| source);
+        let merges = self
+            .all_merges()
+            .filter(|(merge, _)| merge.1 > self.start)
+            .map(|(_, source)| source);
         let referred = forks.chain(tags).chain(merges);
-        referred.filter_map(|(branch, at)| self.earlier_dependency(branch, at)).map(|(_, at)| at).collect()
+        referred
+            .filter_map(|(branch, at)| self.earlier_dependency(branch, at))
+            .map(|(_, at)| at)
+            .collect()
     }
 
     /// Returns the branch and version that a snapshot would have to read from an earlier epoch.
@@ -203,7 +262,10 @@ impl Index {
     /// Returns the page count at a branch's head, or `None` if that needs an earlier epoch.
     pub fn pages_at_head(&self, branch: BranchId) -> Option<u32> {
         let head = self.branches[branch].head();
-        match (self.entry(head), self.origin(&self.page_lineage(branch, head)).1) {
+        match (
+            self.entry(head),
+            self.origin(&self.page_lineage(branch, head)).1,
+        ) {
             (Some(entry), _) => Some(entry.page_count),
             (None, Origin::Checkpoint(_, root)) => Some(root.pages),
             (None, Origin::Nothing(_)) => Some(0),
@@ -213,6 +275,9 @@ impl Index {
 
     /// Returns the pages for which any of these branches has a frame in the index.
     pub fn touched(&self, lineage: &[(BranchId, Version)]) -> Vec<PageNo> {
-        lineage.iter().flat_map(|(branch, _)| self.branches[*branch].heads.pages()).collect()
+        lineage
+            .iter()
+            .flat_map(|(branch, _)| self.branches[*branch].heads.pages())
+            .collect()
     }
 }

@@ -58,22 +58,36 @@ impl Index {
             let (branch, version) = self.owner(point);
             (version, Step::Mark(marks), branch)
         };
-        let mut steps = BinaryHeap::from_iter(others.iter().map(|other| mark(*other, OTHER)).chain([mark(one, ONE)]));
+        let mut steps = BinaryHeap::from_iter(
+            others
+                .iter()
+                .map(|other| mark(*other, OTHER))
+                .chain([mark(one, ONE)]),
+        );
         let (mut marks, mut bases) = (FxHashMap::<BranchId, u8>::default(), Vec::new());
         loop {
             let pending = steps.iter().map(|(_, step, branch)| match step {
                 Step::Mark(marks) => *marks,
                 _ => marks[branch],
             });
-            let sides = pending.filter(|marks| marks & SUPERSEDED == 0).fold(0, |all, marks| all | marks);
-            let Some((version, step, branch)) = steps.pop().filter(|_| sides == ONE | OTHER) else { break };
+            let sides = pending
+                .filter(|marks| marks & SUPERSEDED == 0)
+                .fold(0, |all, marks| all | marks);
+            let Some((version, step, branch)) = steps.pop().filter(|_| sides == ONE | OTHER) else {
+                break;
+            };
             let state = &self.branches[branch];
-            let merge_before = |end: usize| end.checked_sub(1).map(|n| (state.merges[n].0, Step::Merge(n), branch));
+            let merge_before = |end: usize| {
+                end.checked_sub(1)
+                    .map(|n| (state.merges[n].0, Step::Merge(n), branch))
+            };
             match step {
                 Step::Mark(new) => {
                     let known = marks.entry(branch).or_insert_with(|| {
                         steps.push((state.fork, Step::Fork, branch));
-                        steps.extend(merge_before(state.merges.partition_point(|(at, ..)| *at <= version)));
+                        steps.extend(merge_before(
+                            state.merges.partition_point(|(at, ..)| *at <= version),
+                        ));
                         0
                     });
                     *known |= new;
@@ -87,10 +101,18 @@ impl Index {
                     steps.push(mark((source, at), marks[&branch]));
                     steps.extend(merge_before(n));
                 }
-                Step::Fork => steps.extend(state.parent.map(|parent| mark((parent, state.fork), marks[&branch]))),
+                Step::Fork => steps.extend(
+                    state
+                        .parent
+                        .map(|parent| mark((parent, state.fork), marks[&branch])),
+                ),
             }
         }
-        if bases.is_empty() { vec![(BranchId::MAIN, Version(0))] } else { bases }
+        if bases.is_empty() {
+            vec![(BranchId::MAIN, Version(0))]
+        } else {
+            bases
+        }
     }
 
     /// Returns true if `point` includes the changes of `ancestor`, by forks or by merges.
@@ -101,7 +123,10 @@ impl Index {
     /// Returns true if `point` includes `other`, or both versions that `other` has merged.
     pub fn is_up_to_date(&self, point: Point, other: Point) -> bool {
         let (branch, version) = self.owner(other);
-        let merge = self.branches[branch].merges_up_to(version).last().filter(|(at, ..)| *at == version);
+        let merge = self.branches[branch]
+            .merges_up_to(version)
+            .last()
+            .filter(|(at, ..)| *at == version);
         self.includes(point, other)
             || merge.is_some_and(|&(_, source, at)| {
                 let previous = self.version_at(branch, Version(version.0 - 1));
@@ -112,25 +137,39 @@ impl Index {
     /// Returns the graph of all paths from `ancestor` to `point`.
     pub fn paths(&self, ancestor: Point, point: Point) -> BTreeMap<(Version, BranchId), Parents> {
         let node = |point: Point| (point.1, self.owner(point).0);
-        let (start, mut pending, mut found) = (node(ancestor), BTreeSet::from([node(point)]), Vec::new());
-        while let Some(at @ (version, branch)) = pending.pop_last().filter(|(version, _)| *version > start.0) {
+        let (start, mut pending, mut found) =
+            (node(ancestor), BTreeSet::from([node(point)]), Vec::new());
+        while let Some(at @ (version, branch)) =
+            pending.pop_last().filter(|(version, _)| *version > start.0)
+        {
             let state = &self.branches[branch];
             let parents = match state.merges_up_to(version).last() {
                 Some(&(merge, source, of)) if merge == version => {
                     Parents::Merge([node((branch, Version(version.0 - 1))), node((source, of))])
                 }
-                merge => Parents::Commits(node((branch, merge.map_or(state.fork, |merge| merge.0).max(start.0)))),
+                merge => Parents::Commits(node((
+                    branch,
+                    merge.map_or(state.fork, |merge| merge.0).max(start.0),
+                ))),
             };
             pending.extend(parents.nodes());
             found.push((at, parents));
         }
         let mut graph = BTreeMap::from([(start, Parents::None)]);
         for (at, parents) in found.into_iter().rev() {
-            if parents.nodes().iter().any(|parent| graph.contains_key(parent)) {
+            if parents
+                .nodes()
+                .iter()
+                .any(|parent| graph.contains_key(parent))
+            {
                 graph.insert(at, parents);
             }
         }
-        if graph.contains_key(&node(point)) { graph } else { BTreeMap::new() }
+        if graph.contains_key(&node(point)) {
+            graph
+        } else {
+            BTreeMap::new()
+        }
     }
 
     /// Returns the same version on the branch that committed it.
@@ -147,27 +186,37 @@ impl Index {
     /// discarded.
     pub fn is_discarded(&self, (branch, version): Point) -> bool {
         let state = &self.branches[branch];
-        state.dropped && state.root() == Some(maniac_chunk::Root::EMPTY) && self.pin(branch, version).is_none()
+        state.dropped
+            && state.root() == Some(maniac_chunk::Root::EMPTY)
+            && self.pin(branch, version).is_none()
     }
 
     /// Returns each merge commit with its source.
     pub(super) fn all_merges(&self) -> impl Iterator<Item = (Point, Point)> {
-        self.branches
-            .iter()
-            .flat_map(|(id, state)| state.merges.iter().map(move |&(at, source, of)| ((id, at), (source, of))))
+        self.branches.iter().flat_map(|(id, state)| {
+            state
+                .merges
+                .iter()
+                .map(move |&(at, source, of)| ((id, at), (source, of)))
+        })
     }
 
     /// Returns the versions that future merges may need as a base: the fork points, and the merge
     /// bases of all pairs of branches, with those from which several bases are merged.
     pub fn ancestors(&self) -> Vec<Point> {
-        let mut ancestors = Vec::from_iter(self.branches().filter_map(|(_, state)| state.fork_point()));
-        let heads = self.branches().map(|(id, state)| (id, state.head())).collect();
+        let mut ancestors =
+            Vec::from_iter(self.branches().filter_map(|(_, state)| state.fork_point()));
+        let heads = self
+            .branches()
+            .map(|(id, state)| (id, state.head()))
+            .collect();
         let bases = VersionGraph::new(self, &heads).bases(&heads, &BTreeSet::new());
         ancestors.extend(bases.into_iter().filter(|base| !self.is_discarded(*base)));
         // A fork point that precedes the parent's own commits is also one of the grandparent.
         ancestors.extend(ancestors.clone().into_iter().map(|point| self.owner(point)));
         // A checkpoint contains the heads anyway.
-        ancestors.retain(|(branch, at)| self.branch(*branch).is_none_or(|state| *at < state.head()));
+        ancestors
+            .retain(|(branch, at)| self.branch(*branch).is_none_or(|state| *at < state.head()));
         ancestors
     }
 }

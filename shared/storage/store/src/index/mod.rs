@@ -102,7 +102,10 @@ impl Index {
             entries: Vec::new(),
             frames: Frames::default(),
             branches: BranchTable::new(
-                [(BranchId::MAIN, BranchState::new("main".into(), None, start, created_ms))],
+                [(
+                    BranchId::MAIN,
+                    BranchState::new("main".into(), None, start, created_ms),
+                )],
                 BranchId(1),
             ),
             page_size: 0,
@@ -124,15 +127,26 @@ impl Index {
             has_checkpoint: true,
             start_ms: manifest.time_ms,
             branches: BranchTable::new(
-                manifest.branches.iter().map(|(id, record)| (*id, BranchState::at_checkpoint(record))),
+                manifest
+                    .branches
+                    .iter()
+                    .map(|(id, record)| (*id, BranchState::at_checkpoint(record))),
                 manifest.next_branch,
             ),
             page_size: manifest.page_size,
             retention: manifest.retention,
             size_limits: manifest.size_limits,
             compression: Some(manifest.compression),
-            tags: manifest.tags.iter().map(|tag| (tag.name.clone(), tag.clone())).collect(),
-            pins: manifest.pins.iter().map(|pin| ((pin.branch, pin.at), (pin.version, pin.root))).collect(),
+            tags: manifest
+                .tags
+                .iter()
+                .map(|tag| (tag.name.clone(), tag.clone()))
+                .collect(),
+            pins: manifest
+                .pins
+                .iter()
+                .map(|pin| ((pin.branch, pin.at), (pin.version, pin.root)))
+                .collect(),
             live_bytes: manifest.live_bytes,
             last_pack: manifest.last_pack,
             bulk_root: manifest.bulk_root,
@@ -210,14 +224,18 @@ impl Index {
 
     /// Returns true if a bulk transaction may have replaced pages, which the next checkpoint releases.
     pub fn has_replaced_tree(&self) -> bool {
-        let is_replaced =
-            |branch: &BranchState| branch.fast_forward_count() > 0 && branch.root().is_some_and(|root| root.pages > 0);
+        let is_replaced = |branch: &BranchState| {
+            branch.fast_forward_count() > 0 && branch.root().is_some_and(|root| root.pages > 0)
+        };
         self.bulk_root.is_some() && self.branches.iter().any(|(_, branch)| is_replaced(branch))
     }
 
     /// Returns true if the entries span a retention step, which is at least `min_ms`.
     pub fn spans_step(&self, min_ms: u64) -> bool {
-        let span = self.entries.first().map_or(0, |first| self.last_time_ms().abs_diff(first.time_ms));
+        let span = self
+            .entries
+            .first()
+            .map_or(0, |first| self.last_time_ms().abs_diff(first.time_ms));
         span >= self.retention.step_ms(min_ms)
     }
 
@@ -230,9 +248,22 @@ impl Index {
     pub fn checkpoint_trees(&self) -> impl Iterator<Item = Pin> {
         let heads = self.branches.iter().filter_map(|(branch, state)| {
             let (at, root) = (state.checkpoint_head()?, state.root()?);
-            (root.pages > 0).then_some(Pin { branch, at, version: at, root })
+            (root.pages > 0).then_some(Pin {
+                branch,
+                at,
+                version: at,
+                root,
+            })
         });
-        self.pins.iter().map(|(&(branch, at), &(version, root))| Pin { branch, at, version, root }).chain(heads)
+        self.pins
+            .iter()
+            .map(|(&(branch, at), &(version, root))| Pin {
+                branch,
+                at,
+                version,
+                root,
+            })
+            .chain(heads)
     }
 
     pub fn last(&self) -> Version {
@@ -263,11 +294,17 @@ impl Index {
         let branch = |state: &BranchState| state.heads.memory() + state.commits.capacity() * 8;
         self.entries.capacity() * size_of::<EntryMeta>()
             + self.frames.memory()
-            + self.branches.iter().map(|(_, state)| branch(state)).sum::<usize>()
+            + self
+                .branches
+                .iter()
+                .map(|(_, state)| branch(state))
+                .sum::<usize>()
     }
 
     pub fn last_time_ms(&self) -> i64 {
-        self.entries.last().map_or(self.start_ms, |entry| entry.time_ms)
+        self.entries
+            .last()
+            .map_or(self.start_ms, |entry| entry.time_ms)
     }
 
     /// Returns the page size in bytes, or 0 before the first transaction.
@@ -276,7 +313,8 @@ impl Index {
     }
 
     pub fn entry(&self, version: Version) -> Option<&EntryMeta> {
-        self.entries.get((self.entries_to(version) as usize).checked_sub(1)?)
+        self.entries
+            .get((self.entries_to(version) as usize).checked_sub(1)?)
     }
 
     pub fn branches(&self) -> impl Iterator<Item = (BranchId, &BranchState)> {
@@ -312,7 +350,11 @@ impl Index {
     pub fn apply(&mut self, entry: &EntryRef<'_>, segment: u32, offset: u64) -> Result<(), String> {
         let header = &entry.header;
         if header.version != self.last().next() {
-            return Err(format!("version {} follows version {}", header.version, self.last()));
+            return Err(format!(
+                "version {} follows version {}",
+                header.version,
+                self.last()
+            ));
         }
         let takes_effect = match header.kind {
             None => {
@@ -323,27 +365,40 @@ impl Index {
             Some(EntryKind::Membership | EntryKind::Blank) => false,
             Some(EntryKind::Transaction) => self.apply_transaction(entry)?,
             Some(EntryKind::BranchCreated) => {
-                let note = BranchNote::decode(&note(entry)?).ok_or("a branch's note is malformed")?;
+                let note =
+                    BranchNote::decode(&note(entry)?).ok_or("a branch's note is malformed")?;
                 self.add_placeholder_branches(header.branch);
-                if header.branch > self.next_branch() || header.branch.0 == u32::MAX || note.parent.0 >= header.branch.0
+                if header.branch > self.next_branch()
+                    || header.branch.0 == u32::MAX
+                    || note.parent.0 >= header.branch.0
                 {
-                    return Err(format!("branch {} cannot be created from branch {}", header.branch, note.parent));
+                    return Err(format!(
+                        "branch {} cannot be created from branch {}",
+                        header.branch, note.parent
+                    ));
                 }
                 // In a cluster, another node's entry may have come between its draft and it.
                 let takes_effect = header.branch == self.next_branch()
                     && self.branch(note.parent).is_some()
                     && !self.is_taken(&note.name, header.branch);
                 if takes_effect {
-                    self.branches.push(BranchState::new(note.name, Some(note.parent), note.fork, header.time_ms));
+                    self.branches.push(BranchState::new(
+                        note.name,
+                        Some(note.parent),
+                        note.fork,
+                        header.time_ms,
+                    ));
                 }
                 takes_effect
             }
             Some(EntryKind::BranchDropped) => {
                 self.check_branch(header.branch)?;
-                self.branches.children(header.branch).next().is_none() && self.branches.mark_dropped(header.branch)
+                self.branches.children(header.branch).next().is_none()
+                    && self.branches.mark_dropped(header.branch)
             }
             Some(EntryKind::BranchRenamed) => {
-                let name = String::from_utf8(note(entry)?.into_owned()).map_err(|_| "a branch's name is not UTF-8")?;
+                let name = String::from_utf8(note(entry)?.into_owned())
+                    .map_err(|_| "a branch's name is not UTF-8")?;
                 self.check_branch(header.branch)?;
                 !self.is_taken(&name, header.branch) && self.branches.rename(header.branch, name)
             }
@@ -374,33 +429,47 @@ impl Index {
     /// Applies a change to the retention, the compression or the tags.
     fn apply_setting(&mut self, entry: &EntryRef<'_>) -> Result<(), String> {
         // The note cannot be trusted until the body is verified.
-        entry.check_body().map_err(|_| "a setting does not match its checksum")?;
+        entry
+            .check_body()
+            .map_err(|_| "a setting does not match its checksum")?;
         let header = &entry.header;
         match header.kind {
             Some(EntryKind::Retention) => {
-                self.retention = Retention::decode(&note(entry)?).ok_or("a retention is malformed")?;
+                self.retention =
+                    Retention::decode(&note(entry)?).ok_or("a retention is malformed")?;
             }
             Some(EntryKind::SizeLimits) => {
-                self.size_limits = SizeLimits::decode(&note(entry)?).ok_or("the size limits are malformed")?;
+                self.size_limits =
+                    SizeLimits::decode(&note(entry)?).ok_or("the size limits are malformed")?;
             }
             Some(EntryKind::Compression) => {
-                self.compression = Some(Compression::decode(&note(entry)?).ok_or("a compression is malformed")?);
+                self.compression =
+                    Some(Compression::decode(&note(entry)?).ok_or("a compression is malformed")?);
             }
             Some(EntryKind::Tagged) => {
                 let note = TagNote::decode(&note(entry)?).ok_or("a tag's note is malformed")?;
                 self.add_placeholder_branches(BranchId(header.branch.0 + 1));
                 if header.branch >= self.next_branch() || note.version >= header.version {
-                    return Err(format!("tag \"{}\" refers to a branch or version that does not exist", note.name));
+                    return Err(format!(
+                        "tag \"{}\" refers to a branch or version that does not exist",
+                        note.name
+                    ));
                 }
                 let TagNote { version, name } = note;
-                let tag = Tag { name: name.clone(), branch: header.branch, version, created_ms: header.time_ms };
+                let tag = Tag {
+                    name: name.clone(),
+                    branch: header.branch,
+                    version,
+                    created_ms: header.time_ms,
+                };
                 // The first of two concurrent tags wins. Another node may have dropped the branch.
                 if self.branch(header.branch).is_some() {
                     self.tags.entry(name).or_insert(tag);
                 }
             }
             _ => {
-                let name = String::from_utf8(note(entry)?.into_owned()).map_err(|_| "a tag's name is not UTF-8")?;
+                let name = String::from_utf8(note(entry)?.into_owned())
+                    .map_err(|_| "a tag's name is not UTF-8")?;
                 self.tags.remove(&name);
             }
         }
@@ -415,14 +484,19 @@ impl Index {
     /// Fails if an entry names a branch that has never existed.
     fn check_branch(&mut self, id: BranchId) -> Result<(), String> {
         self.add_placeholder_branches(BranchId(id.0.saturating_add(1)));
-        if id < self.next_branch() { Ok(()) } else { Err(format!("there is no branch {id}")) }
+        if id < self.next_branch() {
+            Ok(())
+        } else {
+            Err(format!("there is no branch {id}"))
+        }
     }
 
     /// Adds the branches that were created in the missing start of the log, named after their ids.
     fn add_placeholder_branches(&mut self, id: BranchId) {
         while self.lacks_base() && self.next_branch() < id {
             let name = format!("#{}", self.next_branch());
-            self.branches.push(BranchState::new(name, None, self.start, 0));
+            self.branches
+                .push(BranchState::new(name, None, self.start, 0));
         }
     }
 
@@ -430,8 +504,11 @@ impl Index {
     fn apply_transaction(&mut self, entry: &EntryRef<'_>) -> Result<bool, String> {
         let header = &entry.header;
         self.check_branch(header.branch)?;
-        let (start, lacks_base, has_checkpoint) = (self.start, self.lacks_base(), self.has_checkpoint);
-        let Some(branch) = self.branches.get_mut(header.branch) else { return Ok(false) };
+        let (start, lacks_base, has_checkpoint) =
+            (self.start, self.lacks_base(), self.has_checkpoint);
+        let Some(branch) = self.branches.get_mut(header.branch) else {
+            return Ok(false);
+        };
         if lacks_base && branch.commits.is_empty() && branch.fork == start && header.base < start {
             // Its last transaction is gone with the log's beginning.
             branch.fork = header.base;
@@ -442,21 +519,31 @@ impl Index {
             return Ok(false);
         }
         // Verify the body before trusting a merge note. Other notes are not needed here.
-        let TransactionNote { merged, checkpoint, .. } = match header.note_len as usize {
+        let TransactionNote {
+            merged, checkpoint, ..
+        } = match header.note_len as usize {
             0 | TransactionNote::IDENTITY => TransactionNote::default(),
             _ => {
-                entry.check_body().map_err(|_| "a merge's note does not match its checksum")?;
+                entry
+                    .check_body()
+                    .map_err(|_| "a merge's note does not match its checksum")?;
                 TransactionNote::decode(&note(entry)?).ok_or("a transaction's note is malformed")?
             }
         };
-        if merged.is_some_and(|(branch, version)| branch >= self.next_branch() || version > self.last()) {
+        if merged
+            .is_some_and(|(branch, version)| branch >= self.next_branch() || version > self.last())
+        {
             return Err("a merge refers to a branch or version that does not exist".into());
         }
         let source = match (checkpoint, merged) {
             _ if !header.fast_forward => None,
             (Some(checkpoint), _) => {
-                let root = self.bulk_root.filter(|root| checkpoint == start && root.pages == header.page_count);
-                Some(FastForward::Bulk(root.ok_or("a bulk transaction does not match its checkpoint")?))
+                let root = self
+                    .bulk_root
+                    .filter(|root| checkpoint == start && root.pages == header.page_count);
+                Some(FastForward::Bulk(
+                    root.ok_or("a bulk transaction does not match its checkpoint")?,
+                ))
             }
             (None, None) => return Err("a fast-forward has no source".into()),
             // Another node may have dropped the source, whose pages a checkpoint then discards.
@@ -466,14 +553,17 @@ impl Index {
         self.fast_forwards += usize::from(header.fast_forward);
         let ordinal = u32::try_from(self.entries.len()).map_err(|_| "more than 2^32 entries")?;
         let merged = merged.filter(|(source, _)| !self.is_forgotten(*source));
-        let Index { frames, branches, .. } = self;
+        let Index {
+            frames, branches, ..
+        } = self;
         let branch = branches.get_mut(header.branch).expect("it was found above");
         if !frames.has_capacity_for(header.frames) {
             return Err("more than 2^32 page images".into());
         }
         for frame in entry.frames() {
             let head = branch.heads.get(frame.page);
-            let offset = u32::try_from(frame.offset / 8).map_err(|_| "an entry of more than 32 GiB")?;
+            let offset =
+                u32::try_from(frame.offset / 8).map_err(|_| "an entry of more than 32 GiB")?;
             // A difference can also apply to the branch's page in the checkpoint.
             let has_older = has_checkpoint && branch.at_checkpoint.is_some();
             if head.is_none() && !frame.stored.is_image() && !has_older {
@@ -481,14 +571,21 @@ impl Index {
                     // The older image was lost with the start of the log, so the page is lost too.
                     continue;
                 }
-                return Err(format!("page {} is stored as a difference to nothing", frame.page));
+                return Err(format!(
+                    "page {} is stored as a difference to nothing",
+                    frame.page
+                ));
             }
             let id = frames.push(head, ordinal, offset, frame.stored);
             branch.heads.set(frame.page, id);
         }
         branch.commits.push(header.version);
-        branch.merges.extend(merged.map(|(from, version)| (header.version, from, version)));
-        branch.fast_forwards.extend(source.map(|source| (header.version, source)));
+        branch
+            .merges
+            .extend(merged.map(|(from, version)| (header.version, from, version)));
+        branch
+            .fast_forwards
+            .extend(source.map(|source| (header.version, source)));
         self.page_size = header.page_size;
         Ok(true)
     }
@@ -502,9 +599,15 @@ impl Index {
     pub fn find(&self, lineage: &[(BranchId, Version)], page: PageNo) -> Option<FrameId> {
         lineage.iter().find_map(|(branch, at)| {
             let state = &self.branches[*branch];
-            let frame = self.frames.newest(state.heads.get(page)?, self.entries_to(*at))?;
+            let frame = self
+                .frames
+                .newest(state.heads.get(page)?, self.entries_to(*at))?;
             match state.fast_forward_at(*at) {
-                Some((since, ..)) if u64::from(self.frames.get(frame).entry) + 1 < self.entries_to(since) => None,
+                Some((since, ..))
+                    if u64::from(self.frames.get(frame).entry) + 1 < self.entries_to(since) =>
+                {
+                    None
+                }
                 _ => Some(frame),
             }
         })
@@ -518,7 +621,12 @@ impl Index {
     pub fn location(&self, id: FrameId) -> Location {
         let frame = self.frames.get(id);
         let entry = &self.entries[frame.entry as usize];
-        Location { segment: entry.segment, entry: entry.offset, offset: frame.offset, stored: frame.stored }
+        Location {
+            segment: entry.segment,
+            entry: entry.offset,
+            offset: frame.offset,
+            stored: frame.stored,
+        }
     }
 
     /// Returns the previous frame of the same page and branch.

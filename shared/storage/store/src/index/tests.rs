@@ -8,8 +8,25 @@ use super::*;
 use crate::manifests::manifest::BranchRecord;
 
 fn record(parent: Option<BranchId>, fork: Version) -> BranchRecord {
-    let (name, merges, root) = (String::new(), Vec::new(), Root { pages: 1, ..Root::EMPTY });
-    BranchRecord { name, parent, fork, created_ms: 0, dropped: false, head: fork, commits: 0, merges, root }
+    let (name, merges, root) = (
+        String::new(),
+        Vec::new(),
+        Root {
+            pages: 1,
+            ..Root::EMPTY
+        },
+    );
+    BranchRecord {
+        name,
+        parent,
+        fork,
+        created_ms: 0,
+        dropped: false,
+        head: fork,
+        commits: 0,
+        merges,
+        root,
+    }
 }
 
 fn empty() -> Manifest {
@@ -34,24 +51,35 @@ fn empty() -> Manifest {
 }
 
 fn heads(manifest: &Manifest) -> Vec<Point> {
-    manifest.branches.iter().filter(|(_, branch)| !branch.dropped).map(|(id, branch)| (*id, branch.head)).collect()
+    manifest
+        .branches
+        .iter()
+        .filter(|(_, branch)| !branch.dropped)
+        .map(|(id, branch)| (*id, branch.head))
+        .collect()
 }
 
 /// Forks, drops, commits or merges.
 fn apply(manifest: &mut Manifest, (kind, one, other): (u8, usize, usize)) {
     let (heads, version) = (heads(manifest), manifest.version.next());
     let [(id, head), (source, of)] = [one, other].map(|n| heads[n % heads.len()]);
-    let has_child = heads.iter().any(|(child, _)| manifest.branches[child].parent == Some(id));
+    let has_child = heads
+        .iter()
+        .any(|(child, _)| manifest.branches[child].parent == Some(id));
     let branch = manifest.branches.get_mut(&id).unwrap();
     match kind {
         0..2 if heads.len() < 7 => {
-            manifest.branches.insert(manifest.next_branch, record(Some(id), head));
+            manifest
+                .branches
+                .insert(manifest.next_branch, record(Some(id), head));
             manifest.next_branch.0 += 1;
         }
         2..6 => branch.dropped = !has_child && id != BranchId::MAIN,
         _ => {
             branch.head = version;
-            branch.merges.extend((kind > 6 && source != id).then_some((version, source, of)));
+            branch
+                .merges
+                .extend((kind > 6 && source != id).then_some((version, source, of)));
         }
     }
     manifest.version = version;

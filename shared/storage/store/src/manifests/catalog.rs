@@ -39,7 +39,11 @@ pub fn file_of(version: Version) -> PathBuf {
 /// Lists the checkpoint versions in ascending order, from the copies if the catalog is empty.
 pub fn list(disk: &dyn Disk, store: &Path) -> Result<Vec<Version>, StoreError> {
     let there = list_originals(disk, store)?;
-    if there.is_empty() { list_copies(disk, store) } else { Ok(there) }
+    if there.is_empty() {
+        list_copies(disk, store)
+    } else {
+        Ok(there)
+    }
 }
 
 /// Returns [`list`] for an open store.
@@ -60,7 +64,12 @@ pub fn list_copies(disk: &dyn Disk, store: &Path) -> Result<Vec<Version>, StoreE
 /// Lists a directory, and treats a missing one as empty.
 pub fn names_in(disk: &dyn Disk, dir: &Path) -> Result<Vec<OsString>, StoreError> {
     match disk.list(dir) {
-        Err(error) if matches!(error.kind(), std::io::ErrorKind::NotFound | std::io::ErrorKind::NotADirectory) => {
+        Err(error)
+            if matches!(
+                error.kind(),
+                std::io::ErrorKind::NotFound | std::io::ErrorKind::NotADirectory
+            ) =>
+        {
             Ok(Vec::new())
         }
         names => names.map_err(StoreError::io(dir, "list")),
@@ -69,7 +78,10 @@ pub fn names_in(disk: &dyn Disk, dir: &Path) -> Result<Vec<OsString>, StoreError
 
 fn list_in(disk: &dyn Disk, dir: &Path) -> Result<Vec<Version>, StoreError> {
     let version = |name: &OsString| {
-        let stem = name.to_str()?.strip_suffix(".manifest").filter(|stem| stem.len() == 16)?;
+        let stem = name
+            .to_str()?
+            .strip_suffix(".manifest")
+            .filter(|stem| stem.len() == 16)?;
         u64::from_str_radix(stem, 16).ok().map(Version)
     };
     let mut found: Vec<Version> = names_in(disk, dir)?.iter().filter_map(version).collect();
@@ -95,7 +107,12 @@ pub fn restore(disk: &dyn Disk, store: &Path, version: Version) -> Result<(), St
 }
 
 /// Copies a manifest between the catalogs of two directories. The caller must sync the target.
-pub fn copy_between(disk: &dyn Disk, from: &Path, to: &Path, version: Version) -> Result<(), StoreError> {
+pub fn copy_between(
+    disk: &dyn Disk,
+    from: &Path,
+    to: &Path,
+    version: Version,
+) -> Result<(), StoreError> {
     copy_from(disk, &directory(from), &directory(to), version)
 }
 
@@ -110,6 +127,8 @@ pub fn bytes_of(disk: &dyn Disk, path: &Path) -> Result<Vec<u8>, StoreError> {
 /// Writes a manifest file under a temporary name, syncs it and renames it.
 pub fn put(disk: &dyn Disk, dir: &Path, version: Version, bytes: &[u8]) -> Result<(), StoreError> {
     let path = path_in(dir, version);
-    let written = replace_whole(disk, &path, |file| file.write_all_at(bytes, 0).and_then(|()| file.sync_all()));
+    let written = replace_whole(disk, &path, |file| {
+        file.write_all_at(bytes, 0).and_then(|()| file.sync_all())
+    });
     written.map_err(StoreError::io(&path, "write"))
 }

@@ -32,7 +32,13 @@ mod at {
 
 /// Encrypts a manifest. `salt` must be unique: it gives the file its own key, so the nonce is
 /// fixed.
-pub fn encrypt(plain: &[u8], packs: &[Salt], version: Version, keys: &dyn DataKeys, salt: [u8; SALT]) -> Vec<u8> {
+pub fn encrypt(
+    plain: &[u8],
+    packs: &[Salt],
+    version: Version,
+    keys: &dyn DataKeys,
+    salt: [u8; SALT],
+) -> Vec<u8> {
     let key = keys.newest();
     let mut out = vec![0; HEADER];
     out[..4].copy_from_slice(&MAGIC);
@@ -45,7 +51,9 @@ pub fn encrypt(plain: &[u8], packs: &[Salt], version: Version, keys: &dyn DataKe
     out.extend_from_slice(plain);
     packs.iter().for_each(|salt| out.extend_from_slice(salt));
     let (header, body) = out.split_at_mut(HEADER);
-    let tag = key.cipher(Purpose::Manifest, &salt).encrypt([0; NONCE], header, body);
+    let tag = key
+        .cipher(Purpose::Manifest, &salt)
+        .encrypt([0; NONCE], header, body);
     out.extend_from_slice(&tag);
     with_checksum(out)
 }
@@ -53,7 +61,9 @@ pub fn encrypt(plain: &[u8], packs: &[Salt], version: Version, keys: &dyn DataKe
 /// Returns the data key number of a manifest file, or `None` if it cannot be read.
 pub fn key_of(disk: &dyn Disk, path: &Path) -> Option<u32> {
     let mut header = [0; HEADER];
-    disk.open(path, Open::Read).and_then(|file| file.read_exact_at(&mut header, 0)).ok()?;
+    disk.open(path, Open::Read)
+        .and_then(|file| file.read_exact_at(&mut header, 0))
+        .ok()?;
     Some(header.u32_at(at::KEY))
 }
 
@@ -65,16 +75,24 @@ pub fn decrypt(
     keys: &dyn DataKeys,
 ) -> Result<(Vec<u8>, Vec<Salt>), Unreadable> {
     let bytes = verify_file(bytes, MAGIC, FORMAT..=FORMAT, HEADER + TAG)?;
-    if bytes[at::STORE..][..16] != id.0.to_be_bytes() || bytes[at::VERSION..][..8] != version.0.to_le_bytes() {
-        return Err("the manifest belongs to another store, or has been put in another's place".into());
+    if bytes[at::STORE..][..16] != id.0.to_be_bytes()
+        || bytes[at::VERSION..][..8] != version.0.to_le_bytes()
+    {
+        return Err(
+            "the manifest belongs to another store, or has been put in another's place".into(),
+        );
     }
     let (header, body) = bytes.split_at(HEADER);
-    let key = keys.numbered(header.u32_at(at::KEY)).map_err(|no_key| no_key.to_string())?;
+    let key = keys
+        .numbered(header.u32_at(at::KEY))
+        .map_err(|no_key| no_key.to_string())?;
     let cipher = key.cipher(Purpose::Manifest, &header[at::SALT..][..SALT]);
-    let opened = cipher.decrypt([0; NONCE], header, body).map_err(|error| error.to_string())?;
-    let parts = opened
-        .split_first_chunk::<8>()
-        .and_then(|(length, rest)| rest.split_at_checked(usize::try_from(u64::from_le_bytes(*length)).ok()?));
+    let opened = cipher
+        .decrypt([0; NONCE], header, body)
+        .map_err(|error| error.to_string())?;
+    let parts = opened.split_first_chunk::<8>().and_then(|(length, rest)| {
+        rest.split_at_checked(usize::try_from(u64::from_le_bytes(*length)).ok()?)
+    });
     let (plain, salts) = parts.ok_or("a manifest's parts do not add up")?;
     Ok((plain.to_vec(), salts.as_chunks::<SALT>().0.to_vec()))
 }
@@ -87,15 +105,28 @@ fn pack_directory(store: &Path) -> PathBuf {
 pub fn salts(disk: &dyn Disk, store: &Path, packs: &[u32]) -> Result<Vec<Salt>, StoreError> {
     let dir = pack_directory(store);
     let salt = |number: &u32| {
-        let missing = || StoreError::corrupt(&pack_path(&dir, *number), 0, "the pack's header can't be read");
-        salt_of(disk, &dir, *number).map(|(salt, _)| salt).ok_or_else(missing)
+        let missing = || {
+            StoreError::corrupt(
+                &pack_path(&dir, *number),
+                0,
+                "the pack's header can't be read",
+            )
+        };
+        salt_of(disk, &dir, *number)
+            .map(|(salt, _)| salt)
+            .ok_or_else(missing)
     };
     packs.iter().map(salt).collect()
 }
 
 /// Checks that no pack was replaced by another with the same number. A missing pack is reported
 /// later, when it is opened.
-pub fn check_packs(disk: &dyn Disk, store: &Path, packs: &[u32], salts: &[Salt]) -> Result<(), StoreError> {
+pub fn check_packs(
+    disk: &dyn Disk,
+    store: &Path,
+    packs: &[u32],
+    salts: &[Salt],
+) -> Result<(), StoreError> {
     let dir = pack_directory(store);
     for (number, salt) in packs.iter().zip(salts) {
         if salt_of(disk, &dir, *number).is_some_and(|(found, _)| found != *salt) {
@@ -105,7 +136,11 @@ pub fn check_packs(disk: &dyn Disk, store: &Path, packs: &[u32], salts: &[Salt])
     }
     match packs.len() == salts.len() {
         true => Ok(()),
-        false => Err(StoreError::corrupt(&dir, 0, "a manifest has more or fewer salts than packs")),
+        false => Err(StoreError::corrupt(
+            &dir,
+            0,
+            "a manifest has more or fewer salts than packs",
+        )),
     }
 }
 
@@ -121,7 +156,10 @@ mod tests {
         let keys = DataKey::new(9, 0, [1; 32]);
         let bytes = encrypt(b"plain manifest", &[[3; 16]], Version(7), &keys, [5; 16]);
         let decrypt = |bytes: &[u8]| decrypt(bytes, StoreId(9), Version(7), &keys);
-        assert_eq!(decrypt(&bytes).unwrap(), (b"plain manifest".to_vec(), vec![[3; 16]]));
+        assert_eq!(
+            decrypt(&bytes).unwrap(),
+            (b"plain manifest".to_vec(), vec![[3; 16]])
+        );
         for at in 0..bytes.len() {
             let mut changed = bytes.clone();
             changed[at] ^= 0x10;
@@ -131,10 +169,15 @@ mod tests {
             let end = changed.len() - 8;
             let sum = checksum(&changed[..end]).to_le_bytes();
             changed[end..].copy_from_slice(&sum);
-            assert!(at >= end || decrypt(&changed).is_err(), "byte {at} with a checksum");
+            assert!(
+                at >= end || decrypt(&changed).is_err(),
+                "byte {at} with a checksum"
+            );
         }
         assert!(super::decrypt(&bytes, StoreId(8), Version(7), &keys).is_err());
         assert!(super::decrypt(&bytes, StoreId(9), Version(8), &keys).is_err());
-        assert!(super::decrypt(&bytes, StoreId(9), Version(7), &DataKey::new(9, 0, [2; 32])).is_err());
+        assert!(
+            super::decrypt(&bytes, StoreId(9), Version(7), &DataKey::new(9, 0, [2; 32])).is_err()
+        );
     }
 }

@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
-use maniac_base::{BranchId, Kind, LittleEndian, StoreId, Unreadable, Version, verify_file, with_checksum};
+use maniac_base::{
+    BranchId, Kind, LittleEndian, StoreId, Unreadable, Version, verify_file, with_checksum,
+};
 use maniac_chunk::{Compression, PackAddress, Packs, Root};
 use maniac_crypto::{DataKeys, fresh_salt};
 use maniac_disk::Disk;
@@ -106,7 +108,12 @@ pub struct ManifestFiles<'a> {
 
 impl ManifestFiles<'_> {
     pub fn of(log: &Log) -> ManifestFiles<'_> {
-        ManifestFiles { disk: &**log.disk(), store: log.path(), id: log.id(), keys: log.data_keys() }
+        ManifestFiles {
+            disk: &**log.disk(),
+            store: log.path(),
+            id: log.id(),
+            keys: log.data_keys(),
+        }
     }
 
     /// Reads a manifest from the catalog.
@@ -119,27 +126,42 @@ impl ManifestFiles<'_> {
     }
 
     fn read(&self, path: &Path, version: Version) -> Result<Manifest, StoreError> {
-        let ManifestFiles { disk, store, id, keys } = *self;
+        let ManifestFiles {
+            disk,
+            store,
+            id,
+            keys,
+        } = *self;
         let bytes = bytes_of(disk, path)?;
         let unreadable = LogError::unreadable(path);
         let manifest = match keys {
             None => Manifest::decode(&bytes, id).map_err(&unreadable)?,
             Some(keys) => {
-                let (plain, salts) = encrypted_manifest::decrypt(&bytes, id, version, keys).map_err(&unreadable)?;
+                let (plain, salts) =
+                    encrypted_manifest::decrypt(&bytes, id, version, keys).map_err(&unreadable)?;
                 let manifest = Manifest::decode(&plain, id).map_err(&unreadable)?;
                 encrypted_manifest::check_packs(disk, store, &manifest.packs, &salts)?;
                 manifest
             }
         };
         if manifest.version != version {
-            return Err(StoreError::corrupt(path, 24, "its name and its header have different versions"));
+            return Err(StoreError::corrupt(
+                path,
+                24,
+                "its name and its header have different versions",
+            ));
         }
         Ok(manifest)
     }
 
     /// Writes a manifest atomically and durably. Its packs must be durable already.
     pub fn write(&self, manifest: &Manifest) -> Result<(), StoreError> {
-        let ManifestFiles { disk, store, id, keys } = *self;
+        let ManifestFiles {
+            disk,
+            store,
+            id,
+            keys,
+        } = *self;
         let mut bytes = manifest.encode(id);
         if let Some(keys) = keys {
             let salts = encrypted_manifest::salts(disk, store, &manifest.packs)?;
@@ -149,7 +171,8 @@ impl ManifestFiles<'_> {
         }
         let dir = directory(store);
         put(disk, &dir, manifest.version, &bytes)?;
-        disk.sync_directory(&dir).map_err(StoreError::io(&dir, "fsync"))
+        disk.sync_directory(&dir)
+            .map_err(StoreError::io(&dir, "fsync"))
     }
 }
 
@@ -168,7 +191,10 @@ impl Manifest {
 
     /// Reads the manifests of all checkpoints, oldest first.
     pub fn read_all(log: &Log) -> Result<Vec<Manifest>, StoreError> {
-        catalog::versions(log)?.into_iter().map(|version| Manifest::read(log, version)).collect()
+        catalog::versions(log)?
+            .into_iter()
+            .map(|version| Manifest::read(log, version))
+            .collect()
     }
 
     pub(crate) fn packs(&self, log: &Log) -> Packs {
@@ -182,7 +208,14 @@ impl Manifest {
         id: StoreId,
         keys: Option<Arc<dyn DataKeys>>,
     ) -> Packs {
-        Packs::new(disk.clone(), store.join("chunks"), id.0, self.page_size, self.packs.iter().copied()).with_keys(keys)
+        Packs::new(
+            disk.clone(),
+            store.join("chunks"),
+            id.0,
+            self.page_size,
+            self.packs.iter().copied(),
+        )
+        .with_keys(keys)
     }
 
     /// Returns the page trees of all branches and pins, and the bulk tree.
@@ -196,7 +229,9 @@ impl Manifest {
 
     pub fn roots_mut(&mut self) -> impl Iterator<Item = &mut Root> {
         let branches = self.branches.values_mut().map(|branch| &mut branch.root);
-        branches.chain(self.pins.iter_mut().map(|pin| &mut pin.root)).chain(&mut self.bulk_root)
+        branches
+            .chain(self.pins.iter_mut().map(|pin| &mut pin.root))
+            .chain(&mut self.bulk_root)
     }
 
     /// Returns the trees of all branches and pins, in the order of `roots`.
@@ -212,7 +247,9 @@ impl Manifest {
 
     /// Returns the trees that have pages, oldest first, each with its root to replace.
     pub fn trees_by_age(&mut self) -> Vec<(Pin, &mut Root)> {
-        let trees = Vec::from_iter(self.trees()).into_iter().zip(self.roots_mut());
+        let trees = Vec::from_iter(self.trees())
+            .into_iter()
+            .zip(self.roots_mut());
         let mut trees = Vec::from_iter(trees.filter(|(tree, _)| tree.root != Root::EMPTY));
         trees.sort_by_key(|(tree, _)| tree.version);
         trees
@@ -239,7 +276,11 @@ impl Manifest {
         let successors = self.branches.keys().skip(1).chain([&self.next_branch]);
         for ((id, branch), successor) in self.branches.iter().zip(successors) {
             let dropped = if branch.dropped { DROPPED } else { 0 };
-            let has_parent = if branch.parent.is_some() { HAS_PARENT } else { 0 };
+            let has_parent = if branch.parent.is_some() {
+                HAS_PARENT
+            } else {
+                0
+            };
             out.extend_from_slice(&[dropped | has_parent, branch.root.levels]);
             out.extend_from_slice(&(branch.name.len() as u16).to_le_bytes());
             out.extend_from_slice(&branch.parent.unwrap_or(BranchId(0)).0.to_le_bytes());
@@ -259,7 +300,13 @@ impl Manifest {
             }
             out.extend_from_slice(branch.name.as_bytes());
         }
-        for Pin { branch, at, version, root } in &self.pins {
+        for Pin {
+            branch,
+            at,
+            version,
+            root,
+        } in &self.pins
+        {
             out.extend_from_slice(&branch.0.to_le_bytes());
             out.extend_from_slice(&[root.levels, 0, 0, 0]);
             out.extend_from_slice(&at.0.to_le_bytes());
@@ -268,7 +315,13 @@ impl Manifest {
             out.extend_from_slice(&root.pages.to_le_bytes());
             out.extend_from_slice(&[0; 4]);
         }
-        for Tag { name, branch, version, created_ms } in &self.tags {
+        for Tag {
+            name,
+            branch,
+            version,
+            created_ms,
+        } in &self.tags
+        {
             out.extend_from_slice(&branch.0.to_le_bytes());
             out.extend_from_slice(&(name.len() as u16).to_le_bytes());
             out.extend_from_slice(&[0; 2]);
@@ -276,10 +329,18 @@ impl Manifest {
             out.extend_from_slice(&created_ms.to_le_bytes());
             out.extend_from_slice(name.as_bytes());
         }
-        self.packs.iter().for_each(|pack| out.extend_from_slice(&pack.to_le_bytes()));
+        self.packs
+            .iter()
+            .for_each(|pack| out.extend_from_slice(&pack.to_le_bytes()));
         out.extend(self.size_limits.encode());
         if let Some(root) = self.bulk_root {
-            out.extend(root.address.to_bytes().into_iter().chain(root.pages.to_le_bytes()).chain([root.levels]));
+            out.extend(
+                root.address
+                    .to_bytes()
+                    .into_iter()
+                    .chain(root.pages.to_le_bytes())
+                    .chain([root.levels]),
+            );
         }
         out[LAST_PACK..][..4].copy_from_slice(&self.last_pack.to_le_bytes());
         with_checksum(out)
@@ -291,9 +352,12 @@ impl Manifest {
             return Err("the manifest belongs to another store".into());
         }
         let (count, packs) = (bytes.u32_at(60) as usize, bytes.u32_at(64) as usize);
-        let (mut rest, mut branches, mut next_branch) = (&bytes[HEADER..], BTreeMap::new(), BranchId::MAIN);
+        let (mut rest, mut branches, mut next_branch) =
+            (&bytes[HEADER..], BTreeMap::new(), BranchId::MAIN);
         let mut take = |length: usize| {
-            let taken = rest.split_at_checked(length).ok_or("a manifest ends too early");
+            let taken = rest
+                .split_at_checked(length)
+                .ok_or("a manifest ends too early");
             taken.map(|(taken, left)| {
                 rest = left;
                 taken
@@ -302,8 +366,11 @@ impl Manifest {
         for _ in 0..count {
             let (record, forgotten) = BranchRecord::decode(&mut take)?;
             branches.insert(next_branch, record);
-            next_branch.0 =
-                next_branch.0.saturating_add(forgotten).checked_add(1).ok_or("a manifest has too many branches")?;
+            next_branch.0 = next_branch
+                .0
+                .saturating_add(forgotten)
+                .checked_add(1)
+                .ok_or("a manifest has too many branches")?;
         }
         let (mut pins, mut tags) = (Vec::new(), Vec::new());
         for _ in 0..bytes.u32_at(68) {
@@ -316,7 +383,8 @@ impl Manifest {
         let packs = packs.map(|pack| pack.u32_at(0)).collect();
         let size_limits = match bytes.u32_at(4) {
             OLDEST_FORMAT => SizeLimits::default(),
-            _ => SizeLimits::decode(take(SizeLimits::BYTES)?).ok_or("a manifest's size limits are malformed")?,
+            _ => SizeLimits::decode(take(SizeLimits::BYTES)?)
+                .ok_or("a manifest's size limits are malformed")?,
         };
         let bulk_root = (bytes.u32_at(4) == BULK_FORMAT || bytes[HAS_BULK_ROOT] != 0).then(|| {
             let bytes = take(BULK_ROOT)?;
@@ -336,7 +404,8 @@ impl Manifest {
             pins,
             bulk_root: bulk_root.transpose()?,
             tags,
-            retention: Retention::decode(&bytes[76..][..RETENTION]).ok_or("a manifest's retention is malformed")?,
+            retention: Retention::decode(&bytes[76..][..RETENTION])
+                .ok_or("a manifest's retention is malformed")?,
             compression: Compression::decode(&bytes[85..][..Compression::BYTES])
                 .ok_or("a manifest's compression is malformed")?,
             size_limits,
@@ -344,30 +413,53 @@ impl Manifest {
             live_bytes: bytes.u64_at(88),
             last_pack: bytes.u32_at(LAST_PACK),
         };
-        if manifest.is_consistent() { Ok(manifest) } else { Err("a manifest contradicts itself".into()) }
+        if manifest.is_consistent() {
+            Ok(manifest)
+        } else {
+            Err("a manifest contradicts itself".into())
+        }
     }
 
     /// Checks the invariants of the index: parents precede their children, and no version is newer
     /// than the checkpoint.
     fn is_consistent(&self) -> bool {
-        let is_there = |branch: BranchId, at: Version| self.branches.contains_key(&branch) && at <= self.version;
+        let is_there = |branch: BranchId, at: Version| {
+            self.branches.contains_key(&branch) && at <= self.version
+        };
         let branches = self.branches.iter().all(|(id, branch)| {
-            branch.parent.is_none_or(|parent| parent < *id && self.branches.contains_key(&parent))
+            branch
+                .parent
+                .is_none_or(|parent| parent < *id && self.branches.contains_key(&parent))
                 && branch.fork.max(branch.head) <= self.version
-                && branch.merges.iter().all(|(at, from, version)| is_there(*from, *at.max(version)))
+                && branch
+                    .merges
+                    .iter()
+                    .all(|(at, from, version)| is_there(*from, *at.max(version)))
         });
         let is_page = self.page_size.is_power_of_two() && (512..=65_536).contains(&self.page_size);
         is_page
             && branches
-            && self.pins.iter().all(|pin| is_there(pin.branch, pin.at.max(pin.version)))
-            && self.tags.iter().all(|tag| is_there(tag.branch, tag.version))
+            && self
+                .pins
+                .iter()
+                .all(|pin| is_there(pin.branch, pin.at.max(pin.version)))
+            && self
+                .tags
+                .iter()
+                .all(|tag| is_there(tag.branch, tag.version))
     }
 }
 
 /// Returns a set of the store's packs, without opening any.
 pub fn packs_of(log: &Log, page_size: u32, numbers: impl IntoIterator<Item = u32>) -> Packs {
-    Packs::new(log.disk().clone(), log.path().join("chunks"), log.id().0, page_size, numbers)
-        .with_keys(log.shared_keys())
+    Packs::new(
+        log.disk().clone(),
+        log.path().join("chunks"),
+        log.id().0,
+        page_size,
+        numbers,
+    )
+    .with_keys(log.shared_keys())
 }
 
 impl Pin {
@@ -383,17 +475,25 @@ impl Pin {
 
 fn root(levels: u8, address: &[u8], pages: u32) -> Result<Root, &'static str> {
     match (1..=4).contains(&levels) {
-        true => Ok(Root { address: PackAddress::from_bytes(address), levels, pages }),
+        true => Ok(Root {
+            address: PackAddress::from_bytes(address),
+            levels,
+            pages,
+        }),
         false => Err("a tree has too few or too many levels"),
     }
 }
 
 impl Tag {
-    fn decode<'a>(take: &mut dyn FnMut(usize) -> Result<&'a [u8], &'static str>) -> Result<Tag, String> {
+    fn decode<'a>(
+        take: &mut dyn FnMut(usize) -> Result<&'a [u8], &'static str>,
+    ) -> Result<Tag, String> {
         let fixed = take(TAG)?;
         let name = take(usize::from(u16::from_le_bytes([fixed[4], fixed[5]])))?;
         Ok(Tag {
-            name: std::str::from_utf8(name).map_err(|_| "a tag's name is not UTF-8")?.to_owned(),
+            name: std::str::from_utf8(name)
+                .map_err(|_| "a tag's name is not UTF-8")?
+                .to_owned(),
             branch: BranchId(fixed.u32_at(0)),
             version: Version(fixed.u64_at(8)),
             created_ms: fixed.u64_at(16) as i64,
@@ -408,12 +508,20 @@ impl BranchRecord {
     ) -> Result<(BranchRecord, u32), String> {
         let fixed = take(BRANCH)?;
         let merges = take((fixed.u32_at(52) as usize).saturating_mul(MERGE))?.chunks_exact(MERGE);
-        let merge = |bytes: &[u8]| (Version(bytes.u64_at(0)), BranchId(bytes.u32_at(8)), Version(bytes.u64_at(12)));
+        let merge = |bytes: &[u8]| {
+            (
+                Version(bytes.u64_at(0)),
+                BranchId(bytes.u32_at(8)),
+                Version(bytes.u64_at(12)),
+            )
+        };
         let merges = merges.map(merge).collect();
         let name = take(usize::from(u16::from_le_bytes([fixed[2], fixed[3]])))?;
         let root = root(fixed[1], &fixed[40..], fixed.u32_at(48))?;
         let record = BranchRecord {
-            name: std::str::from_utf8(name).map_err(|_| "a branch's name is not UTF-8")?.to_owned(),
+            name: std::str::from_utf8(name)
+                .map_err(|_| "a branch's name is not UTF-8")?
+                .to_owned(),
             parent: (fixed[0] & HAS_PARENT != 0).then_some(BranchId(fixed.u32_at(4))),
             fork: Version(fixed.u64_at(8)),
             created_ms: fixed.u64_at(16) as i64,
@@ -444,7 +552,11 @@ mod tests {
             head: Version(7),
             commits: 4,
             merges: vec![(Version(6), BranchId(1), Version(5))],
-            root: Root { address: PackAddress::new(2, 64), levels: 1, pages: 3 },
+            root: Root {
+                address: PackAddress::new(2, 64),
+                levels: 1,
+                pages: 3,
+            },
         };
         let dev = BranchRecord {
             name: "développement".into(),
@@ -456,16 +568,32 @@ mod tests {
             ..main.clone()
         };
         Manifest {
-            bulk_root: Some(Root { pages: 9, ..Root::EMPTY }),
+            bulk_root: Some(Root {
+                pages: 9,
+                ..Root::EMPTY
+            }),
             version: Version(7),
             time_ms: 1_000,
             segment: Version(1),
             offset: 640,
             page_size: 512,
-            pins: vec![Pin { branch: BranchId::MAIN, at: Version(3), version: Version(2), root: main.root }],
-            tags: vec![Tag { name: "étape".into(), branch: BranchId(1), version: Version(4), created_ms: 9 }],
+            pins: vec![Pin {
+                branch: BranchId::MAIN,
+                at: Version(3),
+                version: Version(2),
+                root: main.root,
+            }],
+            tags: vec![Tag {
+                name: "étape".into(),
+                branch: BranchId(1),
+                version: Version(4),
+                created_ms: 9,
+            }],
             retention: Retention::Versions(12),
-            size_limits: SizeLimits { max_bytes: Some(5), min_free_bytes: None },
+            size_limits: SizeLimits {
+                max_bytes: Some(5),
+                min_free_bytes: None,
+            },
             compression: Compression::new(Method::Zstd),
             branches: BTreeMap::from([(BranchId::MAIN, main), (BranchId(1), dev)]),
             next_branch: BranchId(2),
@@ -485,23 +613,45 @@ mod tests {
 
     #[test]
     fn formats_2_to_4_are_read() {
-        let limited = Manifest { bulk_root: None, ..manifest() };
-        let basic = Manifest { size_limits: SizeLimits::default(), ..limited.clone() };
-        for (format, manifest, omitted) in [(2, basic, SizeLimits::BYTES), (3, limited, 0), (4, manifest(), 0)] {
+        let limited = Manifest {
+            bulk_root: None,
+            ..manifest()
+        };
+        let basic = Manifest {
+            size_limits: SizeLimits::default(),
+            ..limited.clone()
+        };
+        for (format, manifest, omitted) in [
+            (2, basic, SizeLimits::BYTES),
+            (3, limited, 0),
+            (4, manifest(), 0),
+        ] {
             let mut bytes = manifest.encode(StoreId(9));
             assert_eq!(bytes.u32_at(4), FORMAT);
             (bytes[4], bytes[HAS_BULK_ROOT]) = (format, 0);
             bytes.truncate(bytes.len() - 8 - omitted);
-            assert_eq!(Manifest::decode(&with_checksum(bytes), StoreId(9)), Ok(manifest));
+            assert_eq!(
+                Manifest::decode(&with_checksum(bytes), StoreId(9)),
+                Ok(manifest)
+            );
         }
     }
 
     #[test]
     fn forgotten_branches_keep_their_ids() {
         for bulk_root in [None, manifest().bulk_root] {
-            let mut sparse = Manifest { next_branch: BranchId(12), bulk_root, ..manifest() };
-            sparse.branches.insert(BranchId(7), sparse.branches[&BranchId(1)].clone());
-            assert_eq!(Manifest::decode(&sparse.encode(StoreId(9)), StoreId(9)), Ok(sparse));
+            let mut sparse = Manifest {
+                next_branch: BranchId(12),
+                bulk_root,
+                ..manifest()
+            };
+            sparse
+                .branches
+                .insert(BranchId(7), sparse.branches[&BranchId(1)].clone());
+            assert_eq!(
+                Manifest::decode(&sparse.encode(StoreId(9)), StoreId(9)),
+                Ok(sparse)
+            );
         }
     }
 
@@ -512,7 +662,10 @@ mod tests {
             let mut changed = bytes.clone();
             changed[at] ^= 0x10;
             assert!(Manifest::decode(&changed, StoreId(9)).is_err(), "byte {at}");
-            assert!(Manifest::decode(&bytes[..at], StoreId(9)).is_err(), "cut at {at}");
+            assert!(
+                Manifest::decode(&bytes[..at], StoreId(9)).is_err(),
+                "cut at {at}"
+            );
         }
     }
 

@@ -21,16 +21,22 @@ pub(crate) fn restore_catalog(log: &Log) -> Result<usize, StoreError> {
     ensure_directory(disk, &dir)?;
     for version in lost {
         let copy = ManifestFiles::of(log).read_copy(version);
-        let Some(copy) = StoreError::readable(copy)? else { continue };
+        let Some(copy) = StoreError::readable(copy)? else {
+            continue;
+        };
         let is_intact = disk.stat(&segment_path(path, copy.segment)).is_ok()
-            && copy.packs.iter().all(|pack| disk.stat(&maniac_chunk::pack_path(&path.join("chunks"), *pack)).is_ok());
+            && copy.packs.iter().all(|pack| {
+                disk.stat(&maniac_chunk::pack_path(&path.join("chunks"), *pack))
+                    .is_ok()
+            });
         if is_intact {
             catalog::restore(disk, path, version)?;
             tracing::info!(store = %path.display(), %version, "restored a manifest from its copy");
             restored += 1;
         }
     }
-    disk.sync_directory(&dir).map_err(StoreError::io(&dir, "fsync"))?;
+    disk.sync_directory(&dir)
+        .map_err(StoreError::io(&dir, "fsync"))?;
     Ok(restored)
 }
 

@@ -43,7 +43,10 @@ pub struct CheckpointImage {
 impl CheckpointImage {
     /// Opens the newest checkpoint of a store, if it has one.
     pub(crate) fn newest(log: &Log) -> Result<Option<CheckpointImage>, StoreError> {
-        catalog::versions(log)?.last().map(|newest| Self::open(log, *newest)).transpose()
+        catalog::versions(log)?
+            .last()
+            .map(|newest| Self::open(log, *newest))
+            .transpose()
     }
 
     /// Opens the oldest checkpoint whose version is at least `min`, if there is one.
@@ -51,43 +54,65 @@ impl CheckpointImage {
     /// # Errors
     /// `Log` if a file cannot be read.
     pub fn oldest(log: &Log, min: Version) -> Result<Option<CheckpointImage>, StoreError> {
-        let oldest = catalog::versions(log)?.into_iter().find(|version| *version >= min);
+        let oldest = catalog::versions(log)?
+            .into_iter()
+            .find(|version| *version >= min);
         oldest.map(|oldest| Self::open(log, oldest)).transpose()
     }
 
     fn open(log: &Log, version: Version) -> Result<CheckpointImage, StoreError> {
         let manifest = Manifest::read(log, version)?;
-        Ok(CheckpointImage { packs: Arc::new(open_packs(log, &manifest)?), manifest })
+        Ok(CheckpointImage {
+            packs: Arc::new(open_packs(log, &manifest)?),
+            manifest,
+        })
     }
 
     /// Copies the checkpoint into the directory `arrived` of a store, atomically and durably.
     pub(crate) fn stage(&self, log: &Log) -> Result<(), StoreError> {
         let (disk, arriving) = (log.disk(), log.path().join(ARRIVING));
         if disk.stat(&arriving).is_ok() {
-            disk.remove_directory(&arriving).map_err(StoreError::io(&arriving, "remove"))?;
+            disk.remove_directory(&arriving)
+                .map_err(StoreError::io(&arriving, "remove"))?;
         }
         let (chunks, catalog) = (arriving.join("chunks"), catalog::directory(&arriving));
         for dir in [&arriving, &chunks, &catalog] {
-            disk.create_directory(dir).map_err(StoreError::io(dir, "create the directory"))?;
+            disk.create_directory(dir)
+                .map_err(StoreError::io(dir, "create the directory"))?;
         }
         for number in &self.manifest.packs {
             let pack = self.packs.pack(*number)?;
             let path = pack_path(&chunks, *number);
-            let file = disk.open(&path, Open::CreateNew).map_err(StoreError::io(&path, "create"))?;
+            let file = disk
+                .open(&path, Open::CreateNew)
+                .map_err(StoreError::io(&path, "create"))?;
             for at in (0..pack.length()).step_by(PIECE) {
                 let piece = pack.raw(at, (pack.length() - at).min(PIECE as u64) as usize)?;
-                file.write_all_at(piece, at).map_err(StoreError::io(&path, "write"))?;
+                file.write_all_at(piece, at)
+                    .map_err(StoreError::io(&path, "write"))?;
             }
             file.sync_all().map_err(StoreError::io(&path, "fsync"))?;
         }
-        disk.sync_directory(&chunks).map_err(StoreError::io(&chunks, "fsync"))?;
+        disk.sync_directory(&chunks)
+            .map_err(StoreError::io(&chunks, "fsync"))?;
         let segment = self.manifest.version.next();
-        let manifest = Manifest { segment, offset: HEADER, ..self.manifest.clone() };
-        ManifestFiles { store: &arriving, ..ManifestFiles::of(log) }.write(&manifest)?;
-        disk.sync_directory(&arriving).map_err(StoreError::io(&arriving, "fsync"))?;
+        let manifest = Manifest {
+            segment,
+            offset: HEADER,
+            ..self.manifest.clone()
+        };
+        ManifestFiles {
+            store: &arriving,
+            ..ManifestFiles::of(log)
+        }
+        .write(&manifest)?;
+        disk.sync_directory(&arriving)
+            .map_err(StoreError::io(&arriving, "fsync"))?;
         let arrived = log.path().join(ARRIVED);
-        disk.rename(&arriving, &arrived).map_err(StoreError::io(&arrived, "put in place"))?;
-        disk.sync_directory(log.path()).map_err(StoreError::io(log.path(), "fsync"))
+        disk.rename(&arriving, &arrived)
+            .map_err(StoreError::io(&arrived, "put in place"))?;
+        disk.sync_directory(log.path())
+            .map_err(StoreError::io(log.path(), "fsync"))
     }
 
     /// Checks every tree and page against its checksum.
@@ -96,10 +121,14 @@ impl CheckpointImage {
         let packs = self.packs.with(self.packs.numbers());
         let (mut seen, mut first) = (FxHashSet::default(), None);
         for root in self.manifest.roots() {
-            packs.check(root, &mut seen, &mut |_, error| first = first.take().or(Some(error)));
+            packs.check(root, &mut seen, &mut |_, error| {
+                first = first.take().or(Some(error))
+            });
         }
         first.map_or(Ok(()), Err)?;
-        self.packs().iter().try_for_each(|number| packs.check_names(*number))?;
+        self.packs()
+            .iter()
+            .try_for_each(|number| packs.check_names(*number))?;
         packs.release();
         Ok(())
     }
@@ -121,7 +150,10 @@ impl CheckpointImage {
     pub fn pieces_of(&self, number: u32, take: &mut PieceSink<'_>) -> Result<(), StoreError> {
         let pack = self.packs.pack(number)?;
         for at in (0..pack.length()).step_by(PIECE) {
-            take(Some(number), pack.raw(at, (pack.length() - at).min(PIECE as u64) as usize)?)?;
+            take(
+                Some(number),
+                pack.raw(at, (pack.length() - at).min(PIECE as u64) as usize)?,
+            )?;
         }
         Ok(())
     }
@@ -130,13 +162,22 @@ impl CheckpointImage {
     ///
     /// # Errors
     /// `Log` if a pack is corrupt or cannot be read, or the error of `take`.
-    pub fn pieces(&self, log: &Log, present: &[u32], take: &mut PieceSink<'_>) -> Result<(), StoreError> {
-        self.verify().inspect_err(|error| CorruptionMarker(log).record(error.kind(), error))?;
+    pub fn pieces(
+        &self,
+        log: &Log,
+        present: &[u32],
+        take: &mut PieceSink<'_>,
+    ) -> Result<(), StoreError> {
+        self.verify()
+            .inspect_err(|error| CorruptionMarker(log).record(error.kind(), error))?;
         self.packs()
             .iter()
             .filter(|number| !present.contains(number))
             .try_for_each(|number| self.pieces_of(*number, take))?;
-        self.manifest.encode(log.id()).chunks(PIECE).try_for_each(|piece| take(None, piece))
+        self.manifest
+            .encode(log.id())
+            .chunks(PIECE)
+            .try_for_each(|piece| take(None, piece))
     }
 }
 
@@ -156,12 +197,19 @@ impl IncomingCheckpoint {
     pub(crate) fn new(store: &Arc<Store>) -> Result<IncomingCheckpoint, StoreError> {
         let (disk, directory) = (store.disk(), store.path().join(INCOMING));
         if disk.stat(&directory).is_ok() {
-            disk.remove_directory(&directory).map_err(StoreError::io(&directory, "remove"))?;
+            disk.remove_directory(&directory)
+                .map_err(StoreError::io(&directory, "remove"))?;
         }
         for dir in [&directory, &directory.join("chunks")] {
-            disk.create_directory(dir).map_err(StoreError::io(dir, "create the directory"))?;
+            disk.create_directory(dir)
+                .map_err(StoreError::io(dir, "create the directory"))?;
         }
-        Ok(IncomingCheckpoint { store: store.clone(), directory, pack: None, manifest: Vec::new() })
+        Ok(IncomingCheckpoint {
+            store: store.clone(),
+            directory,
+            pack: None,
+            manifest: Vec::new(),
+        })
     }
 
     /// Writes the next piece from [`CheckpointImage::pieces`].
@@ -171,18 +219,27 @@ impl IncomingCheckpoint {
     pub fn write(&mut self, pack: Option<u32>, bytes: &[u8]) -> Result<(), StoreError> {
         let Some(number) = pack else {
             if self.manifest.len() + bytes.len() > MAX_MANIFEST {
-                return Err(StoreError::corrupt(&self.directory, 0, "the incoming manifest is too large"));
+                return Err(StoreError::corrupt(
+                    &self.directory,
+                    0,
+                    "the incoming manifest is too large",
+                ));
             }
             self.manifest.extend_from_slice(bytes);
             return Ok(());
         };
         let path = pack_path(&self.directory.join("chunks"), number);
         if self.pack.as_ref().is_none_or(|(open, ..)| *open != number) {
-            let file = self.store.disk().open(&path, Open::CreateNew).map_err(StoreError::io(&path, "create"))?;
+            let file = self
+                .store
+                .disk()
+                .open(&path, Open::CreateNew)
+                .map_err(StoreError::io(&path, "create"))?;
             self.pack = Some((number, file, 0));
         }
         let (_, file, end) = self.pack.as_mut().expect("it is open");
-        file.write_all_at(bytes, *end).map_err(StoreError::io(&path, "write"))?;
+        file.write_all_at(bytes, *end)
+            .map_err(StoreError::io(&path, "write"))?;
         *end += bytes.len() as u64;
         Ok(())
     }
@@ -193,19 +250,30 @@ impl IncomingCheckpoint {
     /// `Log` if the manifest is invalid or a pack is corrupt.
     pub fn finish(self) -> Result<CheckpointImage, StoreError> {
         let log = self.store.log();
-        let manifest = Manifest::decode(&self.manifest, log.id()).map_err(LogError::unreadable(&self.directory))?;
+        let manifest = Manifest::decode(&self.manifest, log.id())
+            .map_err(LogError::unreadable(&self.directory))?;
         let packs = manifest.packs_in(log.disk(), &self.directory, log.id(), log.shared_keys());
         // Open the packs before their files are removed.
-        packs.numbers().try_for_each(|number| packs.pack(number).map(drop))?;
-        log.disk().remove_directory(&self.directory).map_err(StoreError::io(&self.directory, "remove"))?;
-        let image = CheckpointImage { manifest, packs: Arc::new(packs) };
+        packs
+            .numbers()
+            .try_for_each(|number| packs.pack(number).map(drop))?;
+        log.disk()
+            .remove_directory(&self.directory)
+            .map_err(StoreError::io(&self.directory, "remove"))?;
+        let image = CheckpointImage {
+            manifest,
+            packs: Arc::new(packs),
+        };
         image.verify().map(|()| image)
     }
 }
 
 /// Completes an installation that a crash interrupted. Call this before reading the store.
 pub(crate) fn finish_interrupted_install(log: &Arc<Log>) -> Result<(), StoreError> {
-    if !log.is_replica() || !log.is_writable() || log.disk().stat(&log.path().join(ARRIVED)).is_err() {
+    if !log.is_replica()
+        || !log.is_writable()
+        || log.disk().stat(&log.path().join(ARRIVED)).is_err()
+    {
         return Ok(());
     }
     with_checkpoint_lock(log, || finish_install(log))
@@ -235,14 +303,19 @@ pub(super) fn finish_install(log: &Arc<Log>) -> Result<(), StoreError> {
     ensure_directory(disk, &chunks)?;
     if let Some(version) = catalog::list(disk, &arrived)?.first().copied() {
         // Remove the old manifests first, because the new packs may reuse their pack numbers.
-        for older in catalog::list(disk, log.path())?.into_iter().filter(|older| *older != version) {
+        for older in catalog::list(disk, log.path())?
+            .into_iter()
+            .filter(|older| *older != version)
+        {
             catalog::remove(disk, log.path(), older)?;
         }
-        disk.sync_directory(&catalog).map_err(StoreError::io(&catalog, "fsync"))?;
+        disk.sync_directory(&catalog)
+            .map_err(StoreError::io(&catalog, "fsync"))?;
         move_all(disk, &arrived.join("chunks"), &chunks)?;
         // Readers need the manifest as soon as the log is reset, so copy it first.
         catalog::copy_between(disk, &arrived, log.path(), version)?;
-        disk.sync_directory(&catalog).map_err(StoreError::io(&catalog, "fsync"))?;
+        disk.sync_directory(&catalog)
+            .map_err(StoreError::io(&catalog, "fsync"))?;
         // This also completes an interrupted reset that left old segments.
         if log.head().written() <= version && log.start()? < version {
             log.replica().reset_after(version)?;
@@ -250,15 +323,18 @@ pub(super) fn finish_install(log: &Arc<Log>) -> Result<(), StoreError> {
         // Moving the manifest marks the installation as complete.
         move_all(disk, &catalog::directory(&arrived), &catalog)?;
     }
-    disk.remove_directory(&arrived).map_err(StoreError::io(&arrived, "remove"))?;
-    disk.sync_directory(log.path()).map_err(StoreError::io(log.path(), "fsync"))
+    disk.remove_directory(&arrived)
+        .map_err(StoreError::io(&arrived, "remove"))?;
+    disk.sync_directory(log.path())
+        .map_err(StoreError::io(log.path(), "fsync"))
 }
 
 fn move_all(disk: &dyn Disk, from: &Path, to: &Path) -> Result<(), StoreError> {
     let names = disk.list(from).map_err(StoreError::io(from, "list"))?;
     for path in names.into_iter().map(PathBuf::from) {
         let target = to.join(&path);
-        disk.rename(&from.join(&path), &target).map_err(StoreError::io(&target, "put in place"))?;
+        disk.rename(&from.join(&path), &target)
+            .map_err(StoreError::io(&target, "put in place"))?;
     }
     disk.sync_directory(to).map_err(StoreError::io(to, "fsync"))
 }

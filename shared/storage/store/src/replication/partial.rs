@@ -15,12 +15,17 @@ pub const ORIGIN: &str = "ORIGIN";
 pub type PartialDiskOpener = fn(&Path) -> Result<Arc<dyn Disk>, StoreError>;
 
 /// Returns the disk from which the store at `path` must be read.
-pub(crate) fn disk_at(path: &Path, partial_disk: Option<PartialDiskOpener>) -> Result<Arc<dyn Disk>, StoreError> {
+pub(crate) fn disk_at(
+    path: &Path,
+    partial_disk: Option<PartialDiskOpener>,
+) -> Result<Arc<dyn Disk>, StoreError> {
     if Os.stat(&path.join(ORIGIN)).is_err() {
         return Ok(Arc::new(Os));
     }
     match partial_disk {
         Some(open) => open(path),
-        None => Err(StoreError::PartlyDownloaded { path: path.to_owned() }),
+        None => Err(StoreError::PartlyDownloaded {
+            path: path.to_owned(),
+        }),
     }
 }

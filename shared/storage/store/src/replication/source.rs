@@ -72,7 +72,11 @@ pub struct ReplicationSource<'a> {
 
 impl<'a> ReplicationSource<'a> {
     pub(crate) fn new(store: &'a Store) -> Self {
-        ReplicationSource { store, log: store.log(), epochs: store.epochs() }
+        ReplicationSource {
+            store,
+            log: store.log(),
+            epochs: store.epochs(),
+        }
     }
 
     /// Syncs the visible log and returns its pieces after `from`, or from its start. `max` is an
@@ -80,52 +84,99 @@ impl<'a> ReplicationSource<'a> {
     ///
     /// # Errors
     /// `Log` with `Purged` if the log no longer reaches back to `from`.
-    pub fn log_pieces(&self, from: Option<LogPosition>, max: Option<Version>) -> Result<Vec<LogPiece>, StoreError> {
-        let to = self.epochs.last_complete_version()?.min(max.unwrap_or(Version(u64::MAX)));
+    pub fn log_pieces(
+        &self,
+        from: Option<LogPosition>,
+        max: Option<Version>,
+    ) -> Result<Vec<LogPiece>, StoreError> {
+        let to = self
+            .epochs
+            .last_complete_version()?
+            .min(max.unwrap_or(Version(u64::MAX)));
         self.log.durable_to(to, self.log.truncations())?;
         let from = self.local_position(from)?;
         let (log_reader, mut cursor) = self.log.reader_at(from.segment, from.offset.max(HEADER))?;
         let mut version = from.version;
         // A log that was just reset to a checkpoint has a header but no entry.
-        let end = if from.offset == 0 { HEADER } else { from.offset };
-        let mut piece = LogPiece { segment: from.segment, start: from.offset, end, last: version, time_ms: 0 };
+        let end = if from.offset == 0 {
+            HEADER
+        } else {
+            from.offset
+        };
+        let mut piece = LogPiece {
+            segment: from.segment,
+            start: from.offset,
+            end,
+            last: version,
+            time_ms: 0,
+        };
         let mut pieces = Vec::new();
         while version < to {
             let entry = log_reader.read(version, &mut cursor)?;
             let segment = log_reader.segment(cursor.segment).first;
             if segment != piece.segment {
                 pieces.push(piece);
-                piece = LogPiece { segment, start: 0, end: 0, last: version, time_ms: 0 };
+                piece = LogPiece {
+                    segment,
+                    start: 0,
+                    end: 0,
+                    last: version,
+                    time_ms: 0,
+                };
             }
             version = entry.header.version;
             cursor.offset += entry.header.length;
-            piece = LogPiece { end: cursor.offset, last: version, time_ms: entry.header.time_ms, ..piece };
+            piece = LogPiece {
+                end: cursor.offset,
+                last: version,
+                time_ms: entry.header.time_ms,
+                ..piece
+            };
         }
         log_reader.release();
         pieces.push(piece);
         // Include an empty new segment, because a checkpoint may point to it.
         let segment = self.log.head().end().segment;
         if segment > piece.segment && segment == to.next() {
-            pieces.push(LogPiece { segment, start: 0, end: HEADER, ..piece });
+            pieces.push(LogPiece {
+                segment,
+                start: 0,
+                end: HEADER,
+                ..piece
+            });
         }
         pieces.retain(|piece| piece.start < piece.end);
         Ok(pieces)
     }
 
     /// Translates a position, whose segment may be pruned or from another node, to the local log.
-    pub(crate) fn local_position(&self, from: Option<LogPosition>) -> Result<LogPosition, StoreError> {
+    pub(crate) fn local_position(
+        &self,
+        from: Option<LogPosition>,
+    ) -> Result<LogPosition, StoreError> {
         let segments = self.log.list()?;
-        let begin = |segment: Version| LogPosition { version: Version(segment.0 - 1), segment, offset: 0 };
+        let begin = |segment: Version| LogPosition {
+            version: Version(segment.0 - 1),
+            segment,
+            offset: 0,
+        };
         let Some(from) = from else {
             return Ok(begin(segments.first().copied().unwrap_or(Version(1))));
         };
         let next = from.version.next();
         // Ignore a segment after the end of the log: a crashed writer left it.
         let has_next = segments.contains(&next) && next <= self.log.head().end().segment;
-        match (has_next && from.segment != next, segments.contains(&from.segment)) {
+        match (
+            has_next && from.segment != next,
+            segments.contains(&from.segment),
+        ) {
             (true, _) => Ok(begin(next)),
             (false, true) => Ok(from),
-            _ => Err(LogError::Purged { path: self.log.path().to_owned(), version: next }.into()),
+            _ => Err(LogError::Purged {
+                path: self.log.path().to_owned(),
+                version: next,
+            }
+            .into()),
         }
     }
 
@@ -138,16 +189,30 @@ impl<'a> ReplicationSource<'a> {
     pub fn bridge(&self, from: LogPosition) -> Result<Option<(LogPiece, Vec<u8>)>, StoreError> {
         if self.log.head().end().segment == from.segment {
             let end = self.log.end_segment(0)?.version;
-            self.store.wait_until(Some(TIMEOUT), || self.store.head() >= end)?;
+            self.store
+                .wait_until(Some(TIMEOUT), || self.store.head() >= end)?;
         }
         let first = from.version.next();
         match self.log_pieces(Some(from), None)?[..] {
             _ if self.log.list()?.contains(&first) => Ok(None),
             [rest, _, ..] => {
-                let bytes = self.log.shipping().excerpt(rest.segment, rest.start..rest.end)?;
-                Ok(Some((LogPiece { segment: first, start: 0, end: bytes.len() as u64, ..rest }, bytes)))
+                let bytes = self
+                    .log
+                    .shipping()
+                    .excerpt(rest.segment, rest.start..rest.end)?;
+                Ok(Some((
+                    LogPiece {
+                        segment: first,
+                        start: 0,
+                        end: bytes.len() as u64,
+                        ..rest
+                    },
+                    bytes,
+                )))
             }
-            _ => Err(StoreError::InDoubt { reason: "the end of the log is not committed yet".into() }),
+            _ => Err(StoreError::InDoubt {
+                reason: "the end of the log is not committed yet".into(),
+            }),
         }
     }
 
@@ -155,7 +220,12 @@ impl<'a> ReplicationSource<'a> {
     ///
     /// # Errors
     /// `Log` if a file cannot be read.
-    pub fn read_log(&self, segment: Version, start: u64, buffer: &mut [u8]) -> Result<(), StoreError> {
+    pub fn read_log(
+        &self,
+        segment: Version,
+        start: u64,
+        buffer: &mut [u8],
+    ) -> Result<(), StoreError> {
         Ok(self.log.shipping().segment(segment)?.read(start, buffer)?)
     }
 
@@ -171,13 +241,34 @@ impl<'a> ReplicationSource<'a> {
         };
         let index = epoch.index.read();
         if index.start() == version && index.checkpoint_ms().is_some() {
-            let Manifest { segment, offset, time_ms, .. } = Manifest::read(self.log, version)?;
-            return Ok(Some((LogPosition { version, segment, offset }, time_ms)));
+            let Manifest {
+                segment,
+                offset,
+                time_ms,
+                ..
+            } = Manifest::read(self.log, version)?;
+            return Ok(Some((
+                LogPosition {
+                    version,
+                    segment,
+                    offset,
+                },
+                time_ms,
+            )));
         }
-        let Some(at) = index.entry(version) else { return Ok(None) };
+        let Some(at) = index.entry(version) else {
+            return Ok(None);
+        };
         let segment = epoch.log_reader.segment(at.segment);
         let offset = at.offset + segment.entry(at.offset)?.header.length;
-        Ok(Some((LogPosition { version, segment: segment.first, offset }, at.time_ms)))
+        Ok(Some((
+            LogPosition {
+                version,
+                segment: segment.first,
+                offset,
+            },
+            at.time_ms,
+        )))
     }
 
     /// Returns the version before the first entry of the log.
@@ -192,7 +283,10 @@ impl<'a> ReplicationSource<'a> {
     ///
     /// # Errors
     /// `Log` if a file cannot be read.
-    pub fn newest_checkpoint(&self, before: LogPosition) -> Result<Option<CheckpointFiles>, StoreError> {
+    pub fn newest_checkpoint(
+        &self,
+        before: LogPosition,
+    ) -> Result<Option<CheckpointFiles>, StoreError> {
         self.first_checkpoint(before, catalog::versions(self.log)?.into_iter().rev())
     }
 
@@ -200,7 +294,10 @@ impl<'a> ReplicationSource<'a> {
     ///
     /// # Errors
     /// `Log` if a file cannot be read.
-    pub fn oldest_checkpoint(&self, before: LogPosition) -> Result<Option<CheckpointFiles>, StoreError> {
+    pub fn oldest_checkpoint(
+        &self,
+        before: LogPosition,
+    ) -> Result<Option<CheckpointFiles>, StoreError> {
         self.first_checkpoint(before, catalog::versions(self.log)?.into_iter())
     }
 
@@ -209,9 +306,17 @@ impl<'a> ReplicationSource<'a> {
     ///
     /// # Errors
     /// `Log` if a file cannot be read.
-    pub fn next_checkpoint(&self, after: Version, before: LogPosition) -> Result<Option<CheckpointFiles>, StoreError> {
-        for version in catalog::versions(self.log)?.into_iter().filter(|version| *version > after) {
-            let files = StoreError::readable(self.first_checkpoint(before, [version].into_iter()))?.flatten();
+    pub fn next_checkpoint(
+        &self,
+        after: Version,
+        before: LogPosition,
+    ) -> Result<Option<CheckpointFiles>, StoreError> {
+        for version in catalog::versions(self.log)?
+            .into_iter()
+            .filter(|version| *version > after)
+        {
+            let files = StoreError::readable(self.first_checkpoint(before, [version].into_iter()))?
+                .flatten();
             if files.as_ref().is_some_and(|files| files.has_bulk_tree) {
                 return Ok(files);
             }
@@ -226,7 +331,14 @@ impl<'a> ReplicationSource<'a> {
     ) -> Result<Option<CheckpointFiles>, StoreError> {
         let start = self.log.list()?.first().copied();
         for version in versions.filter(|version| *version <= before.version) {
-            let Manifest { time_ms, segment, offset, packs, bulk_root, .. } = Manifest::read(self.log, version)?;
+            let Manifest {
+                time_ms,
+                segment,
+                offset,
+                packs,
+                bulk_root,
+                ..
+            } = Manifest::read(self.log, version)?;
             if segment <= before.segment && start.is_some_and(|start| start <= segment) {
                 return Ok(Some(CheckpointFiles {
                     version,
@@ -246,21 +358,31 @@ impl<'a> ReplicationSource<'a> {
     ///
     /// # Errors
     /// `Log` if a file cannot be read.
-    pub fn retention_base(&self, checkpoints: &[(Version, i64)]) -> Result<Option<usize>, StoreError> {
+    pub fn retention_base(
+        &self,
+        checkpoints: &[(Version, i64)],
+    ) -> Result<Option<usize>, StoreError> {
         // Local pruning accounts for references to old versions, so never go beyond it.
         let Some(oldest) = catalog::versions(self.log)?.first().copied() else {
             return Ok(None);
         };
         let retention = self.epochs.retention()?;
         let (head, now_ms) = (self.store.head(), self.log.disk().now_ms());
-        let is_old = |at: &(Version, i64)| at.0 <= oldest && retention.starts_after(*at, (head, now_ms));
+        let is_old =
+            |at: &(Version, i64)| at.0 <= oldest && retention.starts_after(*at, (head, now_ms));
         Ok(checkpoints.iter().rposition(is_old))
     }
 
     /// Returns the oldest version that is referenced after the newest checkpoint and missing from
     /// it.
     pub fn oldest_unpinned_reference(&self) -> Option<Version> {
-        self.epochs.current().index.read().unpinned_references().into_iter().min()
+        self.epochs
+            .current()
+            .index
+            .read()
+            .unpinned_references()
+            .into_iter()
+            .min()
     }
 
     /// Opens the newest checkpoint for transfer to a replica, if there is one.
@@ -285,8 +407,14 @@ impl<'a> ReplicationSource<'a> {
         let log = self.log;
         let manifest = ManifestFiles::of(log).read_original(version)?;
         // A repack may have replaced the manifest.
-        let new = Vec::from_iter(new.iter().copied().filter(|number| manifest.packs.contains(number)));
-        Ok(manifest.packs(log).check_new(manifest.roots(), &new, should_continue)?)
+        let new = Vec::from_iter(
+            new.iter()
+                .copied()
+                .filter(|number| manifest.packs.contains(number)),
+        );
+        Ok(manifest
+            .packs(log)
+            .check_new(manifest.roots(), &new, should_continue)?)
     }
 
     /// Returns the path of a pack file.

@@ -10,7 +10,9 @@ use crate::epoch_set::EpochSet;
 use crate::error::StoreError;
 use crate::lock::with_checkpoint_lock;
 use crate::open::key_choice;
-use crate::replication::install::{ARRIVING, CheckpointImage, INCOMING, IncomingCheckpoint, finish_install};
+use crate::replication::install::{
+    ARRIVING, CheckpointImage, INCOMING, IncomingCheckpoint, finish_install,
+};
 use crate::store::Store;
 
 /// Brings a replica up to date with the store that it follows.
@@ -22,7 +24,11 @@ pub struct ReplicationTarget<'a> {
 
 impl<'a> ReplicationTarget<'a> {
     pub(crate) fn new(store: &'a Arc<Store>) -> Self {
-        ReplicationTarget { store, log: store.log(), epochs: store.epochs() }
+        ReplicationTarget {
+            store,
+            log: store.log(),
+            epochs: store.epochs(),
+        }
     }
 
     /// Indexes newly committed entries, and schedules a checkpoint if one is due.
@@ -61,18 +67,35 @@ impl<'a> ReplicationTarget<'a> {
     ///
     /// # Errors
     /// `BadNode` if the store is not empty, or its key does not match.
-    pub fn take_identity(&self, id: StoreId, key_file: Option<&[u8]>) -> Result<Arc<Store>, StoreError> {
+    pub fn take_identity(
+        &self,
+        id: StoreId,
+        key_file: Option<&[u8]>,
+    ) -> Result<Arc<Store>, StoreError> {
         let path = self.log.path();
-        let given =
-            key_choice(self.log).find().map_err(|reason| StoreError::BadKey { path: path.to_owned(), reason })?;
-        let refused = |reason: &str| StoreError::BadNode { reason: format!("{} {reason}", path.display()) };
+        let given = key_choice(self.log)
+            .find()
+            .map_err(|reason| StoreError::BadKey {
+                path: path.to_owned(),
+                reason,
+            })?;
+        let refused = |reason: &str| StoreError::BadNode {
+            reason: format!("{} {reason}", path.display()),
+        };
         if self.store.is_encrypted() && given.is_none() {
-            return Err(refused("is encrypted, and its key has been withdrawn: give it again before you join"));
+            return Err(refused(
+                "is encrypted, and its key has been withdrawn: give it again before you join",
+            ));
         }
         let keys = match (key_file, &given) {
             (None, None) => None,
             (Some(file), Some(given)) => match open_key_file(path, file, Some(given)) {
-                Err(LogError::WrongKey { from, given, wanted, .. }) => {
+                Err(LogError::WrongKey {
+                    from,
+                    given,
+                    wanted,
+                    ..
+                }) => {
                     return Err(refused(&format!(
                         "can't join: the cluster's store has key {wanted}, and {from} gave key {given}. Join with a new store \
                          that has the cluster's key"
@@ -86,7 +109,9 @@ impl<'a> ReplicationTarget<'a> {
                 ));
             }
             (None, Some(_)) => {
-                return Err(refused("is encrypted, and the cluster's store is not: join with a new one without a key"));
+                return Err(refused(
+                    "is encrypted, and the cluster's store is not: join with a new one without a key",
+                ));
             }
         };
         // Refuse even a copy of the cluster's store, because it may have diverged.
@@ -103,7 +128,11 @@ impl<'a> ReplicationTarget<'a> {
     /// `Log` if a file operation fails. If the checkpoint was fully copied by then, the next open
     /// completes the installation.
     pub fn install(&self, image: &CheckpointImage) -> Result<(), StoreError> {
-        with_checkpoint_lock(self.log, || image.stage(self.log).and_then(|()| finish_install(self.log)))?;
+        with_checkpoint_lock(self.log, || {
+            image
+                .stage(self.log)
+                .and_then(|()| finish_install(self.log))
+        })?;
         tracing::info!(store = %self.log.path().display(), version = %image.version(), "checkpoint installed");
         self.epochs.switch_if_outdated()
     }
@@ -122,7 +151,11 @@ impl<'a> ReplicationTarget<'a> {
         let bytes_in = |directory| -> u64 {
             let packs = self.log.path().join(directory).join("chunks");
             let names = disk.list(&packs).unwrap_or_default();
-            names.iter().filter_map(|name| disk.stat(&packs.join(name)).ok()).map(|stat| stat.length).sum()
+            names
+                .iter()
+                .filter_map(|name| disk.stat(&packs.join(name)).ok())
+                .map(|stat| stat.length)
+                .sum()
         };
         bytes_in(INCOMING) + bytes_in(ARRIVING)
     }

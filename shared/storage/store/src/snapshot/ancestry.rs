@@ -39,12 +39,19 @@ impl Snapshot {
     pub fn merge_bases_with(&self, merged: &[Snapshot]) -> Result<MergeBases, StoreError> {
         self.store.epochs().retry_if_pruned(|| {
             let epoch = self.store.epochs().current();
-            let (here, there) = (self.point(), Vec::from_iter(merged.iter().map(Snapshot::point)));
+            let (here, there) = (
+                self.point(),
+                Vec::from_iter(merged.iter().map(Snapshot::point)),
+            );
             for point in there.iter().chain([&here]) {
-                self.store.epochs().check_remembered(&epoch.index.read(), *point)?;
+                self.store
+                    .epochs()
+                    .check_remembered(&epoch.index.read(), *point)?;
             }
             let points = epoch.index.read().merge_bases(here, &there);
-            let is_up_to_date = there.iter().all(|there| epoch.index.read().is_up_to_date(here, *there));
+            let is_up_to_date = there
+                .iter()
+                .all(|there| epoch.index.read().is_up_to_date(here, *there));
             let (mut others, mut pruned) = (Vec::new(), Vec::new());
             for point in points {
                 match self.ancestor(point)? {
@@ -53,10 +60,20 @@ impl Snapshot {
                 }
             }
             let newest = match others.is_empty() {
-                true => Snapshot::from_epoch(&self.store, &epoch, self.branch, self.fork_point(&merged[0]))?,
+                true => Snapshot::from_epoch(
+                    &self.store,
+                    &epoch,
+                    self.branch,
+                    self.fork_point(&merged[0]),
+                )?,
                 false => others.remove(0),
             };
-            Ok(MergeBases { newest, others, pruned, is_up_to_date })
+            Ok(MergeBases {
+                newest,
+                others,
+                pruned,
+                is_up_to_date,
+            })
         })
     }
 
@@ -64,11 +81,16 @@ impl Snapshot {
     ///
     /// # Errors
     /// `Log` if a file cannot be read.
-    pub fn ancestor(&self, (branch, version): (BranchId, Version)) -> Result<Option<Snapshot>, StoreError> {
+    pub fn ancestor(
+        &self,
+        (branch, version): (BranchId, Version),
+    ) -> Result<Option<Snapshot>, StoreError> {
         self.store.epochs().retry_if_pruned(|| {
             let epoch = self.store.epochs().current();
             let is_discarded = epoch.index.read().is_discarded((branch, version));
-            match (!is_discarded).then(|| Snapshot::from_epoch(&self.store, &epoch, branch, version)) {
+            match (!is_discarded)
+                .then(|| Snapshot::from_epoch(&self.store, &epoch, branch, version))
+            {
                 Some(Err(StoreError::HistoryPruned { .. })) => Ok(None),
                 snapshot => snapshot.transpose(),
             }
@@ -78,12 +100,22 @@ impl Snapshot {
     /// Returns the graph of all paths from `ancestor` to this snapshot, which are its first and its
     /// last node. The graph is empty if there is no path.
     pub fn paths_from(&self, ancestor: &Snapshot) -> BTreeMap<(Version, BranchId), Parents> {
-        self.store.epochs().current().index.read().paths(ancestor.point(), self.point())
+        self.store
+            .epochs()
+            .current()
+            .index
+            .read()
+            .paths(ancestor.point(), self.point())
     }
 
     /// Returns true if this snapshot includes the changes of `other`, by forks or by merges.
     pub fn includes(&self, other: &Snapshot) -> bool {
-        self.store.epochs().current().index.read().includes(self.point(), other.point())
+        self.store
+            .epochs()
+            .current()
+            .index
+            .read()
+            .includes(self.point(), other.point())
     }
 
     fn point(&self) -> (BranchId, Version) {
@@ -93,18 +125,37 @@ impl Snapshot {
     /// Returns the commit that merged `ancestor` into this lineage, unless it is in the lineage
     /// itself.
     pub fn merge_of(&self, ancestor: &Snapshot) -> Option<Version> {
-        self.store.epochs().current().index.read().merge_of(&self.lineage, (ancestor.branch(), ancestor.version))
+        self.store
+            .epochs()
+            .current()
+            .index
+            .read()
+            .merge_of(&self.lineage, (ancestor.branch(), ancestor.version))
     }
 
     /// Returns the merged branches, even dropped ones, whose names are `wanted`.
     pub fn merged_branches(&self, wanted: &dyn Fn(&str) -> bool) -> Vec<MergedBranch> {
-        self.store.epochs().current().index.read().merged_branches(&self.lineage, wanted)
+        self.store
+            .epochs()
+            .current()
+            .index
+            .read()
+            .merged_branches(&self.lineage, wanted)
     }
 
     /// Returns the version at which the two lineages forked, ignoring later merges.
     pub fn fork_point(&self, other: &Snapshot) -> Version {
-        let limit = |id| other.lineage.iter().find(|(branch, _)| *branch == id).map(|(_, at)| *at);
-        let parted = self.lineage.iter().find_map(|&(branch, at)| Some(at.min(limit(branch)?)));
+        let limit = |id| {
+            other
+                .lineage
+                .iter()
+                .find(|(branch, _)| *branch == id)
+                .map(|(_, at)| *at)
+        };
+        let parted = self
+            .lineage
+            .iter()
+            .find_map(|&(branch, at)| Some(at.min(limit(branch)?)));
         parted.unwrap_or(Version(0))
     }
 }

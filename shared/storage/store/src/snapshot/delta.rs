@@ -50,31 +50,43 @@ pub fn compare(before: &[u8], now: &[u8], limit: usize) -> Comparison {
         out.extend_from_slice(&now[start..end]);
         at = end;
     }
-    if out.is_empty() { Comparison::Same } else { Comparison::Difference(out) }
+    if out.is_empty() {
+        Comparison::Same
+    } else {
+        Comparison::Difference(out)
+    }
 }
 
 /// Returns the first differing offset at or after `from`.
 fn next_difference(before: &[u8], now: &[u8], from: usize) -> Option<usize> {
     // Skip equal data in large blocks first, for which `memcmp` is vectorized.
     let at = equal_steps::<32>(before, now, equal_steps::<512>(before, now, from));
-    (at..now.len()).step_by(WORD).find_map(|at| match differing_bits(before, now, at) {
-        0 => None,
-        bits => Some(at + bits.trailing_zeros() as usize / 8),
-    })
+    (at..now.len())
+        .step_by(WORD)
+        .find_map(|at| match differing_bits(before, now, at) {
+            0 => None,
+            bits => Some(at + bits.trailing_zeros() as usize / 8),
+        })
 }
 
 /// Returns the XOR of the little-endian words at an offset, padded with zeroes at the page's end.
 fn differing_bits(before: &[u8], now: &[u8], at: usize) -> u64 {
     let word = |page: &[u8]| match page[at..].first_chunk::<WORD>() {
         Some(word) => u64::from_le_bytes(*word),
-        None => page[at..].iter().rfold(0, |word, byte| word << 8 | u64::from(*byte)),
+        None => page[at..]
+            .iter()
+            .rfold(0, |word, byte| word << 8 | u64::from(*byte)),
     };
     word(before) ^ word(now)
 }
 
 /// Returns the offset of the first block of `STEP` bytes that differs or is incomplete.
 fn equal_steps<const STEP: usize>(before: &[u8], now: &[u8], from: usize) -> usize {
-    let steps = before[from..].as_chunks::<STEP>().0.iter().zip(now[from..].as_chunks::<STEP>().0);
+    let steps = before[from..]
+        .as_chunks::<STEP>()
+        .0
+        .iter()
+        .zip(now[from..].as_chunks::<STEP>().0);
     from + STEP * steps.take_while(|(before, now)| before == now).count()
 }
 
@@ -97,8 +109,9 @@ pub fn apply(difference: &[u8], page: &mut [u8]) -> Result<(), Defect> {
     while let Some((head, tail)) = rest.split_first_chunk::<HEAD>() {
         let start = usize::from(u16::from_le_bytes([head[0], head[1]]));
         let length = usize::from(u16::from_le_bytes([head[2], head[3]]));
-        let target =
-            page.get_mut(start..start + length).ok_or(Defect::Corrupt("a difference reaches beyond its page"))?;
+        let target = page
+            .get_mut(start..start + length)
+            .ok_or(Defect::Corrupt("a difference reaches beyond its page"))?;
         if length > tail.len() {
             return Err(Defect::Corrupt("a difference ends inside a run"));
         }
@@ -106,7 +119,11 @@ pub fn apply(difference: &[u8], page: &mut [u8]) -> Result<(), Defect> {
         target.copy_from_slice(bytes);
         rest = after;
     }
-    if rest.is_empty() { Ok(()) } else { Err(Defect::Corrupt("a difference ends inside a run's head")) }
+    if rest.is_empty() {
+        Ok(())
+    } else {
+        Err(Defect::Corrupt("a difference ends inside a run's head"))
+    }
 }
 
 #[cfg(test)]
@@ -150,7 +167,10 @@ mod tests {
     #[test]
     fn a_difference_has_a_limit() {
         assert_eq!(compare(&[0; 65536], &[1; 65536], 1024), Comparison::Far);
-        assert!(matches!(compare(&[0; 512], &[1; 512], 516), Comparison::Difference(_)));
+        assert!(matches!(
+            compare(&[0; 512], &[1; 512], 516),
+            Comparison::Difference(_)
+        ));
         assert_eq!(compare(&[0; 512], &[1; 512], 0), Comparison::Far);
         assert_eq!(compare(&[1; 512], &[1; 512], 0), Comparison::Same);
     }

@@ -16,7 +16,12 @@ const MEMORY_BYTES: usize = 4 << 20;
 impl Draft {
     /// Starts a copy of a snapshot, which may be a draft itself.
     pub fn new(base: &Snapshot) -> Draft {
-        Draft { base: base.clone(), pages: BTreeMap::new(), page_count: base.page_count, spill: None }
+        Draft {
+            base: base.clone(),
+            pages: BTreeMap::new(),
+            page_count: base.page_count,
+            spill: None,
+        }
     }
 
     /// Returns the snapshot that was copied.
@@ -30,19 +35,28 @@ impl Draft {
     /// `PageSize` if `bytes` has the wrong length, and `Log` if spilling to disk fails.
     pub fn write(&mut self, bytes: &[u8], offset: u64) -> Result<(), StoreError> {
         if bytes.len() != self.page_size() {
-            return Err(StoreError::PageSize { store: self.base.page_size, asked: bytes.len() as u32 });
+            return Err(StoreError::PageSize {
+                store: self.base.page_size,
+                asked: bytes.len() as u32,
+            });
         }
-        let (no, store) = (PageNo((offset / bytes.len() as u64) as u32 + 1), &self.base.store);
+        let (no, store) = (
+            PageNo((offset / bytes.len() as u64) as u32 + 1),
+            &self.base.store,
+        );
         self.page_count = self.page_count.max(no.0);
         let excess = (self.pages.len() * bytes.len()).checked_sub(MEMORY_BYTES);
-        let new = || excess.map_or_else(|| Slot::Memory(bytes.into()), |at| Slot::Spilled(at as u64));
+        let new =
+            || excess.map_or_else(|| Slot::Memory(bytes.into()), |at| Slot::Spilled(at as u64));
         let failed = || StoreError::io(store.path(), "spill pages in");
         match self.pages.entry(no).or_insert_with(new) {
             Slot::Memory(page) => page.copy_from_slice(bytes),
             Slot::Spilled(at) => {
                 let file = match &mut self.spill {
                     Some(file) => file,
-                    none => none.insert(SpillFile::create(store.path(), store.is_encrypted()).map_err(failed())?),
+                    none => none.insert(
+                        SpillFile::create(store.path(), store.is_encrypted()).map_err(failed())?,
+                    ),
                 };
                 file.write(bytes, *at).map_err(failed())?;
             }
@@ -59,7 +73,12 @@ impl Draft {
     /// the log does not describe its content, and no transaction may start on it.
     pub fn finish(self) -> Snapshot {
         let (base, page_count) = ((*self.base.0).clone(), self.page_count);
-        Snapshot(Arc::new(SnapshotState { page_count, draft: Some(Arc::new(self)), header: OnceLock::new(), ..base }))
+        Snapshot(Arc::new(SnapshotState {
+            page_count,
+            draft: Some(Arc::new(self)),
+            header: OnceLock::new(),
+            ..base
+        }))
     }
 }
 
@@ -77,10 +96,18 @@ impl PageSource for Draft {
             _ if no.0 > self.page_count => Err(PageError::out_of_range(no, self.page_count)),
             Some(Slot::Memory(page)) => Ok(Cow::Borrowed(page)),
             Some(Slot::Spilled(at)) => {
-                let failed = |reason| PageError { page: no, kind: PageErrorKind::Io, reason };
-                let file = self.spill.as_ref().ok_or_else(|| failed("an earlier write has failed".into()))?;
+                let failed = |reason| PageError {
+                    page: no,
+                    kind: PageErrorKind::Io,
+                    reason,
+                };
+                let file = self
+                    .spill
+                    .as_ref()
+                    .ok_or_else(|| failed("an earlier write has failed".into()))?;
                 let mut page = vec![0; self.page_size()];
-                file.read(&mut page, *at).map_err(|error| failed(error.to_string()))?;
+                file.read(&mut page, *at)
+                    .map_err(|error| failed(error.to_string()))?;
                 Ok(Cow::Owned(page))
             }
             None if no.0 > self.base.page_count => Ok(Cow::Owned(vec![0; self.page_size()])),
@@ -103,7 +130,11 @@ impl Snapshot {
     /// Returns the pages that may differ from the original.
     pub(super) fn draft_pages(&self) -> impl Iterator<Item = PageNo> {
         self.drafts().flat_map(|draft| {
-            draft.pages.keys().copied().chain((draft.base.page_count + 1..=draft.page_count).map(PageNo))
+            draft
+                .pages
+                .keys()
+                .copied()
+                .chain((draft.base.page_count + 1..=draft.page_count).map(PageNo))
         })
     }
 

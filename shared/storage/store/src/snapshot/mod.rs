@@ -86,7 +86,11 @@ enum Backing {
 }
 
 impl Snapshot {
-    pub(crate) fn at_version(store: &Arc<Store>, branch: BranchId, at: Version) -> Result<Snapshot, StoreError> {
+    pub(crate) fn at_version(
+        store: &Arc<Store>,
+        branch: BranchId,
+        at: Version,
+    ) -> Result<Snapshot, StoreError> {
         Snapshot::within(store, branch, at, Reach::Local)
     }
 
@@ -114,7 +118,10 @@ impl Snapshot {
         })
     }
 
-    pub(crate) fn newest(store: &Arc<Store>, branch: BranchId) -> Result<(Version, Snapshot), StoreError> {
+    pub(crate) fn newest(
+        store: &Arc<Store>,
+        branch: BranchId,
+    ) -> Result<(Version, Snapshot), StoreError> {
         store.epochs().retry_if_pruned(|| {
             store.epochs().refresh()?;
             let epoch = store.epochs().current();
@@ -148,20 +155,37 @@ impl Snapshot {
     ) -> Result<Snapshot, StoreError> {
         let (history, lineage, depth, origin, newest, page_size) = {
             let index = epoch.index.read();
-            let known = lineage.iter().find(|(branch, _)| *branch < index.next_branch());
+            let known = lineage
+                .iter()
+                .find(|(branch, _)| *branch < index.next_branch());
             let (known, at) = *known.expect("main is there from the start");
             store.epochs().check_remembered(&index, (known, at))?;
             let lineage = index.page_lineage(known, at);
             let (depth, origin) = index.origin(&lineage);
             let newest = index.newest_commit(&lineage[..depth]);
-            let newest = newest.map(|version| (version, index.entry(version).map_or(0, |entry| entry.page_count)));
+            let newest = newest.map(|version| {
+                (
+                    version,
+                    index.entry(version).map_or(0, |entry| entry.page_count),
+                )
+            });
             let first = newest.map_or_else(|| index.version_at(known, at), |(version, _)| version);
             if first <= index.start() && index.lacks_base() {
                 let state = index.branch_or_dropped(known).expect("the branch is known");
-                let first = format!("{}, and catalog/ has no checkpoint that can be read", index.start().next());
+                let first = format!(
+                    "{}, and catalog/ has no checkpoint that can be read",
+                    index.start().next()
+                );
                 return Err(before_history(&state.name, format!("version {at}"), first));
             }
-            (index.lineage(known, at), lineage, depth, origin, newest, index.page_size())
+            (
+                index.lineage(known, at),
+                lineage,
+                depth,
+                origin,
+                newest,
+                index.page_size(),
+            )
         };
         let (visible, origin) = match origin {
             Origin::Nothing(version) => ((version, 0), Backing::Nothing),
@@ -172,8 +196,11 @@ impl Snapshot {
                 // The newest checkpoint pins fork points, even if their log has been pruned.
                 let now = store.epochs().current();
                 let is_pinned = now.index.read().pin(branch, at).is_some();
-                let (earlier, at) =
-                    if is_pinned { (now, at) } else { store.epochs().with_branch(epoch, (branch, at), reach)? };
+                let (earlier, at) = if is_pinned {
+                    (now, at)
+                } else {
+                    store.epochs().with_branch(epoch, (branch, at), reach)?
+                };
                 rest[0].1 = at;
                 let before = Snapshot::from_lineage(store, &earlier, branch, &rest, reach)?;
                 ((before.version, before.page_count), Backing::Before(before))
@@ -219,10 +246,23 @@ impl Snapshot {
     }
 
     /// Extends the snapshot with commits from the tail.
-    pub(crate) fn with(self, version: Version, page_count: u32, page_size: u32, overlay: TailOverlay) -> Snapshot {
+    pub(crate) fn with(
+        self,
+        version: Version,
+        page_count: u32,
+        page_size: u32,
+        overlay: TailOverlay,
+    ) -> Snapshot {
         let visible = Arc::unwrap_or_clone(self.0);
         let (overlay, header) = (Some(Arc::new(overlay)), OnceLock::new());
-        Snapshot(Arc::new(SnapshotState { version, page_count, page_size, overlay, header, ..visible }))
+        Snapshot(Arc::new(SnapshotState {
+            version,
+            page_count,
+            page_size,
+            overlay,
+            header,
+            ..visible
+        }))
     }
 
     /// Returns the truncation count when the snapshot was taken, if it includes commits that were
@@ -232,17 +272,23 @@ impl Snapshot {
     }
 
     pub(crate) fn overlay_commits(&self) -> usize {
-        self.overlay.as_ref().map_or(0, |overlay| overlay.entries.len())
+        self.overlay
+            .as_ref()
+            .map_or(0, |overlay| overlay.entries.len())
     }
 
     /// Records that the snapshot's newest commit was acknowledged before it became visible.
     pub fn acknowledge(&self) {
-        self.overlay.iter().for_each(|overlay| overlay.is_acknowledged.store(true, Relaxed));
+        self.overlay
+            .iter()
+            .for_each(|overlay| overlay.is_acknowledged.store(true, Relaxed));
     }
 
     /// Returns true if [`Snapshot::acknowledge`] has recorded such a commit.
     pub fn is_acknowledged(&self) -> bool {
-        self.overlay.as_ref().is_some_and(|overlay| overlay.is_acknowledged.load(Relaxed))
+        self.overlay
+            .as_ref()
+            .is_some_and(|overlay| overlay.is_acknowledged.load(Relaxed))
     }
 
     /// Returns the pages of `newer` that may differ from this snapshot, in ascending order. Both
@@ -252,7 +298,10 @@ impl Snapshot {
     /// # Errors
     /// `Log` if a file cannot be read.
     pub fn differing_pages(&self, newer: &Snapshot) -> Result<Vec<PageNo>, StoreError> {
-        debug_assert!(Arc::ptr_eq(&self.store, &newer.store), "snapshots of one store");
+        debug_assert!(
+            Arc::ptr_eq(&self.store, &newer.store),
+            "snapshots of one store"
+        );
         if self.is_draft() || newer.is_draft() {
             let mut pages = self.original().differing_pages(newer.original())?;
             pages.extend(self.draft_pages().chain(newer.draft_pages()));
@@ -262,8 +311,12 @@ impl Snapshot {
             // Compare both in the later epoch, which can reach the earlier one.
             let start = |snapshot: &Snapshot| snapshot.epoch.index.read().start();
             let differing = match start(self) < start(newer) {
-                true => self.in_epoch(&newer.epoch).and_then(|this| this.differing_pages(newer)),
-                false => newer.in_epoch(&self.epoch).and_then(|newer| self.differing_pages(&newer)),
+                true => self
+                    .in_epoch(&newer.epoch)
+                    .and_then(|this| this.differing_pages(newer)),
+                false => newer
+                    .in_epoch(&self.epoch)
+                    .and_then(|newer| self.differing_pages(&newer)),
             };
             return match differing {
                 // An open snapshot stays usable after its version has been pruned.
@@ -273,12 +326,20 @@ impl Snapshot {
                 differing => differing,
             };
         }
-        let pages = self.epoch.index.read().differing(&self.page_lineage, &newer.page_lineage);
+        let pages = self
+            .epoch
+            .index
+            .read()
+            .differing(&self.page_lineage, &newer.page_lineage);
         self.with_unindexed(pages, newer)
     }
 
     /// Adds the pages that either snapshot reads from the tail, or whose checkpoints differ.
-    fn with_unindexed(&self, mut pages: Vec<PageNo>, newer: &Snapshot) -> Result<Vec<PageNo>, StoreError> {
+    fn with_unindexed(
+        &self,
+        mut pages: Vec<PageNo>,
+        newer: &Snapshot,
+    ) -> Result<Vec<PageNo>, StoreError> {
         let overlay = [&self.overlay, &newer.overlay].into_iter().flatten();
         pages.extend(overlay.flat_map(|overlay| overlay.pages()));
         pages.extend(self.differing_origins(newer)?);
@@ -299,7 +360,13 @@ impl Snapshot {
     fn in_epoch(&self, epoch: &Arc<Epoch>) -> Result<Snapshot, StoreError> {
         let (branch, at) = self.lineage[0];
         let visible = Snapshot::from_epoch(&self.store, epoch, branch, at)?;
-        let SnapshotState { version, page_count, page_size, overlay, .. } = (*self.0).clone();
+        let SnapshotState {
+            version,
+            page_count,
+            page_size,
+            overlay,
+            ..
+        } = (*self.0).clone();
         Ok(Snapshot(Arc::new(SnapshotState {
             version,
             page_count,
@@ -316,7 +383,9 @@ impl Snapshot {
             // A checkpoint from another node or from the bucket may use the same pack numbers.
             (Some((packs, _)), Some((more, _)))
                 if (self.store.is_replica()
-                    || [packs, more].iter().any(|packs| packs.directory().parent() != Some(self.store.path())))
+                    || [packs, more]
+                        .iter()
+                        .any(|packs| packs.directory().parent() != Some(self.store.path())))
                     && !packs.agree_with(more) =>
             {
                 pages.extend((1..=newer.page_count).map(PageNo));
@@ -339,7 +408,10 @@ impl Snapshot {
     pub(crate) fn checkpoint_base(&self) -> (Vec<PageNo>, Option<(&Packs, Root)>) {
         match &self.origin {
             Backing::Nothing => (Vec::new(), None),
-            Backing::Checkpoint(root) => (Vec::new(), self.epoch.packs.as_ref().map(|packs| (packs, *root))),
+            Backing::Checkpoint(root) => (
+                Vec::new(),
+                self.epoch.packs.as_ref().map(|packs| (packs, *root)),
+            ),
             Backing::Before(before) => {
                 let (mut pages, root) = before.checkpoint_base();
                 pages.extend(before.touched());
@@ -350,12 +422,20 @@ impl Snapshot {
 
     /// Returns the page tree in the epoch's checkpoint on which the snapshot is based, if any.
     pub(crate) fn checkpoint_root(&self) -> Option<Root> {
-        if let Backing::Checkpoint(root) = self.origin { Some(root) } else { None }
+        if let Backing::Checkpoint(root) = self.origin {
+            Some(root)
+        } else {
+            None
+        }
     }
 
     /// Returns the pages that the branch or its ancestors wrote in this epoch, in ascending order.
     pub(crate) fn touched(&self) -> Vec<PageNo> {
-        let mut pages = self.epoch.index.read().touched(&self.page_lineage[..self.depth]);
+        let mut pages = self
+            .epoch
+            .index
+            .read()
+            .touched(&self.page_lineage[..self.depth]);
         pages.sort_unstable();
         pages.dedup();
         pages
@@ -374,12 +454,19 @@ impl Snapshot {
     pub(crate) fn read_error(&self, error: &PageError) -> LogError {
         let (path, version) = (self.store.path(), self.version);
         match error.kind {
-            _ if self.truncations().is_some_and(|truncations| self.store.is_lost(version, truncations)) => {
+            _ if self
+                .truncations()
+                .is_some_and(|truncations| self.store.is_lost(version, truncations)) =>
+            {
                 self.store.lost(version)
             }
-            PageErrorKind::Io => LogError::io(path, "read a page")(std::io::Error::other(error.to_string())),
+            PageErrorKind::Io => {
+                LogError::io(path, "read a page")(std::io::Error::other(error.to_string()))
+            }
             PageErrorKind::Gone => self.store.lost(version),
-            PageErrorKind::Corrupt | PageErrorKind::OutOfRange => LogError::corrupt(path, 0, error.to_string()),
+            PageErrorKind::Corrupt | PageErrorKind::OutOfRange => {
+                LogError::corrupt(path, 0, error.to_string())
+            }
         }
     }
 }

@@ -23,10 +23,16 @@ pub(crate) struct TailOverlay {
 impl TailOverlay {
     /// Returns the entries that wrote a page, with the locations of their frames, newest first.
     pub fn pieces(&self, page: PageNo) -> impl Iterator<Item = (&TailEntry, Location)> {
-        self.entries.iter().rev().filter_map(move |entry| Some((&**entry, entry.find(page)?)))
+        self.entries
+            .iter()
+            .rev()
+            .filter_map(move |entry| Some((&**entry, entry.find(page)?)))
     }
 
     pub fn pages(&self) -> impl Iterator<Item = PageNo> + '_ {
-        self.entries.iter().flat_map(|entry| &entry.pages).map(|(page, _)| *page)
+        self.entries
+            .iter()
+            .flat_map(|entry| &entry.pages)
+            .map(|(page, _)| *page)
     }
 }

@@ -101,7 +101,9 @@ impl StoredPage<'_> {
     fn into_vec(self, page_size: u32) -> Vec<u8> {
         match self {
             StoredPage::Opened(page) => page,
-            page => page.bytes().map_or_else(|| vec![0; page_size as usize], <[u8]>::to_vec),
+            page => page
+                .bytes()
+                .map_or_else(|| vec![0; page_size as usize], <[u8]>::to_vec),
         }
     }
 }
@@ -117,7 +119,8 @@ impl Snapshot {
     /// Finds the newest frame of a page. It releases the index lock, which `load_page` takes again.
     fn locate(&self, no: PageNo) -> Option<(FrameId, Location)> {
         let index = self.epoch.index.read();
-        self.frame(&index, no).map(|frame| (frame, index.location(frame)))
+        self.frame(&index, no)
+            .map(|frame| (frame, index.location(frame)))
     }
 
     /// Reads a full page, decrypting or decompressing directly into `out` where possible.
@@ -131,7 +134,9 @@ impl Snapshot {
                 }
                 (None, Backing::Checkpoint(root)) => {
                     let packs = self.epoch.packs.as_ref().expect("a checkpoint has packs");
-                    let read = packs.read(root, no, out).map_err(|error| self.page_error(no, &error.into()))?;
+                    let read = packs
+                        .read(root, no, out)
+                        .map_err(|error| self.page_error(no, &error.into()))?;
                     if !read {
                         out.fill(0);
                     }
@@ -169,17 +174,33 @@ impl Snapshot {
             let found = self.frame(&index, no);
             let own = found.filter(|frame| index.find_own(self.branch, no) == Some(*frame));
             let found = found.map(|frame| (frame, index.location(frame)));
-            (found, own.is_some_and(|frame| index.differences(frame) < MAX_DIFFERENCES))
+            (
+                found,
+                own.is_some_and(|frame| index.differences(frame) < MAX_DIFFERENCES),
+            )
         };
-        Ok((verified.map_or_else(|| self.load_page(no, found), |page| Ok(StoredPage::Assembled(page)))?, own))
+        Ok((
+            verified.map_or_else(
+                || self.load_page(no, found),
+                |page| Ok(StoredPage::Assembled(page)),
+            )?,
+            own,
+        ))
     }
 
     /// Returns a page if a commit in the overlay wrote it.
     fn overlay_page(&self, no: PageNo) -> Result<Option<StoredPage<'_>>, PageError> {
-        let Some(overlay) = &self.overlay else { return Ok(None) };
+        let Some(overlay) = &self.overlay else {
+            return Ok(None);
+        };
         self.check_overlay(no)?;
-        let newest = overlay.pieces(no).next().filter(|_| no.0 != 0 && no.0 <= self.page_count);
-        let Some((entry, newest)) = newest else { return Ok(None) };
+        let newest = overlay
+            .pieces(no)
+            .next()
+            .filter(|_| no.0 != 0 && no.0 <= self.page_count);
+        let Some((entry, newest)) = newest else {
+            return Ok(None);
+        };
         if let Some(page) = entry.assembled.lock().get(&no) {
             return Ok(Some(StoredPage::Assembled(page.clone())));
         }
@@ -187,10 +208,14 @@ impl Snapshot {
             return Ok(Some(self.stored(&overlay.epoch, no, &newest)?.into()));
         }
         let pieces = || overlay.pieces(no).map(|(_, piece)| piece);
-        let differences: Vec<Location> = pieces().take_while(|piece| !piece.stored.is_image()).collect();
+        let differences: Vec<Location> = pieces()
+            .take_while(|piece| !piece.stored.is_image())
+            .collect();
         let mut image = match pieces().nth(differences.len()) {
             Some(image) => self.stored(&overlay.epoch, no, &image)?.into_owned(),
-            None => self.load_page(no, self.locate(no))?.into_vec(self.page_size),
+            None => self
+                .load_page(no, self.locate(no))?
+                .into_vec(self.page_size),
         };
         self.apply(&overlay.epoch, no, &differences, &mut image)?;
         let image: Arc<[u8]> = image.into();
@@ -207,8 +232,10 @@ impl Snapshot {
     ) {
         // Use the current count: a new leader may have replaced the entry since the snapshot's
         // count.
-        let overlay =
-            self.overlay.as_ref().filter(|_| self.version == version && self.store.truncations() == truncations);
+        let overlay = self
+            .overlay
+            .as_ref()
+            .filter(|_| self.version == version && self.store.truncations() == truncations);
         if let Some(entry) = overlay.and_then(|overlay| overlay.entries.last()) {
             entry.assembled.lock().extend(pages);
         }
@@ -219,8 +246,16 @@ impl Snapshot {
         match &self.overlay {
             Some(overlay) if self.store.is_lost(self.version, overlay.truncations) => {
                 let error = self.store.lost(self.version);
-                let kind = if error.kind() == Kind::Stale { PageErrorKind::Gone } else { PageErrorKind::Io };
-                Err(PageError { page, kind, reason: error.to_string() })
+                let kind = if error.kind() == Kind::Stale {
+                    PageErrorKind::Gone
+                } else {
+                    PageErrorKind::Io
+                };
+                Err(PageError {
+                    page,
+                    kind,
+                    reason: error.to_string(),
+                })
             }
             _ => Ok(()),
         }
@@ -236,7 +271,10 @@ impl Snapshot {
             differences += 1;
         }
         let index = self.epoch.index.read();
-        differences + self.frame(&index, no).map_or(0, |frame| index.differences(frame))
+        differences
+            + self
+                .frame(&index, no)
+                .map_or(0, |frame| index.differences(frame))
     }
 
     fn page_error(&self, page: PageNo, error: &StoreError) -> PageError {
@@ -245,30 +283,59 @@ impl Snapshot {
         } else {
             PageErrorKind::Corrupt
         };
-        PageError { page, kind, reason: error.to_string() }
+        PageError {
+            page,
+            kind,
+            reason: error.to_string(),
+        }
     }
 
     /// Returns the decrypted bytes of one frame.
-    fn stored<'e>(&self, epoch: &'e Epoch, no: PageNo, location: &Location) -> Result<Cow<'e, [u8]>, PageError> {
-        let stored = epoch.log_reader.segment(location.segment).stored(location.entry, &location.frame(no));
+    fn stored<'e>(
+        &self,
+        epoch: &'e Epoch,
+        no: PageNo,
+        location: &Location,
+    ) -> Result<Cow<'e, [u8]>, PageError> {
+        let stored = epoch
+            .log_reader
+            .segment(location.segment)
+            .stored(location.entry, &location.frame(no));
         stored.map_err(|error| self.page_error(no, &error.into()))
     }
 
     /// Applies differences, which are given newest first, to a page.
-    fn apply(&self, epoch: &Epoch, no: PageNo, differences: &[Location], page: &mut [u8]) -> Result<(), PageError> {
+    fn apply(
+        &self,
+        epoch: &Epoch,
+        no: PageNo,
+        differences: &[Location],
+        page: &mut [u8],
+    ) -> Result<(), PageError> {
         differences.iter().rev().try_for_each(|location| {
             delta::apply(&self.stored(epoch, no, location)?, page).map_err(|defect| {
                 let path = epoch.log_reader.segment(location.segment).path();
-                self.page_error(no, &defect.at(path, location.entry + location.frame(no).offset).into())
+                self.page_error(
+                    no,
+                    &defect
+                        .at(path, location.entry + location.frame(no).offset)
+                        .into(),
+                )
             })
         })
     }
 
-    fn load_page(&self, no: PageNo, found: Option<(FrameId, Location)>) -> Result<StoredPage<'_>, PageError> {
+    fn load_page(
+        &self,
+        no: PageNo,
+        found: Option<(FrameId, Location)>,
+    ) -> Result<StoredPage<'_>, PageError> {
         if no.0 == 0 || no.0 > self.page_count {
             return Err(PageError::out_of_range(no, self.page_count));
         }
-        let Some((frame, newest)) = found else { return self.backing_page(no) };
+        let Some((frame, newest)) = found else {
+            return self.backing_page(no);
+        };
         self.assemble(no, frame, newest)
     }
 
@@ -278,15 +345,23 @@ impl Snapshot {
             Backing::Nothing => {
                 let index = self.epoch.index.read();
                 if index.lacks_base() {
-                    let reason =
-                        format!("it was written before version {}, where the log begins", index.start().next());
-                    return Err(PageError { page: no, kind: PageErrorKind::Io, reason });
+                    let reason = format!(
+                        "it was written before version {}, where the log begins",
+                        index.start().next()
+                    );
+                    return Err(PageError {
+                        page: no,
+                        kind: PageErrorKind::Io,
+                        reason,
+                    });
                 }
                 Ok(StoredPage::Hole)
             }
             Backing::Checkpoint(root) => {
                 let packs = self.epoch.packs.as_ref().expect("a checkpoint has packs");
-                let page = packs.page(root, no).map_err(|error| self.page_error(no, &error.into()))?;
+                let page = packs
+                    .page(root, no)
+                    .map_err(|error| self.page_error(no, &error.into()))?;
                 Ok(page.map_or(StoredPage::Hole, StoredPage::from))
             }
             // Pages that were truncated from the database read as zeroes.
@@ -296,7 +371,12 @@ impl Snapshot {
     }
 
     /// Returns the page whose newest frame is `frame`.
-    fn assemble(&self, no: PageNo, frame: FrameId, newest: Location) -> Result<StoredPage<'_>, PageError> {
+    fn assemble(
+        &self,
+        no: PageNo,
+        frame: FrameId,
+        newest: Location,
+    ) -> Result<StoredPage<'_>, PageError> {
         if (newest.stored.is_encrypted() || !newest.stored.is_image())
             && let Some(page) = self.epoch.assembled.lock().get(&newest)
         {
@@ -307,9 +387,10 @@ impl Snapshot {
         }
         let pieces = self.epoch.index.read().pieces(frame);
         let (mut page, differences) = match pieces.split_last() {
-            Some((image, differences)) if image.stored.is_image() => {
-                (self.stored(&self.epoch, no, image)?.into_owned(), differences)
-            }
+            Some((image, differences)) if image.stored.is_image() => (
+                self.stored(&self.epoch, no, image)?.into_owned(),
+                differences,
+            ),
             _ => (self.backing_page(no)?.into_vec(self.page_size), &pieces[..]),
         };
         self.apply(&self.epoch, no, differences, &mut page)?;

@@ -1,21 +1,36 @@
 //! Helpers for the tests of the store.
-#![allow(clippy::disallowed_methods, reason = "tests access the real file system and clock")]
+#![allow(
+    clippy::disallowed_methods,
+    reason = "tests access the real file system and clock"
+)]
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use maniac_base::{BranchId, PageNo, PageSource, Version};
-use maniac_store::{Commit, Durability, OpenOptions, Payload, Snapshot, Store, StoreError, Transaction};
+use maniac_store::{
+    Commit, Durability, OpenOptions, Payload, Snapshot, Store, StoreError, Transaction,
+};
 
 /// Returns every `MANIAC_STRIDE`th point of a sweep, or one in nine. `MANIAC_SEED` shifts them.
 pub fn strided<T>(points: impl Iterator<Item = T>) -> impl Iterator<Item = T> {
-    let number = |name, default| std::env::var(name).map_or(default, |value| value.parse().expect("a number"));
+    let number = |name, default| {
+        std::env::var(name).map_or(default, |value| value.parse().expect("a number"))
+    };
     let stride = number("MANIAC_STRIDE", 9);
-    points.skip(number("MANIAC_SEED", 0) % stride).step_by(stride)
+    points
+        .skip(number("MANIAC_SEED", 0) % stride)
+        .step_by(stride)
 }
 
 pub fn open_at(path: &Path) -> Result<Arc<Store>, StoreError> {
-    Store::open(path, OpenOptions { create: true, ..OpenOptions::default() })
+    Store::open(
+        path,
+        OpenOptions {
+            create: true,
+            ..OpenOptions::default()
+        },
+    )
 }
 
 pub fn open(dir: &tempfile::TempDir) -> Arc<Store> {
@@ -23,12 +38,20 @@ pub fn open(dir: &tempfile::TempDir) -> Arc<Store> {
 }
 
 /// Commits pages of 512 bytes, each filled with one byte, on the branch's head.
-pub fn commit(store: &Arc<Store>, branch: BranchId, pages: &[(u32, u8)]) -> Result<Version, StoreError> {
+pub fn commit(
+    store: &Arc<Store>,
+    branch: BranchId,
+    pages: &[(u32, u8)],
+) -> Result<Version, StoreError> {
     let head = store.refs().branch_by_id(branch)?.head;
     commit_on(store.snapshot(branch, head)?, pages, Durability::Full)
 }
 
-pub fn commit_on(base: Snapshot, pages: &[(u32, u8)], durability: Durability) -> Result<Version, StoreError> {
+pub fn commit_on(
+    base: Snapshot,
+    pages: &[(u32, u8)],
+    durability: Durability,
+) -> Result<Version, StoreError> {
     let mut lock = base.store().write_lock(base.branch())?;
     lock.acquire()?;
     let mut transaction = Transaction::new(base);
@@ -36,14 +59,31 @@ pub fn commit_on(base: Snapshot, pages: &[(u32, u8)], durability: Durability) ->
         transaction.write(PageNo(*no), &[*fill; 512])?;
     }
     let changed = transaction.changed()?;
-    let payload = Payload { schema: b"schema".to_vec(), changeset: b"rows".to_vec(), ..Payload::default() };
-    let commit = Commit { transaction: &transaction, lock: &lock, changed: &changed, payload: &payload };
-    Ok(transaction.base().store().commit(&[commit], durability, &mut |_, _| ())?[0])
+    let payload = Payload {
+        schema: b"schema".to_vec(),
+        changeset: b"rows".to_vec(),
+        ..Payload::default()
+    };
+    let commit = Commit {
+        transaction: &transaction,
+        lock: &lock,
+        changed: &changed,
+        payload: &payload,
+    };
+    Ok(transaction
+        .base()
+        .store()
+        .commit(&[commit], durability, &mut |_, _| ())?[0])
 }
 
 /// The fill of each page.
 pub fn fills(snapshot: &Snapshot) -> Result<Vec<u8>, String> {
-    let page = |no| snapshot.page(PageNo(no)).map(|page| page[0]).map_err(|error| error.to_string());
+    let page = |no| {
+        snapshot
+            .page(PageNo(no))
+            .map(|page| page[0])
+            .map_err(|error| error.to_string())
+    };
     (1..=snapshot.page_count()).map(page).collect()
 }
 
@@ -66,7 +106,11 @@ pub fn copy(from: &Path, to: &Path, with_head: bool) -> PathBuf {
 
 /// The newest segment's file.
 pub fn last_segment(store: &Path) -> PathBuf {
-    std::fs::read_dir(store.join("log")).unwrap().map(|file| file.unwrap().path()).max().unwrap()
+    std::fs::read_dir(store.join("log"))
+        .unwrap()
+        .map(|file| file.unwrap().path())
+        .max()
+        .unwrap()
 }
 
 /// Polls until a condition holds. The limit only keeps a failing test from hanging.

@@ -15,20 +15,29 @@ impl<'m> Resolver<'m> {
     pub fn separate_collisions(&mut self, collisions: &[KeyCollision]) -> Result<()> {
         let (mut lost_rows, mut lost_keys) = (Vec::new(), HashSet::new());
         for KeyCollision { our_table, key, .. } in collisions {
-            let Some(relation) = self.model.relation(our_table) else { continue };
+            let Some(relation) = self.model.relation(our_table) else {
+                continue;
+            };
             let columns = Vec::from_iter(relation.table.key.iter().map(|part| part.column));
             let row = Row::new(relation).with(&columns, key.clone());
             if self.model.keys_to(relation).next().is_some()
                 && let Some(lost) = self.side(self.winner.other()).get(&row)?
             {
                 let survivor = self.merged.identical(&lost, 1)?;
-                lost_keys.extend(survivor.as_ref().is_none_or(|row| row.key() != lost.key()).then(|| lost.key()));
+                lost_keys.extend(
+                    survivor
+                        .as_ref()
+                        .is_none_or(|row| row.key() != lost.key())
+                        .then(|| lost.key()),
+                );
                 lost_rows.push((lost, survivor));
             }
         }
         // A unique key that includes such a reference does not show that two rows are the same.
         for replacement in std::mem::take(&mut self.replaced) {
-            if replacement.from.key() == replacement.to.key() || !self.refers_to_any(&replacement.from, &lost_keys)? {
+            if replacement.from.key() == replacement.to.key()
+                || !self.refers_to_any(&replacement.from, &lost_keys)?
+            {
                 self.replaced.push(replacement);
             }
         }
@@ -45,8 +54,9 @@ impl<'m> Resolver<'m> {
                 }
                 for row in self.children_of_lost(key, &lost)? {
                     let is_writable = !key.from.iter().any(|&n| row.relation.is_generated(n));
-                    if !values.clone().is_some_and(|values| is_writable && self.redirect(&mut edits, key, &row, values))
-                    {
+                    if !values.clone().is_some_and(|values| {
+                        is_writable && self.redirect(&mut edits, key, &row, values)
+                    }) {
                         strays.push(Orphan { key, row });
                     }
                 }
@@ -70,8 +80,14 @@ impl<'m> Resolver<'m> {
 
     /// Returns true if a row of the losing side refers to one of these rows of that side.
     pub fn refers_to_any(&self, row: &Row<'m>, parents: &HashSet<RowKey<'m>>) -> Result<bool> {
-        for key in self.model.keys_from(row.relation).filter(|_| !parents.is_empty()) {
-            let parent = self.side(self.winner.other()).parent(self.model, key, row)?;
+        for key in self
+            .model
+            .keys_from(row.relation)
+            .filter(|_| !parents.is_empty())
+        {
+            let parent = self
+                .side(self.winner.other())
+                .parent(self.model, key, row)?;
             if parent.is_some_and(|parent| parents.contains(&parent.key())) {
                 return Ok(true);
             }

@@ -46,18 +46,32 @@ pub struct Integrity<'m> {
 
 impl Integrity<'_> {
     /// Resolves the violations that `changes` have caused. `Abort` only lists them.
-    pub fn restore(&self, changes: &Spool, rejected: &Rejected, applied: &mut Applied) -> Result<()> {
-        let Integrity { db, plan, policy, .. } = *self;
+    pub fn restore(
+        &self,
+        changes: &Spool,
+        rejected: &Rejected,
+        applied: &mut Applied,
+    ) -> Result<()> {
+        let Integrity {
+            db, plan, policy, ..
+        } = *self;
         let model = Model::read(db, &plan.tables, &plan.rules)?;
         let (merged, mut suspects) = (State::new(db), Suspects::default());
-        for relation in plan.overwritten.iter().filter_map(|table| model.relation(table)) {
+        for relation in plan
+            .overwritten
+            .iter()
+            .filter_map(|table| model.relation(table))
+        {
             suspects.add_table(&model, relation);
         }
         for changes in [changes, &plan.appended] {
             suspects.add_changes(&model, &merged, changes)?;
         }
         let orphans = suspects.take_orphans(&model, &merged)?;
-        if orphans.is_empty() && plan.collisions.is_empty() && rejected.changes.rows() + rejected.appended.rows() == 0 {
+        if orphans.is_empty()
+            && plan.collisions.is_empty()
+            && rejected.changes.rows() + rejected.appended.rows() == 0
+        {
             return Ok(());
         }
         let (ours, theirs) = (to_snapshot(self.sides[0])?, to_snapshot(self.sides[1])?);
@@ -69,7 +83,9 @@ impl Integrity<'_> {
         if policy == Policy::Abort {
             resolver.list_orphans(&orphans)?;
         } else {
-            orphans.iter().for_each(|orphan| resolver.suspects.add_orphan(orphan));
+            orphans
+                .iter()
+                .for_each(|orphan| resolver.suspects.add_orphan(orphan));
             resolver.place_rejected(rejected)?;
             resolver.separate_collisions(&plan.collisions)?;
             resolver.resolve_orphans(self.is_enforced)?;

@@ -67,15 +67,33 @@ pub struct Reference {
 impl Model {
     /// Leaves out the foreign keys whose parent table or parent columns do not exist.
     pub fn read(db: &Connection, schema: &Schema, rules: &Rules) -> Result<Model> {
-        let (mut model, mut terms) =
-            (Model { relations: BTreeMap::new(), references: Vec::new() }, db.prepare(UNIQUE_TERMS)?);
-        for table in schema.tables.iter().filter(|table| table.kind == TableKind::Ordinary) {
-            model.relations.insert(table.name.to_ascii_lowercase(), Relation::read(table, rules, &mut terms)?);
+        let (mut model, mut terms) = (
+            Model {
+                relations: BTreeMap::new(),
+                references: Vec::new(),
+            },
+            db.prepare(UNIQUE_TERMS)?,
+        );
+        for table in schema
+            .tables
+            .iter()
+            .filter(|table| table.kind == TableKind::Ordinary)
+        {
+            model.relations.insert(
+                table.name.to_ascii_lowercase(),
+                Relation::read(table, rules, &mut terms)?,
+            );
         }
-        let declared = ForeignKey::all(db, "main")?.into_iter().map(|key| (key, false));
+        let declared = ForeignKey::all(db, "main")?
+            .into_iter()
+            .map(|key| (key, false));
         for (key, is_rule) in declared.chain(rules.references(schema).map(|key| (key, true))) {
             let Some(reference) = model.reference(&key, is_rule) else {
-                tracing::warn!(table = key.child, parent = key.parent, "cannot check an invalid foreign key");
+                tracing::warn!(
+                    table = key.child,
+                    parent = key.parent,
+                    "cannot check an invalid foreign key"
+                );
                 continue;
             };
             for (table, columns) in [(&key.child, &reference.from), (&key.parent, &reference.to)] {
@@ -88,11 +106,30 @@ impl Model {
     }
 
     fn reference(&self, key: &ForeignKey, is_rule: bool) -> Option<Reference> {
-        let (child, parent) = (&self.relation(&key.child)?.table, &self.relation(&key.parent)?.table);
-        let pairs = key.columns.iter().map(|(from, to)| child.position(from).zip(parent.position(to.as_ref()?)));
+        let (child, parent) = (
+            &self.relation(&key.child)?.table,
+            &self.relation(&key.parent)?.table,
+        );
+        let pairs = key
+            .columns
+            .iter()
+            .map(|(from, to)| child.position(from).zip(parent.position(to.as_ref()?)));
         let (from, to) = pairs.collect::<Option<_>>()?;
-        let (id, child, parent) = (self.references.len(), child.name.clone(), parent.name.clone());
-        Some(Reference { id, child, parent, from, to, on_delete: key.on_delete, on_update: key.on_update, is_rule })
+        let (id, child, parent) = (
+            self.references.len(),
+            child.name.clone(),
+            parent.name.clone(),
+        );
+        Some(Reference {
+            id,
+            child,
+            parent,
+            from,
+            to,
+            on_delete: key.on_delete,
+            on_update: key.on_update,
+            is_rule,
+        })
     }
 
     pub fn relation(&self, name: &str) -> Option<&Relation> {
@@ -105,41 +142,95 @@ impl Model {
     }
 
     pub fn keys_from(&self, child: &Relation) -> impl Iterator<Item = &Reference> {
-        self.references.iter().filter(|key| key.child == child.table.name)
+        self.references
+            .iter()
+            .filter(|key| key.child == child.table.name)
     }
 
     pub fn keys_to(&self, parent: &Relation) -> impl Iterator<Item = &Reference> {
-        self.references.iter().filter(|key| key.parent == parent.table.name)
+        self.references
+            .iter()
+            .filter(|key| key.parent == parent.table.name)
     }
 }
 
 impl Relation {
-    fn read(table: &Arc<Table>, rules: &Rules, terms: &mut rusqlite::Statement<'_>) -> Result<Relation> {
-        let alias = table.rowid_alias.map(|n| vec![quote_identifier(&table.columns[n].name)]);
-        let mut unique_keys = Vec::from_iter(alias.map(|terms| UniqueKey { terms, ..UniqueKey::default() }));
+    fn read(
+        table: &Arc<Table>,
+        rules: &Rules,
+        terms: &mut rusqlite::Statement<'_>,
+    ) -> Result<Relation> {
+        let alias = table
+            .rowid_alias
+            .map(|n| vec![quote_identifier(&table.columns[n].name)]);
+        let mut unique_keys = Vec::from_iter(alias.map(|terms| UniqueKey {
+            terms,
+            ..UniqueKey::default()
+        }));
         for term in terms.query_map([&table.name], |row| row.try_into())? {
             let (sql, n, name, collation): (Option<String>, u16, Option<String>, String) = term?;
-            let written = sql.as_deref().map(parse_index).transpose()?.unwrap_or_default();
-            unique_keys.extend((n == 0).then(|| UniqueKey { filter: written.filter, ..UniqueKey::default() }));
-            let term = name.map(|name| quote_identifier(&name)).or(written.terms.into_iter().nth(n.into()));
-            let term = format!("({}) COLLATE {}", term.unwrap_or_default(), quote_identifier(&collation));
-            unique_keys.last_mut().expect("a key begins with its first term").terms.push(term);
+            let written = sql
+                .as_deref()
+                .map(parse_index)
+                .transpose()?
+                .unwrap_or_default();
+            unique_keys.extend((n == 0).then(|| UniqueKey {
+                filter: written.filter,
+                ..UniqueKey::default()
+            }));
+            let term = name
+                .map(|name| quote_identifier(&name))
+                .or(written.terms.into_iter().nth(n.into()));
+            let term = format!(
+                "({}) COLLATE {}",
+                term.unwrap_or_default(),
+                quote_identifier(&collation)
+            );
+            unique_keys
+                .last_mut()
+                .expect("a key begins with its first term")
+                .terms
+                .push(term);
         }
-        let columns =
-            |tokens: &[Token<'_>]| Vec::from_iter(tokens.iter().filter_map(|token| table.position(&token.unquoted())));
+        let columns = |tokens: &[Token<'_>]| {
+            Vec::from_iter(
+                tokens
+                    .iter()
+                    .filter_map(|token| table.position(&token.unquoted())),
+            )
+        };
         let definition = tokens(&table.sql).unwrap_or_default();
         let expressions = (0..definition.len()).filter(|&n| definition[n].is_any(&["check", "as"]));
-        let mut constrained = Vec::from_iter(expressions.map(|n| columns(parenthesized(&definition[n + 1..]))));
-        let identity =
-            Vec::from_iter(rules.identity(&table.name).into_iter().flatten().filter_map(|name| table.position(name)));
+        let mut constrained =
+            Vec::from_iter(expressions.map(|n| columns(parenthesized(&definition[n + 1..]))));
+        let identity = Vec::from_iter(
+            rules
+                .identity(&table.name)
+                .into_iter()
+                .flatten()
+                .filter_map(|name| table.position(name)),
+        );
         for (n, key) in unique_keys.iter_mut().enumerate() {
             let named = |sql: &String| columns(&tokens(sql).unwrap_or_default());
             key.columns = key.terms.iter().flat_map(named).collect();
-            key.identifies = n == 0 && !table.key.is_empty() || key.columns.iter().all(|n| identity.contains(n));
-            constrained.push(key.filter.iter().flat_map(named).chain(key.columns.clone()).collect());
+            key.identifies =
+                n == 0 && !table.key.is_empty() || key.columns.iter().all(|n| identity.contains(n));
+            constrained.push(
+                key.filter
+                    .iter()
+                    .flat_map(named)
+                    .chain(key.columns.clone())
+                    .collect(),
+            );
         }
-        let rowid = rowid_name([&**table]).filter(|_| !table.without_rowid && table.rowid_alias.is_none());
-        Ok(Relation { table: table.clone(), rowid, unique_keys, constrained })
+        let rowid =
+            rowid_name([&**table]).filter(|_| !table.without_rowid && table.rowid_alias.is_none());
+        Ok(Relation {
+            table: table.clone(),
+            rowid,
+            unique_keys,
+            constrained,
+        })
     }
 
     /// Returns the table's name for SQL.
@@ -165,7 +256,8 @@ impl Relation {
     pub fn independent_groups(&self, columns: Vec<usize>) -> Vec<Vec<usize>> {
         let mut groups = Vec::from_iter(columns.into_iter().map(|n| vec![n]));
         for constraint in &self.constrained {
-            let joined = groups.extract_if(.., |group| group.iter().any(|n| constraint.contains(n)));
+            let joined =
+                groups.extract_if(.., |group| group.iter().any(|n| constraint.contains(n)));
             let joined = Vec::from_iter(joined.flatten());
             groups.extend((!joined.is_empty()).then_some(joined));
         }
@@ -185,9 +277,21 @@ fn parenthesized<'l, 't>(tokens: &'l [Token<'t>]) -> &'l [Token<'t>] {
 
 fn parse_index(sql: &str) -> Result<UniqueKey> {
     let arena = Bump::new();
-    let Ok(Some(Stmt::CreateIndex { columns, where_clause, .. })) = parse_statement(&arena, sql) else {
+    let Ok(Some(Stmt::CreateIndex {
+        columns,
+        where_clause,
+        ..
+    })) = parse_statement(&arena, sql)
+    else {
         return Err(MergeError::UnknownSyntax(sql.to_owned()));
     };
-    let terms = columns.iter().map(|column| column.expr.to_string()).collect();
-    Ok(UniqueKey { terms, filter: where_clause.map(|filter| filter.to_string()), ..UniqueKey::default() })
+    let terms = columns
+        .iter()
+        .map(|column| column.expr.to_string())
+        .collect();
+    Ok(UniqueKey {
+        terms,
+        filter: where_clause.map(|filter| filter.to_string()),
+        ..UniqueKey::default()
+    })
 }

@@ -37,15 +37,23 @@ impl<'m> Resolver<'m> {
     }
 
     fn is_orphan_on(&self, side: Side, Orphan { key, row }: &Orphan<'m>) -> Result<bool> {
-        Ok(self.side(side).is_orphan(self.model, key, row)? && self.has_reference(side, key, row)?)
+        Ok(self.side(side).is_orphan(self.model, key, row)?
+            && self.has_reference(side, key, row)?)
     }
 
     /// Returns the orphan as it is now, unless it has been resolved or has another reference.
     fn refreshed(&self, Orphan { key, row }: &Orphan<'m>) -> Result<Option<Orphan<'m>>> {
-        let Some(row) = self.merged.get(row)?.filter(|now| now.pick(&key.from) == row.pick(&key.from)) else {
+        let Some(row) = self
+            .merged
+            .get(row)?
+            .filter(|now| now.pick(&key.from) == row.pick(&key.from))
+        else {
             return Ok(None);
         };
-        Ok(self.merged.is_orphan(self.model, key, &row)?.then_some(Orphan { key, row }))
+        Ok(self
+            .merged
+            .is_orphan(self.model, key, &row)?
+            .then_some(Orphan { key, row }))
     }
 
     /// Resolves all orphans but those that a side has too. `lists_theirs` reports their side's.
@@ -60,9 +68,16 @@ impl<'m> Resolver<'m> {
                     tolerated.insert(id);
                 } else if self.is_orphan_on(Side::Theirs, &orphan)? {
                     tolerated.insert(id);
-                    let reason = Some("the row violates its foreign key in the source too, and is kept".into());
-                    let kept = Conflict { reason, resolution: Resolution::Replaced, ..conflict(&orphan) };
-                    self.conflicts.extend((lists_theirs && !orphan.key.is_rule).then_some(kept));
+                    let reason = Some(
+                        "the row violates its foreign key in the source too, and is kept".into(),
+                    );
+                    let kept = Conflict {
+                        reason,
+                        resolution: Resolution::Replaced,
+                        ..conflict(&orphan)
+                    };
+                    self.conflicts
+                        .extend((lists_theirs && !orphan.key.is_rule).then_some(kept));
                 } else {
                     self.suspects.add_orphan(&orphan);
                     orphans.push(orphan);
@@ -87,12 +102,18 @@ impl<'m> Resolver<'m> {
     /// referential action.
     fn examine(&mut self, orphan: &Orphan<'m>) -> Result<Option<Case<'m>>> {
         self.propagate()?;
-        let Some(orphan) = self.refreshed(orphan)? else { return Ok(None) };
+        let Some(orphan) = self.refreshed(orphan)? else {
+            return Ok(None);
+        };
         let Orphan { key, ref row } = orphan;
         let Some((side, parent)) = self.former_parent(&orphan)? else {
             return self.detach(&orphan, "is not in the merge").map(|()| None);
         };
-        let changed = if self.has_common_key(&parent)? { self.merged.get(&parent)? } else { None };
+        let changed = if self.has_common_key(&parent)? {
+            self.merged.get(&parent)?
+        } else {
+            None
+        };
         let successor = match &changed {
             Some(changed) => (key.on_update == Cascade).then(|| changed.clone()),
             None => self.successor(side, &parent)?,
@@ -101,11 +122,28 @@ impl<'m> Resolver<'m> {
         if let Some(values) = successor.and_then(|successor| successor.complete(&key.to))
             && self.redirect(&mut edits, key, row, values.clone())
         {
-            let reason = format!("its parent row in \"{}\" has another key now, and the row follows it", key.parent);
-            self.report(Kind::ForeignKey, side, Some(row), Some(&row.with(&key.from, values)), reason)?;
-            return edits.into_values().try_for_each(|edit| self.replace(edit)).map(|()| None);
+            let reason = format!(
+                "its parent row in \"{}\" has another key now, and the row follows it",
+                key.parent
+            );
+            self.report(
+                Kind::ForeignKey,
+                side,
+                Some(row),
+                Some(&row.with(&key.from, values)),
+                reason,
+            )?;
+            return edits
+                .into_values()
+                .try_for_each(|edit| self.replace(edit))
+                .map(|()| None);
         }
-        let case = Case { orphan, side, parent, changed };
+        let case = Case {
+            orphan,
+            side,
+            parent,
+            changed,
+        };
         // In an undo the policy alone decides, so that 'ours' deletes no later row.
         match self.plan.is_undo {
             false => Ok(Some(case)),
@@ -116,10 +154,15 @@ impl<'m> Resolver<'m> {
 
     /// Returns the row that an orphan has referred to, unless that row cannot be kept.
     fn former_parent(&self, Orphan { key, row }: &Orphan<'m>) -> Result<Option<(Side, Row<'m>)>> {
-        let first = if self.has_reference(self.winner, key, row)? { self.winner } else { self.winner.other() };
+        let first = if self.has_reference(self.winner, key, row)? {
+            self.winner
+        } else {
+            self.winner.other()
+        };
         for side in [first, first.other()] {
             if let Some(parent) = self.side(side).parent(self.model, key, row)? {
-                let is_lost = self.discarded.contains(&parent.key()) || self.collided.contains(&parent.key());
+                let is_lost =
+                    self.discarded.contains(&parent.key()) || self.collided.contains(&parent.key());
                 return Ok((side == self.winner || !is_lost).then_some((side, parent)));
             }
         }
@@ -128,7 +171,9 @@ impl<'m> Resolver<'m> {
 
     /// Returns the new row that a rule identifies with a missing row of `side`.
     fn successor(&self, side: Side, missing: &Row<'m>) -> Result<Option<Row<'m>>> {
-        let Some(row) = self.merged.identical(missing, 0)? else { return Ok(None) };
+        let Some(row) = self.merged.identical(missing, 0)? else {
+            return Ok(None);
+        };
         Ok(self.version(side, &row)?.is_none().then_some(row))
     }
 
@@ -162,12 +207,20 @@ impl<'m> Resolver<'m> {
 
     /// Follows the action of a case through all descendants, and returns the rows that forbid it.
     fn follow(&mut self, case: &Case<'m>) -> Result<Vec<Orphan<'m>>> {
-        let (mut queue, mut blockers) = (vec![(case.orphan.clone(), case.changed.is_none())], Vec::new());
+        let (mut queue, mut blockers) = (
+            vec![(case.orphan.clone(), case.changed.is_none())],
+            Vec::new(),
+        );
         while let Some((orphan, is_deleted)) = queue.pop() {
-            let Some(orphan) = self.refreshed(&orphan)? else { continue };
+            let Some(orphan) = self.refreshed(&orphan)? else {
+                continue;
+            };
             let Orphan { key, ref row } = orphan;
-            let (action, event) =
-                if is_deleted { (key.on_delete, "is deleted") } else { (key.on_update, "has another key") };
+            let (action, event) = if is_deleted {
+                (key.on_delete, "is deleted")
+            } else {
+                (key.on_update, "has another key")
+            };
             if self.pinned.contains(&row.key()) {
                 blockers.push(orphan);
             } else if is_deleted && action == Cascade {
@@ -187,7 +240,11 @@ impl<'m> Resolver<'m> {
     }
 
     /// Follows SET NULL or SET DEFAULT, and returns the row if the constraints allow that.
-    fn reset(&mut self, Orphan { key, row }: &Orphan<'m>, action: ReferentialAction) -> Result<Option<Row<'m>>> {
+    fn reset(
+        &mut self,
+        Orphan { key, row }: &Orphan<'m>,
+        action: ReferentialAction,
+    ) -> Result<Option<Row<'m>>> {
         let reset = match action {
             SetNull => row.with(&key.from, vec![Value::Null; key.from.len()]),
             SetDefault => row.with(&key.from, self.merged.defaults(row.relation, &key.from)?),
@@ -200,28 +257,59 @@ impl<'m> Resolver<'m> {
     }
 
     /// Gives an orphan its parent row back. If a constraint forbids that too, the policy decides.
-    fn withdraw(&mut self, Case { orphan, side, parent, changed }: &Case<'m>) -> Result<()> {
+    fn withdraw(
+        &mut self,
+        Case {
+            orphan,
+            side,
+            parent,
+            changed,
+        }: &Case<'m>,
+    ) -> Result<()> {
         let key = orphan.key;
         let may_restore = self.restored.insert((key.id, parent.key()))
             && (*side == self.winner || !self.refers_to_any(parent, &self.collided)?);
         let restored = match changed {
             _ if !may_restore => None,
-            Some(changed) => self.update(changed, &changed.with(&key.to, parent.pick(&key.to)))?.ok(),
+            Some(changed) => self
+                .update(changed, &changed.with(&key.to, parent.pick(&key.to)))?
+                .ok(),
             None => self.insert(parent)?.ok(),
         };
         let restored = match restored {
             None if *side == self.winner => {
-                changed.iter().try_for_each(|changed| self.delete(changed))?;
-                self.impose(parent)?.inspect(|row| _ = self.pinned.insert(row.key()))
+                changed
+                    .iter()
+                    .try_for_each(|changed| self.delete(changed))?;
+                self.impose(parent)?
+                    .inspect(|row| _ = self.pinned.insert(row.key()))
             }
             None => return self.detach(orphan, "cannot be restored"),
             restored => restored,
         };
-        let change = if changed.is_some() { "the change of its key" } else { "its deletion" };
-        let reason =
-            format!("row {} of \"{}\" needs the row, so {change} is withdrawn", orphan.row.key_json(), key.child);
-        self.report(Kind::ForeignKey, side.other(), changed.as_ref(), restored.as_ref(), reason)?;
-        self.replaced.extend(changed.clone().zip(restored).map(|(from, to)| Replacement { from, to }));
+        let change = if changed.is_some() {
+            "the change of its key"
+        } else {
+            "its deletion"
+        };
+        let reason = format!(
+            "row {} of \"{}\" needs the row, so {change} is withdrawn",
+            orphan.row.key_json(),
+            key.child
+        );
+        self.report(
+            Kind::ForeignKey,
+            side.other(),
+            changed.as_ref(),
+            restored.as_ref(),
+            reason,
+        )?;
+        self.replaced.extend(
+            changed
+                .clone()
+                .zip(restored)
+                .map(|(from, to)| Replacement { from, to }),
+        );
         Ok(())
     }
 
@@ -233,9 +321,16 @@ impl<'m> Resolver<'m> {
             Some(_) if !self.visit(row) => return Ok(()),
             Some(preferred) => {
                 let is_generated = key.from.iter().any(|&n| row.relation.is_generated(n));
-                let columns = if is_generated { row.differences(&preferred) } else { key.from.clone() };
+                let columns = if is_generated {
+                    row.differences(&preferred)
+                } else {
+                    key.from.clone()
+                };
                 let to = row.with(&columns, preferred.pick(&columns));
-                self.replace(Replacement { from: row.clone(), to: to.clone() })?;
+                self.replace(Replacement {
+                    from: row.clone(),
+                    to: to.clone(),
+                })?;
                 Some(to)
             }
             None => self.reset(orphan, key.on_delete)?,
@@ -247,15 +342,35 @@ impl<'m> Resolver<'m> {
         self.report_orphan(orphan, self.winner.other(), kept.as_ref(), event)
     }
 
-    fn report_orphan(&mut self, orphan: &Orphan<'m>, side: Side, kept: Option<&Row<'m>>, event: &str) -> Result<()> {
-        let outcome = if kept.is_some() { "loses its reference" } else { "is deleted" };
-        let reason = format!("its parent row in \"{}\" {event}, so the row {outcome}", orphan.key.parent);
+    fn report_orphan(
+        &mut self,
+        orphan: &Orphan<'m>,
+        side: Side,
+        kept: Option<&Row<'m>>,
+        event: &str,
+    ) -> Result<()> {
+        let outcome = if kept.is_some() {
+            "loses its reference"
+        } else {
+            "is deleted"
+        };
+        let reason = format!(
+            "its parent row in \"{}\" {event}, so the row {outcome}",
+            orphan.key.parent
+        );
         self.report(Kind::ForeignKey, side, Some(&orphan.row), kept, reason)
     }
 }
 
 fn conflict(Orphan { key, row }: &Orphan<'_>) -> Conflict {
     let reason = format!("the row would refer to no row of {}", key.parent);
-    let (new, current) = (Some(row.json()), Some(format!("refers to no row of {}", key.parent)));
-    Conflict { new, current, ..Conflict::new(Kind::ForeignKey, &key.child, row.key_json(), Some(reason)) }
+    let (new, current) = (
+        Some(row.json()),
+        Some(format!("refers to no row of {}", key.parent)),
+    );
+    Conflict {
+        new,
+        current,
+        ..Conflict::new(Kind::ForeignKey, &key.child, row.key_json(), Some(reason))
+    }
 }

@@ -27,9 +27,15 @@ impl<'m> Resolver<'m> {
             let (bytes, mut changes) = (spool.select(&mut |_, _| true)?, Vec::new());
             each(&bytes, |header, change| changes.push((header, change)))?;
             for (header, change) in changes {
-                let Some((relation, new)) = self.model.relation(Target::of(&header).table).zip(change.new) else {
-                    self.conflicts
-                        .push(Conflict::of_virtual_table(header.name, "a constraint rejects its merged rows"));
+                let Some((relation, new)) = self
+                    .model
+                    .relation(Target::of(&header).table)
+                    .zip(change.new)
+                else {
+                    self.conflicts.push(Conflict::of_virtual_table(
+                        header.name,
+                        "a constraint rejects its merged rows",
+                    ));
                     continue;
                 };
                 let mut row = Row::new(relation).overlaid(change.keyed());
@@ -41,10 +47,14 @@ impl<'m> Resolver<'m> {
                 }
                 // A changeset lacks the generated columns.
                 if let Some(theirs) = self.version(Side::Theirs, &row)? {
-                    let generated = Vec::from_iter((0..row.values.len()).filter(|&n| relation.is_generated(n)));
+                    let generated =
+                        Vec::from_iter((0..row.values.len()).filter(|&n| relation.is_generated(n)));
                     row = row.with(&generated, theirs.pick(&generated));
                 }
-                let to = Row { rowid: row.rowid.filter(|_| keeps_rowid), ..row.clone() };
+                let to = Row {
+                    rowid: row.rowid.filter(|_| keeps_rowid),
+                    ..row.clone()
+                };
                 self.unplaced.push_back(Replacement { from: row, to });
             }
         }
@@ -57,38 +67,81 @@ impl<'m> Resolver<'m> {
                 Ok(stored) => Some(stored),
                 Err(violation) => self.place(&from, &to, &violation)?,
             };
-            self.replaced.extend(stored.map(|to| Replacement { from, to }));
+            self.replaced
+                .extend(stored.map(|to| Replacement { from, to }));
         }
         Ok(())
     }
 
     /// Resolves a violation by `wanted`, and returns the row that stands for it afterwards.
-    fn place(&mut self, from: &Row<'m>, wanted: &Row<'m>, violation: &str) -> Result<Option<Row<'m>>> {
-        let is_same_row = from.primary_key() == wanted.primary_key() && !self.discarded.contains(&from.key());
+    fn place(
+        &mut self,
+        from: &Row<'m>,
+        wanted: &Row<'m>,
+        violation: &str,
+    ) -> Result<Option<Row<'m>>> {
+        let is_same_row =
+            from.primary_key() == wanted.primary_key() && !self.discarded.contains(&from.key());
         let version = self.version(self.winner, from)?;
-        let Some(preferred) = version.filter(|version| is_same_row || version.differences(wanted).is_empty()) else {
+        let Some(preferred) =
+            version.filter(|version| is_same_row || version.differences(wanted).is_empty())
+        else {
             return self.unite(from, wanted, violation);
         };
         // A rowid has misled if that version is in the table already.
         if preferred.primary_key().is_none()
-            && self.merged.duplicates(&preferred)?.iter().any(|row| row.differences(&preferred).is_empty())
+            && self
+                .merged
+                .duplicates(&preferred)?
+                .iter()
+                .any(|row| row.differences(&preferred).is_empty())
         {
             return self.unite(from, wanted, violation);
         }
-        let Some(mut stored) = self.impose(&Row { rowid: wanted.rowid, ..preferred })? else { return Ok(None) };
-        for group in wanted.relation.independent_groups(stored.differences(wanted)) {
-            stored = self.update(&stored, &stored.with(&group, wanted.pick(&group)))?.unwrap_or(stored);
+        let Some(mut stored) = self.impose(&Row {
+            rowid: wanted.rowid,
+            ..preferred
+        })?
+        else {
+            return Ok(None);
+        };
+        for group in wanted
+            .relation
+            .independent_groups(stored.differences(wanted))
+        {
+            stored = self
+                .update(&stored, &stored.with(&group, wanted.pick(&group)))?
+                .unwrap_or(stored);
         }
-        let withdrawn = Vec::from_iter(stored.differences(wanted).into_iter().map(|n| wanted.relation.column(n)));
+        let withdrawn = Vec::from_iter(
+            stored
+                .differences(wanted)
+                .into_iter()
+                .map(|n| wanted.relation.column(n)),
+        );
         if !withdrawn.is_empty() {
-            let reason = format!("{violation}; the change of {} is withdrawn", withdrawn.join(", "));
-            self.report(Kind::Constraint, self.winner.other(), Some(wanted), Some(&stored), reason)?;
+            let reason = format!(
+                "{violation}; the change of {} is withdrawn",
+                withdrawn.join(", ")
+            );
+            self.report(
+                Kind::Constraint,
+                self.winner.other(),
+                Some(wanted),
+                Some(&stored),
+                reason,
+            )?;
         }
         Ok(Some(stored))
     }
 
     /// Discards a row in favour of an identical one, or else together with its children.
-    fn unite(&mut self, from: &Row<'m>, wanted: &Row<'m>, violation: &str) -> Result<Option<Row<'m>>> {
+    fn unite(
+        &mut self,
+        from: &Row<'m>,
+        wanted: &Row<'m>,
+        violation: &str,
+    ) -> Result<Option<Row<'m>>> {
         let survivor = self.merged.identical(wanted, 0)?;
         // Their version of a row without a key is unknown after VACUUM, but ours is valid too.
         if survivor.is_none()
@@ -98,22 +151,48 @@ impl<'m> Resolver<'m> {
             && let Ok(kept) = self.insert(&ours)?
         {
             let reason = format!("{violation}; the change is withdrawn");
-            return self.report(Kind::Constraint, Side::Theirs, Some(wanted), Some(&kept), reason).map(|()| Some(kept));
+            return self
+                .report(
+                    Kind::Constraint,
+                    Side::Theirs,
+                    Some(wanted),
+                    Some(&kept),
+                    reason,
+                )
+                .map(|()| Some(kept));
         }
         let reason = match &survivor {
-            Some(row) => format!("{violation}; row {} is united with row {}", from.key_json(), row.key_json()),
+            Some(row) => format!(
+                "{violation}; row {} is united with row {}",
+                from.key_json(),
+                row.key_json()
+            ),
             None => format!("{violation}; the row is withdrawn"),
         };
-        self.report(Kind::Constraint, self.winner.other(), Some(from), survivor.as_ref(), reason)?;
+        self.report(
+            Kind::Constraint,
+            self.winner.other(),
+            Some(from),
+            survivor.as_ref(),
+            reason,
+        )?;
         self.discard(from);
         if survivor.is_none() {
-            let advice = self.merged.duplicates(wanted)?.first().and_then(|other| likely_identity(wanted, other));
+            let advice = self
+                .merged
+                .duplicates(wanted)?
+                .first()
+                .and_then(|other| likely_identity(wanted, other));
             if let Some((conflict, rule)) = self.conflicts.last_mut().zip(advice) {
                 conflict.rules.push(format!("{}={rule}", conflict.table));
             }
             // A child that refers to the unique key itself would pass to the other row.
             for key in self.model.keys_to(from.relation) {
-                if !self.merged.find(from.relation, &key.to, &from.pick(&key.to))?.is_empty() {
+                if !self
+                    .merged
+                    .find(from.relation, &key.to, &from.pick(&key.to))?
+                    .is_empty()
+                {
                     for row in self.children_of_lost(key, from)? {
                         self.detach(&Orphan { key, row }, "has lost its key to another row")?;
                     }
@@ -134,17 +213,36 @@ impl<'m> Resolver<'m> {
             return Ok(None);
         }
         // A redirected row may have taken the primary key in the meantime.
-        if let Some(other) = self.merged.get(row)?.filter(|other| other.primary_key().is_some()) {
+        if let Some(other) = self
+            .merged
+            .get(row)?
+            .filter(|other| other.primary_key().is_some())
+        {
             self.delete(&other)?;
             let reason = "two rows have come to have one primary key, and are united".into();
-            self.report(Kind::Constraint, self.winner.other(), Some(&other), Some(row), reason)?;
-            self.replaced.push(Replacement { from: other, to: row.clone() });
+            self.report(
+                Kind::Constraint,
+                self.winner.other(),
+                Some(&other),
+                Some(row),
+                reason,
+            )?;
+            self.replaced.push(Replacement {
+                from: other,
+                to: row.clone(),
+            });
         }
         while let Some(duplicate) = self.merged.duplicates(row)?.pop() {
             self.delete(&duplicate)?;
-            self.unplaced.push_back(Replacement { from: duplicate.clone(), to: duplicate });
+            self.unplaced.push_back(Replacement {
+                from: duplicate.clone(),
+                to: duplicate,
+            });
         }
-        Ok(self.insert(row)?.inspect_err(|violation| self.refuse(row, violation)).ok())
+        Ok(self
+            .insert(row)?
+            .inspect_err(|violation| self.refuse(row, violation))
+            .ok())
     }
 
     /// Updates a row, or takes it out of its table if a constraint rejects that.
@@ -165,14 +263,22 @@ impl<'m> Resolver<'m> {
             self.place_all()?;
             let mut edits = Edits::new();
             for Replacement { from, to } in std::mem::take(&mut self.replaced) {
-                for key in self.model.keys_to(from.relation).filter(|key| from.pick(&key.to) != to.pick(&key.to)) {
-                    let Some(values) = to.complete(&key.to) else { continue };
+                for key in self
+                    .model
+                    .keys_to(from.relation)
+                    .filter(|key| from.pick(&key.to) != to.pick(&key.to))
+                {
+                    let Some(values) = to.complete(&key.to) else {
+                        continue;
+                    };
                     for child in self.children_of_lost(key, &from)? {
                         self.redirect(&mut edits, key, &child, values.clone());
                     }
                 }
             }
-            edits.into_values().try_for_each(|edit| self.replace(edit))?;
+            edits
+                .into_values()
+                .try_for_each(|edit| self.replace(edit))?;
         }
         Ok(())
     }
@@ -180,20 +286,35 @@ impl<'m> Resolver<'m> {
     /// Returns the children of a row that has lost its key, without those of the key's new owner.
     pub fn children_of_lost(&self, key: &Reference, parent: &Row<'m>) -> Result<Vec<Row<'m>>> {
         let (values, mut children) = (parent.pick(&key.to), Vec::new());
-        let is_vacant = self.merged.find(parent.relation, &key.to, &values)?.is_empty();
+        let is_vacant = self
+            .merged
+            .find(parent.relation, &key.to, &values)?
+            .is_empty();
         for child in self.merged.children(self.model, key, &values)? {
-            children.extend((is_vacant || !self.has_reference(self.winner, key, &child)?).then_some(child));
+            children.extend(
+                (is_vacant || !self.has_reference(self.winner, key, &child)?).then_some(child),
+            );
         }
         Ok(children)
     }
 
     /// Adds the change of a reference to `edits`. Returns false if that could go on forever.
-    pub fn redirect(&mut self, edits: &mut Edits<'m>, key: &Reference, child: &Row<'m>, values: Values) -> bool {
-        let is_new =
-            !self.pinned.contains(&child.key()) && self.redirected.insert((key.id, child.key(), encoded(&values)));
+    pub fn redirect(
+        &mut self,
+        edits: &mut Edits<'m>,
+        key: &Reference,
+        child: &Row<'m>,
+        values: Values,
+    ) -> bool {
+        let is_new = !self.pinned.contains(&child.key())
+            && self
+                .redirected
+                .insert((key.id, child.key(), encoded(&values)));
         if is_new {
-            let edit =
-                edits.entry(child.key()).or_insert_with(|| Replacement { from: child.clone(), to: child.clone() });
+            let edit = edits.entry(child.key()).or_insert_with(|| Replacement {
+                from: child.clone(),
+                to: child.clone(),
+            });
             edit.to = edit.to.with(&key.from, values);
         }
         is_new
@@ -203,8 +324,19 @@ impl<'m> Resolver<'m> {
 /// Returns advice for two rows that differ only in their primary keys, and have one unique name.
 fn likely_identity(one: &Row<'_>, other: &Row<'_>) -> Option<Rule> {
     let (table, keys) = (&one.relation.table, &one.relation.unique_keys);
-    let key =
-        keys.iter().find(|key| !key.identifies && key.columns.iter().any(|n| one.values[*n].as_str().is_some()))?;
-    let names = key.columns.iter().map(|n| table.columns[*n].name.to_ascii_lowercase());
-    one.differences(other).iter().all(|n| table.key_position(*n) != 0).then(|| Rule::IdentifiedBy(names.collect()))
+    let key = keys.iter().find(|key| {
+        !key.identifies
+            && key
+                .columns
+                .iter()
+                .any(|n| one.values[*n].as_str().is_some())
+    })?;
+    let names = key
+        .columns
+        .iter()
+        .map(|n| table.columns[*n].name.to_ascii_lowercase());
+    one.differences(other)
+        .iter()
+        .all(|n| table.key_position(*n) != 0)
+        .then(|| Rule::IdentifiedBy(names.collect()))
 }

@@ -24,7 +24,11 @@ pub enum Side {
 
 impl Side {
     pub fn other(self) -> Side {
-        if self == Side::Ours { Side::Theirs } else { Side::Ours }
+        if self == Side::Ours {
+            Side::Theirs
+        } else {
+            Side::Ours
+        }
     }
 }
 
@@ -75,9 +79,14 @@ impl<'m> Resolver<'m> {
         let mut appended = HashSet::new();
         plan.appended.for_each(&mut |header, change| {
             let relation = model.relation(Target::of(&header).table);
-            appended.extend(relation.map(|relation| Row::new(relation).overlaid(change.keyed()).key()));
+            appended
+                .extend(relation.map(|relation| Row::new(relation).overlaid(change.keyed()).key()));
         })?;
-        let winner = if policy == Policy::Theirs { Side::Theirs } else { Side::Ours };
+        let winner = if policy == Policy::Theirs {
+            Side::Theirs
+        } else {
+            Side::Ours
+        };
         Ok(Resolver {
             model,
             plan,
@@ -107,31 +116,49 @@ impl<'m> Resolver<'m> {
     pub fn has_common_key(&self, row: &Row<'m>) -> Result<bool> {
         if row.primary_key().is_some() {
             return Ok(true);
-        } else if self.appended.contains(&row.key()) || self.plan.with_moved_rows.contains(&row.relation.table.name) {
+        } else if self.appended.contains(&row.key())
+            || self.plan.with_moved_rows.contains(&row.relation.table.name)
+        {
             return Ok(false);
         }
-        Ok(self.sides[0].get(row)?.and(self.sides[1].get(row)?).is_some())
+        Ok(self.sides[0]
+            .get(row)?
+            .and(self.sides[1].get(row)?)
+            .is_some())
     }
 
     /// Returns a merged row as a side has it.
     pub fn version(&self, side: Side, row: &Row<'m>) -> Result<Option<Row<'m>>> {
         let found = self.side(side).get(row)?;
-        if found.as_ref().is_some_and(|found| found.differences(row).is_empty()) || self.has_common_key(row)? {
+        if found
+            .as_ref()
+            .is_some_and(|found| found.differences(row).is_empty())
+            || self.has_common_key(row)?
+        {
             return Ok(found);
         }
         let columns = Vec::from_iter(row.relation.writable());
-        let similar = self.side(side).find(row.relation, &columns, &row.pick(&columns))?;
-        Ok(similar.into_iter().find(|found| found.differences(row).is_empty()))
+        let similar = self
+            .side(side)
+            .find(row.relation, &columns, &row.pick(&columns))?;
+        Ok(similar
+            .into_iter()
+            .find(|found| found.differences(row).is_empty()))
     }
 
     /// Returns true if a side has the row, with the same values in a foreign key.
     pub fn has_reference(&self, side: Side, key: &Reference, row: &Row<'m>) -> Result<bool> {
-        Ok(self.version(side, row)?.is_some_and(|version| version.pick(&key.from) == row.pick(&key.from)))
+        Ok(self
+            .version(side, row)?
+            .is_some_and(|version| version.pick(&key.from) == row.pick(&key.from)))
     }
 
     /// Returns false, and makes the merge fail, if the resolution keeps returning to one row.
     pub fn visit(&mut self, row: &Row<'m>) -> bool {
-        let visits = self.visits.entry((&row.relation.table.name, row.json().into_bytes())).or_default();
+        let visits = self
+            .visits
+            .entry((&row.relation.table.name, row.json().into_bytes()))
+            .or_default();
         *visits += 1;
         let is_allowed = *visits <= MAX_VISITS;
         if !is_allowed {
@@ -142,8 +169,11 @@ impl<'m> Resolver<'m> {
 
     pub fn refuse(&mut self, row: &Row<'m>, cause: &str) {
         let (table, key) = (&row.relation.table.name, row.key_json());
-        let reason = format!("row {key} of \"{table}\" cannot be merged: {cause}; correct it on its branch first");
-        self.conflicts.push(Conflict::new(Kind::Constraint, table, key, Some(reason)));
+        let reason = format!(
+            "row {key} of \"{table}\" cannot be merged: {cause}; correct it on its branch first"
+        );
+        self.conflicts
+            .push(Conflict::new(Kind::Constraint, table, key, Some(reason)));
     }
 
     /// Lists the row of `loser`, and the row that the merge has in its place.
@@ -159,22 +189,42 @@ impl<'m> Resolver<'m> {
             Side::Ours => (lost, kept, Resolution::Replaced),
             Side::Theirs => (kept, lost, Resolution::Omitted),
         };
-        let Some(row) = theirs.or(ours) else { return Ok(()) };
+        let Some(row) = theirs.or(ours) else {
+            return Ok(());
+        };
         let op = match theirs {
             None => Op::Delete,
-            Some(row) => self.version(Side::Ours, row)?.map_or(Op::Insert, |_| Op::Update),
+            Some(row) => self
+                .version(Side::Ours, row)?
+                .map_or(Op::Insert, |_| Op::Update),
         };
         let (op, new, current) = (Some(op), theirs.map(Row::json), ours.map(Row::json));
-        let key = self.version(Side::Theirs, row)?.as_ref().unwrap_or(row).key_json();
+        let key = self
+            .version(Side::Theirs, row)?
+            .as_ref()
+            .unwrap_or(row)
+            .key_json();
         let conflict = Conflict::new(kind, &row.relation.table.name, key, Some(reason));
-        self.conflicts.push(Conflict { op, new, current, resolution, ..conflict });
+        self.conflicts.push(Conflict {
+            op,
+            new,
+            current,
+            resolution,
+            ..conflict
+        });
         Ok(())
     }
 
     fn note(&mut self, old: Option<&Row<'m>>, new: Option<&Row<'m>>) {
         self.suspects.add_write(self.model, old, new);
-        for (row, existed) in old.map(|row| (row, true)).into_iter().chain(new.map(|row| (row, false))) {
-            self.written.entry(row.key()).or_insert_with(|| (row.clone(), existed));
+        for (row, existed) in old
+            .map(|row| (row, true))
+            .into_iter()
+            .chain(new.map(|row| (row, false)))
+        {
+            self.written
+                .entry(row.key())
+                .or_insert_with(|| (row.clone(), existed));
         }
     }
 
@@ -184,18 +234,26 @@ impl<'m> Resolver<'m> {
     }
 
     pub fn insert(&mut self, row: &Row<'m>) -> Attempt<Row<'m>> {
-        Ok(self.merged.insert(row)?.inspect(|row| self.note(None, Some(row))))
+        Ok(self
+            .merged
+            .insert(row)?
+            .inspect(|row| self.note(None, Some(row))))
     }
 
     pub fn update(&mut self, old: &Row<'m>, new: &Row<'m>) -> Attempt<Row<'m>> {
-        Ok(self.merged.update(old, new)?.inspect(|new| self.note(Some(old), Some(new))))
+        Ok(self
+            .merged
+            .update(old, new)?
+            .inspect(|new| self.note(Some(old), Some(new))))
     }
 
     /// Adds the conflicts and the changed rows to the result of the merge.
     pub fn finish(mut self, applied: &mut Applied) -> Result<()> {
         for (row, existed) in self.written.values() {
             let before = self.side(Side::Ours).get(row)?;
-            let changes = |now: Option<&Row<'m>>| u64::from(now.map(Row::json) != before.as_ref().map(Row::json));
+            let changes = |now: Option<&Row<'m>>| {
+                u64::from(now.map(Row::json) != before.as_ref().map(Row::json))
+            };
             applied.rows += changes(self.merged.get(row)?.as_ref());
             applied.rows = applied.rows.saturating_sub(changes(existed.then_some(row)));
         }

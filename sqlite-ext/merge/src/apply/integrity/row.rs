@@ -23,16 +23,29 @@ pub struct Row<'m> {
 impl<'m> Row<'m> {
     /// Returns a row of NULLs.
     pub fn new(relation: &'m Relation) -> Row<'m> {
-        Row { relation, rowid: None, values: vec![Value::Null; relation.table.columns.len()] }
+        Row {
+            relation,
+            rowid: None,
+            values: vec![Value::Null; relation.table.columns.len()],
+        }
     }
 
     /// Returns the row with the defined values of a changeset's record.
     pub fn overlaid(mut self, record: Record<'_>) -> Row<'m> {
         let mut values = record.values();
         if record.fields().count() > self.relation.writable().count() {
-            self.rowid = values.next().flatten().and_then(|rowid| rowid.as_integer()).or(self.rowid);
+            self.rowid = values
+                .next()
+                .flatten()
+                .and_then(|rowid| rowid.as_integer())
+                .or(self.rowid);
         }
-        for (n, value) in self.relation.writable().zip(values).filter_map(|(n, value)| Some((n, value?))) {
+        for (n, value) in self
+            .relation
+            .writable()
+            .zip(values)
+            .filter_map(|(n, value)| Some((n, value?)))
+        {
             self.values[n] = value.into_owned();
         }
         self
@@ -40,7 +53,10 @@ impl<'m> Row<'m> {
 
     pub fn with(&self, columns: &[usize], values: Values) -> Row<'m> {
         let mut row = self.clone();
-        columns.iter().zip(values).for_each(|(&n, value)| row.values[n] = value);
+        columns
+            .iter()
+            .zip(values)
+            .for_each(|(&n, value)| row.values[n] = value);
         row
     }
 
@@ -61,12 +77,18 @@ impl<'m> Row<'m> {
 
     pub fn key(&self) -> RowKey<'m> {
         let by_rowid = || vec![Value::Null, self.rowid.map_or(Value::Null, Value::Integer)];
-        (&self.relation.table.name, encoded(&self.primary_key().unwrap_or_else(by_rowid)))
+        (
+            &self.relation.table.name,
+            encoded(&self.primary_key().unwrap_or_else(by_rowid)),
+        )
     }
 
     /// Returns the writable columns in which two rows differ.
     pub fn differences(&self, other: &Row<'_>) -> Vec<usize> {
-        self.relation.writable().filter(|&n| self.values[n] != other.values[n]).collect()
+        self.relation
+            .writable()
+            .filter(|&n| self.values[n] != other.values[n])
+            .collect()
     }
 
     pub fn json(&self) -> String {
@@ -75,7 +97,11 @@ impl<'m> Row<'m> {
 
     pub fn key_json(&self) -> String {
         match self.primary_key() {
-            Some(_) => self.json_of(self.relation.writable().filter(|&n| self.relation.table.key_position(n) != 0)),
+            Some(_) => self.json_of(
+                self.relation
+                    .writable()
+                    .filter(|&n| self.relation.table.key_position(n) != 0),
+            ),
             None => serde_json::json!({ROWID_COLUMN: self.rowid}).to_string(),
         }
     }

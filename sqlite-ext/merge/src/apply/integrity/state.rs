@@ -41,15 +41,33 @@ impl<'c> State<'c> {
     }
 
     /// Shows a side as it would be with the new ids of `renumbered`.
-    pub fn of_side(db: &'c Connection, model: &Model, renumbered: &[Renumbered]) -> Result<State<'c>> {
+    pub fn of_side(
+        db: &'c Connection,
+        model: &Model,
+        renumbered: &[Renumbered],
+    ) -> Result<State<'c>> {
         let mut names = db.prepare("SELECT lower(name) FROM sqlite_schema WHERE type = 'table'")?;
-        let tables = Some(names.query_map([], |row| row.get(0))?.collect::<Result<_>>()?);
-        let mut state = State { tables, ..State::new(db) };
+        let tables = Some(
+            names
+                .query_map([], |row| row.get(0))?
+                .collect::<Result<_>>()?,
+        );
+        let mut state = State {
+            tables,
+            ..State::new(db)
+        };
         for Renumbered { table, old, new } in renumbered {
-            let id = model.relation(table).and_then(|relation| Some((relation, relation.table.rowid_alias?)));
+            let id = model
+                .relation(table)
+                .and_then(|relation| Some((relation, relation.table.rowid_alias?)));
             let mut columns = Vec::from_iter(id);
             while let Some((relation, column)) = columns.pop() {
-                let ids = state.ids.entry(relation.table.name.clone()).or_default().entry(column).or_default();
+                let ids = state
+                    .ids
+                    .entry(relation.table.name.clone())
+                    .or_default()
+                    .entry(column)
+                    .or_default();
                 if ids.insert(*old, *new).and(ids.insert(*new, *old)).is_none() {
                     for key in model.keys_to(relation) {
                         let position = key.to.iter().position(|&to| to == column);
@@ -63,34 +81,69 @@ impl<'c> State<'c> {
 
     /// Hides a side's local tables, whose rows take no part in the merge.
     pub fn without_local_tables(mut self, rules: &Rules) -> State<'c> {
-        self.tables.iter_mut().for_each(|tables| tables.retain(|table| !rules.is_local(table)));
+        self.tables
+            .iter_mut()
+            .for_each(|tables| tables.retain(|table| !rules.is_local(table)));
         self
     }
 
     fn exchanged(&self, relation: &Relation, column: usize, value: &Value<'_>) -> Value<'static> {
-        let ids = self.ids.get(&relation.table.name).and_then(|columns| columns.get(&column));
-        ids.and_then(|ids| new_id(ids, value)).unwrap_or_else(|| value.clone().into_owned())
+        let ids = self
+            .ids
+            .get(&relation.table.name)
+            .and_then(|columns| columns.get(&column));
+        ids.and_then(|ids| new_id(ids, value))
+            .unwrap_or_else(|| value.clone().into_owned())
     }
 
-    fn select<'m>(&self, relation: &'m Relation, condition: &str, values: Values) -> Result<Vec<Row<'m>>> {
-        if self.tables.as_ref().is_some_and(|tables| !tables.contains(&relation.table.name.to_ascii_lowercase())) {
+    fn select<'m>(
+        &self,
+        relation: &'m Relation,
+        condition: &str,
+        values: Values,
+    ) -> Result<Vec<Row<'m>>> {
+        if self
+            .tables
+            .as_ref()
+            .is_some_and(|tables| !tables.contains(&relation.table.name.to_ascii_lowercase()))
+        {
             return Ok(Vec::new());
         }
         // A side's connection lacks the application's functions, which generated columns may call.
-        let is_needed =
-            |n| !relation.is_generated(n) || relation.constrained.iter().any(|columns| columns.contains(&n));
+        let is_needed = |n| {
+            !relation.is_generated(n)
+                || relation
+                    .constrained
+                    .iter()
+                    .any(|columns| columns.contains(&n))
+        };
         let count = relation.table.columns.len();
-        let columns = Vec::from_iter((0..count).map(|n| if is_needed(n) { relation.column(n) } else { "NULL".into() }));
+        let columns = Vec::from_iter((0..count).map(|n| {
+            if is_needed(n) {
+                relation.column(n)
+            } else {
+                "NULL".into()
+            }
+        }));
         let (columns, rowid) = (columns.join(", "), relation.rowid.unwrap_or("NULL"));
-        let sql = format!("SELECT {columns}, {rowid} FROM {} WHERE {condition}", relation.quoted());
+        let sql = format!(
+            "SELECT {columns}, {rowid} FROM {} WHERE {condition}",
+            relation.quoted()
+        );
         let mut statements = self.statements.borrow_mut();
         let statement = statements.bound(&sql, values)?;
         let rows = statement.raw_query().mapped(|row| {
-            let values = (0..count).map(|n| self.exchanged(relation, n, &base_value(row.get_ref_unwrap(n))));
-            Ok(Row { relation, rowid: row.get(count)?, values: values.collect() })
+            let values =
+                (0..count).map(|n| self.exchanged(relation, n, &base_value(row.get_ref_unwrap(n))));
+            Ok(Row {
+                relation,
+                rowid: row.get(count)?,
+                values: values.collect(),
+            })
         });
         let rows = rows.collect();
-        self.has_scanned.set(statement.reset_status(StatementStatus::FullscanStep) > 0);
+        self.has_scanned
+            .set(statement.reset_status(StatementStatus::FullscanStep) > 0);
         rows
     }
 
@@ -99,11 +152,21 @@ impl<'c> State<'c> {
         let relation = row.relation;
         if row.primary_key().is_none() {
             let rowid = row.rowid.map_or(Value::Null, Value::Integer);
-            return (format!("{} = ?", relation.rowid.unwrap_or("NULL")), vec![rowid]);
+            return (
+                format!("{} = ?", relation.rowid.unwrap_or("NULL")),
+                vec![rowid],
+            );
         }
         let parts = relation.table.key.iter().map(|part| {
-            let test = format!("{} = ? {}", relation.column(part.column), self.collate(&part.collation));
-            (test, self.exchanged(relation, part.column, &row.values[part.column]))
+            let test = format!(
+                "{} = ? {}",
+                relation.column(part.column),
+                self.collate(&part.collation)
+            );
+            (
+                test,
+                self.exchanged(relation, part.column, &row.values[part.column]),
+            )
         });
         let (tests, values): (Vec<_>, _) = parts.unzip();
         (tests.join(" AND "), values)
@@ -125,15 +188,39 @@ impl<'c> State<'c> {
     }
 
     /// Returns the rows that have these values, by the affinities and collations of the columns.
-    pub fn find<'m>(&self, relation: &'m Relation, columns: &[usize], values: &Values) -> Result<Vec<Row<'m>>> {
-        let test =
-            |&n: &usize| format!("{} IS ? {}", relation.column(n), self.collate(&relation.table.columns[n].collation));
-        let values = columns.iter().zip(values).map(|(&n, value)| self.exchanged(relation, n, value));
-        self.select(relation, &Vec::from_iter(columns.iter().map(test)).join(" AND "), values.collect())
+    pub fn find<'m>(
+        &self,
+        relation: &'m Relation,
+        columns: &[usize],
+        values: &Values,
+    ) -> Result<Vec<Row<'m>>> {
+        let test = |&n: &usize| {
+            format!(
+                "{} IS ? {}",
+                relation.column(n),
+                self.collate(&relation.table.columns[n].collation)
+            )
+        };
+        let values = columns
+            .iter()
+            .zip(values)
+            .map(|(&n, value)| self.exchanged(relation, n, value));
+        self.select(
+            relation,
+            &Vec::from_iter(columns.iter().map(test)).join(" AND "),
+            values.collect(),
+        )
     }
 
-    pub fn parent<'m>(&self, model: &'m Model, key: &Reference, child: &Row<'_>) -> Result<Option<Row<'m>>> {
-        let Some(values) = child.complete(&key.from) else { return Ok(None) };
+    pub fn parent<'m>(
+        &self,
+        model: &'m Model,
+        key: &Reference,
+        child: &Row<'_>,
+    ) -> Result<Option<Row<'m>>> {
+        let Some(values) = child.complete(&key.from) else {
+            return Ok(None);
+        };
         Ok(self.find(model.ends(key)[1], &key.to, &values)?.pop())
     }
 
@@ -142,7 +229,12 @@ impl<'c> State<'c> {
     }
 
     /// Returns the rows that refer to a parent's values, by the parent's affinities and collations.
-    pub fn children<'m>(&self, model: &'m Model, key: &Reference, values: &Values) -> Result<Vec<Row<'m>>> {
+    pub fn children<'m>(
+        &self,
+        model: &'m Model,
+        key: &Reference,
+        values: &Values,
+    ) -> Result<Vec<Row<'m>>> {
         let [child, parent] = model.ends(key);
         let tests = values.iter().enumerate().map(|(n, value)| {
             let (from, to) = (child.column(key.from[n]), &parent.table.columns[key.to[n]]);
@@ -162,13 +254,19 @@ impl<'c> State<'c> {
         let [child, parent] = model.ends(key);
         let tests = key.from.iter().zip(&key.to).map(|(&from, &to)| {
             let from = format!("{}.{}", child.quoted(), child.column(from));
-            (format!("{from} NOT NULL"), format!("maniac_parent.{} = +{from}", parent.column(to)))
+            (
+                format!("{from} NOT NULL"),
+                format!("maniac_parent.{} = +{from}", parent.column(to)),
+            )
         });
         let (refers, matches): (Vec<_>, Vec<_>) = tests.unzip();
-        let (refers, matches, parent) = (refers.join(" AND "), matches.join(" AND "), parent.quoted());
+        let (refers, matches, parent) =
+            (refers.join(" AND "), matches.join(" AND "), parent.quoted());
         self.select(
             child,
-            &format!("{refers} AND NOT EXISTS (SELECT 1 FROM {parent} maniac_parent WHERE {matches})"),
+            &format!(
+                "{refers} AND NOT EXISTS (SELECT 1 FROM {parent} maniac_parent WHERE {matches})"
+            ),
             Vec::new(),
         )
     }
@@ -180,21 +278,46 @@ impl<'c> State<'c> {
 
     /// Returns the row that is identical to `row` by a unique key after the first `skipped`.
     pub fn identical<'m>(&self, row: &Row<'m>, skipped: usize) -> Result<Option<Row<'m>>> {
-        let keys = row.relation.unique_keys.iter().skip(skipped).filter(|key| key.identifies);
+        let keys = row
+            .relation
+            .unique_keys
+            .iter()
+            .skip(skipped)
+            .filter(|key| key.identifies);
         Ok(self.by_keys(row, keys)?.into_iter().next())
     }
 
-    fn by_keys<'m>(&self, row: &Row<'m>, keys: impl Iterator<Item = &'m UniqueKey>) -> Result<Vec<Row<'m>>> {
+    fn by_keys<'m>(
+        &self,
+        row: &Row<'m>,
+        keys: impl Iterator<Item = &'m UniqueKey>,
+    ) -> Result<Vec<Row<'m>>> {
         let (relation, mut found) = (row.relation, Vec::new());
-        let fields = relation.table.columns.iter().zip(&row.values).enumerate().map(|(n, (column, value))| {
-            format!("{} {} AS {}", typed(n + 1, value, column), self.collate(&column.collation), relation.column(n))
-        });
-        let given =
-            format!("(SELECT {}) {}", Vec::from_iter(fields).join(", "), quote_identifier(&relation.table.name));
+        let fields = relation
+            .table
+            .columns
+            .iter()
+            .zip(&row.values)
+            .enumerate()
+            .map(|(n, (column, value))| {
+                format!(
+                    "{} {} AS {}",
+                    typed(n + 1, value, column),
+                    self.collate(&column.collation),
+                    relation.column(n)
+                )
+            });
+        let given = format!(
+            "(SELECT {}) {}",
+            Vec::from_iter(fields).join(", "),
+            quote_identifier(&relation.table.name)
+        );
         for key in keys {
             let filter = key.filter.as_deref().unwrap_or("1");
-            let tests =
-                key.terms.iter().map(|term| format!(" AND {term} = +(SELECT {term} FROM {given} WHERE {filter})"));
+            let tests = key
+                .terms
+                .iter()
+                .map(|term| format!(" AND {term} = +(SELECT {term} FROM {given} WHERE {filter})"));
             found.extend(self.select(
                 relation,
                 &format!("({filter}){}", String::from_iter(tests)),
@@ -209,11 +332,16 @@ impl<'c> State<'c> {
         let evaluate = |column: &Column| match (&column.default, &column.default_sql) {
             (None, Some(sql)) => {
                 let db = self.statements.borrow().db;
-                db.query_row(&format!("SELECT {sql}"), [], |row| Ok(base_value(row.get_ref(0)?).into_owned()))
+                db.query_row(&format!("SELECT {sql}"), [], |row| {
+                    Ok(base_value(row.get_ref(0)?).into_owned())
+                })
             }
             _ => Ok(column.default_value()),
         };
-        columns.iter().map(|&n| evaluate(&relation.table.columns[n])).collect()
+        columns
+            .iter()
+            .map(|&n| evaluate(&relation.table.columns[n]))
+            .collect()
     }
 
     pub fn execute(&self, sql: &str) -> Result<()> {
@@ -227,15 +355,20 @@ impl<'c> State<'c> {
         let (condition, values) = self.address(row);
         self.statements
             .borrow_mut()
-            .run(&format!("DELETE FROM {} WHERE {condition}", row.relation.quoted()), values)
+            .run(
+                &format!("DELETE FROM {} WHERE {condition}", row.relation.quoted()),
+                values,
+            )
             .map(drop)
     }
 
     /// Inserts a row, under its rowid if that is free, and returns it as it is stored.
     pub fn insert<'m>(&self, row: &Row<'m>) -> Attempt<Row<'m>> {
         let (relation, table) = (row.relation, row.relation.quoted());
-        let (mut names, mut values): (Vec<_>, Values) =
-            relation.writable().map(|n| (relation.column(n), row.values[n].clone())).unzip();
+        let (mut names, mut values): (Vec<_>, Values) = relation
+            .writable()
+            .map(|n| (relation.column(n), row.values[n].clone()))
+            .unzip();
         let mut marks = vec!["?".to_owned(); names.len()];
         if let Some(name) = relation.rowid {
             names.push(name.into());
@@ -243,33 +376,69 @@ impl<'c> State<'c> {
                 "coalesce((SELECT :id WHERE NOT EXISTS (SELECT 1 FROM {table} WHERE {name} = :id)), \
                  (SELECT :next WHERE NOT EXISTS (SELECT 1 FROM {table} WHERE {name} >= :next)))"
             ));
-            let next = self.deleted_rowids.borrow().get(&relation.table.name).and_then(|last| last.checked_add(1));
+            let next = self
+                .deleted_rowids
+                .borrow()
+                .get(&relation.table.name)
+                .and_then(|last| last.checked_add(1));
             values.extend([row.rowid, next].map(|rowid| rowid.map_or(Value::Null, Value::Integer)));
         }
-        let sql = format!("INSERT OR ABORT INTO {table}({}) VALUES ({})", names.join(", "), marks.join(", "));
-        self.write(&sql, values, |db| Row { rowid: Some(db.last_insert_rowid()), ..row.clone() })
+        let sql = format!(
+            "INSERT OR ABORT INTO {table}({}) VALUES ({})",
+            names.join(", "),
+            marks.join(", ")
+        );
+        self.write(&sql, values, |db| Row {
+            rowid: Some(db.last_insert_rowid()),
+            ..row.clone()
+        })
     }
 
     /// Sets the columns in which `new` differs from `old`, and returns the row as it is stored.
     pub fn update<'m>(&self, old: &Row<'m>, new: &Row<'m>) -> Attempt<Row<'m>> {
-        let (relation, columns, (condition, key)) = (old.relation, old.differences(new), self.address(old));
-        let sets_generated = (0..old.values.len()).any(|n| relation.is_generated(n) && old.values[n] != new.values[n]);
-        if columns.is_empty() || sets_generated || relation.table.rowid_alias.is_some_and(|id| new.values[id].is_null())
+        let (relation, columns, (condition, key)) =
+            (old.relation, old.differences(new), self.address(old));
+        let sets_generated = (0..old.values.len())
+            .any(|n| relation.is_generated(n) && old.values[n] != new.values[n]);
+        if columns.is_empty()
+            || sets_generated
+            || relation
+                .table
+                .rowid_alias
+                .is_some_and(|id| new.values[id].is_null())
         {
             return Ok(Err("the column cannot take the value".into()));
         }
-        let sets = Vec::from_iter(columns.iter().map(|&n| format!("{} = ?", relation.column(n)))).join(", ");
-        let sql = format!("UPDATE OR ABORT {} SET {sets} WHERE {condition}", relation.quoted());
-        self.write(&sql, [new.pick(&columns), key].concat(), |_| Row { rowid: old.rowid, ..new.clone() })
+        let sets = Vec::from_iter(
+            columns
+                .iter()
+                .map(|&n| format!("{} = ?", relation.column(n))),
+        )
+        .join(", ");
+        let sql = format!(
+            "UPDATE OR ABORT {} SET {sets} WHERE {condition}",
+            relation.quoted()
+        );
+        self.write(&sql, [new.pick(&columns), key].concat(), |_| Row {
+            rowid: old.rowid,
+            ..new.clone()
+        })
     }
 
-    fn write<'m>(&self, sql: &str, values: Values, written: impl Fn(&Connection) -> Row<'m>) -> Attempt<Row<'m>> {
+    fn write<'m>(
+        &self,
+        sql: &str,
+        values: Values,
+        written: impl Fn(&Connection) -> Row<'m>,
+    ) -> Attempt<Row<'m>> {
         match self.statements.borrow_mut().run(sql, values) {
             Err(error) if is_constraint(&error) => return Ok(Err(error.to_string())),
             done => done?,
         };
         let row = written(self.statements.borrow().db);
-        self.get(&row)?.map(Ok).ok_or(rusqlite::Error::QueryReturnedNoRows)
+        self.get(&row)?
+            .map(Ok)
+            .ok_or(rusqlite::Error::QueryReturnedNoRows)
     }
 }
 
@@ -277,7 +446,8 @@ impl<'c> State<'c> {
 fn typed(n: usize, value: &Value<'_>, column: &Column) -> String {
     match (column.affinity, value) {
         (Affinity::Text, Value::Text(_)) => format!("CAST(?{n} AS TEXT)"),
-        (Affinity::Text | Affinity::Blob, _) | (_, Value::Null | Value::Text(_) | Value::Blob(_)) => format!("?{n}"),
+        (Affinity::Text | Affinity::Blob, _)
+        | (_, Value::Null | Value::Text(_) | Value::Blob(_)) => format!("?{n}"),
         _ => format!("CAST(?{n} AS NUMERIC)"),
     }
 }

@@ -43,12 +43,17 @@ impl Suspects {
     fn add(&mut self, key: &Reference, end: End, values: Option<Values>) {
         let changed = self.0.entry(key.id).or_default();
         changed.needs_scan |= changed.values.len() >= MAX_VALUES;
-        changed.values.extend(values.filter(|_| !changed.needs_scan).map(|values| ((end, encoded(&values)), values)));
+        changed.values.extend(
+            values
+                .filter(|_| !changed.needs_scan)
+                .map(|values| ((end, encoded(&values)), values)),
+        );
     }
 
     /// Notes that all rows of a table may have changed.
     pub fn add_table(&mut self, model: &Model, relation: &Relation) {
-        ends(model, relation).for_each(|(key, ..)| self.0.entry(key.id).or_default().needs_scan = true);
+        ends(model, relation)
+            .for_each(|(key, ..)| self.0.entry(key.id).or_default().needs_scan = true);
     }
 
     pub fn add_orphan(&mut self, Orphan { key, row }: &Orphan<'_>) {
@@ -67,12 +72,19 @@ impl Suspects {
     }
 
     /// Notes the changes that have been applied to `merged`.
-    pub fn add_changes(&mut self, model: &Model, merged: &State<'_>, changes: &Spool) -> crate::error::Result<()> {
+    pub fn add_changes(
+        &mut self,
+        model: &Model,
+        merged: &State<'_>,
+        changes: &Spool,
+    ) -> crate::error::Result<()> {
         if model.references.is_empty() {
             return Ok(());
         }
         changes.try_for_each(&mut |header, change| {
-            let Some(relation) = model.relation(Target::of(&header).table) else { return Ok(()) };
+            let Some(relation) = model.relation(Target::of(&header).table) else {
+                return Ok(());
+            };
             Ok(self.add_change(model, merged, relation, &change)?)
         })
     }
@@ -98,10 +110,16 @@ impl Suspects {
             (Op::Update, Some(new)) => {
                 let written = row.clone().overlaid(new).differences(&row);
                 // An update lacks the unchanged columns of a composite key.
-                if keys.iter().any(|(.., columns)| columns.iter().any(|n| written.contains(n)))
+                if keys
+                    .iter()
+                    .any(|(.., columns)| columns.iter().any(|n| written.contains(n)))
                     && let Some(now) = merged.get(&row)?
                 {
-                    self.add_write(model, Some(&now.clone().overlaid(change.keyed())), Some(&now));
+                    self.add_write(
+                        model,
+                        Some(&now.clone().overlaid(change.keyed())),
+                        Some(&now),
+                    );
                 }
             }
             (_, Some(_)) => self.add_write(model, None, Some(&row)),
@@ -111,9 +129,20 @@ impl Suspects {
     }
 
     /// Checks and forgets the values. The result may include rows that were orphans before.
-    pub fn take_orphans<'m>(&mut self, model: &'m Model, merged: &State<'_>) -> Result<Vec<Orphan<'m>>> {
+    pub fn take_orphans<'m>(
+        &mut self,
+        model: &'m Model,
+        merged: &State<'_>,
+    ) -> Result<Vec<Orphan<'m>>> {
         let mut orphans = Vec::new();
-        for (id, Changed { values, mut needs_scan }) in std::mem::take(&mut self.0) {
+        for (
+            id,
+            Changed {
+                values,
+                mut needs_scan,
+            },
+        ) in std::mem::take(&mut self.0)
+        {
             let (key, mut rows) = (&model.references[id], BTreeMap::new());
             let [child, parent] = model.ends(key);
             for ((end, _), values) in &values {
@@ -129,8 +158,16 @@ impl Suspects {
                 needs_scan = merged.has_scanned.get();
                 rows.extend(found.into_iter().map(|row| (row.key(), row)));
             }
-            for row in if needs_scan { merged.orphans(model, key)? } else { rows.into_values().collect() } {
-                orphans.extend(merged.is_orphan(model, key, &row)?.then_some(Orphan { key, row }));
+            for row in if needs_scan {
+                merged.orphans(model, key)?
+            } else {
+                rows.into_values().collect()
+            } {
+                orphans.extend(
+                    merged
+                        .is_orphan(model, key, &row)?
+                        .then_some(Orphan { key, row }),
+                );
             }
         }
         Ok(orphans)
@@ -138,7 +175,16 @@ impl Suspects {
 }
 
 /// Returns the foreign keys from and to a table, with their columns in that table.
-fn ends<'m>(model: &'m Model, relation: &'m Relation) -> impl Iterator<Item = (&'m Reference, End, &'m [usize])> {
-    let as_child = model.keys_from(relation).map(|key| (key, End::Child, &key.from[..]));
-    as_child.chain(model.keys_to(relation).map(|key| (key, End::Parent, &key.to[..])))
+fn ends<'m>(
+    model: &'m Model,
+    relation: &'m Relation,
+) -> impl Iterator<Item = (&'m Reference, End, &'m [usize])> {
+    let as_child = model
+        .keys_from(relation)
+        .map(|key| (key, End::Child, &key.from[..]));
+    as_child.chain(
+        model
+            .keys_to(relation)
+            .map(|key| (key, End::Parent, &key.to[..])),
+    )
 }

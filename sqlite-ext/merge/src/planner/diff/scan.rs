@@ -22,19 +22,25 @@ const MIN_ENTRIES: usize = 16;
 /// Counts the rows of a table, but no more than `limit`.
 pub fn count_rows(snapshot: &Snapshot, table: &Table, limit: u64) -> Result<u64, HistoryError> {
     let count = || -> Result<u64, FormatError> {
-        let Some(db) = Database::open(snapshot)? else { return Ok(0) };
+        let Some(db) = Database::open(snapshot)? else {
+            return Ok(0);
+        };
         let (mut cells, mut count) = (TreeWalk::new(&db, table.root)?, 0);
         while count < limit && cells.next()?.is_some() {
             count += 1;
         }
         Ok(count)
     };
-    count().map_err(|source| HistoryError::Schema { version: snapshot.version(), source })
+    count().map_err(|source| HistoryError::Schema {
+        version: snapshot.version(),
+        source,
+    })
 }
 
 /// Returns the row changes between two snapshots, and true if their schemas differ.
 pub fn changes(from: &Snapshot, to: &Snapshot) -> Result<(Spool, bool), MergeError> {
-    let ((schema, mut pieces), mut spool) = (difference_in_pieces(from, to)?, Spool::new(to.store()));
+    let ((schema, mut pieces), mut spool) =
+        (difference_in_pieces(from, to)?, Spool::new(to.store()));
     pieces.try_for_each(|piece| spool.extend(&piece?))?;
     Ok((spool, !schema.is_empty()))
 }
@@ -45,9 +51,13 @@ pub fn recent_changes(from: &Snapshot, to: &Snapshot) -> Result<(Spool, bool), M
     let net = match from.version() <= to.version() {
         _ if to.is_draft() => None,
         true => logged(from, to),
-        false => logged(to, from).map(|forward| invert(&forward)).transpose()?,
+        false => logged(to, from)
+            .map(|forward| invert(&forward))
+            .transpose()?,
     };
-    let Some(net) = net else { return changes(from, to) };
+    let Some(net) = net else {
+        return changes(from, to);
+    };
     let mut spool = Spool::new(to.store());
     each(&net, |header, change| spool.push(&header, &change))?;
     Ok((spool, false))
@@ -56,7 +66,12 @@ pub fn recent_changes(from: &Snapshot, to: &Snapshot) -> Result<(Spool, bool), M
 fn logged(older: &Snapshot, newer: &Snapshot) -> Option<Vec<u8>> {
     let (mut group, mut at, mut bytes) = (Group::new(), older.version(), 0);
     let branch = Some(newer.branch()).filter(|branch| *branch == older.branch())?;
-    let entries = newer.store().entries(branch, at).ok()?.up_to(newer.version()).transactions();
+    let entries = newer
+        .store()
+        .entries(branch, at)
+        .ok()?
+        .up_to(newer.version())
+        .transactions();
     for entry in entries.take(MIN_ENTRIES + newer.page_count() as usize / PAGES_PER_ENTRY) {
         let entry = entry.ok()?;
         bytes += entry.changeset.len();
@@ -71,13 +86,30 @@ fn logged(older: &Snapshot, newer: &Snapshot) -> Option<Vec<u8>> {
 }
 
 /// Appends the changes of one table. Without an old table, they insert all rows.
-pub fn append_table(from: &Snapshot, to: &Snapshot, pair: &TableMatch, out: &mut Spool) -> Result<(), MergeError> {
-    let rows = list_table(from, to, pair).map_err(|source| HistoryError::Diff { version: to.version(), source })?;
-    Pieces::Listed(rows, Box::new([from.clone(), to.clone()])).try_for_each(|piece| out.extend(&piece?))
+pub fn append_table(
+    from: &Snapshot,
+    to: &Snapshot,
+    pair: &TableMatch,
+    out: &mut Spool,
+) -> Result<(), MergeError> {
+    let rows = list_table(from, to, pair).map_err(|source| HistoryError::Diff {
+        version: to.version(),
+        source,
+    })?;
+    Pieces::Listed(rows, Box::new([from.clone(), to.clone()]))
+        .try_for_each(|piece| out.extend(&piece?))
 }
 
 /// Appends an insert for each row of a table.
-pub fn append_all_rows(snapshot: &Snapshot, table: &Arc<Table>, out: &mut Spool) -> Result<(), MergeError> {
-    let pair = TableMatch { old: None, new: Some(table.clone()), columns: vec![None; table.columns.len()] };
+pub fn append_all_rows(
+    snapshot: &Snapshot,
+    table: &Arc<Table>,
+    out: &mut Spool,
+) -> Result<(), MergeError> {
+    let pair = TableMatch {
+        old: None,
+        new: Some(table.clone()),
+        columns: vec![None; table.columns.len()],
+    };
     append_table(snapshot, snapshot, &pair, out)
 }

@@ -14,8 +14,16 @@ pub struct Sides {
 }
 
 impl Sides {
-    pub fn read(base: &Snapshot, ours: &Snapshot, theirs: &Snapshot) -> Result<Sides, HistoryError> {
-        Ok(Sides { base: Settings::read(base)?, ours: Settings::read(ours)?, theirs: Settings::read(theirs)? })
+    pub fn read(
+        base: &Snapshot,
+        ours: &Snapshot,
+        theirs: &Snapshot,
+    ) -> Result<Sides, HistoryError> {
+        Ok(Sides {
+            base: Settings::read(base)?,
+            ours: Settings::read(ours)?,
+            theirs: Settings::read(theirs)?,
+        })
     }
 
     /// Returns true if their side has changed a counter or a header field.
@@ -25,13 +33,18 @@ impl Sides {
 
     /// Returns the largest counter that a table of this name has on any side.
     pub fn max_counter(&self, table: &str) -> Option<i64> {
-        [&self.base, &self.ours, &self.theirs].into_iter().filter_map(|side| side.sequences.get(table)).copied().max()
+        [&self.base, &self.ours, &self.theirs]
+            .into_iter()
+            .filter_map(|side| side.sequences.get(table))
+            .copied()
+            .max()
     }
 
     /// Merges the header fields. Different changes of the same field conflict.
     pub fn numbers(&self, plan: &mut MergePlan) {
         for (&name, &theirs) in &self.theirs.header {
-            let number_of = |settings: &Settings| settings.header.get(name).copied().unwrap_or_default();
+            let number_of =
+                |settings: &Settings| settings.header.get(name).copied().unwrap_or_default();
             let (base, ours) = (number_of(&self.base), number_of(&self.ours));
             if theirs == base || theirs == ours {
                 continue;
@@ -41,7 +54,11 @@ impl Sides {
             } else {
                 plan.conflicting_numbers.push((name, theirs));
                 let ours = Some(number_value(ours));
-                plan.conflicts.push(Conflict::of_change(Kind::Both, number(name, base, theirs), ours));
+                plan.conflicts.push(Conflict::of_change(
+                    Kind::Both,
+                    number(name, base, theirs),
+                    ours,
+                ));
             }
         }
     }

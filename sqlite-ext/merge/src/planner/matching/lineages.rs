@@ -37,12 +37,19 @@ impl Lineage {
     /// Returns the ancestor's name for the table, or else the new table's, so that both directions
     /// of a merge report the same name.
     pub fn name(&self) -> &str {
-        self.base.iter().chain(self.tables()).next().map_or("", |table| &table.name)
+        self.base
+            .iter()
+            .chain(self.tables())
+            .next()
+            .map_or("", |table| &table.name)
     }
 
     /// Returns the existing definitions: ours, theirs, and then the ancestor's.
     pub fn tables(&self) -> impl Iterator<Item = &Arc<Table>> {
-        let sides = [&self.ours, &self.theirs].into_iter().flatten().map(|present| &present.table);
+        let sides = [&self.ours, &self.theirs]
+            .into_iter()
+            .flatten()
+            .map(|present| &present.table);
         sides.chain(&self.base)
     }
 
@@ -52,7 +59,8 @@ impl Lineage {
 
     /// Returns true if any of the definitions is a virtual table.
     pub fn is_virtual(&self) -> bool {
-        self.tables().any(|table| matches!(table.kind, TableKind::Virtual { .. }))
+        self.tables()
+            .any(|table| matches!(table.kind, TableKind::Virtual { .. }))
     }
 
     /// Returns the name in lower case, as `owner` returns it for this table's shadow tables.
@@ -84,11 +92,21 @@ fn is_merged(table: &Table) -> bool {
 }
 
 fn side(base: &Schema, pairs: Vec<TableMatch>) -> Side {
-    let index_of = |table: &Arc<Table>| base.tables.iter().position(|known| Arc::ptr_eq(known, table));
+    let index_of = |table: &Arc<Table>| {
+        base.tables
+            .iter()
+            .position(|known| Arc::ptr_eq(known, table))
+    };
     let (mut known, mut new) = (HashMap::new(), Vec::new());
     for pair in pairs {
         match (pair.old.as_ref().and_then(index_of), pair.new) {
-            (Some(at), Some(table)) => drop(known.insert(at, SideTable { table, columns: Some(pair.columns) })),
+            (Some(at), Some(table)) => drop(known.insert(
+                at,
+                SideTable {
+                    table,
+                    columns: Some(pair.columns),
+                },
+            )),
             (None, Some(table)) => new.push(table),
             (_, None) => {}
         }
@@ -96,8 +114,21 @@ fn side(base: &Schema, pairs: Vec<TableMatch>) -> Side {
     // A new table with the name of a dropped table replaces that table.
     new.retain(|table| {
         let same = |before: &Arc<Table>| before.name.eq_ignore_ascii_case(&table.name);
-        let Some(at) = base.tables.iter().position(same).filter(|at| !known.contains_key(at)) else { return true };
-        known.insert(at, SideTable { table: table.clone(), columns: None });
+        let Some(at) = base
+            .tables
+            .iter()
+            .position(same)
+            .filter(|at| !known.contains_key(at))
+        else {
+            return true;
+        };
+        known.insert(
+            at,
+            SideTable {
+                table: table.clone(),
+                columns: None,
+            },
+        );
         false
     });
     Side { known, new }
@@ -107,18 +138,44 @@ fn side(base: &Schema, pairs: Vec<TableMatch>) -> Side {
 pub fn lineages(base: &Schema, ours: Vec<TableMatch>, theirs: Vec<TableMatch>) -> Vec<Lineage> {
     let (mut ours, mut theirs) = (side(base, ours), side(base, theirs));
     let mut lineages = Vec::new();
-    for (at, base) in base.tables.iter().enumerate().filter(|(_, table)| is_merged(table)) {
+    for (at, base) in base
+        .tables
+        .iter()
+        .enumerate()
+        .filter(|(_, table)| is_merged(table))
+    {
         let (ours, theirs) = (ours.known.remove(&at), theirs.known.remove(&at));
-        lineages.push(Lineage { base: Some(base.clone()), ours, theirs });
+        lineages.push(Lineage {
+            base: Some(base.clone()),
+            ours,
+            theirs,
+        });
     }
-    let new = |table: Arc<Table>| Some(SideTable { table, columns: None });
+    let new = |table: Arc<Table>| {
+        Some(SideTable {
+            table,
+            columns: None,
+        })
+    };
     for table in ours.new.into_iter().filter(|table| is_merged(table)) {
         let same = |other: &Arc<Table>| other.name.eq_ignore_ascii_case(&table.name);
-        let found = theirs.new.iter().position(same).map(|at| theirs.new.remove(at));
-        lineages.push(Lineage { base: None, ours: new(table), theirs: found.and_then(new) });
+        let found = theirs
+            .new
+            .iter()
+            .position(same)
+            .map(|at| theirs.new.remove(at));
+        lineages.push(Lineage {
+            base: None,
+            ours: new(table),
+            theirs: found.and_then(new),
+        });
     }
     for table in theirs.new.into_iter().filter(|table| is_merged(table)) {
-        lineages.push(Lineage { base: None, ours: None, theirs: new(table) });
+        lineages.push(Lineage {
+            base: None,
+            ours: None,
+            theirs: new(table),
+        });
     }
     lineages
 }

@@ -34,28 +34,37 @@ pub struct Rename {
 impl Rename {
     /// Returns true if this is the rename of the pair's table.
     pub fn is_of_table(&self, pair: &TableMatch) -> bool {
-        let (Some(old), Some(new)) = (&pair.old, &pair.new) else { return false };
+        let (Some(old), Some(new)) = (&pair.old, &pair.new) else {
+            return false;
+        };
         old.name.eq_ignore_ascii_case(&self.from) && new.name.eq_ignore_ascii_case(&self.to)
     }
 
     /// Returns the old and the new index of the column, if this renames one in the pair's table.
     pub fn column_in(&self, pair: &TableMatch) -> Option<(usize, usize)> {
         let (old, new) = (pair.old.as_ref()?, pair.new.as_ref()?);
-        let from = old
-            .columns
-            .iter()
-            .position(|column| format!("{}.{}", old.name, column.name).eq_ignore_ascii_case(&self.from))?;
+        let from = old.columns.iter().position(|column| {
+            format!("{}.{}", old.name, column.name).eq_ignore_ascii_case(&self.from)
+        })?;
         let to = new.position(&self.to)?;
         let is_key = |table: &Table, column| table.key_position(column) != 0;
-        (pair.columns[to] == Some(from) || !is_key(old, from) && !is_key(new, to)).then_some((from, to))
+        (pair.columns[to] == Some(from) || !is_key(old, from) && !is_key(new, to))
+            .then_some((from, to))
     }
 }
 
 /// Returns true if the table or one of its columns appears to have been renamed, dropped or
 /// reordered.
 pub fn is_guessed(pair: &TableMatch) -> bool {
-    let (Some(old), Some(new)) = (&pair.old, &pair.new) else { return false };
-    let stayed = old.columns.iter().zip(&new.columns).take_while(|(old, new)| old.name == new.name).count();
+    let (Some(old), Some(new)) = (&pair.old, &pair.new) else {
+        return false;
+    };
+    let stayed = old
+        .columns
+        .iter()
+        .zip(&new.columns)
+        .take_while(|(old, new)| old.name == new.name)
+        .count();
     new.kind == TableKind::Ordinary && (old.name != new.name || stayed < old.columns.len())
 }
 
@@ -70,16 +79,25 @@ pub fn prove(
     pair: &TableMatch,
     renames: Option<&[Rename]>,
 ) -> Result<Option<Vec<Option<usize>>>, MergeError> {
-    let (Some(old), Some(new)) = (&pair.old, &pair.new) else { return Ok(None) };
+    let (Some(old), Some(new)) = (&pair.old, &pair.new) else {
+        return Ok(None);
+    };
     if !is_guessed(pair) || is_one_statement(before, after) {
         return Ok(Some(pair.columns.clone()));
     }
-    if !old.name.eq_ignore_ascii_case(&new.name) && !has_same_storage((before, old), (after, new))? {
+    if !old.name.eq_ignore_ascii_case(&new.name) && !has_same_storage((before, old), (after, new))?
+    {
         return Ok(None);
     }
     let mut columns = Vec::from_iter(new.columns.iter().map(|new| old.position(&new.name)));
-    for (from, to) in pair.columns.iter().enumerate().filter_map(|(to, from)| Some(((*from)?, to))) {
-        let holds_no_own_data = new.key_position(to) != 0 || new.columns[to].generated != Generated::No;
+    for (from, to) in pair
+        .columns
+        .iter()
+        .enumerate()
+        .filter_map(|(to, from)| Some(((*from)?, to)))
+    {
+        let holds_no_own_data =
+            new.key_position(to) != 0 || new.columns[to].generated != Generated::No;
         if (holds_no_own_data || is_altered_in_place((old, from), (new, to)))
             && columns[to].is_none()
             && !columns.contains(&Some(from))
@@ -87,7 +105,11 @@ pub fn prove(
             columns[to] = Some(from);
         }
     }
-    if renames.is_some_and(|renames| renames.iter().all(|rename| rename.column_in(pair).is_none())) {
+    if renames.is_some_and(|renames| {
+        renames
+            .iter()
+            .all(|rename| rename.column_in(pair).is_none())
+    }) {
         check_names((before, old), (after, new), &columns)?;
     }
     Ok(Some(columns))
@@ -101,30 +123,58 @@ fn check_names(
 ) -> Result<(), MergeError> {
     let (old_data, new_data) = (sample(before)?, sample(after)?);
     let overlap = |(from, to): (usize, usize)| old_data[from].intersection(&new_data[to]).count();
-    for (from, to) in columns.iter().enumerate().filter_map(|(to, from)| Some(((*from)?, to))) {
+    for (from, to) in columns
+        .iter()
+        .enumerate()
+        .filter_map(|(to, from)| Some(((*from)?, to)))
+    {
         let is_open = |from: usize, to: usize| old_data[from] != new_data[to];
-        let sources = (0..old.columns.len())
-            .filter(|other| columns.iter().position(|its| *its == Some(*other)).is_none_or(|to| is_open(*other, to)));
-        let targets = (0..columns.len()).filter(|other| columns[*other].is_none_or(|from| is_open(from, *other)));
-        let mut rivals = sources.map(|other| (other, to)).chain(targets.map(|other| (from, other)));
+        let sources = (0..old.columns.len()).filter(|other| {
+            columns
+                .iter()
+                .position(|its| *its == Some(*other))
+                .is_none_or(|to| is_open(*other, to))
+        });
+        let targets = (0..columns.len())
+            .filter(|other| columns[*other].is_none_or(|from| is_open(from, *other)));
+        let mut rivals = sources
+            .map(|other| (other, to))
+            .chain(targets.map(|other| (from, other)));
         // Without values, only the column order reveals a renamed column whose old name was reused.
         let is_reused = from < to
             && columns[to + 1..].iter().all(Option::is_none)
             && columns[from].is_none()
             && !is_open(from, from)
-            && old.columns[from].declared_type.eq_ignore_ascii_case(&new.columns[from].declared_type);
+            && old.columns[from]
+                .declared_type
+                .eq_ignore_ascii_case(&new.columns[from].declared_type);
         let own = overlap((from, to));
-        if let Some(rival) = is_reused.then_some((from, from)).or_else(|| rivals.find(|rival| overlap(*rival) > own)) {
-            let [from, to, name] =
-                [&old.columns[rival.0], &new.columns[rival.1], &old.columns[from]].map(|column| column.name.clone());
-            return Err(MergeError::AmbiguousRename { table: old.name.clone(), from, to, name });
+        if let Some(rival) = is_reused
+            .then_some((from, from))
+            .or_else(|| rivals.find(|rival| overlap(*rival) > own))
+        {
+            let [from, to, name] = [
+                &old.columns[rival.0],
+                &new.columns[rival.1],
+                &old.columns[from],
+            ]
+            .map(|column| column.name.clone());
+            return Err(MergeError::AmbiguousRename {
+                table: old.name.clone(),
+                from,
+                to,
+                name,
+            });
         }
     }
     Ok(())
 }
 
 /// Returns true if a table has kept its row of the schema and its root page, which a drop clears.
-fn has_same_storage((before, old): (&Snapshot, &Table), (after, new): (&Snapshot, &Table)) -> Result<bool, MergeError> {
+fn has_same_storage(
+    (before, old): (&Snapshot, &Table),
+    (after, new): (&Snapshot, &Table),
+) -> Result<bool, MergeError> {
     Ok((old.root, old.schema_rowid) == (new.root, new.schema_rowid)
         && count_rows(before, old, 1)? > 0
         && before.page(old.root).ok() == after.page(new.root).ok())
@@ -132,24 +182,35 @@ fn has_same_storage((before, old): (&Snapshot, &Table), (after, new): (&Snapshot
 
 /// Returns true if a single statement has changed the schema, which cannot both drop and add.
 fn is_one_statement(before: &Snapshot, after: &Snapshot) -> bool {
-    schema_cookie(before).zip(schema_cookie(after)).is_some_and(|(before, after)| after == before.wrapping_add(1))
+    schema_cookie(before)
+        .zip(schema_cookie(after))
+        .is_some_and(|(before, after)| after == before.wrapping_add(1))
 }
 
 /// Returns the counter that every schema change increments, unless the database is empty.
 pub fn schema_cookie(snapshot: &Snapshot) -> Option<u32> {
     let page = snapshot.page(PageNo(1)).ok()?;
-    Some(u32::from_be_bytes(*page.get(SCHEMA_COOKIE..)?.first_chunk()?))
+    Some(u32::from_be_bytes(
+        *page.get(SCHEMA_COOKIE..)?.first_chunk()?,
+    ))
 }
 
 /// Returns true if the table was not rebuilt, and the column has kept its position and definition.
 fn is_altered_in_place((old, from): (&Table, usize), (new, to): (&Table, usize)) -> bool {
-    let (Some(before), Some(after)) = (TableText::read(&old.sql), TableText::read(&new.sql)) else { return false };
-    let (Some(before_column), Some(after_column)) = (before.columns.get(from), after.columns.get(to)) else {
+    let (Some(before), Some(after)) = (TableText::read(&old.sql), TableText::read(&new.sql)) else {
+        return false;
+    };
+    let (Some(before_column), Some(after_column)) =
+        (before.columns.get(from), after.columns.get(to))
+    else {
         return false;
     };
     // ALTER TABLE adds columns at the end only, so a column before a surviving one was not added.
-    let next_stayed =
-        old.columns.get(from + 1).zip(new.columns.get(to + 1)).is_some_and(|(old, new)| old.name == new.name);
+    let next_stayed = old
+        .columns
+        .get(from + 1)
+        .zip(new.columns.get(to + 1))
+        .is_some_and(|(old, new)| old.name == new.name);
     (old.root, old.schema_rowid, from) == (new.root, new.schema_rowid, to)
         && next_stayed
         && same_statement(before_column.definition, after_column.definition)
@@ -158,13 +219,21 @@ fn is_altered_in_place((old, from): (&Table, usize), (new, to): (&Table, usize))
 /// Returns for each column the hashes of key and value of its first values that are not NULL. A
 /// rebuild renumbers the rows of a table without a key, so their position serves as the key.
 fn sample((snapshot, table): (&Snapshot, &Table)) -> Result<Vec<HashSet<u64>>, HistoryError> {
-    let stored: Vec<usize> = table.changeset_columns().map(|(column, _)| column).collect();
-    let key: Vec<usize> =
-        table.key.iter().filter_map(|part| stored.iter().position(|column| *column == part.column)).collect();
+    let stored: Vec<usize> = table
+        .changeset_columns()
+        .map(|(column, _)| column)
+        .collect();
+    let key: Vec<usize> = table
+        .key
+        .iter()
+        .filter_map(|part| stored.iter().position(|column| *column == part.column))
+        .collect();
     let (mut samples, mut position) = (vec![HashSet::new(); table.columns.len()], 0);
     each_row(snapshot, table, &mut |_, values| {
         position += u64::from(key.is_empty());
-        let key = key.iter().fold(position, |key, at| hash((key, hash_value(&values[*at]))));
+        let key = key
+            .iter()
+            .fold(position, |key, at| hash((key, hash_value(&values[*at]))));
         for (column, value) in stored.iter().zip(&values) {
             if !value.is_null() && samples[*column].len() < SAMPLE_ROWS {
                 samples[*column].insert(hash((key, hash_value(value))));

@@ -26,7 +26,8 @@ use maniac_base::Value;
 use maniac_changeset::{Change, Field, Op, Record, TableHeader, Target, Writer, push_value};
 use maniac_history::HistoryError;
 use maniac_sqlite_format::{
-    Database, FormatError, KeyForm, RecordFields, RowLayout, Selection, Table, TableKind, full_payload,
+    Database, FormatError, KeyForm, RecordFields, RowLayout, Selection, Table, TableKind,
+    full_payload,
 };
 use maniac_store::Snapshot;
 
@@ -94,18 +95,25 @@ struct Edits {
 
 /// Takes the moves out of both sides' changes.
 pub fn extract(lineages: &[Lineage], here: Side<'_>, there: Side<'_>) -> Result<Moves, MergeError> {
-    let (mut moved_here, mut moved_there, mut free) = (HashMap::new(), HashMap::new(), HashMap::new());
+    let (mut moved_here, mut moved_there, mut free) =
+        (HashMap::new(), HashMap::new(), HashMap::new());
     let (mut our_parts, mut their_parts) = (BTreeMap::new(), BTreeMap::new());
     let mut unmatched = BTreeSet::new();
     let (edited_here, edited_there) = (here.edited(lineages), there.edited(lineages));
     for (part, images) in edited_here {
         // Any move has both an old and a new row image.
-        if !edited_there.get(&part).is_some_and(|there| [images, *there].contains(&[true; 2])) {
+        if !edited_there
+            .get(&part)
+            .is_some_and(|there| [images, *there].contains(&[true; 2]))
+        {
             continue;
         }
         let selected = [here.select(lineages, part)?, there.select(lineages, part)?];
-        let (lineage, our_changes, their_changes) =
-            (&lineages[part.0], by_rowid(&selected[0])?, &by_rowid(&selected[1])?);
+        let (lineage, our_changes, their_changes) = (
+            &lineages[part.0],
+            by_rowid(&selected[0])?,
+            &by_rowid(&selected[1])?,
+        );
         let (mut one, mut other) = (
             here.separate_moves(lineages, part.0, &our_changes)?,
             there.separate_moves(lineages, part.0, their_changes)?,
@@ -113,21 +121,33 @@ pub fn extract(lineages: &[Lineage], here: Side<'_>, there: Side<'_>) -> Result<
         if one.moved.is_empty() && other.moved.is_empty() {
             continue;
         }
-        let known = our_changes.keys().chain(their_changes.keys()).copied().max();
-        let last =
-            known.max(here.last_rowid(lineages, part.0)?).max(there.last_rowid(lineages, part.0)?).unwrap_or_default();
+        let known = our_changes
+            .keys()
+            .chain(their_changes.keys())
+            .copied()
+            .max();
+        let last = known
+            .max(here.last_rowid(lineages, part.0)?)
+            .max(there.last_rowid(lineages, part.0)?)
+            .unwrap_or_default();
         let count = i64::try_from(our_changes.len() + their_changes.len()).unwrap_or(i64::MAX);
-        if last.checked_add(count).and_then(|last| last.checked_add(count)).is_none() {
+        if last
+            .checked_add(count)
+            .and_then(|last| last.checked_add(count))
+            .is_none()
+        {
             continue;
         }
         if here.names(lineage) == there.names(lineage) {
             // Equal rows that both sides inserted under the same rowid are one row.
-            one.inserts.retain(|rowid, row| match other.inserts.get(rowid) == Some(row) {
-                true => other.inserts.remove(rowid).is_none(),
-                false => true,
-            });
+            one.inserts
+                .retain(|rowid, row| match other.inserts.get(rowid) == Some(row) {
+                    true => other.inserts.remove(rowid).is_none(),
+                    false => true,
+                });
         }
-        unmatched.extend((one.may_have_moved(&other) || other.may_have_moved(&one)).then_some(part.0));
+        unmatched
+            .extend((one.may_have_moved(&other) || other.may_have_moved(&one)).then_some(part.0));
         let mut next = last + 1;
         our_parts.insert(part, one.encode(&mut next));
         their_parts.insert(part, other.encode(&mut next));
@@ -148,7 +168,9 @@ pub fn extract(lineages: &[Lineage], here: Side<'_>, there: Side<'_>) -> Result<
 impl Moves {
     /// Returns true if either side has moved rows of a lineage.
     pub fn has(&self, lineage: usize) -> bool {
-        [false, true].into_iter().any(|null_key| self.ours.contains_key(&(lineage, null_key)))
+        [false, true]
+            .into_iter()
+            .any(|null_key| self.ours.contains_key(&(lineage, null_key)))
     }
 
     /// Translates a changeset from the ancestor's rowids to those of the side `of`. `names` maps
@@ -169,17 +191,33 @@ impl Moves {
         }
         let mut free = self.free.clone();
         changeset.rewritten(&mut |out, header, change| {
-            let at = names.get(header.name).and_then(|part| Some((part, moved.get(part)?)));
+            let at = names
+                .get(header.name)
+                .and_then(|part| Some((part, moved.get(part)?)));
             match (at, rowid(&change)) {
                 (Some((part, _)), _) if change.op == Op::Insert && reinserts => {
                     let next = free.entry(*part).or_default();
                     let new = with_rowid(*next, change.keyed());
                     *next += 1;
-                    out.push(&header, &Change { new: Record::parse(&new, header.columns()).ok(), ..change });
+                    out.push(
+                        &header,
+                        &Change {
+                            new: Record::parse(&new, header.columns()).ok(),
+                            ..change
+                        },
+                    );
                 }
-                (Some((_, moved)), Some(before)) if change.op != Op::Insert && moved.contains_key(&before) => {
+                (Some((_, moved)), Some(before))
+                    if change.op != Op::Insert && moved.contains_key(&before) =>
+                {
                     let old = with_rowid(moved[&before], change.keyed());
-                    out.push(&header, &Change { old: Record::parse(&old, header.columns()).ok(), ..change });
+                    out.push(
+                        &header,
+                        &Change {
+                            old: Record::parse(&old, header.columns()).ok(),
+                            ..change
+                        },
+                    );
                 }
                 _ => out.push(&header, &change),
             }
@@ -188,7 +226,12 @@ impl Moves {
 }
 
 fn rowid(change: &Change<'_>) -> Option<i64> {
-    change.keyed().values().next().flatten().and_then(|value| value.as_integer())
+    change
+        .keyed()
+        .values()
+        .next()
+        .flatten()
+        .and_then(|value| value.as_integer())
 }
 
 /// Returns the record with its leading rowid replaced.
@@ -205,30 +248,51 @@ fn record_of(rowid: i64, content: &[u8]) -> Vec<u8> {
 
 /// Returns the encoded fields after the rowid.
 fn content<'c>(fields: impl Iterator<Item = Field<'c>>) -> Vec<u8> {
-    fields.skip(1).flat_map(|field| field.bytes()).copied().collect()
+    fields
+        .skip(1)
+        .flat_map(|field| field.bytes())
+        .copied()
+        .collect()
 }
 
 fn by_rowid(changeset: &[u8]) -> Result<Changes<'_>, MergeError> {
     let mut changes = Changes::new();
-    each(changeset, |_, change| changes.extend(rowid(&change).map(|rowid| (rowid, change))))?;
+    each(changeset, |_, change| {
+        changes.extend(rowid(&change).map(|rowid| (rowid, change)))
+    })?;
     Ok(changes)
 }
 
 /// Pairs the rows of `before` and `after` that have identical contents.
 fn moves(before: &Rows, after: &Rows) -> Moved {
     let mut rowids: HashMap<&[u8], VecDeque<i64>> = HashMap::new();
-    before.iter().for_each(|(rowid, row)| rowids.entry(row).or_default().push_back(*rowid));
+    before
+        .iter()
+        .for_each(|(rowid, row)| rowids.entry(row).or_default().push_back(*rowid));
     let mut from = |row: &[u8]| rowids.get_mut(row).and_then(VecDeque::pop_front);
-    after.iter().filter_map(|(rowid, row)| Some((from(row)?, *rowid))).collect()
+    after
+        .iter()
+        .filter_map(|(rowid, row)| Some((from(row)?, *rowid)))
+        .collect()
 }
 
 impl Edits {
     /// Returns true if a row that `other` changes may be among the changed rows with new rowids.
     fn may_have_moved(&self, other: &Edits) -> bool {
-        let Some(first) = self.moved.values().min() else { return false };
-        let updated = Vec::from_iter(self.updates.iter().map(|row| row.0).filter(|rowid| rowid > first));
-        let deleted =
-            self.deletes.iter().map(|row| row.0).filter(|_| !self.inserts.is_empty() || !self.updates.is_empty());
+        let Some(first) = self.moved.values().min() else {
+            return false;
+        };
+        let updated = Vec::from_iter(
+            self.updates
+                .iter()
+                .map(|row| row.0)
+                .filter(|rowid| rowid > first),
+        );
+        let deleted = self
+            .deletes
+            .iter()
+            .map(|row| row.0)
+            .filter(|_| !self.inserts.is_empty() || !self.updates.is_empty());
         let doubtful: HashSet<i64> = deleted.chain(updated).collect();
         other
             .updates
@@ -241,13 +305,21 @@ impl Edits {
     /// Encodes the changes. Inserted rows get rowids from `next` on.
     fn encode(&self, next: &mut i64) -> Vec<u8> {
         let mut out = Writer::new();
-        self.deletes.iter().for_each(|(rowid, row)| out.whole_row(Op::Delete, &record_of(*rowid, row)));
+        self.deletes
+            .iter()
+            .for_each(|(rowid, row)| out.whole_row(Op::Delete, &record_of(*rowid, row)));
         let mut key = vec![0; self.columns + 1];
         key[0] = 1;
-        let header = TableHeader { name: "", key: &key };
+        let header = TableHeader {
+            name: "",
+            key: &key,
+        };
         for (rowid, old, new) in &self.updates {
             let (old, new) = (record_of(*rowid, old), record_of(*rowid, new));
-            if let (Ok(old), Ok(new)) = (Record::parse(&old, key.len()), Record::parse(&new, key.len())) {
+            if let (Ok(old), Ok(new)) = (
+                Record::parse(&old, key.len()),
+                Record::parse(&new, key.len()),
+            ) {
                 out.update(&header, old, new);
             }
         }
@@ -261,7 +333,10 @@ impl Edits {
 
 impl Side<'_> {
     fn unreadable(&self, source: FormatError) -> HistoryError {
-        HistoryError::Schema { version: self.snapshot.version(), source }
+        HistoryError::Schema {
+            version: self.snapshot.version(),
+            source,
+        }
     }
 
     fn table<'l>(&self, lineage: &'l Lineage) -> Option<&'l Table> {
@@ -270,24 +345,35 @@ impl Side<'_> {
 
     /// Returns the table that stores the rows of a lineage.
     fn storage<'l>(&'l self, lineages: &'l [Lineage], n: usize) -> Option<&'l Table> {
-        self.documents.content.get(&n).map(|content| &**content).or_else(|| self.table(&lineages[n]))
+        self.documents
+            .content
+            .get(&n)
+            .map(|content| &**content)
+            .or_else(|| self.table(&lineages[n]))
     }
 
     fn names<'l>(&self, lineage: &'l Lineage) -> Vec<&'l str> {
-        let columns = self.table(lineage).into_iter().flat_map(|table| table.changeset_columns());
+        let columns = self
+            .table(lineage)
+            .into_iter()
+            .flat_map(|table| table.changeset_columns());
         columns.map(|(_, column)| column.name.as_str()).collect()
     }
 
     /// Returns the part that a header refers to, if its rows are identified only by their rowids.
     fn part(&self, lineages: &[Lineage], header: &TableHeader<'_>) -> Option<Part> {
         let target = Target::of(header);
-        let named =
-            |lineage: &Lineage| self.table(lineage).is_some_and(|table| table.name.eq_ignore_ascii_case(target.table));
+        let named = |lineage: &Lineage| {
+            self.table(lineage)
+                .is_some_and(|table| table.name.eq_ignore_ascii_case(target.table))
+        };
         let n = lineages.iter().position(named)?;
         let table = self.table(&lineages[n])?;
         let by_rowid = target.null_key || table.key_form() == KeyForm::Rowid;
-        let is_known = (self.present)(&lineages[n]).is_some_and(|present| present.columns.is_some());
-        let is_movable = by_rowid && table.kind == TableKind::Ordinary || self.documents.content.contains_key(&n);
+        let is_known =
+            (self.present)(&lineages[n]).is_some_and(|present| present.columns.is_some());
+        let is_movable = by_rowid && table.kind == TableKind::Ordinary
+            || self.documents.content.contains_key(&n);
         (is_movable && is_known).then_some((n, target.null_key))
     }
 
@@ -304,29 +390,48 @@ impl Side<'_> {
     }
 
     fn header(&self, lineages: &[Lineage], part: Part) -> Option<TableHeader<'_>> {
-        let mut headers = self.changeset.sections().iter().map(|section| section.header());
+        let mut headers = self
+            .changeset
+            .sections()
+            .iter()
+            .map(|section| section.header());
         headers.find(|header| self.part(lineages, header) == Some(part))
     }
 
     fn select(&self, lineages: &[Lineage], part: Part) -> Result<Vec<u8>, MergeError> {
         let wanted = self.header(lineages, part);
-        self.changeset.select(&mut |header, _| wanted == Some(*header))
+        self.changeset
+            .select(&mut |header, _| wanted == Some(*header))
     }
 
     fn last_rowid(&self, lineages: &[Lineage], n: usize) -> Result<Option<i64>, HistoryError> {
-        let Some(table) = self.storage(lineages, n) else { return Ok(None) };
+        let Some(table) = self.storage(lineages, n) else {
+            return Ok(None);
+        };
         let database = Database::open(self.snapshot).map_err(|source| self.unreadable(source))?;
-        let last = database.map(|database| database.last_rowid(table.root)).transpose();
-        last.map(Option::flatten).map_err(|source| self.unreadable(source))
+        let last = database
+            .map(|database| database.last_rowid(table.root))
+            .transpose();
+        last.map(Option::flatten)
+            .map_err(|source| self.unreadable(source))
     }
 
-    fn separate_moves(&self, lineages: &[Lineage], n: usize, changes: &Changes<'_>) -> Result<Edits, HistoryError> {
+    fn separate_moves(
+        &self,
+        lineages: &[Lineage],
+        n: usize,
+        changes: &Changes<'_>,
+    ) -> Result<Edits, HistoryError> {
         let (mut before, mut after) = (Rows::new(), Rows::new());
         let columns = self.names(&lineages[n]).len();
-        let now = self.rows(self.storage(lineages, n), changes).map_err(|source| self.unreadable(source))?;
+        let now = self
+            .rows(self.storage(lineages, n), changes)
+            .map_err(|source| self.unreadable(source))?;
         for (&rowid, change) in changes {
             let (mut old, mut new) = (change.old, change.new);
-            let row = now.get(&rowid).and_then(|row| Record::parse(row, columns + 1).ok());
+            let row = now
+                .get(&rowid)
+                .and_then(|row| Record::parse(row, columns + 1).ok());
             if change.op == Op::Update {
                 // The columns that an update omits are taken from the current row.
                 new = row;
@@ -335,22 +440,37 @@ impl Side<'_> {
             let whole = |record: Record<'_>| {
                 let below = row.unwrap_or(record);
                 content(
-                    record.fields().zip(below.fields()).map(|(one, below)| if one.is_defined() { one } else { below }),
+                    record
+                        .fields()
+                        .zip(below.fields())
+                        .map(|(one, below)| if one.is_defined() { one } else { below }),
                 )
             };
             before.extend(old.map(|old| (rowid, whole(old))));
             after.extend(new.map(|new| (rowid, whole(new))));
         }
-        let may_have_moved = self.documents.may_have_moved || !self.documents.content.contains_key(&n);
-        let moved = if may_have_moved { moves(&before, &after) } else { Moved::new() };
+        let may_have_moved =
+            self.documents.may_have_moved || !self.documents.content.contains_key(&n);
+        let moved = if may_have_moved {
+            moves(&before, &after)
+        } else {
+            Moved::new()
+        };
 
         let taken: HashSet<i64> = moved.values().copied().collect();
-        let mut edits = Edits { columns, ..Edits::default() };
+        let mut edits = Edits {
+            columns,
+            ..Edits::default()
+        };
         for (rowid, old) in before {
             let at = moved.get(&rowid).copied();
-            let at = at.or_else(|| (!taken.contains(&rowid) && after.contains_key(&rowid)).then_some(rowid));
+            let at = at.or_else(|| {
+                (!taken.contains(&rowid) && after.contains_key(&rowid)).then_some(rowid)
+            });
             match at.and_then(|at| after.remove(&at)) {
-                Some(new) => edits.updates.extend((old != new).then_some((rowid, old, new))),
+                Some(new) => edits
+                    .updates
+                    .extend((old != new).then_some((rowid, old, new))),
                 None => edits.deletes.push((rowid, old)),
             }
         }
@@ -360,36 +480,58 @@ impl Side<'_> {
     }
 
     /// Reads the current records of the updated rows, including their rowids.
-    fn rows(&self, table: Option<&Table>, changes: &Changes<'_>) -> Result<HashMap<i64, Vec<u8>>, FormatError> {
+    fn rows(
+        &self,
+        table: Option<&Table>,
+        changes: &Changes<'_>,
+    ) -> Result<HashMap<i64, Vec<u8>>, FormatError> {
         let mut rows = HashMap::new();
         let (Some(table), Some(database)) = (table, Database::open(self.snapshot)?) else {
             return Ok(rows);
         };
         let layout = RowLayout::new(table, database.header().encoding, Selection::Changeset);
         let mut fields = RecordFields::default();
-        for &rowid in changes.iter().filter(|(_, change)| change.op == Op::Update).map(|(rowid, _)| rowid) {
-            let Some((page, index)) = database.seek(table.root, rowid)? else { continue };
+        for &rowid in changes
+            .iter()
+            .filter(|(_, change)| change.op == Op::Update)
+            .map(|(rowid, _)| rowid)
+        {
+            let Some((page, index)) = database.seek(table.root, rowid)? else {
+                continue;
+            };
             let cell = page.cell(index)?;
             let payload = full_payload(&database, &cell)?;
-            fields.parse(&payload).map_err(|what| FormatError::malformed(cell.page, cell.offset, what))?;
+            fields
+                .parse(&payload)
+                .map_err(|what| FormatError::malformed(cell.page, cell.offset, what))?;
             let mut record = Vec::new();
             // The first column of a content table is the rowid.
             if table.kind == TableKind::Ordinary {
                 push_value(&mut record, &Value::Integer(rowid));
             }
-            layout.row(rowid, &payload, &fields).values().for_each(|value| push_value(&mut record, &value));
+            layout
+                .row(rowid, &payload, &fields)
+                .values()
+                .for_each(|value| push_value(&mut record, &value));
             rows.insert(rowid, record);
         }
         Ok(rows)
     }
 
     /// Returns the changeset with the changes of `parts` replaced.
-    fn rewritten(self, lineages: &[Lineage], parts: &BTreeMap<Part, Vec<u8>>) -> Result<Spool, MergeError> {
+    fn rewritten(
+        self,
+        lineages: &[Lineage],
+        parts: &BTreeMap<Part, Vec<u8>>,
+    ) -> Result<Spool, MergeError> {
         if parts.is_empty() {
             return Ok(self.changeset);
         }
-        let replaced =
-            Vec::from_iter(parts.iter().filter_map(|(part, changes)| Some((self.header(lineages, *part)?, changes))));
+        let replaced = Vec::from_iter(
+            parts
+                .iter()
+                .filter_map(|(part, changes)| Some((self.header(lineages, *part)?, changes))),
+        );
         let mut out = self.changeset.rewritten(&mut |out, header, change| {
             if replaced.iter().all(|(known, _)| *known != header) {
                 out.push(&header, &change);

@@ -27,7 +27,9 @@ use crate::virtual_tables::triggers::feeds;
 
 impl Constraints {
     pub fn renumbers(&self, lineage: &Lineage) -> bool {
-        lineage.lowercase_name().is_some_and(|name| self.renumbered.contains(&name))
+        lineage
+            .lowercase_name()
+            .is_some_and(|name| self.renumbered.contains(&name))
     }
 
     /// Returns true if both sides' equal new rows are separate rows, in a table without a key.
@@ -39,7 +41,10 @@ impl Constraints {
             && self.renumbers(lineage)
             && !lineage.is_virtual()
             && !lineage.is_shadow()
-            && !self.unique_keys.iter().any(|(name, _)| lineage.lowercase_name().as_ref() == Some(name))
+            && !self
+                .unique_keys
+                .iter()
+                .any(|(name, _)| lineage.lowercase_name().as_ref() == Some(name))
     }
 
     /// Returns a column, and all columns that refer to it through any number of foreign keys.
@@ -85,7 +90,9 @@ pub struct Rewritten {
 impl Renumbering {
     /// Returns a record with the new ids, or `None` if it has no old one.
     fn record(&self, header: &TableHeader<'_>, record: Record<'_>) -> Option<Vec<u8>> {
-        let columns = self.columns.get(&Target::of(header).table.to_ascii_lowercase())?;
+        let columns = self
+            .columns
+            .get(&Target::of(header).table.to_ascii_lowercase())?;
         let mut out = Vec::new();
         for (n, field) in record.fields().enumerate() {
             let is_here = |position| match position {
@@ -104,26 +111,62 @@ impl Renumbering {
     pub fn rewrite(&self, changeset: &Spool) -> Result<Rewritten> {
         let mut correction = changeset.sibling();
         let changes = changeset.rewritten(&mut |changes, header, change| {
-            let Some((written, bytes)) = change.new.and_then(|new| Some((new, self.record(&header, new)?))) else {
+            let Some((written, bytes)) = change
+                .new
+                .and_then(|new| Some((new, self.record(&header, new)?)))
+            else {
                 return changes.push(&header, &change);
             };
             let new = Record::parse(&bytes, header.columns()).expect("only values were replaced");
-            changes.push(&header, &Change { new: Some(new), ..change });
+            changes.push(
+                &header,
+                &Change {
+                    new: Some(new),
+                    ..change
+                },
+            );
             match change.old {
                 Some(old) => {
                     let fields = old.fields().zip(written.fields()).enumerate();
-                    let now = fields.flat_map(|(n, (key, value))| if header.is_key(n) { key } else { value }.bytes());
+                    let now = fields.flat_map(|(n, (key, value))| {
+                        if header.is_key(n) { key } else { value }.bytes()
+                    });
                     let now: Vec<u8> = now.copied().collect();
-                    let now = Record::parse(&now, header.columns()).expect("the fields of two records");
-                    correction.push(&header, &Change { old: Some(now), new: Some(new), ..change });
+                    let now =
+                        Record::parse(&now, header.columns()).expect("the fields of two records");
+                    correction.push(
+                        &header,
+                        &Change {
+                            old: Some(now),
+                            new: Some(new),
+                            ..change
+                        },
+                    );
                 }
                 None => {
-                    correction.push(&header, &Change { op: Op::Delete, old: Some(written), new: None, ..change });
-                    correction.push(&header, &Change { new: Some(new), ..change });
+                    correction.push(
+                        &header,
+                        &Change {
+                            op: Op::Delete,
+                            old: Some(written),
+                            new: None,
+                            ..change
+                        },
+                    );
+                    correction.push(
+                        &header,
+                        &Change {
+                            new: Some(new),
+                            ..change
+                        },
+                    );
                 }
             }
         })?;
-        Ok(Rewritten { changes, correction })
+        Ok(Rewritten {
+            changes,
+            correction,
+        })
     }
 }
 
@@ -131,10 +174,12 @@ impl Renumbering {
 pub fn new_id(ids: &Ids, value: &Value<'_>) -> Option<Value<'static>> {
     match value {
         Value::Integer(id) => ids.get(id).map(|new| Value::Integer(*new)),
-        Value::Real(id) if id.fract() == 0.0 => ids.get(&(*id as i64)).map(|new| Value::Real(*new as f64)),
-        Value::Text(_) => {
-            ids.get(&value.as_str()?.parse().ok()?).map(|new| Value::Text(new.to_string().into_bytes().into()))
+        Value::Real(id) if id.fract() == 0.0 => {
+            ids.get(&(*id as i64)).map(|new| Value::Real(*new as f64))
         }
+        Value::Text(_) => ids
+            .get(&value.as_str()?.parse().ok()?)
+            .map(|new| Value::Text(new.to_string().into_bytes().into())),
         _ => None,
     }
 }
@@ -173,15 +218,27 @@ impl Inputs<'_> {
         let mut renumbering = Renumbering::default();
         loop {
             let before = plan.renumbered.len();
-            for Collisions { table, last_id, rows, ids } in &mut tables {
+            for Collisions {
+                table,
+                last_id,
+                rows,
+                ids,
+            } in &mut tables
+            {
                 rows.retain(|(old, (header, ours), theirs)| {
                     let is_same = plan.rules.identity(&table.name).is_some()
                         && ours == theirs
                         && renumbering.record(header, *ours).is_none();
-                    let Some(new) = last_id.checked_add(1).filter(|_| !is_same) else { return true };
+                    let Some(new) = last_id.checked_add(1).filter(|_| !is_same) else {
+                        return true;
+                    };
                     *last_id = new;
                     ids.insert(*old, new);
-                    plan.renumbered.push(Renumbered { table: table.name.clone(), old: *old, new });
+                    plan.renumbered.push(Renumbered {
+                        table: table.name.clone(),
+                        old: *old,
+                        new,
+                    });
                     false
                 });
             }
@@ -195,9 +252,14 @@ impl Inputs<'_> {
         }
         for index in virtual_tables(self.schema).into_values() {
             if let Content::External { table, .. } = &index.content
-                && renumbering.columns.contains_key(&table.to_ascii_lowercase())
+                && renumbering
+                    .columns
+                    .contains_key(&table.to_ascii_lowercase())
             {
-                plan.indexes.push(Index { table: index.table.name.clone(), step: IndexStep::Rebuild });
+                plan.indexes.push(Index {
+                    table: index.table.name.clone(),
+                    step: IndexStep::Rebuild,
+                });
             }
         }
         Ok(renumbering)
@@ -211,20 +273,33 @@ impl Inputs<'_> {
                 ids.insert(&id);
             }
         })?;
-        side.select(&mut |header, change| inserted_id(header, change).is_some_and(|id| ids.may_contain(&id)))
+        side.select(&mut |header, change| {
+            inserted_id(header, change).is_some_and(|id| ids.may_contain(&id))
+        })
     }
 
-    fn collisions<'c>(&self, lineage: &'c Lineage, changes: [&'c [u8]; 2]) -> Result<Option<Collisions<'c>>> {
-        let (Some(ours), Some(theirs)) = (&lineage.ours, &lineage.theirs) else { return Ok(None) };
-        let (Some(id), Some(_)) = (id_column(&ours.table), theirs.table.rowid_alias) else { return Ok(None) };
-        let is_recreated = lineage.base.is_some() && (ours.columns.is_none() || theirs.columns.is_none());
+    fn collisions<'c>(
+        &self,
+        lineage: &'c Lineage,
+        changes: [&'c [u8]; 2],
+    ) -> Result<Option<Collisions<'c>>> {
+        let (Some(ours), Some(theirs)) = (&lineage.ours, &lineage.theirs) else {
+            return Ok(None);
+        };
+        let (Some(id), Some(_)) = (id_column(&ours.table), theirs.table.rowid_alias) else {
+            return Ok(None);
+        };
+        let is_recreated =
+            lineage.base.is_some() && (ours.columns.is_none() || theirs.columns.is_none());
         if is_recreated || lineage.is_shadow() || !self.constraints.assigns_ids(&ours.table) {
             return Ok(None);
         }
         // A generated column cannot be given the new id.
         let is_generated = |(table, name): &(String, String)| {
             self.schema.table(table).is_some_and(|table| {
-                !table.changeset_columns().any(|(_, column)| column.name.eq_ignore_ascii_case(name))
+                !table
+                    .changeset_columns()
+                    .any(|(_, column)| column.name.eq_ignore_ascii_case(name))
             })
         };
         if self.constraints.referring(id).iter().any(is_generated) {
@@ -232,29 +307,53 @@ impl Inputs<'_> {
         }
         let their_rows = inserts(changes[1], &theirs.table)?;
         let rows = inserts(changes[0], &ours.table)?.into_iter();
-        let rows: Vec<_> = rows.filter_map(|(id, row)| Some((id, row, their_rows.get(&id)?.1))).collect();
+        let rows: Vec<_> = rows
+            .filter_map(|(id, row)| Some((id, row, their_rows.get(&id)?.1)))
+            .collect();
         if rows.is_empty() {
             return Ok(None);
         }
         let mut last_id = 0;
-        for (table, snapshot) in
-            [lineage.base.as_ref(), Some(&ours.table), Some(&theirs.table)].into_iter().zip(self.snapshots)
+        for (table, snapshot) in [
+            lineage.base.as_ref(),
+            Some(&ours.table),
+            Some(&theirs.table),
+        ]
+        .into_iter()
+        .zip(self.snapshots)
         {
-            let Some(table) = table.filter(|table| !table.without_rowid) else { continue };
-            let last = Database::open(snapshot).and_then(|db| db.map_or(Ok(None), |db| db.last_rowid(table.root)));
-            let last = last.map_err(|source| HistoryError::Schema { version: snapshot.version(), source })?;
-            last_id = last_id.max(last.max(self.settings.max_counter(&table.name)).unwrap_or(0));
+            let Some(table) = table.filter(|table| !table.without_rowid) else {
+                continue;
+            };
+            let last = Database::open(snapshot)
+                .and_then(|db| db.map_or(Ok(None), |db| db.last_rowid(table.root)));
+            let last = last.map_err(|source| HistoryError::Schema {
+                version: snapshot.version(),
+                source,
+            })?;
+            last_id = last_id.max(
+                last.max(self.settings.max_counter(&table.name))
+                    .unwrap_or(0),
+            );
         }
-        Ok(Some(Collisions { table: &ours.table, last_id, rows, ids: Ids::new() }))
+        Ok(Some(Collisions {
+            table: &ours.table,
+            last_id,
+            rows,
+            ids: Ids::new(),
+        }))
     }
 
     /// Applies each table's new ids to its id column, and to all columns that refer to that.
     fn propagate(&self, tables: &[Collisions<'_>], rules: &Rules) -> Renumbering {
         let (mut renumbering, indexes) = (Renumbering::default(), virtual_tables(self.schema));
         for Collisions { table, ids, .. } in tables.iter().filter(|table| !table.ids.is_empty()) {
-            let mut pending = id_column(table).map_or_else(Vec::new, |id| self.constraints.referring(id));
+            let mut pending =
+                id_column(table).map_or_else(Vec::new, |id| self.constraints.referring(id));
             while let Some(column) = pending.pop() {
-                let Some(table) = self.schema.table(&column.0) else { continue };
+                let Some(table) = self.schema.table(&column.0) else {
+                    continue;
+                };
                 if id_column(table).as_ref() == Some(&column) {
                     pending.extend(
                         indexes
@@ -263,10 +362,15 @@ impl Inputs<'_> {
                             .map(|index| (index.clone(), ROWID.into())),
                     );
                 }
-                let names = Vec::from_iter(table.changeset_columns().map(|(_, column)| &column.name));
-                let from_end = names.iter().rev().position(|name| name.eq_ignore_ascii_case(&column.1));
-                let position =
-                    from_end.map(Position::FromEnd).or(indexes.contains_key(&column.0).then_some(Position::First));
+                let names =
+                    Vec::from_iter(table.changeset_columns().map(|(_, column)| &column.name));
+                let from_end = names
+                    .iter()
+                    .rev()
+                    .position(|name| name.eq_ignore_ascii_case(&column.1));
+                let position = from_end
+                    .map(Position::FromEnd)
+                    .or(indexes.contains_key(&column.0).then_some(Position::First));
                 renumbering
                     .columns
                     .entry(column.0)
@@ -279,12 +383,28 @@ impl Inputs<'_> {
 }
 
 /// Adds the remedy to the conflicts of rows that both sides have inserted under one id.
-pub fn explain_collisions(lineages: &[Lineage], constraints: Option<&Constraints>, conflicts: &mut [Conflict]) {
-    for lineage in lineages.iter().filter(|lineage| !constraints.is_some_and(|known| known.renumbers(lineage))) {
-        let Some(SideTable { table, .. }) = lineage.theirs.as_ref().filter(|_| !lineage.is_virtual()) else { continue };
-        let collides =
-            |row: &&mut Conflict| row.kind == Kind::Both && row.op == Some(Op::Insert) && row.table == table.name;
-        for conflict in conflicts.iter_mut().filter(collides).filter(|_| table.rowid_alias.is_some()) {
+pub fn explain_collisions(
+    lineages: &[Lineage],
+    constraints: Option<&Constraints>,
+    conflicts: &mut [Conflict],
+) {
+    for lineage in lineages
+        .iter()
+        .filter(|lineage| !constraints.is_some_and(|known| known.renumbers(lineage)))
+    {
+        let Some(SideTable { table, .. }) =
+            lineage.theirs.as_ref().filter(|_| !lineage.is_virtual())
+        else {
+            continue;
+        };
+        let collides = |row: &&mut Conflict| {
+            row.kind == Kind::Both && row.op == Some(Op::Insert) && row.table == table.name
+        };
+        for conflict in conflicts
+            .iter_mut()
+            .filter(collides)
+            .filter(|_| table.rowid_alias.is_some())
+        {
             conflict.rules = vec![format!("{}={}", table.name, Rule::Renumber)];
             conflict.reason = Some(format!(
                 "both sides inserted a row into \"{}\" under one id (to keep both, give one another id; or, if only \
@@ -297,11 +417,16 @@ pub fn explain_collisions(lineages: &[Lineage], constraints: Option<&Constraints
 }
 
 fn inserted_id(header: &TableHeader<'_>, change: &Change<'_>) -> Option<i64> {
-    (change.op == Op::Insert).then(|| integer_key(header, change)).flatten()
+    (change.op == Op::Insert)
+        .then(|| integer_key(header, change))
+        .flatten()
 }
 
 /// Returns the rows that a changeset inserts into a table, by their ids.
-fn inserts<'c>(changeset: &'c [u8], table: &Table) -> Result<BTreeMap<i64, (TableHeader<'c>, Record<'c>)>> {
+fn inserts<'c>(
+    changeset: &'c [u8],
+    table: &Table,
+) -> Result<BTreeMap<i64, (TableHeader<'c>, Record<'c>)>> {
     let mut rows = BTreeMap::new();
     each(changeset, |header, change| {
         if header.name == table.name {

@@ -25,21 +25,42 @@ pub struct ReusedKeys {
 
 impl ReusedKeys {
     pub fn new(snapshot: &Snapshot, schema: &Schema, rules: &Rules) -> Result<ReusedKeys> {
-        let mut keys = ReusedKeys { references: HashMap::new(), deleted: HashMap::new() };
+        let mut keys = ReusedKeys {
+            references: HashMap::new(),
+            deleted: HashMap::new(),
+        };
         if rules.references(schema).next().is_none()
-            && !schema.tables.iter().any(|table| has_keyword(&table.sql, "references"))
+            && !schema
+                .tables
+                .iter()
+                .any(|table| has_keyword(&table.sql, "references"))
         {
             return Ok(keys);
         }
-        for ForeignKey { child, parent, columns, .. } in rules.foreign_keys(&to_snapshot(snapshot)?, schema)? {
+        for ForeignKey {
+            child,
+            parent,
+            columns,
+            ..
+        } in rules.foreign_keys(&to_snapshot(snapshot)?, schema)?
+        {
             if let ([(from, Some(to))], Some(child), Some(parent)) =
                 (&columns[..], schema.table(&child), schema.table(&parent))
-                && parent.rowid_alias.is_some_and(|id| parent.columns[id].name.eq_ignore_ascii_case(to))
-                && let Some(field) =
-                    child.changeset_columns().position(|(_, column)| column.name.eq_ignore_ascii_case(from))
+                && parent
+                    .rowid_alias
+                    .is_some_and(|id| parent.columns[id].name.eq_ignore_ascii_case(to))
+                && let Some(field) = child
+                    .changeset_columns()
+                    .position(|(_, column)| column.name.eq_ignore_ascii_case(from))
             {
-                let reference = (child.changeset_columns().count() - field, parent.name.clone());
-                keys.references.entry(child.name.clone()).or_default().push(reference);
+                let reference = (
+                    child.changeset_columns().count() - field,
+                    parent.name.clone(),
+                );
+                keys.references
+                    .entry(child.name.clone())
+                    .or_default()
+                    .push(reference);
             }
         }
         Ok(keys)
@@ -48,9 +69,16 @@ impl ReusedKeys {
     /// Adds the undeclared columns that are named like references. They can only cause conflicts.
     pub fn guess_references(&mut self, schema: &Schema) {
         for (table, field, parent) in likely_references(schema) {
-            let (known, from_end) =
-                (self.references.entry(table.name.clone()).or_default(), table.changeset_columns().count() - field);
-            known.extend(known.iter().all(|(at, _)| *at != from_end).then(|| (from_end, parent.name.clone())));
+            let (known, from_end) = (
+                self.references.entry(table.name.clone()).or_default(),
+                table.changeset_columns().count() - field,
+            );
+            known.extend(
+                known
+                    .iter()
+                    .all(|(at, _)| *at != from_end)
+                    .then(|| (from_end, parent.name.clone())),
+            );
         }
     }
 
@@ -59,26 +87,64 @@ impl ReusedKeys {
     }
 
     /// Returns the rows to which a change writes a reference.
-    pub fn parents(&self, header: &TableHeader<'_>, change: &Change<'_>) -> impl Iterator<Item = RowId> {
-        self.references.get(header.name).into_iter().flatten().filter_map(|(from_end, parent)| {
-            let (value, mut key) = (change.new?.values().nth(header.columns().checked_sub(*from_end)?)??, Vec::new());
-            push_value(&mut key, &Value::Integer(value.as_integer().or_else(|| value.as_str()?.parse().ok())?));
-            Some((parent.clone(), key))
-        })
+    pub fn parents(
+        &self,
+        header: &TableHeader<'_>,
+        change: &Change<'_>,
+    ) -> impl Iterator<Item = RowId> {
+        self.references
+            .get(header.name)
+            .into_iter()
+            .flatten()
+            .filter_map(|(from_end, parent)| {
+                let (value, mut key) = (
+                    change
+                        .new?
+                        .values()
+                        .nth(header.columns().checked_sub(*from_end)?)??,
+                    Vec::new(),
+                );
+                push_value(
+                    &mut key,
+                    &Value::Integer(
+                        value
+                            .as_integer()
+                            .or_else(|| value.as_str()?.parse().ok())?,
+                    ),
+                );
+                Some((parent.clone(), key))
+            })
     }
 
     /// Returns a checksum of an inserted row without its id and its references to ids. Only the columns
     /// that `table` has count, and `names` are those of the change.
     pub fn fingerprint(&self, table: &Table, names: &[String], change: &Change<'_>) -> u64 {
-        let (references, count) = (self.references.get(&table.name), table.changeset_columns().count());
-        let own = table.changeset_columns().enumerate().filter(|(field, (n, _))| {
-            table.rowid_alias != Some(*n)
-                && !references.into_iter().flatten().any(|(from_end, _)| field + from_end == count)
-        });
+        let (references, count) = (
+            self.references.get(&table.name),
+            table.changeset_columns().count(),
+        );
+        let own = table
+            .changeset_columns()
+            .enumerate()
+            .filter(|(field, (n, _))| {
+                table.rowid_alias != Some(*n)
+                    && !references
+                        .into_iter()
+                        .flatten()
+                        .any(|(from_end, _)| field + from_end == count)
+            });
         let fields = own.filter_map(|(_, (_, column))| {
-            change.keyed().fields().nth(names.iter().position(|name| *name == column.name)?)
+            change
+                .keyed()
+                .fields()
+                .nth(names.iter().position(|name| *name == column.name)?)
         });
-        checksum(&Vec::from_iter(fields.flat_map(|field| field.bytes()).chain(table.name.as_bytes()).copied()))
+        checksum(&Vec::from_iter(
+            fields
+                .flat_map(|field| field.bytes())
+                .chain(table.name.as_bytes())
+                .copied(),
+        ))
     }
 
     /// Records a change. A row that comes back with the same values, as by a revert, is the same row.

@@ -32,9 +32,14 @@ impl LocalTables {
         [base, ours, theirs]: [&Snapshot; 3],
         [our_changes, their_changes]: [&mut Spool; 2],
     ) -> Result<LocalTables> {
-        let (earlier, mut local, mut published) = (Rules::known(base)?, LocalTables::default(), HashSet::new());
+        let (earlier, mut local, mut published) =
+            (Rules::known(base)?, LocalTables::default(), HashSet::new());
         for lineage in lineages {
-            let names = || lineage.tables().map(|table| table.name.to_ascii_lowercase());
+            let names = || {
+                lineage
+                    .tables()
+                    .map(|table| table.name.to_ascii_lowercase())
+            };
             let was_local = earlier.is_local(lineage.name());
             if names().any(|name| rules.is_local(&name)) || was_local && lineage.theirs.is_none() {
                 local.names.extend(names());
@@ -48,8 +53,9 @@ impl LocalTables {
             }
         }
         remove(their_changes, &local.names)?;
-        for (snapshot, changes) in
-            [(ours, our_changes), (theirs, their_changes)].into_iter().filter(|_| !published.is_empty())
+        for (snapshot, changes) in [(ours, our_changes), (theirs, their_changes)]
+            .into_iter()
+            .filter(|_| !published.is_empty())
         {
             remove(changes, &published)?;
             for table in &schema_of(snapshot)?.tables {
@@ -64,7 +70,12 @@ impl LocalTables {
     /// Ensures that no local table is refilled with their rows.
     pub fn protect(&self, lineages: &[Lineage], decisions: &mut [Decision], plan: &mut MergePlan) {
         for (lineage, decision) in lineages.iter().zip(decisions) {
-            let Some(name) = lineage.lowercase_name().filter(|name| self.names.contains(name)) else { continue };
+            let Some(name) = lineage
+                .lowercase_name()
+                .filter(|name| self.names.contains(name))
+            else {
+                continue;
+            };
             if decision.rows == RowsFrom::TheirsAndOurs && self.filled.contains(&name) {
                 let reason = "its local rows do not fit the other branch's definition (change or delete them first)";
                 plan.refusals.push(Conflict::broken("table", &name, reason));
@@ -97,7 +108,12 @@ pub fn check_rules(plan: &mut MergePlan, ours: &Snapshot, policy: Policy) -> Res
             return Err(bad_rule(table, column, reason));
         }
         let name = [table, column].join(".");
-        plan.schema_conflicts.push(Conflict::of_object("merge rule", name.trim_end_matches('.'), &reason, policy));
+        plan.schema_conflicts.push(Conflict::of_object(
+            "merge rule",
+            name.trim_end_matches('.'),
+            &reason,
+            policy,
+        ));
     }
     Ok(())
 }

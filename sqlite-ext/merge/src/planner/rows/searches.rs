@@ -62,7 +62,8 @@ struct Definition<'d> {
 }
 
 fn tables(lineage: &Lineage) -> [Option<&Table>; 3] {
-    let [ours, theirs] = [&lineage.ours, &lineage.theirs].map(|side| side.as_ref().map(|side| &*side.table));
+    let [ours, theirs] =
+        [&lineage.ours, &lineage.theirs].map(|side| side.as_ref().map(|side| &*side.table));
     [lineage.base.as_deref(), ours, theirs]
 }
 
@@ -72,10 +73,17 @@ fn layout(index: &VirtualTable) -> Option<(Vec<String>, Storage)> {
     let storage = match &index.content {
         Content::Documents { columns } => return Some((columns.clone(), Storage::Own)),
         Content::External { .. } => Storage::External,
-        _ => Storage::Contentless { can_delete: call.option("contentless_delete") == Some("1") },
+        _ => Storage::Contentless {
+            can_delete: call.option("contentless_delete") == Some("1"),
+        },
     };
-    let columns = call.arguments.iter().filter(|argument| argument.value.is_none());
-    let is_plain = call.module == "fts5" && call.option("locale").is_none() && index.shadow("content").is_none();
+    let columns = call
+        .arguments
+        .iter()
+        .filter(|argument| argument.value.is_none());
+    let is_plain = call.module == "fts5"
+        && call.option("locale").is_none()
+        && index.shadow("content").is_none();
     (is_plain && index.shadow("docsize").is_some())
         .then(|| (columns.map(|column| column.name.clone()).collect(), storage))
 }
@@ -87,49 +95,105 @@ fn unique_columns(db: &Connection, table: &str) -> rusqlite::Result<Vec<String>>
          WHERE i.\"unique\" AND NOT i.partial GROUP BY i.name HAVING count(*) = 1 AND c.name NOTNULL \
          ORDER BY i.origin <> 'pk'",
     )?;
-    [Ok(ROWID.to_owned())].into_iter().chain(names.query_map([table], |row| row.get(0))?).collect()
+    [Ok(ROWID.to_owned())]
+        .into_iter()
+        .chain(names.query_map([table], |row| row.get(0))?)
+        .collect()
 }
 
 fn key_name(table: &Table, column: &str) -> String {
-    let is_alias = table.rowid_alias.is_some_and(|alias| table.columns[alias].name.eq_ignore_ascii_case(column));
-    if is_alias { ROWID.to_owned() } else { canonical(column) }
+    let is_alias = table
+        .rowid_alias
+        .is_some_and(|alias| table.columns[alias].name.eq_ignore_ascii_case(column));
+    if is_alias {
+        ROWID.to_owned()
+    } else {
+        canonical(column)
+    }
 }
 
 impl SearchInputs<'_> {
     pub fn find(&self) -> Result<Searches> {
-        let schemas = [&*self.schemas.base, &*self.schemas.ours, &*self.schemas.theirs];
+        let schemas = [
+            &*self.schemas.base,
+            &*self.schemas.ours,
+            &*self.schemas.theirs,
+        ];
         let (all, mut found) = (schemas.map(virtual_tables), Searches::default());
-        if all.iter().flat_map(|indexes| indexes.values()).all(|index| layout(index).is_none()) {
+        if all
+            .iter()
+            .flat_map(|indexes| indexes.values())
+            .all(|index| layout(index).is_none())
+        {
             return Ok(found);
         }
         // A draft can be read even if its version is older than the retention.
-        let [base, ours, theirs] = self.snapshots.map(|snapshot| to_snapshot(&Draft::new(snapshot).finish()));
+        let [base, ours, theirs] = self
+            .snapshots
+            .map(|snapshot| to_snapshot(&Draft::new(snapshot).finish()));
         let connections = [base?, ours?, theirs?].map(Rc::new);
-        connections.iter().try_for_each(|db| db.execute_batch("BEGIN"))?;
+        connections
+            .iter()
+            .try_for_each(|db| db.execute_batch("BEGIN"))?;
         for decision in self.decisions.iter().filter(|decision| !decision.resolved) {
-            let Some(name) = decision.merged.as_ref().map(|merged| merged.table.name.to_ascii_lowercase()) else {
+            let Some(name) = decision
+                .merged
+                .as_ref()
+                .map(|merged| merged.table.name.to_ascii_lowercase())
+            else {
                 continue;
             };
             let indexes = all.each_ref().map(|indexes| indexes.get(&name));
-            let Some(index) = indexes[1 + usize::from(decision.make)] else { continue };
-            let Some((columns, storage)) = layout(index) else { continue };
-            let is_same = |other: &VirtualTable| other.content == index.content && layout(other) == layout(index);
-            let versions = [0, 1, 2].map(|n| Some(&connections[n]).filter(|_| indexes[n].is_some_and(is_same)));
+            let Some(index) = indexes[1 + usize::from(decision.make)] else {
+                continue;
+            };
+            let Some((columns, storage)) = layout(index) else {
+                continue;
+            };
+            let is_same = |other: &VirtualTable| {
+                other.content == index.content && layout(other) == layout(index)
+            };
+            let versions = [0, 1, 2]
+                .map(|n| Some(&connections[n]).filter(|_| indexes[n].is_some_and(is_same)));
             let triggers = schemas.map(|schema| {
-                HashSet::<_>::from_iter(Trigger::writers(schema, &name).into_iter().map(|(row, _)| &row.sql))
+                HashSet::<_>::from_iter(
+                    Trigger::writers(schema, &name)
+                        .into_iter()
+                        .map(|(row, _)| &row.sql),
+                )
             });
-            let side = if decision.make || triggers[0] == triggers[1] && versions[2].is_some() { 2 } else { 1 };
+            let side = if decision.make || triggers[0] == triggers[1] && versions[2].is_some() {
+                2
+            } else {
+                1
+            };
             let Some(db) = versions[side] else { continue };
-            let definition = Definition { index, columns, storage, side, schema: schemas[side], db, versions };
+            let definition = Definition {
+                index,
+                columns,
+                storage,
+                side,
+                schema: schemas[side],
+                db,
+                versions,
+            };
             let (links, related) = match storage {
                 Storage::Own => definition.links_of_documents(self.rules)?,
                 _ if decision.make || triggers[1] != triggers[2] => continue,
                 _ => (Vec::from_iter(definition.link_of_words()?), Vec::new()),
             };
-            let searches = links.into_iter().map(|link| self.search_index(&definition, link, decision.make));
-            let searches = searches.collect::<Result<Option<Vec<_>>>>()?.unwrap_or_default();
+            let searches = links
+                .into_iter()
+                .map(|link| self.search_index(&definition, link, decision.make));
+            let searches = searches
+                .collect::<Result<Option<Vec<_>>>>()?
+                .unwrap_or_default();
             if searches.is_empty() || !definition.is_covered_by(&searches)? {
-                found.unlinked.extend(related.into_iter().map(|table| (index.table.name.clone(), table)));
+                found.unlinked.extend(
+                    related
+                        .into_iter()
+                        .map(|table| (index.table.name.clone(), table)),
+                );
             } else {
                 found.indexes.extend(searches);
             }
@@ -138,19 +202,45 @@ impl SearchInputs<'_> {
     }
 
     /// Returns `None` if the link does not hold in all versions.
-    fn search_index(&self, definition: &Definition<'_>, link: Link, is_new: bool) -> Result<Option<SearchIndex>> {
+    fn search_index(
+        &self,
+        definition: &Definition<'_>,
+        link: Link,
+        is_new: bool,
+    ) -> Result<Option<SearchIndex>> {
         let is_linked = |table: &Table| table.name.eq_ignore_ascii_case(&link.table);
         let mut all = self.lineages.iter().map(tables).zip(self.decisions);
-        let Some((tables, decision @ Decision { merged: Some(merged), .. })) =
-            all.find(|(tables, _)| tables[definition.side].is_some_and(is_linked))
+        let Some((
+            tables,
+            decision @ Decision {
+                merged: Some(merged),
+                ..
+            },
+        )) = all.find(|(tables, _)| tables[definition.side].is_some_and(is_linked))
         else {
             return Ok(None);
         };
-        let (merged, name, storage) = (&merged.table, definition.index.table.name.clone(), definition.storage);
-        let row_columns = Vec::from_iter(merged.columns.iter().map(|column| column.name.to_ascii_lowercase()));
+        let (merged, name, storage) = (
+            &merged.table,
+            definition.index.table.name.clone(),
+            definition.storage,
+        );
+        let row_columns = Vec::from_iter(
+            merged
+                .columns
+                .iter()
+                .map(|column| column.name.to_ascii_lowercase()),
+        );
         // The two sides' changes of another table add up, even in a document that only we changed.
-        let reads_tables = link.formulas.iter().flatten().any(|formula| has_keyword(formula, "from"));
-        let (shadow, mut changed_documents) = (format!("{name}_{}", storage.shadow()), self.changes[1].sibling());
+        let reads_tables = link
+            .formulas
+            .iter()
+            .flatten()
+            .any(|formula| has_keyword(formula, "from"));
+        let (shadow, mut changed_documents) = (
+            format!("{name}_{}", storage.shadow()),
+            self.changes[1].sibling(),
+        );
         for changes in &self.changes[usize::from(!reads_tables)..] {
             changes.for_each(&mut |header, change| {
                 if header.name.eq_ignore_ascii_case(&shadow) {
@@ -158,21 +248,32 @@ impl SearchInputs<'_> {
                 }
             })?;
         }
-        let mut versions =
-            [0, 1, 2].map(|n| Some(Version { db: definition.versions[n]?.clone(), table: tables[n]?.name.clone() }));
+        let mut versions = [0, 1, 2].map(|n| {
+            Some(Version {
+                db: definition.versions[n]?.clone(),
+                table: tables[n]?.name.clone(),
+            })
+        });
         let has_local_keys = link.key == ROWID && has_hidden_rowid(merged);
         versions[0].take_if(|_| self.is_upgraded && has_local_keys);
         let is_altered = decision.make || tables[1].is_none_or(|ours| ours.sql != merged.sql);
         let index = SearchIndex {
             identity: match has_local_keys {
-                true => merged.key.iter().map(|part| row_columns[part.column].clone()).collect(),
+                true => merged
+                    .key
+                    .iter()
+                    .map(|part| row_columns[part.column].clone())
+                    .collect(),
                 false => vec![link.key.clone()],
             },
             examines_all: is_new
                 || is_altered
                 || versions[0].is_none()
                 || rusqlite::version_number() < TEMP_TRIGGERS_SINCE,
-            link: Link { table: merged.name.clone(), ..link },
+            link: Link {
+                table: merged.name.clone(),
+                ..link
+            },
             columns: definition.columns.clone(),
             old_keys: HashMap::new(),
             name,
@@ -188,8 +289,11 @@ impl SearchInputs<'_> {
                 _ => return Ok(None),
             }
         }
-        let has_key =
-            if index.link.key == ROWID { !merged.without_rowid } else { index.row_columns.contains(&index.link.key) };
+        let has_key = if index.link.key == ROWID {
+            !merged.without_rowid
+        } else {
+            index.row_columns.contains(&index.link.key)
+        };
         Ok(has_key.then_some(index))
     }
 }
@@ -203,29 +307,49 @@ impl Definition<'_> {
     fn inserts(&self) -> Vec<(&Table, Insert)> {
         let mut found = Vec::new();
         for (row, trigger) in Trigger::writers(self.schema, self.name()) {
-            let Some(table) = self.schema.table(&row.table_name) else { continue };
-            found.extend(inserts(&trigger, self.name(), &self.columns).into_iter().map(|insert| (&**table, insert)));
+            let Some(table) = self.schema.table(&row.table_name) else {
+                continue;
+            };
+            found.extend(
+                inserts(&trigger, self.name(), &self.columns)
+                    .into_iter()
+                    .map(|insert| (&**table, insert)),
+            );
         }
         found.sort_by_key(|(_, insert)| !insert.is_on_insert);
         found
     }
 
     fn with_formulas(&self, link: Link, insert: &Insert) -> Link {
-        let formulas = self.columns.iter().map(|column| Some(insert.formula(column))).collect();
-        Link { formulas, condition: Some(insert.condition()), ..link }
+        let formulas = self
+            .columns
+            .iter()
+            .map(|column| Some(insert.formula(column)))
+            .collect();
+        Link {
+            formulas,
+            condition: Some(insert.condition()),
+            ..link
+        }
     }
 
     /// Returns the link of a statement that copies a key of the new row into the document.
     fn link(&self, table: &Table, insert: &Insert) -> Result<Option<Link>> {
         let keys = unique_columns(self.db, &table.name)?;
-        let columns = (0..self.columns.len()).map(Some).filter(|_| insert.value(ROWID).is_none());
+        let columns = (0..self.columns.len())
+            .map(Some)
+            .filter(|_| insert.value(ROWID).is_none());
         let copies = [None].into_iter().chain(columns).filter_map(|column| {
             let value = insert.value(column.map_or(ROWID, |n| &self.columns[n]))?;
             let key = key_name(table, value.copied_column.as_ref()?);
             Some((keys.iter().position(|unique| *unique == key)?, column, key))
         });
-        let link =
-            copies.min().map(|(_, column, key)| Link { table: table.name.clone(), key, column, ..Link::default() });
+        let link = copies.min().map(|(_, column, key)| Link {
+            table: table.name.clone(),
+            key,
+            column,
+            ..Link::default()
+        });
         Ok(link.map(|link| self.with_formulas(link, insert)))
     }
 
@@ -233,14 +357,23 @@ impl Definition<'_> {
     /// the indexed values, so triggers must keep them equal to one function of the row.
     fn link_of_words(&self) -> Result<Option<Link>> {
         let inserts = self.inserts();
-        let Some((table, first)) = inserts.first() else { return Ok(None) };
+        let Some((table, first)) = inserts.first() else {
+            return Ok(None);
+        };
         let is_exact = Trigger::writers(self.schema, self.name())
             .iter()
             .all(|(row, _)| row.table_name.eq_ignore_ascii_case(&table.name))
             && inserts.iter().any(|(_, insert)| !insert.is_on_insert)
-            && inserts.iter().all(|(_, insert)| insert.has_values_of(first, &self.columns))
-            && !self.columns.iter().any(|column| has_keyword(&first.formula(column), "from"));
-        Ok(self.link(table, first)?.filter(|link| is_exact && link.column.is_none()))
+            && inserts
+                .iter()
+                .all(|(_, insert)| insert.has_values_of(first, &self.columns))
+            && !self
+                .columns
+                .iter()
+                .any(|column| has_keyword(&first.formula(column), "from"));
+        Ok(self
+            .link(table, first)?
+            .filter(|link| is_exact && link.column.is_none()))
     }
 
     /// Returns the links of an index that stores its documents, and all tables whose text it has.
@@ -257,29 +390,41 @@ impl Definition<'_> {
             [(link, _)] => return Ok((vec![link.clone()], related)),
             _ => {
                 return Ok((
-                    (0..self.columns.len()).find_map(|n| self.by_kind(&links, n)).unwrap_or_default(),
+                    (0..self.columns.len())
+                        .find_map(|n| self.by_kind(&links, n))
+                        .unwrap_or_default(),
                     related,
                 ));
             }
         }
-        let link = rules.indexed_by(self.name()).and_then(|(table, key, column)| {
-            let table = self.schema.table(table)?;
-            let key = if key.is_empty() { ROWID.to_owned() } else { key_name(table, key) };
-            let column = column.and_then(|name| self.columns.iter().position(|known| known.eq_ignore_ascii_case(name)));
-            let link = Link {
-                table: table.name.clone(),
-                key,
-                column,
-                formulas: vec![None; self.columns.len()],
-                ..Link::default()
-            };
-            Some(
-                inserts
-                    .iter()
-                    .find(|(of, _)| of.name == table.name)
-                    .map_or(link.clone(), |(_, insert)| self.with_formulas(link, insert)),
-            )
-        });
+        let link = rules
+            .indexed_by(self.name())
+            .and_then(|(table, key, column)| {
+                let table = self.schema.table(table)?;
+                let key = if key.is_empty() {
+                    ROWID.to_owned()
+                } else {
+                    key_name(table, key)
+                };
+                let column = column.and_then(|name| {
+                    self.columns
+                        .iter()
+                        .position(|known| known.eq_ignore_ascii_case(name))
+                });
+                let link = Link {
+                    table: table.name.clone(),
+                    key,
+                    column,
+                    formulas: vec![None; self.columns.len()],
+                    ..Link::default()
+                };
+                Some(
+                    inserts
+                        .iter()
+                        .find(|(of, _)| of.name == table.name)
+                        .map_or(link.clone(), |(_, insert)| self.with_formulas(link, insert)),
+                )
+            });
         related.extend(link.iter().map(|link| link.table.clone()));
         Ok((Vec::from_iter(link), related))
     }
@@ -288,19 +433,35 @@ impl Definition<'_> {
     fn by_kind(&self, links: &[(Link, &Insert)], column: usize) -> Option<Vec<Link>> {
         let mut seen = HashSet::new();
         let links = links.iter().map(|(link, insert)| {
-            let kind = &insert.value(&self.columns[column]).filter(|value| value.is_literal)?.sql;
-            (link.column.is_some() && seen.insert(kind))
-                .then(|| Link { kind: Some((column, kind.clone())), ..link.clone() })
+            let kind = &insert
+                .value(&self.columns[column])
+                .filter(|value| value.is_literal)?
+                .sql;
+            (link.column.is_some() && seen.insert(kind)).then(|| Link {
+                kind: Some((column, kind.clone())),
+                ..link.clone()
+            })
         });
         links.collect()
     }
 
     /// Returns false if their side has documents of a kind that belongs to none of the tables.
     fn is_covered_by(&self, searches: &[SearchIndex]) -> Result<bool> {
-        let Some(db) = self.versions[2].filter(|_| searches.len() > 1) else { return Ok(true) };
-        let mut sql = format!("SELECT (SELECT count(*) FROM {}) = 0", shadow_table(self.name(), "content"));
-        for (search, theirs) in searches.iter().filter_map(|search| Some((search, search.versions[2].as_ref()?))) {
-            sql += &format!(" + (SELECT count(*) FROM ({}))", Reader::new(db, &theirs.table, search)?.documents_sql);
+        let Some(db) = self.versions[2].filter(|_| searches.len() > 1) else {
+            return Ok(true);
+        };
+        let mut sql = format!(
+            "SELECT (SELECT count(*) FROM {}) = 0",
+            shadow_table(self.name(), "content")
+        );
+        for (search, theirs) in searches
+            .iter()
+            .filter_map(|search| Some((search, search.versions[2].as_ref()?)))
+        {
+            sql += &format!(
+                " + (SELECT count(*) FROM ({}))",
+                Reader::new(db, &theirs.table, search)?.documents_sql
+            );
         }
         Ok(db.query_row(&sql, [], |row| row.get(0))?)
     }
@@ -308,28 +469,42 @@ impl Definition<'_> {
 
 impl Searches {
     pub fn contains(&self, name: &str) -> bool {
-        self.indexes.iter().any(|index| index.name.eq_ignore_ascii_case(name))
+        self.indexes
+            .iter()
+            .any(|index| index.name.eq_ignore_ascii_case(name))
     }
 
     /// Adds the indexes to a plan whose rows have been renumbered.
     pub fn add_to(mut self, plan: &mut MergePlan) {
         self.indexes.retain(|index| {
-            !plan.index_triggers.iter().any(|trigger| Trigger::read(&trigger.sql).writes_to(&index.name))
+            !plan
+                .index_triggers
+                .iter()
+                .any(|trigger| Trigger::read(&trigger.sql).writes_to(&index.name))
         });
-        plan.indexes.retain(|index| index.step != IndexStep::Rebuild || !self.contains(&index.table));
-        for index in self.indexes.iter_mut().filter(|index| index.link.key == ROWID) {
-            let Some(ours) = &index.versions[1] else { continue };
+        plan.indexes
+            .retain(|index| index.step != IndexStep::Rebuild || !self.contains(&index.table));
+        for index in self
+            .indexes
+            .iter_mut()
+            .filter(|index| index.link.key == ROWID)
+        {
+            let Some(ours) = &index.versions[1] else {
+                continue;
+            };
             let rows = plan.renumbered.iter().filter(|row| row.table == ours.table);
             index.old_keys = rows.map(|row| (row.new, row.old)).collect();
         }
-        self.unlinked.retain(|(_, table)| plan.renumbered.iter().any(|row| row.table == *table));
+        self.unlinked
+            .retain(|(_, table)| plan.renumbered.iter().any(|row| row.table == *table));
         self.unlinked.dedup_by(|one, other| one.0 == other.0);
         for (index, table) in &self.unlinked {
             let reason = format!(
                 "rows of \"{table}\" need new ids, but it is unknown which documents belong to them; fill the index \
                  with triggers that copy the id, or merge without the rule or the option 'renumber'"
             );
-            plan.refusals.push(Conflict::of_virtual_table(index, &reason));
+            plan.refusals
+                .push(Conflict::of_virtual_table(index, &reason));
         }
         plan.searches = self.indexes;
     }

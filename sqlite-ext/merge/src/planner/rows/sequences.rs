@@ -13,8 +13,10 @@ impl Sides {
     /// reused.
     pub fn counters(&self, lineages: &[Lineage], decisions: &[Decision], plan: &mut MergePlan) {
         for (lineage, decision) in lineages.iter().zip(decisions) {
-            let Some(merged) =
-                decision.merged.as_ref().filter(|merged| has_keyword(&merged.table.sql, "autoincrement"))
+            let Some(merged) = decision
+                .merged
+                .as_ref()
+                .filter(|merged| has_keyword(&merged.table.sql, "autoincrement"))
             else {
                 continue;
             };
@@ -25,9 +27,13 @@ impl Sides {
                 counter(settings, side.as_ref().map(|present| &*present.table))
             };
             let base = counter(&self.base, lineage.base.as_deref());
-            let (here, there) = (of_side(&self.ours, &lineage.ours), of_side(&self.theirs, &lineage.theirs));
+            let (here, there) = (
+                of_side(&self.ours, &lineage.ours),
+                of_side(&self.theirs, &lineage.theirs),
+            );
             let counts = |side: &Option<SideTable>| {
-                side.as_ref().is_some_and(|side| has_keyword(&side.table.sql, "autoincrement"))
+                side.as_ref()
+                    .is_some_and(|side| has_keyword(&side.table.sql, "autoincrement"))
             };
             let merged_counter = match (here == base, there == base) {
                 _ if plan.rules.is_local(&merged.table.name) => here,
@@ -37,9 +43,20 @@ impl Sides {
                 (true, false) => there,
                 (false, false) => here.max(there),
             };
-            let is_here = |row: &&Renumbered| lineage.ours.as_ref().is_some_and(|ours| ours.table.name == row.table);
-            let newest_id = plan.renumbered.iter().filter(is_here).map(|row| row.new).max();
-            plan.counters.push((merged.table.name.clone(), merged_counter.max(newest_id)));
+            let is_here = |row: &&Renumbered| {
+                lineage
+                    .ours
+                    .as_ref()
+                    .is_some_and(|ours| ours.table.name == row.table)
+            };
+            let newest_id = plan
+                .renumbered
+                .iter()
+                .filter(is_here)
+                .map(|row| row.new)
+                .max();
+            plan.counters
+                .push((merged.table.name.clone(), merged_counter.max(newest_id)));
         }
     }
 }

@@ -41,22 +41,36 @@ impl Shape {
             push_value(&mut defaults[0], &column.default_value());
             push_value(
                 &mut defaults[1],
-                &rules.default_of(&table.name, &column.name).unwrap_or_else(|| column.default_value()),
+                &rules
+                    .default_of(&table.name, &column.name)
+                    .unwrap_or_else(|| column.default_value()),
             );
         }
         if by_rowid {
             key.insert(0, 1);
-            defaults.iter_mut().for_each(|row| row.insert(0, NULL_VALUE));
+            defaults
+                .iter_mut()
+                .for_each(|row| row.insert(0, NULL_VALUE));
         }
         let sources = |side: Option<&Table>, from: &[Option<usize>]| {
             let index_of = |column: usize| {
                 let at = side?.changeset_columns().position(|(i, _)| i == column)?;
                 Some(at + usize::from(by_rowid))
             };
-            let columns = table.changeset_columns().map(|(i, _)| from[i].and_then(index_of));
-            by_rowid.then_some(Some(0)).into_iter().chain(columns).collect()
+            let columns = table
+                .changeset_columns()
+                .map(|(i, _)| from[i].and_then(index_of));
+            by_rowid
+                .then_some(Some(0))
+                .into_iter()
+                .chain(columns)
+                .collect()
         };
-        let name = if null_key { format!("{NULL_KEY_PREFIX}{}", table.name) } else { table.name.clone() };
+        let name = if null_key {
+            format!("{NULL_KEY_PREFIX}{}", table.name)
+        } else {
+            table.name.clone()
+        };
         Shape {
             table: table.clone(),
             null_key,
@@ -64,8 +78,14 @@ impl Shape {
             key,
             defaults,
             is_swapped: false,
-            ours: sources(lineage.ours.as_ref().map(|ours| &*ours.table), &merged.from_ours),
-            theirs: sources(lineage.theirs.as_ref().map(|theirs| &*theirs.table), &merged.from_theirs),
+            ours: sources(
+                lineage.ours.as_ref().map(|ours| &*ours.table),
+                &merged.from_ours,
+            ),
+            theirs: sources(
+                lineage.theirs.as_ref().map(|theirs| &*theirs.table),
+                &merged.from_theirs,
+            ),
             by_rowid,
             merges_by_column: by_rowid || !lineage.is_virtual(),
         }
@@ -73,25 +93,47 @@ impl Shape {
 
     /// Returns the layout for a merge in the other direction.
     pub fn swapped(&self) -> Shape {
-        Shape { ours: self.theirs.clone(), theirs: self.ours.clone(), is_swapped: true, ..self.clone() }
+        Shape {
+            ours: self.theirs.clone(),
+            theirs: self.ours.clone(),
+            is_swapped: true,
+            ..self.clone()
+        }
     }
 
     pub fn header(&self) -> TableHeader<'_> {
-        TableHeader { name: &self.name, key: &self.key }
+        TableHeader {
+            name: &self.name,
+            key: &self.key,
+        }
     }
 
     /// Converts a side's record. Columns that the side lacks are undefined.
     pub fn fields<'c>(&self, sources: &[Option<usize>], record: Record<'c>) -> Vec<Field<'c>> {
         let fields: Vec<Field<'c>> = record.fields().collect();
-        sources.iter().map(|from| from.and_then(|at| fields.get(at).copied()).unwrap_or(Field::UNDEFINED)).collect()
+        sources
+            .iter()
+            .map(|from| {
+                from.and_then(|at| fields.get(at).copied())
+                    .unwrap_or(Field::UNDEFINED)
+            })
+            .collect()
     }
 
     /// Converts a side's record. Columns that the side lacks get their defaults.
-    pub fn whole<'c>(&'c self, sources: &[Option<usize>], record: Record<'c>, op: Op) -> Vec<Field<'c>> {
+    pub fn whole<'c>(
+        &'c self,
+        sources: &[Option<usize>],
+        record: Record<'c>,
+        op: Op,
+    ) -> Vec<Field<'c>> {
         let mut fields = self.fields(sources, record);
-        let defaults = Record::parse(&self.defaults[usize::from(op == Op::Insert)], self.key.len())
-            .into_iter()
-            .flat_map(|record| record.fields());
+        let defaults = Record::parse(
+            &self.defaults[usize::from(op == Op::Insert)],
+            self.key.len(),
+        )
+        .into_iter()
+        .flat_map(|record| record.fields());
         for (field, default) in fields.iter_mut().zip(defaults) {
             if !field.is_defined() {
                 *field = default;
@@ -107,23 +149,43 @@ impl Shape {
 
     /// Returns the lower-case names of the columns that a side has updated in one row, with all
     /// generated ones. Returns `None` if the side has inserted or deleted the row.
-    pub fn updated(&self, side: &[Option<usize>], changes: &[(TableHeader<'_>, Change<'_>)]) -> Option<Vec<String>> {
-        let new = self.step(side, changes).filter(|step| step.old.is_some())?.new?;
+    pub fn updated(
+        &self,
+        side: &[Option<usize>],
+        changes: &[(TableHeader<'_>, Change<'_>)],
+    ) -> Option<Vec<String>> {
+        let new = self
+            .step(side, changes)
+            .filter(|step| step.old.is_some())?
+            .new?;
         let mut fields = new[usize::from(self.by_rowid)..].iter();
         let columns = self.table.columns.iter();
-        let updated =
-            columns.filter(|column| column.generated != Generated::No || fields.next().is_some_and(Field::is_defined));
-        Some(updated.map(|column| column.name.to_ascii_lowercase()).collect())
+        let updated = columns.filter(|column| {
+            column.generated != Generated::No || fields.next().is_some_and(Field::is_defined)
+        });
+        Some(
+            updated
+                .map(|column| column.name.to_ascii_lowercase())
+                .collect(),
+        )
     }
 
     /// Returns a side's row before and after its changes, or `None` if they concern several rows.
     /// Unchanged columns are undefined in `new`, and may be undefined in `old`.
-    pub fn step<'c>(&'c self, side: &[Option<usize>], changes: &[(TableHeader<'c>, Change<'c>)]) -> Option<Step<'c>> {
+    pub fn step<'c>(
+        &'c self,
+        side: &[Option<usize>],
+        changes: &[(TableHeader<'c>, Change<'c>)],
+    ) -> Option<Step<'c>> {
         let (_, first) = changes.first()?;
         let (old, new) = match changes {
             [_] => (first.old, first.new),
-            [_, (_, second)] if first.op == Op::Delete && second.op == Op::Insert => (first.old, second.new),
-            [_, (_, second)] if first.op == Op::Insert && second.op == Op::Delete => (second.old, first.new),
+            [_, (_, second)] if first.op == Op::Delete && second.op == Op::Insert => {
+                (first.old, second.new)
+            }
+            [_, (_, second)] if first.op == Op::Insert && second.op == Op::Delete => {
+                (second.old, first.new)
+            }
             _ => return None,
         };
         let row = |record: Record<'c>| match changes.len() == 1 && first.op == Op::Update {
@@ -154,24 +216,52 @@ impl ChangeWriter {
     pub fn whole(&mut self, shape: &Shape, op: Op, fields: &[Field<'_>]) {
         let bytes = bytes(fields);
         let row = Some(Record::parse(&bytes, shape.key.len()).expect("a field for each column"));
-        let (old, new) = if op == Op::Insert { (None, row) } else { (row, None) };
-        self.0.push(&shape.header(), &Change { op, indirect: false, old, new });
+        let (old, new) = if op == Op::Insert {
+            (None, row)
+        } else {
+            (row, None)
+        };
+        self.0.push(
+            &shape.header(),
+            &Change {
+                op,
+                indirect: false,
+                old,
+                new,
+            },
+        );
     }
 
     /// Writes an UPDATE of the columns that are defined in both rows and differ, if any.
     pub fn update(&mut self, shape: &Shape, old: &[Field<'_>], new: &[Field<'_>]) {
         let (old, new) = update(&shape.header(), old, new);
-        let (Ok(old), Ok(new)) = (Record::parse(&old, shape.key.len()), Record::parse(&new, shape.key.len())) else {
+        let (Ok(old), Ok(new)) = (
+            Record::parse(&old, shape.key.len()),
+            Record::parse(&new, shape.key.len()),
+        ) else {
             return;
         };
         if new.fields().any(|field| field.is_defined()) {
-            self.0.push(&shape.header(), &Change { op: Op::Update, indirect: false, old: Some(old), new: Some(new) });
+            self.0.push(
+                &shape.header(),
+                &Change {
+                    op: Op::Update,
+                    indirect: false,
+                    old: Some(old),
+                    new: Some(new),
+                },
+            );
         }
     }
 
     /// Writes the change from `old` to `new`: an UPDATE, or a DELETE and an INSERT if the key's
     /// bytes differ. Returns the operation and the old record of the first change.
-    pub fn write_difference(&mut self, shape: &Shape, old: &[Field<'_>], new: &[Field<'_>]) -> (Op, Vec<u8>) {
+    pub fn write_difference(
+        &mut self,
+        shape: &Shape,
+        old: &[Field<'_>],
+        new: &[Field<'_>],
+    ) -> (Op, Vec<u8>) {
         let header = shape.header();
         if (0..old.len()).any(|n| header.is_key(n) && old[n] != new[n]) {
             self.whole(shape, Op::Delete, old);
@@ -184,27 +274,45 @@ impl ChangeWriter {
 }
 
 pub fn bytes(fields: &[Field<'_>]) -> Vec<u8> {
-    fields.iter().flat_map(|field| field.bytes()).copied().collect()
+    fields
+        .iter()
+        .flat_map(|field| field.bytes())
+        .copied()
+        .collect()
 }
 
 /// Returns the old and the new record of an UPDATE.
 fn update(header: &TableHeader<'_>, old: &[Field<'_>], new: &[Field<'_>]) -> (Vec<u8>, Vec<u8>) {
-    let buffer = |row: &[Field<'_>]| Vec::with_capacity(row.iter().map(|field| field.bytes().len()).sum());
+    let buffer =
+        |row: &[Field<'_>]| Vec::with_capacity(row.iter().map(|field| field.bytes().len()).sum());
     let mut records = (buffer(old), buffer(new));
     for (n, (old, new)) in old.iter().zip(new).enumerate() {
         let differs = !header.is_key(n) && old.is_defined() && new.is_defined() && old != new;
-        records.0.extend_from_slice(if differs || header.is_key(n) { old } else { &Field::UNDEFINED }.bytes());
-        records.1.extend_from_slice(if differs { new } else { &Field::UNDEFINED }.bytes());
+        records.0.extend_from_slice(
+            if differs || header.is_key(n) {
+                old
+            } else {
+                &Field::UNDEFINED
+            }
+            .bytes(),
+        );
+        records
+            .1
+            .extend_from_slice(if differs { new } else { &Field::UNDEFINED }.bytes());
     }
     records
 }
 
 /// Writes a side's change in the merged layout.
 pub fn take(shape: &Shape, side: &[Option<usize>], change: &Change<'_>, out: &mut ChangeWriter) {
-    let is_same_layout = (0..change.keyed().fields().count()).map(Some).eq(side.iter().copied());
+    let is_same_layout = (0..change.keyed().fields().count())
+        .map(Some)
+        .eq(side.iter().copied());
     match (change.old, change.new) {
         _ if is_same_layout => out.0.push(&shape.header(), change),
-        (Some(old), Some(new)) => out.update(shape, &shape.fields(side, old), &shape.fields(side, new)),
+        (Some(old), Some(new)) => {
+            out.update(shape, &shape.fields(side, old), &shape.fields(side, new))
+        }
         (None, Some(new)) => out.whole(shape, Op::Insert, &shape.whole(side, new, Op::Insert)),
         (Some(old), None) => out.whole(shape, Op::Delete, &shape.whole(side, old, Op::Delete)),
         (None, None) => {}

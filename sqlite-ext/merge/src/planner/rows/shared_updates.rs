@@ -32,23 +32,39 @@ fn row_id(header: &TableHeader<'_>, change: &Change<'_>) -> RowId {
 /// Returns the tables with integer ids in which a side has updated rows.
 fn updated_tables((changes, _, schema): Side<'_>) -> BTreeSet<&str> {
     let has_ids = |name: &&str| {
-        schema.table(name).is_some_and(|table| table.kind == TableKind::Ordinary && table.rowid_alias.is_some())
+        schema
+            .table(name)
+            .is_some_and(|table| table.kind == TableKind::Ordinary && table.rowid_alias.is_some())
     };
-    let updated = changes.sections().iter().filter(|section| section.updates > 0);
-    updated.map(|section| section.header().name).filter(has_ids).collect()
+    let updated = changes
+        .sections()
+        .iter()
+        .filter(|section| section.updates > 0);
+    updated
+        .map(|section| section.header().name)
+        .filter(has_ids)
+        .collect()
 }
 
 /// Returns the ids of each side's updated rows, if the other side changes them, refers to them, or
 /// takes away their new parent.
 pub fn find(rules: &Rules, sides: [Side<'_>; 2]) -> Result<[IdsByTable; 2]> {
-    let ([(here, ours, our_schema), (there, theirs, their_schema)], tables) = (sides, sides.map(updated_tables));
+    let ([(here, ours, our_schema), (there, theirs, their_schema)], tables) =
+        (sides, sides.map(updated_tables));
     if here.rows() == 0 || there.rows() == 0 || tables.iter().all(BTreeSet::is_empty) {
         return Ok(Default::default());
     }
     let our_keys = &ReusedKeys::new(ours, our_schema, rules)?;
-    let their_keys = if our_schema == their_schema { our_keys } else { &ReusedKeys::new(theirs, their_schema, rules)? };
+    let their_keys = if our_schema == their_schema {
+        our_keys
+    } else {
+        &ReusedKeys::new(theirs, their_schema, rules)?
+    };
     let (here, there) = ((here, our_keys), (there, their_keys));
-    Ok([of_side(&tables[0], here, there)?, of_side(&tables[1], there, here)?])
+    Ok([
+        of_side(&tables[0], here, there)?,
+        of_side(&tables[1], there, here)?,
+    ])
 }
 
 fn of_side(
@@ -60,18 +76,30 @@ fn of_side(
     if tables.is_empty() {
         return Ok(shared);
     }
-    let (mut filter, mut changed, mut referenced) =
-        (KeyFilter::with_capacity(own.rows()), HashMap::new(), HashSet::new());
+    let (mut filter, mut changed, mut referenced) = (
+        KeyFilter::with_capacity(own.rows()),
+        HashMap::new(),
+        HashSet::new(),
+    );
     own.for_each(&mut |header, change| {
         if change.op != Op::Insert {
-            for row in own_keys.parents(&header, &change).chain([row_id(&header, &change)]) {
+            for row in own_keys
+                .parents(&header, &change)
+                .chain([row_id(&header, &change)])
+            {
                 filter.insert(&row);
             }
         }
     })?;
     other.for_each(&mut |header, change| {
-        changed.extend(Some((row_id(&header, &change), change.op)).filter(|(row, _)| filter.may_contain(row)));
-        referenced.extend(other_keys.parents(&header, &change).filter(|row| filter.may_contain(row)));
+        changed.extend(
+            Some((row_id(&header, &change), change.op)).filter(|(row, _)| filter.may_contain(row)),
+        );
+        referenced.extend(
+            other_keys
+                .parents(&header, &change)
+                .filter(|row| filter.may_contain(row)),
+        );
     })?;
     if changed.is_empty() && referenced.is_empty() {
         return Ok(shared);
@@ -79,19 +107,29 @@ fn of_side(
     // A policy may restore a deleted row, with its references.
     own.for_each(&mut |header, change| {
         if change.op == Op::Delete && changed.get(&row_id(&header, &change)) == Some(&Op::Update) {
-            referenced.extend(own_keys.parents(&header, &Change { new: change.old, ..change }));
+            referenced.extend(own_keys.parents(
+                &header,
+                &Change {
+                    new: change.old,
+                    ..change
+                },
+            ));
         }
     })?;
     own.for_each(&mut |header, change| {
-        let (row, is_lost) =
-            (row_id(&header, &change), |parent| changed.get(&parent).is_some_and(|op| *op != Op::Update));
+        let (row, is_lost) = (row_id(&header, &change), |parent| {
+            changed.get(&parent).is_some_and(|op| *op != Op::Update)
+        });
         if change.op == Op::Update
             && tables.contains(header.name)
             && (changed.contains_key(&row)
                 || referenced.contains(&row)
                 || own_keys.parents(&header, &change).any(is_lost))
         {
-            shared.entry(row.0).or_default().extend(integer_key(&header, &change));
+            shared
+                .entry(row.0)
+                .or_default()
+                .extend(integer_key(&header, &change));
         }
     })?;
     Ok(shared)
@@ -99,7 +137,10 @@ fn of_side(
 
 /// Returns a conflict for each of the `shared` ids that has passed to another row, as a unique name
 /// shows. One transaction that deletes and inserts leaves no other trace of that.
-pub fn exchanged_ids([base, ours, theirs]: [&Snapshot; 3], shared: &[IdsByTable; 2]) -> Result<Vec<Conflict>> {
+pub fn exchanged_ids(
+    [base, ours, theirs]: [&Snapshot; 3],
+    shared: &[IdsByTable; 2],
+) -> Result<Vec<Conflict>> {
     let (schema, mut conflicts) = (schema_of(base)?, Vec::new());
     for (side, tables) in [ours, theirs]
         .into_iter()
@@ -108,18 +149,29 @@ pub fn exchanged_ids([base, ours, theirs]: [&Snapshot; 3], shared: &[IdsByTable;
     {
         let (before, after) = (to_snapshot(base)?, to_snapshot(side)?);
         let keys = constraints::read(&before, base, &Rules::default())?.unique_keys;
-        for ((table, ids), (of, key)) in tables.iter().flat_map(|table| keys.iter().map(move |key| (table, key))) {
-            let ([column], true) = (&key[..], table.eq_ignore_ascii_case(of)) else { continue };
-            let (from, name) = (quote_identifier(table), format!("t.{}", quote_identifier(column)));
+        for ((table, ids), (of, key)) in tables
+            .iter()
+            .flat_map(|table| keys.iter().map(move |key| (table, key)))
+        {
+            let ([column], true) = (&key[..], table.eq_ignore_ascii_case(of)) else {
+                continue;
+            };
+            let (from, name) = (
+                quote_identifier(table),
+                format!("t.{}", quote_identifier(column)),
+            );
             let queries = [
-                format!("SELECT {name} FROM {from} t WHERE _rowid_ = ? AND typeof({name}) = 'text'"),
+                format!(
+                    "SELECT {name} FROM {from} t WHERE _rowid_ = ? AND typeof({name}) = 'text'"
+                ),
                 format!("SELECT 1 FROM {from} t WHERE _rowid_ <> ? AND {name} = ?"),
             ];
             let mut moved = BTreeSet::<&i64>::new();
             for (one, other) in [(&before, &after), (&after, &before)] {
-                let (Some(mut read), Some(mut find)) =
-                    (prepare_if_valid(one, &queries[0])?, prepare_if_valid(other, &queries[1])?)
-                else {
+                let (Some(mut read), Some(mut find)) = (
+                    prepare_if_valid(one, &queries[0])?,
+                    prepare_if_valid(other, &queries[1])?,
+                ) else {
                     continue;
                 };
                 for id in ids {
@@ -132,11 +184,14 @@ pub fn exchanged_ids([base, ours, theirs]: [&Snapshot; 3], shared: &[IdsByTable;
                 "a value of the unique key {table}.{column} has moved to another id, so the other side's edits of this \
                  id and its references to it may reach another row"
             );
-            conflicts.extend(
-                moved
-                    .iter()
-                    .map(|id| Conflict::new(Kind::Both, table, format!(r#"{{"_rowid_":{id}}}"#), Some(reason.clone()))),
-            );
+            conflicts.extend(moved.iter().map(|id| {
+                Conflict::new(
+                    Kind::Both,
+                    table,
+                    format!(r#"{{"_rowid_":{id}}}"#),
+                    Some(reason.clone()),
+                )
+            }));
         }
     }
     Ok(conflicts)

@@ -59,8 +59,12 @@ pub struct MergedValues {
 impl MergedValues {
     /// Returns the row under the policies 'ours' and 'theirs'.
     pub fn rows(&self) -> [Vec<Field<'_>>; 2] {
-        [&self.ours, &self.theirs]
-            .map(|row| Record::parse(row, self.width).expect("a field for each column").fields().collect())
+        [&self.ours, &self.theirs].map(|row| {
+            Record::parse(row, self.width)
+                .expect("a field for each column")
+                .fields()
+                .collect()
+        })
     }
 }
 
@@ -73,18 +77,38 @@ pub struct Context<'c> {
 }
 
 impl<'t> ValueRules<'t> {
-    pub fn new(merged: &'t MergedTable, lineage: &Lineage, by_rowid: bool, context: &Context<'_>) -> ValueRules<'t> {
-        let (Context { rules, counters, may_repeat }, table) = (context, &merged.table.name);
+    pub fn new(
+        merged: &'t MergedTable,
+        lineage: &Lineage,
+        by_rowid: bool,
+        context: &Context<'_>,
+    ) -> ValueRules<'t> {
+        let (
+            Context {
+                rules,
+                counters,
+                may_repeat,
+            },
+            table,
+        ) = (context, &merged.table.name);
         let columns = || merged.table.changeset_columns();
         let time_of = |column: &Column| match rules.of_column(table, &column.name) {
-            Some(Rule::NewestBy(time)) => columns().position(|(_, known)| known.name.eq_ignore_ascii_case(time)),
+            Some(Rule::NewestBy(time)) => {
+                columns().position(|(_, known)| known.name.eq_ignore_ascii_case(time))
+            }
             _ => None,
         };
-        let times: Vec<usize> = columns().filter_map(|(_, column)| time_of(column)).collect();
+        let times: Vec<usize> = columns()
+            .filter_map(|(_, column)| time_of(column))
+            .collect();
         let fields = columns().enumerate().map(|(at, (n, column))| {
             let (here, _) = merged.from_ours[n].zip(merged.from_theirs[n])?;
             // Both sides may have filled a new column with the same migration.
-            let is_new = lineage.ours.as_ref().and_then(|ours| *ours.columns.as_ref()?.get(here)?).is_none();
+            let is_new = lineage
+                .ours
+                .as_ref()
+                .and_then(|ours| *ours.columns.as_ref()?.get(here)?)
+                .is_none();
             let method = match rules.own(table, &column.name) {
                 Some(Rule::Sum) if is_new => Method::Plain,
                 Some(Rule::Sum) if *may_repeat => Method::Counted,
@@ -96,20 +120,41 @@ impl<'t> ValueRules<'t> {
                 }
                 _ if times.contains(&at) => Method::Extreme(Ordering::Greater),
                 None if !is_new && counters.has(table, &column.name) => Method::Counted,
-                _ => time_of(column).map_or(Method::Plain, |time| Method::NewestBy(time + usize::from(by_rowid))),
+                _ => time_of(column).map_or(Method::Plain, |time| {
+                    Method::NewestBy(time + usize::from(by_rowid))
+                }),
             };
-            Some((column, if merged.table.key_position(n) == 0 { method } else { Method::Plain }))
+            Some((
+                column,
+                if merged.table.key_position(n) == 0 {
+                    method
+                } else {
+                    Method::Plain
+                },
+            ))
         });
-        ValueRules { table: &merged.table, fields: by_rowid.then_some(None).into_iter().chain(fields).collect() }
+        ValueRules {
+            table: &merged.table,
+            fields: by_rowid.then_some(None).into_iter().chain(fields).collect(),
+        }
     }
 
     /// Merges two inserts of one key, or returns `None` if they may be unrelated rows. That is so
     /// if SQLite may have chosen the key, and a value would be lost.
-    pub fn merge_inserts(&self, shape: &Shape, ours: &[Field<'_>], theirs: &[Field<'_>]) -> Option<MergedValues> {
+    pub fn merge_inserts(
+        &self,
+        shape: &Shape,
+        ours: &[Field<'_>],
+        theirs: &[Field<'_>],
+    ) -> Option<MergedValues> {
         let merged = (!shape.by_rowid).then(|| self.merge(shape, None, ours, theirs))?;
-        let mut lost = merged.conflicting.iter().chain(merged.superseded.iter().map(|(n, _)| n));
-        let is_distinct =
-            |n: &usize| ours[*n] != theirs[*n] && (shape.key[*n] != 0 || self.table.rowid_alias.is_some());
+        let mut lost = merged
+            .conflicting
+            .iter()
+            .chain(merged.superseded.iter().map(|(n, _)| n));
+        let is_distinct = |n: &usize| {
+            ours[*n] != theirs[*n] && (shape.key[*n] != 0 || self.table.rowid_alias.is_some())
+        };
         (!lost.any(is_distinct)).then_some(merged)
     }
 
@@ -122,33 +167,83 @@ impl<'t> ValueRules<'t> {
         ours: &[Field<'_>],
         theirs: &[Field<'_>],
     ) -> MergedValues {
-        let mut merged = MergedValues { width: ours.len(), ..MergedValues::default() };
-        let value = |side: &[Field<'_>], n: usize| side[n].value().or_else(|| base?[n].value()).map(Value::into_owned);
-        let order = |n: usize| compare(value(ours, n)?, value(theirs, n)?, &self.fields[n]?.0.collation);
+        let mut merged = MergedValues {
+            width: ours.len(),
+            ..MergedValues::default()
+        };
+        let value = |side: &[Field<'_>], n: usize| {
+            side[n]
+                .value()
+                .or_else(|| base?[n].value())
+                .map(Value::into_owned)
+        };
+        let order = |n: usize| {
+            compare(
+                value(ours, n)?,
+                value(theirs, n)?,
+                &self.fields[n]?.0.collation,
+            )
+        };
         for (n, (here, there)) in ours.iter().zip(theirs).enumerate() {
-            let Some((column, method)) = self.fields[n].filter(|_| here.is_defined() && there.is_defined()) else {
-                let field = [there, here].into_iter().chain(base.map(|base| &base[n])).find(|field| field.is_defined());
+            let Some((column, method)) =
+                self.fields[n].filter(|_| here.is_defined() && there.is_defined())
+            else {
+                let field = [there, here]
+                    .into_iter()
+                    .chain(base.map(|base| &base[n]))
+                    .find(|field| field.is_defined());
                 let is_conflict = base.is_none() && here != there;
                 merged.conflicting.extend(is_conflict.then_some(n));
-                merged.ours.extend(if is_conflict { here } else { field.unwrap_or(here) }.bytes());
+                merged.ours.extend(
+                    if is_conflict {
+                        here
+                    } else {
+                        field.unwrap_or(here)
+                    }
+                    .bytes(),
+                );
                 merged.theirs.extend(field.unwrap_or(there).bytes());
                 continue;
             };
-            let start = base.and_then(|base| base[n].value()).unwrap_or(Value::Integer(0));
-            let winner = |order: Ordering, wanted| if order == wanted { here } else { there }.value();
+            let start = base
+                .and_then(|base| base[n].value())
+                .unwrap_or(Value::Integer(0));
+            let winner =
+                |order: Ordering, wanted| if order == wanted { here } else { there }.value();
             let result = match method {
                 Method::Sum | Method::Counted if here.is_null() && there.is_null() => here.value(),
                 Method::Sum => sum(&start, here, there),
-                Method::Counted => here.value().filter(|value| here == there && *value == start),
+                Method::Counted => here
+                    .value()
+                    .filter(|value| here == there && *value == start),
                 _ if here == there => here.value(),
                 Method::Plain => None,
                 Method::Prefer(is_ours) => {
-                    merged.superseded.push((n, if is_ours { Resolution::Omitted } else { Resolution::Replaced }));
-                    if is_ours == shape.is_swapped { there } else { here }.value()
+                    merged.superseded.push((
+                        n,
+                        if is_ours {
+                            Resolution::Omitted
+                        } else {
+                            Resolution::Replaced
+                        },
+                    ));
+                    if is_ours == shape.is_swapped {
+                        there
+                    } else {
+                        here
+                    }
+                    .value()
                 }
                 Method::Extreme(wanted) => order(n).and_then(|order| winner(order, wanted)),
                 Method::NewestBy(time) => order(time).and_then(|order| {
-                    merged.superseded.push((n, if order.is_gt() { Resolution::Omitted } else { Resolution::Replaced }));
+                    merged.superseded.push((
+                        n,
+                        if order.is_gt() {
+                            Resolution::Omitted
+                        } else {
+                            Resolution::Replaced
+                        },
+                    ));
                     winner(order, Ordering::Greater)
                 }),
             };
@@ -159,9 +254,10 @@ impl<'t> ValueRules<'t> {
                 merged.ours.extend(here.bytes());
                 merged.theirs.extend(there.bytes());
                 merged.conflicting.push(n);
-                merged
-                    .rules
-                    .extend((method == Method::Counted).then(|| format!("{}.{}=sum", self.table.name, column.name)));
+                merged.rules.extend(
+                    (method == Method::Counted)
+                        .then(|| format!("{}.{}=sum", self.table.name, column.name)),
+                );
                 merged.reason = merged.reason.or_else(|| self.reason(&column.name, method));
             }
         }
@@ -173,7 +269,9 @@ impl<'t> ValueRules<'t> {
         Some(match method {
             Method::Plain | Method::Prefer(_) => return None,
             Method::Counted => {
-                format!("{name} is a counter; maniac_merge_rule('{name}', 'sum') adds independent changes")
+                format!(
+                    "{name} is a counter; maniac_merge_rule('{name}', 'sum') adds independent changes"
+                )
             }
             Method::Sum => format!("the sum of {name} overflows, or a value is not a number"),
             Method::Extreme(_) => format!("the values of {name} cannot be ordered"),
@@ -187,8 +285,15 @@ fn sum(base: &Value<'_>, ours: &Field<'_>, theirs: &Field<'_>) -> Option<Value<'
 }
 
 /// Returns the index of the value, ours or theirs, that a rule chooses without any other input.
-pub fn winner(rule: &Rule, [ours, theirs]: [&Value<'_>; 2], collation: &Collation) -> Option<usize> {
-    let order = || compare(ours.clone(), theirs.clone(), collation).or((ours == theirs).then_some(Ordering::Equal));
+pub fn winner(
+    rule: &Rule,
+    [ours, theirs]: [&Value<'_>; 2],
+    collation: &Collation,
+) -> Option<usize> {
+    let order = || {
+        compare(ours.clone(), theirs.clone(), collation)
+            .or((ours == theirs).then_some(Ordering::Equal))
+    };
     Some(usize::from(match rule {
         Rule::Prefer(side) => *side == Policy::Theirs,
         Rule::Max => order()?.is_lt(),
@@ -199,11 +304,16 @@ pub fn winner(rule: &Rule, [ours, theirs]: [&Value<'_>; 2], collation: &Collatio
 
 /// Orders two values of one kind. Returns `None` for a tie, for NULL, and for an unknown collation.
 fn compare(ours: Value<'_>, theirs: Value<'_>, collation: &Collation) -> Option<Ordering> {
-    let is_known = matches!(collation, Collation::Binary | Collation::NoCase | Collation::Rtrim);
+    let is_known = matches!(
+        collation,
+        Collation::Binary | Collation::NoCase | Collation::Rtrim
+    );
     let order = match (normalize(ours, collation), normalize(theirs, collation)) {
         (Value::Text(ours), Value::Text(theirs)) if is_known => ours.cmp(&theirs),
         (Value::Blob(ours), Value::Blob(theirs)) => ours.cmp(&theirs),
-        (ours, theirs) => (Number::of(&ours)? - Number::of(&theirs)?).real().partial_cmp(&0.0)?,
+        (ours, theirs) => (Number::of(&ours)? - Number::of(&theirs)?)
+            .real()
+            .partial_cmp(&0.0)?,
     };
     order.is_ne().then_some(order)
 }

@@ -14,7 +14,9 @@ use std::sync::Arc;
 
 use maniac_changeset::{NULL_KEY_PREFIX, Writer};
 use maniac_diff::TableMatch;
-use maniac_sqlite_format::{Affinity, Collation, Column, Generated, KeyPart, ROWID_NAMES, Schema, SchemaRow, Table};
+use maniac_sqlite_format::{
+    Affinity, Collation, Column, Generated, KeyPart, ROWID_NAMES, Schema, SchemaRow, Table,
+};
 use maniac_store::Snapshot;
 
 use super::searches::Searches;
@@ -36,8 +38,10 @@ use crate::virtual_tables::replaced::Replacements;
 use crate::virtual_tables::replaced::ShadowRule;
 use crate::virtual_tables::triggers::{self, feeds};
 
-const INCOMPLETE: &str = "it does not index exactly the rows of its table (either policy rebuilds it from all rows)";
-const RENUMBERED: &str = "it indexes some of the rows of a table whose rowids are not its key, and change in a merge";
+const INCOMPLETE: &str =
+    "it does not index exactly the rows of its table (either policy rebuilds it from all rows)";
+const RENUMBERED: &str =
+    "it indexes some of the rows of a table whose rowids are not its key, and change in a merge";
 
 /// The inputs and outputs of merging virtual tables. If a virtual table is merged by row, its
 /// lineage and decision are rewritten to have the columns of those rows.
@@ -84,14 +88,23 @@ impl Merge<'_> {
     /// Decides how to merge each virtual table. The schema must already have been planned.
     pub fn run(mut self) -> Result<Replacements> {
         let base = virtual_tables(&self.schemas.base);
-        let (ours, theirs) = (virtual_tables(&self.schemas.ours), virtual_tables(&self.schemas.theirs));
+        let (ours, theirs) = (
+            virtual_tables(&self.schemas.ours),
+            virtual_tables(&self.schemas.theirs),
+        );
         let mut replaced = Replacements::default();
         for n in 0..self.lineages.len() {
             let lineage = &self.lineages[n];
-            let side =
-                |present: &Option<SideTable>| present.as_ref().map(|present| present.table.name.to_ascii_lowercase());
+            let side = |present: &Option<SideTable>| {
+                present
+                    .as_ref()
+                    .map(|present| present.table.name.to_ascii_lowercase())
+            };
             let trio = Versions {
-                base: lineage.base.as_ref().and_then(|table| base.get(&table.name.to_ascii_lowercase())),
+                base: lineage
+                    .base
+                    .as_ref()
+                    .and_then(|table| base.get(&table.name.to_ascii_lowercase())),
                 ours: side(&lineage.ours).and_then(|name| ours.get(&name)),
                 theirs: side(&lineage.theirs).and_then(|name| theirs.get(&name)),
             };
@@ -104,11 +117,20 @@ impl Merge<'_> {
     }
 
     fn rebuild_after_conflicts(&mut self, n: usize, ours: Option<&VirtualTable>) -> Result<()> {
-        if let Some(ours @ VirtualTable { content: Content::External { .. }, table, .. }) = ours
+        if let Some(
+            ours @ VirtualTable {
+                content: Content::External { .. },
+                table,
+                ..
+            },
+        ) = ours
             && self.may_resolve
             && !self.decisions[n].drop
             && !self.searches.contains(&table.name)
-            && !self.plan.indexes.contains(&Index { table: table.name.clone(), step: IndexStep::Rebuild })
+            && !self.plan.indexes.contains(&Index {
+                table: table.name.clone(),
+                step: IndexStep::Rebuild,
+            })
             && self.is_complete(ours, self.ours)?
         {
             self.then(ours, IndexStep::RebuildAfterConflicts);
@@ -117,22 +139,32 @@ impl Merge<'_> {
     }
 
     fn refuse(&mut self, table: &VirtualTable, reason: &str) {
-        let reason =
-            format!("{reason}; to merge the rest, drop this table on both branches and recreate it afterwards");
-        self.plan.refusals.push(Conflict::of_virtual_table(&table.table.name, &reason));
+        let reason = format!(
+            "{reason}; to merge the rest, drop this table on both branches and recreate it afterwards"
+        );
+        self.plan
+            .refusals
+            .push(Conflict::of_virtual_table(&table.table.name, &reason));
     }
 
     fn then(&mut self, table: &VirtualTable, step: IndexStep) {
-        self.plan.indexes.push(Index { table: table.table.name.clone(), step });
+        self.plan.indexes.push(Index {
+            table: table.table.name.clone(),
+            step,
+        });
     }
 
     fn decide(&mut self, n: usize, trio: &Versions<'_>, replaced: &mut Replacements) -> Result<()> {
         if trio.each().all(|table| table.known) {
             for table in trio.each().flat_map(|table| &table.storage) {
-                replaced.rules.insert(table.name.to_ascii_lowercase(), ShadowRule::Dropped);
+                replaced
+                    .rules
+                    .insert(table.name.to_ascii_lowercase(), ShadowRule::Dropped);
             }
         }
-        let Decision { make, drop, rows, .. } = self.decisions[n];
+        let Decision {
+            make, drop, rows, ..
+        } = self.decisions[n];
         if let Some(ours) = trio.ours.filter(|_| !make && !drop)
             && self.leave_to_triggers(ours)
         {
@@ -166,32 +198,58 @@ impl Merge<'_> {
             Content::Opaque => index.known,
             // A row that was deleted and inserted again keeps its new rowid, unlike its old entry.
             Content::Documents { .. } | Content::Entries { .. } => {
-                self.omitted.has(maintained) || schema.table(maintained).is_some_and(|table| has_hidden_rowid(table))
+                self.omitted.has(maintained)
+                    || schema
+                        .table(maintained)
+                        .is_some_and(|table| has_hidden_rowid(table))
             }
         };
         if self.plan.allows_temp_triggers
-            && triggers::maintained_table(&writers, name).is_some_and(|table| is_changed(table) && is_source(table))
-            && writers.iter().all(|(trigger, _)| self.schemas.base.rows.iter().any(|row| row.sql == trigger.sql))
-            && !index.shadow("config").is_some_and(|settings| is_changed(&settings.name))
+            && triggers::maintained_table(&writers, name)
+                .is_some_and(|table| is_changed(table) && is_source(table))
+            && writers.iter().all(|(trigger, _)| {
+                self.schemas
+                    .base
+                    .rows
+                    .iter()
+                    .any(|row| row.sql == trigger.sql)
+            })
+            && !index
+                .shadow("config")
+                .is_some_and(|settings| is_changed(&settings.name))
         {
-            self.plan.index_triggers.extend(writers.iter().filter_map(|(row, _)| SchemaObject::of(row)));
+            self.plan
+                .index_triggers
+                .extend(writers.iter().filter_map(|(row, _)| SchemaObject::of(row)));
             self.then(index, IndexStep::Write);
             return true;
         }
         let is_torn = !self.searches.contains(name)
             && !matches!(index.content, Content::External { .. })
-            && index.storage.iter().any(|table| self.omitted.unselected.contains(&table.name.to_ascii_lowercase()))
-            && writers.iter().any(|(trigger, _)| is_changed(&trigger.table_name));
+            && index.storage.iter().any(|table| {
+                self.omitted
+                    .unselected
+                    .contains(&table.name.to_ascii_lowercase())
+            })
+            && writers
+                .iter()
+                .any(|(trigger, _)| is_changed(&trigger.table_name));
         if is_torn {
-            let reason =
-                "its triggers cannot be run alone, so it would not match a part of the changes; take all of them";
-            self.plan.refusals.push(Conflict::of_virtual_table(name, reason));
+            let reason = "its triggers cannot be run alone, so it would not match a part of the changes; take all of them";
+            self.plan
+                .refusals
+                .push(Conflict::of_virtual_table(name, reason));
         }
         is_torn
     }
 
     /// Plans to copy their whole content into a newly created virtual table.
-    fn take_over(&mut self, n: usize, theirs: &VirtualTable, replaced: &mut Replacements) -> Result<()> {
+    fn take_over(
+        &mut self,
+        n: usize,
+        theirs: &VirtualTable,
+        replaced: &mut Replacements,
+    ) -> Result<()> {
         let name = &theirs.table.name;
         let mut out = Writer::new();
         let mut has_settings = true;
@@ -212,8 +270,13 @@ impl Merge<'_> {
             Content::External { .. } if self.is_complete(theirs, self.theirs)? => {
                 self.then(theirs, IndexStep::Rebuild);
             }
-            Content::External { table, .. } if self.changed_here.contains(&table.to_ascii_lowercase()) => {
-                self.refuse(theirs, "it indexes some of the rows of a table that changed here");
+            Content::External { table, .. }
+                if self.changed_here.contains(&table.to_ascii_lowercase()) =>
+            {
+                self.refuse(
+                    theirs,
+                    "it indexes some of the rows of a table that changed here",
+                );
                 return Ok(());
             }
             Content::External { .. } if self.is_renumbered(theirs) => {
@@ -236,7 +299,9 @@ impl Merge<'_> {
         }
         replaced.whole.append(&mut out.take());
         if let Some(settings) = theirs.shadow("config").filter(|_| has_settings) {
-            replaced.rules.insert(settings.name.to_ascii_lowercase(), ShadowRule::Settings);
+            replaced
+                .rules
+                .insert(settings.name.to_ascii_lowercase(), ShadowRule::Settings);
             self.whole_from_source(&settings.name);
             self.then(theirs, IndexStep::Configure);
         }
@@ -245,11 +310,23 @@ impl Merge<'_> {
 
     /// Plans to copy all their rows of a table.
     fn whole_from_source(&mut self, name: &str) {
-        let named =
-            |lineage: &Lineage| lineage.theirs.as_ref().is_some_and(|side| side.table.name.eq_ignore_ascii_case(name));
-        let decision = self.lineages.iter().zip(&mut *self.decisions).find(|(lineage, _)| named(lineage));
+        let named = |lineage: &Lineage| {
+            lineage
+                .theirs
+                .as_ref()
+                .is_some_and(|side| side.table.name.eq_ignore_ascii_case(name))
+        };
+        let decision = self
+            .lineages
+            .iter()
+            .zip(&mut *self.decisions)
+            .find(|(lineage, _)| named(lineage));
         if let Some((lineage, decision)) = decision {
-            Decision { merged: decision.merged, rows: decision.rows, .. } = Decision::theirs(lineage, RowsFrom::Theirs);
+            Decision {
+                merged: decision.merged,
+                rows: decision.rows,
+                ..
+            } = Decision::theirs(lineage, RowsFrom::Theirs);
         }
     }
 
@@ -267,7 +344,11 @@ impl Merge<'_> {
                 collation: Collation::Binary,
                 generated: Generated::No,
             };
-            let key = KeyPart { column: 0, collation: Collation::Binary, descending: false };
+            let key = KeyPart {
+                column: 0,
+                collation: Collation::Binary,
+                descending: false,
+            };
             Arc::new(Table {
                 columns: columns.iter().map(column).collect(),
                 key: has_key.then_some(key).into_iter().collect(),
@@ -277,23 +358,37 @@ impl Merge<'_> {
         let lineage = &mut self.lineages[n];
         if let Some(theirs) = &lineage.theirs {
             let mut schema: Schema = (*self.schemas.theirs).clone();
-            for table in schema.tables.iter_mut().filter(|table| table.name == theirs.table.name) {
+            for table in schema
+                .tables
+                .iter_mut()
+                .filter(|table| table.name == theirs.table.name)
+            {
                 *table = with_rows(table);
             }
             self.schemas.theirs = Arc::new(schema);
         }
         lineage.base = lineage.base.as_ref().map(with_rows);
-        for present in [&mut lineage.ours, &mut lineage.theirs].into_iter().flatten() {
+        for present in [&mut lineage.ours, &mut lineage.theirs]
+            .into_iter()
+            .flatten()
+        {
             present.table = with_rows(&present.table);
         }
         let decision = &mut self.decisions[n];
         if decision.make {
             decision.rows = RowsFrom::Theirs;
         }
-        let merged = decision.merged.take().map(|merged| with_rows(&merged.table));
+        let merged = decision
+            .merged
+            .take()
+            .map(|merged| with_rows(&merged.table));
         decision.merged = merged.map(|table| {
             let same = identity(&table);
-            MergedTable { table, from_ours: same.clone(), from_theirs: same }
+            MergedTable {
+                table,
+                from_ours: same.clone(),
+                from_theirs: same,
+            }
         });
     }
 
@@ -306,7 +401,10 @@ impl Merge<'_> {
         replaced: &mut Replacements,
     ) -> Result<()> {
         let name = &ours.table.name;
-        let (here, there) = (trio.touched(self.changed_here), trio.touched(self.changed_there));
+        let (here, there) = (
+            trio.touched(self.changed_here),
+            trio.touched(self.changed_there),
+        );
         if !there {
             return self.index_of_other_table(ours, Some(theirs), false);
         }
@@ -317,8 +415,12 @@ impl Merge<'_> {
             Content::Documents { columns } => {
                 self.set_columns(n, columns, false);
                 for table in trio.each() {
-                    let content = table.shadow("content").map(|table| table.name.to_ascii_lowercase());
-                    replaced.rules.extend(content.map(|content| (content, ShadowRule::Documents(name.clone()))));
+                    let content = table
+                        .shadow("content")
+                        .map(|table| table.name.to_ascii_lowercase());
+                    replaced.rules.extend(
+                        content.map(|content| (content, ShadowRule::Documents(name.clone()))),
+                    );
                 }
                 // If a trigger writes to the table, assume that its rowids are another table's
                 // keys.
@@ -333,20 +435,31 @@ impl Merge<'_> {
                 self.set_columns(n, columns, true);
                 // If both sides recreated the table differently from the ancestor, it starts empty.
                 let base = trio.base.filter(|base| base.content == ours.content);
-                let before = base.map(|table| read::entries(self.base, table)).transpose()?.unwrap_or_default();
-                let (one, mut other) = (read::entries(self.ours, ours)?, read::entries(self.theirs, theirs)?);
+                let before = base
+                    .map(|table| read::entries(self.base, table))
+                    .transpose()?
+                    .unwrap_or_default();
+                let (one, mut other) = (
+                    read::entries(self.ours, ours)?,
+                    read::entries(self.theirs, theirs)?,
+                );
                 let sources = self
                     .schemas
                     .ours
                     .tables
                     .iter()
                     .filter(|table| feeds(&self.schemas.ours, &self.plan.rules, table, name));
-                for id in sources.filter_map(|table| self.omitted.rows.get(&table.name.to_ascii_lowercase())).flatten()
+                for id in sources
+                    .filter_map(|table| self.omitted.rows.get(&table.name.to_ascii_lowercase()))
+                    .flatten()
                 {
                     other.remove(id);
                     other.extend(before.get(id).map(|entry| (*id, entry.clone())));
                 }
-                for (added, after) in [(&mut replaced.base_to_ours, &one), (&mut replaced.base_to_theirs, &other)] {
+                for (added, after) in [
+                    (&mut replaced.base_to_ours, &one),
+                    (&mut replaced.base_to_theirs, &other),
+                ] {
                     let mut out = Writer::new();
                     read::changes(name, columns.len(), &before, after, &mut out);
                     added.append(&mut out.take());
@@ -356,7 +469,12 @@ impl Merge<'_> {
             Content::External { table, .. } => {
                 let content_changed = self.changed_here.contains(&table.to_ascii_lowercase());
                 let may_copy = !self.omitted.has(table) && !self.is_script;
-                if may_copy && !here && !content_changed && !self.is_view(table) && !self.is_renumbered(theirs) {
+                if may_copy
+                    && !here
+                    && !content_changed
+                    && !self.is_view(table)
+                    && !self.is_renumbered(theirs)
+                {
                     self.take_rows(ours, theirs, replaced);
                 } else {
                     self.index_of_other_table(ours, Some(theirs), true)?;
@@ -370,7 +488,10 @@ impl Merge<'_> {
                 // Identical changes on both sides do not conflict.
                 let differing = scan::changes(self.ours, self.theirs)?.0.tables();
                 if trio.touched(&differing) {
-                    self.refuse(ours, "both branches changed it, and its content can't be merged");
+                    self.refuse(
+                        ours,
+                        "both branches changed it, and its content can't be merged",
+                    );
                 }
             }
         }
@@ -378,7 +499,9 @@ impl Merge<'_> {
     }
 
     fn take_settings(&mut self, ours: &VirtualTable, replaced: &mut Replacements) {
-        let settings = ours.shadow("config").map(|settings| settings.name.to_ascii_lowercase());
+        let settings = ours
+            .shadow("config")
+            .map(|settings| settings.name.to_ascii_lowercase());
         if let Some(settings) = settings.filter(|settings| self.changed_there.contains(settings)) {
             replaced.rules.insert(settings, ShadowRule::Settings);
             self.then(ours, IndexStep::Configure);
@@ -386,11 +509,18 @@ impl Merge<'_> {
     }
 
     /// Takes their changes of the shadow tables unmodified, because our side has made none.
-    fn take_rows(&mut self, ours: &VirtualTable, theirs: &VirtualTable, replaced: &mut Replacements) {
+    fn take_rows(
+        &mut self,
+        ours: &VirtualTable,
+        theirs: &VirtualTable,
+        replaced: &mut Replacements,
+    ) {
         for table in ours.storage.iter().chain(&theirs.storage) {
             replaced.rules.remove(&table.name.to_ascii_lowercase());
         }
-        self.plan.indexes.retain(|index| index.table != ours.table.name);
+        self.plan
+            .indexes
+            .retain(|index| index.table != ours.table.name);
         self.then(ours, IndexStep::Reread);
     }
 
@@ -404,67 +534,118 @@ impl Merge<'_> {
     ) -> Result<()> {
         // The format for rows with a NULL key has the rowid first, and then all columns.
         let by_rowid = |table: &Arc<Table>| {
-            Arc::new(Table { name: format!("{NULL_KEY_PREFIX}{}", table.name), key: Vec::new(), ..(**table).clone() })
+            Arc::new(Table {
+                name: format!("{NULL_KEY_PREFIX}{}", table.name),
+                key: Vec::new(),
+                ..(**table).clone()
+            })
         };
         for table in theirs.storage_with_hidden_rowids() {
             let old = ours.and_then(|ours| ours.storage.iter().find(|old| old.sql == table.sql));
             if old.is_none() {
                 self.plan.push_for_table("DELETE FROM", &table.name);
             }
-            let columns = identity(table).into_iter().map(|column| old.and(column)).collect();
-            let pair = TableMatch { old: old.map(by_rowid), new: Some(by_rowid(table)), columns };
-            scan::append_table(self.ours, self.theirs, &pair, &mut self.plan.by_hidden_rowid)?;
-            replaced.rules.insert(table.name.to_ascii_lowercase(), ShadowRule::Dropped);
+            let columns = identity(table)
+                .into_iter()
+                .map(|column| old.and(column))
+                .collect();
+            let pair = TableMatch {
+                old: old.map(by_rowid),
+                new: Some(by_rowid(table)),
+                columns,
+            };
+            scan::append_table(
+                self.ours,
+                self.theirs,
+                &pair,
+                &mut self.plan.by_hidden_rowid,
+            )?;
+            replaced
+                .rules
+                .insert(table.name.to_ascii_lowercase(), ShadowRule::Dropped);
         }
         Ok(())
     }
 
     /// Plans to rebuild our external-content index if the merge makes it stale. `there` is true if
     /// their side has changed the index.
-    fn index_of_other_table(&mut self, ours: &VirtualTable, theirs: Option<&VirtualTable>, there: bool) -> Result<()> {
-        let Content::External { table, .. } = &ours.content else { return Ok(()) };
+    fn index_of_other_table(
+        &mut self,
+        ours: &VirtualTable,
+        theirs: Option<&VirtualTable>,
+        there: bool,
+    ) -> Result<()> {
+        let Content::External { table, .. } = &ours.content else {
+            return Ok(());
+        };
         // If the reverted versions have left the index of a view alone, so does their revert.
-        let content_changed =
-            self.is_view(table) && !self.is_revert || self.changed_there.contains(&table.to_ascii_lowercase());
+        let content_changed = self.is_view(table) && !self.is_revert
+            || self.changed_there.contains(&table.to_ascii_lowercase());
         if !there && !content_changed {
             return Ok(());
         }
         let complete = self.is_complete(ours, self.ours)?
-            && theirs.map(|theirs| self.is_complete(theirs, self.theirs)).transpose()?.unwrap_or(true);
+            && theirs
+                .map(|theirs| self.is_complete(theirs, self.theirs))
+                .transpose()?
+                .unwrap_or(true);
         if complete {
             self.then(ours, IndexStep::Rebuild);
-        } else if there && self.is_pull && unmaintained_indexes(&self.schemas.ours).contains(&ours.table.name) {
-            self.plan.conflicts.push(Conflict::of_object("table", &ours.table.name, INCOMPLETE, Policy::Abort));
+        } else if there
+            && self.is_pull
+            && unmaintained_indexes(&self.schemas.ours).contains(&ours.table.name)
+        {
+            self.plan.conflicts.push(Conflict::of_object(
+                "table",
+                &ours.table.name,
+                INCOMPLETE,
+                Policy::Abort,
+            ));
             self.then(ours, IndexStep::Rebuild);
         } else if there && theirs.is_some_and(|theirs| self.is_renumbered(theirs)) {
             self.refuse(ours, RENUMBERED);
         } else if there {
-            self.refuse(ours, "both branches changed it, and it indexes some of another table's rows");
+            self.refuse(
+                ours,
+                "both branches changed it, and it indexes some of another table's rows",
+            );
         }
         Ok(())
     }
 
     /// Returns true if their index refers to rowids that the merge does not preserve.
     fn is_renumbered(&self, index: &VirtualTable) -> bool {
-        let Content::External { table, .. } = &index.content else { return false };
-        self.changed_there.contains(&table.to_ascii_lowercase()) && index.has_loose_rowids(&self.schemas.theirs)
+        let Content::External { table, .. } = &index.content else {
+            return false;
+        };
+        self.changed_there.contains(&table.to_ascii_lowercase())
+            && index.has_loose_rowids(&self.schemas.theirs)
     }
 
     /// Returns true if `name` is a view, whose rows may change with any table.
     fn is_view(&self, name: &str) -> bool {
-        let is_it = |row: &Arc<SchemaRow>| row.kind == "view" && row.name.eq_ignore_ascii_case(name);
+        let is_it =
+            |row: &Arc<SchemaRow>| row.kind == "view" && row.name.eq_ignore_ascii_case(name);
         self.schemas.ours.rows.iter().any(is_it)
     }
 
     /// Returns false if an external-content index is known not to cover exactly its table's rows.
     fn is_complete(&self, index: &VirtualTable, at: &Snapshot) -> Result<bool> {
-        let Content::External { table, rowid } = &index.content else { return Ok(true) };
+        let Content::External { table, rowid } = &index.content else {
+            return Ok(true);
+        };
         let schema = maniac_history::schema_of(at)?;
-        let (Some(table), Some(sizes)) = (schema.table(table), index.shadow("docsize")) else { return Ok(true) };
-        let alias = table.rowid_alias.map(|column| table.columns[column].name.as_str());
+        let (Some(table), Some(sizes)) = (schema.table(table), index.shadow("docsize")) else {
+            return Ok(true);
+        };
+        let alias = table
+            .rowid_alias
+            .map(|column| table.columns[column].name.as_str());
         let by_rowid = rowid.as_deref().is_none_or(|name| {
             let names = alias.into_iter().chain(ROWID_NAMES);
-            names.into_iter().any(|known| known.eq_ignore_ascii_case(name))
+            names
+                .into_iter()
+                .any(|known| known.eq_ignore_ascii_case(name))
         });
         if !table.is_tracked() || table.without_rowid || !by_rowid {
             return Ok(true);

@@ -21,7 +21,12 @@ pub struct MergedTable {
 }
 
 /// Merges two definitions of a table. The error describes the conflict.
-pub fn merge(base: &Table, ours: &SideTable, theirs: &SideTable, encoding: Encoding) -> Result<MergedTable, String> {
+pub fn merge(
+    base: &Table,
+    ours: &SideTable,
+    theirs: &SideTable,
+    encoding: Encoding,
+) -> Result<MergedTable, String> {
     let (before, here, there) = (read(base)?, read(&ours.table)?, read(&theirs.table)?);
     let (Some(our_columns), Some(their_columns)) = (&ours.columns, &theirs.columns) else {
         return Err("changed on both branches, and its key on one".into());
@@ -35,10 +40,18 @@ pub fn merge(base: &Table, ours: &SideTable, theirs: &SideTable, encoding: Encod
     let columns = columns.merge()?;
     let name = name(base, &ours.table, &theirs.table)?;
     let constraints = constraints(&before.constraints, &here.constraints, &there.constraints)?;
-    let options = chosen(before.options, here.options, there.options).ok_or("its options changed on both branches")?;
+    let options = chosen(before.options, here.options, there.options)
+        .ok_or("its options changed on both branches")?;
 
-    let texts = columns.iter().map(|column| column.text.as_str()).chain(constraints.iter().map(|text| &**text));
-    let sql = format!("CREATE TABLE {}({}) {options}", quote_identifier(&name), texts.collect::<Vec<_>>().join(", "));
+    let texts = columns
+        .iter()
+        .map(|column| column.text.as_str())
+        .chain(constraints.iter().map(|text| &**text));
+    let sql = format!(
+        "CREATE TABLE {}({}) {options}",
+        quote_identifier(&name),
+        texts.collect::<Vec<_>>().join(", ")
+    );
     let table = Table::from_sql(&name, sql.trim_end(), encoding)?;
     Ok(MergedTable {
         table: Arc::new(table),
@@ -56,23 +69,33 @@ fn read(table: &Table) -> Result<TableText<'_>, String> {
 /// conversions: only names have changed, columns were added or dropped, or table constraints were
 /// dropped.
 pub fn only_names_and_columns(base: &Table, other: &SideTable) -> bool {
-    let (Some(before), Some(after)) = (TableText::read(&base.sql), TableText::read(&other.table.sql)) else {
+    let (Some(before), Some(after)) = (
+        TableText::read(&base.sql),
+        TableText::read(&other.table.sql),
+    ) else {
         return false;
     };
-    let Some(columns) = &other.columns else { return false };
+    let Some(columns) = &other.columns else {
+        return false;
+    };
     if before.columns.len() != base.columns.len() || after.columns.len() != columns.len() {
         return false;
     }
     let same_column = |at: usize| match columns[at] {
-        Some(known) => same_statement(before.columns[known].definition, after.columns[at].definition),
+        Some(known) => same_statement(
+            before.columns[known].definition,
+            after.columns[at].definition,
+        ),
         // Copying the rows would re-evaluate a default such as CURRENT_TIMESTAMP.
         None => {
             let column = &other.table.columns[at];
             column.default.is_some() || !column.not_null && column.default_sql.is_none()
         }
     };
-    let alike =
-        |one: &[&str], other: &[&str]| one.iter().all(|one| other.iter().any(|other| same_statement(one, other)));
+    let alike = |one: &[&str], other: &[&str]| {
+        one.iter()
+            .all(|one| other.iter().any(|other| same_statement(one, other)))
+    };
     (0..columns.len()).all(same_column)
         && same_statement(before.options, after.options)
         && alike(&after.constraints, &before.constraints)
@@ -94,29 +117,44 @@ fn name(base: &Table, ours: &Table, theirs: &Table) -> Result<String, String> {
     match (ours == theirs || base == theirs, base == ours) {
         (true, _) => Ok(ours.clone()),
         (false, true) => Ok(theirs.clone()),
-        (false, false) => Err(format!("renamed to \"{ours}\" on this branch, to \"{theirs}\" on the other")),
+        (false, false) => Err(format!(
+            "renamed to \"{ours}\" on this branch, to \"{theirs}\" on the other"
+        )),
     }
 }
 
 /// Returns the constraints of both sides, except those that either has dropped. A constraint that
 /// both have changed is merged token by token.
-fn constraints<'t>(base: &[&str], ours: &[&'t str], theirs: &[&'t str]) -> Result<Vec<Cow<'t, str>>, String> {
+fn constraints<'t>(
+    base: &[&str],
+    ours: &[&'t str],
+    theirs: &[&'t str],
+) -> Result<Vec<Cow<'t, str>>, String> {
     if base.len() == ours.len() && base.len() == theirs.len() {
         let each = base.iter().zip(ours).zip(theirs);
-        if let Some(all) = each.map(|((base, ours), theirs)| chosen(base, ours, theirs)).collect() {
+        if let Some(all) = each
+            .map(|((base, ours), theirs)| chosen(base, ours, theirs))
+            .collect()
+        {
             return Ok(all);
         }
     }
     let has = |list: &[&str], sought: &str| list.iter().any(|one| same_statement(one, sought));
     let added = |side: &[&'t str], other: &[&str]| -> Vec<&'t str> {
-        side.iter().copied().filter(|one| !has(base, one) && !has(other, one)).collect()
+        side.iter()
+            .copied()
+            .filter(|one| !has(base, one) && !has(other, one))
+            .collect()
     };
     let (here, there) = (added(ours, theirs), added(theirs, ours));
     let gone_twice = base.iter().any(|one| !has(ours, one) && !has(theirs, one));
     if gone_twice && !here.is_empty() && !there.is_empty() {
         return Err("a constraint changed differently on both branches".into());
     }
-    let kept = ours.iter().copied().filter(|one| has(theirs, one) || !has(base, one));
+    let kept = ours
+        .iter()
+        .copied()
+        .filter(|one| has(theirs, one) || !has(base, one));
     Ok(kept.chain(there).map(Cow::Borrowed).collect())
 }
 
@@ -149,12 +187,21 @@ impl Columns<'_> {
         for at in 0..self.theirs.2.len() {
             match self.theirs.2[at] {
                 Some(known) if self.ours.2.contains(&Some(known)) => {}
-                Some(known) => self.same(known, self.theirs, at, "dropped on this branch, changed on the other")?,
+                Some(known) => self.same(
+                    known,
+                    self.theirs,
+                    at,
+                    "dropped on this branch, changed on the other",
+                )?,
                 None if self.merged.iter().any(|column| column.theirs == Some(at)) => {}
                 None => self.push(self.theirs, at, None, Some(at)),
             }
         }
-        let mut names: Vec<String> = self.merged.iter().map(|column| column.name.to_ascii_lowercase()).collect();
+        let mut names: Vec<String> = self
+            .merged
+            .iter()
+            .map(|column| column.name.to_ascii_lowercase())
+            .collect();
         names.sort_unstable();
         match names.windows(2).find(|pair| pair[0] == pair[1]) {
             Some(pair) => Err(format!("two columns would be called \"{}\"", pair[0])),
@@ -165,26 +212,55 @@ impl Columns<'_> {
     fn push(&mut self, side: Side<'_>, at: usize, ours: Option<usize>, theirs: Option<usize>) {
         let ColumnText { name, definition } = &side.1.columns[at];
         let text = format!("{name} {definition}").trim_end().to_owned();
-        self.merged.push(Column { name: side.0.columns[at].name.clone(), text, ours, theirs });
+        self.merged.push(Column {
+            name: side.0.columns[at].name.clone(),
+            text,
+            ours,
+            theirs,
+        });
     }
 
     /// Fails with `reason` unless a side's column is unchanged from the ancestor.
     fn same(&self, known: usize, side: Side<'_>, at: usize, reason: &str) -> Result<(), String> {
         let name = &self.base.0.columns[known].name;
         let same = side.0.columns[at].name == *name
-            && same_statement(self.base.1.columns[known].definition, side.1.columns[at].definition);
-        if same { Ok(()) } else { Err(format!("column \"{name}\" {reason}")) }
+            && same_statement(
+                self.base.1.columns[known].definition,
+                side.1.columns[at].definition,
+            );
+        if same {
+            Ok(())
+        } else {
+            Err(format!("column \"{name}\" {reason}"))
+        }
     }
 
     /// Merges a column of the ancestor that our side still has.
     fn known(&mut self, known: usize, here: usize) -> Result<(), String> {
-        let Some(there) = self.theirs.2.iter().position(|column| *column == Some(known)) else {
-            return self.same(known, self.ours, here, "changed on this branch, dropped on the other");
+        let Some(there) = self
+            .theirs
+            .2
+            .iter()
+            .position(|column| *column == Some(known))
+        else {
+            return self.same(
+                known,
+                self.ours,
+                here,
+                "changed on this branch, dropped on the other",
+            );
         };
-        let (base, ours, theirs) =
-            (&self.base.1.columns[known], &self.ours.1.columns[here], &self.theirs.1.columns[there]);
+        let (base, ours, theirs) = (
+            &self.base.1.columns[known],
+            &self.ours.1.columns[here],
+            &self.theirs.1.columns[there],
+        );
         let name = |table: &Table, at: usize| table.columns[at].name.clone();
-        let (old, own, other) = (name(self.base.0, known), name(self.ours.0, here), name(self.theirs.0, there));
+        let (old, own, other) = (
+            name(self.base.0, known),
+            name(self.ours.0, here),
+            name(self.theirs.0, there),
+        );
         let (name, written) = match (own == other || old == other, old == own) {
             (true, _) => (own, ours.name),
             (false, true) => (other, theirs.name),
@@ -197,19 +273,30 @@ impl Columns<'_> {
         let definition = chosen(base.definition, ours.definition, theirs.definition)
             .ok_or_else(|| format!("column \"{old}\" changed differently on both branches"))?;
         let text = format!("{written} {definition}").trim_end().to_owned();
-        self.merged.push(Column { name, text, ours: Some(here), theirs: Some(there) });
+        self.merged.push(Column {
+            name,
+            text,
+            ours: Some(here),
+            theirs: Some(there),
+        });
         Ok(())
     }
 
     fn added_here(&mut self, here: usize) -> Result<(), String> {
         let name = &self.ours.0.columns[here].name;
-        let twin =
-            |&at: &usize| self.theirs.2[at].is_none() && self.theirs.0.columns[at].name.eq_ignore_ascii_case(name);
+        let twin = |&at: &usize| {
+            self.theirs.2[at].is_none() && self.theirs.0.columns[at].name.eq_ignore_ascii_case(name)
+        };
         let there = (0..self.theirs.2.len()).find(twin);
         if let Some(there) = there
-            && !same_statement(self.ours.1.columns[here].definition, self.theirs.1.columns[there].definition)
+            && !same_statement(
+                self.ours.1.columns[here].definition,
+                self.theirs.1.columns[there].definition,
+            )
         {
-            return Err(format!("column \"{name}\" added differently on both branches"));
+            return Err(format!(
+                "column \"{name}\" added differently on both branches"
+            ));
         }
         self.push(self.ours, here, Some(here), there);
         Ok(())

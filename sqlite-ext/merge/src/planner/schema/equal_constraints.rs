@@ -10,24 +10,53 @@ use crate::planner::plan::MergePlan;
 
 /// Returns true if the tables that both sides have are equal in their names, definitions and unique
 /// indexes, and if no foreign key loses its parent table.
-pub fn has_equal_constraints(Schemas { ours, theirs, .. }: &Schemas, lineages: &[Lineage], plan: &MergePlan) -> bool {
-    let (here, there) = (definitions(ours, theirs, plan), definitions(theirs, ours, plan));
-    let mut shared = lineages.iter().filter_map(|lineage| lineage.ours.as_ref().zip(lineage.theirs.as_ref()));
-    let mut dropped = ours.tables.iter().chain(&theirs.tables).filter(|table| plan.tables.table(&table.name).is_none());
+pub fn has_equal_constraints(
+    Schemas { ours, theirs, .. }: &Schemas,
+    lineages: &[Lineage],
+    plan: &MergePlan,
+) -> bool {
+    let (here, there) = (
+        definitions(ours, theirs, plan),
+        definitions(theirs, ours, plan),
+    );
+    let mut shared = lineages
+        .iter()
+        .filter_map(|lineage| lineage.ours.as_ref().zip(lineage.theirs.as_ref()));
+    let mut dropped = ours
+        .tables
+        .iter()
+        .chain(&theirs.tables)
+        .filter(|table| plan.tables.table(&table.name).is_none());
     plan.replayed.rows() == 0
         && shared.all(|(ours, theirs)| ours.table.name == theirs.table.name)
-        && !dropped.any(|parent| plan.tables.tables.iter().any(|child| child.refers_to(&parent.name)))
+        && !dropped.any(|parent| {
+            plan.tables
+                .tables
+                .iter()
+                .any(|child| child.refers_to(&parent.name))
+        })
         && here.keys().eq(there.keys())
-        && here.values().zip(there.values()).all(|(here, there)| same_statement(here, there))
+        && here
+            .values()
+            .zip(there.values())
+            .all(|(here, there)| same_statement(here, there))
 }
 
 /// Returns the SQL of the tables that are shared with `other` and of their unique indexes, by name.
-fn definitions<'s>(schema: &'s Schema, other: &Schema, plan: &MergePlan) -> BTreeMap<String, &'s str> {
+fn definitions<'s>(
+    schema: &'s Schema,
+    other: &Schema,
+    plan: &MergePlan,
+) -> BTreeMap<String, &'s str> {
     let is_shared = |table: &str| other.table(table).is_some() && !plan.rules.is_local(table);
-    let definitions = schema.rows.iter().filter(|row| is_shared(&row.table_name)).filter_map(|row| {
-        let sql = row.sql.as_deref()?;
-        let is_constraint = row.kind == "table" || row.is_unique_index();
-        is_constraint.then(|| (row.name.to_ascii_lowercase(), sql))
-    });
+    let definitions = schema
+        .rows
+        .iter()
+        .filter(|row| is_shared(&row.table_name))
+        .filter_map(|row| {
+            let sql = row.sql.as_deref()?;
+            let is_constraint = row.kind == "table" || row.is_unique_index();
+            is_constraint.then(|| (row.name.to_ascii_lowercase(), sql))
+        });
     definitions.collect()
 }

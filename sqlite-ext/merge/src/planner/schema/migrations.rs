@@ -36,16 +36,24 @@ pub struct Ancestor<'m> {
 
 impl Ancestor<'_> {
     /// Describes a migration of either side that has missed rows of the other.
-    pub fn incomplete_migration(&self, ours: Side<'_>, theirs: Side<'_>) -> Result<Option<String>, HistoryError> {
-        for (migrated, other, here, there) in
-            [(theirs, ours, "the other branch", "this one"), (ours, theirs, "this branch", "the other")]
-        {
+    pub fn incomplete_migration(
+        &self,
+        ours: Side<'_>,
+        theirs: Side<'_>,
+    ) -> Result<Option<String>, HistoryError> {
+        for (migrated, other, here, there) in [
+            (theirs, ours, "the other branch", "this one"),
+            (ours, theirs, "this branch", "the other"),
+        ] {
             let has_rows = other.written.has_rows_of(other.table);
             if !has_rows && !other.written.has_deletes_of(other.table) {
                 continue;
             }
             let missed = format!("on {here}, without the rows written on {there}");
-            if let Some(name) = self.renamed_to(migrated).filter(|name| self.renamed_to(other) != Some(name)) {
+            if let Some(name) = self
+                .renamed_to(migrated)
+                .filter(|name| self.renamed_to(other) != Some(name))
+            {
                 return Ok(Some(format!(
                     "renamed to \"{name}\" and its name reused {missed} (merge with a policy, then move these rows)"
                 )));
@@ -54,15 +62,22 @@ impl Ancestor<'_> {
                 continue;
             }
             let repeated = self.backfilled(other, false)?;
-            let is_own = |column: &&str| !repeated.iter().any(|known| known.eq_ignore_ascii_case(column));
-            let is_also_added = |column: &&str| self.is_added(migrated, column) && self.is_added(other, column);
+            let is_own = |column: &&str| {
+                !repeated
+                    .iter()
+                    .any(|known| known.eq_ignore_ascii_case(column))
+            };
+            let is_also_added =
+                |column: &&str| self.is_added(migrated, column) && self.is_added(other, column);
             let mut backfilled = self.backfilled(migrated, false)?.into_iter().filter(is_own);
             if let Some(column) = backfilled.find(|column| !is_also_added(column)) {
                 return Ok(Some(format!(
                     "column \"{column}\" backfilled {missed} (merge with a policy, then repeat the backfill)"
                 )));
             }
-            if let Some((one, two)) = self.exchanged(migrated).filter(|pair| self.exchanged(other) != Some(*pair))
+            if let Some((one, two)) = self
+                .exchanged(migrated)
+                .filter(|pair| self.exchanged(other) != Some(*pair))
                 && count_rows(self.snapshot, self.table, 1)? == 0
             {
                 return Ok(Some(format!(
@@ -75,15 +90,24 @@ impl Ancestor<'_> {
     }
 
     /// Describes a migration after a mistake that has missed the values which its undo restores.
-    pub fn later_migration(&self, later: Side<'_>, undo: Side<'_>) -> Result<Option<String>, MergeError> {
+    pub fn later_migration(
+        &self,
+        later: Side<'_>,
+        undo: Side<'_>,
+    ) -> Result<Option<String>, MergeError> {
         if !undo.written.has_rows_of(undo.table) {
             return Ok(None);
         }
-        let renamed = self.renamed_to(later).map(|name| format!("renamed it to \"{name}\", and reused its name"));
+        let renamed = self
+            .renamed_to(later)
+            .map(|name| format!("renamed it to \"{name}\", and reused its name"));
         let is_recorded = later.written.has_rows_of(later.table)
-            && Stamp::read(self.snapshot, self.schema)? != Stamp::read(later.snapshot, later.schema)?;
-        let backfilled =
-            self.backfilled(later, is_recorded)?.pop().map(|column| format!("backfilled the column \"{column}\""));
+            && Stamp::read(self.snapshot, self.schema)?
+                != Stamp::read(later.snapshot, later.schema)?;
+        let backfilled = self
+            .backfilled(later, is_recorded)?
+            .pop()
+            .map(|column| format!("backfilled the column \"{column}\""));
         Ok(renamed.or(backfilled).map(|step| {
             format!("a later migration may have {step} (a policy restores the rows as they were; then migrate them)")
         }))
@@ -103,29 +127,48 @@ impl Ancestor<'_> {
                 false => shared == self.table.columns.len().max(table.columns.len()) && is_copy(),
             }
         };
-        let mut others = side.schema.tables.iter().filter(|table| table.name != side.table.table.name);
-        others.find(|table| is_renamed(table)).map(|table| table.name.as_str())
+        let mut others = side
+            .schema
+            .tables
+            .iter()
+            .filter(|table| table.name != side.table.table.name);
+        others
+            .find(|table| is_renamed(table))
+            .map(|table| table.name.as_str())
     }
 
     /// Returns the columns that a side has backfilled. Such a column was updated in several rows,
     /// and it is new, has another affinity, or has moved towards the end. A column that was
     /// replaced under its old name may show none of this, so a column also counts if the side has
     /// changed the schema and updated it in most rows.
-    fn backfilled<'s>(&self, side: Side<'s>, is_recorded: bool) -> Result<Vec<&'s str>, HistoryError> {
-        let Some(origins) = &side.table.columns else { return Ok(Vec::new()) };
+    fn backfilled<'s>(
+        &self,
+        side: Side<'s>,
+        is_recorded: bool,
+    ) -> Result<Vec<&'s str>, HistoryError> {
+        let Some(origins) = &side.table.columns else {
+            return Ok(Vec::new());
+        };
         let has_migrated = is_recorded || self.has_migrated(side);
         let mut names = Vec::new();
         for (index, column) in side.table.table.columns.iter().enumerate() {
             let updates = side.written.updates(side.table, index);
             let is_replaced = origins[index].is_none_or(|origin| {
                 self.table.columns[origin].affinity != column.affinity
-                    || origins[..index].iter().any(|earlier| *earlier > Some(origin))
+                    || origins[..index]
+                        .iter()
+                        .any(|earlier| *earlier > Some(origin))
             });
             if updates > 1
-                && (is_replaced || has_migrated && count_rows(self.snapshot, self.table, 2 * updates)? < 2 * updates)
+                && (is_replaced
+                    || has_migrated
+                        && count_rows(self.snapshot, self.table, 2 * updates)? < 2 * updates)
             {
                 names.extend(
-                    self.rules.default_of(&side.table.table.name, &column.name).is_none().then_some(&*column.name),
+                    self.rules
+                        .default_of(&side.table.table.name, &column.name)
+                        .is_none()
+                        .then_some(&*column.name),
                 );
             }
         }
@@ -136,10 +179,16 @@ impl Ancestor<'_> {
     /// ancestor on another branch is represented by the merge that has brought it here.
     fn has_migrated(&self, side: Side<'_>) -> bool {
         let (store, branch) = (side.snapshot.store(), side.snapshot.branch());
-        let merge = side.snapshot.merge_of(self.snapshot).map(|version| store.snapshot(branch, version).ok());
+        let merge = side
+            .snapshot
+            .merge_of(self.snapshot)
+            .map(|version| store.snapshot(branch, version).ok());
         let has_same_objects = |is_own: bool| {
             let [before, after] = [self.schema, side.schema].map(|schema| {
-                let rows = schema.rows.iter().filter(|row| row.table_name.starts_with("maniac_") == is_own);
+                let rows = schema
+                    .rows
+                    .iter()
+                    .filter(|row| row.table_name.starts_with("maniac_") == is_own);
                 BTreeSet::from_iter(rows.map(|row| &row.sql))
             });
             before == after
@@ -153,11 +202,17 @@ impl Ancestor<'_> {
             return !has_same_objects(false);
         }
         let is_unchanged = |since: &Snapshot| schema_cookie(since) == schema_cookie(side.snapshot);
-        !(is_unchanged(self.snapshot) || merge.flatten().as_ref().is_some_and(is_unchanged) && has_same_objects(false))
+        !(is_unchanged(self.snapshot)
+            || merge.flatten().as_ref().is_some_and(is_unchanged) && has_same_objects(false))
     }
 
     fn is_added(&self, side: Side<'_>, name: &str) -> bool {
-        let mut columns = side.table.table.columns.iter().zip(side.table.columns.iter().flatten());
+        let mut columns = side
+            .table
+            .table
+            .columns
+            .iter()
+            .zip(side.table.columns.iter().flatten());
         columns.any(|(column, origin)| origin.is_none() && column.name.eq_ignore_ascii_case(name))
     }
 
@@ -165,13 +220,24 @@ impl Ancestor<'_> {
     /// Without rows, that is indistinguishable from an exchange of their names.
     fn exchanged(&self, side: Side<'_>) -> Option<(&str, &str)> {
         let origins = side.table.columns.as_ref()?;
-        let moved = origins.iter().enumerate().filter(|(index, origin)| origin.is_some_and(|origin| origin != *index));
-        let [(one, _), (two, _)] = moved.collect::<Vec<_>>()[..] else { return None };
-        let (first, second) = self.table.columns.get(one).zip(self.table.columns.get(two))?;
+        let moved = origins
+            .iter()
+            .enumerate()
+            .filter(|(index, origin)| origin.is_some_and(|origin| origin != *index));
+        let [(one, _), (two, _)] = moved.collect::<Vec<_>>()[..] else {
+            return None;
+        };
+        let (first, second) = self
+            .table
+            .columns
+            .get(one)
+            .zip(self.table.columns.get(two))?;
         (origins[one] == Some(two)
             && origins[two] == Some(one)
             && side.table.table.columns[one].name == second.name
-            && first.declared_type.eq_ignore_ascii_case(&second.declared_type))
+            && first
+                .declared_type
+                .eq_ignore_ascii_case(&second.declared_type))
         .then_some((&first.name, &second.name))
     }
 }

@@ -14,16 +14,28 @@ use crate::rules::Rule;
 /// Returns a conflict for each such row. A policy could only discard it.
 pub fn incomplete_rows(decisions: &[Decision], plan: &MergePlan) -> Result<Vec<Conflict>> {
     let (mut required, mut conflicts) = (Vec::new(), Vec::new());
-    for MergedTable { table, from_ours, from_theirs } in
-        decisions.iter().filter_map(|decision| decision.merged.as_ref())
+    for MergedTable {
+        table,
+        from_ours,
+        from_theirs,
+    } in decisions
+        .iter()
+        .filter_map(|decision| decision.merged.as_ref())
     {
         let is_shared = |n: usize| from_ours[n].is_some() && from_theirs[n].is_some();
         if (0..table.columns.len()).any(is_shared) {
-            let added = table.changeset_columns().filter(|(n, column)| column.not_null && !is_shared(*n));
+            let added = table
+                .changeset_columns()
+                .filter(|(n, column)| column.not_null && !is_shared(*n));
             required.extend(added.map(|(_, column)| (&table.name[..], &column.name[..])));
         }
     }
-    let changesets = [&plan.changes, &plan.appended, &plan.replayed, &plan.appended_replayed];
+    let changesets = [
+        &plan.changes,
+        &plan.appended,
+        &plan.replayed,
+        &plan.appended_replayed,
+    ];
     for changes in changesets.into_iter().filter(|_| !required.is_empty()) {
         changes.for_each(&mut |header, change| {
             let Some(new) = change.new.filter(|_| change.op == Op::Insert) else { return };

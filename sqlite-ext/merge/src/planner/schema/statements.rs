@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use maniac_sqlite_format::{
-    Generated, Schema, Table, TableKind, column_list, has_keyword, merged_statement, quote_identifier, same_statement,
-    tokens,
+    Generated, Schema, Table, TableKind, column_list, has_keyword, merged_statement,
+    quote_identifier, same_statement, tokens,
 };
 
 use super::columns::MergedTable;
@@ -18,35 +18,64 @@ use crate::virtual_tables::content::virtual_tables;
 
 /// Returns the schema objects that have SQL text.
 fn texts(schema: &Schema) -> Vec<SchemaObject> {
-    schema.rows.iter().filter_map(|row| SchemaObject::of(row)).collect()
+    schema
+        .rows
+        .iter()
+        .filter_map(|row| SchemaObject::of(row))
+        .collect()
 }
 
 /// The user-defined indexes, views and triggers, by type and lower-case name.
 type Objects = BTreeMap<ObjectKey, SchemaObject>;
 
 fn objects(schema: &Schema) -> Objects {
-    let all = texts(schema).into_iter().map(|object| (object.key(), object));
-    all.filter(|((kind, name), _)| kind != "table" && !name.starts_with("sqlite_")).collect()
+    let all = texts(schema)
+        .into_iter()
+        .map(|object| (object.key(), object));
+    all.filter(|((kind, name), _)| kind != "table" && !name.starts_with("sqlite_"))
+        .collect()
 }
 
 /// Returns the unique indexes that only our side has.
 pub fn unique_only_in_ours(schemas: &Schemas) -> Vec<String> {
-    let (base, ours, theirs) = (objects(&schemas.base), objects(&schemas.ours), objects(&schemas.theirs));
-    let unique = ours.iter().filter(|(key, index)| key.0 == "index" && has_keyword(&index.sql, "unique"));
+    let (base, ours, theirs) = (
+        objects(&schemas.base),
+        objects(&schemas.ours),
+        objects(&schemas.theirs),
+    );
+    let unique = ours
+        .iter()
+        .filter(|(key, index)| key.0 == "index" && has_keyword(&index.sql, "unique"));
     let alone = unique.filter(|(key, index)| {
-        let mut others = [&base, &theirs].into_iter().filter_map(|side| side.get(*key));
+        let mut others = [&base, &theirs]
+            .into_iter()
+            .filter_map(|side| side.get(*key));
         !others.any(|other| same_statement(&other.sql, &index.sql))
     });
     alone.map(|(_, index)| index.name.clone()).collect()
 }
 
 /// Fills in statements, objects and conflicts.
-pub fn plan(schemas: &Schemas, lineages: &[Lineage], decisions: &[Decision], policy: Policy, plan: &mut MergePlan) {
-    let (base, ours, theirs) = (objects(&schemas.base), objects(&schemas.ours), objects(&schemas.theirs));
+pub fn plan(
+    schemas: &Schemas,
+    lineages: &[Lineage],
+    decisions: &[Decision],
+    policy: Policy,
+    plan: &mut MergePlan,
+) {
+    let (base, ours, theirs) = (
+        objects(&schemas.base),
+        objects(&schemas.ours),
+        objects(&schemas.theirs),
+    );
     (plan.ours, plan.theirs) = (texts(&schemas.ours), texts(&schemas.theirs));
     let resolved = ResolvedTables::of(lineages, decisions, policy);
     let mut merged = Objects::new();
-    let keys: BTreeSet<_> = base.keys().chain(ours.keys()).chain(theirs.keys()).collect();
+    let keys: BTreeSet<_> = base
+        .keys()
+        .chain(ours.keys())
+        .chain(theirs.keys())
+        .collect();
     for key in keys {
         let (before, here, there) = (base.get(key), ours.get(key), theirs.get(key));
         let text = |object: Option<&SchemaObject>| object.map(|object| object.sql.clone());
@@ -56,7 +85,11 @@ pub fn plan(schemas: &Schemas, lineages: &[Lineage], decisions: &[Decision], pol
             (one, other) => one.is_none() && other.is_none(),
         };
         let chosen = if let Some(policy) = resolved.choice(here, there) {
-            if policy == Policy::Theirs { there } else { here }
+            if policy == Policy::Theirs {
+                there
+            } else {
+                here
+            }
         } else if exactly(there, before) || alike(here, there) {
             here
         } else if exactly(here, before) || alike(here, before) {
@@ -67,30 +100,49 @@ pub fn plan(schemas: &Schemas, lineages: &[Lineage], decisions: &[Decision], pol
             merged.insert(key.clone(), object);
             continue;
         } else {
-            let Some(any) = here.or(there).or(before) else { continue };
-            let conflict = Conflict::of_object(&key.0, &any.name, reason(here.is_some(), there.is_some()), policy);
+            let Some(any) = here.or(there).or(before) else {
+                continue;
+            };
+            let conflict = Conflict::of_object(
+                &key.0,
+                &any.name,
+                reason(here.is_some(), there.is_some()),
+                policy,
+            );
             plan.schema_conflicts.push(Conflict {
                 old: text(before),
                 current: text(here),
                 new: text(there),
                 ..conflict
             });
-            if policy == Policy::Theirs { there } else { here }
+            if policy == Policy::Theirs {
+                there
+            } else {
+                here
+            }
         };
         merged.extend(chosen.map(|object| (key.clone(), object.clone())));
     }
     for (key, object) in &ours {
         if merged.get(key).map(|object| &object.sql) != Some(&object.sql) {
-            let kind = ["index", "view", "trigger"].into_iter().find(|kind| *kind == key.0).unwrap_or_default();
+            let kind = ["index", "view", "trigger"]
+                .into_iter()
+                .find(|kind| *kind == key.0)
+                .unwrap_or_default();
             let name = &object.name;
-            plan.push(kind, name, format!("DROP {kind} IF EXISTS main.{}", quote_identifier(name)));
+            plan.push(
+                kind,
+                name,
+                format!("DROP {kind} IF EXISTS main.{}", quote_identifier(name)),
+            );
         }
     }
     check_duplicate_names(lineages, decisions, &merged, plan);
     tables(lineages, decisions, schemas, plan);
     for kind in ["index", "view", "trigger"] {
         let of_kind = merged.iter().filter(|(key, _)| key.0 == kind);
-        plan.objects.extend(of_kind.map(|(_, object)| object.clone()));
+        plan.objects
+            .extend(of_kind.map(|(_, object)| object.clone()));
     }
 }
 
@@ -102,8 +154,16 @@ fn merge_object(
 ) -> Option<SchemaObject> {
     let (before, here, there) = (before?, here?, there?);
     let sql = merged_statement(&before.sql, &here.sql, &there.sql)?;
-    let table = if here.table.eq_ignore_ascii_case(&before.table) { &there.table } else { &here.table };
-    Some(SchemaObject { sql, table: table.clone(), ..here.clone() })
+    let table = if here.table.eq_ignore_ascii_case(&before.table) {
+        &there.table
+    } else {
+        &here.table
+    };
+    Some(SchemaObject {
+        sql,
+        table: table.clone(),
+        ..here.clone()
+    })
 }
 
 fn reason(here: bool, there: bool) -> &'static str {
@@ -124,56 +184,105 @@ struct ResolvedTables {
 
 impl ResolvedTables {
     fn of(lineages: &[Lineage], decisions: &[Decision], policy: Policy) -> ResolvedTables {
-        let mut resolved = ResolvedTables { policy, here: BTreeSet::new(), there: BTreeSet::new() };
-        let whole =
-            |decision: &Decision| decision.resolved && matches!(decision.rows, RowsFrom::Ours | RowsFrom::Theirs);
-        for (lineage, _) in lineages.iter().zip(decisions).filter(|(_, decision)| whole(decision)) {
-            resolved.here.extend(lineage.ours.iter().map(|present| present.table.name.to_ascii_lowercase()));
-            resolved.there.extend(lineage.theirs.iter().map(|present| present.table.name.to_ascii_lowercase()));
+        let mut resolved = ResolvedTables {
+            policy,
+            here: BTreeSet::new(),
+            there: BTreeSet::new(),
+        };
+        let whole = |decision: &Decision| {
+            decision.resolved && matches!(decision.rows, RowsFrom::Ours | RowsFrom::Theirs)
+        };
+        for (lineage, _) in lineages
+            .iter()
+            .zip(decisions)
+            .filter(|(_, decision)| whole(decision))
+        {
+            resolved.here.extend(
+                lineage
+                    .ours
+                    .iter()
+                    .map(|present| present.table.name.to_ascii_lowercase()),
+            );
+            resolved.there.extend(
+                lineage
+                    .theirs
+                    .iter()
+                    .map(|present| present.table.name.to_ascii_lowercase()),
+            );
         }
         resolved
     }
 
     fn choice(&self, here: Option<&SchemaObject>, there: Option<&SchemaObject>) -> Option<Policy> {
-        let found = here.is_some_and(|object| self.here.contains(&object.table.to_ascii_lowercase()))
+        let found = here
+            .is_some_and(|object| self.here.contains(&object.table.to_ascii_lowercase()))
             || there.is_some_and(|object| self.there.contains(&object.table.to_ascii_lowercase()));
         found.then_some(self.policy)
     }
 }
 
 /// Reports duplicate names as conflicts. Tables, indexes and views share one namespace.
-fn check_duplicate_names(lineages: &[Lineage], decisions: &[Decision], merged: &Objects, plan: &mut MergePlan) {
+fn check_duplicate_names(
+    lineages: &[Lineage],
+    decisions: &[Decision],
+    merged: &Objects,
+    plan: &mut MergePlan,
+) {
     let mut taken: BTreeMap<String, &'static str> = BTreeMap::new();
-    let tables = decisions.iter().zip(lineages).filter(|(_, lineage)| !lineage.is_shadow());
-    let tables = tables.filter_map(|(decision, _)| Some(("table", decision.merged.as_ref()?.table.name.clone())));
+    let tables = decisions
+        .iter()
+        .zip(lineages)
+        .filter(|(_, lineage)| !lineage.is_shadow());
+    let tables = tables
+        .filter_map(|(decision, _)| Some(("table", decision.merged.as_ref()?.table.name.clone())));
     let objects = merged.values().filter_map(|object| {
-        let kind = ["index", "view"].into_iter().find(|kind| *kind == object.kind)?;
+        let kind = ["index", "view"]
+            .into_iter()
+            .find(|kind| *kind == object.kind)?;
         Some((kind, object.name.clone()))
     });
     for (kind, name) in tables.chain(objects) {
-        let Some(other) = taken.insert(name.to_ascii_lowercase(), kind) else { continue };
+        let Some(other) = taken.insert(name.to_ascii_lowercase(), kind) else {
+            continue;
+        };
         let reason = format!("the branches gave this name to two objects: {other} and {kind}");
-        plan.schema_conflicts.push(Conflict::broken(kind, &name, &reason));
+        plan.schema_conflicts
+            .push(Conflict::broken(kind, &name, &reason));
     }
 }
 
 fn tables(lineages: &[Lineage], decisions: &[Decision], schemas: &Schemas, plan: &mut MergePlan) {
     // Virtual tables go first: an unknown module creates and drops tables that look ordinary.
-    let of_kind =
-        |is_virtual| lineages.iter().zip(decisions).filter(move |(lineage, _)| lineage.is_virtual() == is_virtual);
+    let of_kind = |is_virtual| {
+        lineages
+            .iter()
+            .zip(decisions)
+            .filter(move |(lineage, _)| lineage.is_virtual() == is_virtual)
+    };
     let both = || of_kind(true).chain(of_kind(false));
-    let names = schemas.ours.rows.iter().chain(&schemas.theirs.rows).map(|row| row.name.to_ascii_lowercase());
+    let names = schemas
+        .ours
+        .rows
+        .iter()
+        .chain(&schemas.theirs.rows)
+        .map(|row| row.name.to_ascii_lowercase());
     let names: BTreeSet<String> = names.collect();
     let mut moves = Vec::new();
     for (lineage, decision) in both() {
         let Some(ours) = &lineage.ours else { continue };
-        if let Some(merged) = decision.merged.as_ref().filter(|merged| merged.table.name != ours.table.name) {
-            plan.renamed.push((ours.table.name.clone(), merged.table.name.clone()));
+        if let Some(merged) = decision
+            .merged
+            .as_ref()
+            .filter(|merged| merged.table.name != ours.table.name)
+        {
+            plan.renamed
+                .push((ours.table.name.clone(), merged.table.name.clone()));
         }
         if decision.drop && !lineage.is_shadow() {
             // Dropping a virtual table also drops its shadow tables.
             plan.push_for_table("DROP TABLE IF EXISTS", &ours.table.name);
-        } else if let (true, false, Some(merged)) = (decision.make, decision.drop, &decision.merged) {
+        } else if let (true, false, Some(merged)) = (decision.make, decision.drop, &decision.merged)
+        {
             let mut temporary = format!("maniac_merge_{}", ours.table.name);
             while names.contains(&temporary.to_ascii_lowercase()) {
                 temporary.push('_');
@@ -184,24 +293,46 @@ fn tables(lineages: &[Lineage], decisions: &[Decision], schemas: &Schemas, plan:
     for (lineage, _, temporary) in &moves {
         let Some(ours) = &lineage.ours else { continue };
         let (table, name) = (&*ours.table, ours.table.name.clone());
-        let sql = format!("ALTER TABLE main.{} RENAME TO {}", quote_identifier(&name), quote_identifier(temporary));
+        let sql = format!(
+            "ALTER TABLE main.{} RENAME TO {}",
+            quote_identifier(&name),
+            quote_identifier(temporary)
+        );
         let otherwise = moved_by_copy(table, temporary);
-        plan.statements.push(Statement { sql, kind: "table", name, fills: false, otherwise });
+        plan.statements.push(Statement {
+            sql,
+            kind: "table",
+            name,
+            fills: false,
+            otherwise,
+        });
     }
     let made = || both().filter(|(_, decision)| decision.make);
     let is_made = |name: &str| {
-        made().any(|(_, decision)| decision.merged.as_ref().is_some_and(|merged| merged.table.name == name))
+        made().any(|(_, decision)| {
+            decision
+                .merged
+                .as_ref()
+                .is_some_and(|merged| merged.table.name == name)
+        })
     };
-    let modules =
-        virtual_tables(&schemas.theirs).into_values().filter(|module| !module.known && is_made(&module.table.name));
+    let modules = virtual_tables(&schemas.theirs)
+        .into_values()
+        .filter(|module| !module.known && is_made(&module.table.name));
     let created_by_modules: Vec<_> = modules.flat_map(|module| module.storage).collect();
     for (_, decision) in made().filter(|(lineage, _)| !lineage.is_shadow()) {
-        let Some(MergedTable { table, .. }) = &decision.merged else { continue };
+        let Some(MergedTable { table, .. }) = &decision.merged else {
+            continue;
+        };
         let namesakes = decisions
             .iter()
             .flat_map(|decision| &decision.merged)
             .filter(|other| other.table.name.eq_ignore_ascii_case(&table.name));
-        if created_by_modules.iter().any(|inner| inner.name == table.name) && namesakes.count() == 1 {
+        if created_by_modules
+            .iter()
+            .any(|inner| inner.name == table.name)
+            && namesakes.count() == 1
+        {
             plan.push_for_table("DROP TABLE IF EXISTS", &table.name);
         }
         plan.push("table", &table.name, in_main(&table.sql));
@@ -215,18 +346,25 @@ fn tables(lineages: &[Lineage], decisions: &[Decision], schemas: &Schemas, plan:
 fn moved_by_copy(table: &Table, temporary: &str) -> Vec<String> {
     let columns = column_list(table.changeset_columns().map(|(_, column)| &column.name));
     let (name, temporary) = (quote_identifier(&table.name), quote_identifier(temporary));
-    let rowid =
-        rowid_name([table]).filter(|_| !table.without_rowid).map(|name| format!("{name}, ")).unwrap_or_default();
+    let rowid = rowid_name([table])
+        .filter(|_| !table.without_rowid)
+        .map(|name| format!("{name}, "))
+        .unwrap_or_default();
     vec![
         format!("CREATE TABLE main.{temporary} AS SELECT {columns} FROM main.{name} WHERE 0"),
-        format!("INSERT INTO main.{temporary}({rowid}{columns}) SELECT {rowid}{columns} FROM main.{name}"),
+        format!(
+            "INSERT INTO main.{temporary}({rowid}{columns}) SELECT {rowid}{columns} FROM main.{name}"
+        ),
         format!("DROP TABLE main.{name}"),
     ]
 }
 
 /// Plans the copy of our rows into a rebuilt table, as SQLite's manual describes for ALTER TABLE.
 fn copy(lineage: &Lineage, merged: &MergedTable, temporary: &str, plan: &mut MergePlan) {
-    let (Some(ours), new, temporary) = (&lineage.ours, &merged.table, quote_identifier(temporary)) else { return };
+    let (Some(ours), new, temporary) = (&lineage.ours, &merged.table, quote_identifier(temporary))
+    else {
+        return;
+    };
     let old = &ours.table;
     let (mut to, mut from) = (Vec::new(), Vec::new());
     for (column, before) in new.columns.iter().zip(&merged.from_ours) {
@@ -235,14 +373,24 @@ fn copy(lineage: &Lineage, merged: &MergedTable, temporary: &str, plan: &mut Mer
             from.push(quote_identifier(&old.columns[*before].name));
         }
     }
-    let rowid = rowid_name([&**old, new]).filter(|_| !new.without_rowid && new.rowid_alias.is_none());
+    let rowid =
+        rowid_name([&**old, new]).filter(|_| !new.without_rowid && new.rowid_alias.is_none());
     to.extend(rowid.map(str::to_owned));
     from.extend(rowid.map(str::to_owned));
-    debug_assert!(matches!(new.kind, TableKind::Ordinary | TableKind::Shadow { .. }));
+    debug_assert!(matches!(
+        new.kind,
+        TableKind::Ordinary | TableKind::Shadow { .. }
+    ));
     let (name, to, from) = (quote_identifier(&new.name), to.join(", "), from.join(", "));
     let sql = format!("INSERT OR ABORT INTO main.{name}({to}) SELECT {from} FROM main.{temporary}");
     let name = new.name.clone();
-    plan.statements.push(Statement { sql, kind: "table", name: name.clone(), fills: true, otherwise: Vec::new() });
+    plan.statements.push(Statement {
+        sql,
+        kind: "table",
+        name: name.clone(),
+        fills: true,
+        otherwise: Vec::new(),
+    });
     plan.push("table", &new.name, format!("DROP TABLE main.{temporary}"));
     plan.reshaped.push(new.name.clone());
 }
@@ -251,14 +399,22 @@ fn copy(lineage: &Lineage, merged: &MergedTable, temporary: &str, plan: &mut Mer
 /// trigger on a TEMP table of the same name.
 pub fn in_main(create: &str) -> String {
     let tokens = tokens(create).unwrap_or_default();
-    let after_kind = tokens.splitn(2, |token| token.is_any(&["table", "index", "view", "trigger"])).nth(1);
+    let after_kind = tokens
+        .splitn(2, |token| {
+            token.is_any(&["table", "index", "view", "trigger"])
+        })
+        .nth(1);
     let from_name = match after_kind.unwrap_or_default() {
         [_, not, exists, rest @ ..] if not.is("not") && exists.is("exists") => rest,
         rest => rest,
     };
     match from_name {
         [name, next, ..] if !next.is_sign(".") => {
-            format!("{}\"main\".{}", &create[..name.start], &create[name.start..])
+            format!(
+                "{}\"main\".{}",
+                &create[..name.start],
+                &create[name.start..]
+            )
         }
         _ => create.to_owned(),
     }
@@ -273,11 +429,26 @@ mod tests {
         for (bare, expected) in [
             ("CREATE TABLE t(a)", "CREATE TABLE \"main\".t(a)"),
             ("CREATE TABLE\n  if(a)", "CREATE TABLE\n  \"main\".if(a)"),
-            ("CREATE TABLE IF NOT EXISTS t(a)", "CREATE TABLE IF NOT EXISTS \"main\".t(a)"),
-            ("CREATE UNIQUE INDEX [a ] ] ON t(a)", "CREATE UNIQUE INDEX \"main\".[a ] ] ON t(a)"),
-            ("CREATE INDEX \"a\"\"b.\" ON t(a)", "CREATE INDEX \"main\".\"a\"\"b.\" ON t(a)"),
-            ("CREATE VIRTUAL TABLE 'x' USING fts5(b)", "CREATE VIRTUAL TABLE \"main\".'x' USING fts5(b)"),
-            ("CREATE VIEW view AS SELECT 1", "CREATE VIEW \"main\".view AS SELECT 1"),
+            (
+                "CREATE TABLE IF NOT EXISTS t(a)",
+                "CREATE TABLE IF NOT EXISTS \"main\".t(a)",
+            ),
+            (
+                "CREATE UNIQUE INDEX [a ] ] ON t(a)",
+                "CREATE UNIQUE INDEX \"main\".[a ] ] ON t(a)",
+            ),
+            (
+                "CREATE INDEX \"a\"\"b.\" ON t(a)",
+                "CREATE INDEX \"main\".\"a\"\"b.\" ON t(a)",
+            ),
+            (
+                "CREATE VIRTUAL TABLE 'x' USING fts5(b)",
+                "CREATE VIRTUAL TABLE \"main\".'x' USING fts5(b)",
+            ),
+            (
+                "CREATE VIEW view AS SELECT 1",
+                "CREATE VIEW \"main\".view AS SELECT 1",
+            ),
             (
                 "CREATE TRIGGER grüße AFTER INSERT ON t BEGIN SELECT 1; END",
                 "CREATE TRIGGER \"main\".grüße AFTER INSERT ON t BEGIN SELECT 1; END",

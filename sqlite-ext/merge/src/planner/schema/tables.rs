@@ -58,11 +58,19 @@ impl Decision {
     /// Returns true if values of `ours` are discarded, or its rows cannot be copied to the new table.
     pub fn overwrites(&self, ours: &Table) -> bool {
         self.drop
-            || self.merged.as_ref().filter(|_| self.make).is_some_and(|MergedTable { table, from_ours, .. }| {
-                let mut added = table.changeset_columns().filter(|(n, _)| from_ours[*n].is_none());
-                added.any(|(_, column)| column.not_null && column.default_sql.is_none())
-                    || ours.changeset_columns().any(|(n, _)| !from_ours.contains(&Some(n)))
-            })
+            || self.merged.as_ref().filter(|_| self.make).is_some_and(
+                |MergedTable {
+                     table, from_ours, ..
+                 }| {
+                    let mut added = table
+                        .changeset_columns()
+                        .filter(|(n, _)| from_ours[*n].is_none());
+                    added.any(|(_, column)| column.not_null && column.default_sql.is_none())
+                        || ours
+                            .changeset_columns()
+                            .any(|(n, _)| !from_ours.contains(&Some(n)))
+                },
+            )
     }
 
     pub fn ours(lineage: &Lineage) -> Decision {
@@ -71,7 +79,13 @@ impl Decision {
             from_ours: identity(&ours.table),
             from_theirs: vec![None; ours.table.columns.len()],
         });
-        Decision { drop: false, make: false, merged, rows: RowsFrom::Ours, resolved: false }
+        Decision {
+            drop: false,
+            make: false,
+            merged,
+            rows: RowsFrom::Ours,
+            resolved: false,
+        }
     }
 
     pub fn theirs(lineage: &Lineage, rows: RowsFrom) -> Decision {
@@ -80,15 +94,30 @@ impl Decision {
             from_ours: vec![None; theirs.table.columns.len()],
             from_theirs: identity(&theirs.table),
         });
-        Decision { drop: lineage.ours.is_some(), make: merged.is_some(), merged, rows, resolved: false }
+        Decision {
+            drop: lineage.ours.is_some(),
+            make: merged.is_some(),
+            merged,
+            rows,
+            resolved: false,
+        }
     }
 
     fn theirs_and_ours(lineage: &Lineage, merged: MergedTable) -> Decision {
-        Decision { merged: Some(merged), ..Decision::theirs(lineage, RowsFrom::TheirsAndOurs) }
+        Decision {
+            merged: Some(merged),
+            ..Decision::theirs(lineage, RowsFrom::TheirsAndOurs)
+        }
     }
 
     fn both(merged: MergedTable, make: bool) -> Decision {
-        Decision { drop: false, make, merged: Some(merged), rows: RowsFrom::Both, resolved: false }
+        Decision {
+            drop: false,
+            make,
+            merged: Some(merged),
+            rows: RowsFrom::Both,
+            resolved: false,
+        }
     }
 }
 
@@ -125,8 +154,16 @@ pub fn edited(changes: &Spool, schema: &Schema) -> HashSet<String> {
 fn changed(lineage: &Lineage, side: Option<&SideTable>, edited: &HashSet<String>) -> bool {
     match (&lineage.base, side) {
         (None, side) => side.is_some(),
-        (Some(base), Some(SideTable { table, columns: Some(_) })) => {
-            edited.contains(&table.name.to_ascii_lowercase()) || table.name != base.name || table.sql != base.sql
+        (
+            Some(base),
+            Some(SideTable {
+                table,
+                columns: Some(_),
+            }),
+        ) => {
+            edited.contains(&table.name.to_ascii_lowercase())
+                || table.name != base.name
+                || table.sql != base.sql
         }
         (Some(_), _) => true,
     }
@@ -144,16 +181,23 @@ pub fn decide(
 ) -> Vec<Decision> {
     let mut decisions: Vec<Decision> = Vec::new();
     let virtual_tables = lineages.iter().filter(|lineage| lineage.is_virtual());
-    let owners: HashSet<String> =
-        virtual_tables.flat_map(Lineage::tables).map(|table| table.name.to_ascii_lowercase()).collect();
+    let owners: HashSet<String> = virtual_tables
+        .flat_map(Lineage::tables)
+        .map(|table| table.name.to_ascii_lowercase())
+        .collect();
     for lineage in lineages {
         let (ours, theirs) = (lineage.ours.as_ref(), lineage.theirs.as_ref());
-        let (here, there) = (changed(lineage, ours, &edited.here), changed(lineage, theirs, &edited.there));
+        let (here, there) = (
+            changed(lineage, ours, &edited.here),
+            changed(lineage, theirs, &edited.there),
+        );
         let decided = match (here, there) {
             (_, false) => Ok(Decision::ours(lineage)),
             (false, true) => Ok(taken_over(lineage)),
             // `upgrade` reports a conflict if the two lists of migrations differ.
-            (true, true) if !edited.is_undo && lineage.tables().all(|table| is_bookkeeping(table)) => {
+            (true, true)
+                if !edited.is_undo && lineage.tables().all(|table| is_bookkeeping(table)) =>
+            {
                 Ok(match policy {
                     Policy::Ours => Decision::ours(lineage),
                     Policy::Abort | Policy::Theirs => Decision::theirs(lineage, RowsFrom::Theirs),
@@ -171,12 +215,21 @@ pub fn decide(
         }));
     }
     for (lineage, decision) in lineages.iter().zip(&mut decisions) {
-        let Decision { drop: false, make: true, rows: RowsFrom::Both, resolved, merged: Some(merged) } = &decision
+        let Decision {
+            drop: false,
+            make: true,
+            rows: RowsFrom::Both,
+            resolved,
+            merged: Some(merged),
+        } = &decision
         else {
             continue;
         };
         if is_theirs_first(merged) {
-            *decision = Decision { resolved: *resolved, ..Decision::theirs_and_ours(lineage, merged.clone()) };
+            *decision = Decision {
+                resolved: *resolved,
+                ..Decision::theirs_and_ours(lineage, merged.clone())
+            };
         }
     }
     shadows(lineages, &mut decisions);
@@ -185,14 +238,24 @@ pub fn decide(
 
 /// Fails if one side wrote to a column that the other side dropped.
 fn check_dropped_columns(lineage: &Lineage, edited: &Edited) -> Result<(), String> {
-    let (Some(ours), Some(theirs)) = (&lineage.ours, &lineage.theirs) else { return Ok(()) };
+    let (Some(ours), Some(theirs)) = (&lineage.ours, &lineage.theirs) else {
+        return Ok(());
+    };
     // With equal definitions, the columns are merged by their names.
     if same_statement(&ours.table.sql, &theirs.table.sql) {
         return Ok(());
     }
     let sides = [
-        (edited.columns_here.dropped_by(ours, theirs), theirs, "written on this branch, dropped on the other"),
-        (edited.columns_there.dropped_by(theirs, ours), ours, "dropped on this branch, written on the other"),
+        (
+            edited.columns_here.dropped_by(ours, theirs),
+            theirs,
+            "written on this branch, dropped on the other",
+        ),
+        (
+            edited.columns_there.dropped_by(theirs, ours),
+            ours,
+            "dropped on this branch, written on the other",
+        ),
     ];
     let reasons = sides.into_iter().filter_map(|(names, dropper, what)| {
         let has_added = dropper.columns.iter().flatten().any(Option::is_none);
@@ -203,11 +266,17 @@ fn check_dropped_columns(lineage: &Lineage, edited: &Edited) -> Result<(), Strin
         };
         Some(format!("column {} {what}{hint}", names?))
     });
-    reasons.reduce(|one, other| format!("{one}; {other}")).map_or(Ok(()), Err)
+    reasons
+        .reduce(|one, other| format!("{one}; {other}"))
+        .map_or(Ok(()), Err)
 }
 
 /// Returns the merged names of the tables that get a definition other than the preferred side's.
-pub fn redefined_by_loser(lineages: &[Lineage], decisions: &[Decision], policy: Policy) -> Vec<String> {
+pub fn redefined_by_loser(
+    lineages: &[Lineage],
+    decisions: &[Decision],
+    policy: Policy,
+) -> Vec<String> {
     let redefined = |(lineage, decision): (&Lineage, &Decision)| {
         let winner = match policy {
             Policy::Abort => return None,
@@ -217,7 +286,11 @@ pub fn redefined_by_loser(lineages: &[Lineage], decisions: &[Decision], policy: 
         let merged = &decision.merged.as_ref()?.table;
         (!same_statement(&merged.sql, &winner.table.sql)).then(|| merged.name.clone())
     };
-    lineages.iter().zip(decisions).filter_map(redefined).collect()
+    lineages
+        .iter()
+        .zip(decisions)
+        .filter_map(redefined)
+        .collect()
 }
 
 /// Decides the outcome for a table that only their side changed.
@@ -228,7 +301,10 @@ fn taken_over(lineage: &Lineage) -> Decision {
             if ours.table.sql == theirs.table.sql || lineage.is_shadow() {
                 return Decision::both(kept_shape(ours, theirs), false);
             }
-            let copied = lineage.base.as_ref().is_some_and(|base| columns::only_names_and_columns(base, theirs));
+            let copied = lineage
+                .base
+                .as_ref()
+                .is_some_and(|base| columns::only_names_and_columns(base, theirs));
             if copied {
                 return Decision::both(their_shape(ours, theirs), true);
             }
@@ -248,7 +324,10 @@ fn same_rows(lineage: &Lineage) -> bool {
     {
         return false;
     }
-    let same = |side: &Option<SideTable>| side.as_ref().is_some_and(|present| present.columns.is_some());
+    let same = |side: &Option<SideTable>| {
+        side.as_ref()
+            .is_some_and(|present| present.columns.is_some())
+    };
     lineage.base.is_some() && same(&lineage.ours) && same(&lineage.theirs)
 }
 
@@ -257,8 +336,12 @@ fn both(lineage: &Lineage, encoding: Encoding, has_their_order: bool) -> Result<
     let (ours, theirs) = match (&lineage.ours, &lineage.theirs) {
         (None, None) => return Ok(Decision::ours(lineage)),
         (Some(ours), Some(theirs)) => (ours, theirs),
-        (None, Some(_)) if lineage.base.is_some() => return Err("dropped on this branch, changed on the other".into()),
-        (Some(_), None) if lineage.base.is_some() => return Err("changed on this branch, dropped on the other".into()),
+        (None, Some(_)) if lineage.base.is_some() => {
+            return Err("dropped on this branch, changed on the other".into());
+        }
+        (Some(_), None) if lineage.base.is_some() => {
+            return Err("changed on this branch, dropped on the other".into());
+        }
         _ => return Ok(taken_over(lineage)),
     };
     let alike = same_statement(&ours.table.sql, &theirs.table.sql);
@@ -268,16 +351,23 @@ fn both(lineage: &Lineage, encoding: Encoding, has_their_order: bool) -> Result<
                 Ok(Decision::both(side_by_side(ours), false))
             }
             (None, _) => Err("created differently on both branches".into()),
-            (Some(_), _) if lineage.is_virtual() => Err("changed on both branches, and its definition on one".into()),
+            (Some(_), _) if lineage.is_virtual() => {
+                Err("changed on both branches, and its definition on one".into())
+            }
             (Some(_), _) => Err("changed on both branches, and its key on one".into()),
         };
     }
-    let Some(base) = &lineage.base else { return Ok(Decision::ours(lineage)) };
+    let Some(base) = &lineage.base else {
+        return Ok(Decision::ours(lineage));
+    };
     if alike {
         return Ok(Decision::both(side_by_side(ours), false));
     }
     let (here, there) = (&ours.table.sql, &theirs.table.sql);
-    if *there == base.sql || (same_statement(there, &base.sql) && *here != base.sql) || lineage.is_shadow() {
+    if *there == base.sql
+        || (same_statement(there, &base.sql) && *here != base.sql)
+        || lineage.is_shadow()
+    {
         return Ok(Decision::both(kept_shape(ours, theirs), false));
     }
     if same_statement(here, &base.sql) {
@@ -288,11 +378,25 @@ fn both(lineage: &Lineage, encoding: Encoding, has_their_order: bool) -> Result<
     }
     let mut merged = columns::merge(base, ours, theirs, encoding)?;
     if has_their_order {
-        let MergedTable { table, from_ours, from_theirs } = columns::merge(base, theirs, ours, encoding)?;
-        merged = MergedTable { table, from_ours: from_theirs, from_theirs: from_ours };
+        let MergedTable {
+            table,
+            from_ours,
+            from_theirs,
+        } = columns::merge(base, theirs, ours, encoding)?;
+        merged = MergedTable {
+            table,
+            from_ours: from_theirs,
+            from_theirs: from_ours,
+        };
     }
     if same_statement(&merged.table.sql, here) {
-        return Ok(Decision::both(MergedTable { table: ours.table.clone(), ..merged }, false));
+        return Ok(Decision::both(
+            MergedTable {
+                table: ours.table.clone(),
+                ..merged
+            },
+            false,
+        ));
     }
     Ok(Decision::both(merged, true))
 }
@@ -300,25 +404,42 @@ fn both(lineage: &Lineage, encoding: Encoding, has_their_order: bool) -> Result<
 /// Returns the identity mapping, for sides that have the same columns in the same order.
 fn side_by_side(ours: &SideTable) -> MergedTable {
     let same = identity(&ours.table);
-    MergedTable { table: ours.table.clone(), from_ours: same.clone(), from_theirs: same }
+    MergedTable {
+        table: ours.table.clone(),
+        from_ours: same.clone(),
+        from_theirs: same,
+    }
 }
 
 fn kept_shape(ours: &SideTable, theirs: &SideTable) -> MergedTable {
-    MergedTable { table: ours.table.clone(), from_ours: identity(&ours.table), from_theirs: across(ours, theirs) }
+    MergedTable {
+        table: ours.table.clone(),
+        from_ours: identity(&ours.table),
+        from_theirs: across(ours, theirs),
+    }
 }
 
 fn their_shape(ours: &SideTable, theirs: &SideTable) -> MergedTable {
-    MergedTable { table: theirs.table.clone(), from_ours: across(theirs, ours), from_theirs: identity(&theirs.table) }
+    MergedTable {
+        table: theirs.table.clone(),
+        from_ours: across(theirs, ours),
+        from_theirs: identity(&theirs.table),
+    }
 }
 
 /// Maps each column of `one` to the column of `other` that has the same ancestor.
 fn across(one: &SideTable, other: &SideTable) -> Vec<Option<usize>> {
-    let (Some(one), Some(other)) = (&one.columns, &other.columns) else { return vec![None; one.table.columns.len()] };
-    one.iter().map(|base| base.and_then(|base| other.iter().position(|known| *known == Some(base)))).collect()
+    let (Some(one), Some(other)) = (&one.columns, &other.columns) else {
+        return vec![None; one.table.columns.len()];
+    };
+    one.iter()
+        .map(|base| base.and_then(|base| other.iter().position(|known| *known == Some(base))))
+        .collect()
 }
 
 pub fn conflict(lineage: &Lineage, reason: String, policy: Policy) -> Conflict {
-    let sql = |present: &Option<SideTable>| present.as_ref().map(|present| present.table.sql.clone());
+    let sql =
+        |present: &Option<SideTable>| present.as_ref().map(|present| present.table.sql.clone());
     Conflict {
         old: lineage.base.as_ref().map(|table| table.sql.clone()),
         current: sql(&lineage.ours),
@@ -335,17 +456,24 @@ fn resolve(lineage: &Lineage, policy: Policy) -> Decision {
         (Policy::Theirs, Some(ours), Some(theirs)) if same_rows(lineage) => {
             let merged = their_shape(ours, theirs);
             // Only their rows have the values of a column that we dropped.
-            let lost = |(n, base): (usize, &Option<usize>)| base.is_some() && merged.from_ours[n].is_none();
+            let lost = |(n, base): (usize, &Option<usize>)| {
+                base.is_some() && merged.from_ours[n].is_none()
+            };
             match theirs.columns.iter().flatten().enumerate().any(lost) {
                 true => Decision::theirs_and_ours(lineage, merged),
                 false => Decision::both(merged, true),
             }
         }
         (Policy::Theirs, ..) => Decision::theirs(lineage, RowsFrom::Theirs),
-        (_, Some(ours), Some(theirs)) if same_rows(lineage) => Decision::both(kept_shape(ours, theirs), false),
+        (_, Some(ours), Some(theirs)) if same_rows(lineage) => {
+            Decision::both(kept_shape(ours, theirs), false)
+        }
         _ => Decision::ours(lineage),
     };
-    Decision { resolved: true, ..decision }
+    Decision {
+        resolved: true,
+        ..decision
+    }
 }
 
 /// Makes shadow tables follow their virtual table if it is created, dropped or in conflict.
@@ -353,16 +481,29 @@ fn shadows(lineages: &[Lineage], decisions: &mut [Decision]) {
     let mut owners: HashMap<String, Decision> = HashMap::new();
     for (lineage, decision) in lineages.iter().zip(&*decisions) {
         if lineage.is_virtual() && (decision.drop || decision.make || decision.resolved) {
-            owners.extend(lineage.lowercase_name().map(|name| (name, decision.clone())));
+            owners.extend(
+                lineage
+                    .lowercase_name()
+                    .map(|name| (name, decision.clone())),
+            );
         }
     }
     for (lineage, decision) in lineages.iter().zip(decisions) {
-        let Some(owner) = lineage.owner().and_then(|owner| owners.get(&owner)) else { continue };
+        let Some(owner) = lineage.owner().and_then(|owner| owners.get(&owner)) else {
+            continue;
+        };
         *decision = if owner.drop || owner.make {
             let drop = owner.drop && lineage.ours.is_some();
-            Decision { drop, resolved: owner.resolved, ..Decision::theirs(lineage, owner.rows) }
+            Decision {
+                drop,
+                resolved: owner.resolved,
+                ..Decision::theirs(lineage, owner.rows)
+            }
         } else {
-            Decision { resolved: true, ..Decision::ours(lineage) }
+            Decision {
+                resolved: true,
+                ..Decision::ours(lineage)
+            }
         };
     }
 }

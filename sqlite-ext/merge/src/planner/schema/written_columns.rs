@@ -22,8 +22,13 @@ type Writes = HashMap<usize, u64>;
 impl WrittenColumns {
     /// An INSERT counts as a write to the columns that it gives neither NULL nor their default.
     pub fn read(changes: &Spool, schema: &Schema) -> Result<WrittenColumns> {
-        let mut columns = WrittenColumns { written: HashMap::new(), deleted: HashSet::new() };
-        changes.pieces().try_for_each(|piece| columns.add(&changes.read(piece)?, schema))?;
+        let mut columns = WrittenColumns {
+            written: HashMap::new(),
+            deleted: HashSet::new(),
+        };
+        changes
+            .pieces()
+            .try_for_each(|piece| columns.add(&changes.read(piece)?, schema))?;
         Ok(columns)
     }
 
@@ -36,10 +41,17 @@ impl WrittenColumns {
             match item? {
                 Item::Table(header) => {
                     columns.clear();
-                    let Some(table) = schema.table(Target::of(&header).table) else { continue };
+                    let Some(table) = schema.table(Target::of(&header).table) else {
+                        continue;
+                    };
                     name = &table.name;
                     writes = Some(written.entry(table.name.clone()).or_default());
-                    columns.resize(header.columns().saturating_sub(table.changeset_columns().count()), None);
+                    columns.resize(
+                        header
+                            .columns()
+                            .saturating_sub(table.changeset_columns().count()),
+                        None,
+                    );
                     columns.extend(table.changeset_columns().map(|(index, column)| {
                         let mut default = Vec::new();
                         push_value(&mut default, &column.default_value());
@@ -50,12 +62,16 @@ impl WrittenColumns {
                     if change.op == Op::Delete && !columns.is_empty() && !deleted.contains(name) {
                         deleted.insert(name.to_owned());
                     }
-                    for (field, slot) in change.new.iter().flat_map(|new| new.fields()).zip(&columns) {
+                    for (field, slot) in
+                        change.new.iter().flat_map(|new| new.fields()).zip(&columns)
+                    {
                         if let (Some((column, default)), Some(writes)) = (slot, &mut writes)
                             && field.is_defined()
-                            && (change.op == Op::Update || !field.is_null() && field.bytes() != &default[..])
+                            && (change.op == Op::Update
+                                || !field.is_null() && field.bytes() != &default[..])
                         {
-                            *writes.entry(*column).or_default() += u64::from(change.op == Op::Update);
+                            *writes.entry(*column).or_default() +=
+                                u64::from(change.op == Op::Update);
                         }
                     }
                 }
@@ -66,7 +82,9 @@ impl WrittenColumns {
 
     /// Returns true if `writer` has inserted or updated rows.
     pub fn has_rows_of(&self, writer: &SideTable) -> bool {
-        self.written.get(&writer.table.name).is_some_and(|writes| !writes.is_empty())
+        self.written
+            .get(&writer.table.name)
+            .is_some_and(|writes| !writes.is_empty())
     }
 
     /// Returns true if `writer` has deleted rows.
@@ -76,17 +94,26 @@ impl WrittenColumns {
 
     /// Returns the number of existing rows in which `writer` has changed a column.
     pub fn updates(&self, writer: &SideTable, column: usize) -> u64 {
-        self.written.get(&writer.table.name).and_then(|writes| writes.get(&column)).copied().unwrap_or(0)
+        self.written
+            .get(&writer.table.name)
+            .and_then(|writes| writes.get(&column))
+            .copied()
+            .unwrap_or(0)
     }
 
     /// Returns the quoted names of the columns that `writer` has written and `other` has dropped.
     pub fn dropped_by(&self, writer: &SideTable, other: &SideTable) -> Option<String> {
-        let (written, kept) = (self.written.get(&writer.table.name)?, other.columns.as_ref()?);
+        let (written, kept) = (
+            self.written.get(&writer.table.name)?,
+            other.columns.as_ref()?,
+        );
         let origins = writer.columns.as_ref()?.iter().enumerate();
-        let dropped = origins
-            .filter(|(column, origin)| origin.is_some() && written.contains_key(column) && !kept.contains(origin));
-        let names: Vec<String> =
-            dropped.map(|(column, _)| format!("\"{}\"", writer.table.columns[column].name)).collect();
+        let dropped = origins.filter(|(column, origin)| {
+            origin.is_some() && written.contains_key(column) && !kept.contains(origin)
+        });
+        let names: Vec<String> = dropped
+            .map(|(column, _)| format!("\"{}\"", writer.table.columns[column].name))
+            .collect();
         (!names.is_empty()).then(|| names.join(", "))
     }
 }

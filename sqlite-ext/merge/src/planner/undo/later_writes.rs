@@ -62,8 +62,19 @@ pub struct LaterWrites {
 impl LaterWrites {
     /// Reads the writes from the base to our side, for an undo's changes and increments. They come
     /// from the log if the scope asks for that and it is retained, and otherwise from the net changes.
-    pub fn read(diff: &Diff<'_>, increments: &Spool, scope: &Scope, rules: &Rules) -> Result<Option<LaterWrites>> {
-        let Diff { snapshots: [base, ours, theirs], schemas, ours: net, theirs: changes, .. } = diff;
+    pub fn read(
+        diff: &Diff<'_>,
+        increments: &Spool,
+        scope: &Scope,
+        rules: &Rules,
+    ) -> Result<Option<LaterWrites>> {
+        let Diff {
+            snapshots: [base, ours, theirs],
+            schemas,
+            ours: net,
+            theirs: changes,
+            ..
+        } = diff;
         if base.version() == ours.version() {
             return Ok(None);
         }
@@ -74,7 +85,13 @@ impl LaterWrites {
                 && !has_unique_key(&schemas.theirs, &table.name)
         };
         let mut writes = LaterWrites {
-            repeatable: schemas.theirs.tables.iter().filter(is_repeatable).map(|table| table.name.clone()).collect(),
+            repeatable: schemas
+                .theirs
+                .tables
+                .iter()
+                .filter(is_repeatable)
+                .map(|table| table.name.clone())
+                .collect(),
             wanted: KeyFilter::with_capacity(2 * changes.rows() + increments.rows()),
             rows: HashMap::new(),
             reused: ReusedKeys::new(theirs, &schemas.theirs, rules)?,
@@ -93,8 +110,13 @@ impl LaterWrites {
                 writes.wanted.insert(&(header.name, change.key(&header)));
                 if let Some(row) = writes.fingerprint(&schemas.theirs, &header, &change) {
                     // Children and rows without a key are often equal by chance.
-                    let has_key = schemas.theirs.table(header.name).is_some_and(|table| !table.key.is_empty());
-                    writes.restored.insert(row, has_key && !writes.reused.has_references(header.name));
+                    let has_key = schemas
+                        .theirs
+                        .table(header.name)
+                        .is_some_and(|table| !table.key.is_empty());
+                    writes
+                        .restored
+                        .insert(row, has_key && !writes.reused.has_references(header.name));
                 }
                 for parent in writes.reused.parents(&header, &change) {
                     writes.wanted.insert(&parent);
@@ -104,7 +126,11 @@ impl LaterWrites {
         writes.follow_renames(&schemas.theirs, &schemas.base);
         if scope.is_revert && scope.table.is_some() {
             // The reverted versions may have deleted a parent row that is not selected.
-            writes.add_all(&recent_changes(theirs.original(), base)?.0, &schemas.base, base.version())?;
+            writes.add_all(
+                &recent_changes(theirs.original(), base)?.0,
+                &schemas.base,
+                base.version(),
+            )?;
         }
         writes.records_writes = scope.checks_each_version;
         let is_logged = writes.add_log(base, ours)?;
@@ -119,14 +145,22 @@ impl LaterWrites {
     }
 
     fn follow_renames(&mut self, before: &Schema, after: &Schema) {
-        let pairs = match_tables(before, after).into_iter().filter_map(|pair| pair.old.zip(pair.new));
-        let names =
-            pairs.map(|(old, new)| (new.name.clone(), self.aliases.get(&old.name).unwrap_or(&old.name).clone()));
+        let pairs = match_tables(before, after)
+            .into_iter()
+            .filter_map(|pair| pair.old.zip(pair.new));
+        let names = pairs.map(|(old, new)| {
+            (
+                new.name.clone(),
+                self.aliases.get(&old.name).unwrap_or(&old.name).clone(),
+            )
+        });
         self.aliases = names.filter(|(name, alias)| name != alias).collect();
     }
 
     fn add_all(&mut self, changes: &Spool, schema: &Schema, version: Version) -> Result<()> {
-        changes.pieces().try_for_each(|piece| self.add(&changes.read(piece)?, schema, version))
+        changes
+            .pieces()
+            .try_for_each(|piece| self.add(&changes.read(piece)?, schema, version))
     }
 
     /// Returns false if the log is pruned.
@@ -145,10 +179,15 @@ impl LaterWrites {
                 self.add(&entry.changeset, &schema, entry.version)?;
                 continue;
             }
-            let (before, after) = (store.snapshot(branch, entry.base)?, store.snapshot(branch, entry.version)?);
+            let (before, after) = (
+                store.snapshot(branch, entry.base)?,
+                store.snapshot(branch, entry.version)?,
+            );
             let previous = std::mem::replace(&mut schema, schema_of(&after)?);
             self.follow_renames(&previous, &schema);
-            difference_in_pieces(&before, &after)?.1.try_for_each(|piece| self.add(&piece?, &schema, entry.version))?;
+            difference_in_pieces(&before, &after)?
+                .1
+                .try_for_each(|piece| self.add(&piece?, &schema, entry.version))?;
         }
         Ok(true)
     }
@@ -156,14 +195,21 @@ impl LaterWrites {
     fn add(&mut self, changeset: &[u8], schema: &Schema, version: Version) -> Result<()> {
         each(changeset, |header, change| {
             if !self.restored.is_empty()
-                && let Some(row) =
-                    self.fingerprint(schema, &header, &change).filter(|row| self.restored.contains_key(row))
+                && let Some(row) = self
+                    .fingerprint(schema, &header, &change)
+                    .filter(|row| self.restored.contains_key(row))
             {
                 self.copies.entry(version).or_default().insert(row);
             }
             let key = change.key(&header);
             // A table that is rebuilt in several transactions gets its old name by a rename.
-            for name in self.aliases.get(header.name).map(String::as_str).into_iter().chain([header.name]) {
+            for name in self
+                .aliases
+                .get(header.name)
+                .map(String::as_str)
+                .into_iter()
+                .chain([header.name])
+            {
                 if !self.wanted.may_contain(&(name, &key)) {
                     continue;
                 }
@@ -173,9 +219,15 @@ impl LaterWrites {
                     continue;
                 }
                 let (writes, names) = (self.rows.entry(id).or_default(), columns(schema, &header));
-                if let (Some(old), Some(new), true) = (change.old, change.new, self.records_amounts) {
-                    let amounts = old.fields().zip(new.fields()).map(|(old, new)| difference(old, new));
-                    writes.amounts.extend(spelled(amounts).map(|amount| (amount, version)));
+                if let (Some(old), Some(new), true) = (change.old, change.new, self.records_amounts)
+                {
+                    let amounts = old
+                        .fields()
+                        .zip(new.fields())
+                        .map(|(old, new)| difference(old, new));
+                    writes
+                        .amounts
+                        .extend(spelled(amounts).map(|amount| (amount, version)));
                 }
                 writes.newest = row(Target::of(&header).table, &names, &header, &change).new;
                 match change.op {
@@ -184,7 +236,9 @@ impl LaterWrites {
                     Op::Update => {
                         for (n, value) in change.new.into_iter().flat_map(defined) {
                             writes.updated.retain(|(known, ..)| *known != names[n]);
-                            writes.updated.push((names[n].clone(), version, value.into_owned()));
+                            writes
+                                .updated
+                                .push((names[n].clone(), version, value.into_owned()));
                         }
                     }
                 }
@@ -192,21 +246,39 @@ impl LaterWrites {
         })
     }
 
-    fn fingerprint(&self, schema: &Schema, header: &TableHeader<'_>, change: &Change<'_>) -> Option<u64> {
-        let table = self.schema.table(self.repeatable.get(header.name).filter(|_| change.op == Op::Insert)?)?;
-        Some(self.reused.fingerprint(table, &columns(schema, header), change))
+    fn fingerprint(
+        &self,
+        schema: &Schema,
+        header: &TableHeader<'_>,
+        change: &Change<'_>,
+    ) -> Option<u64> {
+        let table = self.schema.table(
+            self.repeatable
+                .get(header.name)
+                .filter(|_| change.op == Op::Insert)?,
+        )?;
+        Some(
+            self.reused
+                .fingerprint(table, &columns(schema, header), change),
+        )
     }
 
     /// Returns a version that seems to have restored the same rows, apart from their ids.
     pub fn earlier_undo(&self) -> Option<Version> {
         self.copies
             .iter()
-            .find(|(_, rows)| 2 * rows.len() > self.restored.len() || rows.iter().any(|row| self.restored[row]))
+            .find(|(_, rows)| {
+                2 * rows.len() > self.restored.len() || rows.iter().any(|row| self.restored[row])
+            })
             .map(|(version, _)| *version)
     }
 }
 
 /// Returns each amount with its field, spelled in SQL.
-pub fn spelled<'v>(amounts: impl Iterator<Item = Option<Value<'v>>>) -> impl Iterator<Item = (usize, String)> {
-    amounts.enumerate().filter_map(|(field, amount)| Some((field, sql_literal(&amount?))))
+pub fn spelled<'v>(
+    amounts: impl Iterator<Item = Option<Value<'v>>>,
+) -> impl Iterator<Item = (usize, String)> {
+    amounts
+        .enumerate()
+        .filter_map(|(field, amount)| Some((field, sql_literal(&amount?))))
 }

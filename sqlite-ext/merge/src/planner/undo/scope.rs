@@ -43,37 +43,71 @@ impl Scope {
             return refuse("these versions have no such table; give the name that it had then");
         };
         let (mut owned, mut indexes) = (vec![name.to_owned()], Vec::new());
-        for (owner, module) in [&base, &theirs].into_iter().flat_map(|schema| virtual_tables(schema)) {
+        for (owner, module) in [&base, &theirs]
+            .into_iter()
+            .flat_map(|schema| virtual_tables(schema))
+        {
             let storage = module.storage.iter().map(|table| table.name.clone());
-            if storage.clone().any(|inner| inner.eq_ignore_ascii_case(name)) {
-                return refuse(&format!("it is part of the virtual table {owner}; select that"));
+            if storage
+                .clone()
+                .any(|inner| inner.eq_ignore_ascii_case(name))
+            {
+                return refuse(&format!(
+                    "it is part of the virtual table {owner}; select that"
+                ));
             } else if owner.eq_ignore_ascii_case(name) {
                 owned.extend(storage);
-            } else if matches!(&module.content, Content::External { table, .. } if table.eq_ignore_ascii_case(name)) {
+            } else if matches!(&module.content, Content::External { table, .. } if table.eq_ignore_ascii_case(name))
+            {
                 indexes.extend(storage);
             }
         }
         let is_owned = |name: &str| owned.iter().any(|known| known.eq_ignore_ascii_case(name));
-        let mut pairs = match_tables(&base, &theirs).into_iter().filter_map(|pair| pair.old.zip(pair.new));
+        let mut pairs = match_tables(&base, &theirs)
+            .into_iter()
+            .filter_map(|pair| pair.old.zip(pair.new));
         if pairs.any(|(old, new)| is_owned(&old.name) != is_owned(&new.name)) {
             return refuse("these versions rename it, so it cannot be selected alone");
         }
         let mut selected = Schema::default();
         for (schema, wanted) in [(&base, false), (&theirs, true)] {
-            selected.rows.extend(schema.rows.iter().filter(|row| is_owned(&row.table_name) == wanted).cloned());
-            selected.tables.extend(schema.tables.iter().filter(|table| is_owned(&table.name) == wanted).cloned());
+            selected.rows.extend(
+                schema
+                    .rows
+                    .iter()
+                    .filter(|row| is_owned(&row.table_name) == wanted)
+                    .cloned(),
+            );
+            selected.tables.extend(
+                schema
+                    .tables
+                    .iter()
+                    .filter(|table| is_owned(&table.name) == wanted)
+                    .cloned(),
+            );
         }
         selected.rows.sort_by_key(|row| row.rowid);
         selected.tables.sort_by_key(|table| table.schema_rowid);
-        let is_redefined = selected.rows.iter().map(|row| &row.sql).ne(base.rows.iter().map(|row| &row.sql));
+        let is_redefined = selected
+            .rows
+            .iter()
+            .map(|row| &row.sql)
+            .ne(base.rows.iter().map(|row| &row.sql));
         schemas.theirs = Arc::new(selected);
         if self.key.is_some() && (is_redefined || table.kind != TableKind::Ordinary) {
-            return refuse("it is virtual, or these versions change its definition; select it without a key");
+            return refuse(
+                "it is virtual, or these versions change its definition; select it without a key",
+            );
         }
-        let key = self.key.as_deref().map(|key| RowKey::parse(key, table)).transpose()?;
+        let key = self
+            .key
+            .as_deref()
+            .map(|key| RowKey::parse(key, table))
+            .transpose()?;
         *changes = changes.rewritten(&mut |out, header, change| {
             let name = Target::of(&header).table;
-            let is_selected = is_owned(name) && key.as_ref().is_none_or(|key| key.matches(&header, &change));
+            let is_selected =
+                is_owned(name) && key.as_ref().is_none_or(|key| key.matches(&header, &change));
             if is_selected || indexes.iter().any(|index| index == name) {
                 out.push(&header, &change);
             }
@@ -85,24 +119,42 @@ impl Scope {
 /// Takes the updates of columns with the rule 'sum' out of their changes. In the result, each new
 /// record has the amounts to add.
 pub fn take_increments(
-    Diff { schemas, theirs: changes, snapshots: [base, ours, _], .. }: &mut Diff<'_>,
+    Diff {
+        schemas,
+        theirs: changes,
+        snapshots: [base, ours, _],
+        ..
+    }: &mut Diff<'_>,
     rules: &Rules,
 ) -> Result<Spool> {
     // VACUUM changes rowids, and counts as a change of the schema.
-    let (mut increments, has_rowids) = (changes.sibling(), schema_cookie(base) == schema_cookie(ours));
+    let (mut increments, has_rowids) = (
+        changes.sibling(),
+        schema_cookie(base) == schema_cookie(ours),
+    );
     let sums = rules.iter().filter(|(.., rule)| **rule == Rule::Sum);
-    let counters =
-        Vec::from_iter(sums.filter_map(|(table, column, _)| find_counter(schemas, table, column, has_rowids)));
+    let counters = Vec::from_iter(
+        sums.filter_map(|(table, column, _)| find_counter(schemas, table, column, has_rowids)),
+    );
     if counters.is_empty() {
         return Ok(increments);
     }
     *changes = changes.rewritten(&mut |out, header, change| {
-        let (Some(old), Some(new)) = (change.old, change.new) else { return out.push(&header, &change) };
+        let (Some(old), Some(new)) = (change.old, change.new) else {
+            return out.push(&header, &change);
+        };
         let (mut rest, mut counted) = <([Vec<u8>; 2], [Vec<u8>; 2])>::default();
         let undefined = Field::UNDEFINED.bytes();
         for (n, (old, new)) in old.fields().zip(new.fields()).enumerate() {
-            let amount = counters.contains(&(header.name, n)).then(|| difference(old, new)).flatten();
-            counted[0].extend(if header.is_key(n) || amount.is_some() { old.bytes() } else { undefined });
+            let amount = counters
+                .contains(&(header.name, n))
+                .then(|| difference(old, new))
+                .flatten();
+            counted[0].extend(if header.is_key(n) || amount.is_some() {
+                old.bytes()
+            } else {
+                undefined
+            });
             if let Some(amount) = amount {
                 push_value(&mut counted[1], &amount);
                 rest.iter_mut().for_each(|record| record.extend(undefined));
@@ -113,7 +165,9 @@ pub fn take_increments(
             }
         }
         for (spool, records) in [(out, rest), (&mut increments, counted)] {
-            let [old, new] = records.each_ref().map(|bytes| Record::parse(bytes, header.columns()).ok());
+            let [old, new] = records
+                .each_ref()
+                .map(|bytes| Record::parse(bytes, header.columns()).ok());
             if new.is_some_and(|new| new.fields().any(|field| field.is_defined())) {
                 spool.push(&header, &Change { old, new, ..change });
             }
@@ -123,14 +177,30 @@ pub fn take_increments(
 }
 
 /// Returns a counter's table and its field in a changeset, if all three versions have both.
-fn find_counter<'s>(schemas: &'s Schemas, table: &str, column: &str, has_rowids: bool) -> Option<(&'s str, usize)> {
-    let names =
-        |table: &Table| Vec::from_iter(table.changeset_columns().map(|(_, column)| column.name.to_ascii_lowercase()));
-    let (base, ours, table) = (schemas.base.table(table)?, schemas.ours.table(table)?, schemas.theirs.table(table)?);
+fn find_counter<'s>(
+    schemas: &'s Schemas,
+    table: &str,
+    column: &str,
+    has_rowids: bool,
+) -> Option<(&'s str, usize)> {
+    let names = |table: &Table| {
+        Vec::from_iter(
+            table
+                .changeset_columns()
+                .map(|(_, column)| column.name.to_ascii_lowercase()),
+        )
+    };
+    let (base, ours, table) = (
+        schemas.base.table(table)?,
+        schemas.ours.table(table)?,
+        schemas.theirs.table(table)?,
+    );
     let (columns, is_keyless) = (names(table), table.key.is_empty());
     let field = columns.iter().position(|name| name == column)? + usize::from(is_keyless);
-    let is_stable = names(base) == columns && names(ours).starts_with(&columns) && ours.key == table.key;
-    (is_stable && table.kind == TableKind::Ordinary && (has_rowids || !is_keyless)).then_some((&*table.name, field))
+    let is_stable =
+        names(base) == columns && names(ours).starts_with(&columns) && ours.key == table.key;
+    (is_stable && table.kind == TableKind::Ordinary && (has_rowids || !is_keyless))
+        .then_some((&*table.name, field))
 }
 
 /// Returns the amount by which a number has changed.

@@ -27,7 +27,11 @@ pub enum Storage {
 impl Storage {
     /// Returns the suffix of the shadow table that has a row for each document.
     pub fn shadow(self) -> &'static str {
-        if self == Storage::Own { "content" } else { "docsize" }
+        if self == Storage::Own {
+            "content"
+        } else {
+            "docsize"
+        }
     }
 }
 

@@ -32,7 +32,13 @@ pub fn shadow_table(index: &str, suffix: &str) -> String {
 
 /// Returns `None` if the statement names something that the connection lacks.
 pub fn prepare_if_valid<'c>(db: &'c Connection, sql: &str) -> Result<Option<Statement<'c>>> {
-    db.prepare(sql).map(Some).or_else(|error| if is_refusal(&error) { Ok(None) } else { Err(error) })
+    db.prepare(sql).map(Some).or_else(|error| {
+        if is_refusal(&error) {
+            Ok(None)
+        } else {
+            Err(error)
+        }
+    })
 }
 
 /// Returns the form in which keys are compared. An index has no affinity, so 5 may be '5' or 5.0.
@@ -46,7 +52,10 @@ fn spelling(key: &Value<'_>) -> String {
 /// Returns the functions and modules that a trigger may be forbidden to use. Its expressions run
 /// here as ordinary queries, which SQLite does not restrict.
 fn restricted_names(db: &Connection) -> Result<Vec<String>> {
-    let (direct_only, innocuous) = (rusqlite::ffi::SQLITE_DIRECTONLY, rusqlite::ffi::SQLITE_INNOCUOUS);
+    let (direct_only, innocuous) = (
+        rusqlite::ffi::SQLITE_DIRECTONLY,
+        rusqlite::ffi::SQLITE_INNOCUOUS,
+    );
     let mut names = db.prepare(&format!(
         "SELECT lower(name) FROM pragma_function_list, pragma_trusted_schema \
          WHERE flags & {direct_only} OR NOT (trusted_schema OR flags & {innocuous}) \
@@ -72,41 +81,71 @@ pub struct Reader<'c> {
 impl<'c> Reader<'c> {
     /// Fails if `table` lacks the key, or the connection lacks its collation.
     pub fn new(db: &'c Connection, table: &str, index: &'c SearchIndex) -> Result<Reader<'c>> {
-        let (link, from) = (&index.link, format!("FROM main.{} AS new", quote_identifier(table)));
+        let (link, from) = (
+            &index.link,
+            format!("FROM main.{} AS new", quote_identifier(table)),
+        );
         let field = |name: &String| format!("new.{}", quote_identifier(name));
         let restricted = restricted_names(db)?;
         let is_allowed = |sql: &String| {
             let is_restricted = |name: String| restricted.contains(&name.to_ascii_lowercase());
-            tokens(sql)
-                .unwrap_or_default()
-                .windows(3)
-                .all(|three| three[0].is("new") && three[1].is_sign(".") || !is_restricted(three[2].unquoted()))
+            tokens(sql).unwrap_or_default().windows(3).all(|three| {
+                three[0].is("new") && three[1].is_sign(".") || !is_restricted(three[2].unquoted())
+            })
         };
         let condition = link.condition.as_deref().unwrap_or("1");
-        let formulas =
-            link.formulas.iter().map(|formula| Some(format!("CASE WHEN {condition} THEN {} END", formula.as_ref()?)));
-        let terms = [Some(format!("CASE WHEN {condition} THEN 1 END"))].into_iter().chain(formulas);
-        let mut selected = Vec::from_iter([&link.key].into_iter().chain(&index.identity).map(field));
+        let formulas = link.formulas.iter().map(|formula| {
+            Some(format!(
+                "CASE WHEN {condition} THEN {} END",
+                formula.as_ref()?
+            ))
+        });
+        let terms = [Some(format!("CASE WHEN {condition} THEN 1 END"))]
+            .into_iter()
+            .chain(formulas);
+        let mut selected =
+            Vec::from_iter([&link.key].into_iter().chain(&index.identity).map(field));
         let mut is_known = Vec::new();
         for term in terms.chain(index.row_columns.iter().map(|name| Some(field(name)))) {
             let term = term.filter(is_allowed).unwrap_or_default();
-            let is_valid = !term.is_empty() && prepare_if_valid(db, &format!("SELECT {term} {from}"))?.is_some();
+            let is_valid = !term.is_empty()
+                && prepare_if_valid(db, &format!("SELECT {term} {from}"))?.is_some();
             is_known.push(is_valid);
             selected.extend(is_valid.then_some(term));
         }
         let by = |names: &[String]| {
-            let tests = Vec::from_iter(names.iter().map(|name| format!("{} = ?", field(name)))).join(" AND ");
-            db.prepare(&format!("SELECT {} {from} WHERE {tests}", selected.join(", ")))
+            let tests = Vec::from_iter(names.iter().map(|name| format!("{} = ?", field(name))))
+                .join(" AND ");
+            db.prepare(&format!(
+                "SELECT {} {from} WHERE {tests}",
+                selected.join(", ")
+            ))
         };
         let shadow = shadow_table(&index.name, index.storage.shadow());
         let document = db.prepare(&format!("SELECT * FROM {shadow} WHERE rowid = ?"))?;
-        let stored = |column: Option<usize>| document.column_name(column.map_or(0, |n| n + 1)).map(quote_identifier);
-        let mut documents_sql = format!("SELECT rowid, {} AS key FROM {shadow}", stored(link.column)?);
+        let stored = |column: Option<usize>| {
+            document
+                .column_name(column.map_or(0, |n| n + 1))
+                .map(quote_identifier)
+        };
+        let mut documents_sql = format!(
+            "SELECT rowid, {} AS key FROM {shadow}",
+            stored(link.column)?
+        );
         if let Some((column, kind)) = &link.kind {
             documents_sql += &format!(" WHERE {} = {kind}", stored(Some(*column))?);
         }
         let (by_key, by_identity) = (by(std::slice::from_ref(&link.key))?, by(&index.identity)?);
-        Ok(Reader { db, index, is_known, by_key, by_identity, documents_sql, document, located: HashMap::new() })
+        Ok(Reader {
+            db,
+            index,
+            is_known,
+            by_key,
+            by_identity,
+            documents_sql,
+            document,
+            located: HashMap::new(),
+        })
     }
 
     /// Returns true if the connection can evaluate all formulas.
@@ -136,16 +175,29 @@ impl<'c> Reader<'c> {
         let mut values = values.into_iter();
         let key = values.next().unwrap_or_default();
         let identity = values.by_ref().take(self.index.identity.len()).collect();
-        let mut terms = self.is_known.iter().map(|is_known| if *is_known { values.next() } else { None });
+        let mut terms = self
+            .is_known
+            .iter()
+            .map(|is_known| if *is_known { values.next() } else { None });
         let is_indexed = terms.next().flatten().map(|result| !result.is_null());
         let computed = terms.by_ref().take(self.index.columns.len()).collect();
-        Row { key, identity, is_indexed, computed, columns: terms.collect() }
+        Row {
+            key,
+            identity,
+            is_indexed,
+            computed,
+            columns: terms.collect(),
+        }
     }
 
     /// Returns the key in the document with this rowid, if that exists.
     pub fn key_of(&mut self, rowid: i64) -> Result<Option<Value<'static>>> {
         let field = self.index.link.column.map_or(0, |column| column + 1);
-        self.document.query_row([rowid], |row| Ok(base_value(row.get_ref(field)?).into_owned())).optional()
+        self.document
+            .query_row([rowid], |row| {
+                Ok(base_value(row.get_ref(field)?).into_owned())
+            })
+            .optional()
     }
 
     /// Finds the documents of some keys in one scan, because FTS has no index on a column's values.
@@ -154,7 +206,10 @@ impl<'c> Reader<'c> {
         let mut scan = self.db.prepare(&self.documents_sql)?;
         let mut rows = scan.raw_query();
         while let Some(row) = rows.next()? {
-            if let Some(rowids) = self.located.get_mut(&spelling(&base_value(row.get_ref(1)?))) {
+            if let Some(rowids) = self
+                .located
+                .get_mut(&spelling(&base_value(row.get_ref(1)?)))
+            {
                 rowids.push(row.get(0)?);
             }
         }
@@ -163,19 +218,33 @@ impl<'c> Reader<'c> {
 
     /// Returns the rowids and the documents of a key, whose row is `row`. A key in a column must
     /// have been located. A document whose values are unknown is empty.
-    pub fn documents(&mut self, key: &Value<'_>, row: Option<&Row>) -> Result<(Vec<i64>, Vec<Document>)> {
+    pub fn documents(
+        &mut self,
+        key: &Value<'_>,
+        row: Option<&Row>,
+    ) -> Result<(Vec<i64>, Vec<Document>)> {
         let rowids = match self.index.link.column {
-            Some(_) => self.located.get(&spelling(key)).cloned().unwrap_or_default(),
+            Some(_) => self
+                .located
+                .get(&spelling(key))
+                .cloned()
+                .unwrap_or_default(),
             None => Vec::from_iter(key.as_integer()),
         };
         let mut found = Vec::new();
         for rowid in rowids {
-            let Some(mut stored) = self.document.query_row([rowid], |row| Ok(row_values(row))).optional()? else {
+            let Some(mut stored) = self
+                .document
+                .query_row([rowid], |row| Ok(row_values(row)))
+                .optional()?
+            else {
                 continue;
             };
             let document = match (self.index.storage, row) {
                 (Storage::Own, _) => stored.split_off(1),
-                (_, Some(row)) if row.is_indexed == Some(true) => row.computed.iter().flatten().cloned().collect(),
+                (_, Some(row)) if row.is_indexed == Some(true) => {
+                    row.computed.iter().flatten().cloned().collect()
+                }
                 _ => Document::new(),
             };
             found.push((rowid, document));

@@ -22,47 +22,86 @@ pub struct Insert {
 /// Returns [`ROWID`] for any name of a rowid, and other names in lower case.
 pub fn canonical(name: &str) -> String {
     let name = name.to_ascii_lowercase();
-    if ["rowid", "oid"].contains(&&*name) { ROWID.to_owned() } else { name }
+    if ["rowid", "oid"].contains(&&*name) {
+        ROWID.to_owned()
+    } else {
+        name
+    }
 }
 
 /// Returns the statements of a trigger that insert documents into `index`, which has `columns`.
 pub fn inserts(trigger: &Trigger, index: &str, columns: &[String]) -> Vec<Insert> {
     let all = Vec::from_iter(columns.iter().map(|name| canonical(name)));
-    let target =
-        |name: &String| if name == "docid" && !all.contains(name) { ROWID.to_owned() } else { canonical(name) };
-    let insert = |InsertedRow { columns, values, clauses }| {
-        let targets = columns.map_or_else(|| all.clone(), |names| names.iter().map(target).collect());
+    let target = |name: &String| {
+        if name == "docid" && !all.contains(name) {
+            ROWID.to_owned()
+        } else {
+            canonical(name)
+        }
+    };
+    let insert = |InsertedRow {
+                      columns,
+                      values,
+                      clauses,
+                  }| {
+        let targets =
+            columns.map_or_else(|| all.clone(), |names| names.iter().map(target).collect());
         let (is_on_insert, when) = (trigger.event == Some(Op::Insert), trigger.when.clone());
         // A value for the column that has the index's name is a command.
         let is_document = !targets.contains(&canonical(index)) && values.len() == targets.len();
-        is_document.then_some(Insert { is_on_insert, when, targets, values, clauses })
+        is_document.then_some(Insert {
+            is_on_insert,
+            when,
+            targets,
+            values,
+            clauses,
+        })
     };
-    let writes = trigger.writes.iter().filter(|write| write.table.eq_ignore_ascii_case(index));
-    writes.filter_map(|write| insert(write.row.clone()?)).collect()
+    let writes = trigger
+        .writes
+        .iter()
+        .filter(|write| write.table.eq_ignore_ascii_case(index));
+    writes
+        .filter_map(|write| insert(write.row.clone()?))
+        .collect()
 }
 
 impl Insert {
     /// Returns the expression that the statement gives for `target`.
     pub fn value(&self, target: &str) -> Option<&InsertedValue> {
-        self.targets.iter().position(|name| *name == canonical(target)).map(|at| &self.values[at])
+        self.targets
+            .iter()
+            .position(|name| *name == canonical(target))
+            .map(|at| &self.values[at])
     }
 
     /// Returns an expression for the value of `target`.
     pub fn formula(&self, target: &str) -> String {
-        format!("(SELECT {} {})", self.value(target).map_or("NULL", |value| &value.sql), self.clauses)
+        format!(
+            "(SELECT {} {})",
+            self.value(target).map_or("NULL", |value| &value.sql),
+            self.clauses
+        )
     }
 
     /// Returns an expression that is true if a new row gets a document.
     pub fn condition(&self) -> String {
-        let when = self.when.as_deref().filter(|_| self.is_on_insert).unwrap_or("1");
+        let when = self
+            .when
+            .as_deref()
+            .filter(|_| self.is_on_insert)
+            .unwrap_or("1");
         format!("({when}) AND EXISTS (SELECT 1 {})", self.clauses)
     }
 
     /// Returns true if both statements give a row's document the same values.
     pub fn has_values_of(&self, other: &Insert, columns: &[String]) -> bool {
         columns.iter().all(|column| {
-            let [one, other] =
-                [self, other].map(|insert| insert.value(column).map(|value| value.sql.to_ascii_lowercase()));
+            let [one, other] = [self, other].map(|insert| {
+                insert
+                    .value(column)
+                    .map(|value| value.sql.to_ascii_lowercase())
+            });
             one == other
         })
     }

@@ -19,7 +19,11 @@ use crate::error::Result;
 
 /// The most keys that are in memory at once.
 const BATCH: usize = 50_000;
-const EVENTS: [(&str, &[&str]); 3] = [("insert", &["new"]), ("update", &["old", "new"]), ("delete", &["old"])];
+const EVENTS: [(&str, &[&str]); 3] = [
+    ("insert", &["new"]),
+    ("update", &["old", "new"]),
+    ("delete", &["old"]),
+];
 const OURS: usize = 1;
 
 fn key_table(n: usize) -> String {
@@ -33,7 +37,10 @@ pub fn begin(db: &Connection, indexes: &[SearchIndex]) -> Result<()> {
         let keys = key_table(n);
         db.execute_batch(&format!("CREATE TEMP TABLE IF NOT EXISTS {keys}(key)"))?;
         for (event, rows) in EVENTS.iter().filter(|_| !index.examines_all) {
-            let body = String::from_iter(rows.iter().map(|row| format!("INSERT INTO {keys} VALUES ({row}.{key});")));
+            let body = String::from_iter(
+                rows.iter()
+                    .map(|row| format!("INSERT INTO {keys} VALUES ({row}.{key});")),
+            );
             db.execute_batch(&format!(
                 "CREATE TEMP TRIGGER {keys}_{event} AFTER {event} ON main.{table} BEGIN {body} END"
             ))?;
@@ -46,10 +53,14 @@ pub fn begin(db: &Connection, indexes: &[SearchIndex]) -> Result<()> {
 pub fn finish(db: &Connection, indexes: &[SearchIndex], policy: Policy) -> Result<Vec<Conflict>> {
     let mut conflicts = Vec::new();
     for (n, index) in indexes.iter().enumerate() {
-        let (keys, failed) = (key_table(n), |error| HostError::from(error).context(format!("table {}", index.name)));
+        let (keys, failed) = (key_table(n), |error| {
+            HostError::from(error).context(format!("table {}", index.name))
+        });
         if index.examines_all
             || index.changed_documents.rows() > 0
-            || db.prepare(&format!("SELECT 1 FROM temp.{keys}"))?.exists([])?
+            || db
+                .prepare(&format!("SELECT 1 FROM temp.{keys}"))?
+                .exists([])?
         {
             let mut update = Update::new(db, index, policy).map_err(failed)?;
             update.add_keys_of_changed_documents(&keys)?;
@@ -87,24 +98,40 @@ struct Update<'c> {
 }
 
 impl<'c> Update<'c> {
-    fn new(db: &'c Connection, index: &'c SearchIndex, policy: Policy) -> rusqlite::Result<Update<'c>> {
-        let (name, marks) = (quote_identifier(&index.name), ", ?".repeat(index.columns.len()));
+    fn new(
+        db: &'c Connection,
+        index: &'c SearchIndex,
+        policy: Policy,
+    ) -> rusqlite::Result<Update<'c>> {
+        let (name, marks) = (
+            quote_identifier(&index.name),
+            ", ?".repeat(index.columns.len()),
+        );
         let columns = column_list(&index.columns);
         let delete = match index.storage {
             Storage::Own | Storage::Contentless { can_delete: true } => {
                 format!("DELETE FROM main.{name} WHERE rowid = ?")
             }
-            _ => format!("INSERT INTO main.{name}({name}, rowid, {columns}) VALUES ('delete', ?{marks})"),
+            _ => format!(
+                "INSERT INTO main.{name}({name}, rowid, {columns}) VALUES ('delete', ?{marks})"
+            ),
         };
-        let versions = index.versions.iter().map(|at| at.as_ref().map(|at| Reader::new(&at.db, &at.table, index)));
+        let versions = index
+            .versions
+            .iter()
+            .map(|at| at.as_ref().map(|at| Reader::new(&at.db, &at.table, index)));
         Ok(Update {
             db,
             index,
             policy,
             merged: Reader::new(db, &index.link.table, index)?,
-            versions: versions.map(Option::transpose).collect::<rusqlite::Result<_>>()?,
+            versions: versions
+                .map(Option::transpose)
+                .collect::<rusqlite::Result<_>>()?,
             vacated: index.old_keys.values().copied().collect(),
-            insert: db.prepare(&format!("INSERT INTO main.{name}(rowid, {columns}) VALUES (?{marks})"))?,
+            insert: db.prepare(&format!(
+                "INSERT INTO main.{name}(rowid, {columns}) VALUES (?{marks})"
+            ))?,
             delete: db.prepare(&delete)?,
             is_incomplete: false,
             conflicts: Vec::new(),
@@ -112,11 +139,17 @@ impl<'c> Update<'c> {
     }
 
     fn add_keys_of_changed_documents(&mut self, keys: &str) -> Result<()> {
-        let mut insert = self.db.prepare(&format!("INSERT INTO temp.{keys} VALUES (?)"))?;
+        let mut insert = self
+            .db
+            .prepare(&format!("INSERT INTO temp.{keys} VALUES (?)"))?;
         self.index.changed_documents.try_for_each(&mut |_, change| {
-            let Some(Some(Value::Integer(rowid))) = change.keyed().values().next() else { return Ok(()) };
+            let Some(Some(Value::Integer(rowid))) = change.keyed().values().next() else {
+                return Ok(());
+            };
             for version in self.versions.iter_mut().flatten() {
-                let Some(mut key) = version.key_of(rowid)? else { continue };
+                let Some(mut key) = version.key_of(rowid)? else {
+                    continue;
+                };
                 if let Some(row) = version.row(&key)? {
                     key = self.merged.same_row(&row)?.unwrap_or(row).key;
                 }
@@ -128,7 +161,8 @@ impl<'c> Update<'c> {
 
     fn run(mut self, keys: &str) -> rusqlite::Result<Vec<Conflict>> {
         let (db, index) = (self.db, self.index);
-        let [name, table, key] = [&index.name, &index.link.table, &index.link.key].map(|name| quote_identifier(name));
+        let [name, table, key] =
+            [&index.name, &index.link.table, &index.link.key].map(|name| quote_identifier(name));
         if index.examines_all {
             db.execute_batch(&format!(
                 "INSERT INTO temp.{keys} SELECT t.{key} FROM main.{table} t UNION ALL SELECT key FROM ({})",
@@ -140,20 +174,28 @@ impl<'c> Update<'c> {
             "SELECT min(key) FROM (SELECT DISTINCT key FROM temp.{keys}) \
              GROUP BY iif(typeof(key) = 'blob', key, CAST(key AS TEXT)) ORDER BY 1"
         ))?;
-        let mut sorted = sorted.query_map([], |row| Ok(base_value(row.get_ref(0)?).into_owned()))?.peekable();
+        let mut sorted = sorted
+            .query_map([], |row| Ok(base_value(row.get_ref(0)?).into_owned()))?
+            .peekable();
         while sorted.peek().is_some() {
-            let batch = sorted.by_ref().take(BATCH).collect::<rusqlite::Result<Vec<_>>>()?;
+            let batch = sorted
+                .by_ref()
+                .take(BATCH)
+                .collect::<rusqlite::Result<Vec<_>>>()?;
             if index.link.column.is_some() {
                 self.locate(&batch)?;
             }
             batch.iter().try_for_each(|key| self.correct(key))?;
         }
         if self.is_incomplete && index.storage == Storage::External {
-            db.execute_batch(&format!("INSERT INTO main.{name}({name}) VALUES ('rebuild')"))?;
+            db.execute_batch(&format!(
+                "INSERT INTO main.{name}({name}) VALUES ('rebuild')"
+            ))?;
         } else if self.is_incomplete {
             let reason = "it has documents that its triggers have not written, and does not store their text; to \
                           merge the rest, drop this table on both branches and recreate it afterwards";
-            self.conflicts.push(Conflict::of_virtual_table(&index.name, reason));
+            self.conflicts
+                .push(Conflict::of_virtual_table(&index.name, reason));
         }
         Ok(self.conflicts)
     }
@@ -163,7 +205,11 @@ impl<'c> Update<'c> {
         for key in keys {
             let merged = self.merged.row(key)?;
             for side in 0..self.versions.len() {
-                all.extend(self.find(side, key, merged.as_ref())?.map(|(own, _)| own).filter(|own| own != key));
+                all.extend(
+                    self.find(side, key, merged.as_ref())?
+                        .map(|(own, _)| own)
+                        .filter(|own| own != key),
+                );
             }
         }
         let mut readers = self.versions.iter_mut().flatten().chain([&mut self.merged]);
@@ -177,12 +223,18 @@ impl<'c> Update<'c> {
         key: &Value<'static>,
         merged: Option<&Row>,
     ) -> rusqlite::Result<Option<(Value<'static>, Option<Row>)>> {
-        let Some(version) = &mut self.versions[side] else { return Ok(None) };
+        let Some(version) = &mut self.versions[side] else {
+            return Ok(None);
+        };
         if let Some(merged) = merged.filter(|_| self.index.has_local_keys()) {
-            return Ok(version.same_row(merged)?.map(|row| (row.key.clone(), Some(row))));
+            return Ok(version
+                .same_row(merged)?
+                .map(|row| (row.key.clone(), Some(row))));
         }
         let key = match key.as_integer().filter(|_| side == OURS) {
-            Some(id) if self.index.old_keys.contains_key(&id) => Value::Integer(self.index.old_keys[&id]),
+            Some(id) if self.index.old_keys.contains_key(&id) => {
+                Value::Integer(self.index.old_keys[&id])
+            }
             Some(id) if self.vacated.contains(&id) => return Ok(None),
             _ => key.clone(),
         };
@@ -193,17 +245,32 @@ impl<'c> Update<'c> {
     fn correct(&mut self, key: &Value<'static>) -> rusqlite::Result<()> {
         let (merged, mut entries) = (self.merged.row(key)?, <[Entry; 3]>::default());
         for (side, entry) in entries.iter_mut().enumerate() {
-            if let (Some((key, row)), Some(version)) =
-                (self.find(side, key, merged.as_ref())?, &mut self.versions[side])
-            {
-                *entry = Entry { documents: version.documents(&key, row.as_ref())?.1, row };
+            if let (Some((key, row)), Some(version)) = (
+                self.find(side, key, merged.as_ref())?,
+                &mut self.versions[side],
+            ) {
+                *entry = Entry {
+                    documents: version.documents(&key, row.as_ref())?.1,
+                    row,
+                };
             }
         }
-        let mut merge = DocumentMerge { index: self.index, policy: self.policy, entries: &entries, winner: None };
+        let mut merge = DocumentMerge {
+            index: self.index,
+            policy: self.policy,
+            entries: &entries,
+            winner: None,
+        };
         let wanted = merge.run(merged.as_ref());
-        self.conflicts.extend(merge.winner.map(|winner| self.conflict(key, &entries, winner)));
+        self.conflicts.extend(
+            merge
+                .winner
+                .map(|winner| self.conflict(key, &entries, winner)),
+        );
         // An index without documents still has the words of the row that had this key on our side.
-        let ours = self.versions[OURS].as_mut().filter(|_| self.index.storage != Storage::Own);
+        let ours = self.versions[OURS]
+            .as_mut()
+            .filter(|_| self.index.storage != Storage::Own);
         let indexed = ours.map_or(Ok(None), |ours| ours.row(key))?;
         let (rowids, current) = self.merged.documents(key, indexed.as_ref())?;
         if current == wanted {
@@ -217,7 +284,15 @@ impl<'c> Update<'c> {
         }
         for (n, document) in wanted.iter().enumerate() {
             let reused = rowids.get(n).copied().map_or(Value::Null, Value::Integer);
-            write(&mut self.insert, if self.index.link.column.is_some() { &reused } else { key }, document)?;
+            write(
+                &mut self.insert,
+                if self.index.link.column.is_some() {
+                    &reused
+                } else {
+                    key
+                },
+                document,
+            )?;
         }
         Ok(())
     }
@@ -225,23 +300,60 @@ impl<'c> Update<'c> {
     fn conflict(&self, key: &Value<'_>, entries: &[Entry; 3], winner: Policy) -> Conflict {
         let json = |names: &[String], values: &[Value<'_>]| {
             let mut object = JsonObject::default();
-            names.iter().zip(values).for_each(|(name, value)| object.add(name, value));
+            names
+                .iter()
+                .zip(values)
+                .for_each(|(name, value)| object.add(name, value));
             object.finish()
         };
-        let SearchIndex { name, columns, link, .. } = self.index;
+        let SearchIndex {
+            name,
+            columns,
+            link,
+            ..
+        } = self.index;
         let [old, current, new] = entries.each_ref().map(|entry| {
-            let mut objects = Vec::from_iter(entry.documents.iter().map(|document| json(columns, document)));
-            if objects.len() > 1 { Some(format!("[{}]", objects.join(","))) } else { objects.pop() }
+            let mut objects = Vec::from_iter(
+                entry
+                    .documents
+                    .iter()
+                    .map(|document| json(columns, document)),
+            );
+            if objects.len() > 1 {
+                Some(format!("[{}]", objects.join(",")))
+            } else {
+                objects.pop()
+            }
         });
-        let reason =
-            format!("the document cannot be computed from its row in \"{}\"; index that row again", link.table);
+        let reason = format!(
+            "the document cannot be computed from its row in \"{}\"; index that row again",
+            link.table
+        );
         let key = json(std::slice::from_ref(&link.key), std::slice::from_ref(key));
-        let resolution = if self.policy == Policy::Abort { self.policy } else { winner }.resolution();
-        Conflict { old, current, new, resolution, ..Conflict::new(Kind::Both, name, key, Some(reason)) }
+        let resolution = if self.policy == Policy::Abort {
+            self.policy
+        } else {
+            winner
+        }
+        .resolution();
+        Conflict {
+            old,
+            current,
+            new,
+            resolution,
+            ..Conflict::new(Kind::Both, name, key, Some(reason))
+        }
     }
 }
 
-fn write(statement: &mut Statement<'_>, rowid: &Value<'static>, document: &Document) -> rusqlite::Result<usize> {
-    let values = [rowid].into_iter().chain(document).take(statement.parameter_count());
+fn write(
+    statement: &mut Statement<'_>,
+    rowid: &Value<'static>,
+    document: &Document,
+) -> rusqlite::Result<usize> {
+    let values = [rowid]
+        .into_iter()
+        .chain(document)
+        .take(statement.parameter_count());
     statement.execute(params_from_iter(values.map(sql_value)))
 }

@@ -25,7 +25,9 @@ impl ChangeQueue {
     /// # Errors
     /// Fails if the user has reached `fs.inotify.max_user_instances`.
     pub fn new() -> io::Result<ChangeQueue> {
-        Ok(ChangeQueue(inotify::init(CreateFlags::CLOEXEC | CreateFlags::NONBLOCK)?))
+        Ok(ChangeQueue(inotify::init(
+            CreateFlags::CLOEXEC | CreateFlags::NONBLOCK,
+        )?))
     }
 
     /// Starts watching a path.
@@ -35,12 +37,18 @@ impl ChangeQueue {
     pub fn watch(&self, path: &Path, interest: Interest) -> io::Result<WatchId> {
         let names = WatchFlags::CREATE | WatchFlags::DELETE | WatchFlags::MOVE;
         let flags = match interest {
-            Interest::All => names | WatchFlags::MODIFY | WatchFlags::CLOSE_WRITE | WatchFlags::EXCL_UNLINK,
+            Interest::All => {
+                names | WatchFlags::MODIFY | WatchFlags::CLOSE_WRITE | WatchFlags::EXCL_UNLINK
+            }
             Interest::Creations => WatchFlags::CREATE,
             Interest::Closes => WatchFlags::CLOSE_WRITE,
         };
         // Replacing the mask of an existing watch would clear it briefly, and lose changes.
-        Ok(WatchId(inotify::add_watch(&self.0, path, flags | WatchFlags::MASK_ADD)?))
+        Ok(WatchId(inotify::add_watch(
+            &self.0,
+            path,
+            flags | WatchFlags::MASK_ADD,
+        )?))
     }
 
     /// Stops watching.
@@ -60,8 +68,12 @@ impl ChangeQueue {
             };
             let mut rest = &buffer[..length];
             while let Some((header, tail)) = rest.split_first_chunk::<EVENT_HEADER>() {
-                let [watch, mask, _, padded] = std::array::from_fn(|n| u32::from_ne_bytes(header.as_chunks().0[n]));
-                let name = tail[..padded as usize].split(|byte| *byte == 0).next().unwrap_or_default();
+                let [watch, mask, _, padded] =
+                    std::array::from_fn(|n| u32::from_ne_bytes(header.as_chunks().0[n]));
+                let name = tail[..padded as usize]
+                    .split(|byte| *byte == 0)
+                    .next()
+                    .unwrap_or_default();
                 rest = &tail[padded as usize..];
                 is_complete &= mask & libc::IN_Q_OVERFLOW == 0;
                 let change = match mask & libc::IN_ALL_EVENTS {
@@ -83,8 +95,18 @@ impl ChangeQueue {
 
     /// Sleeps until one of the queues has a change, or `timeout` expires. It may return early.
     pub fn wait<const N: usize>(queues: [&ChangeQueue; N], timeout: Option<Duration>) {
-        let mut polled = queues.map(|queue| libc::pollfd { fd: queue.0.as_raw_fd(), events: libc::POLLIN, revents: 0 });
+        let mut polled = queues.map(|queue| libc::pollfd {
+            fd: queue.0.as_raw_fd(),
+            events: libc::POLLIN,
+            revents: 0,
+        });
         // SAFETY: the array has `N` elements, and outlives the call.
-        unsafe { libc::poll(polled.as_mut_ptr(), N as _, timeout.map_or(-1, |timeout| timeout.as_millis() as _)) };
+        unsafe {
+            libc::poll(
+                polled.as_mut_ptr(),
+                N as _,
+                timeout.map_or(-1, |timeout| timeout.as_millis() as _),
+            )
+        };
     }
 }

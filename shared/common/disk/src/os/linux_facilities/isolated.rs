@@ -41,23 +41,37 @@ impl Table {
         let serve = move || {
             // SAFETY: the call takes no pointers. It gives this thread an empty table, and leaves
             // the table of the other threads, which is shared, as it is.
-            let is_isolated =
-                unsafe { libc::syscall(libc::SYS_close_range, 0, libc::c_uint::MAX, libc::CLOSE_RANGE_UNSHARE) } == 0;
+            let is_isolated = unsafe {
+                libc::syscall(
+                    libc::SYS_close_range,
+                    0,
+                    libc::c_uint::MAX,
+                    libc::CLOSE_RANGE_UNSHARE,
+                )
+            } == 0;
             if started.send(is_isolated).is_ok() && is_isolated {
                 queue.into_iter().for_each(|job| job());
             }
         };
         crate::threads::spawn("maniac-files", serve).ok()?;
-        has_started.recv().ok()?.then(|| Table { jobs, forks: forks() })
+        has_started.recv().ok()?.then(|| Table {
+            jobs,
+            forks: forks(),
+        })
     }
 
-    fn run<T: Send + 'static>(&self, job: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
+    fn run<T: Send + 'static>(
+        &self,
+        job: impl FnOnce() -> io::Result<T> + Send + 'static,
+    ) -> io::Result<T> {
         let gone = || io::Error::other("the file was opened by another process");
         if self.forks != forks() {
             return Err(gone());
         }
         let (answer, answered) = mpsc::channel();
-        self.jobs.send(Box::new(move || drop(answer.send(job())))).map_err(|_| gone())?;
+        self.jobs
+            .send(Box::new(move || drop(answer.send(job()))))
+            .map_err(|_| gone())?;
         answered.recv().map_err(|_| gone())?
     }
 }
@@ -72,7 +86,9 @@ pub struct IsolatedFile {
 impl IsolatedFile {
     /// Returns `None` if the kernel cannot isolate files.
     pub fn open(path: &Path) -> io::Result<Option<IsolatedFile>> {
-        let (Some(table), path) = (Table::get(), path.to_owned()) else { return Ok(None) };
+        let (Some(table), path) = (Table::get(), path.to_owned()) else {
+            return Ok(None);
+        };
         let descriptor = table.run(move || File::open(path).map(File::into_raw_fd))?;
         Ok(Some(IsolatedFile { table, descriptor }))
     }
@@ -84,7 +100,8 @@ impl IsolatedFile {
     ) -> io::Result<T> {
         let descriptor = self.descriptor;
         // SAFETY: the descriptor is open in that thread's table until `self` is dropped.
-        self.table.run(move || operation(&ManuallyDrop::new(unsafe { File::from_raw_fd(descriptor) })))
+        self.table
+            .run(move || operation(&ManuallyDrop::new(unsafe { File::from_raw_fd(descriptor) })))
     }
 }
 

@@ -45,7 +45,14 @@ pub fn start_writeback(file: &File, written: Range<u64>) -> io::Result<()> {
     }
     let flags = libc::SYNC_FILE_RANGE_WAIT_BEFORE | libc::SYNC_FILE_RANGE_WRITE;
     // SAFETY: the descriptor is open, and the call takes no pointers.
-    match unsafe { libc::sync_file_range(file.as_raw_fd(), 0, (windows * WRITEBACK_BYTES) as i64, flags) } {
+    match unsafe {
+        libc::sync_file_range(
+            file.as_raw_fd(),
+            0,
+            (windows * WRITEBACK_BYTES) as i64,
+            flags,
+        )
+    } {
         0 => Ok(()),
         // An error is reported only once, so the later fsync would miss it.
         _ => Some(io::Error::last_os_error())
@@ -61,7 +68,14 @@ pub fn shorten_time_slice() {
     // SAFETY: the structure consists of integers, has the given size, and outlives both calls.
     unsafe {
         let mut attributes: libc::sched_attr = std::mem::zeroed();
-        if libc::syscall(libc::SYS_sched_getattr, 0, &raw mut attributes, size_of_val(&attributes), 0) == 0 {
+        if libc::syscall(
+            libc::SYS_sched_getattr,
+            0,
+            &raw mut attributes,
+            size_of_val(&attributes),
+            0,
+        ) == 0
+        {
             attributes.sched_runtime = SLICE_NS;
             libc::syscall(libc::SYS_sched_setattr, 0, &raw const attributes, 0);
         }
@@ -73,7 +87,11 @@ pub fn end_with_parent(command: &mut Command) -> &mut Command {
     let parent = getpid();
     let request = move || {
         set_parent_process_death_signal(Some(Signal::KILL))?;
-        if getppid() == Some(parent) { Ok(()) } else { Err(rustix::io::Errno::SRCH.into()) }
+        if getppid() == Some(parent) {
+            Ok(())
+        } else {
+            Err(rustix::io::Errno::SRCH.into())
+        }
     };
     // SAFETY: the closure only makes system calls, and neither allocates nor takes a lock.
     unsafe { command.pre_exec(request) }

@@ -18,7 +18,9 @@ impl SocketName {
     }
 
     pub fn bind(socket: &Socket, name: &str) -> io::Result<SocketName> {
-        socket.bind(&SocketName::address(name)?).map(|()| SocketName)
+        socket
+            .bind(&SocketName::address(name)?)
+            .map(|()| SocketName)
     }
 
     /// Refuses further connections, and wakes a thread that polls the socket.
@@ -28,10 +30,25 @@ impl SocketName {
 
     /// A peer in another container has the process id 0, which rustix's credentials cannot hold.
     pub fn check_peer(socket: &Socket) -> io::Result<()> {
-        let mut peer = libc::ucred { pid: 0, uid: 0, gid: 0 };
-        let (buffer, mut size) = ((&raw mut peer).cast(), size_of::<libc::ucred>() as libc::socklen_t);
+        let mut peer = libc::ucred {
+            pid: 0,
+            uid: 0,
+            gid: 0,
+        };
+        let (buffer, mut size) = (
+            (&raw mut peer).cast(),
+            size_of::<libc::ucred>() as libc::socklen_t,
+        );
         // SAFETY: the socket is open, and `peer` has `size` bytes.
-        match unsafe { libc::getsockopt(socket.as_raw_fd(), libc::SOL_SOCKET, libc::SO_PEERCRED, buffer, &mut size) } {
+        match unsafe {
+            libc::getsockopt(
+                socket.as_raw_fd(),
+                libc::SOL_SOCKET,
+                libc::SO_PEERCRED,
+                buffer,
+                &mut size,
+            )
+        } {
             0 if peer.uid == geteuid().as_raw() => Ok(()),
             0 => Err(io::ErrorKind::PermissionDenied.into()),
             _ => Err(io::Error::last_os_error()),

@@ -14,7 +14,10 @@ use crate::os::{Change, Interest, WatchId};
 /// not prove that a capture has missed nothing.
 pub enum ChangeQueue {}
 
-#[allow(missing_docs, reason = "there is no value on which to call the methods")]
+#[allow(
+    missing_docs,
+    reason = "there is no value on which to call the methods"
+)]
 impl ChangeQueue {
     /// # Errors
     /// Always returns `Unsupported`.

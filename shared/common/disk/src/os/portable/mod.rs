@@ -18,8 +18,14 @@ pub fn wait(word: &AtomicU32, value: u32, timeout: Duration) {
     let start = Instant::now();
     while word.load(SeqCst) == value {
         let waited = start.elapsed();
-        let Some(left) = timeout.checked_sub(waited) else { return };
-        std::thread::sleep((waited / 8).clamp(MIN_POLL_INTERVAL, MAX_POLL_INTERVAL).min(left));
+        let Some(left) = timeout.checked_sub(waited) else {
+            return;
+        };
+        std::thread::sleep(
+            (waited / 8)
+                .clamp(MIN_POLL_INTERVAL, MAX_POLL_INTERVAL)
+                .min(left),
+        );
     }
 }
 

@@ -33,7 +33,10 @@ impl SocketName {
 
     pub fn bind(socket: &Socket, name: &str) -> io::Result<SocketName> {
         let (directory, number) = (directory()?, number(name));
-        let (mutex, claim) = (LockFile::open(&directory.join("LOCK"))?, LockFile::open_read_only(&directory)?);
+        let (mutex, claim) = (
+            LockFile::open(&directory.join("LOCK"))?,
+            LockFile::open_read_only(&directory)?,
+        );
         mutex.lock(0)?;
         if claim.is_held_elsewhere(number..number + 1)? {
             return Err(io::ErrorKind::AddrInUse.into());
@@ -45,7 +48,11 @@ impl SocketName {
         // If a stale file remains, `bind` reports it.
         let _ = fs::remove_file(&path);
         socket.bind(&SockAddr::unix(&path)?)?;
-        Ok(SocketName { path, _claim: claim, forks: forks() })
+        Ok(SocketName {
+            path,
+            _claim: claim,
+            forks: forks(),
+        })
     }
 
     /// Refuses further connections, and wakes a thread that polls the socket. macOS cannot shut a
@@ -53,7 +60,8 @@ impl SocketName {
     pub fn withdraw(&self, _socket: &Socket) -> io::Result<()> {
         let last = Socket::new(Domain::UNIX, Type::STREAM, None)?;
         last.set_nonblocking(true)?;
-        last.connect(&SockAddr::unix(&self.path)?).and(fs::remove_file(&self.path))
+        last.connect(&SockAddr::unix(&self.path)?)
+            .and(fs::remove_file(&self.path))
     }
 
     /// The directory's mode has kept other users out.
@@ -73,8 +81,9 @@ impl Drop for SocketName {
 
 /// Hashes a name with FNV-1a into a valid offset of a lock. A path has at most 103 bytes on macOS.
 fn number(name: &str) -> u64 {
-    name.bytes().fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| (hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3))
-        >> 2
+    name.bytes().fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| {
+        (hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3)
+    }) >> 2
 }
 
 /// `$TMPDIR` is not used, because it may differ between a service and its user's shell.
@@ -87,7 +96,10 @@ fn directory() -> io::Result<PathBuf> {
     }
     let found = fs::symlink_metadata(&path)?;
     if !found.is_dir() || found.uid() != user || found.mode() & 0o077 != 0 {
-        let message = format!("{} is not a private directory of this user. Have its owner remove it", path.display());
+        let message = format!(
+            "{} is not a private directory of this user. Have its owner remove it",
+            path.display()
+        );
         return Err(io::Error::new(io::ErrorKind::PermissionDenied, message));
     }
     Ok(path)
@@ -97,7 +109,9 @@ fn directory() -> io::Result<PathBuf> {
 fn remove_stale(directory: &Path, claims: &LockFile) {
     for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
         if let Ok(number) = entry.file_name().to_string_lossy().parse::<u64>()
-            && claims.is_held_elsewhere(number..number.saturating_add(1)).is_ok_and(|is_held| !is_held)
+            && claims
+                .is_held_elsewhere(number..number.saturating_add(1))
+                .is_ok_and(|is_held| !is_held)
         {
             let _ = fs::remove_file(entry.path());
         }
