@@ -37,6 +37,11 @@ STRICT = [
     )
 ]
 
+# A path that begins with one of the repository's folders. A pattern or a template is not one.
+FOLDERS = "bench|clients|docs|duckdb-ext|findings|shared|sql-tests|sqlite-ext|tools"
+CITATION = re.compile(rf"(?<![\w/.$-])(?:{FOLDERS})/[\w./-]*\w(?:#[\w-]+)?(?![\w./-]*[\w*{{$])")
+PLACEHOLDER = re.compile(r"\b(FEATURE|NAME|VERSION)\b")
+
 
 def pages():
     """Those of the project: not what builds and tools leave in hidden folders and in target/."""
@@ -79,14 +84,6 @@ def dead_links(page):
                 yield f"{page.relative_to(ROOT)}:{number}: {path or page.name} has no heading #{anchor}"
 
 
-def missing_sources(page):
-    """Sources that a page names from the top, such as `shared/storage/log/src/entry/`, and that have gone elsewhere."""
-    for number, line in prose(page):
-        for path in re.findall(r"`([\w./-]+/src/[\w./-]*)`", line):
-            if not (ROOT / path).exists():
-                yield f"{page.relative_to(ROOT)}:{number}: {path} is not there"
-
-
 def sources():
     """The files of code and configuration, without the output of builds and tools."""
     for folder, children, names in os.walk(ROOT):
@@ -104,10 +101,14 @@ def sources():
 
 
 def dead_citations(text):
-    """The paths in the manual's folder, with their anchors, that a text names and that do not exist."""
-    for cited in re.findall(r"(?<![\w/.-])docs/[\w./-]*\w(?:#[\w-]+)?", text):
+    """Yields the paths from the repository's root, with their anchors, that do not exist."""
+    for cited in CITATION.findall(text):
         path, _, anchor = cited.partition("#")
-        if not (ROOT / path).exists() or anchor and anchor not in anchors(ROOT / path):
+        if PLACEHOLDER.search(path):
+            continue
+        if not (ROOT / path).exists():
+            yield cited
+        elif anchor and anchor not in anchors(ROOT / path):
             yield cited
 
 
@@ -131,10 +132,13 @@ class Docs(unittest.TestCase):
         self.assertIn(ROOT / "README.md", pages())
         self.assertEqual([dead for page in pages() for dead in dead_links(page)], [])
 
-    def test_sources_are_where_pages_say(self):
-        self.assertEqual([missing for page in pages() for missing in missing_sources(page)], [])
+    def test_pages_cite_paths_that_exist(self):
+        # The results of a benchmark describe the commit at which they were measured.
+        written = [page for page in pages() if page.parent != GENERATED]
+        dead = {page: list(dead_citations(page.read_text())) for page in written}
+        self.assertEqual({page: cited for page, cited in dead.items() if cited}, {})
 
-    def test_sources_cite_pages_that_exist(self):
+    def test_sources_cite_paths_that_exist(self):
         dead = {
             path: list(dead_citations(path.read_text(errors="replace")))
             for path in sources()

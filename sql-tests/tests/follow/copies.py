@@ -286,7 +286,7 @@ def copies_are_private():
     (replica,) = pathlib.Path("cache").glob("*.maniac")
     assert [name for name in [*os.listdir(), replica] if mode(name) & 0o077] == ["cache"]
 
-    os.makedirs("shared/photos")
+    os.makedirs("./shared/photos")
     os.mkdir("tmp")
     os.chmod("tmp", 0o1777)
     for folder, unchanged in ("shared", 0o755), ("tmp", 0o1777):
