@@ -134,7 +134,7 @@ impl PrimaryKeys {
         self.unindexed.remove(&table.name);
         match add_key(target, table) {
             Some(statement) if rows <= self.eager_key_rows || table.has_indexes() => {
-                drop(session.run(&statement)?)
+                session.run(&statement)?;
             }
             Some(_) => drop(self.unindexed.insert(
                 table.name.clone(),

@@ -271,7 +271,7 @@ impl<'t> Tracer<'t> {
                 match record.map(|record| checksum(&record)) {
                     sum if op == Op::Delete => drop(deleted.entry(id).or_insert(sum)),
                     sum if sum.is_some() && deleted.get(&id) == Some(&sum) => {
-                        drop(deleted.remove(&id))
+                        deleted.remove(&id);
                     }
                     _ if is_origin(any, to.1)
                         && !reused.contains(&id)

@@ -47,7 +47,7 @@ fn edited(
         for (label, sql) in statements {
             match db.execute_batch(&sql) {
                 Err(error) if is_constraint(&error) || is_refusal(&error) => {
-                    drop(failed.insert(label))
+                    failed.insert(label);
                 }
                 done => done?,
             }
