@@ -284,7 +284,6 @@ def mirror_into_lake(cluster, sqlite, duckdb):
     execute(duckdb, f"ATTACH 'ducklake:lake.ducklake' AS lake (DATA_PATH '{data_path}');")
     execute(duckdb, f"SET VARIABLE url =\n  '{cluster.url()}';")
     attach(duckdb, "schema := 'nyc', lake := 'lake'")
-    execute(duckdb, "CALL maniac_wait('nyc');")
 
     in_lake = WORST_ROUTES.format(flights="lake.nyc.flights")
     shown = query(duckdb, in_lake)
@@ -354,7 +353,6 @@ def branch_and_merge(sqlite, duckdb):
     after = before - sqlite.number("SELECT changes();")
 
     attach(duckdb, "schema := 'cleanup', branch := 'cleanup'")
-    duckdb.run("CALL maniac_wait('cleanup');")
     report = PUNCTUALITY.format(flights="flights")
     sql = f"FROM maniac_all_branches('\n{textwrap.indent(report, '  ')}')\nORDER BY branch;"
     expected = []

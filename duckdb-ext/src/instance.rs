@@ -4,7 +4,7 @@
 //! A process may have several instances, so none of this state is static. Each function gets its
 //! instance at registration.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
 use std::ops::Deref;
 use std::sync::{Arc, Weak};
 use std::thread;
@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 
 use maniac_base::Kind;
 use maniac_disk::threads;
+use maniac_mirror::stored::{Directory, Listing};
 use parking_lot::Mutex;
 
 use maniac_duckdb_host::sessions::{MIRROR_LIMIT, Sessions};
@@ -55,6 +56,8 @@ pub struct Instance {
     pub handles: Arc<HandleRegistry>,
     pub servers: Servers,
     pub route_servers: RouteServers,
+    /// Knows where mirrors are stored, also those that do not run.
+    pub directory: Arc<Directory>,
 }
 
 impl Context for Instance {
@@ -86,6 +89,7 @@ impl Instance {
             handles,
             servers: Servers::default(),
             route_servers: RouteServers::default(),
+            directory: Arc::default(),
         });
         let weak = Arc::downgrade(&instance);
         threads::spawn("maniac-reaper", move || reap(reaper, &weak, own))
@@ -127,11 +131,30 @@ impl Instance {
         name.map_or_else(|| Ok(self.mirrors()), |name| Ok(vec![self.mirror(name)?]))
     }
 
+    /// Lists the stored mirrors and sets of tenants, except the mirrors that this process runs.
+    pub fn list_detached(&self) -> Result<Listing> {
+        let key = |database: &str, schema: &str| (database.to_lowercase(), schema.to_lowercase());
+        let mut running = HashSet::new();
+        for mirror in self.mirrors() {
+            running.insert(key(&mirror.target.catalog, &mirror.name));
+            running.extend(
+                mirror
+                    .in_lake()
+                    .map(|lake| key(&lake.target.catalog, &lake.name)),
+            );
+        }
+        self.directory
+            .list(&self.sessions, move |database, schema| {
+                running.contains(&key(database, schema))
+            })
+    }
+
     /// Registers a mirror. Fails if its name is in use.
     pub fn add(&self, mirror: &Arc<Mirror>) -> Result<()> {
         let mut mirrors = self.mirrors.lock();
         check_name(&mirrors, &self.tenant_sets.lock(), &mirror.name)?;
         mirrors.insert(mirror.name.to_lowercase(), mirror.clone());
+        self.directory.add(&mirror.target);
         Ok(())
     }
 

@@ -19,7 +19,7 @@
   {{ run_hooks(pre_hooks, inside_transaction=False) }}
   {{ run_hooks(pre_hooks, inside_transaction=True) }}
   {% call statement('location', fetch_result=True) %}
-    SELECT target FROM maniac_status() WHERE mirror = {{ maniac.literal(mirror) }}
+    SELECT target FROM maniac_status() WHERE mirror = {{ maniac.literal(mirror) }} AND state <> 'Moved'
   {% endcall %}
   {% if config.get('contract').enforced %}
     {{ get_assert_columns_equivalent(sql) }}

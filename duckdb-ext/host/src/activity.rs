@@ -3,6 +3,7 @@
 #![allow(unsafe_code)]
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use libduckdb_sys as ffi;
@@ -20,6 +21,7 @@ pub struct Activity {
     last_progress: Mutex<Option<Instant>>,
     /// Each guard of [`Activity::bulk_work`] holds a reference.
     bulk: Arc<()>,
+    loaded_rows: AtomicU64,
 }
 
 struct Running {
@@ -65,6 +67,16 @@ impl Activity {
     /// Records that the session is not waiting now. Each new statement does so.
     pub fn record_progress(&self) {
         *self.last_progress.lock() = Some(Instant::now());
+    }
+
+    /// Counts rows that the session has read for the load of a table.
+    pub fn add_loaded_rows(&self, rows: u64) {
+        self.loaded_rows.fetch_add(rows, Ordering::Relaxed);
+    }
+
+    /// Returns the sum of [`Activity::add_loaded_rows`], which shows that a long batch advances.
+    pub fn loaded_rows(&self) -> u64 {
+        self.loaded_rows.load(Ordering::Relaxed)
     }
 
     /// Declares that statements may take minutes, until the result is dropped.

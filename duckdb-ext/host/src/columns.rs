@@ -57,3 +57,23 @@ pub fn columns(
             .collect()
     }
 }
+
+/// Returns true if the table exists. Unlike [`columns`], this also works in a read-only database.
+pub fn table_exists(session: &Session, catalog: &str, schema: &str, table: &str) -> bool {
+    let [Ok(catalog), Ok(schema), Ok(table)] = [catalog, schema, table].map(CString::new) else {
+        return false;
+    };
+    let mut description = Description(ptr::null_mut());
+    // SAFETY: the session's connection is open, and the names end with NUL. The guard destroys the
+    // handle that DuckDB creates, even if the call fails.
+    let state = unsafe {
+        ffi::duckdb_table_description_create_ext(
+            session.raw(),
+            catalog.as_ptr(),
+            schema.as_ptr(),
+            table.as_ptr(),
+            &mut description.0,
+        )
+    };
+    state == ffi::duckdb_state_DuckDBSuccess
+}

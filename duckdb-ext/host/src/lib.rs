@@ -53,7 +53,7 @@ pub use background::BackgroundStatement;
 pub use caller::{Context, WorkersHeld};
 pub use catalog_cache::{CatalogCache, TextRow};
 pub use chunk::TableWriter;
-pub use columns::columns;
+pub use columns::{columns, table_exists};
 pub use ddl_guard::DdlGuard;
 pub use entry::load;
 pub use error::{

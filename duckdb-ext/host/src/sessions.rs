@@ -132,6 +132,14 @@ impl Sessions {
         self.lakes.entry(name.to_lowercase()).or_default().clone()
     }
 
+    /// Returns the lock of [`Sessions::lake`] if a mirror has ever been in this lake. A reader of
+    /// another lake needs none, and must not make all mirrors pause for that lake from then on.
+    pub fn existing_lake(&self, name: &str) -> Option<Arc<Mutex<()>>> {
+        self.lakes
+            .get(&name.to_lowercase())
+            .map(|lock| lock.clone())
+    }
+
     /// Returns the lock that a mirror holds while it waits to checkpoint `database`. The other
     /// mirrors wait for it between batches.
     pub fn checkpoints(&self, database: &str) -> Arc<Mutex<Checkpoints>> {

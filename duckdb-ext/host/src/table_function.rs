@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use libduckdb_sys as ffi;
 use maniac_base::duration;
+use maniac_model::config::Interval;
 use parking_lot::Mutex;
 
 use super::Session;
@@ -90,14 +91,11 @@ pub struct DynamicFunction<C: 'static, Bound> {
     pub bind: fn(&Arc<C>, &Args) -> Result<Bound>,
 }
 
-/// The longest accepted duration, a thousand years. Adding it overflows neither clocks nor
-/// intervals.
-const MAX_SECONDS: u64 = 365_250 * 24 * 3600;
-
 /// The arguments of one call.
 #[derive(Clone, Debug, Default)]
 pub struct Args {
     positional: Vec<Field>,
+    /// The named arguments that the call has given, some perhaps as NULL.
     named: Vec<(&'static str, Field)>,
     /// The connection that bound the call, if it can be inspected.
     pub caller: Option<Caller>,
@@ -126,7 +124,13 @@ impl Args {
                     Parameter::Named(name, kind) => {
                         let c_name = c_string(name);
                         let value = ffi::duckdb_bind_get_named_parameter(info, c_name.as_ptr());
-                        args.named.push((name, take_value(value, *kind)));
+                        if value.is_null() {
+                            continue;
+                        }
+                        let is_null = ffi::duckdb_is_null_value(value);
+                        let field = take_value(value, *kind);
+                        args.named
+                            .push((name, if is_null { Field::Null } else { field }));
                     }
                 }
             }
@@ -134,50 +138,9 @@ impl Args {
         args
     }
 
-    /// Returns the arguments of a call that omits all named ones.
-    pub fn new(parameters: &[Parameter], positional: Vec<Field>) -> Args {
-        let named = parameters.iter().filter_map(|parameter| match parameter {
-            Parameter::Named(name, _) => Some((*name, Field::Null)),
-            Parameter::Positional(..) => None,
-        });
-        Args {
-            positional,
-            named: named.collect(),
-            ..Args::default()
-        }
-    }
-
-    /// Returns the named arguments. Omitted ones are NULL.
-    pub fn named(&self) -> Vec<(&'static str, Field)> {
-        self.named.clone()
-    }
-
-    /// Returns a text that is equal for calls with equal arguments.
-    pub fn describe(&self) -> String {
-        format!("{:?} {:?}", self.positional, self.named)
-    }
-
-    /// Returns the arguments, with `others` as defaults for omitted ones.
-    pub fn or(&self, others: Vec<(&'static str, Field)>) -> Args {
-        let mut args = self.clone();
-        for (name, other) in others {
-            let left_out =
-                |known: &&mut (&str, Field)| known.0 == name && matches!(&known.1, Field::Null);
-            if let Some((_, field)) = args.named.iter_mut().find(left_out) {
-                *field = other;
-            }
-        }
-        args
-    }
-
-    /// Returns the arguments without the named ones.
-    pub fn without(&self, names: &[&str]) -> Args {
-        let mut args = self.clone();
-        args.named
-            .iter_mut()
-            .filter(|(name, _)| names.contains(name))
-            .for_each(|(_, field)| *field = Field::Null);
-        args
+    /// Returns the named arguments that the call has given, including those that it gave as NULL.
+    pub fn named(&self) -> impl Iterator<Item = (&str, &Field)> {
+        self.named.iter().map(|(name, field)| (*name, field))
     }
 
     /// Returns a positional string argument.
@@ -281,7 +244,7 @@ impl Args {
 
 fn parse_duration(name: &str, text: &str, min: Duration) -> Result<Duration> {
     match duration::parse_option(name, text, min).map_err(Error::input)? {
-        duration if duration.as_secs() <= MAX_SECONDS => Ok(duration),
+        duration if duration <= Interval::MAX => Ok(duration),
         _ => Err(Error::input(format!(
             "{name} must be at most 1000 years; got '{text}'"
         ))),

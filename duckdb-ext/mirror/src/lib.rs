@@ -29,6 +29,7 @@ mod pipeline;
 mod predecessor;
 mod report;
 mod routing;
+pub mod stored;
 pub mod tenants;
 pub mod tiers;
 mod time_travel;

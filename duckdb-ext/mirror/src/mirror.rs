@@ -7,9 +7,10 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use maniac_base::Version;
+use maniac_duckdb_host::Activity;
 use maniac_duckdb_host::sessions::Sessions;
-use maniac_duckdb_host::{Activity, Args};
 use maniac_iceberg::{Listing, Status};
+use maniac_model::config::Attachment;
 use maniac_model::error::{Error, Result};
 use maniac_model::source::{Identity, Source};
 use maniac_sink::Target;
@@ -59,15 +60,15 @@ pub struct Mirror {
     pub location: String,
     /// The database and schema that hold the tables.
     pub target: Target,
-    settings: Mutex<BatchOptions>,
+    settings: BatchOptions,
     /// The mirrored branch.
     pub source: Arc<dyn Source>,
     /// Serializes the work of this process's mirrors in one lake. `None` for native tables.
     pub lake_lock: Option<Arc<Mutex<()>>>,
     /// `None` unless the mirror is tiered.
     pub tier_role: Option<TierRole>,
-    /// The arguments with which `maniac_resync` attaches it again.
-    pub arguments: OnceLock<Args>,
+    /// The source and the options of the attach, including the key file.
+    pub attachment: Attachment,
     /// Names the materialized view that the thread is computing. Set when the thread starts.
     pub activity: OnceLock<Arc<Activity>>,
     /// Schedules the worker, if it runs in a pool.
@@ -104,7 +105,7 @@ impl Inner {
 impl Mirror {
     /// Creates the handle of a mirror in the state `Copying`.
     pub fn new(
-        name: String,
+        attachment: Attachment,
         target: Target,
         settings: BatchOptions,
         source: Arc<dyn Source>,
@@ -113,15 +114,15 @@ impl Mirror {
     ) -> Mirror {
         let Identity { location, .. } = source.identity();
         Mirror {
-            name,
+            name: target.schema.clone(),
             location,
             target,
-            settings: Mutex::new(settings),
+            settings,
             source,
             lake_lock,
             tier_role,
             activity: OnceLock::new(),
-            arguments: OnceLock::new(),
+            attachment,
             waker: OnceLock::new(),
             listing: Arc::default(),
             working: Arc::default(),
@@ -145,14 +146,9 @@ impl Mirror {
             .or(self.target.lake.then_some(self))
     }
 
-    /// Returns the current batch options.
+    /// Returns the batch options.
     pub fn settings(&self) -> BatchOptions {
-        *self.settings.lock()
-    }
-
-    /// Replaces the batch options.
-    pub fn set_settings(&self, settings: BatchOptions) {
-        *self.settings.lock() = settings;
+        self.settings
     }
 
     /// Returns a copy of the current status.
@@ -273,6 +269,10 @@ impl Mirror {
 
     pub(crate) fn set_waker(&self, waker: Box<dyn Fn() + Send + Sync>) {
         self.waker.get_or_init(|| waker);
+    }
+
+    pub(crate) fn has_given_up(&self) -> bool {
+        self.inner.lock().report.has_given_up()
     }
 
     pub(crate) fn table_changes(&self) -> u64 {
@@ -520,6 +520,25 @@ impl Mirror {
                         report.state
                     ),
                 ));
+            }
+        }
+    }
+
+    /// Waits like [`Mirror::wait`], except that the timeout starts again whenever the mirror has
+    /// applied a batch or loaded rows.
+    ///
+    /// # Errors
+    /// Fails as `wait` does.
+    pub fn wait_while_advancing(&self, version: Version, timeout: Duration) -> Result<Report> {
+        let progress = || {
+            let loaded_rows = self.activity.get().map(|activity| activity.loaded_rows());
+            (self.applied(), loaded_rows)
+        };
+        loop {
+            let before = progress();
+            match self.wait(version, timeout) {
+                Err(error) if error.kind() == maniac_base::Kind::Busy && progress() != before => {}
+                outcome => return outcome,
             }
         }
     }

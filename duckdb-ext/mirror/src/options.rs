@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use maniac_model::config::Config;
-use maniac_model::schema::{OnMismatch, Selection};
+use maniac_model::config::{Attachment, Options};
+use maniac_model::schema::{Mappings, OnMismatch, Selection};
 use maniac_sink::MaintenanceChange;
 use maniac_sink::tiered::TierLink;
 
@@ -15,6 +15,8 @@ pub const MAX_BATCH_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The options of one `maniac_attach` call. An option that is not set keeps its stored value.
 pub struct MirrorOptions {
+    /// The source and the options that the mirror stores for a later call.
+    pub attachment: Attachment,
     /// The source tables to mirror. A selection of all tables counts as not set.
     pub selection: Selection,
     /// The policy for values that do not fit their column's type.
@@ -23,10 +25,8 @@ pub struct MirrorOptions {
     pub maintenance: MaintenanceChange,
     /// Whether a mirror in a lake publishes to Iceberg.
     pub iceberg: Option<bool>,
-    /// The batch options of the call, with defaults filled in.
-    pub batching: BatchOptions,
-    /// A configuration that replaces the stored one entirely.
-    pub config: Option<Config>,
+    /// Mappings that replace all stored ones.
+    pub mappings: Option<Mappings>,
     /// Forks the mirror that a new mirror overlays. It is not called for an existing mirror.
     pub over: Option<ForkTables>,
     /// The link between the tiers of a tiered mirror. The lake tier must be attached first.
@@ -45,6 +45,14 @@ pub struct BatchOptions {
 }
 
 impl BatchOptions {
+    /// Returns the batch options among a mirror's options.
+    pub fn of(options: &Options) -> BatchOptions {
+        BatchOptions {
+            batch_size: options.batch_size() as usize,
+            batch_interval: options.batch_interval(),
+        }
+    }
+
     /// Returns true if commits are applied without waiting for more.
     pub fn is_streaming(&self) -> bool {
         self.batch_interval == Some(Duration::ZERO)

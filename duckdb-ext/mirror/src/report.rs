@@ -1,6 +1,6 @@
 //! Defines the status of a mirror, as `maniac_status` reports it.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -14,6 +14,7 @@ use maniac_sink::{MaintenanceRequest, MaintenanceStep};
 use maniac_views::MaterializedView;
 
 use crate::apply::applier::Applier;
+use crate::apply::mapper::StoppedTable;
 use crate::apply::source_views::SourceView;
 use crate::apply::state::AlteredColumn;
 use crate::load::copy::CopyProgress;
@@ -93,8 +94,8 @@ pub struct Report {
     pub rejected: u64,
     /// Failures of mappings' expressions.
     pub failed: u64,
-    /// The reason for each stopped table.
-    pub stopped: Vec<String>,
+    /// The tables that receive no changes, by their lower-case names in the source.
+    pub stopped: BTreeMap<String, StoppedTable>,
     /// The mappings by the names of their source tables.
     pub mappings: Mappings,
     /// The record of how mapped tables were renamed and altered.
@@ -234,13 +235,22 @@ impl Report {
     /// # Errors
     /// Returns `Input` with the name of each stopped table, and the reason.
     pub fn check_tables(&self) -> Result<(), Error> {
-        match self.stopped.is_empty() {
-            true => Ok(()),
-            false => Err(Error::input(format!(
-                "a table has stopped, and lacks later commits: {}",
-                self.stopped.join("; ")
+        match self.stop_reasons() {
+            None => Ok(()),
+            Some(reasons) => Err(Error::input(format!(
+                "a table has stopped, and lacks later commits: {reasons}"
             ))),
         }
+    }
+
+    /// Returns why the stopped tables have stopped, if there are any. Each reason names its table.
+    pub fn stop_reasons(&self) -> Option<String> {
+        let reasons: Vec<&str> = self
+            .stopped
+            .values()
+            .map(|table| table.reason.as_str())
+            .collect();
+        (!reasons.is_empty()).then(|| reasons.join("; "))
     }
 
     /// Records a successful maintenance run.
@@ -296,11 +306,7 @@ pub(crate) static TABLE_CHANGES: AtomicU64 = AtomicU64::new(0);
 /// Collects the status of an applier's tables, and returns a function that stores it in a report.
 pub fn report_tables(applier: &Applier) -> impl FnOnce(&mut Report) + use<> {
     let (altered, mapper) = (applier.state().altered_columns(), &applier.state().mapper);
-    let stopped = mapper
-        .stopped()
-        .values()
-        .map(|stopped| stopped.reason.clone())
-        .collect();
+    let stopped = mapper.stopped().clone();
     let (mappings, lineage) = (
         mapper.mappings().clone(),
         Arc::new(mapper.lineage().clone()),

@@ -3,9 +3,12 @@
 use std::sync::Arc;
 
 use super::{Continuity, Locators, Owner, SchemaPin, Target};
+use maniac_base::SourceName;
 use maniac_duckdb_host::sessions::Lease;
+use maniac_model::config::Attachment;
 use maniac_model::error::{DatabaseCause, Result};
 use maniac_model::source::{Identity, Source};
+use maniac_model::sql::{literal, sql};
 use parking_lot::Mutex;
 
 /// A mirror's DuckDB session, together with the identity under which it writes.
@@ -37,6 +40,43 @@ impl Connection {
     /// Returns true if `name` is a table, and not a view, in the mirror's schema.
     pub fn has_table(&self, name: &str) -> bool {
         self.target.columns(&self.session, name).is_some()
+    }
+
+    /// Tells the readers of a mirror's table, in its comment, what it is a mirror of.
+    ///
+    /// # Errors
+    /// Fails if DuckDB rejects the statement.
+    pub(crate) fn comment_on_table(&self, name: &str) -> Result<()> {
+        self.comment_on("TABLE", name)
+    }
+
+    /// Like [`Connection::comment_on_table`], for a view that stands for a mirror's table.
+    pub(crate) fn comment_on_view(&self, name: &str) -> Result<()> {
+        self.comment_on("VIEW", name)
+    }
+
+    fn comment_on(&self, kind: &'static str, name: &str) -> Result<()> {
+        // A URL's settings are paths of this machine, which mean nothing to a reader.
+        let Identity {
+            branch, location, ..
+        } = &self.branch;
+        let source = match SourceName::parse(location) {
+            Ok(name) if name.kind.is_remote() => {
+                location.split('?').next().unwrap_or_default().to_owned()
+            }
+            _ => Attachment::absolute_source(location)?,
+        };
+        let comment = format!(
+            "Maniac mirror of branch {branch} of {source}. Do not write to it. It is current only while the \
+             mirror is attached: see maniac_status()."
+        );
+        let statement = sql!(
+            "COMMENT ON {kind} {} IS {}",
+            self.target.table(name),
+            literal(&comment)
+        );
+        self.session.run(&statement)?;
+        Ok(())
     }
 
     /// Checks that a lake still has the mirror's commits. Call it between transactions.

@@ -34,7 +34,7 @@ pub fn open(
         ))),
         None if merged.is_empty() => Ok(Box::new(NativeSink::new(connection, low_lag)?)),
         None => Err(Error::input(format!(
-            "{} is a tiered mirror, and some of its rows exist only in a lake: pass lake := '...' and hot_for := '...'",
+            "{} is a tiered mirror, and some of its rows exist only in a lake: pass lake := '...' and tiered := true",
             connection.target.display_name()
         ))),
     }

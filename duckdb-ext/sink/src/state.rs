@@ -10,6 +10,7 @@
 use std::time::Duration;
 
 use maniac_base::Version;
+use maniac_model::config::{Attachment, Interval, Options};
 
 use super::{Connection, MaintenanceSettings, Owner, Target};
 use maniac_duckdb_host::{Session, TableWriter, Texts};
@@ -49,6 +50,38 @@ pub struct State {
     pub selection: Selection,
     /// The policy for type mismatches.
     pub on_mismatch: OnMismatch,
+    /// The source and the other options, as JSON. An earlier release did not store them.
+    attachment: Option<String>,
+}
+
+impl State {
+    /// Returns false if an earlier release has attached the mirror last, and so has stored neither
+    /// an absolute source nor most options.
+    pub fn has_attachment(&self) -> bool {
+        self.attachment.is_some()
+    }
+
+    /// Returns the source and all options with which the mirror was last attached.
+    ///
+    /// # Errors
+    /// Fails with the reason if the stored text is not valid.
+    pub fn attachment(&self) -> std::result::Result<Attachment, serde_json::Error> {
+        let mut attachment = match &self.attachment {
+            Some(text) => serde_json::from_str(text)?,
+            None => Attachment::default(),
+        };
+        attachment.options.mirror.branch = Some(self.branch.clone());
+        let stored = StoredOptions {
+            selection: self.selection.clone(),
+            on_mismatch: self.on_mismatch,
+            maintenance: self.maintenance,
+            attachment,
+        };
+        Ok(Attachment {
+            options: stored.all_options(),
+            ..stored.attachment
+        })
+    }
 }
 
 /// The options of a mirror that are stored in its state row.
@@ -59,6 +92,37 @@ pub struct StoredOptions {
     pub on_mismatch: OnMismatch,
     /// The maintenance settings.
     pub maintenance: MaintenanceSettings,
+    /// The source and the other options.
+    pub attachment: Attachment,
+}
+
+impl StoredOptions {
+    /// Returns the attachment's options, with those that have columns of their own.
+    pub fn all_options(&self) -> Options {
+        let mut options = self.attachment.options.clone();
+        let patterns = |list: &Vec<String>| (!list.is_empty()).then(|| list.clone());
+        options.mirror.tables = patterns(&self.selection.tables);
+        options.mirror.exclude_tables = patterns(&self.selection.exclude);
+        options.mirror.on_mismatch = Some(self.on_mismatch);
+        if options.mirror.lake.is_some() {
+            options.maintenance.maintenance_interval = Some(Interval(self.maintenance.every));
+            options.maintenance.snapshot_retention = Some(Interval(self.maintenance.keep));
+            options.maintenance.thin_after = Some(Interval(self.maintenance.thin_after));
+        }
+        options
+    }
+
+    /// Returns the value of the column `attachment`.
+    fn attachment_literal(&self, target: &Target) -> Result<Sql> {
+        let mut attachment = self.attachment.clone();
+        if target.lake {
+            // Every reader of the lake sees this row, and none needs to know where the key is.
+            attachment.options.mirror.keyfile = None;
+        }
+        Ok(literal(
+            &serde_json::to_string(&attachment).map_err(Error::source)?,
+        ))
+    }
 }
 
 /// The versions before and after a batch.
@@ -264,11 +328,12 @@ pub fn rebase(connection: &Connection, version: Version, selection: &Selection) 
 /// Returns [`Error::Gone`] if the table is missing, and an input error if it is otherwise
 /// unreadable or invalid.
 pub fn read(session: &Session, target: &Target) -> Result<State> {
-    // The table of an earlier release lacks `thin_after_s`.
+    // The table of an earlier release lacks `thin_after_s` and `attachment`.
     let rows = session.query(&sql!(
         "SELECT store, branch_id::VARCHAR, branch, source, version::VARCHAR, epoch_ms(committed)::VARCHAR, \
          open_since::VARCHAR, thin_after_s::VARCHAR, maintain_every_s::VARCHAR, keep_snapshots_s::VARCHAR, \
-         owner, selection, on_mismatch FROM (FROM {} UNION ALL BY NAME SELECT 0 AS thin_after_s WHERE false)",
+         owner, selection, on_mismatch, attachment \
+         FROM (FROM {} UNION ALL BY NAME SELECT 0 AS thin_after_s, '' AS attachment WHERE false)",
         target.table(STATE_TABLE)
     ));
     let rows = rows.map_err(|error| unreadable(session, target, &error))?;
@@ -296,6 +361,7 @@ pub fn read(session: &Session, target: &Target) -> Result<State> {
         owner,
         Some(selection),
         Some(on_mismatch),
+        attachment,
     ] = row.as_slice()
     else {
         return Err(invalid());
@@ -321,6 +387,7 @@ pub fn read(session: &Session, target: &Target) -> Result<State> {
         owner: owner.clone().unwrap_or_default(),
         selection: Selection::from_text(selection).ok_or_else(invalid)?,
         on_mismatch: on_mismatch.parse().map_err(|()| invalid())?,
+        attachment: attachment.clone(),
     })
 }
 
@@ -361,7 +428,7 @@ pub fn create(connection: &Connection, version: Version, options: &StoredOptions
     session.run(&sql!(
         "CREATE TABLE {} (source VARCHAR, store VARCHAR, branch VARCHAR, branch_id BIGINT, version BIGINT, \
          open_since BIGINT, thin_after_s BIGINT, maintain_every_s BIGINT, keep_snapshots_s BIGINT, \
-         committed TIMESTAMP, owner VARCHAR, selection VARCHAR, on_mismatch VARCHAR)",
+         committed TIMESTAMP, owner VARCHAR, selection VARCHAR, on_mismatch VARCHAR, attachment VARCHAR)",
         target.table(STATE_TABLE)
     ))?;
     session.run(&sql!(
@@ -370,7 +437,7 @@ pub fn create(connection: &Connection, version: Version, options: &StoredOptions
         target.table(COLUMNS_TABLE)
     ))?;
     session.run(&sql!(
-        "INSERT INTO {} VALUES ({}, {}, {}, {}, {version}, NULL, {}, {}, {}, {}, {}, {}, {})",
+        "INSERT INTO {} VALUES ({}, {}, {}, {}, {version}, NULL, {}, {}, {}, {}, {}, {}, {}, {})",
         target.table(STATE_TABLE),
         literal(&identity.location),
         literal(&identity.store),
@@ -383,6 +450,7 @@ pub fn create(connection: &Connection, version: Version, options: &StoredOptions
         literal(&owner.token()),
         literal(&options.selection.to_text()),
         literal(&options.on_mismatch.to_string()),
+        options.attachment_literal(target)?,
     ))?;
     Ok(())
 }
@@ -508,7 +576,7 @@ pub fn fenced(target: &Target) -> Error {
     ))
 }
 
-/// Makes `owner` the mirror's owner, and stores the maintenance settings and mismatch policy.
+/// Makes `owner` the mirror's owner, and stores its options, apart from the selection.
 ///
 /// # Errors
 /// Returns an input error if the owner has changed since `read`. Also fails if DuckDB rejects a
@@ -530,13 +598,19 @@ pub fn claim(
             options.maintenance.thin_after.as_secs()
         );
     }
+    if !read.has_attachment() {
+        session.run(&sql!(
+            "ALTER TABLE {table} ADD COLUMN IF NOT EXISTS attachment VARCHAR"
+        ))?;
+    }
     let updated = session.run(&sql!(
-        "UPDATE {table} SET owner = {}, maintain_every_s = {}, keep_snapshots_s = {}, on_mismatch = {}{thinning} \
-         WHERE owner = {}",
+        "UPDATE {table} SET owner = {}, maintain_every_s = {}, keep_snapshots_s = {}, on_mismatch = {}, \
+         attachment = {}{thinning} WHERE owner = {}",
         literal(&owner.token()),
         options.maintenance.every.as_secs(),
         options.maintenance.keep.as_secs(),
         literal(&options.on_mismatch.to_string()),
+        options.attachment_literal(target)?,
         literal(&read.owner),
     ))?;
     match updated {

@@ -27,19 +27,14 @@ impl Target {
     /// Resolves the named lake, the named database, or else the default database.
     ///
     /// # Errors
-    /// Returns an input error if both are named, or if the database is not attached, is read-only,
-    /// or has an unsupported type.
+    /// Returns an input error if the database is not attached, is read-only, or has an unsupported
+    /// type.
     pub fn find(
         session: &Session,
         lake: Option<&str>,
         database: Option<&str>,
         schema: &str,
     ) -> Result<Target> {
-        if lake.is_some() && database.is_some() {
-            return Err(Error::input(
-                "lake := and database := name two targets; give one of them",
-            ));
-        }
         let rows = session.catalog_query(
             "SELECT database_name, type, readonly::VARCHAR FROM duckdb_databases() WHERE NOT internal ORDER BY 1",
         )?;
@@ -129,6 +124,17 @@ impl Target {
         })
     }
 
+    /// Returns a target that can only name and read tables, without locating a lake's catalog.
+    pub fn for_reading(catalog: &str, schema: &str, is_lake: bool) -> Target {
+        Target {
+            catalog: catalog.into(),
+            schema: schema.into(),
+            lake: is_lake,
+            has_lake: is_lake,
+            location: None,
+        }
+    }
+
     /// Returns true for a lake whose catalog is in PostgreSQL.
     pub fn is_in_postgres(&self) -> bool {
         self.location
@@ -136,7 +142,8 @@ impl Target {
             .is_some_and(|location| location.is_postgres)
     }
 
-    pub(crate) fn is_in_sqlite(&self) -> bool {
+    /// Returns true for a lake whose catalog is a SQLite file.
+    pub fn is_in_sqlite(&self) -> bool {
         self.location
             .as_ref()
             .is_some_and(|location| location.is_sqlite)

@@ -361,17 +361,8 @@ impl Source for LocalSource {
     }
 
     fn last_rowid(&self, time_ms: i64, table: &str) -> Result<Option<i64>> {
-        let at = match self
-            .store()
-            .refs()
-            .resolve(self.branch, VersionRef::Time(time_ms))
-        {
-            Err(StoreError::BeforeHistory { .. }) => return Ok(None),
-            Err(
-                StoreError::HistoryPruned { oldest, .. }
-                | StoreError::WrongClock { near: oldest, .. },
-            ) => oldest,
-            at => at.map_err(of_store)?,
+        let Some(at) = self.version_for_age(time_ms)? else {
+            return Ok(None);
         };
         let (snapshot, schema) = (self.snapshot(at)?, self.schema(at)?);
         let unreadable = |error: FormatError| self.unreadable(at, error.kind(), &error);
@@ -461,6 +452,38 @@ impl Source for LocalSource {
 }
 
 impl LocalSource {
+    /// Returns the version whose rows count as older than a time, or `None` if no row does.
+    fn version_for_age(&self, time_ms: i64) -> Result<Option<Version>> {
+        let resolve = || {
+            self.store()
+                .refs()
+                .resolve(self.branch, VersionRef::Time(time_ms))
+        };
+        let is_cluster = self.identity.kind() == SourceKind::Cluster;
+        let mut resolved = resolve();
+        if is_cluster && matches!(resolved, Err(StoreError::HistoryPruned { .. })) {
+            // A replica starts at the newest checkpoint, and the nodes may know earlier times.
+            self.fetch_history()?;
+            resolved = resolve();
+        }
+        match resolved {
+            Ok(version) => Ok(Some(version)),
+            Err(StoreError::BeforeHistory { .. }) => Ok(None),
+            // No replica gets the versions from before its cluster, so the rows that it began with
+            // may be new. They count as written when its history begins.
+            Err(StoreError::HistoryPruned { oldest, .. }) if is_cluster => {
+                let oldest_ms = self.store().status().map_err(of_store)?.history.oldest_ms;
+                let start_ms = *self.history_start_ms.get_or_init(|| oldest_ms);
+                Ok((start_ms <= time_ms).then_some(oldest))
+            }
+            Err(
+                StoreError::HistoryPruned { oldest, .. }
+                | StoreError::WrongClock { near: oldest, .. },
+            ) => Ok(Some(oldest)),
+            Err(error) => Err(of_store(error)),
+        }
+    }
+
     fn rows_of(
         &self,
         database: &Database<'_>,

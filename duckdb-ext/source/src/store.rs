@@ -2,7 +2,7 @@
 
 use std::any::Any;
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use maniac_base::{BranchId, Kind, Presence, SourceKind, SourceName, Version};
 use maniac_cluster::{Location, open_read_replica};
@@ -42,6 +42,9 @@ pub struct LocalSource {
     pub(super) records: Arc<Records>,
     /// Set if the source was attached as a plain file, which is followed while the source exists.
     pub(super) capture: Option<Arc<FileCapture>>,
+    /// The time in ms since 1970 at which the history of a cluster's replica began, when that was
+    /// first asked.
+    pub(super) history_start_ms: Arc<OnceLock<i64>>,
 }
 
 impl LocalSource {
@@ -78,6 +81,7 @@ impl LocalSource {
             identity,
             records: Arc::default(),
             capture: None,
+            history_start_ms: Arc::default(),
         })
     }
 
@@ -181,6 +185,25 @@ impl LocalSource {
         Ok(Box::new(rows.map(move |row| {
             row.map_err(|error| self.of_history(error))
         })))
+    }
+
+    /// Returns the version up to which the replica of a cluster has no entries, if it lacks any. A
+    /// node may still have those from before it joined or founded its cluster.
+    ///
+    /// # Errors
+    /// Fails if the cluster is unreachable.
+    pub fn unreplicated_history(&self) -> Result<Option<Version>> {
+        if self.identity.kind() != SourceKind::Cluster {
+            return Ok(None);
+        }
+        self.fetch_history()?;
+        let oldest = self
+            .store()
+            .status()
+            .map_err(of_store)?
+            .history
+            .oldest_version;
+        Ok((oldest > Version(0)).then_some(oldest))
     }
 
     pub(super) fn snapshot(&self, at: Version) -> Result<Snapshot> {

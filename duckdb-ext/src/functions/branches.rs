@@ -24,6 +24,7 @@ pub static ALL_BRANCHES: QueryFunction<Instance> = QueryFunction {
     parameters: &[
         Parameter::Positional("query", Kind::Text),
         Parameter::Named("mirror", Kind::Text),
+        Parameter::Named("exclude_branches", Kind::Texts),
     ],
     bind: all_branches,
 };
@@ -61,6 +62,8 @@ fn all_branches(instance: &Arc<Instance>, args: &Args) -> Result<Box<dyn BoundQu
             "several stores are mirrored: say which with mirror := 'name', one of its mirrors",
         ));
     }
+    let excluded = args.texts("exclude_branches");
+    mirrors.retain(|mirror| !excluded.contains(&mirror.source.identity().branch));
     mirrors.sort_by(|a, b| a.name.cmp(&b.name));
     Ok(Box::new(AllBranchesQuery {
         sessions: instance.sessions.clone(),

@@ -1,13 +1,13 @@
 //! Lists the extension's functions, for registration and for `maniac_functions`.
 
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 use maniac_history::relations::{self, FunctionInfo};
 
 use super::{
-    attach, attach_all, branches, command_socket, config, control, copy, evolve, history, iceberg,
-    maintain, map, materialized_views, monitor, routing, rows, scan, status, tenants, tiers,
-    time_travel, transaction, verify, views,
+    attach, branches, command_socket, config, control, copy, evolve, history, iceberg, maintain,
+    map, materialized_views, monitor, routing, rows, scan, status, tenants, tiers, time_travel,
+    transaction, verify, views,
 };
 use crate::instance::Instance;
 use maniac_duckdb_host::{
@@ -36,51 +36,53 @@ static FUNCTIONS: Function<Instance> =
         })))
     });
 
-static TABLES: &[&Function<Instance>] = &[
-    &attach::ATTACH,
-    &attach::RESYNC,
-    &attach_all::ATTACH_ALL,
-    &tenants::TENANTS,
-    &command_socket::LISTEN,
-    &config::CONFIG,
-    &control::DETACH,
-    &control::PAUSE,
-    &control::RESUME,
-    &control::WAIT,
-    &transaction::FLAGS,
-    &status::STATUS,
-    &monitor::METRICS,
-    &monitor::DASHBOARD,
-    &maintain::MAINTAIN,
-    &verify::VERIFY,
-    &iceberg::PUBLISH,
-    &iceberg::SERVE,
-    &tiers::FLUSH,
-    &tiers::TIERS,
-    &tiers::TEMPERATURE,
-    &map::MAP,
-    &evolve::EVOLVE,
-    &evolve::ROLLBACK,
-    &evolve::STATUS,
-    &history::CHANGES,
-    &history::EVENTS,
-    &history::DIFF,
-    &history::LOG,
-    &views::VIEWS,
-    &materialized_views::VIEW,
-    &materialized_views::VIEW_PLAN,
-    &materialized_views::VIEW_CHECK,
-    &materialized_views::VIEW_DROP,
-    &materialized_views::VIEW_REFRESH,
-    &history::BRANCHES,
-    &history::TAGS,
-    &history::FSCK,
-    &history::REMOTE,
-    &history::CAPTURE,
-    &history::ABOUT,
-    &history::TABLES,
-    &FUNCTIONS,
-];
+static TABLES: LazyLock<Vec<&Function<Instance>>> = LazyLock::new(|| {
+    vec![
+        &attach::ATTACH,
+        &attach::RESYNC,
+        &attach::ATTACH_ALL,
+        &tenants::TENANTS,
+        &command_socket::LISTEN,
+        &config::CONFIG,
+        &control::DETACH,
+        &control::PAUSE,
+        &control::RESUME,
+        &control::WAIT,
+        &transaction::FLAGS,
+        &status::STATUS,
+        &monitor::METRICS,
+        &monitor::DASHBOARD,
+        &maintain::MAINTAIN,
+        &verify::VERIFY,
+        &iceberg::PUBLISH,
+        &iceberg::SERVE,
+        &tiers::FLUSH,
+        &tiers::TIERS,
+        &tiers::TEMPERATURE,
+        &map::MAP,
+        &evolve::EVOLVE,
+        &evolve::ROLLBACK,
+        &evolve::STATUS,
+        &history::CHANGES,
+        &history::EVENTS,
+        &history::DIFF,
+        &history::LOG,
+        &views::VIEWS,
+        &materialized_views::VIEW,
+        &materialized_views::VIEW_PLAN,
+        &materialized_views::VIEW_CHECK,
+        &materialized_views::VIEW_DROP,
+        &materialized_views::VIEW_REFRESH,
+        &history::BRANCHES,
+        &history::TAGS,
+        &history::FSCK,
+        &history::REMOTE,
+        &history::CAPTURE,
+        &history::ABOUT,
+        &history::TABLES,
+        &FUNCTIONS,
+    ]
+});
 static SCANS: &[&ScanFunction<Instance>] = &[
     &scan::SCAN,
     &copy::COPY,

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use maniac_base::Version;
 
+use super::progress::Progress;
 use super::tenants;
 use crate::instance::Instance;
 use maniac_duckdb_host::{Args, Field, Function, Kind, Parameter, Rows};
@@ -168,7 +169,13 @@ fn wait(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
     };
     // A version number means nothing in a store that has been replaced.
     mirror.source.head()?;
+    let progress = if mirror.report().complete < version {
+        Progress::of(&mirror)
+    } else {
+        None
+    };
     mirror.wait(version, timeout)?;
+    drop(progress);
     maniac_mirror::check_tables(&mirror)?;
     Ok(state_rows(&[mirror]))
 }

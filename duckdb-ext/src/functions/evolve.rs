@@ -77,7 +77,7 @@ fn evolve(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
                 },
             )
         }
-        Some(sql) if mapping_of(&args.without(&["partition_by"]))? == Mapping::default() => {
+        Some(sql) if !has_table_options(args)? => {
             let mirror = instance.mirror(&args.text_at(0, "the mirror's name")?)?;
             let (name, functions) = (args.text_at(1, "the view's name")?, functions(instance)?);
             mirror.with_pipeline(
@@ -171,4 +171,11 @@ fn rows(all: Vec<EvolutionStatus>) -> Rows {
             ])
         },
     ))
+}
+
+/// Returns true if the call has an option of a mapping that a view cannot have.
+fn has_table_options(args: &Args) -> Result<bool> {
+    let mut mapping = mapping_of(args)?;
+    mapping.partition_by.clear();
+    Ok(mapping != Mapping::default())
 }

@@ -134,15 +134,25 @@ pub static DIFF: Function<Instance> = relation_function!(
     }
 );
 
-pub static LOG: Function<Instance> = relation_function!(
-    relations::LOG,
-    &[STORE, BRANCH, KEYFILE],
-    |instance, args| {
-        read(instance, args, |store, branch| {
-            relations::log(store, branch, LogOf::default())
-        })
-    }
-);
+pub static LOG: Function<Instance> =
+    relation_function!(relations::LOG, &[STORE, BRANCH, KEYFILE], log);
+
+/// Returns the log. That of a cluster's URL begins with a row for the versions that it lacks.
+fn log(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
+    let source = source_of(instance, args)?;
+    let omitted = source.unreplicated_history()?.map(|last| {
+        let field = |(column, _): &(&str, _)| match *column {
+            "version" => Field::Integer(last.0 as i64),
+            "kind" => Field::text(format!(
+                "versions up to {last} are not replicated: read them in a node's store"
+            )),
+            _ => Field::Null,
+        };
+        Ok(relations::LOG.columns.iter().map(field).collect())
+    });
+    let entries = source.read(|store, branch| relations::log(store, branch, LogOf::default()))?;
+    Ok(Box::new(omitted.into_iter().chain(rows(entries))))
+}
 
 pub static BRANCHES: Function<Instance> =
     relation_function!(relations::BRANCHES, &[STORE, KEYFILE], |instance, args| {

@@ -4,14 +4,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use maniac_base::Version;
+use maniac_model::schema::Mappings;
 
-use super::reattach::{COLUMNS, rows};
+use super::loaded_tables::{COLUMNS, rows};
 use crate::instance::Instance;
 use maniac_duckdb_host::{Args, Function, Kind, Parameter, Rows};
 use maniac_mirror::{
     Applier, CopyProgress, LoadedTable, Mirror, check_deterministic, report_tables,
 };
-use maniac_model::config::Config;
+
 use maniac_model::error::{Error, Result};
 use maniac_model::schema::{Mapping, Pairs};
 use maniac_model::source::Value;
@@ -106,9 +107,9 @@ fn map(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
         maniac_mirror::check_selected(&*source, &applier.options().selection, &[table.as_str()])?;
         maniac_mirror::Migration::check_not_evolving(applier, &table)?;
         applier.check_alias(&table, &mapping)?;
-        let mut config = applier.config().clone();
-        config.tables.set(&table, mapping);
-        Ok(config)
+        let mut mappings = applier.mappings().clone();
+        mappings.set(&table, mapping);
+        Ok(mappings)
     })?;
     Ok(rows(&mirror, reloaded, version))
 }
@@ -116,12 +117,12 @@ fn map(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
 /// Reconfigures a mirror between two batches. Returns the reloaded tables and their version.
 pub fn configure(
     mirror: &Arc<Mirror>,
-    config: impl FnOnce(&mut Applier) -> Result<Config> + Send + 'static,
+    new_mappings: impl FnOnce(&mut Applier) -> Result<Mappings> + Send + 'static,
 ) -> Result<(Vec<LoadedTable>, Version)> {
     let reporter = mirror.clone();
     let (reloaded, version, updates) = mirror.with_applier(move |applier| {
-        let config = config(applier)?;
-        let reloaded = applier.configure(config, &|table: &str, counter: Arc<CopyProgress>| {
+        let mappings = new_mappings(applier)?;
+        let reloaded = applier.configure(mappings, &|table: &str, counter: Arc<CopyProgress>| {
             reporter.copying(table, counter)
         });
         reporter.update(|report| report.copying = None);

@@ -1,4 +1,4 @@
-//! Shows the progress of an initial load on the terminal. DuckDB's C API has no progress bar.
+//! Shows the progress of a load or a wait on the terminal. DuckDB's C API has no progress bar.
 
 use std::io::{IsTerminal, Write};
 use std::sync::Arc;
@@ -7,7 +7,7 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use maniac_disk::threads;
-use maniac_mirror::Mirror;
+use maniac_mirror::{Mirror, State};
 
 /// The time before the first update, and between updates.
 const INTERVAL: Duration = Duration::from_millis(200);
@@ -31,10 +31,10 @@ impl Progress {
         let report = move || {
             let mut printed = false;
             while stopped.recv_timeout(INTERVAL) == Err(RecvTimeoutError::Timeout) {
-                if let Some((table, counter)) = mirror.report().copying {
+                if let Some(progress) = describe(&mirror) {
+                    // DuckDB's C API does not tell a table function that its query was interrupted.
                     write(&format!(
-                        "{CLEAR}maniac: copying {table}: {} rows",
-                        counter.rows()
+                        "{CLEAR}maniac: {progress} (to stop, end DuckDB: Ctrl-C waits)"
                     ));
                     printed = true;
                 }
@@ -50,6 +50,21 @@ impl Progress {
             thread: Some(thread),
         })
     }
+}
+
+fn describe(mirror: &Mirror) -> Option<String> {
+    let report = mirror.report();
+    if let Some((table, counter)) = report.copying {
+        return Some(format!("copying {table}: {} rows", counter.rows()));
+    }
+    // The lake tier follows the hot tier, so it is the later of the two.
+    let applied = match mirror.tiers() {
+        Some((_, lake)) => lake.report().applied,
+        None => report.applied,
+    };
+    let head = mirror.source.known_heads()?.branch;
+    (report.state != State::Copying && applied < head)
+        .then(|| format!("at version {applied} of {head}"))
 }
 
 /// Writes to the terminal, ignoring errors.

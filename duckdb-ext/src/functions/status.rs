@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use super::stored_status;
 use crate::instance::Instance;
 use maniac_disk::threads;
 use maniac_duckdb_host::{Args, Field, Function, Kind, Parameter, Rows};
@@ -10,7 +11,7 @@ use maniac_model::error::Result;
 
 pub static STATUS: Function<Instance> = Function {
     name: "maniac_status",
-    description: "Reports the state, lag and errors of the attached mirrors.",
+    description: "Reports the state, lag and errors of each mirror, also of those that are only stored.",
     parameters: &[Parameter::Named("mirror", Kind::Text)],
     columns: &[
         ("mirror", Kind::Text),
@@ -47,14 +48,93 @@ pub static STATUS: Function<Instance> = Function {
         ("back_pressure", Kind::Text),
         ("iceberg_version", Kind::Integer),
         ("warnings", Kind::Text),
+        ("last_commit_at", Kind::Timestamp),
+        ("duckdb_warning", Kind::Text),
     ],
     is_long: |_, _| false,
     start: status,
 };
 
 fn status(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
-    let mirrors = instance.select_mirrors(args.text("mirror").as_deref())?;
-    Ok(Box::new(mirrors.into_iter().map(|mirror| Ok(row(&mirror)))))
+    let name = args.text("mirror");
+    let running = instance.select_mirrors(name.as_deref());
+    let mut rows = Vec::new();
+    if let Ok(mirrors) = &running {
+        let duckdb_warning = stale_statistics_warning(instance);
+        for mirror in mirrors {
+            let mut row = row(mirror);
+            if !mirror.target.lake {
+                set(&mut row, "duckdb_warning", Field::optional(duckdb_warning));
+            }
+            rows.push(row);
+        }
+    }
+    if name.is_none() || running.is_err() {
+        add_stored(instance, name.as_deref(), &mut rows);
+    }
+    match running {
+        Err(error) if rows.is_empty() => Err(error),
+        _ => Ok(Box::new(rows.into_iter().map(Ok))),
+    }
+}
+
+/// Adds the rows of the mirrors that do not run in this process, or says why they are missing.
+fn add_stored(instance: &Instance, name: Option<&str>, rows: &mut Vec<Vec<Field>>) {
+    let stored = stored_status::read(instance, name);
+    if let Some(reason) = stored.omission {
+        // A failed lake or connection already shows in the status of the mirrors that it affects.
+        if rows.is_empty() {
+            let failure = vec![
+                ("state", Field::text(State::Error.to_string())),
+                ("last_error", Field::text(&reason)),
+            ];
+            rows.push(sparse_row(failure));
+        } else {
+            for row in rows.iter_mut() {
+                add_warning(row, &reason);
+            }
+        }
+    }
+    rows.extend(stored.rows.into_iter().map(sparse_row));
+}
+
+/// Returns a row that is NULL in all other columns.
+fn sparse_row(fields: Vec<(&str, Field)>) -> Vec<Field> {
+    let mut row = vec![Field::Null; STATUS.columns.len()];
+    for (column, field) in fields {
+        set(&mut row, column, field);
+    }
+    row
+}
+
+fn position(column: &str) -> usize {
+    let position = STATUS.columns.iter().position(|(name, _)| *name == column);
+    position.expect("maniac_status has this column")
+}
+
+fn set(row: &mut [Field], column: &str, field: Field) {
+    row[position(column)] = field;
+}
+
+fn add_warning(row: &mut [Field], warning: &str) {
+    let warnings = match &row[position("warnings")] {
+        Field::Text(earlier) => format!("{earlier}; {warning}"),
+        _ => warning.to_owned(),
+    };
+    set(row, "warnings", Field::Text(warnings));
+}
+
+/// Describes a fault of DuckDB 1.5 with native tables, unless its remedy is set. See
+/// `findings/duckdb-prepared-query-keeps-statistics.sh`.
+fn stale_statistics_warning(instance: &Instance) -> Option<&'static str> {
+    const WARNING: &str = "in DuckDB 1.5, a prepared query without parameters keeps the statistics of the time when \
+        it was prepared, and then misses new rows and cuts texts: prepare it again for each run, or \
+        SET disabled_optimizers = 'statistics_propagation', which can slow joins by half";
+    const IS_AFFECTED: &str = "SELECT (starts_with(version(), 'v1.5.') \
+        AND NOT contains(current_setting('disabled_optimizers'), 'statistics_propagation'))::VARCHAR";
+    // The status must also work while DuckDB has no memory or connection to spare.
+    let is_affected = instance.sessions.lease().ok()?.value(IS_AFFECTED).ok()?;
+    (is_affected.as_deref() == Some("true")).then_some(WARNING)
 }
 
 /// A commit that has waited this long beyond the batch interval is reported.
@@ -144,7 +224,7 @@ pub fn row(mirror: &Mirror) -> Vec<Field> {
         Field::Integer(report.rounded as i64),
         Field::Integer(report.rejected as i64),
         Field::Integer(report.failed as i64),
-        Field::optional(Some(report.stopped.join("; ")).filter(|stopped| !stopped.is_empty())),
+        Field::optional(report.stop_reasons()),
         Field::optional(stopped_views),
         Field::optional(
             running_view.map(|(view, time)| format!("{view}: {} ms", time.as_millis())),
@@ -174,6 +254,9 @@ pub fn row(mirror: &Mirror) -> Vec<Field> {
             .and_then(|iceberg| iceberg.version)
             .map_or(Field::Null, |at| Field::Integer(at.0 as i64)),
         Field::optional(report.warnings_of(None)),
+        // Only a stored mirror has `last_commit_at`, and only `status` asks for `duckdb_warning`.
+        Field::Null,
+        Field::Null,
     ]
 }
 

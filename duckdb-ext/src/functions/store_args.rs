@@ -27,7 +27,7 @@ impl StoreArgs {
         {
             location = mirror.location.clone();
             branch = branch.or_else(|| Some(mirror.source.identity().branch));
-            keyfile = keyfile.or_else(|| mirror.arguments.get()?.text("keyfile"));
+            keyfile = keyfile.or_else(|| mirror.attachment.options.mirror.keyfile.clone());
         }
         let location = maniac_source::store_of(location);
         // This also applies to a mirror's store, which may have columns that the mirror excludes.

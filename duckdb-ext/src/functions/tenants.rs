@@ -199,6 +199,27 @@ pub fn mirrors(set: &TenantSet) -> Vec<Arc<Mirror>> {
     set.tenants().into_iter().filter_map(running).collect()
 }
 
+/// Waits until the attached tenants have every commit that preceded the call. A tenant that has
+/// failed does not fail the call, because its row in the result has its error.
+pub fn wait_for_attached(set: &TenantSet, timeout: Duration) -> Result<()> {
+    for mirror in mirrors(set) {
+        let wait = || {
+            // Tenants with a URL are branches of one store, which the scan has brought up to date.
+            if !mirror.source.identity().kind().is_remote() {
+                mirror.source.catch_up(timeout)?;
+            }
+            mirror.wait_while_advancing(mirror.source.head()?, timeout)
+        };
+        if let Err(error) = wait() {
+            let status = Status::of(&TenantMirror::Attached(mirror.clone()));
+            if matches!(status.state, State::Streaming | State::CatchingUp) {
+                return Err(error);
+            }
+        }
+    }
+    set.refresh_views()
+}
+
 /// Waits until every tenant that exists now shows its latest version, also in the combined views.
 /// A tenant's failure is returned only after the wait for the others.
 pub fn wait(set: &TenantSet, timeout: Duration) -> Result<()> {

@@ -93,7 +93,7 @@ fn tiered(instance: &Instance, args: &Args) -> Result<(Arc<Mirror>, Arc<TierLink
     else {
         let name = &mirror.name;
         return Err(Error::input(format!(
-            "mirror {name} has no tiers: attach it with lake := '...' and hot_for := '24 hours'"
+            "mirror {name} has no tiers: attach it with lake := '...' and tiered := true"
         )));
     };
     Ok((mirror, link, lake))
@@ -104,6 +104,23 @@ pub fn catch_up(mirror: &Mirror) -> Result<()> {
     mirror.source.catch_up(super::control::DEFAULT_TIMEOUT)?;
     let head = mirror.source.head()?;
     mirror.wait(head, TIMEOUT)?;
+    flush_lake_tier(mirror, TIMEOUT)
+}
+
+/// Waits until a mirror's tables, and those of its lake tier, have every commit that preceded the
+/// call. Fails if a tier makes no progress for `timeout`.
+pub fn wait_for_both_tiers(mirror: &Mirror, timeout: Duration) -> Result<()> {
+    mirror.source.catch_up(timeout)?;
+    let head = mirror.source.head()?;
+    mirror.wait_while_advancing(head, timeout)?;
+    match mirror.tiers() {
+        Some((_, lake)) if lake.report().applied < head => flush_lake_tier(mirror, timeout),
+        _ => Ok(()),
+    }
+}
+
+/// Brings the lake tier, if there is one, to the version of the hot tier.
+fn flush_lake_tier(mirror: &Mirror, timeout: Duration) -> Result<()> {
     let Some((link, lake)) = mirror.tiers() else {
         return Ok(());
     };
@@ -111,7 +128,7 @@ pub fn catch_up(mirror: &Mirror) -> Result<()> {
     let (mappings, version) =
         mirror.with_applier(|applier| Ok((applier.mappings().clone(), applier.version())))?;
     link.set_mappings(&mappings, version);
-    lake.wait(version, TIMEOUT)?;
+    lake.wait_while_advancing(version, timeout)?;
     lake.with_pipeline(|pipeline| {
         pipeline
             .sync_tiers()

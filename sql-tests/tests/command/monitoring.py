@@ -272,7 +272,7 @@ def real_prometheus():
     create().close()
     name = 'a "b" \\ c'
     run = duckdb(
-        f"{LAKE}; CALL maniac_attach('shop.maniac', schema := '{name}', lake := 'lake', hot_for := '1 hour')"
+        f"{LAKE}; CALL maniac_attach('shop.maniac', schema := '{name}', lake := 'lake', tiered := true, flush_interval := '1 hour', hot_for := '1 hour')"
     )
     ours, prometheus = (
         dashboard(run, f", token_file := '{token_file()}'"),

@@ -21,7 +21,7 @@ from lake_catalog import DuckDB, Postgres, Proxy, SqlError, eventually, open_sto
 
 SEED, SCALE = (int(os.environ.get(name, 1)) for name in ("MANIAC_SEED", "MANIAC_SCALE"))
 ATTACH = "CALL maniac_attach('shop.maniac', lake := 'lake', maintenance_interval := 0{})"
-TIERS = ", hot_for := '1 day', age_column := {plain: 'day'}, iceberg := true"
+TIERS = ", tiered := true, flush_interval := '1 hour', hot_for := '1 day', age_column := {plain: 'day'}, iceberg := true"
 WAIT, MAINTAIN = "CALL maniac_wait('shop')", "CALL maniac_maintain('shop')"
 GROUPS = "SELECT k, count(*) AS n, max(v) AS top FROM t GROUP BY k"
 

@@ -223,7 +223,7 @@ def views():
 
 def tiers():
     db, run, reader = start(
-        f", iceberg := true, hot_for := '1 second', cold_after := '2 seconds', cold_path := '{os.getcwd()}/cold', flush_rows := 100"
+        f", iceberg := true, tiered := true, flush_interval := '1 hour', hot_for := '1 second', cold_after := '2 seconds', cold_path := '{os.getcwd()}/cold', flush_rows := 100"
     )
     append(db)
     eventually(lambda: version_of(reader.table("shop", "t").current_snapshot()) == head(db))
@@ -416,7 +416,7 @@ def random_history():
 
 
 def random_tiered_history():
-    history(", hot_for := '1 second'")
+    history(", tiered := true, flush_interval := '1 hour', hot_for := '1 second'")
 
 
 globals()[sys.argv[2]]()

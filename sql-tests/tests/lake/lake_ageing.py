@@ -211,7 +211,7 @@ def seasons():
 
     lake.change(";".join(f"UPDATE {table} SET n = {year - 2} + id / 1000" for table in lake.tables))
     go_to(year - 1, 12, 28, 23)
-    lake.duck("""CALL maniac_attach('shop.maniac', schema := 'tiered', lake := 'lake', hot_for := '1 day',
+    lake.duck("""CALL maniac_attach('shop.maniac', schema := 'tiered', lake := 'lake', tiered := true, flush_interval := '1 hour', hot_for := '1 day',
         maintenance_interval := '1 second', keep_hot := {
             early: 'every January, 3 days ahead: n = year(now()) - 1',
             dated: 'every January, 3 days ahead: n = year(CURRENT_DATE) - 1 AND length(''now()'') = 5',

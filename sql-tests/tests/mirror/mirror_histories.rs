@@ -250,7 +250,7 @@ impl Case {
                 dice.pick(&[0, 5, 50]),
             );
             sql += &format!(
-                ", hot_for := '{hot} seconds', flush_rows := {rows}, dirty_percent := {dirty}"
+                ", tiered := true, flush_interval := '1 hour', hot_for := '{hot} seconds', flush_rows := {rows}, dirty_percent := {dirty}"
             );
             if dice.chance(40) {
                 sql += &format!(

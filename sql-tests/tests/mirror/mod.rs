@@ -19,4 +19,5 @@ mod mirror_steps;
 mod pause_and_resume;
 mod source_events;
 mod tenants;
+mod three_days;
 mod tpch;

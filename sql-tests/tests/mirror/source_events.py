@@ -14,6 +14,7 @@ import subprocess
 from following import DIST, MANIAC, ROOT, maniac, maniac_json, run_case
 from monitored import free_port
 from polling import eventually
+from shells import Refusal, duckdb, sqlite
 
 #: The sources whose consumers must refuse to continue after an event. All others must follow it.
 #: To the capture of a plain file, a restored or replaced file is one more commit.
@@ -48,59 +49,6 @@ WAYS_OUT = (
     "new sink",
 )
 SCHEMA = "CREATE TABLE t(id INTEGER PRIMARY KEY, v INTEGER); INSERT INTO t VALUES (1, 10)"
-
-
-class Refusal(Exception):
-    pass
-
-
-class Shell:
-    """A process of sqlite3 or duckdb. Calling it runs SQL, and returns the lines of the result."""
-
-    def __init__(self, *command):
-        self.process = subprocess.Popen(
-            command, stdin=-1, stdout=-1, stderr=subprocess.STDOUT, text=True
-        )
-
-    def __call__(self, sql):
-        print(f"{sql};\n.print @@", file=self.process.stdin, flush=True)
-        lines = []
-        while (line := self.process.stdout.readline()) != "@@\n":
-            assert line, f"the shell has ended at {sql}: {lines}"
-            lines.append(line.strip())
-        if any("error" in line.lower() for line in lines):
-            raise Refusal(" ".join(lines))
-        return lines
-
-    def close(self):
-        self.process.stdin.close()
-        self.process.wait()
-
-
-def sqlite(name, parameters=""):
-    return Shell(
-        "sqlite3",
-        "-cmd",
-        f".load {DIST}/maniac",
-        "-cmd",
-        f".open 'file:{name}?vfs=maniac{parameters}'",
-    )
-
-
-def duckdb(database=":memory:"):
-    load = f"LOAD '{DIST}/maniac.duckdb_extension'"
-    return Shell(
-        ROOT / ".venv/tools/duckdb",
-        "-unsigned",
-        "-no-init",
-        "-list",
-        "-noheader",
-        "-cmd",
-        ".bail off",
-        "-cmd",
-        load,
-        database,
-    )
 
 
 class Store:

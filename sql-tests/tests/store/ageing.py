@@ -145,7 +145,7 @@ def tiers():
     db.execute("CREATE TABLE t(id INTEGER PRIMARY KEY, created TIMESTAMP, v TEXT)")
     run = duckdb(f"SET threads = 1; {LAKE}")
     run(
-        "CALL maniac_attach('shop.maniac', lake := 'lake', hot_for := '1 day', age_column := {t: 'created'}, "
+        "CALL maniac_attach('shop.maniac', lake := 'lake', tiered := true, flush_interval := '1 hour', hot_for := '1 day', age_column := {t: 'created'}, "
         f"cold_path := '{os.getcwd()}/cold', cold_after := '2 days')"
     )
 
@@ -174,7 +174,7 @@ def idle_tiers():
     db, run = shop(), duckdb(LAKE)
     day = value(db, "SELECT datetime('now', '+3 days')")
     run(
-        f"CALL maniac_attach('shop.maniac', lake := 'lake', hot_for := '1 day', cold_path := '{os.getcwd()}/cold', "
+        f"CALL maniac_attach('shop.maniac', lake := 'lake', tiered := true, flush_interval := '1 hour', hot_for := '1 day', cold_path := '{os.getcwd()}/cold', "
         f"keep_hot := {{t: 'epoch(now()) - epoch(TIMESTAMP ''{day}'') BETWEEN 0 AND {DAY}'}})"
     )
     for days, expected in (

@@ -28,7 +28,7 @@ impl Shop {
         ));
         let in_bucket = format!("s3://{}/cold{number}", lakes::s3().unwrap().1);
         duckdb.text(&format!(
-            "{}; CALL maniac_attach('shop.maniac', lake := 'lake', hot_for := '0 seconds', age_column := {{orders: 'day'}}, \
+            "{}; CALL maniac_attach('shop.maniac', lake := 'lake', tiered := true, flush_interval := '1 hour', hot_for := '0 seconds', age_column := {{orders: 'day'}}, \
              cold_path := '{}', maintenance_interval := 0); {mapping}; CALL maniac_flush('shop')",
             Lake::S3.attach(&tools, number).unwrap(),
             cold.unwrap_or(&in_bucket)

@@ -41,7 +41,7 @@ fn payments_and_balances_add_up_in_every_query() {
     duckdb.open("olap.db").unwrap();
     let attach = format!(
         "LOAD '{}'; ATTACH 'ducklake:lake.ducklake' AS lake (DATA_PATH 'files'); \
-         CALL maniac_attach('shop.maniac', lake := 'lake', mode := 'streaming', hot_for := '1 second', flush_rows := 150, \
+         CALL maniac_attach('shop.maniac', lake := 'lake', mode := 'streaming', tiered := true, flush_interval := '1 hour', hot_for := '1 second', flush_rows := 150, \
            cold_after := '1 second', cold_path := '{}', maintenance_interval := '1 second')",
         tools.ducklake.display(),
         directory.path().join("cold").display()

@@ -65,7 +65,7 @@ fn attach(dice: &mut Dice, tools: &Tools) -> String {
     };
     format!(
         "LOAD '{}'; SET threads = 1; ATTACH IF NOT EXISTS 'ducklake:lake.ducklake' AS lake (DATA_PATH 'files'); \
-         CALL maniac_attach('shop.maniac', lake := 'lake', mode := 'streaming', hot_for := '{} days', flush_rows := {}, \
+         CALL maniac_attach('shop.maniac', lake := 'lake', mode := 'streaming', tiered := true, flush_interval := '1 hour', hot_for := '{} days', flush_rows := {}, \
          maintenance_interval := '{} seconds'{ages}{season}{temperature})",
         tools.ducklake.display(),
         dice.pick(&[0, 0, 1, 10, 10, 1000]),

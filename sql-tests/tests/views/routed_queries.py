@@ -350,7 +350,7 @@ if TARGET:
 options = {
     "": "",
     "lake": ", lake := 'lake'",
-    "tiered": ", lake := 'lake', hot_for := '1 second', flush_rows := 3",
+    "tiered": ", lake := 'lake', tiered := true, flush_interval := '1 hour', hot_for := '1 second', flush_rows := 3",
 }[TARGET]
 mirror.execute(
     f"CALL maniac_attach('db.maniac', routing := true, on_mismatch := '{pick('widen', 'widen', 'null', 'round')}'{options})"

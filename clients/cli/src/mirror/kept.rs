@@ -18,8 +18,9 @@ use crate::failure::{Result, at_path};
 use crate::signals;
 
 const PREFIX: &str = "query";
-/// Each table takes at least two blocks, so the default of 256 KiB would inflate small ones.
-const BLOCK_BYTES: u32 = 16 << 10;
+/// Each table takes at least two blocks, so the default of 256 KiB would inflate small ones. In
+/// blocks below 64 KiB, DuckDB does not pack integers, which would inflate large ones.
+const BLOCK_BYTES: u32 = 64 << 10;
 /// Each start replays DuckDB's write-ahead log, so it is checkpointed at this size.
 const MAX_WAL_BYTES: u64 = 256 << 10;
 
@@ -118,7 +119,7 @@ pub fn open(context: &Context, store: &Path, branch: &str) -> Result<Mirror> {
 fn attach(database: Option<&Path>, label: &Label) -> Result<DuckDb> {
     let duckdb = DuckDb::start(database, Some(BLOCK_BYTES), |_| ())?;
     let keyfile = label.keyfile.as_deref().map(utf8).transpose()?;
-    let options = json!({"schema": label.name, "branch": label.branch, "keyfile": keyfile});
+    let options = json!({"schema": label.name, "branch": label.branch, "keyfile": keyfile, "timeout": "1 day"});
     let (socket, statement) = (
         &duckdb.socket,
         call("maniac_attach", Some(utf8(&label.store)?), &options),

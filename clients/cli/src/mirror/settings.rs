@@ -5,10 +5,10 @@ use std::collections::HashSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use maniac_base::{duration, size};
-use maniac_model::config::{self, Document};
+use maniac_base::size;
+use maniac_model::config::{self, Arguments, Document, Options, Scope};
 use serde::Deserialize;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::files::{default_name, resolved};
 use super::quack::Quack;
@@ -18,6 +18,20 @@ use crate::database::settings::DatabaseSettings;
 use crate::monitoring::DashboardConfig;
 
 type Checked<T = ()> = Result<T, String>;
+
+/// The name under which a served mirror's lake is attached.
+pub const LAKE_ALIAS: &str = "lake";
+/// The parameters of `maniac_attach` that a `[[mirror]]` has settings for, or that need none.
+const NOT_AMONG_OPTIONS: [&str; 8] = [
+    "schema",
+    "branch",
+    "keyfile",
+    "config",
+    "lake",
+    "database",
+    "store_dir",
+    "base_mirror",
+];
 
 /// One `[[mirror]]`. After `resolve`, its paths are absolute, and `name` and `store` are set.
 #[derive(Clone, Debug, Default, Deserialize)]
@@ -40,6 +54,9 @@ pub struct MirrorSettings {
     /// The content of `config`, so that only a reload applies a change.
     #[serde(skip)]
     pub config_text: Option<String>,
+    /// The options in `config`.
+    #[serde(skip)]
+    pub configured: Options,
     /// The directory of the configuration file.
     #[serde(skip)]
     pub directory: PathBuf,
@@ -195,36 +212,85 @@ impl MirrorSettings {
         let config = Document::open(&text)
             .and_then(|document| document.read())
             .map_err(|error| invalid(error.to_string()))?;
-        let at_key = |(key, problem)| invalid(format!("{key}: {problem}"));
-        config.parameters().map_err(at_key)?;
+        self.configured = config.options;
         if self.name.is_empty() {
-            self.name = config::resolved("mirror", "schema", &config.mirror.schema)
-                .map_err(at_key)?
-                .unwrap_or_default();
+            self.name = self.configured.mirror.schema.clone().unwrap_or_default();
         }
-        self.branch =
-            self.branch
-                .take()
-                .or(config::resolved("mirror", "branch", &config.mirror.branch).map_err(at_key)?);
+        self.branch = self.branch.take().or(self.configured.mirror.branch.clone());
         self.config_text = Some(text);
         Ok(())
     }
 
-    fn check(&self) -> Checked {
-        self.options
+    fn scope(&self) -> Scope {
+        if self.has_tenants {
+            Scope::Tenants
+        } else {
+            Scope::Mirror
+        }
+    }
+
+    /// Returns the named arguments of the call that attaches the mirror. Null stands for NULL.
+    pub fn arguments(&self) -> JsonObject {
+        let mut arguments = JsonObject::new();
+        // The file says how the mirror runs, so an option that leaves the file returns to its
+        // default. The choice of tables and a lake's retention stay, because their defaults would
+        // reveal or delete rows.
+        for option in config::parameters(self.scope()) {
+            let is_about_running =
+                ["ingestion", "tiers", "tenants"].contains(&option.section.as_str());
+            if is_about_running || option.name == "routing" {
+                arguments.insert(option.name.clone(), Value::Null);
+            }
+        }
+        for (name, value) in [
+            ("schema", json!(self.name)),
+            ("branch", json!(self.branch)),
+            ("keyfile", json!(self.keyfile)),
+            ("config", json!(self.config_text)),
+            ("lake", json!(self.lake.as_ref().map(|_| LAKE_ALIAS))),
+            // The file names the target, so a change of it is deliberate.
+            ("move", json!(true)),
+            // The service reports the progress, and each query waits for the newest commit.
+            ("wait", json!(false)),
+        ] {
+            arguments.insert(name.to_owned(), value);
+        }
+        arguments.extend(self.options.clone());
+        arguments
+    }
+
+    /// Refuses the options that the attach would refuse, before that can stop a running mirror.
+    fn check_options(&self) -> Checked {
+        if let Some(name) = NOT_AMONG_OPTIONS
             .iter()
-            .try_for_each(|(name, value)| check_option(name, value))?;
-        let needs_lake = self.data_path.is_some()
-            || self.iceberg_catalog.is_some()
-            || ["tiered", "hot_for", "iceberg"]
-                .iter()
-                .any(|name| self.options.get(*name).is_some_and(|value| *value != false));
+            .find(|name| self.options.contains_key(**name))
+        {
+            return Err(format!(
+                "`{name}` is not among the `options`: see docs/guides/query.md"
+            ));
+        }
+        let arguments =
+            Arguments::from_json(&self.arguments()).map_err(|error| error.to_string())?;
+        if self.has_tenants && arguments.call.resync == Some(true) {
+            return Err(
+                "resync: a set has no such option: call maniac_resync on a tenant's mirror".into(),
+            );
+        }
+        let options = arguments.options.or(&self.configured);
+        options
+            .validate(self.scope())
+            .map_err(|error| error.to_string())
+    }
+
+    fn check(&self) -> Checked {
+        self.check_options()?;
+        let needs_lake = self.data_path.is_some() || self.iceberg_catalog.is_some();
         let needs_access =
             self.lake.is_some() || !self.setup.is_empty() || self.has_tenants || !self.is_local();
         let problem = if self.has_tenants && (self.name.is_empty() || self.database.is_none()) {
             "a mirror of tenants needs `name` and `database`"
         } else if needs_lake && self.lake.is_none() {
-            "`data_path`, tiers and Iceberg need a `lake`"
+            "`data_path` and `iceberg_catalog` need a `lake`"
         } else if self.quack.is_some() && needs_access {
             "`quack` turns off DuckDB's access to files and secrets, which `lake`, `setup`, tenants and URLs need. \
              Let clients read a lake, or add a native [[mirror]] for them"
@@ -238,50 +304,5 @@ impl MirrorSettings {
             return Ok(());
         };
         Err(problem.into())
-    }
-}
-
-/// Checks a parameter of `maniac_attach` or `maniac_attach_all`, before it can stop a running mirror.
-fn check_option(name: &str, value: &Value) -> Checked {
-    let is_one_of = |choices: &[&str]| choices.iter().any(|choice| value == choice);
-    let (is_valid, expected) = match name {
-        "mode" => (
-            is_one_of(&["streaming", "micro_batch"]),
-            "streaming or micro_batch",
-        ),
-        "on_mismatch" => (
-            is_one_of(&["widen", "error", "round", "null"]),
-            "widen, error, round or null",
-        ),
-        "cold_path" | "branches" | "tenant_config" => (value.is_string(), "a text"),
-        "tables" | "exclude_tables" => (value.is_array(), "a list"),
-        "age_column" | "keep_hot" | "temperature_weights" => (value.is_object(), "a table"),
-        "tiered" | "iceberg" | "routing" | "resync" | "combine" => {
-            (value.is_boolean(), "true or false")
-        }
-        "batch_size" | "flush_rows" | "dirty_percent" | "temperature_rows" | "threads" => {
-            (value.is_u64(), "an integer")
-        }
-        "batch_interval"
-        | "maintenance_interval"
-        | "snapshot_retention"
-        | "thin_after"
-        | "hot_for"
-        | "cold_after"
-        | "flush_interval"
-        | "temperature_half_life" => (
-            value.is_u64() || value.as_str().and_then(duration::parse).is_some(),
-            "a duration such as \"1 minute\"",
-        ),
-        _ => {
-            return Err(format!(
-                "`{name}` is not among the `options`: see docs/guides/query.md"
-            ));
-        }
-    };
-    if is_valid {
-        Ok(())
-    } else {
-        Err(format!("the option `{name}` must be {expected}"))
     }
 }

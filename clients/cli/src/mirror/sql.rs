@@ -21,13 +21,9 @@ fn expression(value: &Value) -> String {
     }
 }
 
-/// Returns a call with the fields of `named` that are not null. Their names must be identifiers.
+/// Returns a call with the fields of `named`. Their names must be identifiers.
 pub fn call(function: &str, first: Option<&str>, named: &Value) -> String {
-    let named = named
-        .as_object()
-        .into_iter()
-        .flatten()
-        .filter(|(_, value)| !value.is_null());
+    let named = named.as_object().into_iter().flatten();
     let named = named.map(|(name, value)| format!("\"{name}\" := {}", expression(value)));
     format!(
         "CALL {function}({})",

@@ -16,7 +16,7 @@ use crate::failure::{Failure, Result, at_path};
 use crate::mirror::client::Label;
 use crate::mirror::duckdb::DuckDb;
 use crate::mirror::files::{create_private, database_name, directory_of, is_encrypted, resolved};
-use crate::mirror::settings::MirrorSettings;
+use crate::mirror::settings::{LAKE_ALIAS, MirrorSettings};
 use crate::mirror::socket::{MAX_MIRRORS, Socket};
 use crate::mirror::sql::{call, literal};
 use crate::output::service_log::{ProblemLog, log};
@@ -131,17 +131,7 @@ impl MirrorService {
             .iter()
             .chain([&settings.store])
             .try_for_each(|path| listen_for_queries(socket, path))?;
-        let mut options = json!({
-            "schema": settings.name,
-            "branch": settings.branch,
-            "keyfile": settings.keyfile,
-            "config": settings.config_text,
-            "lake": settings.lake.as_ref().map(|_| "lake"),
-        });
-        settings
-            .options
-            .iter()
-            .for_each(|(name, value)| options[name] = value.clone());
+        let options = Value::from(settings.arguments());
         let function = if settings.has_tenants {
             "maniac_attach_all"
         } else {
@@ -197,7 +187,7 @@ impl MirrorService {
             format!("({})", options.join(", "))
         };
         duckdb.socket.execute(&format!(
-            "ATTACH {} AS lake {options}",
+            "ATTACH {} AS {LAKE_ALIAS} {options}",
             literal(&format!("ducklake:{catalog}"))
         ))
     }

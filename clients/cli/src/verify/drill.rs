@@ -198,7 +198,8 @@ impl<'a> Drill<'a> {
             return self.mirror(&mirror, name);
         }
         mirror.wait()?;
-        let tenants = mirror.records("SELECT mirror FROM maniac_status()")?;
+        let tenants =
+            mirror.records("SELECT mirror FROM maniac_tenants() WHERE mirror IS NOT NULL")?;
         tenants
             .iter()
             .filter_map(|row| row["mirror"].as_str())

@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use maniac_base::{Backoff, Version};
-use maniac_model::config::Config;
 use maniac_model::error::{Error, Result};
 use maniac_model::schema::{Mapping, Mappings};
 use maniac_model::source::{Commit, Source};
@@ -98,11 +97,6 @@ impl Applier {
     /// Returns the options that are stored in the mirror's state row.
     pub fn options(&self) -> &StoredOptions {
         &self.options
-    }
-
-    /// Returns the stored configuration.
-    pub fn config(&self) -> &Config {
-        self.state.mapper.config()
     }
 
     /// Returns the mappings by the names of their source tables.
@@ -467,12 +461,16 @@ impl Applier {
     /// # Errors
     /// Returns `Mapping` or `HeldBack` if a changed mapping is unusable; nothing has changed then.
     /// After a DuckDB error the transaction may have committed.
-    pub fn configure(&mut self, config: Config, progress: Progress) -> Result<Vec<LoadedTable>> {
+    pub fn configure(
+        &mut self,
+        mappings: Mappings,
+        progress: Progress,
+    ) -> Result<Vec<LoadedTable>> {
         self.reconcile()?;
         let is_changed =
-            |source: &str, before: &Mappings| config.tables.get(source) != before.get(source);
+            |source: &str, before: &Mappings| mappings.get(source) != before.get(source);
         self.reconfigure(&is_changed, |cx, failed| {
-            remap::apply_config(cx, config.clone(), failed, progress)
+            remap::apply_mappings(cx, mappings.clone(), failed, progress)
         })
     }
 
@@ -563,7 +561,7 @@ impl Applier {
 
     fn restart_tables(&mut self) -> Result<()> {
         if remap::can_restart(&self.context())? {
-            self.configure(self.config().clone(), &|_, _| ())?;
+            self.configure(self.mappings().clone(), &|_, _| ())?;
         }
         if self.state.mapper.stopped().is_empty() {
             self.restart = Backoff::default();

@@ -227,7 +227,8 @@ pub fn write(
         .state
         .views
         .finish(&mut *cx.sink, &cx.state.tables, reshaped, at)?;
-    stats.altered = altered
+    stats.altered = cx.rejects.take_created()
+        || altered
         || reshaped
         || remade
         || !copied.is_empty()

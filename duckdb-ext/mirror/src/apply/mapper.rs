@@ -1,11 +1,11 @@
-//! Keeps a mirror's configuration, and the state of its mapped tables, in memory and in the sink.
+//! Keeps a mirror's mappings, and the state of its mapped tables, in memory and in the sink.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use maniac_base::Version;
 use maniac_duckdb_host::Session;
-use maniac_model::config::{Config, Document};
+use maniac_model::config::{mappings_from_text, mappings_to_text};
 use maniac_model::error::{Error, Result};
 use maniac_model::schema::{Lineage, Mapping, Mappings, MirrorTable, Tables};
 use maniac_model::source::{SourceTable, TableChange, now_ms};
@@ -18,7 +18,7 @@ use crate::load::expressions::form;
 /// Pairs of source table names: a table, and the table that succeeds it after a schema change.
 pub type Successors = Vec<(String, String)>;
 
-/// The configuration of a mirror and the state of its mappings. Clones share it until one changes.
+/// The mappings of a mirror and their state. Clones share them until one changes.
 #[derive(Clone, Default)]
 pub struct Mapper(Arc<StoredMapper>);
 
@@ -26,7 +26,7 @@ pub struct Mapper(Arc<StoredMapper>);
 #[derive(Clone, Default, Serialize, Deserialize)]
 struct StoredMapper {
     #[serde(skip)]
-    config: Config,
+    mappings: Mappings,
     stopped: BTreeMap<String, StoppedTable>,
     #[serde(skip)]
     evolutions: Vec<Evolution>,
@@ -50,17 +50,18 @@ pub struct HistoryGap {
 
 /// A table that receives no changes, because its mapping fails or because it might reveal a column
 /// that a mapping conceals.
-#[derive(Clone, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct StoppedTable {
     /// The name in the mirror, if the table exists there.
     pub table: Option<String>,
+    /// The explanation, which names the table.
     pub reason: String,
 }
 
 impl Mapper {
-    pub fn new(config: Config) -> Mapper {
+    pub fn new(mappings: Mappings) -> Mapper {
         Mapper(Arc::new(StoredMapper {
-            config,
+            mappings,
             ..StoredMapper::default()
         }))
     }
@@ -78,7 +79,7 @@ impl Mapper {
             .map_err(Error::source)?
             .unwrap_or_default();
         Ok(Some(Mapper(Arc::new(StoredMapper {
-            config: Document::stored(&config).read()?,
+            mappings: mappings_from_text(&config)?,
             evolutions,
             ..stored
         }))))
@@ -90,7 +91,7 @@ impl Mapper {
         state::write_config(
             sink.session(),
             sink.target(),
-            &self.0.config.to_text(),
+            &mappings_to_text(&self.0.mappings),
             &stopped,
         )?;
         Ok(())
@@ -105,16 +106,12 @@ impl Mapper {
         Arc::make_mut(&mut self.0)
     }
 
-    pub fn config(&self) -> &Config {
-        &self.0.config
-    }
-
-    pub fn config_mut(&mut self) -> &mut Config {
-        &mut self.edit().config
+    pub fn mappings_mut(&mut self) -> &mut Mappings {
+        &mut self.edit().mappings
     }
 
     pub fn mappings(&self) -> &Mappings {
-        &self.0.config.tables
+        &self.0.mappings
     }
 
     /// Returns the mapping of a source table, which is empty if it has none.
@@ -165,7 +162,7 @@ impl Mapper {
             return Vec::new();
         }
         let mapped = self.edit();
-        mapped.lineage.follow(&mut mapped.config.tables, changes)
+        mapped.lineage.follow(&mut mapped.mappings, changes)
     }
 
     /// Returns the stopped tables by their lower-case source names.

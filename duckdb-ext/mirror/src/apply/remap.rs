@@ -11,8 +11,8 @@
 use std::collections::HashMap;
 
 use maniac_base::Version;
-use maniac_model::config::Config;
 use maniac_model::error::Result;
+use maniac_model::schema::Mappings;
 use maniac_model::schema::{Lineage, MirrorTable, Tables};
 use maniac_model::source::{SourceTable, TableChange};
 use maniac_sink::{Sink, state};
@@ -26,16 +26,16 @@ use crate::apply::state::MirrorState;
 use crate::load::rejects::Rejects;
 use crate::load::stats::LoadedTable;
 
-/// Replaces the configuration, and reloads the tables that are missing or whose mappings differ.
-pub fn apply_config(
+/// Replaces the mappings, and reloads the tables that are missing or whose mappings differ.
+pub fn apply_mappings(
     cx: &mut Context,
-    config: Config,
+    mappings: Mappings,
     failed: &FailedMappings,
     progress: Progress,
 ) -> Result<Vec<LoadedTable>> {
     cx.sink.check_owner()?;
     let stored = cx.state.tables.clone();
-    let former = std::mem::replace(cx.state.mapper.config_mut(), config).tables;
+    let former = std::mem::replace(cx.state.mapper.mappings_mut(), mappings);
     let (mut to_load, sources) = (Vec::new(), cx.selected_tables(cx.state.version)?);
     start_lineage(cx, cx.state.version)?;
     loader::drop_all_but(cx.sink, cx.state, cx.rejects, &sources)?;

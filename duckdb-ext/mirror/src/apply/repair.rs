@@ -13,7 +13,6 @@ use crate::apply::context::Context;
 use crate::apply::loader;
 use crate::apply::loader::Progress;
 use crate::apply::recovery::FailedMappings;
-use crate::load::rejects::Rejects;
 
 /// Repairs drift between two batches. Returns the number of recreated tables.
 pub fn while_running(cx: &mut Context, drift: &Drift) -> Result<u64> {
@@ -69,6 +68,5 @@ pub fn recreate_internal_tables(cx: &Context) -> Result<()> {
     for table in [STATE_TABLE, COLUMNS_TABLE, REJECTS_TABLE] {
         session.run(&sql!("DROP TABLE IF EXISTS {}", target.table(table)))?;
     }
-    state::create(cx.sink.connection(), cx.state.version, cx.options)?;
-    Rejects::create(session, target)
+    state::create(cx.sink.connection(), cx.state.version, cx.options)
 }

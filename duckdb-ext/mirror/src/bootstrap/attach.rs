@@ -6,9 +6,8 @@ use maniac_base::Version;
 use maniac_duckdb_host::Session;
 use maniac_duckdb_host::sessions::Lease;
 use maniac_iceberg::prepare_lake;
-use maniac_model::config::Config;
 use maniac_model::error::{Error, Result};
-use maniac_model::schema::{OnMismatch, Tables};
+use maniac_model::schema::{Mappings, OnMismatch, Tables};
 use maniac_model::sql::sql;
 use maniac_sink::state::{State, StoredOptions};
 use maniac_sink::{
@@ -31,7 +30,7 @@ use crate::bootstrap::overlay::Overlay;
 use crate::bootstrap::salvage::Inspection;
 use crate::bootstrap::{inherit, reload, resume};
 use crate::iceberg::IcebergExport;
-use crate::load::rejects::Rejects;
+
 use crate::load::stats::LoadedTable;
 use crate::mirror::Mirror;
 use crate::options::MirrorOptions;
@@ -111,7 +110,7 @@ pub fn attach(
     let lake = mirror.lake_lock.as_deref().map(Mutex::lock);
     let sink = maniac_sink::open(
         connection,
-        options.batching.wants_low_lag(),
+        mirror.settings().wants_low_lag(),
         options.link.clone(),
     )?;
     drop(lake);
@@ -122,6 +121,7 @@ pub fn attach(
             selection: options.selection.clone(),
             on_mismatch,
             maintenance,
+            attachment: options.attachment.clone(),
         },
     );
     let bootstrap = Bootstrap {
@@ -202,6 +202,7 @@ pub fn reattach(
         selection,
         on_mismatch,
         maintenance,
+        attachment,
     } = applier.options();
     let mut options = MirrorOptions {
         selection: selection.clone(),
@@ -212,8 +213,9 @@ pub fn reattach(
             thin_after: Some(maintenance.thin_after),
         },
         iceberg: Some(publishes),
-        batching: mirror.settings(),
-        config: Some(former.mapper.config().clone()),
+
+        attachment: attachment.clone(),
+        mappings: Some(former.mapper.mappings().clone()),
         over: None,
         link: link.cloned(),
         resync: false,
@@ -313,7 +315,7 @@ impl Bootstrap<'_> {
         }
         let given = || {
             options
-                .config
+                .mappings
                 .clone()
                 .filter(|_| found.needs_rebuild())
                 .map(Mapper::new)
@@ -324,7 +326,7 @@ impl Bootstrap<'_> {
         if let Some(state) = found
             .state
             .as_ref()
-            .filter(|_| options.config.is_none() && options.link.is_none())
+            .filter(|_| options.mappings.is_none() && options.link.is_none())
         {
             inherit::check_not_superseded(cx.sink.connection(), &cx.state.mapper, state.version)?;
         }
@@ -340,9 +342,9 @@ impl Bootstrap<'_> {
         if !self.is_lake_tier {
             inherit::adopt_backup(applier, self.progress)?;
         }
-        match options.config {
-            Some(config) if config != *applier.config() => {
-                resume::configure_ahead(applier, config, self.progress)?;
+        match options.mappings {
+            Some(mappings) if mappings != *applier.mappings() => {
+                resume::configure_ahead(applier, mappings, self.progress)?;
                 resume::row_counts(applier)
             }
             _ => Ok(loaded),
@@ -357,11 +359,11 @@ impl Bootstrap<'_> {
         options: MirrorOptions,
     ) -> Result<Vec<LoadedTable>> {
         let has_own_mappings = options
-            .config
+            .mappings
             .as_ref()
-            .is_some_and(|config| !config.tables.is_empty());
-        let has_config = options.config.is_some();
-        applier.context().state.mapper = Mapper::new(options.config.unwrap_or_default());
+            .is_some_and(|mappings| !mappings.is_empty());
+        let has_mappings = options.mappings.is_some();
+        applier.context().state.mapper = Mapper::new(options.mappings.unwrap_or_default());
         let over = match options
             .over
             .map(|fork_tables| fork_tables(&applier.options().selection))
@@ -387,7 +389,7 @@ impl Bootstrap<'_> {
                 cx.sink,
                 cx.state,
                 definition,
-                !has_config,
+                !has_mappings,
                 self.is_lake_tier,
                 start,
             )?);
@@ -451,9 +453,9 @@ impl InitialLoad<'_> {
             session.run(&sql!("CREATE SCHEMA {}", target.schema_name()))?;
         }
         state::create(cx.sink.connection(), at, cx.options)?;
-        Rejects::create(session, target)?;
+
         cx.state.views.create_catalog(&mut *cx.sink)?;
-        if *cx.state.mapper.config() != Config::default() {
+        if *cx.state.mapper.mappings() != Mappings::default() {
             cx.state.mapper.write(cx.sink)?;
         }
         self.predecessor.map_or(Ok(()), |predecessor| {

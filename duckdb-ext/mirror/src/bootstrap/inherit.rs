@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use maniac_base::Version;
-use maniac_model::config::Config;
 use maniac_model::error::{Error, Result};
 use maniac_model::schema::BACKUP_TABLE;
 use maniac_sink::{Connection, Sink};
@@ -29,7 +28,7 @@ pub fn definition(
     start: Version,
 ) -> Result<Version> {
     if takes_mappings {
-        state.mapper.config_mut().tables = if is_lake_tier {
+        *state.mapper.mappings_mut() = if is_lake_tier {
             definition.mappings.without_histories()
         } else {
             definition.mappings.clone()
@@ -140,14 +139,7 @@ pub fn adopt_backup(applier: &mut Applier, progress: Progress) -> Result<()> {
     state
         .mapper
         .set_history_start(backup.version, state.mapper.resynced_ms());
-    resume::configure_ahead(
-        applier,
-        Config {
-            tables: backup.mappings,
-            ..applier.config().clone()
-        },
-        progress,
-    )?;
+    resume::configure_ahead(applier, backup.mappings, progress)?;
     let cx = &mut applier.context();
     let own = std::mem::take(&mut cx.state.views);
     inherit_views(cx.sink, cx.state, &backup.views)?;

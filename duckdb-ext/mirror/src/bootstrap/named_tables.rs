@@ -20,11 +20,7 @@ pub fn check_options(
     options: &MirrorOptions,
     stored: Option<&Selection>,
 ) -> Result<()> {
-    let mappings = options
-        .config
-        .as_ref()
-        .map(|config| config.tables.clone())
-        .unwrap_or_default();
+    let mappings = options.mappings.clone().unwrap_or_default();
     check_names(
         source,
         &options.selection,

@@ -124,7 +124,7 @@ impl Overlay {
         if cx.state.mapper.mappings().is_empty() {
             for (table, mapping) in forked.mappings.iter() {
                 // The base mirror owns the alias in the other schema.
-                cx.state.mapper.config_mut().tables.set(
+                cx.state.mapper.mappings_mut().set(
                     table,
                     Mapping {
                         schema: None,

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use maniac_base::{Kind, Presence, Version};
-use maniac_model::config::Config;
 use maniac_model::error::{Error, Result};
 use maniac_model::schema::{Mappings, VIEWS_TABLE, renew};
 use maniac_model::source::SourceTable;
@@ -119,7 +118,7 @@ pub fn resume(
         .iter()
         .any(|table| table.is_virtual && applier.state().tables.position(&table.name).is_none());
     if has_new_selection || lacks_table || !applier.state().mapper.stopped().is_empty() {
-        applier.configure(applier.config().clone(), progress)?;
+        applier.configure(applier.mappings().clone(), progress)?;
     }
     row_counts(applier)
 }
@@ -253,7 +252,7 @@ pub fn row_counts(applier: &Applier) -> Result<Vec<LoadedTable>> {
     )
 }
 
-/// Applies a configuration that is written for the source's newest schema, which the mirror may
+/// Applies mappings that are written for the source's newest schema, which the mirror may
 /// not have reached yet. Until it has:
 ///
 /// - a table whose mapping fits only the newer schema stops;
@@ -261,7 +260,7 @@ pub fn row_counts(applier: &Applier) -> Result<Vec<LoadedTable>> {
 /// - a table that will be altered continues to exclude the columns that it excludes now.
 pub fn configure_ahead(
     applier: &mut Applier,
-    mut config: Config,
+    mut mappings: Mappings,
     progress: Progress,
 ) -> Result<Vec<LoadedTable>> {
     let cx = applier.context();
@@ -273,7 +272,7 @@ pub fn configure_ahead(
         let Connection {
             session, target, ..
         } = cx.sink.connection();
-        form(session, target, &config.tables, source, None)?;
+        form(session, target, &mappings, source, None)?;
     }
     let has = |tables: &[SourceTable], name: &str| {
         tables
@@ -287,7 +286,7 @@ pub fn configure_ahead(
         .iter()
         .filter(|(name, _)| has(&present, name) && !has(&newest, name))
     {
-        config.tables.set(name, mapping.clone());
+        mappings.set(name, mapping.clone());
     }
     let (unchanged, changing): (Vec<_>, Vec<_>) = present
         .into_iter()
@@ -296,19 +295,19 @@ pub fn configure_ahead(
         let Some(former) = cx.state.mapper.mappings().get(&source.name) else {
             continue;
         };
-        let mut mapping = config.tables.get(&source.name).cloned().unwrap_or_default();
+        let mut mapping = mappings.get(&source.name).cloned().unwrap_or_default();
         let (was, is) = (former.chosen(), mapping.chosen());
         let names = source.columns.iter().map(|column| &column.name);
         mapping
             .exclude
             .extend(names.filter(|name| is.has(name) && !was.has(name)).cloned());
-        config.tables.set(&source.name, mapping);
+        mappings.set(&source.name, mapping);
     }
     let is_required = |source: &str, before: &Mappings| {
-        has(&unchanged, source) && config.tables.get(source) != before.get(source)
+        has(&unchanged, source) && mappings.get(source) != before.get(source)
     };
     applier.reconfigure(&is_required, |cx, failed| {
-        remap::apply_config(cx, config.clone(), failed, progress)
+        remap::apply_mappings(cx, mappings.clone(), failed, progress)
     })
 }
 

@@ -60,7 +60,7 @@ impl Inspection {
             let give_up = |missing: &mut MissingFiles, table: &str| match missing.remove(table) {
                 None => Ok(()),
                 // Without its mappings, the mirror would show the columns that they conceal.
-                Some(_) if table == CONFIG_TABLE && options.config.is_none() => {
+                Some(_) if table == CONFIG_TABLE && options.mappings.is_none() => {
                     Err(lost(target, table, "resync := true and config := ..."))
                 }
                 Some(_) if !options.resync => Err(lost(target, table, "resync := true")),
@@ -93,12 +93,9 @@ impl Inspection {
             if !found.missing.is_empty() {
                 // If the stored mappings are lost, only the given ones name the histories.
                 let stored = Definition::read(session, target, Default::default())?.mappings;
-                let mappings = stored.iter().chain(
-                    options
-                        .config
-                        .iter()
-                        .flat_map(|config| config.tables.iter()),
-                );
+                let mappings = stored
+                    .iter()
+                    .chain(options.mappings.iter().flat_map(|mappings| mappings.iter()));
                 for history in mappings.filter_map(|(_, mapping)| mapping.history().ok()?) {
                     give_up(&mut found.missing, &history.name)?;
                 }
@@ -124,14 +121,14 @@ impl Inspection {
         }
         if options.resync && target.lake {
             let mut absent = Vec::new();
-            for table in [STATE_TABLE, COLUMNS_TABLE, REJECTS_TABLE] {
+            for table in [STATE_TABLE, COLUMNS_TABLE] {
                 absent.extend(
                     (!state::has_table(session, target, table)?)
                         .then(|| (table.to_string(), Vec::new())),
                 );
             }
-            // A schema with none of these tables is not a mirror's.
-            if absent.len() < 3 {
+            // A schema with neither of these tables is not a mirror's.
+            if absent.len() < 2 {
                 found.has_lost_state = found.state.is_none();
                 found.missing.extend(absent);
             }

@@ -1,24 +1,17 @@
 //! Reads a running mirror's stored options and row counts without involving its worker.
 
-use maniac_base::Version;
 use maniac_duckdb_host::Session;
 use maniac_model::error::Result;
-use maniac_model::schema::{OnMismatch, Selection, Tables};
+use maniac_model::schema::Tables;
+use maniac_sink::Target;
 use maniac_sink::state::{self, State};
-use maniac_sink::{MaintenanceSettings, Target};
 
 use crate::load::stats::{LoadedTable, WriteStats};
 
 /// A consistent snapshot of a mirror's stored options, version and table sizes.
 pub struct MirrorSummary {
-    /// The source tables that are mirrored.
-    pub selection: Selection,
-    /// The policy for values that do not fit their column's type.
-    pub on_mismatch: OnMismatch,
-    /// The maintenance schedule and snapshot retention.
-    pub maintenance: MaintenanceSettings,
-    /// The applied version.
-    pub version: Version,
+    /// The state row, which has the options and the applied version.
+    pub state: State,
     /// The tables and their row counts, ordered by name.
     pub tables: Vec<LoadedTable>,
 }
@@ -33,20 +26,7 @@ impl MirrorSummary {
         let summary = (|| {
             let state = state::read(session, target)?;
             let tables = count_rows(session, target, &state::read_tables(session, target)?)?;
-            let State {
-                selection,
-                on_mismatch,
-                maintenance,
-                version,
-                ..
-            } = state;
-            Ok(MirrorSummary {
-                selection,
-                on_mismatch,
-                maintenance,
-                version,
-                tables,
-            })
+            Ok(MirrorSummary { state, tables })
         })();
         // The transaction is read-only, so a failed rollback loses nothing.
         drop(session.run("ROLLBACK"));

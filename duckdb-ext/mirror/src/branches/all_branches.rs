@@ -1,6 +1,7 @@
 //! Runs one query on the mirrors of all branches of a store.
 
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::sync::Arc;
 
 use maniac_duckdb_host::sessions::Sessions;
@@ -59,20 +60,32 @@ impl BoundQuery for AllBranchesQuery {
             ));
         }
         let mut branches: BTreeMap<String, Sql> = BTreeMap::new();
+        let mut incomplete = BTreeMap::new();
         for (mirror, tables) in &known {
-            // A branch may have several mirrors.
+            // A branch may have several mirrors, of which the first complete one answers.
             let branch = mirror.source.identity().branch;
-            if !branches.contains_key(&branch)
-                && references
-                    .iter()
-                    .all(|reference| has(tables, &reference.table))
+            if let Some(missing) = references
+                .iter()
+                .find(|reference| !has(tables, &reference.table))
             {
+                incomplete.insert(branch, (*mirror, &missing.table));
+            } else if let Entry::Vacant(entry) = branches.entry(branch) {
                 let sources = references
                     .iter()
                     .map(|named| (named.clone(), mirror.target.table(&named.table)));
                 let query = replace(sql.trim_end().trim_end_matches(';'), sources.collect())?;
                 // The query may end with a comment.
-                branches.insert(branch, sql!("({query}\n)"));
+                entry.insert(sql!("({query}\n)"));
+            }
+        }
+        for (branch, (mirror, table)) in &incomplete {
+            if !branches.contains_key(branch) {
+                return Err(Error::not_found(format!(
+                    "the answer would lack the branch {branch}, whose mirror {0} has no {table}: create a \
+                     materialized view there with maniac_view('{0}', ...), or leave the branch out with \
+                     exclude_branches := ['{branch}']",
+                    mirror.name
+                )));
             }
         }
         let (mut names, mut types) = (Names::default(), BTreeMap::new());

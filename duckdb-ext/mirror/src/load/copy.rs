@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use maniac_base::Version;
-use maniac_duckdb_host::{Handle, Session};
+use maniac_duckdb_host::{Activity, Handle, Session};
 use maniac_model::error::{Error, Result};
 use maniac_model::schema::{ColumnType, MirrorTable, OnMismatch, ValueProfile};
 use maniac_model::source::{BorrowedValue, Source, TableScan, Value};
@@ -55,6 +55,8 @@ pub struct CopyJob {
     findings: Vec<Findings>,
     /// The first error that has aborted the copy.
     failure: Mutex<Option<Error>>,
+    /// The activity of the session that loads a mirror's table, if this is such a load.
+    activity: Option<Arc<Activity>>,
 }
 
 /// The kinds of values that a copy has met in one column.
@@ -92,6 +94,7 @@ impl CopyJob {
             rounded,
             findings,
             failure,
+            activity: None,
         }
     }
 
@@ -182,6 +185,9 @@ impl CopyJob {
     /// Fails if the load has been cancelled.
     pub fn count(&self, rows: u64) -> Result<()> {
         self.counter.rows.fetch_add(rows, Ordering::Relaxed);
+        if let Some(activity) = &self.activity {
+            activity.add_loaded_rows(rows);
+        }
         match self.counter.is_cancelled.load(Ordering::Relaxed) {
             true => self.abort(Error::input(format!(
                 "the mirror was detached while table {} was copied: attach it again to start over",
@@ -256,7 +262,10 @@ pub fn copy_table(
     loop {
         let scan = source.scan(at, &table.source)?;
         writer.create_table(table, &scan)?;
-        let job = Arc::new(CopyJob::of_rows(scan, table, on_mismatch));
+        let job = Arc::new(CopyJob {
+            activity: Some(writer.connection().session.activity().clone()),
+            ..CopyJob::of_rows(scan, table, on_mismatch)
+        });
         progress(job.counter.clone());
         let Connection {
             session, target, ..
@@ -297,6 +306,7 @@ pub fn copy_table(
             };
             if !rejected.is_empty() {
                 let (_handle, from) = rescan(CopyOutput::Mismatches(rejected))?;
+                rejects.create_table(session, target)?;
                 copied.rejected = session.run(&rejects::fill(target, table, at, &from))?;
             }
             let rows = || rescan(CopyOutput::Rows);

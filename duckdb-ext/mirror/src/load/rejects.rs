@@ -2,7 +2,7 @@
 //!
 //! That table is written in the same transactions as the data. A value stays in it only as long as
 //! the source row has the value, so the mirror and its rejects together equal the source. Rejects
-//! from an earlier policy are kept up to date too.
+//! from an earlier policy are kept up to date too. The table is created for its first row.
 
 use std::collections::{HashMap, HashSet};
 
@@ -29,6 +29,8 @@ pub struct Rejects {
     /// The columns of each table that had rejected values at the last refresh.
     columns: HashMap<String, HashSet<String>>,
     is_stale: std::cell::Cell<bool>,
+    /// True if the table was created since the last call of `take_created`.
+    is_created: bool,
 }
 
 /// The result of applying the mismatch policy to a table's changes.
@@ -40,18 +42,30 @@ pub enum Resolution {
 }
 
 impl Rejects {
-    /// Creates the rejects table.
-    pub fn create(session: &Session, target: &Target) -> Result<()> {
+    /// Creates the rejects table, unless it exists.
+    pub fn create_table(&mut self, session: &Session, target: &Target) -> Result<()> {
+        if exists(session, target)? {
+            return Ok(());
+        }
         session.run(&sql!(
             "CREATE TABLE {} (version BIGINT, table_name VARCHAR, column_name VARCHAR, key JSON, value VARCHAR, \
              value_type VARCHAR, reason VARCHAR)",
             target.table(REJECTS_TABLE)
         ))?;
+        self.is_created = true;
         Ok(())
+    }
+
+    /// Returns true once after the table was created, which a batch must treat as a schema change.
+    pub fn take_created(&mut self) -> bool {
+        std::mem::take(&mut self.is_created)
     }
 
     /// Reads which tables have rejects.
     pub fn open(session: &Session, target: &Target) -> Result<Rejects> {
+        if !exists(session, target)? {
+            return Ok(Rejects::default());
+        }
         let names = session.query(&sql!(
             "SELECT DISTINCT table_name FROM {}",
             target.table(REJECTS_TABLE)
@@ -61,7 +75,7 @@ impl Rejects {
         Ok(Rejects {
             is_stale: (!tables.is_empty()).into(),
             tables,
-            columns: HashMap::new(),
+            ..Rejects::default()
         })
     }
 
@@ -76,9 +90,15 @@ impl Rejects {
             return Ok(false);
         }
         let (mut columns, rejects) = (HashMap::<_, HashSet<_>>::new(), target.table(REJECTS_TABLE));
-        for row in session.query(&sql!(
+        let query = sql!(
             "SELECT DISTINCT table_name, column_name FROM {rejects} WHERE value_type IS NOT NULL"
-        ))? {
+        );
+        let rows = if exists(session, target)? {
+            session.query(&query)?
+        } else {
+            Vec::new()
+        };
+        for row in rows {
             if let Ok([Some(table), column]) = <[_; 2]>::try_from(row) {
                 columns.entry(table).or_default().extend(column);
             }
@@ -112,7 +132,7 @@ impl Rejects {
         }: &Connection,
         table: &str,
     ) -> Result<()> {
-        if self.may_have(table) {
+        if self.may_have(table) && exists(session, target)? {
             self.is_stale.set(true);
             let name = literal(table);
             session.run(&sql!(
@@ -132,7 +152,7 @@ impl Rejects {
         from: &str,
         to: &str,
     ) -> Result<()> {
-        if self.may_have(from) {
+        if self.may_have(from) && exists(session, target)? {
             let (rejects, old, new) = (target.table(REJECTS_TABLE), literal(from), literal(to));
             session.run(&sql!(
                 "UPDATE {rejects} SET table_name = {new} WHERE table_name = {old}"
@@ -191,11 +211,13 @@ impl Rejects {
         };
         if self.may_have(&table.name)
             && replaces_values()
+            && exists(session, target)?
             && remove(session, target, table, changes)? > 0
         {
             self.is_stale.set(true);
         }
         if !mismatches.is_empty() {
+            self.create_table(session, target)?;
             add(session, target, table, changes, &mismatches, at)?;
         }
         if mismatches
@@ -209,6 +231,12 @@ impl Rejects {
             rejected: mismatches.len() as u64,
         })
     }
+}
+
+/// Returns true if the rejects table exists. A table may be marked as having rejects although the
+/// transaction that created the rejects table was rolled back.
+fn exists(session: &Session, target: &Target) -> Result<bool> {
+    state::has_table(session, target, REJECTS_TABLE)
 }
 
 /// Converts inserted rows to the values that the table would store, without writing rejects.

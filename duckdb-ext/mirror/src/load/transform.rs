@@ -83,6 +83,7 @@ pub fn reject_failed_rows(
     }
     let (_handle, from) = rows()?;
     rejects.mark(&table.name);
+    rejects.create_table(session, target)?;
     session.run(&sql!(
         "INSERT INTO {} SELECT {at}, {}, column_name, key, NULL, NULL, reason FROM ({})",
         target.table(REJECTS_TABLE),

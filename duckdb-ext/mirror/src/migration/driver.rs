@@ -434,8 +434,7 @@ impl Migration {
             })?;
             cx.state
                 .mapper
-                .config_mut()
-                .tables
+                .mappings_mut()
                 .set(source, evolution.mapping.clone());
             remap::start_lineage(cx, at)?;
             cx.selected_tables(at)?

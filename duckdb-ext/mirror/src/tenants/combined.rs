@@ -56,6 +56,8 @@ pub struct CombinedViews {
     members: BTreeMap<String, MemberTables>,
     /// The members with a blank column that a view shows in another tenant's type.
     watched: BTreeSet<String>,
+    /// The tenants whose rows a query must not expect.
+    failed: BTreeSet<String>,
     /// The query of each existing view, by its lower-case name. It is empty if it is unknown.
     views: BTreeMap<String, String>,
     is_stale: bool,
@@ -88,9 +90,19 @@ impl CombinedViews {
             target,
             members: BTreeMap::new(),
             watched: BTreeSet::new(),
+            failed: BTreeSet::new(),
             views: views.collect(),
             is_stale: true,
         })
+    }
+
+    /// Sets the tenants that make a query fail unless it leaves them out. Returns true if they
+    /// differ from the previous ones, so that the views need a refresh.
+    pub(super) fn set_failed_tenants(&mut self, failed: BTreeSet<String>) -> bool {
+        let has_changed = failed != self.failed;
+        self.failed = failed;
+        self.is_stale |= has_changed;
+        has_changed
     }
 
     /// Returns true if a change of rows alone may change a view's definition.
@@ -296,6 +308,7 @@ impl CombinedViews {
             )
         };
         let mut selects: Vec<Sql> = inputs.iter().map(select).collect();
+        selects.extend(self.failed.iter().map(|tenant| refusal(tenant)));
         while selects.len() > MAX_UNION_INPUTS {
             let nested =
                 |selects: &[Sql]| sql!("FROM ({})", selects.iter().joined(" UNION ALL BY NAME "));
@@ -312,6 +325,17 @@ impl CombinedViews {
             &Vec::from_iter(typed),
         )
     }
+}
+
+/// Returns an input of the union that fails every query which would read a failed tenant. DuckDB
+/// removes the input if the query's filter excludes that tenant.
+fn refusal(tenant: &str) -> Sql {
+    let tenant_literal = literal(tenant);
+    let message = literal(&format!(
+        "the answer would lack current rows of the tenant {tenant}: maniac_tenants() has its error. To query \
+         the others, add WHERE {TENANT_COLUMN} <> {tenant_literal}"
+    ));
+    sql!("SELECT {tenant_literal} AS {TENANT_COLUMN} FROM range(1) WHERE error({message})")
 }
 
 /// Makes a union fail if a tenant has turned one of these columns into VARCHAR, until the view has

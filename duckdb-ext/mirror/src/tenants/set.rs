@@ -1,6 +1,6 @@
 //! Attaches the tenants that appear, detaches those that disappear, and retries those that fail.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::thread::JoinHandle;
@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use maniac_base::{Backoff, Kind};
 use maniac_disk::threads;
 use maniac_duckdb_host::{CatalogCache, busy};
+use maniac_model::config::TenantDefinition;
 use maniac_model::error::{Error, Result};
 use maniac_model::source::TenantAddress;
 use maniac_sink::Target;
@@ -86,6 +87,8 @@ pub enum Scan {
     Background,
     /// It attaches all new and failed tenants.
     Complete,
+    /// It attaches the new tenants that exist now, for which a replica first catches up.
+    Current,
     /// It is complete, except that it starts no attempt after this time.
     Until(Instant),
 }
@@ -108,8 +111,8 @@ struct Inner {
 pub struct TenantSet {
     /// The set's name as the schema, and the database of the tenants' schemas.
     pub target: Target,
-    /// Describes the call's arguments, so that a repeated call can be recognised.
-    pub arguments: String,
+    /// The pattern and the options of the call, including the key file.
+    pub definition: TenantDefinition,
     host: Box<dyn TenantHost>,
     scanning: Mutex<()>,
     views: Option<Mutex<CombinedViews>>,
@@ -122,14 +125,14 @@ impl TenantSet {
     /// Creates a set without tenants.
     pub fn new(
         target: Target,
-        arguments: String,
+        definition: TenantDefinition,
         host: Box<dyn TenantHost>,
         views: Option<CombinedViews>,
     ) -> TenantSet {
         let (scanning, inner, stopped, threads) = Default::default();
         TenantSet {
             target,
-            arguments,
+            definition,
             host,
             scanning,
             views: views.map(Mutex::new),
@@ -234,9 +237,11 @@ impl TenantSet {
         };
         let _scanning = match scan {
             Scan::Until(deadline) => self.scanning.try_lock_until(deadline).ok_or_else(busy)?,
-            Scan::Background | Scan::Complete => self.scanning.lock(),
+            Scan::Background | Scan::Complete | Scan::Current => self.scanning.lock(),
         };
-        let listed = self.host.list(matches!(scan, Scan::Until(_)));
+        let listed = self
+            .host
+            .list(matches!(scan, Scan::Until(_) | Scan::Current));
         self.inner.lock().listing_error = describe(&listed);
         let mut listed: BTreeMap<String, TenantAddress> = listed?
             .into_iter()
@@ -264,7 +269,7 @@ impl TenantSet {
             );
         }
         let is_due = |tenant: &&Tenant| match (&tenant.mirror, scan) {
-            (TenantMirror::Attached(_), _) => false,
+            (TenantMirror::Attached(_), _) | (TenantMirror::Failed(..), Scan::Current) => false,
             (TenantMirror::Failed(..), Scan::Background) => {
                 tenant.retry.remaining() == Some(Duration::ZERO)
             }
@@ -279,7 +284,7 @@ impl TenantSet {
         let (start, cache) = (Instant::now(), CatalogCache::default());
         let is_in_time = |tenant: &&Tenant| match scan {
             Scan::Background => !has_failed(tenant) || start.elapsed() < SCAN_INTERVAL,
-            Scan::Complete => true,
+            Scan::Complete | Scan::Current => true,
             Scan::Until(deadline) => Instant::now() < deadline,
         };
         due.iter()
@@ -410,7 +415,9 @@ impl TenantSet {
             self.inner.lock().changes,
             TABLE_CHANGES.load(Ordering::SeqCst),
         ));
-        if self.inner.lock().combined == changes && !views.depends_on_rows() {
+        let failed = self.failed_tenants();
+        let has_same_failures = !views.set_failed_tenants(failed);
+        if self.inner.lock().combined == changes && has_same_failures && !views.depends_on_rows() {
             return Ok(());
         }
         let outcome = views.refresh(&self.members());
@@ -418,6 +425,21 @@ impl TenantSet {
         (inner.views_error, inner.combined) =
             (describe(&outcome), changes.filter(|_| outcome.is_ok()));
         outcome
+    }
+
+    /// Returns the tenants whose rows are missing or frozen until someone intervenes.
+    fn failed_tenants(&self) -> BTreeSet<String> {
+        let has_failed = |tenant: &Tenant| match &tenant.mirror {
+            TenantMirror::Pending => false,
+            TenantMirror::Failed(..) => true,
+            TenantMirror::Attached(mirror) => !tenant.is_released && mirror.has_given_up(),
+        };
+        let inner = self.inner.lock();
+        let failed = inner
+            .tenants
+            .iter()
+            .filter(|(_, tenant)| has_failed(tenant));
+        failed.map(|(name, _)| name.clone()).collect()
     }
 
     /// A tenant without a mirror is left out. Its schema may have another source's rows, or columns

@@ -3,7 +3,6 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use maniac_model::config::Config;
 use maniac_model::error::{Error, Result};
 use maniac_sink::tiered::{LakeInventory, LakeTable, TierLink};
 use maniac_sink::{CatalogFiles, Connection, Target, snapshot_at_version};
@@ -135,15 +134,7 @@ impl LakeTier {
         {
             let tables = &attempt.0;
             if tables != applier.mappings() {
-                mapped = applier
-                    .configure(
-                        Config {
-                            tables: tables.clone(),
-                            ..applier.config().clone()
-                        },
-                        &|_, _| (),
-                    )
-                    .map(drop);
+                mapped = applier.configure(tables.clone(), &|_, _| ()).map(drop);
                 has_changed = true;
             }
             match &mapped {

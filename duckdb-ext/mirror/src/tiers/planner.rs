@@ -3,12 +3,11 @@
 
 use std::collections::HashMap;
 
+use maniac_model::config::WarmUpRule;
 use maniac_model::error::{Error, Result};
 use maniac_model::source::{Source, now_ms};
 use maniac_model::sql::{Sql, literal, sql};
-use maniac_sink::tiered::{
-    DataFile, LakeTable, TierLink, TieringKey, WarmUpRule, time_column, time_in,
-};
+use maniac_sink::tiered::{DataFile, LakeTable, TierLink, TieringKey, time_column, time_in};
 use maniac_sink::{Connection, Ranges};
 
 use crate::tiers::clock::condition_at;

@@ -1,15 +1,23 @@
 //! Parses a configuration, and locates errors in it: `shop.toml, line 12, tables.orders.filter`.
 
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
 use toml::de::{DeTable, DeValue};
+use toml::{Table, Value};
 
-use super::sections::Config;
+use super::file::{Config, ViewConfig};
+use super::options::{OptionError, Options};
+use super::schema::OPTIONS;
+use super::variables::expand_value;
 use crate::error::{Error, Result};
+use crate::schema::{Mappings, Pairs};
 
 /// The TOML text of a configuration.
 pub struct Document {
     /// The path or description that error messages show.
     name: String,
     text: String,
+    expands_variables: bool,
 }
 
 impl Document {
@@ -27,6 +35,7 @@ impl Document {
             return Ok(Document {
                 name: "config".to_string(),
                 text: given.to_string(),
+                expands_variables: true,
             });
         }
         let text = std::fs::read_to_string(given)
@@ -34,22 +43,71 @@ impl Document {
         Ok(Document {
             name: given.to_string(),
             text,
+            expands_variables: true,
         })
     }
 
-    /// Wraps a configuration that a mirror has stored.
+    /// Wraps a configuration that a set of tenants has stored. Its variables are not expanded,
+    /// because the writer of a lake could otherwise read this process's environment.
     pub fn stored(text: &str) -> Document {
         Document {
-            name: "the mirror's configuration".to_string(),
+            name: "the stored configuration".to_string(),
             text: text.to_string(),
+            expands_variables: false,
         }
     }
 
-    /// Parses the configuration.
+    /// Parses the configuration. It does not check how the options combine.
     ///
     /// # Errors
-    /// Fails on invalid TOML, an unknown key, or a value of the wrong type.
+    /// Fails on invalid TOML, an unknown key, a missing variable, or a value of the wrong type.
     pub fn read(&self) -> Result<Config> {
+        let Definitions { tables, views } = self.parse()?;
+        let mut options = Options::default();
+        for (section, fields) in self.parse::<Table>()? {
+            if section == "tables" || section == "views" {
+                continue;
+            }
+            if !OPTIONS.iter().any(|option| option.section == section) {
+                return Err(self.error_at(&section, &unknown_section()));
+            }
+            let Value::Table(fields) = fields else {
+                return Err(
+                    self.error_at(&section, &format!("must be a section: write [{section}]"))
+                );
+            };
+            for (name, value) in fields {
+                self.read_option(&mut options, &section, &name, value)
+                    .map_err(|error| self.error_at(&error.key, &error.message))?;
+            }
+        }
+        Ok(Config {
+            options,
+            tables,
+            views,
+        })
+    }
+
+    fn read_option(
+        &self,
+        options: &mut Options,
+        section: &str,
+        name: &str,
+        mut value: Value,
+    ) -> std::result::Result<(), OptionError> {
+        let declared = OPTIONS
+            .iter()
+            .find(|option| option.section == section && option.name == name);
+        if let Some(option) = declared
+            && self.expands_variables
+        {
+            value = expand_value(value, option.kind)
+                .map_err(|message| OptionError::new(format!("{section}.{name}"), message))?;
+        }
+        options.set(section, name, value)
+    }
+
+    fn parse<T: DeserializeOwned>(&self) -> Result<T> {
         toml::from_str(&self.text).map_err(|error| {
             let at = error.span().map(|span| span.start);
             let key = at.and_then(|at| self.find(&|_, span| span.contains(&at)));
@@ -95,9 +153,23 @@ impl Document {
     }
 }
 
-/// Converts the error of a key in a stored configuration.
-pub fn stored_config_error((key, message): (String, String)) -> Error {
-    Error::input(format!("{key} of the mirror's configuration: {message}"))
+/// The sections that have no options, and therefore no variables.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Definitions {
+    tables: Mappings,
+    views: Pairs<ViewConfig>,
+}
+
+fn unknown_section() -> String {
+    let mut sections: Vec<&str> = OPTIONS
+        .iter()
+        .map(|option| option.section.as_str())
+        .collect();
+    sections.extend(["tables", "views"]);
+    sections.sort_unstable();
+    sections.dedup();
+    format!("unknown section, expected one of {}", sections.join(", "))
 }
 
 fn find_in(

@@ -1,11 +1,8 @@
 use std::collections::BTreeSet;
 
-use serde_json::Value as Json;
+use serde_json::{Value as Json, json};
 
 use super::*;
-use crate::field::Field;
-
-const SCHEMA: &str = include_str!("../../../../docs/config.schema.json");
 
 fn error(text: &str) -> String {
     Document::open(text)
@@ -50,87 +47,201 @@ fn errors_name_line_key_and_what_would_be_right() {
     );
 }
 
+fn config(text: &str) -> Config {
+    Document::open(text).unwrap().read().unwrap()
+}
+
+fn options(text: &str) -> Options {
+    config(text).options
+}
+
 #[test]
-fn a_configuration_is_written_as_it_was_read() {
-    let text = "[mirror]\nlake = \"${LAKE:-lake}\"\n\n[duckdb]\nthreads = 4\n\n[tables.orders]\nfilter = \"id > 5\"\n\n\
-                [tables.orders.computed]\nz = \"1\"\na = \"2\"\n";
-    let config = Document::open(text).unwrap().read().unwrap();
-    assert_eq!(config.to_text(), text);
+fn a_configuration_is_written_with_its_variables_expanded() {
+    let written = "[mirror]\nlake = \"${NO_SUCH_LAKE:-lake}\"\n\n[duckdb]\nthreads = \"${NO_SUCH_THREADS:-4}\"\n\n\
+                   [tables.orders]\nfilter = \"id > 5\"\n\n[tables.orders.computed]\nz = \"1\"\na = \"2\"\n";
+    let expected = written
+        .replace("${NO_SUCH_LAKE:-lake}", "lake")
+        .replace("\"${NO_SUCH_THREADS:-4}\"", "4");
+
+    assert_eq!(config(written).to_text(), expected);
     assert_eq!(Config::default().to_text(), "");
-    assert_eq!(
-        config.parameters().unwrap(),
-        [("lake", Field::text("lake"))]
-    );
 }
 
 #[test]
-fn the_documented_configuration_is_read() {
-    let page = include_str!("../../../../docs/guides/mappings.md");
-    let example = page
-        .split("```toml\n")
-        .nth(1)
-        .and_then(|rest| rest.split("```").next())
+fn a_stored_configuration_expands_no_variable() {
+    let stored = Document::stored("[tiers]\ncold_path = 's3://bucket/${PATH}'")
+        .read()
         .unwrap();
-    let config = Document::open(example).unwrap().read().unwrap();
+
     assert_eq!(
-        (
-            config.tables.iter().count(),
-            config.parameters().unwrap().len()
-        ),
-        (1, 4)
+        stored.options.tiers.cold_path.unwrap(),
+        "s3://bucket/${PATH}"
     );
 }
 
-/// Returns the keys of a section, as the parser lists them in its error for an unknown key.
-fn known(section: &str) -> BTreeSet<String> {
-    let message = error(&format!("{section}\nno_such_key = 1"));
-    let (_, expected) = message
-        .split_once("expected")
-        .unwrap_or_else(|| panic!("{section}: {message}"));
-    expected
-        .split('`')
-        .skip(1)
-        .step_by(2)
-        .map(str::to_string)
-        .collect()
+#[test]
+fn the_documented_configuration_is_valid() {
+    let page = include_str!("../../../../docs/guides/mappings.md");
+    let after_fence = page.split("```toml\n").nth(1).unwrap();
+    let example = config(after_fence.split("```").next().unwrap());
+
+    assert_eq!(example.options.validate(Scope::Mirror), Ok(()));
+    assert_eq!(example.options.keys().len(), 6);
+    assert_eq!(example.tables.iter().count(), 1);
 }
 
 #[test]
-fn the_published_schema_has_the_keys_that_the_parser_knows() {
-    let schema: Json = serde_json::from_str(SCHEMA).unwrap();
-    let names = |object: &Json| -> BTreeSet<String> {
-        object["properties"]
-            .as_object()
-            .unwrap()
-            .keys()
-            .cloned()
-            .collect()
+fn a_call_is_completed_with_the_stored_options_that_apply_to_it() {
+    let in_lake = "mirror.lake = 'lake'\nmaintenance.thin_after = '1 hour'";
+    let tiered =
+        "mirror = { lake = 'lake', database = 'olap' }\ntiers = { tiered = true, flush_rows = 7 }";
+    let streaming = "ingestion = { mode = 'streaming', batch_size = 7 }";
+    for (stored, given, reset, expected) in [
+        (in_lake, "", "", in_lake),
+        (in_lake, "", "mirror.lake", in_lake),
+        (
+            in_lake,
+            "mirror.database = 'olap'",
+            "",
+            "mirror.database = 'olap'",
+        ),
+        (
+            "mirror.database = 'olap'",
+            "mirror.lake = 'lake'",
+            "",
+            "mirror.lake = 'lake'",
+        ),
+        (tiered, "mirror.lake = 'lake'", "", tiered),
+        (
+            tiered,
+            "tiers.tiered = false",
+            "",
+            "mirror.lake = 'lake'\ntiers.tiered = false",
+        ),
+        (tiered, "", "tiers.tiered", "mirror.lake = 'lake'"),
+        (
+            streaming,
+            "",
+            "ingestion.batch_size",
+            "ingestion.mode = 'streaming'",
+        ),
+        (
+            streaming,
+            "ingestion.batch_interval = '1s'",
+            "",
+            "ingestion = { batch_interval = '1s', batch_size = 7 }",
+        ),
+    ] {
+        let resumed = options(given).resuming(&options(stored), &[reset.to_owned()]);
+
+        assert_eq!(
+            resumed,
+            options(expected),
+            "{stored:?} with {given:?} and {reset:?} reset"
+        );
+    }
+}
+
+#[test]
+fn options_with_the_same_effect_do_not_differ() {
+    let spelled =
+        options("ingestion = { batch_size = 1000, batch_interval = '60s' }\ntiers.tiered = false");
+    let other = options("ingestion.batch_size = 7");
+
+    assert_eq!(
+        options("ingestion.batch_interval = '1 minute'").differences(&spelled),
+        []
+    );
+    assert_eq!(
+        Vec::from_iter(
+            spelled
+                .differences(&other)
+                .iter()
+                .map(Difference::to_string)
+        ),
+        [
+            "batch_interval is \"1 minute\", not the default",
+            "batch_size is 1000, not 7"
+        ]
+    );
+}
+
+#[test]
+fn parameters_have_distinct_names() {
+    let mut names = BTreeSet::new();
+    let of_tenants = parameters(Scope::Tenants).filter(|option| option.section == "tenants");
+    for option in parameters(Scope::Mirror).chain(of_tenants) {
+        assert!(
+            names.insert(&option.name),
+            "two sections have {}",
+            option.name
+        );
+    }
+}
+
+#[test]
+fn a_stored_source_does_not_depend_on_the_working_directory() {
+    let here = std::env::current_dir().unwrap().display().to_string();
+    for (given, expected) in [
+        ("./shop.maniac/", format!("{here}/shop.maniac")),
+        ("s3://bucket/shop", "s3://bucket/shop".to_owned()),
+        (
+            "maniac://a:1/dev?cache_dir=a%26b&tls_ca=/ca",
+            format!("maniac://a:1/dev?cache_dir={here}/a%26b&tls_ca=/ca"),
+        ),
+    ] {
+        assert_eq!(Attachment::absolute_source(given).unwrap(), expected);
+    }
+}
+
+/// Makes the schema of a type fit TOML: it has no null, and any option may be a variable.
+fn adapt_to_toml(schema: &mut Json, allows_variables: bool) {
+    let Some(fields) = schema.as_object_mut() else {
+        return;
     };
-    assert_eq!(names(&schema), known(""));
-    for (section, object) in schema["properties"].as_object().unwrap() {
-        assert_eq!(schema["additionalProperties"], false);
-        // For `tables` and `views`, the schema describes a single entry.
-        let (header, object) = match object["additionalProperties"].is_object() {
-            true => (format!("[{section}.x]"), &object["additionalProperties"]),
-            false => (format!("[{section}]"), object),
-        };
-        assert_eq!(object["additionalProperties"], false, "{section}");
-        assert_eq!(names(object), known(&header), "{section}");
-        for (key, value) in object["properties"].as_object().unwrap() {
-            for example in value["examples"]
-                .as_array()
-                .unwrap_or_else(|| panic!("{section}.{key} has no examples"))
-            {
-                let example = toml::Value::try_from(example).unwrap();
-                let text = format!("{header}\n{key} = {example}");
-                assert!(
-                    Document::open(&text).unwrap().read().is_ok(),
-                    "{text}: {}",
-                    error(&text)
-                );
-            }
+    fields.remove("default");
+    fields.remove("format");
+    if let Some(Json::Array(types)) = fields.get("type") {
+        fields.insert("type".into(), types[0].clone());
+    }
+    if let Some(Json::Array(choices)) = fields.get_mut("anyOf") {
+        choices.retain(|choice| choice["type"] != "null");
+    }
+    let is_scalar = fields.contains_key("anyOf")
+        || fields
+            .get("type")
+            .is_some_and(|kind| kind == "integer" || kind == "boolean");
+    if allows_variables && is_scalar {
+        let description = fields.remove("description");
+        let variable = json!({"type": "string", "pattern": r"\$\{[^}]+\}"});
+        *schema = json!({"description": description, "anyOf": [schema, variable]});
+        return;
+    }
+    if let Some(entry) = fields.get_mut("additionalProperties") {
+        adapt_to_toml(entry, false);
+    }
+    if let Some(Json::Object(properties)) = fields.get_mut("properties") {
+        for property in properties.values_mut() {
+            adapt_to_toml(property, allows_variables);
         }
     }
+}
+
+#[test]
+fn the_published_schema_is_that_of_the_type() {
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/config.schema.json");
+    let mut schema = super::schema::json_schema::<Config>();
+    adapt_to_toml(&mut schema, true);
+    let generated = serde_json::to_string_pretty(&schema).unwrap() + "\n";
+    if std::env::var_os("MANIAC_UPDATE_REFERENCE").is_some() {
+        std::fs::write(path, &generated).unwrap();
+    }
+
+    let published = std::fs::read_to_string(path).unwrap();
+    assert!(
+        published == generated,
+        "run: MANIAC_UPDATE_REFERENCE=1 make test ONLY=duckdb-ext/model"
+    );
 }
 
 #[test]

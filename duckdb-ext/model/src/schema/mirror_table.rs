@@ -31,6 +31,8 @@ pub const BACKUP_TABLE: &str = "_maniac_backup";
 pub const RENAMES_TABLE: &str = "_maniac_renames";
 /// Holds the placement of rows in tiers.
 pub const TIERS_TABLE: &str = "_maniac_tiers";
+/// The table in which a set of tenants stores its pattern and its options.
+pub const TENANTS_TABLE: &str = "_maniac_tenants";
 
 /// A source column and its representation in the mirror.
 #[derive(Clone, Debug, Default, PartialEq)]

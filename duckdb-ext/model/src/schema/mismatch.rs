@@ -3,6 +3,7 @@
 use std::fmt;
 use std::str::FromStr;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::convert::fit;
@@ -11,7 +12,7 @@ use super::{ColumnType, MirrorColumn, MirrorTable};
 use crate::source::BorrowedValue as Value;
 
 /// The policy for a value that its mirror column cannot hold.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum OnMismatch {
     /// The column is widened, except that an empty text among numbers is rejected.

@@ -17,11 +17,12 @@
 use std::cmp::Reverse;
 
 use maniac_base::Version;
+use maniac_model::config::TierRules;
 
 use super::connection::{LakeConnection, Retries};
 use super::settings::FILE_BYTES;
 use crate::Connection;
-use crate::tiered::{DataFile, TierRules, TieringKey};
+use crate::tiered::{DataFile, TieringKey};
 use maniac_model::error::{Error, Result};
 use maniac_model::schema::MirrorTable;
 use maniac_model::sql::{Joined, Sql, ident, literals, sql};

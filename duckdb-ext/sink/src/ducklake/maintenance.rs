@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use maniac_base::Version;
+use maniac_model::config::TierRules;
 
 use super::cold::move_file;
 use super::compaction::{self, COMPACTED, Compaction};
@@ -18,7 +19,7 @@ use super::metadata::MetadataWriter;
 use super::pins::Pins;
 use super::settings;
 use super::table_files::{Job, TableFiles};
-use crate::tiered::{DataFile, TierLink, TierRules};
+use crate::tiered::{DataFile, TierLink};
 use crate::{
     Connection, MaintenanceRequest, MaintenanceSettings, MaintenanceStep, StepReport, state,
 };

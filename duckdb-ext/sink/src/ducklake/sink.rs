@@ -128,6 +128,7 @@ impl SchemaWriter for DuckLakeSink {
             session, target, ..
         } = &self.lake.connection;
         session.run(&target.create_table(table, &[]))?;
+        self.lake.connection.comment_on_table(&table.name)?;
         for layout in table
             .projection
             .iter()

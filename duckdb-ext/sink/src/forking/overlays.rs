@@ -149,6 +149,7 @@ impl Overlays {
             target.table(&table.name),
             view(target, table, fork)
         ))?;
+        connection.comment_on_view(&table.name)?;
         self.forks.insert(table.name.clone(), fork.clone());
         Ok(())
     }

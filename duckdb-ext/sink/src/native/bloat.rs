@@ -2,50 +2,79 @@
 //!
 //! DuckDB 1.5 never reclaims that space while a table has a primary key (2.0 does at a checkpoint).
 //! Every update that is not in place leaves a dead row, so a busy table would grow without bound. A
-//! table is rebuilt once it has more dead rows than live ones, at a small amortized cost per
-//! change.
+//! table is rebuilt once its dead rows take more bytes than its live ones, at a small amortized
+//! cost per changed byte. Bytes are those of the uncompressed values.
 
 use std::collections::HashMap;
 
 use crate::Connection;
 use crate::netting::NetTable;
-use maniac_model::error::Result;
+use maniac_model::error::{Error, Result};
 use maniac_model::schema::MirrorTable;
-use maniac_model::sql::sql;
+use maniac_model::source::Value;
+use maniac_model::sql::{Joined, Sql, ident, sql};
 
-/// The number of dead rows that never triggers a rebuild, however small the table is.
-const TOLERATED_DEAD_ROWS: u64 = 500_000;
+/// The bytes of dead rows that never trigger a rebuild, however small the table is.
+const TOLERATED_DEAD_BYTES: u64 = 4 << 20;
+/// The same for rows that were overwritten in place, which take memory but no disk space.
+const TOLERATED_OVERWRITTEN_ROWS: u64 = 500_000;
+/// The bytes that each value counts as, in addition to those of a text, a blob or a list.
+const VALUE_BYTES: u64 = 8;
+/// The size of a larger table's rows is measured in a sample of about this many.
+const SAMPLE_ROWS: u64 = 20_000;
 
-/// Row counts by mirror table name.
+/// The estimates of each table, by its name in the mirror.
 #[derive(Debug, Default)]
 pub struct Bloat {
-    tables: HashMap<String, RowCounts>,
+    tables: HashMap<String, Usage>,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
-struct RowCounts {
+struct Usage {
     /// The dead rows at the last count, plus deletions since then.
     dead: u64,
     /// The live rows at the last count, adjusted for changes since then.
     live: u64,
+    /// The mean size of a live row at the last count.
+    live_row_bytes: u64,
+    /// The rows that batches have written since the table was created or attached.
+    written: u64,
+    /// The size of those rows.
+    written_bytes: u64,
     /// Rows whose long strings were overwritten in place. The old strings occupy space until a
     /// checkpoint, and no query can measure that.
     overwritten: u64,
 }
 
-impl RowCounts {
-    fn with(self, changes: &NetTable) -> RowCounts {
+impl Usage {
+    fn after(mut self, changes: &NetTable) -> Usage {
         let deleted = changes.deleted() as u64;
-        let inserted = changes.inserted() as u64;
-        RowCounts {
-            dead: self.dead + deleted,
-            live: (self.live + inserted).saturating_sub(deleted),
-            ..self
+        self.dead += deleted;
+        self.live = (self.live + changes.inserted() as u64).saturating_sub(deleted);
+        for row in changes.rows() {
+            self.written += 1;
+            self.written_bytes += row.iter().map(bytes_of).sum::<u64>();
         }
+        self
     }
 
-    fn are_bloated(self) -> bool {
-        self.dead.max(self.overwritten) > self.live.max(TOLERATED_DEAD_ROWS)
+    fn is_bloated(self) -> bool {
+        // Dead rows cannot be measured. They were either like the live rows, or like those that
+        // pass through the table now, so assume the larger of the two.
+        let written_row_bytes = self.written_bytes / self.written.max(1);
+        let dead_bytes = self
+            .dead
+            .saturating_mul(self.live_row_bytes.max(written_row_bytes));
+        let live_bytes = self.live.saturating_mul(self.live_row_bytes);
+        dead_bytes > live_bytes.max(TOLERATED_DEAD_BYTES)
+            || self.overwritten > self.live.max(TOLERATED_OVERWRITTEN_ROWS)
+    }
+}
+
+fn bytes_of(value: &Value) -> u64 {
+    match value {
+        Value::Text(bytes) | Value::Blob(bytes) => VALUE_BYTES + bytes.len() as u64,
+        _ => VALUE_BYTES,
     }
 }
 
@@ -57,36 +86,37 @@ impl Bloat {
         table: &MirrorTable,
         changes: &NetTable,
     ) -> Result<bool> {
-        let counted = self.tables.get(&table.name).copied();
-        if counted.is_none() && changes.deleted() == 0 {
+        let known = self.tables.get(&table.name).copied();
+        if known.is_none() && changes.deleted() == 0 {
             return Ok(false);
         }
-        let mut rows = counted.unwrap_or_default();
-        if counted.is_none() || rows.with(changes).are_bloated() {
-            rows = count_rows(connection, table, rows)?;
+        let before = known.unwrap_or_default();
+        let mut usage = before.after(changes);
+        // The estimate counts updates in place as deletions, so a query confirms it.
+        if known.is_none() || usage.is_bloated() {
+            usage = measure(connection, table, before)?.after(changes);
         }
-        rows = rows.with(changes);
-        self.tables.insert(table.name.clone(), rows);
-        Ok(rows.are_bloated())
+        self.tables.insert(table.name.clone(), usage);
+        Ok(usage.is_bloated())
     }
 
     /// Counts rows of a table whose long texts are overwritten.
     pub fn overwrite(&mut self, table: &str, rows: u64) {
-        if let Some(counted) = self.tables.get_mut(table) {
-            counted.overwritten += rows;
+        if let Some(usage) = self.tables.get_mut(table) {
+            usage.overwritten += rows;
         }
     }
 
     /// Discards the estimates and counts the table. Returns its live rows if it is bloated.
     pub fn recount(&mut self, connection: &Connection, table: &MirrorTable) -> Result<Option<u64>> {
-        let counted = self.tables.remove(&table.name).unwrap_or_default();
-        let rows = count_rows(connection, table, counted)?;
-        Ok(rows.are_bloated().then_some(rows.live))
+        let estimate = self.tables.remove(&table.name).unwrap_or_default();
+        let usage = measure(connection, table, estimate)?;
+        Ok(usage.is_bloated().then_some(usage.live))
     }
 
     /// Returns the estimated live rows, or 0 if no update or deletion has caused a count yet.
     pub fn rows(&self, table: &str) -> u64 {
-        self.tables.get(table).map_or(0, |rows| rows.live)
+        self.tables.get(table).map_or(0, |usage| usage.live)
     }
 
     /// Discards the counts of a table that was recreated.
@@ -95,34 +125,105 @@ impl Bloat {
     }
 }
 
-/// Counts the live rows, and derives the dead rows from gaps in DuckDB's rowids. Keeps the previous
-/// estimate if no rowid is available.
-fn count_rows(
-    Connection {
-        session, target, ..
-    }: &Connection,
-    table: &MirrorTable,
-    counted: RowCounts,
-) -> Result<RowCounts> {
-    // A user column named `rowid` shadows DuckDB's pseudocolumn.
-    let hidden = table
-        .output_columns()
-        .iter()
-        .any(|(name, _)| name.eq_ignore_ascii_case("rowid"));
-    let rowid_end = if hidden {
-        "NULL::VARCHAR"
-    } else {
-        "(max(rowid) + 1)::VARCHAR"
+/// Counts and measures the live rows, and derives the dead rows from gaps in DuckDB's rowids. Keeps
+/// the estimates that the table cannot confirm.
+fn measure(connection: &Connection, table: &MirrorTable, estimate: Usage) -> Result<Usage> {
+    let name = connection.target.table(&table.name);
+    let columns = table.output_columns();
+    let mut usage = Usage {
+        live: connection.session.count(&name)?,
+        ..estimate
     };
-    let rows = session.query(&sql!(
-        "SELECT count(*)::VARCHAR, {rowid_end} FROM {}",
-        target.table(&table.name)
-    ))?;
-    let number = |index: usize| rows.first()?.get(index)?.as_ref()?.parse::<u64>().ok();
-    let live = number(0).unwrap_or(0);
-    Ok(RowCounts {
-        dead: number(1).map_or(counted.dead, |rowid_end| rowid_end.saturating_sub(live)),
-        live,
-        ..counted
-    })
+
+    // A user column named `rowid` shadows DuckDB's pseudocolumn.
+    if !columns
+        .iter()
+        .any(|(column, _)| column.eq_ignore_ascii_case("rowid"))
+    {
+        let rowid_end = number(connection, &sql!("max(rowid) + 1 FROM {name}"))?;
+        if let Some(rowid_end) = rowid_end {
+            usage.dead = rowid_end.saturating_sub(usage.live);
+        }
+    }
+
+    let sizes = columns
+        .iter()
+        .map(|(column, data_type)| size_of_column(column, data_type));
+    let mean_size = sql!("avg({})::UBIGINT FROM {name}", sizes.joined(" + "));
+    let mut row_bytes = None;
+    if usage.live > SAMPLE_ROWS {
+        // DuckDB samples whole vectors, so the sample is cheap, and rarely it is empty.
+        let percent = Sql::unchecked(format!(
+            "{:.9}",
+            100.0 * SAMPLE_ROWS as f64 / usage.live as f64
+        ));
+        row_bytes = number(
+            connection,
+            &sql!("{mean_size} TABLESAMPLE {percent} PERCENT (system)"),
+        )?;
+    }
+    if row_bytes.is_none() {
+        row_bytes = number(connection, &mean_size)?;
+    }
+    usage.live_row_bytes = row_bytes.unwrap_or(estimate.live_row_bytes);
+    Ok(usage)
+}
+
+/// Returns an expression for the bytes of a column's value.
+fn size_of_column(column: &str, data_type: &Sql) -> Sql {
+    let column = ident(column);
+    let length = match data_type.as_str() {
+        "VARCHAR" | "JSON" => sql!("strlen({column})"),
+        "BLOB" => sql!("octet_length({column})"),
+        list if list.ends_with(']') => sql!("4 * len({column})"),
+        _ => return sql!("{VALUE_BYTES}"),
+    };
+    sql!("{VALUE_BYTES} + ifnull({length}, 0)")
+}
+
+/// Runs a query for one number, given without its SELECT. Returns `None` for NULL.
+fn number(connection: &Connection, query: &Sql) -> Result<Option<u64>> {
+    let text = connection
+        .session
+        .value(&sql!("SELECT (SELECT {query})::VARCHAR"))?;
+    text.map(|text| text.parse().map_err(Error::source))
+        .transpose()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn bloat_follows_bytes_and_not_rows() {
+        let usage = |dead, live, live_row_bytes, written_row_bytes| Usage {
+            dead,
+            live,
+            live_row_bytes,
+            written: 1,
+            written_bytes: written_row_bytes,
+            overwritten: 0,
+        };
+        for (case, usage, is_bloated) in [
+            ("a queue of large jobs", usage(1600, 1500, 8000, 8000), true),
+            (
+                "fewer dead jobs than live ones",
+                usage(1400, 1500, 8000, 8000),
+                false,
+            ),
+            (
+                "a small table of small rows",
+                usage(100_000, 10, 16, 16),
+                false,
+            ),
+            (
+                "large rows pass among many small ones",
+                usage(3000, 1_000_000, 16, 8000),
+                true,
+            ),
+            ("a purge without new rows", usage(1000, 10, 8000, 0), true),
+        ] {
+            assert_eq!(usage.is_bloated(), is_bloated, "{case}");
+        }
+    }
 }

@@ -88,12 +88,10 @@ impl NativeSink {
         self.connection.locators.forget(&table.name);
         let name = self.connection.target.table(&table.name);
         let order = order.unwrap_or_else(|| sql!(" ORDER BY {}", table.output_key_index() + 1));
-        self.connection
-            .session
-            .run(&sql!(
-                "CREATE OR REPLACE TABLE {name} AS SELECT * FROM {name}{order}"
-            ))
-            .map(drop)
+        self.connection.session.run(&sql!(
+            "CREATE OR REPLACE TABLE {name} AS SELECT * FROM {name}{order}"
+        ))?;
+        self.connection.comment_on_table(&table.name)
     }
 }
 
@@ -144,8 +142,8 @@ impl SchemaWriter for NativeSink {
         };
         self.connection
             .session
-            .run(&self.connection.target.create_table(table, &fsst))
-            .map(drop)
+            .run(&self.connection.target.create_table(table, &fsst))?;
+        self.connection.comment_on_table(&table.name)
     }
 }
 

@@ -5,9 +5,9 @@ use std::collections::HashMap;
 use maniac_base::Version;
 
 use super::key::TieringKey;
-use super::rules::DAY_MS;
 use super::temperature::Slicing;
 use crate::ranges::Ranges;
+use maniac_model::config::DAY_MS;
 use maniac_model::schema::MirrorTable;
 
 /// The base-2 logarithm of the approximate rows in a slice, about one DuckDB row group. A slice is

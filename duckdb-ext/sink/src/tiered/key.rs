@@ -1,9 +1,9 @@
 //! The tiering key, which determines the tier of a row.
 
-use super::rules::{DAY_MS, TierRules};
 use crate::delta;
 use crate::netting::Net;
 use crate::ranges::{Ranges, rowid};
+use maniac_model::config::{DAY_MS, TierRules};
 use maniac_model::schema::{Cell, ColumnType, MirrorTable, fit};
 use maniac_model::source::Row;
 use maniac_model::sql::{Sql, ident, sql};

@@ -8,10 +8,10 @@ use maniac_base::Version;
 use parking_lot::Mutex;
 
 use super::inventory::LakeInventory;
-use super::rules::TierRules;
 use super::temperature::AccessTracker;
 use crate::Target;
 use maniac_duckdb_host::{FilterFunction, NumberSet};
+use maniac_model::config::TierRules;
 use maniac_model::schema::Mappings;
 use maniac_model::source::{SourceTable, now_ms};
 

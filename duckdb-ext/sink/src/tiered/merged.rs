@@ -332,7 +332,7 @@ impl MergedTable {
     /// counter, if any.
     pub fn create_view(
         &self,
-        Connection {
+        connection @ Connection {
             session, target, ..
         }: &Connection,
         lake: &Target,
@@ -369,6 +369,7 @@ impl MergedTable {
             target.table(name),
             parts.iter().joined(" UNION ALL ")
         ))?;
+        connection.comment_on_view(name)?;
         let (list, name) = (target.table(TIERS_TABLE), literal(name));
         let parts = literal(&serde_json::to_string(self).map_err(Error::source)?);
         if session.run(&sql!(

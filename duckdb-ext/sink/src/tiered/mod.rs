@@ -15,7 +15,6 @@
 //! - `recent`: the keys that changed after the lake's version
 //!
 //! Shared by both tiers:
-//! - `rules`: the user's options
 //! - `key`: the value by which the rows of a table are assigned to tiers
 //! - `link`: the state that the two threads exchange
 //! - `inventory`: the lake's tables and files at one snapshot
@@ -27,7 +26,6 @@ mod link;
 mod marks;
 mod merged;
 mod recent;
-mod rules;
 mod sink;
 mod temperature;
 
@@ -37,6 +35,5 @@ pub(crate) use key::{time_position, time_within};
 pub use link::{READ_FILTER, ReadCounter, TierLink};
 pub(crate) use merged::MergedTable;
 pub use merged::PROBE;
-pub use rules::{TemperaturePolicy, TierRules, WarmUpRule};
 pub(crate) use sink::TieredSink;
 pub use temperature::AccessStats;

@@ -14,8 +14,8 @@
 use std::collections::BTreeMap;
 
 use super::key::{NULL_TIME, TieringKey};
-use super::rules::TemperaturePolicy;
 use crate::ranges::Ranges;
+use maniac_model::config::TemperaturePolicy;
 
 /// A slice is promoted when two consecutive evaluations find it above this temperature.
 const PROMOTE_ABOVE: f64 = 0.6;

@@ -3,13 +3,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use maniac_model::schema::Mappings;
 use parking_lot::Mutex;
 
 use crate::instance::Instance;
 use maniac_mirror::{
     BatchOptions, CopyProgress, InventoryTrigger, Mirror, MirrorOptions, Pipeline,
 };
-use maniac_model::config::Config;
+
 use maniac_model::error::{Error, Result};
 use maniac_sink::tiered::TierLink;
 
@@ -48,18 +49,11 @@ impl LakeTier {
         let Mirror {
             source, lake_lock, ..
         } = &*self.mirror;
-        let (selection, config, session) = (
-            options.selection.clone(),
-            options.config.clone(),
-            instance.sessions.lease()?,
-        );
-        let config = config.map(|config| Config {
-            tables: config.tables.without_histories(),
-            ..config
-        });
+        let session = instance.sessions.lease()?;
         let own = MirrorOptions {
-            selection,
-            config,
+            attachment: options.attachment.clone(),
+            selection: options.selection.clone(),
+            mappings: options.mappings.as_ref().map(Mappings::without_histories),
             over: None,
             link: options.link.clone(),
             ..*options

@@ -5,12 +5,13 @@ use std::sync::Arc;
 
 use maniac_follow::{default_store, is_plain_file};
 use maniac_mirror::WorkerPool;
+use maniac_model::config::Options;
 use maniac_model::error::{Error, Result};
 use maniac_model::source::Source;
 use maniac_sink::Target;
 use maniac_source::tenants::SourceCache;
 
-use super::access;
+use crate::functions::access;
 use crate::instance::Instance;
 
 pub struct SharedResources {
@@ -43,19 +44,18 @@ impl SharedResources {
         }
     }
 
-    /// Fails if a configuration file has chosen another database, or tiers.
-    pub fn check_target(&self, target: &Target) -> Result<()> {
-        if target.has_lake && !target.lake {
-            return Err(Error::input(
-                "a tenant cannot have tiers: remove them from its configuration",
-            ));
-        } else if target.catalog != self.target.catalog {
-            return Err(Error::input(format!(
-                "the configuration names the database {}, and the tenants are in {}: give lake := or database := to \
-                 maniac_attach_all instead",
-                target.catalog, self.target.catalog
-            )));
+    /// Fails if a configuration file has chosen another database.
+    pub fn check_configured_target(&self, configured: &Options) -> Result<()> {
+        let own = &self.target.catalog;
+        let mut named = [&configured.mirror.lake, &configured.mirror.database]
+            .into_iter()
+            .flatten();
+        match named.find(|name| !name.eq_ignore_ascii_case(own)) {
+            None => Ok(()),
+            Some(other) => Err(Error::input(format!(
+                "the configuration names the database {other}, and the tenants are in {own}: give lake := or \
+                 database := to maniac_attach_all instead"
+            ))),
         }
-        Ok(())
     }
 }

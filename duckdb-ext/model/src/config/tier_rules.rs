@@ -1,16 +1,22 @@
-//! The options of a tiered mirror.
+//! The options of a tiered mirror, parsed and with their defaults.
 
 use std::time::Duration;
 
-use maniac_model::config::Tiers;
-use maniac_model::schema::Pairs;
-use maniac_model::schema::time::date_text;
+use super::interval::Interval;
+use super::options::{OptionError, Options, Tiers};
+use crate::schema::Pairs;
+use crate::schema::time::date_text;
+
+const DEFAULT_COLD_AFTER: Duration = Duration::from_hours(30 * 24);
+const DEFAULT_FLUSH_ROWS: u32 = 1_000_000;
+const DEFAULT_FLUSH_INTERVAL: Duration = Duration::from_secs(5);
+const DEFAULT_DIRTY_PERCENT: u32 = 5;
+const DEFAULT_TEMPERATURE_ROWS: u32 = 10_000_000;
+const DEFAULT_WEIGHTS: [(&str, u32); 3] = [("frequency", 6), ("recency", 4), ("size", 1)];
 
 /// The parsed tiering options.
 #[derive(Clone, Debug, PartialEq)]
 pub struct TierRules {
-    /// The options as the user wrote them.
-    pub given: Tiers,
     /// Rows younger than this stay in the hot tier.
     pub hot: Duration,
     /// The cold storage directory, and the age at which files move there.
@@ -27,6 +33,136 @@ pub struct TierRules {
     pub dirty_ratio: f64,
     /// The policy for keeping frequently used rows hot, if enabled.
     pub temperature: Option<TemperaturePolicy>,
+}
+
+impl TierRules {
+    /// Parses the section `[tiers]`. By default, the lake is flushed every five seconds, or at its
+    /// own batch interval if that is longer.
+    ///
+    /// # Errors
+    /// Returns the first option that is out of range, or that lacks another one.
+    pub fn new(
+        options: &Options,
+        lake_batch_interval: Option<Duration>,
+    ) -> Result<TierRules, OptionError> {
+        let tiers = &options.tiers;
+        let dirty_percent = tiers.dirty_percent.unwrap_or(DEFAULT_DIRTY_PERCENT);
+        if dirty_percent > 100 {
+            return Err(refusal(
+                "dirty_percent",
+                format!("{dirty_percent} is out of range: give 0 to 100"),
+            ));
+        }
+        let flush_interval = match tiers.flush_interval {
+            Some(interval) => at_least_a_second("flush_interval", interval)?,
+            None => DEFAULT_FLUSH_INTERVAL.max(lake_batch_interval.unwrap_or_default()),
+        };
+        let mut warm_up = Pairs::default();
+        for (table, text) in tiers.keep_hot.iter().flat_map(|rules| &rules.0) {
+            let rule = WarmUpRule::parse(text).map_err(|reason| refusal("keep_hot", reason))?;
+            warm_up.0.push((table.clone(), rule));
+        }
+        Ok(TierRules {
+            hot: tiers
+                .hot_for
+                .map_or(Duration::ZERO, Interval::whole_seconds),
+            cold: cold_storage(tiers)?,
+            age_column: tiers.age_column.clone().unwrap_or_default(),
+            warm_up,
+            flush_rows: tiers.flush_rows.unwrap_or(DEFAULT_FLUSH_ROWS).into(),
+            flush_interval,
+            dirty_ratio: f64::from(dirty_percent) / 100.0,
+            temperature: temperature_policy(tiers)?,
+        })
+    }
+}
+
+fn refusal(name: &str, message: impl Into<String>) -> OptionError {
+    OptionError::new(format!("tiers.{name}"), message)
+}
+
+fn at_least_a_second(name: &str, interval: Interval) -> Result<Duration, OptionError> {
+    if interval.0 < Duration::from_secs(1) {
+        let given = maniac_base::duration::format(interval.0);
+        let message =
+            format!("must be a duration of at least 1 second, such as '1 minute'; got '{given}'");
+        return Err(refusal(name, message));
+    }
+    Ok(interval.whole_seconds())
+}
+
+fn cold_storage(tiers: &Tiers) -> Result<Option<(String, Duration)>, OptionError> {
+    let Some(path) = &tiers.cold_path else {
+        if tiers.cold_after.is_some() {
+            let message = "this says when files go to cold storage: give cold_path := 's3://bucket/prefix' too";
+            return Err(refusal("cold_after", message));
+        }
+        return Ok(None);
+    };
+    // The lake's catalog stores this path, so it must not depend on the working directory.
+    if !path.contains("://") && !path.starts_with('/') {
+        return Err(refusal(
+            "cold_path",
+            format!("'{path}' is neither a URL nor an absolute path"),
+        ));
+    }
+    // DuckDB's `read_blob` would treat this as a Hive partition, and fail with a fatal error.
+    if path.to_ascii_lowercase().contains("/size=") {
+        let message = format!("'{path}' has a folder size=..., which DuckDB can't read: rename it");
+        return Err(refusal("cold_path", message));
+    }
+    let local_path = path
+        .strip_prefix("file://")
+        .filter(|rest| rest.starts_with('/'));
+    let directory = local_path.unwrap_or(path).trim_end_matches('/');
+    let age = tiers
+        .cold_after
+        .map_or(DEFAULT_COLD_AFTER, Interval::whole_seconds);
+    Ok(Some((directory.to_owned(), age)))
+}
+
+fn temperature_policy(tiers: &Tiers) -> Result<Option<TemperaturePolicy>, OptionError> {
+    const NEEDS_HALF_LIFE: &str =
+        "this needs a half-life: give temperature_half_life := '1 hour' too";
+    let Some(half_life) = tiers.temperature_half_life else {
+        if tiers.temperature_rows.is_some() {
+            return Err(refusal("temperature_rows", NEEDS_HALF_LIFE));
+        }
+        if tiers.temperature_weights.is_some() {
+            return Err(refusal("temperature_weights", NEEDS_HALF_LIFE));
+        }
+        return Ok(None);
+    };
+
+    let mut weights = DEFAULT_WEIGHTS;
+    for (name, weight) in tiers
+        .temperature_weights
+        .iter()
+        .flat_map(|weights| &weights.0)
+    {
+        let Some(known) = weights
+            .iter_mut()
+            .find(|(known, _)| known.eq_ignore_ascii_case(name))
+        else {
+            let message = format!("there is no weight {name}, only frequency, recency and size");
+            return Err(refusal("temperature_weights", message));
+        };
+        known.1 = *weight;
+    }
+    if let [(_, 0), (_, 0), _] = weights {
+        return Err(refusal(
+            "temperature_weights",
+            "frequency and recency can't both be 0",
+        ));
+    }
+    Ok(Some(TemperaturePolicy {
+        half_life_ms: at_least_a_second("temperature_half_life", half_life)?.as_millis() as i64,
+        weights: weights.map(|(_, weight)| f64::from(weight)),
+        rows: tiers
+            .temperature_rows
+            .unwrap_or(DEFAULT_TEMPERATURE_ROWS)
+            .into(),
+    }))
 }
 
 /// The parameters of the temperature model.
@@ -62,6 +198,7 @@ enum Every {
 const MONTHS: &str =
     "january february march april may june july august september october november december";
 const WEEKDAYS: &str = "monday tuesday wednesday thursday friday saturday sunday";
+/// The milliseconds of a day.
 pub const DAY_MS: i64 = 24 * 60 * 60 * 1000;
 
 impl WarmUpRule {

@@ -3,27 +3,27 @@
 
 use maniac_duckdb_host::Session;
 use maniac_duckdb_host::sessions::Lease;
-use maniac_model::config::{KeyResult, Limits, resolved};
+use maniac_model::config::{Limits, OptionError};
 use maniac_model::error::Result;
 use maniac_model::sql::{Sql, literal, sql};
 
 /// Applies the given settings. An error names the key that failed.
-pub fn lower(session: &Lease, limits: &Limits) -> KeyResult<()> {
+pub fn lower(session: &Lease, limits: &Limits) -> std::result::Result<(), OptionError> {
     let locate_key = |name: &str, outcome: Result<()>| {
-        outcome.map_err(|error| (format!("duckdb.{name}"), error.summary()))
+        outcome.map_err(|error| OptionError::new(format!("duckdb.{name}"), error.summary()))
     };
     let set = |name: &'static str, value: &Sql| {
         session.run(&sql!("SET GLOBAL {name} = {value}")).map(drop)
     };
-    if let Some(threads) = resolved("duckdb", "threads", &limits.threads)? {
+    if let Some(threads) = limits.threads {
         let lower = sql!("{threads} < current_setting('threads')");
         // Setting `threads` joins DuckDB's workers, which deadlocks if one of them is reading a
         // lake.
         let set = || session.with_writers_paused(|_| set("threads", &sql!("{threads}")));
         locate_key("threads", when(session, &lower, set))?;
     }
-    if let Some(limit) = resolved("duckdb", "memory_limit", &limits.memory_limit)? {
-        let limit = literal(&limit);
+    if let Some(limit) = &limits.memory_limit {
+        let limit = literal(limit);
         let lower = sql!(
             "parse_formatted_bytes({limit}) < parse_formatted_bytes(current_setting('memory_limit')::VARCHAR)"
         );
@@ -32,8 +32,8 @@ pub fn lower(session: &Lease, limits: &Limits) -> KeyResult<()> {
             when(session, &lower, || set("memory_limit", &limit)),
         )?;
     }
-    if let Some(directory) = resolved("duckdb", "temp_directory", &limits.temp_directory)? {
-        let directory = literal(&directory);
+    if let Some(directory) = &limits.temp_directory {
+        let directory = literal(directory);
         let other = sql!("{directory} <> current_setting('temp_directory')");
         locate_key(
             "temp_directory",

@@ -5,44 +5,47 @@ use std::time::Duration;
 
 use maniac_base::Version;
 
-use super::map::configure;
-use super::materialized_views::make_view;
+use crate::functions::map::configure;
+use crate::functions::materialized_views::make_view;
 use crate::instance::Instance;
 use maniac_duckdb_host::sessions::Lease;
 use maniac_mirror::{Mirror, check_deterministic};
-use maniac_model::config::{Config, Document, KeyResult, ViewConfig};
+use maniac_model::config::{Config, Document, OptionError, ViewConfig};
 use maniac_model::error::{Error, Result};
-use maniac_model::schema::Pairs;
+
 use maniac_model::source::{Source, SourceTable};
 
 /// How long to wait for a mirror to reach the source's latest schema.
 const TIMEOUT: Duration = Duration::from_secs(3600);
 
 /// A parsed configuration together with its text.
-pub struct AttachConfig {
+pub struct ConfigFile {
     document: Document,
     pub config: Config,
     /// The source tables against which `check` validated the configuration.
     schema: Vec<SourceTable>,
 }
 
-impl AttachConfig {
-    pub fn read(instance: &Instance, given: &str) -> Result<AttachConfig> {
+impl ConfigFile {
+    pub fn read(instance: &Instance, given: &str) -> Result<ConfigFile> {
         if Document::is_path(given) {
-            super::access::check(instance, given)?;
+            crate::functions::access::check(instance, given)?;
         }
-        let document = Document::open(given)?;
+        ConfigFile::parse(Document::open(given)?)
+    }
+
+    pub fn parse(document: Document) -> Result<ConfigFile> {
         let config = document.read()?;
-        Ok(AttachConfig {
+        Ok(ConfigFile {
             document,
             config,
             schema: Vec::new(),
         })
     }
 
-    /// Adds the key's line number to an error.
-    pub fn locate_key<T>(&self, outcome: KeyResult<T>) -> Result<T> {
-        outcome.map_err(|(key, message)| self.document.error_at(&key, &message))
+    /// Adds the key's line number to the error of an option.
+    pub fn error_at(&self, error: &OptionError) -> Error {
+        self.document.error_at(&error.key, &error.message)
     }
 
     pub fn locate(&self, error: Error) -> Error {
@@ -78,24 +81,15 @@ impl AttachConfig {
         Ok(())
     }
 
-    /// Returns the part that the mirror stores as TOML. Views are stored separately.
-    pub fn stored(&self) -> Config {
-        Config {
-            views: Pairs::default(),
-            ..self.config.clone()
-        }
-    }
-
     /// If the mirror started at an older schema than the configuration was validated against, waits
     /// for it to catch up and applies the configuration again. Does nothing if the mirror fails
     /// meanwhile.
     pub fn catch_up(&self, mirror: &Arc<Mirror>, began: Version) -> Result<()> {
-        let (source, config) = (&mirror.source, self.stored());
+        let source = &mirror.source;
+        let mappings = self.config.tables.clone();
         let head = source.head()?;
         let is_behind = source.tables(began).ok().as_ref() != Some(&self.schema);
-        if !is_behind
-            || mirror.wait(head, TIMEOUT).is_err()
-            || mirror.report().mappings == config.tables
+        if !is_behind || mirror.wait(head, TIMEOUT).is_err() || mirror.report().mappings == mappings
         {
             return Ok(());
         }
@@ -105,7 +99,7 @@ impl AttachConfig {
                 "the source's schema has changed while the mirror caught up: attach it again",
             ));
         }
-        configure(mirror, |_| Ok(config)).map_err(|error| self.locate(error))?;
+        configure(mirror, |_| Ok(mappings)).map_err(|error| self.locate(error))?;
         Ok(())
     }
 

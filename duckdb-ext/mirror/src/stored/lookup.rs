@@ -1,0 +1,111 @@
+//! Looks for a mirror by its name in every attached database and lake.
+
+use maniac_duckdb_host::sessions::Lease;
+use maniac_duckdb_host::{Session, table_exists};
+use maniac_model::error::{Error, Result};
+use maniac_model::schema::STATE_TABLE;
+use maniac_sink::Target;
+use maniac_sink::state::{self, State};
+use parking_lot::Mutex;
+
+/// An attached database or lake that can hold mirrors.
+#[derive(Clone, Debug)]
+pub struct Database {
+    /// The name under which it is attached.
+    pub name: String,
+    /// Distinguishes it from a database that was attached under this name before.
+    pub(super) oid: String,
+    /// True for a DuckLake.
+    pub is_lake: bool,
+    /// True if it is attached with `READ_ONLY`.
+    pub is_read_only: bool,
+    /// True if it was empty when it was attached, because it has no file.
+    pub(super) is_in_memory: bool,
+}
+
+impl Database {
+    pub(super) fn schema(&self, schema: &str) -> Target {
+        Target::for_reading(&self.name, schema, self.is_lake)
+    }
+
+    pub(super) fn has_table(&self, session: &Session, schema: &str, table: &str) -> bool {
+        table_exists(session, &self.name, schema, table)
+    }
+
+    /// Runs `read` while no mirror of this process changes the database, if it is a lake.
+    pub(super) fn between_batches<T>(&self, session: &Lease, read: impl FnOnce() -> T) -> T {
+        let pool = session.pool().upgrade();
+        let lake_lock = pool.and_then(|sessions| sessions.existing_lake(&self.name));
+        let _lake = lake_lock.as_deref().map(Mutex::lock);
+        read()
+    }
+}
+
+/// Lists the attached databases and lakes, without reading any of them.
+///
+/// # Errors
+/// Fails if DuckDB rejects the query.
+pub fn databases(session: &Session) -> Result<Vec<Database>> {
+    let rows = session.query(
+        "SELECT database_name, database_oid::VARCHAR, type, readonly::VARCHAR, path FROM duckdb_databases() \
+         WHERE NOT internal AND type IN ('duckdb', 'ducklake') \
+         AND NOT starts_with(database_name, '__ducklake_metadata_') ORDER BY type, database_name",
+    )?;
+    let mut databases = Vec::new();
+    for row in rows {
+        let Ok([Some(name), Some(oid), Some(kind), Some(readonly), path]) = <[_; 5]>::try_from(row)
+        else {
+            return Err(Error::source(
+                "duckdb_databases() has returned an incomplete row",
+            ));
+        };
+        databases.push(Database {
+            name,
+            oid,
+            is_lake: kind == "ducklake",
+            is_read_only: readonly == "true",
+            is_in_memory: path.is_none(),
+        });
+    }
+    Ok(databases)
+}
+
+/// A schema that has a mirror's state table.
+pub struct StoredMirror {
+    /// The database or lake.
+    pub database: Database,
+    /// The schema, which is the mirror's name.
+    pub name: String,
+    /// The state row, or the reason why it is unreadable.
+    pub state: Result<State>,
+}
+
+impl StoredMirror {
+    /// Returns the mirror in a schema, if there is one.
+    pub(super) fn read(session: &Session, database: &Database, name: &str) -> Option<StoredMirror> {
+        if !database.has_table(session, name, STATE_TABLE) {
+            return None;
+        }
+        let state = state::read(session, &database.schema(name));
+        Some(StoredMirror {
+            database: database.clone(),
+            name: name.to_owned(),
+            state,
+        })
+    }
+}
+
+/// Returns the mirrors with this name, those with native tables first. The two tiers of a tiered
+/// mirror are two results. The caller must not hold the lock of a lake.
+///
+/// # Errors
+/// Fails if the attached databases cannot be listed.
+pub fn find_mirrors(session: &Lease, name: &str) -> Result<Vec<StoredMirror>> {
+    let mut mirrors = Vec::new();
+    for database in databases(session)? {
+        mirrors.extend(
+            database.between_batches(session, || StoredMirror::read(session, &database, name)),
+        );
+    }
+    Ok(mirrors)
+}

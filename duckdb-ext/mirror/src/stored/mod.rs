@@ -1,0 +1,12 @@
+//! Finds the mirrors and the sets of tenants that attached databases and lakes have stored.
+//!
+//! A lookup by name reads one table in each database. Only `Directory` lists schemas, which is far
+//! more expensive. See docs/design/mirrors.md#stored-mirrors.
+
+mod directory;
+mod lookup;
+mod tenant_sets;
+
+pub use directory::{Directory, Listing, ListingFailure};
+pub use lookup::{Database, StoredMirror, databases, find_mirrors};
+pub use tenant_sets::{StoredTenants, write_tenants};

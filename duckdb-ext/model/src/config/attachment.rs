@@ -1,0 +1,112 @@
+//! What a mirror or a set of tenants stores, so that a later call can resume it by its name.
+//!
+//! `docs/format.md` describes the stored form. Anyone who can write to a lake can change it there.
+
+use std::path::Path;
+
+use maniac_base::{SourceKind, SourceName};
+use serde::{Deserialize, Serialize};
+
+use super::options::{Options, is_default};
+use crate::error::{Error, Result};
+
+/// The source and the options with which a mirror was last attached.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Attachment {
+    /// The URL or the absolute path of the source. For a set of tenants, it is their pattern.
+    pub source: String,
+    /// The number of moves. If several databases have the mirror, the highest number is current.
+    #[serde(skip_serializing_if = "is_default")]
+    pub generation: u32,
+    /// True if the mirror belongs to a set of tenants, which has its options.
+    #[serde(skip_serializing_if = "is_default")]
+    pub is_tenant: bool,
+    /// The options that calls have given, with absolute paths.
+    pub options: Options,
+}
+
+/// What a set of tenants stores.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct TenantDefinition {
+    /// The pattern, and the options that calls have given outside a configuration.
+    pub attachment: Attachment,
+    /// The configuration for new tenants, as TOML in which variables have been replaced.
+    pub config: Option<String>,
+}
+
+impl Attachment {
+    /// Creates an attachment whose paths no longer depend on the working directory.
+    ///
+    /// # Errors
+    /// Fails if the source is not a valid name, or the working directory is unreadable.
+    pub fn new(source: &str, options: &Options) -> Result<Attachment> {
+        Ok(Attachment {
+            source: Attachment::absolute_source(source)?,
+            options: options.with_absolute_paths()?,
+            ..Attachment::default()
+        })
+    }
+
+    /// Returns a source's name in the form in which it is stored.
+    ///
+    /// # Errors
+    /// Fails like [`Attachment::new`].
+    pub fn absolute_source(source: &str) -> Result<String> {
+        let name = SourceName::parse(source).map_err(Error::input)?;
+        if name.kind == SourceKind::Path {
+            return absolute(source.strip_suffix('/').unwrap_or(source));
+        }
+        let Some((base, _)) = source.split_once('?') else {
+            return Ok(source.to_owned());
+        };
+        // Every setting of a URL is a path: that of a cache, or of a file for TLS.
+        let mut settings = Vec::new();
+        for (setting, path) in &name.settings {
+            let escaped = absolute(path)?.replace('%', "%25").replace('&', "%26");
+            settings.push(format!("{setting}={escaped}"));
+        }
+        Ok(format!("{base}?{}", settings.join("&")))
+    }
+
+    /// Returns true if `source`, in its stored form, names this source. The settings of a URL do
+    /// not count.
+    pub fn has_source(&self, source: &str) -> bool {
+        match (SourceName::parse(&self.source), SourceName::parse(source)) {
+            (Ok(own), Ok(other)) => own.location == other.location,
+            _ => false,
+        }
+    }
+}
+
+impl Options {
+    /// Returns the options with paths that do not depend on the working directory.
+    ///
+    /// # Errors
+    /// Fails if the working directory is unreadable.
+    pub fn with_absolute_paths(&self) -> Result<Options> {
+        let mut options = self.clone();
+        let paths = [
+            &mut options.mirror.keyfile,
+            &mut options.mirror.store_dir,
+            &mut options.tenants.tenant_config,
+            &mut options.duckdb.temp_directory,
+        ];
+        for path in paths.into_iter().flatten() {
+            *path = absolute(path)?;
+        }
+        Ok(options)
+    }
+}
+
+/// An empty path stays empty, because it stands for no file at all.
+fn absolute(path: &str) -> Result<String> {
+    if path.is_empty() {
+        return Ok(String::new());
+    }
+    match std::path::absolute(Path::new(path)) {
+        Ok(absolute) => Ok(absolute.to_string_lossy().into_owned()),
+        Err(error) => Err(Error::input(format!("{path}: {error}"))),
+    }
+}

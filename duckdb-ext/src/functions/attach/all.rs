@@ -1,0 +1,418 @@
+//! `maniac_attach_all`, which mirrors every tenant that a pattern matches.
+
+use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, LazyLock, Weak};
+
+use maniac_base::Kind;
+use maniac_duckdb_host::{Args, CatalogCache, Function, Parameter, Rows};
+use maniac_mirror::stored::find_mirrors;
+use maniac_mirror::tenants::{CombinedViews, Scan, TenantHost, TenantSet};
+use maniac_mirror::{Mirror, WorkerPool};
+use maniac_model::config::{Arguments, Difference, Document, Options, Scope, TenantDefinition};
+use maniac_model::error::{Error, Result};
+use maniac_model::source::TenantAddress;
+use maniac_sink::Target;
+use maniac_source::tenants::{SourceCache, TenantListing};
+use parking_lot::Mutex;
+
+use super::call::{self, Call};
+use super::config_file::ConfigFile;
+use super::plan::{Plan, resume_options};
+use super::shared_resources::SharedResources;
+use super::start::{self, Tenancy};
+use super::stored_set::{self, ExistingSet, KnownSets};
+use crate::functions::{access, tenants};
+use crate::instance::Instance;
+
+static PARAMETERS: LazyLock<Vec<Parameter>> =
+    LazyLock::new(|| call::parameters("pattern", Scope::Tenants));
+
+pub static ATTACH_ALL: LazyLock<Function<Instance>> = LazyLock::new(|| Function {
+    name: "maniac_attach_all",
+    description: "Mirrors each store, plain file or branch that matches a pattern, now and in the future.",
+    parameters: &PARAMETERS,
+    columns: tenants::COLUMNS,
+    is_long: |_, _| true,
+    start: attach_all,
+});
+
+fn attach_all(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
+    let call = Call::read(instance, args, "the pattern or the name of the tenants")?;
+    if call.is_resync() {
+        return Err(Error::input(
+            "resync: a set has no such option: call maniac_resync on a tenant's mirror",
+        ));
+    }
+    let wait = call.wait_timeout();
+    let plan = SetPlan::of_call(instance, call)?;
+    let set = match instance.tenant_set(&plan.target.schema) {
+        Some(running) => attach_again(running, &plan.definition)?,
+        None => start_set(instance, plan)?,
+    };
+    if let Some(timeout) = wait {
+        // This scan also brings the replica of a bucket or a cluster up to date.
+        set.scan(Scan::Current)?;
+        tenants::wait_for_attached(&set, timeout)?;
+    }
+    Ok(tenants::rows(&[set]))
+}
+
+/// Everything that is needed to start a set of tenants.
+struct SetPlan {
+    definition: TenantDefinition,
+    /// The definition's options, completed with those of its configuration.
+    options: Options,
+    /// The call's own `config`, which is read again for each tenant.
+    given_config: Option<String>,
+    target: Target,
+    listing: TenantListing,
+}
+
+impl SetPlan {
+    fn of_call(instance: &Instance, call: Call) -> Result<SetPlan> {
+        let given = call.options();
+        let known = KnownSets::read(instance)?;
+        let (pattern, mut existing) = known.find(&call, &given)?;
+        if existing.is_none() && given.mirror.schema.is_none() {
+            // A set with the default name may have been attached with another pattern.
+            if let Some(name) = listing_of(instance, &pattern, &given)?.default_name() {
+                existing = known.by_name(&name, &given)?;
+            }
+        }
+
+        // The options of the configuration stay apart, because `tenant_config` replaces them.
+        let mut own = call.arguments.options.clone();
+        own.mirror.schema.clone_from(&given.mirror.schema);
+        let mut config = None;
+        if let Some(set) = &mut existing {
+            set.prepare_for(&call)?;
+            own = resume_options(&call, &own, &set.existing);
+            config = stored_config(set)?;
+        }
+        if let Some(file) = &call.config {
+            config = Some(stored_set::config_text(&file.config)?);
+        }
+        let configured = Document::stored(config.as_deref().unwrap_or_default())
+            .read()?
+            .options;
+        let mut options = own.or(&configured);
+        // The set's own options choose the target. Each tenant checks that its configuration
+        // agrees.
+        options.mirror.lake.clone_from(&own.mirror.lake);
+        options.mirror.database.clone_from(&own.mirror.database);
+
+        options
+            .validate_tenants()
+            .map_err(|error| call.refusal(&error))?;
+        let listing = listing_of(instance, &pattern, &options)?;
+        let name = options
+            .mirror
+            .schema
+            .clone()
+            .or(listing.default_name())
+            .filter(|name| !name.is_empty());
+        let unnamed = || {
+            Error::input(format!(
+                "{} gives no name: choose one with schema := '...'",
+                listing.location()
+            ))
+        };
+        options.mirror.schema = Some(name.ok_or_else(unnamed)?);
+
+        let session = instance.sessions.lease()?;
+        let plan = Plan::new(&session, call, pattern, options, Scope::Tenants)?;
+        let mut attachment = plan.attachment;
+        attachment.options = own.with_absolute_paths()?;
+        attachment
+            .options
+            .mirror
+            .schema
+            .clone_from(&plan.options.mirror.schema);
+        attachment
+            .options
+            .mirror
+            .lake
+            .clone_from(&plan.options.mirror.lake);
+        attachment
+            .options
+            .mirror
+            .database
+            .clone_from(&plan.options.mirror.database);
+        if let Some(set) = existing {
+            attachment.generation = set
+                .existing
+                .generation_in(&plan.options, plan.call.may_move())?;
+        }
+        Ok(SetPlan {
+            definition: TenantDefinition { attachment, config },
+            options: plan.options,
+            given_config: plan.call.arguments.call.config,
+            target: plan.target,
+            listing,
+        })
+    }
+}
+
+fn stored_config(set: &ExistingSet) -> Result<Option<String>> {
+    match &set.config {
+        Some(text) if set.existing.is_from_lake => Ok(Some(stored_set::without_keyfile(text)?)),
+        config => Ok(config.clone()),
+    }
+}
+
+fn listing_of(instance: &Instance, pattern: &str, options: &Options) -> Result<TenantListing> {
+    let Some(branches) = &options.tenants.branches else {
+        let listing = TenantListing::of_paths(pattern)?;
+        access::check(instance, &listing.location())?;
+        return Ok(listing);
+    };
+    let keyfile = options.mirror.keyfile.as_deref();
+    access::check_store(instance, pattern, keyfile)?;
+    TenantListing::of_branches(pattern, branches, keyfile)
+}
+
+/// Looks for new and failed tenants of a running set, if the call describes that set.
+fn attach_again(set: Arc<TenantSet>, requested: &TenantDefinition) -> Result<Arc<TenantSet>> {
+    let current = &set.definition;
+    let mut requested_options = requested.attachment.options.clone();
+    requested_options
+        .mirror
+        .schema
+        .clone_from(&current.attachment.options.mirror.schema);
+    let options = current.attachment.options.differences(&requested_options);
+    let mut differences = Vec::from_iter(options.iter().map(Difference::to_string));
+    if !current.attachment.has_source(&requested.attachment.source) {
+        differences.push(format!("its pattern is {}", current.attachment.source));
+    }
+    if current.config != requested.config {
+        differences.push("the configurations differ".to_owned());
+    }
+    if !differences.is_empty() {
+        let name = set.name();
+        return Err(Error::with_kind(
+            Kind::Exists,
+            format!(
+                "a set of tenants named {name} is attached already, with other arguments ({}): detach it with \
+                 CALL maniac_detach('{name}'), or choose another name with schema := '...'",
+                differences.join("; ")
+            ),
+        ));
+    }
+    set.scan(Scan::Complete)?;
+    set.reattach_stopped();
+    set.refresh_views()?;
+    Ok(set)
+}
+
+fn start_set(instance: &Arc<Instance>, plan: SetPlan) -> Result<Arc<TenantSet>> {
+    let SetPlan {
+        definition,
+        options,
+        given_config,
+        target,
+        listing,
+    } = plan;
+    instance.check_name_is_free(&target.schema)?;
+    let session = instance.sessions.lease()?;
+    stored_set::write(&session, &target, &definition)?;
+    instance.directory.add(&target);
+
+    let mut views = None;
+    if options.tenants.combine == Some(true) {
+        let native = if target.lake {
+            Target::find(&session, None, None, &target.schema)?
+        } else {
+            target.clone()
+        };
+        views = Some(CombinedViews::open(&instance.sessions, native)?);
+    }
+    drop(session);
+
+    let resources = SharedResources {
+        workers: WorkerPool::start(&instance.sessions, options.tenant_threads() as usize)?,
+        // The branches of one store share its files and its index, so it stays open.
+        sources: options
+            .tenants
+            .branches
+            .is_none()
+            .then(SourceCache::start)
+            .transpose()?,
+        target: target.clone(),
+    };
+    let host = Host {
+        instance: Arc::downgrade(instance),
+        listing,
+        definition: definition.clone(),
+        tenant_config: options.with_absolute_paths()?.tenants.tenant_config,
+        given_config,
+        resources,
+        attaching: Mutex::default(),
+        is_closed: AtomicBool::new(false),
+    };
+    let set = Arc::new(TenantSet::new(target, definition, Box::new(host), views));
+    instance.add_tenant_set(&set)?;
+    let start = || {
+        set.scan(Scan::Complete)?;
+        set.refresh_views()?;
+        set.start()
+    };
+    if let Err(error) = start() {
+        instance.detach_tenant_set(&set);
+        return Err(error);
+    }
+    Ok(set)
+}
+
+/// Attaches tenants as `maniac_attach` would.
+struct Host {
+    instance: Weak<Instance>,
+    listing: TenantListing,
+    definition: TenantDefinition,
+    tenant_config: Option<String>,
+    given_config: Option<String>,
+    resources: SharedResources,
+    /// The name of the mirror that is being attached.
+    attaching: Mutex<Option<String>>,
+    is_closed: AtomicBool,
+}
+
+impl Host {
+    fn attach_tenant(
+        &self,
+        tenant: &TenantAddress,
+        name: &str,
+        resync: bool,
+        cache: &CatalogCache,
+    ) -> Result<Arc<Mirror>> {
+        let instance = self
+            .instance
+            .upgrade()
+            .filter(|_| !self.is_closed.load(Ordering::SeqCst));
+        let instance = instance.ok_or_else(|| Error::input("the tenants have been detached"))?;
+        let call = self.call_for(&instance, tenant, name, resync)?;
+
+        let mut options = call.options();
+        options.tenants = Default::default();
+        if let Some(keyfile) = &mut options.mirror.keyfile {
+            *keyfile = keyfile.replace(Options::TENANT_PLACEHOLDER, &tenant.name);
+        }
+        let mut session = instance.sessions.lease()?;
+        if !self.resources.target.lake {
+            session.set_catalog_cache(Some(cache.clone()));
+        }
+        let mut plan = Plan::new(
+            &session,
+            call,
+            tenant.location.clone(),
+            options,
+            Scope::Tenants,
+        )?;
+        drop(session);
+        plan.attachment.is_tenant = true;
+        plan.attachment.generation = self.definition.attachment.generation;
+
+        let tenancy = Tenancy {
+            resources: &self.resources,
+            cache,
+        };
+        Ok(start::attach(&instance, plan, Some(tenancy))?.mirror)
+    }
+
+    /// Returns the call that attaches one tenant.
+    fn call_for(
+        &self,
+        instance: &Instance,
+        tenant: &TenantAddress,
+        name: &str,
+        resync: bool,
+    ) -> Result<Call> {
+        let mut arguments = Arguments {
+            options: self.definition.attachment.options.clone(),
+            ..Arguments::default()
+        };
+        arguments.options.mirror.schema = Some(name.to_owned());
+        if tenant.branch.is_some() {
+            arguments.options.mirror.branch.clone_from(&tenant.branch);
+        }
+        arguments.call.resync = Some(resync);
+
+        let mut config = None;
+        if let Some(given) = self
+            .own_config(tenant)?
+            .as_ref()
+            .or(self.given_config.as_ref())
+        {
+            config = Some(ConfigFile::read(instance, given)?);
+        } else if let Some(text) = &self.definition.config {
+            let stored = ConfigFile::parse(Document::stored(text))?;
+            if find_mirrors(&instance.sessions.lease()?, name)?.is_empty() {
+                config = Some(stored);
+            } else {
+                // The tenant has these mappings already, or later ones that may exclude more.
+                arguments.options = arguments.options.or(&stored.config.options);
+            }
+        }
+        if let Some(file) = &config {
+            self.resources
+                .check_configured_target(&file.config.options)?;
+        }
+        Ok(Call {
+            first: tenant.location.clone(),
+            arguments,
+            config,
+        })
+    }
+
+    /// Returns the path of the tenant's own configuration, if that file exists.
+    fn own_config(&self, tenant: &TenantAddress) -> Result<Option<String>> {
+        let Some(template) = &self.tenant_config else {
+            return Ok(None);
+        };
+        let path = template.replace(Options::TENANT_PLACEHOLDER, &tenant.name);
+        // A file that exists and cannot be read must not be ignored, because it may exclude
+        // columns.
+        match Path::new(&path).try_exists() {
+            Ok(exists) => Ok(exists.then_some(path)),
+            Err(error) => Err(Error::source(format!("{path}: {error}"))),
+        }
+    }
+}
+
+impl TenantHost for Host {
+    fn list(&self, is_linearizable: bool) -> Result<Vec<TenantAddress>> {
+        if is_linearizable {
+            self.listing.catch_up()?;
+        }
+        self.listing.list()
+    }
+
+    fn attach(
+        &self,
+        tenant: &TenantAddress,
+        name: &str,
+        resync: bool,
+        cache: &CatalogCache,
+    ) -> Result<Arc<Mirror>> {
+        *self.attaching.lock() = Some(name.to_owned());
+        let attached = self.attach_tenant(tenant, name, resync, cache);
+        *self.attaching.lock() = None;
+        attached
+    }
+
+    fn detach(&self, mirror: &Arc<Mirror>) {
+        mirror.interrupting(None, || mirror.stop());
+        self.instance
+            .upgrade()
+            .inspect(|instance| instance.remove(mirror));
+    }
+
+    fn close(&self) {
+        self.is_closed.store(true, Ordering::SeqCst);
+        let name = self.attaching.lock().clone();
+        if let Some(mirror) = name.and_then(|name| self.instance.upgrade()?.mirror(&name).ok()) {
+            mirror.request_stop();
+        }
+        self.resources.workers.close();
+    }
+}

@@ -1,0 +1,111 @@
+//! Reads the arguments of `maniac_attach` and `maniac_attach_all`.
+
+use std::time::Duration;
+
+use maniac_duckdb_host::{Args, Kind, Parameter};
+use maniac_model::config::{self, Arguments, OptionError, OptionKind, Options, Scope};
+use maniac_model::error::{Error, Result};
+
+use super::config_file::ConfigFile;
+use crate::functions::control::DEFAULT_TIMEOUT;
+use crate::functions::transaction;
+use crate::instance::Instance;
+
+/// Returns one positional parameter, and a named one for each option.
+pub fn parameters(first: &'static str, scope: Scope) -> Vec<Parameter> {
+    let mut parameters = vec![Parameter::Positional(first, Kind::Text)];
+    for option in config::parameters(scope) {
+        let kind = match option.kind {
+            OptionKind::Text => Kind::Text,
+            OptionKind::Integer => Kind::Integer,
+            OptionKind::Boolean => Kind::Boolean,
+            OptionKind::Duration => Kind::Duration,
+            OptionKind::List => Kind::Texts,
+            OptionKind::Struct => Kind::Any,
+        };
+        parameters.push(Parameter::Named(&option.name, kind));
+    }
+    parameters
+}
+
+/// What a caller has given, before anything stored is known.
+pub struct Call {
+    /// The positional argument: a source, a pattern, or a name.
+    pub first: String,
+    pub arguments: Arguments,
+    pub config: Option<ConfigFile>,
+}
+
+impl Call {
+    /// Parses the arguments and the configuration. `first` describes the positional argument.
+    pub fn read(instance: &Instance, args: &Args, first: &str) -> Result<Call> {
+        let arguments =
+            Arguments::from_sql(args.named()).map_err(|error| Error::input(error.to_string()))?;
+        let config = match &arguments.call.config {
+            Some(given) => Some(ConfigFile::read(instance, given)?),
+            None => None,
+        };
+        let call = Call {
+            first: args.text_at(0, first)?,
+            arguments,
+            config,
+        };
+
+        let promises_current_rows =
+            call.wait_timeout().is_some() && call.arguments.call.next_transaction != Some(true);
+        if promises_current_rows
+            && let Some(caller) = args.caller
+            && transaction::is_open(instance, caller)?
+        {
+            return Err(Error::input(
+                "a mirror cannot be attached inside a transaction, whose snapshot would not show the new rows: \
+                 attach it before BEGIN (in a dbt hook, set transaction: false). If your client always sends \
+                 BEGIN, give next_transaction := true, and commit before the query",
+            ));
+        }
+        Ok(call)
+    }
+
+    /// Returns the call's own options, and those of its configuration for the rest.
+    pub fn options(&self) -> Options {
+        match &self.config {
+            Some(file) => self.arguments.options.or(&file.config.options),
+            None => self.arguments.options.clone(),
+        }
+    }
+
+    /// Returns how long the wait for earlier commits may make no progress, or `None` for no wait.
+    pub fn wait_timeout(&self) -> Option<Duration> {
+        let call = &self.arguments.call;
+        let timeout = call.timeout.map_or(DEFAULT_TIMEOUT, |interval| interval.0);
+        (call.wait != Some(false)).then_some(timeout)
+    }
+
+    pub fn is_resync(&self) -> bool {
+        self.arguments.call.resync == Some(true)
+    }
+
+    pub fn may_move(&self) -> bool {
+        self.arguments.call.may_move == Some(true)
+    }
+
+    /// Returns the error of an option, which says where its value came from.
+    pub fn refusal(&self, error: &OptionError) -> Error {
+        if self.arguments.options.has(&error.key) {
+            return Error::input(error.to_string());
+        }
+        if let Some(file) = &self.config
+            && file.config.options.has(&error.key)
+        {
+            return file.error_at(error);
+        }
+        let way_out = if error.key.starts_with("duckdb.") {
+            "give another in config := ...".to_owned()
+        } else {
+            format!("{} := NULL removes it", error.name())
+        };
+        Error::input(format!(
+            "{error}. An earlier attach has stored this option, and {way_out}"
+        ))
+    }
+}

@@ -1,0 +1,216 @@
+//! Decides which of the mirrors that run or are stored under a name a call means.
+
+use std::sync::Arc;
+
+use maniac_base::Kind;
+use maniac_mirror::Mirror;
+use maniac_mirror::stored::{Database, StoredMirror};
+use maniac_model::config::{Attachment, Options};
+use maniac_model::error::{Error, Result};
+
+/// A mirror or a set of tenants that a call resumes.
+pub struct Existing {
+    /// Its source and options. They name the databases in which it was found.
+    pub attachment: Attachment,
+    /// The databases and lakes whose tables would stop changing if the call chose others.
+    homes: Vec<String>,
+    /// True if the attachment was read from a lake, which others may have written.
+    pub is_from_lake: bool,
+    /// The highest number of moves among all schemas with its name.
+    last_generation: u32,
+}
+
+/// One schema that has the name.
+pub struct Candidate {
+    pub database: Database,
+    pub name: String,
+    /// `None` if the stored options are unreadable.
+    pub attachment: Option<Attachment>,
+}
+
+impl Candidate {
+    /// Reads the options of a stored mirror. With `resync`, invalid ones count as lost.
+    pub fn of_mirror(stored: StoredMirror, is_resync: bool) -> Result<Candidate> {
+        // The attach itself repairs an unreadable state row, or explains what is lost.
+        let attachment = match stored.state.ok().map(|state| state.attachment()) {
+            Some(Err(error)) if !is_resync => {
+                return Err(Error::input(format!(
+                    "the options that {}.{} has stored are not valid ({error}): give the source and all options, \
+                     with resync := true",
+                    stored.database.name, stored.name
+                )));
+            }
+            parsed => parsed.and_then(std::result::Result::ok),
+        };
+        Ok(Candidate {
+            database: stored.database,
+            name: stored.name,
+            attachment,
+        })
+    }
+
+    fn generation(&self) -> u32 {
+        self.attachment
+            .as_ref()
+            .map_or(0, |attachment| attachment.generation)
+    }
+
+    /// Returns true if it is one of two tiers. A tier whose options are unknown may be one.
+    fn may_be_tier(&self) -> bool {
+        self.attachment
+            .as_ref()
+            .is_none_or(|attachment| attachment.options.is_tiered() || attachment.source.is_empty())
+    }
+
+    fn is_named_in(&self, given: &Options) -> bool {
+        let named = [&given.mirror.lake, &given.mirror.database];
+        named
+            .into_iter()
+            .flatten()
+            .any(|name| name.eq_ignore_ascii_case(&self.database.name))
+    }
+}
+
+impl Existing {
+    /// Describes a mirror that this process runs.
+    pub fn of_running(mirror: &Arc<Mirror>) -> Existing {
+        Existing::of_attachment(mirror.attachment.clone())
+    }
+
+    /// Describes what this process has attached, and therefore trusts.
+    pub fn of_attachment(attachment: Attachment) -> Existing {
+        let section = &attachment.options.mirror;
+        let homes = [&section.database, &section.lake]
+            .into_iter()
+            .flatten()
+            .cloned()
+            .collect();
+        Existing {
+            homes,
+            is_from_lake: false,
+            last_generation: attachment.generation,
+            attachment,
+        }
+    }
+
+    /// Chooses among the schemas with one name, which are ordered with native tables first.
+    ///
+    /// # Errors
+    /// Fails if they are independent mirrors, and the call names none of their databases.
+    pub fn choose(mut candidates: Vec<Candidate>, given: &Options) -> Result<Option<Existing>> {
+        let Some(last_generation) = candidates.iter().map(Candidate::generation).max() else {
+            return Ok(None);
+        };
+        // A move leaves the old tables behind.
+        candidates.retain(|candidate| {
+            candidate.attachment.is_none() || candidate.generation() == last_generation
+        });
+        if !is_one_mirror(&candidates) {
+            let all = Vec::from_iter(
+                candidates
+                    .iter()
+                    .map(|candidate| candidate.database.name.clone()),
+            );
+            let name = candidates[0].name.clone();
+            candidates.retain(|candidate| candidate.is_named_in(given));
+            if candidates.is_empty() {
+                return Err(Error::with_kind(
+                    Kind::Exists,
+                    format!(
+                        "each of {} has its own mirror named {name}: choose one with lake := '...' or \
+                         database := '...', and drop the schema of the other",
+                        all.join(" and ")
+                    ),
+                ));
+            }
+        }
+
+        let readable = candidates
+            .iter()
+            .find(|candidate| candidate.attachment.is_some());
+        let origin = readable.unwrap_or(&candidates[0]);
+        let mut attachment = origin.attachment.clone().unwrap_or_default();
+        attachment.generation = last_generation;
+        locate(&mut attachment.options, &candidates);
+
+        // This process could not have kept the tables of a read-only database current either.
+        let writable = candidates
+            .iter()
+            .filter(|candidate| !candidate.database.is_read_only);
+        Ok(Some(Existing {
+            attachment,
+            homes: writable
+                .map(|candidate| candidate.database.name.clone())
+                .collect(),
+            is_from_lake: origin.database.is_lake,
+            last_generation,
+        }))
+    }
+
+    /// Returns the generation that the mirror has once it is attached with these options.
+    ///
+    /// # Errors
+    /// Fails if they leave one of its databases, unless the call allows a move.
+    pub fn generation_in(&self, options: &Options, may_move: bool) -> Result<u32> {
+        let chosen = Vec::from_iter(
+            [&options.mirror.database, &options.mirror.lake]
+                .into_iter()
+                .flatten()
+                .cloned(),
+        );
+        let is_kept = |home: &&String| chosen.iter().any(|name| name.eq_ignore_ascii_case(home));
+        let Some(left) = self.homes.iter().find(|home| !is_kept(home)) else {
+            return Ok(self.last_generation);
+        };
+        if may_move {
+            return Ok(self.last_generation.saturating_add(1));
+        }
+        let name = options.mirror.schema.as_deref().unwrap_or_default();
+        Err(Error::with_kind(
+            Kind::Exists,
+            format!(
+                "the mirror {name} is in {left}, and this call would continue it only in {}. To resume it, leave \
+                 lake, database and tiered out. To move it, add move := true, after which the tables of \
+                 {left}.{name} stop changing. For a second mirror, choose another name with schema := '...'",
+                chosen.join(" and ")
+            ),
+        ))
+    }
+}
+
+fn is_one_mirror(candidates: &[Candidate]) -> bool {
+    match candidates {
+        [_] => true,
+        [hot, lake] => {
+            !hot.database.is_lake
+                && lake.database.is_lake
+                && hot.may_be_tier()
+                && lake.may_be_tier()
+        }
+        _ => false,
+    }
+}
+
+/// Makes the options name the databases as they are attached now, perhaps under other aliases.
+fn locate(options: &mut Options, candidates: &[Candidate]) {
+    options
+        .mirror
+        .schema
+        .get_or_insert_with(|| candidates[0].name.clone());
+    // Without a native tier to resume, a new one goes to the default database.
+    options.mirror.database = None;
+    for candidate in candidates {
+        let name = Some(candidate.database.name.clone());
+        if candidate.database.is_lake {
+            options.mirror.lake = name;
+        } else {
+            options.mirror.database = name;
+        }
+    }
+    if let [hot, lake] = candidates
+        && !hot.database.is_lake
+        && lake.database.is_lake
+    {
+        options.tiers.tiered = Some(true);
+    }
+}

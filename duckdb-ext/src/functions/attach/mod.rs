@@ -1,0 +1,110 @@
+//! `maniac_attach`, `maniac_attach_all` and `maniac_resync`, which start mirrors.
+//!
+//! ```text
+//!   call ── existing ── plan ── running: is it the same mirror? ──┬── wait
+//!   (what   (what is    (source, └─ start: open, load, run ───────┘
+//!   is given) stored)   options, target)
+//! ```
+//!
+//! See docs/design/mirrors.md#stored-mirrors.
+
+mod all;
+mod base_mirror;
+mod call;
+mod config_file;
+mod existing;
+mod lake_tier;
+mod limits;
+mod plan;
+mod running;
+mod shared_resources;
+mod start;
+mod stored_set;
+
+use std::sync::{Arc, LazyLock};
+
+use maniac_duckdb_host::{Args, Function, Kind, Parameter, Rows};
+use maniac_mirror::Mirror;
+use maniac_model::config::{Arguments, Scope};
+use maniac_model::error::{Error, Result};
+
+pub use self::all::ATTACH_ALL;
+use self::call::Call;
+use self::plan::Plan;
+use super::progress::Progress;
+use super::{loaded_tables, tiers};
+use crate::instance::Instance;
+
+static PARAMETERS: LazyLock<Vec<Parameter>> =
+    LazyLock::new(|| call::parameters("source", Scope::Mirror));
+
+pub static ATTACH: LazyLock<Function<Instance>> = LazyLock::new(|| Function {
+    name: "maniac_attach",
+    description: "Starts or resumes a mirror, and returns when its tables have every earlier commit.",
+    parameters: &PARAMETERS,
+    columns: loaded_tables::COLUMNS,
+    is_long: |_, _| true,
+    start: |instance, args| {
+        attach(
+            instance,
+            Call::read(instance, args, "the source or the name of the mirror")?,
+        )
+    },
+});
+
+pub static RESYNC: Function<Instance> = Function {
+    name: "maniac_resync",
+    description: "Attaches a mirror again with the same options, and reloads its tables.",
+    parameters: &[Parameter::Positional("mirror", Kind::Text)],
+    columns: loaded_tables::COLUMNS,
+    is_long: |_, _| true,
+    start: resync,
+};
+
+fn attach(instance: &Arc<Instance>, call: Call) -> Result<Rows> {
+    let plan = Plan::of_call(instance, call)?;
+    let wait = plan.call.wait_timeout();
+    let attached = start::attach(instance, plan, None)?;
+    let mirror = &attached.mirror;
+
+    if let Some(timeout) = wait {
+        let _progress = Progress::of(mirror);
+        tiers::wait_for_both_tiers(mirror, timeout)?;
+    }
+    match attached.loaded {
+        // Counting the rows again takes a query for each table.
+        Some(loaded) if mirror.report().applied == loaded.version => Ok(
+            loaded_tables::with_stopped(mirror, loaded.tables, loaded.version),
+        ),
+        _ => loaded_tables::current(instance, mirror),
+    }
+}
+
+fn resync(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
+    let name = args.text_at(0, "the mirror's name")?;
+    if let Some(resynced) = instance
+        .tenant_sets()
+        .iter()
+        .find_map(|set| set.resync(&name))
+    {
+        let mirror: Arc<Mirror> = resynced?;
+        return loaded_tables::current(instance, &mirror);
+    }
+    let mirror = instance
+        .mirror(&name)
+        .map_err(|error| Error::with_kind(error.kind(), format!("{error}, with resync := true")))?;
+
+    let mut arguments = Arguments::default();
+    arguments.options.mirror.schema = Some(mirror.name.clone());
+    arguments.call.resync = Some(true);
+    // A reload reads the source's newest version, so there is nothing to wait for.
+    arguments.call.wait = Some(false);
+    attach(
+        instance,
+        Call {
+            first: mirror.attachment.source.clone(),
+            arguments,
+            config: None,
+        },
+    )
+}

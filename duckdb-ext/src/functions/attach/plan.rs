@@ -1,0 +1,375 @@
+//! Resolves a call to a source, complete options and a target, without opening the source.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use maniac_base::{Kind, SourceName};
+use maniac_duckdb_host::Session;
+use maniac_duckdb_host::sessions::Lease;
+use maniac_follow::is_plain_file;
+use maniac_mirror::stored::find_mirrors;
+use maniac_model::config::{Attachment, Interval, Options, Scope, TierRules};
+use maniac_model::error::{Error, Result};
+use maniac_model::schema::OnMismatch;
+use maniac_sink::tiered::TierLink;
+use maniac_sink::{MaintenanceSettings, Target};
+use maniac_store::Store;
+
+use super::call::Call;
+use super::existing::{Candidate, Existing};
+use crate::instance::Instance;
+
+const DEFAULT_BRANCH: &str = "main";
+
+/// Everything that is needed to start a mirror.
+pub struct Plan {
+    pub call: Call,
+    /// The source as the call has named it, or else as the mirror has stored it.
+    pub source: String,
+    /// The validated options, with paths as they were given.
+    pub options: Options,
+    /// The source and the options in the form that the mirror stores.
+    pub attachment: Attachment,
+    pub target: Target,
+    /// The lake of a tiered mirror.
+    pub link: Option<Arc<TierLink>>,
+}
+
+impl Plan {
+    /// Plans a call of `maniac_attach`, which resumes the mirror that it names if there is one.
+    pub fn of_call(instance: &Instance, call: Call) -> Result<Plan> {
+        let session = instance.sessions.lease()?;
+        instance.directory.scan_new_files(&session)?;
+        let mut options = call.options();
+        let finder = Finder {
+            instance,
+            session: &session,
+            call: &call,
+            given: &options,
+        };
+        let (source, existing) = finder.source_and_mirror()?;
+
+        if let Some(existing) = &existing {
+            options = resume_options(&call, &options, existing);
+        }
+        let branch = maniac_source::branch_of(&source, options.mirror.branch.clone())?;
+        let name = options
+            .mirror
+            .schema
+            .clone()
+            .unwrap_or_else(|| default_name(&source, &branch));
+        if name.is_empty() {
+            return Err(Error::input(format!(
+                "{source} gives no name for the mirror: choose one with schema := '...'"
+            )));
+        }
+        options.mirror.schema = Some(name);
+        options.mirror.branch = Some(branch);
+
+        let mut plan = Plan::new(&session, call, source, options, Scope::Mirror)?;
+        if let Some(existing) = existing {
+            plan.attachment.generation =
+                existing.generation_in(&plan.options, plan.call.may_move())?;
+        }
+        Ok(plan)
+    }
+
+    /// Validates options that include the mirror's name, and finds their target.
+    pub fn new(
+        session: &Session,
+        call: Call,
+        source: String,
+        mut options: Options,
+        scope: Scope,
+    ) -> Result<Plan> {
+        let (target, link) = resolve_target(session, &call, &mut options, scope)?;
+        let mut attachment = Attachment::new(&source, &options)?;
+        // The base only provides the first rows of a new mirror.
+        attachment.options.mirror.base_mirror = None;
+        Ok(Plan {
+            call,
+            source,
+            options,
+            attachment,
+            target,
+            link,
+        })
+    }
+}
+
+/// Finds the mirror that a call names, by its name or by its source.
+struct Finder<'a> {
+    instance: &'a Instance,
+    session: &'a Lease,
+    call: &'a Call,
+    given: &'a Options,
+}
+
+impl Finder<'_> {
+    fn source_and_mirror(&self) -> Result<(String, Option<Existing>)> {
+        let first = &self.call.first;
+        let schema = self.given.mirror.schema.as_ref();
+        let may_be_name =
+            !first.contains('/') && schema.is_none_or(|schema| schema.eq_ignore_ascii_case(first));
+        if may_be_name && let Some(existing) = self.by_name(first)? {
+            return Ok((source_of_named(first, &existing)?, Some(existing)));
+        }
+
+        let existing = match schema {
+            Some(name) => self.by_name(name)?,
+            None => self.by_source()?,
+        };
+        Ok((first.clone(), existing))
+    }
+
+    fn by_name(&self, name: &str) -> Result<Option<Existing>> {
+        if let Ok(mirror) = self.instance.mirror(name) {
+            return Ok(Some(Existing::of_running(&mirror)));
+        }
+        let mut candidates = Vec::new();
+        for stored in find_mirrors(self.session, name)? {
+            candidates.push(Candidate::of_mirror(stored, self.call.is_resync())?);
+        }
+        Existing::choose(candidates, self.given)
+    }
+
+    /// Returns the mirror with the source's default name, or else the only mirror of that source.
+    fn by_source(&self) -> Result<Option<Existing>> {
+        let source = &self.call.first;
+        let branch = maniac_source::branch_of(source, self.given.mirror.branch.clone())?;
+        let default = default_name(source, &branch);
+        if !default.is_empty()
+            && let Some(existing) = self.by_name(&default)?
+        {
+            return Ok(Some(existing));
+        }
+
+        let mut attachments = Vec::from_iter(
+            self.instance
+                .mirrors()
+                .iter()
+                .map(|mirror| mirror.attachment.clone()),
+        );
+        let listing = self.instance.list_detached()?;
+        if let Some(failure) = listing.failures.first() {
+            return Err(Error::with_kind(
+                failure.error.kind(),
+                format!(
+                    "cannot tell whether {} has a mirror of {source}: {}. Name the mirror with schema := '...'",
+                    failure.database, failure.error
+                ),
+            ));
+        }
+        attachments.extend(
+            listing
+                .mirrors
+                .into_iter()
+                .filter_map(|stored| stored.state.ok()?.attachment().ok()),
+        );
+
+        let absolute = Attachment::absolute_source(source)?;
+        let mut names = Vec::new();
+        for attachment in attachments {
+            let has_branch = attachment.options.mirror.branch.as_ref() == Some(&branch);
+            if !attachment.is_tenant && has_branch && attachment.has_source(&absolute) {
+                names.extend(attachment.options.mirror.schema);
+            }
+        }
+        names.sort();
+        names.dedup();
+        match names.as_slice() {
+            [] => Ok(None),
+            [name] => self.by_name(name),
+            several => Err(Error::input(format!(
+                "{source} has the mirrors {}: resume one by its name, or name a new one with schema := '...'",
+                several.join(", ")
+            ))),
+        }
+    }
+}
+
+/// Returns the source of a mirror that a call has named by its name.
+fn source_of_named(name: &str, existing: &Existing) -> Result<String> {
+    let stored = &existing.attachment.source;
+    if Store::is_at(Path::new(name)) || is_plain_file(Path::new(name)) {
+        if existing
+            .attachment
+            .has_source(&Attachment::absolute_source(name)?)
+        {
+            return Ok(name.to_owned());
+        }
+        return Err(Error::with_kind(
+            Kind::Exists,
+            format!(
+                "{name} is both a mirror and another source in the working directory: write './{name}' for that \
+                 source, or give the mirror's own source and schema := '{name}'"
+            ),
+        ));
+    }
+    if existing.is_from_lake || stored.is_empty() {
+        return Err(unnamed_source(name, existing));
+    }
+    Ok(stored.clone())
+}
+
+/// Returns the error for a call that must name the source, which is never taken from a lake.
+pub fn unnamed_source(name: &str, existing: &Existing) -> Error {
+    let stored = &existing.attachment.source;
+    let message = match SourceName::parse(stored) {
+        Ok(_) if existing.is_from_lake && !stored.is_empty() => format!(
+            "{name} is stored in a lake, which others may write, so the call must name its source. The lake says \
+             that this is {stored}: give that, and keyfile := '...' if it is encrypted"
+        ),
+        _ => format!("{name} has not stored its source: give that, with schema := '{name}'"),
+    };
+    Error::input(message)
+}
+
+/// Completes the given options with those of the mirror that the call resumes.
+pub fn resume_options(call: &Call, given: &Options, existing: &Existing) -> Options {
+    let mut stored = existing.attachment.options.clone();
+    if existing.is_from_lake {
+        // Whoever writes the lake must not choose a key, nor a place for a new store.
+        stored.mirror.keyfile = None;
+        stored
+            .mirror
+            .store_dir
+            .take_if(|directory| !Store::is_at(Path::new(directory)));
+    }
+    if !is_plain_file(Path::new(&call.first)) && Store::is_at(Path::new(&call.first)) {
+        // The call names the file's store itself.
+        stored.mirror.store_dir = None;
+    }
+    if SourceName::parse(&call.first).is_ok_and(|name| name.branch.is_some()) {
+        stored.mirror.branch = None;
+    }
+    let mut options = given.resuming(&stored, &call.arguments.reset);
+
+    // The mirror keeps these options unless it gets others, so a reset must spell their defaults.
+    if options.selection().is_all() && !stored.selection().is_all() {
+        options.mirror.tables = Some(vec!["*".to_owned()]);
+    }
+    if stored.mirror.on_mismatch.is_some() {
+        options
+            .mirror
+            .on_mismatch
+            .get_or_insert(OnMismatch::default());
+    }
+    if options.mirror.lake.is_some() && stored.mirror.lake.is_some() {
+        let defaults = MaintenanceSettings::default();
+        let is_reset = |key: &str| call.arguments.reset.iter().any(|reset| reset == key);
+        let maintenance = &mut options.maintenance;
+        for (key, option, default) in [
+            (
+                "maintenance.maintenance_interval",
+                &mut maintenance.maintenance_interval,
+                defaults.every,
+            ),
+            (
+                "maintenance.snapshot_retention",
+                &mut maintenance.snapshot_retention,
+                defaults.keep,
+            ),
+            (
+                "maintenance.thin_after",
+                &mut maintenance.thin_after,
+                defaults.thin_after,
+            ),
+        ] {
+            if is_reset(key) {
+                option.get_or_insert(Interval(default));
+            }
+        }
+        if is_reset("maintenance.iceberg") {
+            maintenance.iceberg.get_or_insert(false);
+        }
+    }
+    options
+}
+
+/// Validates the options, and returns the target and the lake of a tiered mirror. Afterwards, the
+/// options name their databases exactly, also if the call has left that to DuckDB's default.
+fn resolve_target(
+    session: &Session,
+    call: &Call,
+    options: &mut Options,
+    scope: Scope,
+) -> Result<(Target, Option<Arc<TierLink>>)> {
+    let schema = options.mirror.schema.clone().unwrap_or_default();
+    let find_database = |options: &Options| {
+        Target::find(session, None, options.mirror.database.as_deref(), &schema)
+    };
+
+    // The named or the default database may itself be a lake.
+    let mut database = None;
+    if options.mirror.lake.is_none() {
+        let target = find_database(options)?;
+        options.mirror.database = None;
+        if target.lake {
+            options.mirror.lake = Some(target.catalog.clone());
+        } else {
+            options.mirror.database = Some(target.catalog.clone());
+        }
+        database = Some(target);
+    }
+    options
+        .validate(scope)
+        .map_err(|error| call.refusal(&error))?;
+    if let Some(target) = database.filter(|target| !(target.lake && options.is_tiered())) {
+        return Ok((target, None));
+    }
+
+    let lake = Target::find(session, options.mirror.lake.as_deref(), None, &schema)?;
+    options.mirror.lake = Some(lake.catalog.clone());
+    if !options.is_tiered() {
+        return Ok((lake, None));
+    }
+
+    let mut hot = find_database(options)?;
+    if hot.lake {
+        let message = format!(
+            "{} is a DuckLake, and hot rows need native tables: give database := '...'",
+            hot.catalog
+        );
+        return Err(Error::input(message));
+    }
+    hot.has_lake = true;
+    options.mirror.database = Some(hot.catalog.clone());
+    let rules =
+        TierRules::new(options, lake.batch_interval()).map_err(|error| call.refusal(&error))?;
+    let link = TierLink::new(rules, lake, hot.clone());
+    Ok((hot, Some(Arc::new(link))))
+}
+
+/// Derives a mirror's name: `data/shop.maniac` gives `shop`, or `shop__dev` for the branch `dev`.
+/// Returns an empty string for a cluster.
+fn default_name(location: &str, branch: &str) -> String {
+    let Some(stem) = maniac_source::store_name(location) else {
+        return String::new();
+    };
+    match branch {
+        DEFAULT_BRANCH => stem.to_string(),
+        _ => format!("{stem}__{branch}"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::default_name;
+
+    #[test]
+    fn names_come_from_the_store() {
+        assert_eq!(default_name("data/shop.maniac", "main"), "shop");
+        assert_eq!(
+            default_name("/a/b.c/shop.v2.maniac/", "dev"),
+            "shop.v2__dev"
+        );
+        assert_eq!(
+            default_name("s3://bucket/shop?cache_dir=/var/cache", "main"),
+            "shop"
+        );
+        assert_eq!(default_name("shop", "main"), "shop");
+        assert_eq!(default_name(".maniac", "main"), ".maniac");
+        assert_eq!(default_name("maniac://localhost:5001/main", "main"), "");
+    }
+}

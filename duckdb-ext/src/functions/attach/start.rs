@@ -1,0 +1,318 @@
+//! Opens the source of a planned mirror, loads its tables, and starts its worker.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use maniac_base::Version;
+use maniac_duckdb_host::CatalogCache;
+use maniac_duckdb_host::sessions::Lease;
+use maniac_follow::{FileCapture, default_store, is_plain_file};
+use maniac_mirror::{
+    BatchOptions, CopyProgress, LoadedTable, Mirror, MirrorOptions, RouteServer, TierRole,
+};
+use maniac_model::config::Interval;
+use maniac_model::error::{Error, Result};
+use maniac_model::source::{Identity, Source};
+use maniac_sink::{MaintenanceChange, Target};
+
+use super::base_mirror::fork_of;
+use super::lake_tier::{self, LakeTier};
+use super::plan::Plan;
+use super::shared_resources::SharedResources;
+use super::{limits, running};
+use crate::functions::progress::Progress;
+use crate::functions::{access, iceberg};
+use crate::instance::Instance;
+
+/// A mirror that runs, and has not necessarily caught up.
+pub struct Attached {
+    pub mirror: Arc<Mirror>,
+    /// `None` if the mirror was running already.
+    pub loaded: Option<Loaded>,
+}
+
+/// The tables with which a mirror has started.
+pub struct Loaded {
+    pub tables: Vec<LoadedTable>,
+    pub version: Version,
+}
+
+/// What a tenant shares with the others of its set.
+#[derive(Clone, Copy)]
+pub struct Tenancy<'a> {
+    pub resources: &'a SharedResources,
+    pub cache: &'a CatalogCache,
+}
+
+/// Attaches a mirror. It gets a thread and a connection of its own, unless it is a tenant.
+pub fn attach(
+    instance: &Arc<Instance>,
+    mut plan: Plan,
+    tenancy: Option<Tenancy<'_>>,
+) -> Result<Attached> {
+    let opener = SourceOpener::new(instance, &plan, tenancy)?;
+    let source = opener.open()?;
+    let mut session = instance.sessions.lease()?;
+    if session.instance_references().is_none() && instance.mirrors().is_empty() {
+        tracing::error!(
+            "keep a connection open: in this build of DuckDB, mirrors end when the last one closes"
+        );
+    }
+    // Another process may change the catalog of a lake at any time, so that is never cached.
+    if let Some(tenancy) = tenancy
+        && !plan.target.lake
+    {
+        session.set_catalog_cache(Some(tenancy.cache.clone()));
+    }
+
+    if let Some(file) = &mut plan.call.config {
+        file.check(&session, &*source)?;
+    }
+    if plan.options.mirror.routing == Some(true) {
+        RouteServer::address_of(&source.identity())?;
+        access::check_listening(instance, "routing := true")?;
+    }
+    limits::lower(&session, &plan.options.duckdb).map_err(|error| plan.call.refusal(&error))?;
+
+    if let Some(mirror) = running::find(instance, &plan.target.schema, plan.call.is_resync()) {
+        drop(session);
+        running::check_matches(instance, &mirror, &plan, &source.identity())?;
+        if let Some(file) = &plan.call.config {
+            file.make_views(instance, &mirror)?;
+        }
+        return Ok(Attached {
+            mirror,
+            loaded: None,
+        });
+    }
+
+    let mirror = new_mirror(instance, &plan, source, &opener)?;
+    let loaded = load_and_start(instance, session, &mirror, &plan, tenancy)?;
+    Ok(Attached {
+        mirror,
+        loaded: Some(loaded),
+    })
+}
+
+/// Opens a mirror's source, once for each tier.
+struct SourceOpener<'a> {
+    instance: &'a Instance,
+    tenancy: Option<Tenancy<'a>>,
+    location: String,
+    branch: String,
+    keyfile: Option<String>,
+    capture: Option<Arc<FileCapture>>,
+}
+
+impl<'a> SourceOpener<'a> {
+    /// Checks that DuckDB may read the source. For a plain SQLite file, also starts its capture.
+    fn new(
+        instance: &'a Instance,
+        plan: &Plan,
+        tenancy: Option<Tenancy<'a>>,
+    ) -> Result<SourceOpener<'a>> {
+        let section = &plan.options.mirror;
+        let given = &plan.source;
+        access::check_store(instance, given, section.keyfile.as_deref())?;
+        let mut opener = SourceOpener {
+            instance,
+            tenancy,
+            location: given.clone(),
+            branch: maniac_source::branch_of(given, section.branch.clone())?,
+            keyfile: section.keyfile.clone(),
+            capture: None,
+        };
+        // A set of tenants follows a file only while it changes.
+        if tenancy.is_some() {
+            return Ok(opener);
+        }
+
+        if is_plain_file(Path::new(given)) {
+            let default = || {
+                default_store(Path::new(given))
+                    .to_string_lossy()
+                    .into_owned()
+            };
+            opener.location = section.store_dir.clone().unwrap_or_else(default);
+            access::check(instance, &opener.location)?;
+            opener.capture = Some(maniac_source::follow(
+                given,
+                &opener.location,
+                opener.keyfile.as_deref(),
+            )?);
+        } else if section.store_dir.is_some() {
+            return Err(Error::input(format!(
+                "store_dir needs a plain SQLite file, and {given} is none"
+            )));
+        }
+        Ok(opener)
+    }
+
+    fn open(&self) -> Result<Arc<dyn Source>> {
+        let keyfile = self.keyfile.as_deref();
+        match self.tenancy {
+            Some(tenancy) => {
+                tenancy
+                    .resources
+                    .open(self.instance, &self.location, &self.branch, keyfile)
+            }
+            None => {
+                maniac_source::open(&self.location, &self.branch, keyfile, self.capture.clone())
+            }
+        }
+    }
+}
+
+/// Creates the handle of the mirror, and within it that of its lake tier.
+fn new_mirror(
+    instance: &Instance,
+    plan: &Plan,
+    source: Arc<dyn Source>,
+    opener: &SourceOpener<'_>,
+) -> Result<Arc<Mirror>> {
+    let new = |target: &Target, settings, source, tier_role| {
+        let lake_lock = target.lake.then(|| instance.sessions.lake(&target.catalog));
+        let attachment = plan.attachment.clone();
+        Arc::new(Mirror::new(
+            attachment,
+            target.clone(),
+            settings,
+            source,
+            lake_lock,
+            tier_role,
+        ))
+    };
+    let mut tier_role = None;
+    if let Some(link) = &plan.link {
+        let lake_role = Some(TierRole::Lake(link.clone()));
+        let lake = new(&link.lake, lake_tier::SETTINGS, opener.open()?, lake_role);
+        tier_role = Some(TierRole::Hot(link.clone(), lake));
+    }
+    Ok(new(
+        &plan.target,
+        BatchOptions::of(&plan.options),
+        source,
+        tier_role,
+    ))
+}
+
+fn mirror_options(instance: &Arc<Instance>, plan: &Plan, identity: &Identity) -> MirrorOptions {
+    let options = &plan.options;
+    let base = options.mirror.base_mirror.clone();
+    MirrorOptions {
+        attachment: plan.attachment.clone(),
+        selection: options.selection(),
+        on_mismatch: options.mirror.on_mismatch,
+        maintenance: MaintenanceChange {
+            every: options
+                .maintenance
+                .maintenance_interval
+                .map(Interval::whole_seconds),
+            keep: options
+                .maintenance
+                .snapshot_retention
+                .map(Interval::whole_seconds),
+            thin_after: options.maintenance.thin_after.map(Interval::whole_seconds),
+        },
+        iceberg: options.maintenance.iceberg,
+        mappings: plan
+            .call
+            .config
+            .as_ref()
+            .map(|file| file.config.tables.clone()),
+        over: base.map(|base| fork_of(instance, base, identity, &plan.target)),
+        link: plan.link.clone(),
+        resync: plan.call.is_resync(),
+    }
+}
+
+fn load_and_start(
+    instance: &Arc<Instance>,
+    session: Lease,
+    mirror: &Arc<Mirror>,
+    plan: &Plan,
+    tenancy: Option<Tenancy<'_>>,
+) -> Result<Loaded> {
+    instance.add(mirror)?;
+    let mut reservation = NameReservation {
+        instance,
+        mirror,
+        is_kept: false,
+    };
+
+    // Load the tables, the lake tier first.
+    let mut options = mirror_options(instance, plan, &mirror.source.identity());
+    let progress = |table: &str, counter: Arc<CopyProgress>| mirror.copying(table, counter);
+    let progress_line = Progress::of(mirror);
+    let locate = |error| match &plan.call.config {
+        Some(file) => file.locate(error),
+        None => error,
+    };
+    let mut lake_tier = None;
+    if let Some((link, lake)) = mirror.tiers() {
+        let tier = lake_tier.insert(LakeTier::new(lake));
+        tier.attach(instance, link, &mut options, &progress)
+            .map_err(locate)?;
+    }
+    let (pipeline, tables) =
+        maniac_mirror::attach(session, mirror, options, &progress).map_err(locate)?;
+    drop(progress_line);
+    let version = pipeline.applier.version();
+    mirror.update(|report| {
+        tables
+            .iter()
+            .for_each(|table| report.record_mismatches(table.copied))
+    });
+
+    // Start the worker. From here on, a failure must stop it again.
+    match tenancy {
+        Some(tenancy) => tenancy.resources.workers.add(mirror, pipeline)?,
+        None => maniac_mirror::start(&instance.sessions, mirror, pipeline)?,
+    }
+    reservation.is_kept = true;
+    if let Err(error) = start_companions(instance, mirror, plan, lake_tier, version) {
+        mirror.stop();
+        instance.remove(mirror);
+        return Err(error);
+    }
+    mirror.back_up();
+    iceberg::publish_first(mirror);
+    Ok(Loaded { tables, version })
+}
+
+/// Starts the lake tier, the configured views and the router of a mirror whose worker runs.
+fn start_companions(
+    instance: &Arc<Instance>,
+    mirror: &Arc<Mirror>,
+    plan: &Plan,
+    lake_tier: Option<LakeTier>,
+    version: Version,
+) -> Result<()> {
+    if let Some(lake_tier) = lake_tier {
+        lake_tier.start(instance)?;
+    }
+    if let Some(file) = &plan.call.config {
+        file.catch_up(mirror, version)?;
+        file.make_views(instance, mirror)?;
+    }
+    if plan.options.mirror.routing == Some(true) {
+        instance.route_servers.start(mirror, &instance.sessions)?;
+    }
+    Ok(())
+}
+
+/// Reserves a mirror's name in the instance, and releases it if the attach fails.
+struct NameReservation<'a> {
+    instance: &'a Instance,
+    mirror: &'a Arc<Mirror>,
+    is_kept: bool,
+}
+
+impl Drop for NameReservation<'_> {
+    fn drop(&mut self) {
+        if !self.is_kept {
+            self.instance.remove(self.mirror);
+            self.mirror.mark_detached();
+        }
+    }
+}

@@ -1,0 +1,193 @@
+//! Resolves a call of `maniac_attach_all` against the set of tenants that it resumes, and stores
+//! the result.
+
+use maniac_duckdb_host::sessions::Lease;
+use maniac_mirror::stored::{StoredTenants, write_tenants};
+use maniac_model::config::{Attachment, Config, Document, Options, TenantDefinition};
+use maniac_model::error::{Error, Result};
+use maniac_sink::Target;
+
+use super::call::Call;
+use super::existing::{Candidate, Existing};
+use super::plan::unnamed_source;
+use crate::instance::Instance;
+
+/// A set of tenants that runs or is stored.
+pub struct ExistingSet {
+    pub existing: Existing,
+    /// The stored configuration for new tenants.
+    pub config: Option<String>,
+}
+
+/// The sets of tenants that this process runs, and those that attached databases have stored.
+pub struct KnownSets {
+    running: Vec<TenantDefinition>,
+    stored: Vec<StoredTenants>,
+}
+
+impl KnownSets {
+    pub fn read(instance: &Instance) -> Result<KnownSets> {
+        let listing = instance.list_detached()?;
+        if let Some(failure) = listing.failures.first() {
+            let message = format!(
+                "cannot tell which sets of tenants {} has: {}",
+                failure.database, failure.error
+            );
+            return Err(Error::with_kind(failure.error.kind(), message));
+        }
+        let running = instance
+            .tenant_sets()
+            .iter()
+            .map(|set| set.definition.clone())
+            .collect();
+        Ok(KnownSets {
+            running,
+            stored: listing.tenant_sets,
+        })
+    }
+
+    /// Returns the pattern that a call means, and the set that has its name or that pattern.
+    pub fn find(&self, call: &Call, given: &Options) -> Result<(String, Option<ExistingSet>)> {
+        let first = &call.first;
+        if let Some(name) = &given.mirror.schema {
+            return Ok((first.clone(), self.by_name(name, given)?));
+        }
+        let absolute = Attachment::absolute_source(first)?;
+        if let Some(name) = self.name_of_pattern(&absolute, given)? {
+            return Ok((first.clone(), self.by_name(&name, given)?));
+        }
+        let Some(set) = self.by_name(first, given)? else {
+            return Ok((first.clone(), None));
+        };
+        if set.existing.is_from_lake {
+            return Err(unnamed_source(first, &set.existing));
+        }
+        Ok((set.existing.attachment.source.clone(), Some(set)))
+    }
+
+    pub fn by_name(&self, name: &str, given: &Options) -> Result<Option<ExistingSet>> {
+        let has_name =
+            |definition: &&TenantDefinition| name_of(definition).eq_ignore_ascii_case(name);
+        if let Some(definition) = self.running.iter().find(has_name) {
+            let existing = Existing::of_attachment(definition.attachment.clone());
+            return Ok(Some(ExistingSet {
+                existing,
+                config: definition.config.clone(),
+            }));
+        }
+
+        let named = Vec::from_iter(
+            self.stored
+                .iter()
+                .filter(|set| set.name.eq_ignore_ascii_case(name)),
+        );
+        let candidates = named.iter().map(|set| Candidate {
+            database: set.database.clone(),
+            name: set.name.clone(),
+            attachment: Some(set.definition.attachment.clone()),
+        });
+        let Some(existing) = Existing::choose(candidates.collect(), given)? else {
+            return Ok(None);
+        };
+        let section = &existing.attachment.options.mirror;
+        let home = section.database.as_ref().or(section.lake.as_ref());
+        let chosen = named.iter().find(|set| Some(&set.database.name) == home);
+        let config = chosen.and_then(|set| set.definition.config.clone());
+        Ok(Some(ExistingSet { existing, config }))
+    }
+
+    /// Returns the name of the only set with this pattern, and with the call's `branches`.
+    fn name_of_pattern(&self, pattern: &str, given: &Options) -> Result<Option<String>> {
+        let stored = self.stored.iter().map(|set| &set.definition);
+        let mut names = Vec::new();
+        for definition in self.running.iter().chain(stored) {
+            let branches = &definition.attachment.options.tenants.branches;
+            let has_branches =
+                given.tenants.branches.is_none() || given.tenants.branches == *branches;
+            if has_branches && definition.attachment.has_source(pattern) {
+                names.push(name_of(definition));
+            }
+        }
+        names.sort_unstable();
+        names.dedup();
+        match names.as_slice() {
+            [] => Ok(None),
+            [name] => Ok(Some(name.to_string())),
+            several => Err(Error::input(format!(
+                "{pattern} has the sets of tenants {}: name one of them, or a new one, with schema := '...'",
+                several.join(", ")
+            ))),
+        }
+    }
+}
+
+fn name_of(definition: &TenantDefinition) -> &str {
+    definition
+        .attachment
+        .options
+        .mirror
+        .schema
+        .as_deref()
+        .unwrap_or_default()
+}
+
+impl ExistingSet {
+    /// Removes what the call replaces, and refuses a stored option that must not be trusted.
+    pub fn prepare_for(&mut self, call: &Call) -> Result<()> {
+        let stored = &mut self.existing.attachment.options;
+        if let Some(file) = &call.config {
+            // A tenant prefers the set's options to those of a configuration, so an old option
+            // would otherwise hide the new configuration's value.
+            let mut keys = file.config.options.keys();
+            keys.retain(|key| {
+                !["mirror.schema", "mirror.lake", "mirror.database"].contains(&key.as_str())
+            });
+            *stored = stored.without(&keys);
+        }
+
+        let key = "tenants.tenant_config";
+        let is_decided =
+            call.options().has(key) || call.arguments.reset.iter().any(|reset| reset == key);
+        if let Some(path) = &stored.tenants.tenant_config
+            && self.existing.is_from_lake
+            && !is_decided
+        {
+            return Err(Error::input(format!(
+                "the set is stored in a lake, which others may write, so the call must name its files. The lake \
+                 says that it has tenant_config := '{path}': give that again, or tenant_config := NULL"
+            )));
+        }
+        Ok(())
+    }
+}
+
+/// Returns the text in which a set stores its configuration.
+pub fn config_text(config: &Config) -> Result<String> {
+    let options = config.options.with_absolute_paths()?;
+    Ok(Config {
+        options,
+        ..config.clone()
+    }
+    .to_text())
+}
+
+/// Removes the key file from a stored configuration, which a lake must neither hold nor supply.
+pub fn without_keyfile(text: &str) -> Result<String> {
+    let mut config = Document::stored(text).read()?;
+    config.options.mirror.keyfile = None;
+    Ok(config.to_text())
+}
+
+/// Stores a set's definition in its own schema.
+pub fn write(session: &Lease, target: &Target, definition: &TenantDefinition) -> Result<()> {
+    let mut stored = definition.clone();
+    if target.lake {
+        stored.attachment.options.mirror.keyfile = None;
+        stored.config = definition
+            .config
+            .as_deref()
+            .map(without_keyfile)
+            .transpose()?;
+    }
+    write_tenants(session, target, &stored)
+}

@@ -1,0 +1,63 @@
+//! The result of the functions that load a mirror's tables: a row for each table.
+
+use maniac_base::Version;
+use maniac_duckdb_host::{Field, Kind, Rows};
+use maniac_mirror::{LoadedTable, Mirror, MirrorSummary};
+use maniac_model::error::Result;
+use parking_lot::Mutex;
+
+use crate::instance::Instance;
+
+pub const COLUMNS: &[(&str, Kind)] = &[
+    ("table_name", Kind::Text),
+    ("rows", Kind::Integer),
+    ("version", Kind::Integer),
+    ("warnings", Kind::Text),
+];
+
+/// Returns a row for each of these tables.
+pub fn rows(mirror: &Mirror, tables: Vec<LoadedTable>, version: Version) -> Rows {
+    let report = mirror.report();
+    Box::new(tables.into_iter().map(move |table| {
+        let warnings = Field::optional(report.warnings_of(Some(&table.table)));
+        Ok(vec![
+            Field::text(table.table),
+            Field::Integer(table.copied.rows as i64),
+            Field::Integer(version.0 as i64),
+            warnings,
+        ])
+    }))
+}
+
+/// Returns the result of an attach, which also names the stopped tables. Those have no version.
+pub fn with_stopped(mirror: &Mirror, tables: Vec<LoadedTable>, version: Version) -> Rows {
+    let stopped = mirror
+        .report()
+        .stopped
+        .into_iter()
+        .map(|(source, stopped)| {
+            Ok(vec![
+                Field::text(stopped.table.unwrap_or(source)),
+                Field::Null,
+                Field::Null,
+                Field::text(format!(
+                    "the table has stopped, and lacks later commits: {}",
+                    stopped.reason
+                )),
+            ])
+        });
+    Box::new(rows(mirror, tables, version).chain(stopped))
+}
+
+/// Reads the version, the options and the row counts of a running mirror.
+pub fn summary(instance: &Instance, mirror: &Mirror) -> Result<MirrorSummary> {
+    let session = instance.sessions.lease()?;
+    let _lake = mirror.lake_lock.as_deref().map(Mutex::lock);
+    MirrorSummary::read(&session, &mirror.target)
+}
+
+/// Returns the result of an attach, with the rows that a running mirror has now.
+pub fn current(instance: &Instance, mirror: &Mirror) -> Result<Rows> {
+    let summary = summary(instance, mirror)?;
+    Ok(with_stopped(mirror, summary.tables, summary.state.version))
+}

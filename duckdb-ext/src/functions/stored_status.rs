@@ -1,0 +1,157 @@
+//! Describes the mirrors that an attached database has stored, and that this process does not run.
+
+use std::collections::HashMap;
+
+use maniac_duckdb_host::Field;
+use maniac_mirror::stored::StoredMirror;
+use maniac_model::config::Attachment;
+use maniac_sink::state::State;
+use maniac_sink::{Owner, new_owner};
+
+use crate::instance::Instance;
+
+/// Some columns of `maniac_status`, with their names.
+type SparseRow = Vec<(&'static str, Field)>;
+
+/// The part of `maniac_status` about mirrors that do not run in this process.
+#[derive(Default)]
+pub struct StoredStatus {
+    pub rows: Vec<SparseRow>,
+    /// Says which mirrors could not be listed, if there may be any.
+    pub omission: Option<String>,
+}
+
+/// Describes the stored mirrors with this name, or all of them.
+pub fn read(instance: &Instance, name: Option<&str>) -> StoredStatus {
+    let listing = match instance.list_detached() {
+        Ok(listing) => listing,
+        Err(error) => {
+            let omission = Some(format!(
+                "the mirrors that do not run in this process are not listed: {error}"
+            ));
+            return StoredStatus {
+                rows: Vec::new(),
+                omission,
+            };
+        }
+    };
+    let omissions = listing.failures.iter().map(|failure| {
+        format!(
+            "other mirrors that {} may have are not listed: {}",
+            failure.database, failure.error
+        )
+    });
+    let omission = omissions.reduce(|all, omission| format!("{all}; {omission}"));
+
+    let mut mirrors = listing.mirrors;
+    mirrors.retain(|mirror| name.is_none_or(|name| mirror.name.eq_ignore_ascii_case(name)));
+    let generations = last_generations(instance, &mirrors);
+    let mut rows = Vec::new();
+    for mirror in &mirrors {
+        // A tiered mirror has one row, that of its native tier.
+        if mirror.database.is_lake && mirrors.iter().any(|hot| are_tiers(hot, mirror)) {
+            continue;
+        }
+        let mut row = describe(mirror, generations[&mirror.name.to_lowercase()]);
+        let lake = mirrors.iter().find(|lake| are_tiers(mirror, lake));
+        if let Some(Ok(state)) = lake.map(|lake| &lake.state) {
+            row.push(("flushed_version", Field::Integer(state.version.0 as i64)));
+        }
+        rows.push(row);
+    }
+    StoredStatus { rows, omission }
+}
+
+fn attachment_of(mirror: &StoredMirror) -> Attachment {
+    let state = mirror.state.as_ref().ok();
+    state
+        .and_then(|state| state.attachment().ok())
+        .unwrap_or_default()
+}
+
+/// Returns the highest number of moves for each lower-case name.
+fn last_generations(instance: &Instance, stored: &[StoredMirror]) -> HashMap<String, u32> {
+    let mut generations = HashMap::new();
+    for mirror in stored {
+        let running = instance
+            .mirror(&mirror.name)
+            .map_or(0, |running| running.attachment.generation);
+        let last = generations
+            .entry(mirror.name.to_lowercase())
+            .or_insert(running);
+        *last = attachment_of(mirror).generation.max(*last);
+    }
+    generations
+}
+
+fn are_tiers(hot: &StoredMirror, lake: &StoredMirror) -> bool {
+    if hot.database.is_lake || !lake.database.is_lake || !hot.name.eq_ignore_ascii_case(&lake.name)
+    {
+        return false;
+    }
+    let hot = attachment_of(hot);
+    let lake = attachment_of(lake);
+    hot.options.is_tiered() && lake.options.is_tiered() && hot.generation == lake.generation
+}
+
+fn describe(mirror: &StoredMirror, last_generation: u32) -> SparseRow {
+    let target = format!("{}.{}", mirror.database.name, mirror.name);
+    let mut row = vec![
+        ("mirror", Field::text(&mirror.name)),
+        ("target", Field::text(target)),
+    ];
+    let state = match &mirror.state {
+        Ok(state) => state,
+        Err(error) => {
+            row.push(("state", Field::text("Error")));
+            row.push(("error_kind", Field::text(error.kind().codes().name)));
+            row.push(("last_error", Field::text(error.to_string())));
+            return row;
+        }
+    };
+
+    let attachment = attachment_of(mirror);
+    let (name, warning) = if attachment.generation < last_generation {
+        (
+            "Moved",
+            "the mirror has moved to another database, and these tables no longer change",
+        )
+    } else if may_run_elsewhere(mirror, state) {
+        (
+            "Elsewhere",
+            "another process has attached the mirror, and the tables change while it runs",
+        )
+    } else {
+        (
+            "Detached",
+            "the tables do not change until the mirror is attached",
+        )
+    };
+    let source = if attachment.source.is_empty() {
+        state.location.clone()
+    } else {
+        attachment.source
+    };
+    row.extend([
+        ("source", Field::Text(source)),
+        ("branch", Field::text(&state.branch)),
+        ("state", Field::text(name)),
+        ("applied_version", Field::Integer(state.version.0 as i64)),
+        (
+            "last_commit_at",
+            state
+                .committed_ms
+                .map_or(Field::Null, |ms| Field::Integer(ms * 1000)),
+        ),
+        ("warnings", Field::text(warning)),
+    ]);
+    row
+}
+
+/// Only a lake can be written by another process. One on another machine cannot be checked.
+fn may_run_elsewhere(mirror: &StoredMirror, state: &State) -> bool {
+    let Some(owner) = Owner::parse(&state.owner) else {
+        return false;
+    };
+    mirror.database.is_lake && (maniac_sink::is_alive(&owner) || owner.host != new_owner().host)
+}
