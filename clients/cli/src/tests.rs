@@ -149,8 +149,12 @@ fn mirrors_and_publishers_are_checked() {
         ("[[mirror]]\n", "", "either `file`"),
         ("[[mirror]]\n", "file = 'other.db'", "no [[database]]"),
         (MIRROR, MIRROR, "same `name`"),
-        (MIRROR, "options = { mod = 1 }", "`mod`"),
-        (MIRROR, "options = { hot_for = '1 day' }", "need a `lake`"),
+        (
+            MIRROR,
+            "options = { mod = 1 }",
+            "mod: there is no such option",
+        ),
+        (MIRROR, "options = { tiered = true }", "tiers need a lake"),
         (MIRROR, "quack = {}", "token_file"),
         (
             MIRROR,

@@ -127,10 +127,7 @@ impl Args {
                         if value.is_null() {
                             continue;
                         }
-                        let is_null = ffi::duckdb_is_null_value(value);
-                        let field = take_value(value, *kind);
-                        args.named
-                            .push((name, if is_null { Field::Null } else { field }));
+                        args.named.push((name, take_value(value, *kind)));
                     }
                 }
             }

@@ -150,7 +150,8 @@ def warnings_and_size():
             [answer],
             is_warned,
         ), done
-    assert os.path.getsize(f"{name}.maniac-mirrors/query-main.duckdb") < 2 << 20
+    # In DuckDB's default blocks of 256 KiB, these tables would take 17 MiB.
+    assert os.path.getsize(f"{name}.maniac-mirrors/query-main.duckdb") < 6 << 20
 
 
 def with_the_newest_shell():

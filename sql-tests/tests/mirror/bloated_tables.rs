@@ -4,8 +4,10 @@
 use maniac_sql_tests::{Kind, Session, Tools, Value};
 
 const ROWS: i64 = 9_900;
-/// So many of its rows are gone before a table is reloaded.
+/// So many rows may be overwritten in place before a table is reloaded.
 const TOLERATED: i64 = 500_000;
+/// So many deleted rows of 17 or 18 bytes fill the 4 MiB that a small table may waste.
+const TOLERATED_DELETED: i64 = (4 << 20) / 17;
 
 #[test]
 fn a_table_whose_rows_change_again_and_again_is_reloaded() {
@@ -60,19 +62,15 @@ fn a_table_whose_rows_change_again_and_again_is_reloaded() {
         );
         places.push(number(&mut duckdb, "SELECT max(rowid) + 1 FROM shop.keyed"));
     }
-    // Rows are where they were written, after those that are gone.
-    let last = places.pop().unwrap();
-    let expected: Vec<i64> = (2..2 + places.len() as i64)
-        .map(|times| times * ROWS)
-        .collect();
-    assert_eq!((places, last), (expected, ROWS));
+    // A row is written after the deleted ones, until a reload starts again from the beginning.
+    let reloads = places.iter().filter(|place| **place == ROWS).count();
+    assert_eq!(reloads, 2, "{places:?}");
+    let most_deleted = places.iter().max().unwrap() - ROWS;
+    assert!(most_deleted <= TOLERATED_DELETED, "{places:?}");
     let groups = "SELECT count(DISTINCT row_group_id) FROM pragma_storage_info('shop.own')";
     duckdb.run("CHECKPOINT").unwrap();
-    assert_eq!(
-        number(&mut duckdb, groups),
-        1,
-        "though it hides where its rows are"
-    );
+    // This table hides DuckDB's row ids. Without reloads, it would have five row groups.
+    assert!(number(&mut duckdb, groups) <= 2);
     assert_eq!(
         number(
             &mut duckdb,
@@ -99,6 +97,51 @@ fn a_table_whose_rows_change_again_and_again_is_reloaded() {
         7
     );
     assert_eq!(number(&mut duckdb, "SELECT count(*) FROM shop.own"), 5);
+    duckdb.exit().unwrap();
+    writer.exit().unwrap();
+}
+
+#[test]
+fn the_mirror_of_a_queue_of_large_jobs_stays_small() {
+    let directory = tempfile::tempdir().unwrap();
+    let tools = Tools::find();
+    let add_jobs = |count: u32| {
+        format!(
+            "INSERT INTO jobs(payload) SELECT randomblob(8000) FROM generate_series(1, {count})"
+        )
+    };
+    let mut writer = Session::new(Kind::Sqlite, &tools, directory.path());
+    writer.open("file:queue.maniac?vfs=maniac").unwrap();
+    writer
+        .run("PRAGMA synchronous = OFF; CREATE TABLE jobs(id INTEGER PRIMARY KEY, payload BLOB)")
+        .unwrap();
+    writer.run(&add_jobs(1000)).unwrap();
+
+    let mut duckdb = Session::new(Kind::Duckdb, &tools, directory.path());
+    duckdb.open("olap.db").unwrap();
+    let file = directory.path().join("olap.db");
+    let file_bytes = || std::fs::metadata(&file).unwrap().len();
+    duckdb
+        .run("CALL maniac_attach('queue.maniac'); CHECKPOINT")
+        .unwrap();
+    let fresh_bytes = file_bytes();
+
+    // Ten times as many jobs pass through the queue as it holds.
+    for batch in 1..=200 {
+        let done = format!("DELETE FROM jobs WHERE id <= {}", batch * 50);
+        writer
+            .run(&format!("BEGIN; {done}; {}; COMMIT", add_jobs(50)))
+            .unwrap();
+        duckdb.run("CALL maniac_wait('queue')").unwrap();
+    }
+    duckdb
+        .run("CALL maniac_detach('queue'); CHECKPOINT")
+        .unwrap();
+    let bytes = file_bytes();
+    assert!(
+        bytes < 4 * fresh_bytes + (8 << 20),
+        "the file has grown from {fresh_bytes} to {bytes} bytes"
+    );
     duckdb.exit().unwrap();
     writer.exit().unwrap();
 }

@@ -167,7 +167,8 @@ def stores():
     assert db("SELECT state FROM maniac_tenants() WHERE tenant = 'acme'") == [("Detached",)]
     db(attach)
     assert len(db("CALL maniac_detach('tenants')")) == 2
-    assert db("FROM maniac_tenants()") == db("FROM maniac_status()") == []
+    assert db("FROM maniac_tenants()") == []
+    assert db("SELECT DISTINCT state FROM maniac_status()") == [("Detached",)]
     assert db("SELECT count(*) FROM tenants.orders") == [(3,)]
     db.close()
 
@@ -213,26 +214,29 @@ def errors():
         ("'tenants/a.maniac'", "has no wildcard"),
         ("'nowhere/*'", "cannot list the tenants"),
         ("'tenants/*', threads := 0", "out of range"),
-        ("'tenants/*', mode := 'fast'", "is not known"),
+        ("'tenants/*', mode := 'fast'", "unknown value `fast`"),
         ("'tenants/*', thin_after := '1 day'", "give lake"),
         ("'tenants/*', tenant_config := 'a.toml'", "{tenant}"),
         ("'tenants/a.maniac', branches := '*', branch := 'main'", "leave branch"),
     ]:
         db.fails(f"CALL maniac_attach_all({arguments})", text)
     db("CALL maniac_attach_all('tenants/*.maniac', combine := true)")
-    db.fails("CALL maniac_attach_all('tenants/*.maniac')", "with other arguments")
+    db("CALL maniac_attach_all('tenants/*.maniac')")
+    db.fails("CALL maniac_attach_all('tenants/*.maniac', combine := false)", "combine is true")
     db.fails(
         "CALL maniac_attach('tenants/a.maniac', schema := 'tenants')", "a set of tenants named"
     )
     db.fails("CALL maniac_wait('tenants', version := 1)", "its own versions")
     write("tenants/A.maniac", ORDERS)
     db.fails("CALL maniac_wait('tenants')", "would share a schema")
-    assert db("SELECT tenant FROM tenants.orders") == [("a",)]
+    db.fails("FROM tenants.orders", "of the tenant A", "add WHERE tenant <> 'A'")
+    others = "SELECT tenant FROM tenants.orders WHERE tenant <> 'A'"
+    assert db(others) == [("a",)]
     os.rename("tenants", "moved")
     db.reaches(
         "SELECT error_kind NOT NULL FROM maniac_tenants() WHERE tenant IS NULL", db("SELECT true")
     )
-    assert db("SELECT tenant FROM tenants.orders") == [("a",)]
+    assert db(others) == [("a",)]
     db("SET enable_external_access = false")
     db.fails("CALL maniac_attach_all('moved/*')", "enable_external_access")
     db.close()
@@ -250,11 +254,13 @@ def mappings():
         "tenant_config := '{tenant}.toml')"
     )
     assert db("SELECT tenant FROM maniac_tenants() WHERE state = 'Error'") == [("c",), ("d",)]
-    assert db("FROM tenants.orders ORDER BY ALL") == [("a", 1, None), ("b", 1, 10)]
+    working = "FROM tenants.orders WHERE tenant NOT IN ('c', 'd') ORDER BY ALL"
+    assert db(working) == [("a", 1, None), ("b", 1, 10)]
     os.remove("c.toml")
     db("CALL maniac_map('tenants__a', 'orders', computed := {total: 'amount * 2'})")
     db.reaches(
-        "SELECT tenant, total FROM tenants.orders ORDER BY ALL", [("a", 20), ("b", 10), ("c", None)]
+        "SELECT tenant, total FROM tenants.orders WHERE tenant <> 'd' ORDER BY ALL",
+        [("a", 20), ("b", 10), ("c", None)],
     )
     db.close()
 
@@ -270,10 +276,12 @@ def combined_rows():
         "CALL maniac_attach_all('tenants/*.maniac', combine := true)"
     )
     assert db("SELECT tenant FROM maniac_tenants() WHERE state = 'Error'") == [("b",)]
-    assert db("SELECT tenant FROM tenants.orders ORDER BY ALL") == [("a",), ("c",)]
+    db.fails("SELECT count(*) FROM tenants.orders", "of the tenant b", "add WHERE tenant <> 'b'")
+    others = "SELECT tenant FROM tenants.orders WHERE tenant <> 'b' ORDER BY ALL"
+    assert db(others) == [("a",), ("c",)]
     shutil.rmtree("tenants/b.maniac")
     db("CALL maniac_detach('tenants__c'); DROP SCHEMA tenants__c CASCADE")
-    assert db("SELECT tenant FROM tenants.orders") == [("a",)]
+    db.reaches("SELECT tenant FROM tenants.orders", [("a",)])
     db(
         "CALL maniac_map('tenants__a', 'orders', computed := {total: 'amount * 2'}); CALL maniac_wait('tenants')"
     )

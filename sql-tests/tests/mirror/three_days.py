@@ -171,7 +171,8 @@ def attach_by_name(shell, target, changed):
 def check_mirror(shell, target, source, batch_size):
     """The queries do not wait, because the attach has promised current rows."""
     for table in target.tables:
-        assert shell(TOTALS.format(table)) == source.totals(), table
+        totals = shell(TOTALS.format(table))
+        assert totals == source.totals(), (table, totals)
     assert shell("SELECT count(*) FROM duckdb_tables() WHERE table_name = 'secrets'") == ["0"]
 
     (status,) = shell("SELECT mirror, state FROM maniac_status()")
@@ -249,14 +250,14 @@ INVALID_OPTIONS = [
 #: The same for a tiered mirror.
 INVALID_TIER_OPTIONS = [
     ("dirty_percent = 101", "dirty_percent := 101", "dirty_percent: "),
-    ("flush_rows = 0", "flush_rows := 0", "flush_rows: "),
+    ("flush_interval = '1 ms'", "flush_interval := '1 ms'", "at least 1 second"),
     ("cold_after = '1 day'", "cold_after := '1 day'", "cold_path"),
     ("cold_path = 'relative'", "cold_path := 'relative'", "cold_path: "),
     ("temperature_rows = 5", "temperature_rows := 5", "temperature_half_life"),
     (
         "keep_hot = { orders = 'every Smarch: true' }",
         "keep_hot := {orders: 'every Smarch: true'}",
-        "Smarch",
+        "not a valid schedule",
     ),
 ]
 
@@ -274,12 +275,12 @@ def invalid_options():
 
     with contextlib.closing(Lake().open()) as shell:
         for setting, argument, expected in INVALID_OPTIONS:
-            assert expected in check_with_command(f"options = {{ {setting} }}", code=2), setting
+            assert expected in check_with_command(f"options = {{ {setting} }}", code=1), setting
             sql = f"CALL maniac_attach('sales.maniac', {argument})"
             assert expected in refusal_of(shell, sql), argument
         for setting, argument, expected in INVALID_TIER_OPTIONS:
             settings = f"{lake}\noptions = {{ tiered = true, {setting} }}"
-            assert expected in check_with_command(settings, code=2), setting
+            assert expected in check_with_command(settings, code=1), setting
             sql = f"CALL maniac_attach('sales.maniac', lake := 'lake', tiered := true, {argument})"
             assert expected in refusal_of(shell, sql), argument
         assert shell("FROM maniac_status()") == []

@@ -77,7 +77,8 @@ impl TierPlanner {
         let time = rules.age_column.get(name).map(|column| {
             time_column(&lake.table, column).ok_or_else(|| {
                 Error::input(format!(
-                    "age_column: {name} has no DATE or TIMESTAMP that is called {column}"
+                    "age_column: {name} has no DATE or TIMESTAMP that is called {column}. The mirror \
+                     remembers this option, so give another value, or age_column := NULL"
                 ))
             })
         });
@@ -122,7 +123,8 @@ impl TierPlanner {
                 Error::Database { .. } => {
                     let reason = error.summary();
                     Error::input(format!(
-                        "keep_hot: {} fails on {name}: {reason}",
+                        "keep_hot: {} fails on {name}: {reason}. The mirror remembers this option, \
+                         so give another value, or keep_hot := NULL",
                         literal(rule.condition.trim())
                     ))
                 }

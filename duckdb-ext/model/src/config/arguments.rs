@@ -129,6 +129,8 @@ fn value_of(field: &Field) -> Result<Option<Value>, &'static str> {
         Field::Double(number) => (*number).into(),
         Field::Boolean(is_on) => (*is_on).into(),
         Field::Texts(texts) => texts.clone().into(),
+        // An argument of any type gives NULL as its only member, which has no name.
+        Field::Values(members) if members == &[(String::new(), SqlValue::Null)] => return Ok(None),
         Field::Values(members) => Value::Table(table_of(members)?),
     }))
 }

@@ -2,10 +2,10 @@
 //!
 //! `docs/format.md` describes the stored form. Anyone who can write to a lake can change it there.
 
-use std::path::Path;
+use std::path::{Component, Path, PathBuf};
 
 use maniac_base::{SourceKind, SourceName};
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, Serializer};
 
 use super::options::{Options, is_default};
 use crate::error::{Error, Result};
@@ -23,6 +23,7 @@ pub struct Attachment {
     #[serde(skip_serializing_if = "is_default")]
     pub is_tenant: bool,
     /// The options that calls have given, with absolute paths.
+    #[serde(serialize_with = "serialize_given")]
     pub options: Options,
 }
 
@@ -70,11 +71,16 @@ impl Attachment {
         Ok(format!("{base}?{}", settings.join("&")))
     }
 
-    /// Returns true if `source`, in its stored form, names this source. The settings of a URL do
-    /// not count.
+    /// Returns true if `source`, in its stored form, names this source, also through a symbolic
+    /// link. The settings of a URL do not count.
     pub fn has_source(&self, source: &str) -> bool {
         match (SourceName::parse(&self.source), SourceName::parse(source)) {
-            (Ok(own), Ok(other)) => own.location == other.location,
+            (Ok(own), Ok(other)) if own.location == other.location => true,
+            (Ok(own), Ok(other))
+                if own.kind == SourceKind::Path && other.kind == SourceKind::Path =>
+            {
+                is_same_file(Path::new(&self.source), Path::new(source))
+            }
             _ => false,
         }
     }
@@ -106,7 +112,40 @@ fn absolute(path: &str) -> Result<String> {
         return Ok(String::new());
     }
     match std::path::absolute(Path::new(path)) {
-        Ok(absolute) => Ok(absolute.to_string_lossy().into_owned()),
+        Ok(absolute) => Ok(without_parent_steps(&absolute)
+            .to_string_lossy()
+            .into_owned()),
         Err(error) => Err(Error::input(format!("{path}: {error}"))),
     }
+}
+
+/// Resolves each `..`, so that the path still works after the working directory has been deleted.
+/// Symbolic links after the last one stay, because a deployment may point them elsewhere.
+fn without_parent_steps(path: &Path) -> PathBuf {
+    let mut resolved = PathBuf::new();
+    for component in path.components() {
+        resolved.push(component);
+        if component == Component::ParentDir
+            && let Ok(real) = resolved.canonicalize()
+        {
+            resolved = real;
+        }
+    }
+    resolved
+}
+
+fn is_same_file(first: &Path, second: &Path) -> bool {
+    match (first.canonicalize(), second.canonicalize()) {
+        (Ok(first), Ok(second)) => first == second,
+        _ => false,
+    }
+}
+
+/// Leaves out the options that are not given, which a release that lacks one would refuse.
+fn serialize_given<S: Serializer>(
+    options: &Options,
+    serializer: S,
+) -> std::result::Result<S::Ok, S::Error> {
+    let given = toml::Table::try_from(options).map_err(serde::ser::Error::custom)?;
+    given.serialize(serializer)
 }

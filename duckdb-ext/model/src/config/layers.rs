@@ -45,8 +45,11 @@ impl Options {
         value: Value,
     ) -> Result<(), OptionError> {
         let entry = ((section.to_owned(), name.to_owned()), value);
-        let single = Options::from_entries([entry])
-            .map_err(|error| OptionError::new(format!("{section}.{name}"), error.message()))?;
+        let single = Options::from_entries([entry]).map_err(|error| {
+            // "Variant" is serde's word for one of an option's choices.
+            let message = error.message().replace("unknown variant", "unknown value");
+            OptionError::new(format!("{section}.{name}"), message)
+        })?;
         *self = single.or(self);
         Ok(())
     }

@@ -170,8 +170,9 @@ impl Existing {
             Kind::Exists,
             format!(
                 "the mirror {name} is in {left}, and this call would continue it only in {}. To resume it, leave \
-                 lake, database and tiered out. To move it, add move := true, after which the tables of \
-                 {left}.{name} stop changing. For a second mirror, choose another name with schema := '...'",
+                 lake, database and tiered out. To move it, detach it if it runs, and add \
+                 move := true, after which the tables of {left}.{name} stop changing. For a second \
+                 mirror, choose another name with schema := '...'",
                 chosen.join(" and ")
             ),
         ))

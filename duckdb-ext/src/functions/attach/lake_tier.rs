@@ -84,7 +84,8 @@ impl LakeTier {
             {
                 let known: Vec<&str> = attached.iter().map(|known| known.table.as_str()).collect();
                 return Err(Error::input(format!(
-                    "{parameter}: the mirror has no table {table}, only {}",
+                    "{parameter}: the mirror has no table {table}, only {}. The mirror remembers this \
+                     option, so give another value, or {parameter} := NULL",
                     known.join(", ")
                 )));
             }

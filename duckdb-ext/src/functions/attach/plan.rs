@@ -6,7 +6,7 @@ use std::sync::Arc;
 use maniac_base::{Kind, SourceName};
 use maniac_duckdb_host::Session;
 use maniac_duckdb_host::sessions::Lease;
-use maniac_follow::is_plain_file;
+use maniac_follow::{default_store, is_plain_file};
 use maniac_mirror::stored::find_mirrors;
 use maniac_model::config::{Attachment, Interval, Options, Scope, TierRules};
 use maniac_model::error::{Error, Result};
@@ -171,7 +171,7 @@ impl Finder<'_> {
         let mut names = Vec::new();
         for attachment in attachments {
             let has_branch = attachment.options.mirror.branch.as_ref() == Some(&branch);
-            if !attachment.is_tenant && has_branch && attachment.has_source(&absolute) {
+            if !attachment.is_tenant && has_branch && is_mirror_of(&attachment, &absolute) {
                 names.extend(attachment.options.mirror.schema);
             }
         }
@@ -186,6 +186,18 @@ impl Finder<'_> {
             ))),
         }
     }
+}
+
+/// Returns true if a mirror has this source. A plain file and its default store are one source.
+fn is_mirror_of(attachment: &Attachment, source: &str) -> bool {
+    let store_of = |file: &str| {
+        default_store(Path::new(file))
+            .to_string_lossy()
+            .into_owned()
+    };
+    attachment.has_source(source)
+        || attachment.has_source(&store_of(source))
+        || store_of(&attachment.source) == source
 }
 
 /// Returns the source of a mirror that a call has named by its name.
