@@ -622,6 +622,22 @@ pub fn claim(
     }
 }
 
+/// Replaces the column `attachment` of a mirror that does not run.
+///
+/// # Errors
+/// Fails if DuckDB rejects a statement.
+pub fn write_attachment(session: &Session, target: &Target, attachment: &Attachment) -> Result<()> {
+    let table = target.table(STATE_TABLE);
+    if !read(session, target)?.has_attachment() {
+        session.run(&sql!(
+            "ALTER TABLE {table} ADD COLUMN IF NOT EXISTS attachment VARCHAR"
+        ))?;
+    }
+    let text = serde_json::to_string(attachment).map_err(Error::source)?;
+    session.run(&sql!("UPDATE {table} SET attachment = {}", literal(&text)))?;
+    Ok(())
+}
+
 /// Stores the version and clears the owner, so that the next applier needs no liveness check. Does
 /// nothing if another applier owns the mirror.
 ///

@@ -6,6 +6,7 @@ use crate::instance::Instance;
 use maniac_duckdb_host::{Args, BoundQuery, Kind, Parameter, QueryFunction};
 use maniac_mirror::{AllBranchesQuery, BranchDifference};
 use maniac_model::error::{Error, Result};
+use maniac_model::source::Identity;
 
 pub static BRANCH_DIFF: QueryFunction<Instance> = QueryFunction {
     name: "maniac_branch_diff",
@@ -64,10 +65,30 @@ fn all_branches(instance: &Arc<Instance>, args: &Args) -> Result<Box<dyn BoundQu
     }
     let excluded = args.texts("exclude_branches");
     mirrors.retain(|mirror| !excluded.contains(&mirror.source.identity().branch));
+    let mut answered = excluded.to_vec();
+    answered.extend(mirrors.iter().map(|mirror| mirror.source.identity().branch));
+    check_detached(instance, &chosen, &answered)?;
     mirrors.sort_by(|a, b| a.name.cmp(&b.name));
     Ok(Box::new(AllBranchesQuery {
         sessions: instance.sessions.clone(),
         mirrors,
         asked,
     }))
+}
+
+/// Fails if a stored mirror of the store does not run, and its branch is not among `answered`.
+fn check_detached(instance: &Instance, store: &Identity, answered: &[String]) -> Result<()> {
+    for stored in instance.list_detached()?.mirrors {
+        let Ok(state) = stored.state else {
+            continue;
+        };
+        if state.store == store.store && !answered.contains(&state.branch) {
+            return Err(Error::input(format!(
+                "the answer would lack the branch {0}, whose mirror {1} is detached: resume it with \
+                 maniac_attach, drop its schema, or leave the branch out with exclude_branches := ['{0}']",
+                state.branch, stored.name
+            )));
+        }
+    }
+    Ok(())
 }

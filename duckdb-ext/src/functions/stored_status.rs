@@ -111,7 +111,8 @@ fn describe(mirror: &StoredMirror, last_generation: u32) -> SparseRow {
     };
 
     let attachment = attachment_of(mirror);
-    let (name, warning) = if attachment.generation < last_generation {
+    let has_moved = attachment.moved_to.is_some() || attachment.generation < last_generation;
+    let (name, warning) = if has_moved {
         (
             "Moved",
             "the mirror has moved to another database, and these tables no longer change",

@@ -137,9 +137,12 @@ pub fn shown(duckdb: &mut Session, schema: &str, at: &str) -> Result<Shown, Fail
     for table in tables.values_mut() {
         table.read(duckdb, &format!("{schema}.{}{at}", quote(&table.name)))?;
     }
-    let rejects = duckdb.run(&format!(
+    let rejects = match duckdb.run(&format!(
         "SELECT table_name, column_name, hex(value), value_type FROM {schema}._maniac_rejects{at} ORDER BY ALL"
-    ))?;
+    )) {
+        Err(failure) if lacks_rejects_table(&failure) => Vec::new(),
+        outcome => outcome?,
+    };
     let mut rejects: Vec<[String; 4]> = rejects
         .into_iter()
         .filter_map(|row| row.iter().map(plain).collect::<Vec<_>>().try_into().ok())
@@ -451,7 +454,9 @@ pub fn strays(duckdb: &mut Session, schema: &str, shown: &Shown) -> Result<Vec<S
         literal(name)
     ))?;
     let mut listed: Vec<String> = listed.iter().flatten().map(plain).collect();
-    let own = ["_maniac_state", "_maniac_columns", "_maniac_rejects"].map(String::from);
+    // This table exists only once it is needed, and its rows are compared elsewhere.
+    listed.retain(|name| name != "_maniac_rejects");
+    let own = ["_maniac_state", "_maniac_columns"].map(String::from);
     let mut expected: Vec<String> = shown
         .tables
         .values()
@@ -489,4 +494,9 @@ pub fn version_in_lake(schema: &str) -> String {
          FROM lake.snapshots() WHERE snapshot_id <= (SELECT id FROM lake.current_snapshot())) \
          WHERE info->>'schema' = '{schema}'"
     )
+}
+
+/// Returns true if a query has failed because the mirror has not yet needed its table of rejects.
+pub fn lacks_rejects_table(failure: &Failure) -> bool {
+    matches!(failure, Failure::Refused(text) if text.contains("_maniac_rejects does not exist"))
 }

@@ -398,8 +398,15 @@ impl Mapping {
         columns: &[Column],
         rows: &str,
         schema: &str,
+        has_rejects: bool,
     ) -> Option<String> {
         let (names, expected) = self.query(columns, rows)?;
+        let rejects = if has_rejects {
+            let name = literal(self.shown_as(table));
+            format!("SELECT count(*) FROM {schema}._maniac_rejects WHERE table_name = {name}")
+        } else {
+            "0".to_owned()
+        };
         let there = format!("{schema}.{}", quote(self.shown_as(table)));
         let condition = self.where_true();
         let fails = |expression: &Expression| format!("TRY(({}) IS NULL) IS NULL", expression.text);
@@ -415,8 +422,7 @@ impl Mapping {
         Some(format!(
             "SELECT (SELECT count(*) FROM (FROM {there} EXCEPT ALL {expected})), \
              (SELECT count(*) FROM ({expected} EXCEPT ALL SELECT {names} FROM {there})), \
-             (SELECT count(*) FROM {schema}._maniac_rejects WHERE table_name = {}) - ({})",
-            literal(self.shown_as(table)),
+             ({rejects}) - ({})",
             failures.join(" + ")
         ))
     }

@@ -127,7 +127,7 @@ def mirrors_and_history(browser):
     dev.execute(f"""INSERT INTO "{MARKUP}" VALUES ('{MARKUP} on dev')""")
     version = value(dev, "SELECT maniac_head()")
     run = duckdb(f"""{LAKE}; CALL maniac_attach('shop.maniac', schema := '{MARKUP}', on_mismatch := 'error');
-        CALL maniac_attach('shop.maniac', lake := 'lake', tiered := true, flush_interval := '1 hour', hot_for := '1 hour'); CALL maniac_flush('shop')""")
+        CALL maniac_attach('shop.maniac', schema := 'shop', lake := 'lake', tiered := true, flush_interval := '1 hour', hot_for := '1 hour'); CALL maniac_flush('shop')""")
     url = dashboard(run, f", token_file := '{token_file()}'")
     browser.call("/url", url=url.replace("//", f"//user:{TOKEN}@"))
     browser.shows("health", "Healthy")

@@ -324,7 +324,8 @@ def settings():
         "base_mirror",
     }:
         configure(f"{DATABASE}{MIRROR}options = {{ {name} = 0.5 }}")
-        assert "must be" in maniac("serve", CONFIG, "--check", code=1), name
+        refusal = maniac("serve", CONFIG, "--check", code=1)
+        assert f"{name}: " in refusal and "no such option" not in refusal, refusal
 
 
 def quack():

@@ -251,7 +251,7 @@ def errors():
         "CALL maniac_attach('shop.maniac', schema := 'native', iceberg := true)",
         "give lake :=",
     )
-    refused(run, ATTACH.format(", iceberg := false"), "iceberg := true, not false")
+    refused(run, ATTACH.format(", iceberg := false"), "iceberg is true, not the default")
     run("ATTACH 'ducklake:secret.ducklake' AS secret (DATA_PATH 'secret', ENCRYPTED)")
     refused(
         run,

@@ -165,7 +165,7 @@ for round in range(50):
                 con.execute(f\"CALL maniac_{call}('shop')\")
             except duckdb.Error:
                 pass
-    assert con.execute('SELECT count(*) FROM maniac_status()').fetchone() == (0,)
+    assert con.execute('SELECT state FROM maniac_status()').fetchall() == [('Detached',)]
 print('done')
 ";
     for version in sampled_versions() {

@@ -20,6 +20,10 @@ LAKE = (
 )
 WKB = struct.pack("<BIdd", 1, 1, 3, 4)
 
+HAS_CAUGHT_UP = (
+    "SELECT applied_version = committed_version FROM maniac_status() WHERE state <> 'Detached'"
+)
+
 
 def geometry(flags=1, envelope=0):
     return struct.pack("<2sBBi", b"GP", 0, flags, 4326) + bytes(envelope) + WKB
@@ -211,11 +215,7 @@ def conversions():
     db.execute("CREATE TABLE two(id INTEGER PRIMARY KEY, x TEXT, y TEXT)")
     for index, mapping in enumerate(mappings):
         run(f"CALL maniac_attach('app.maniac', schema := 'm{index}')")
-        eventually(
-            lambda: (
-                run("SELECT applied_version = committed_version FROM maniac_status()") == ["true"]
-            )
-        )
+        eventually(lambda: run(HAS_CAUGHT_UP) == ["true"])
         run(f"CALL maniac_detach('m{index}')")
         assert bool(
             run(f"FROM duckdb_tables() WHERE schema_name = 'm{index}' AND table_name = 'two'")
@@ -241,11 +241,7 @@ def masks():
             f"CALL maniac_attach('{name}.maniac'); CALL maniac_map('{name}', 'users', computed := {{email: $${mask}$$}})"
         )
         db.execute(change)
-        eventually(
-            lambda: (
-                run("SELECT applied_version = committed_version FROM maniac_status()") == ["true"]
-            )
-        )
+        eventually(lambda: run(HAS_CAUGHT_UP) == ["true"])
         for table in run(f"SELECT table_name FROM duckdb_tables() WHERE schema_name = '{name}'"):
             assert "secret" not in "".join(run(f"FROM {name}.{table}")), (mask, change, table)
         assert "email" in "".join(

@@ -43,7 +43,10 @@ fn a_terminal_shows_the_rows_copied_so_far() {
     );
     let end = lines.last().unwrap();
     assert!(
-        end.starts_with(&format!("{} rows\r\x1b[K", rows.last().unwrap())),
+        end.starts_with(&format!(
+            "{} rows (to stop, end DuckDB: Ctrl-C waits)\r\x1b[K",
+            rows.last().unwrap()
+        )),
         "{end:?}"
     );
     assert!(text.contains(&count.to_string()), "{text}");

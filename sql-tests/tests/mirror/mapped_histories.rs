@@ -12,6 +12,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Duration;
 
 use maniac_sql_tests::dice::Dice;
+use maniac_sql_tests::histories::content::lacks_rejects_table;
 use maniac_sql_tests::histories::mapping::{self, Column, Mapping};
 use maniac_sql_tests::histories::{Log, content, literal, quote};
 use maniac_sql_tests::{Failure, Kind, Session, Tools, Value, number};
@@ -344,9 +345,17 @@ impl Case {
                 .unwrap_or_default();
             // One that doesn't fit shows what was there before.
             let mut at = version;
+            let has_rejects = match self
+                .duckdb
+                .run(&format!("FROM {schema}._maniac_rejects LIMIT 0"))
+            {
+                Err(failure) if lacks_rejects_table(&failure) => false,
+                outcome => outcome.map(|_| true)?,
+            };
             let differences = loop {
                 let columns = self.columns_at(table, at);
-                match mapping.differences(table, &columns, &rows_at(table, at), schema) {
+                match mapping.differences(table, &columns, &rows_at(table, at), schema, has_rejects)
+                {
                     Some(differences) => break differences,
                     None => at = self.altered(at) - 1,
                 }

@@ -17,7 +17,7 @@ const ROWS: u64 = 12;
 
 /// Where the tables are: name of the mirror, schema, arguments.
 const MIRRORS: [(&str, &str, &str); 2] = [
-    ("shop", "shop", ""),
+    ("shop", "shop", ", schema := 'shop'"),
     ("laked", "lake.laked", ", lake := 'lake', schema := 'laked'"),
 ];
 

@@ -170,6 +170,11 @@ def stores():
     assert db("FROM maniac_tenants()") == []
     assert db("SELECT DISTINCT state FROM maniac_status()") == [("Detached",)]
     assert db("SELECT count(*) FROM tenants.orders") == [(3,)]
+
+    # Views that nothing maintains would miss new tenants.
+    db.fails("CALL maniac_attach('tenants')", "CALL maniac_attach_all('tenants')")
+    db("CALL maniac_attach_all('tenants', combine := false)")
+    db.fails("FROM tenants.orders", "does not exist")
     db.close()
 
 
@@ -281,7 +286,8 @@ def combined_rows():
     assert db(others) == [("a",), ("c",)]
     shutil.rmtree("tenants/b.maniac")
     db("CALL maniac_detach('tenants__c'); DROP SCHEMA tenants__c CASCADE")
-    db.reaches("SELECT tenant FROM tenants.orders", [("a",)])
+    db.fails("FROM tenants.orders WHERE tenant <> 'b'", "of the tenant c")
+    db.reaches("SELECT tenant FROM tenants.orders WHERE tenant <> 'c'", [("a",)])
     db(
         "CALL maniac_map('tenants__a', 'orders', computed := {total: 'amount * 2'}); CALL maniac_wait('tenants')"
     )

@@ -246,7 +246,6 @@ impl MirrorSettings {
             ("schema", json!(self.name)),
             ("branch", json!(self.branch)),
             ("keyfile", json!(self.keyfile)),
-            ("config", json!(self.config_text)),
             ("lake", json!(self.lake.as_ref().map(|_| LAKE_ALIAS))),
             // The file names the target, so a change of it is deliberate.
             ("move", json!(true)),
@@ -254,6 +253,9 @@ impl MirrorSettings {
             ("wait", json!(false)),
         ] {
             arguments.insert(name.to_owned(), value);
+        }
+        if let Some(text) = &self.config_text {
+            arguments.insert("config".to_owned(), json!(text));
         }
         arguments.extend(self.options.clone());
         arguments

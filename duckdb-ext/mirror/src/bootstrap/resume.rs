@@ -6,6 +6,7 @@ use maniac_base::{Kind, Presence, Version};
 use maniac_model::error::{Error, Result};
 use maniac_model::schema::{Mappings, VIEWS_TABLE, renew};
 use maniac_model::source::SourceTable;
+use maniac_model::sql::literal;
 use maniac_sink::state::{self, State};
 use maniac_sink::upgrade::{applied_time, applied_version, fence_tables};
 use maniac_sink::{Connection, Drift, MaintenanceChange, Owner, Target, indexes, is_alive, upsert};
@@ -152,10 +153,11 @@ fn check_source(applier: &Applier, state: &State, resync: bool) -> Result<(Versi
         return Ok((applied, presence));
     }
     Err(Error::input(format!(
-        "{} {}. Attach it with resync := true, which recopies its tables and keeps its mappings, histories and \
-         views, or choose another schema with schema := '...'",
+        "{} {}. Attach it with resync := true and schema := {}, which recopies its tables and keeps \
+         its mappings, histories and views, or choose another schema",
         target.display_name(),
-        divergence(applier.connection(), state, applied)?
+        divergence(applier.connection(), state, applied)?,
+        literal(&target.schema)
     )))
 }
 

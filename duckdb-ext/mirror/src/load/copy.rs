@@ -304,9 +304,12 @@ pub fn copy_table(
                 let job = CopyJob::of_rows(source.scan(at, &table.source)?, table, on_mismatch);
                 Ok(Arc::new(CopyJob { output, ..job }).register(session))
             };
+            // Whoever has chosen this policy will query the rejects, also while there are none.
+            if on_mismatch == OnMismatch::Null || !rejected.is_empty() {
+                rejects.create_table(session, target)?;
+            }
             if !rejected.is_empty() {
                 let (_handle, from) = rescan(CopyOutput::Mismatches(rejected))?;
-                rejects.create_table(session, target)?;
                 copied.rejected = session.run(&rejects::fill(target, table, at, &from))?;
             }
             let rows = || rescan(CopyOutput::Rows);

@@ -2,7 +2,7 @@
 //!
 //! That table is written in the same transactions as the data. A value stays in it only as long as
 //! the source row has the value, so the mirror and its rejects together equal the source. Rejects
-//! from an earlier policy are kept up to date too. The table is created for its first row.
+//! from an earlier policy are kept up to date too. The table is created when it is needed.
 
 use std::collections::{HashMap, HashSet};
 

@@ -5,8 +5,10 @@
 
 mod directory;
 mod lookup;
+mod moves;
 mod tenant_sets;
 
 pub use directory::{Directory, Listing, ListingFailure};
 pub use lookup::{Database, StoredMirror, databases, find_mirrors};
-pub use tenant_sets::{StoredTenants, write_tenants};
+pub use moves::{mark_moved_mirrors, mark_moved_sets};
+pub use tenant_sets::{StoredTenants, has_tenant_set, write_tenants};

@@ -9,7 +9,7 @@ use maniac_model::sql::{literal, sql};
 use maniac_sink::{SchemaPin, Target, state};
 use parking_lot::Mutex;
 
-use super::lookup::Database;
+use super::lookup::{Database, databases};
 
 /// A schema that has the definition of a set of tenants.
 pub struct StoredTenants {
@@ -45,6 +45,17 @@ impl StoredTenants {
             definition,
         }))
     }
+}
+
+/// Returns true if an attached database or lake has a set with this name.
+///
+/// # Errors
+/// Fails if the attached databases cannot be listed.
+pub fn has_tenant_set(session: &Lease, name: &str) -> Result<bool> {
+    let has_set = |database: &Database| {
+        database.between_batches(session, || database.has_table(session, name, TENANTS_TABLE))
+    };
+    Ok(databases(session)?.iter().any(has_set))
 }
 
 /// Stores the definition of the set whose name is the target's schema, unless it is unchanged.

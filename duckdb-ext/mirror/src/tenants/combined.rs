@@ -74,15 +74,10 @@ impl CombinedViews {
                 "CREATE SCHEMA IF NOT EXISTS {}",
                 target.schema_name()
             ))?;
-            session.query(&sql!(
-                "SELECT view_name FROM {} WHERE comment = '{MARK}'",
-                target.listing("views")
-            ))
+            existing_views(session, &target)
         })?;
         let views = names
             .into_iter()
-            .flatten()
-            .flatten()
             .map(|name| (name.to_ascii_lowercase(), String::new()));
         let sessions = Arc::downgrade(sessions);
         Ok(CombinedViews {
@@ -93,6 +88,19 @@ impl CombinedViews {
             failed: BTreeSet::new(),
             views: views.collect(),
             is_stale: true,
+        })
+    }
+
+    /// Drops the views of an earlier call, which would miss new tenants from now on.
+    ///
+    /// # Errors
+    /// Fails if DuckDB rejects a statement.
+    pub fn drop_all(sessions: &Arc<Sessions>, target: &Target) -> Result<()> {
+        sessions.lease()?.with_lakes_paused(|session| {
+            for name in existing_views(session, target)? {
+                session.run(&sql!("DROP VIEW IF EXISTS {}", target.table(&name)))?;
+            }
+            Ok(())
         })
     }
 
@@ -327,13 +335,22 @@ impl CombinedViews {
     }
 }
 
+/// Lists the combined views in a schema.
+fn existing_views(session: &Session, target: &Target) -> Result<Vec<String>> {
+    let views = target.listing("views");
+    let rows = session.query(&sql!(
+        "SELECT view_name FROM {views} WHERE comment = '{MARK}'"
+    ))?;
+    Ok(rows.into_iter().flatten().flatten().collect())
+}
+
 /// Returns an input of the union that fails every query which would read a failed tenant. DuckDB
 /// removes the input if the query's filter excludes that tenant.
 fn refusal(tenant: &str) -> Sql {
     let tenant_literal = literal(tenant);
     let message = literal(&format!(
-        "the answer would lack current rows of the tenant {tenant}: maniac_tenants() has its error. To query \
-         the others, add WHERE {TENANT_COLUMN} <> {tenant_literal}"
+        "the answer would lack current rows of the tenant {tenant}: maniac_tenants() shows why, and \
+         maniac_attach_all attaches it again. To query the others, add WHERE {TENANT_COLUMN} <> {tenant_literal}"
     ));
     sql!("SELECT {tenant_literal} AS {TENANT_COLUMN} FROM range(1) WHERE error({message})")
 }

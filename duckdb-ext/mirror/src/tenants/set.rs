@@ -293,7 +293,7 @@ impl TenantSet {
         Ok(())
     }
 
-    /// Removes the tenant from the combined views, if the user has detached one of this set.
+    /// Makes the combined views refuse the tenant, if the user has detached one of this set.
     ///
     /// # Errors
     /// Fails as [`TenantSet::refresh_views`] does.
@@ -432,7 +432,7 @@ impl TenantSet {
         let has_failed = |tenant: &Tenant| match &tenant.mirror {
             TenantMirror::Pending => false,
             TenantMirror::Failed(..) => true,
-            TenantMirror::Attached(mirror) => !tenant.is_released && mirror.has_given_up(),
+            TenantMirror::Attached(mirror) => tenant.is_released || mirror.has_given_up(),
         };
         let inner = self.inner.lock();
         let failed = inner

@@ -105,6 +105,12 @@ impl Arguments {
                 ));
             };
             match value {
+                None if name == "config" => {
+                    // The mappings may hide columns, so a variable that is not set must not remove
+                    // them.
+                    let message = "NULL is no configuration: leave it out to keep the mappings, or give '' to remove them";
+                    return Err(OptionError::new(name, message));
+                }
                 None => arguments.reset.push(format!("{}.{name}", option.section)),
                 Some(value) if option.section == CALL_SECTION => {
                     // The earlier values were accepted, so an error is this value's.

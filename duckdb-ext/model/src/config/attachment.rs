@@ -19,6 +19,9 @@ pub struct Attachment {
     /// The number of moves. If several databases have the mirror, the highest number is current.
     #[serde(skip_serializing_if = "is_default")]
     pub generation: u32,
+    /// The database or lake to which the mirror has moved, in the schema that it has left behind.
+    #[serde(skip_serializing_if = "is_default")]
+    pub moved_to: Option<String>,
     /// True if the mirror belongs to a set of tenants, which has its options.
     #[serde(skip_serializing_if = "is_default")]
     pub is_tenant: bool,

@@ -93,14 +93,8 @@ impl Options {
     pub fn resuming(&self, stored: &Options, reset: &[String]) -> Options {
         let mut inherited = stored.without(reset);
 
-        // NULL does not reset the source or the target, because that would start a second mirror.
+        // The name has selected this mirror, so another one would start a second mirror.
         inherited.mirror.schema.clone_from(&stored.mirror.schema);
-        inherited.mirror.branch.clone_from(&stored.mirror.branch);
-        inherited.mirror.lake.clone_from(&stored.mirror.lake);
-        inherited
-            .mirror
-            .database
-            .clone_from(&stored.mirror.database);
 
         let is_tiered = self.tiers.tiered.or(inherited.tiers.tiered) == Some(true);
         if !is_tiered {

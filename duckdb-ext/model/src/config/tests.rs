@@ -22,7 +22,7 @@ fn errors_name_line_key_and_what_would_be_right() {
         ),
         (
             "\n\n[ingestion]\nmode = 'streamin'".to_string(),
-            "config, line 4, ingestion.mode: unknown variant `streamin`, expected `micro_batch` or `streaming`",
+            "config, line 4, ingestion.mode: unknown value `streamin`, expected `micro_batch` or `streaming`",
         ),
         (
             "[duckdb]\nthreads = 'many'".to_string(),
@@ -98,7 +98,7 @@ fn a_call_is_completed_with_the_stored_options_that_apply_to_it() {
     let streaming = "ingestion = { mode = 'streaming', batch_size = 7 }";
     for (stored, given, reset, expected) in [
         (in_lake, "", "", in_lake),
-        (in_lake, "", "mirror.lake", in_lake),
+        (in_lake, "", "mirror.lake", ""),
         (
             in_lake,
             "mirror.database = 'olap'",

@@ -7,6 +7,7 @@ use std::sync::{Arc, LazyLock, Weak};
 use maniac_base::Kind;
 use maniac_duckdb_host::{Args, CatalogCache, Function, Parameter, Rows};
 use maniac_mirror::stored::find_mirrors;
+use maniac_mirror::stored::mark_moved_sets;
 use maniac_mirror::tenants::{CombinedViews, Scan, TenantHost, TenantSet};
 use maniac_mirror::{Mirror, WorkerPool};
 use maniac_model::config::{Arguments, Difference, Document, Options, Scope, TenantDefinition};
@@ -87,7 +88,7 @@ impl SetPlan {
         let mut config = None;
         if let Some(set) = &mut existing {
             set.prepare_for(&call)?;
-            own = resume_options(&call, &own, &set.existing);
+            own = resume_options(&call, &pattern, &own, &set.existing);
             config = stored_config(set)?;
         }
         if let Some(file) = &call.config {
@@ -217,17 +218,23 @@ fn start_set(instance: &Arc<Instance>, plan: SetPlan) -> Result<Arc<TenantSet>> 
     let session = instance.sessions.lease()?;
     stored_set::write(&session, &target, &definition)?;
     instance.directory.add(&target);
+    if definition.attachment.generation > 0 {
+        mark_moved_sets(&session, &target, definition.attachment.generation)?;
+    }
 
+    // The combined views are native, also if the tenants are in a lake.
+    let native = if target.lake {
+        Target::find(&session, None, None, &target.schema)?
+    } else {
+        target.clone()
+    };
+    drop(session);
     let mut views = None;
     if options.tenants.combine == Some(true) {
-        let native = if target.lake {
-            Target::find(&session, None, None, &target.schema)?
-        } else {
-            target.clone()
-        };
         views = Some(CombinedViews::open(&instance.sessions, native)?);
+    } else if !native.lake {
+        CombinedViews::drop_all(&instance.sessions, &native)?;
     }
-    drop(session);
 
     let resources = SharedResources {
         workers: WorkerPool::start(&instance.sessions, options.tenant_threads() as usize)?,

@@ -150,8 +150,21 @@ impl Existing {
     /// Returns the generation that the mirror has once it is attached with these options.
     ///
     /// # Errors
-    /// Fails if they leave one of its databases, unless the call allows a move.
+    /// Fails if they leave one of its databases, or if the mirror has already moved to one that is
+    /// missing, unless the call allows a move.
     pub fn generation_in(&self, options: &Options, may_move: bool) -> Result<u32> {
+        let name = options.mirror.schema.as_deref().unwrap_or_default();
+        if let Some(successor) = &self.attachment.moved_to {
+            if may_move {
+                // The successor has the next generation, and must lose if it is attached again.
+                return Ok(self.last_generation.saturating_add(2));
+            }
+            return Err(Error::not_found(format!(
+                "the mirror {name} has moved to {successor}, which is not attached or no longer has it: \
+                 ATTACH that first. To move the mirror back, add move := true"
+            )));
+        }
+
         let chosen = Vec::from_iter(
             [&options.mirror.database, &options.mirror.lake]
                 .into_iter()
@@ -165,7 +178,6 @@ impl Existing {
         if may_move {
             return Ok(self.last_generation.saturating_add(1));
         }
-        let name = options.mirror.schema.as_deref().unwrap_or_default();
         Err(Error::with_kind(
             Kind::Exists,
             format!(

@@ -25,6 +25,7 @@ use std::sync::{Arc, LazyLock};
 
 use maniac_duckdb_host::{Args, Function, Kind, Parameter, Rows};
 use maniac_mirror::Mirror;
+use maniac_mirror::stored::mark_moved_mirrors;
 use maniac_model::config::{Arguments, Scope};
 use maniac_model::error::{Error, Result};
 
@@ -64,8 +65,13 @@ pub static RESYNC: Function<Instance> = Function {
 fn attach(instance: &Arc<Instance>, call: Call) -> Result<Rows> {
     let plan = Plan::of_call(instance, call)?;
     let wait = plan.call.wait_timeout();
+    let may_move = plan.call.may_move();
     let attached = start::attach(instance, plan, None)?;
     let mirror = &attached.mirror;
+    if may_move {
+        let session = instance.sessions.lease()?;
+        mark_moved_mirrors(&session, &mirror.target, mirror.attachment.generation)?;
+    }
 
     if let Some(timeout) = wait {
         let _progress = Progress::of(mirror);

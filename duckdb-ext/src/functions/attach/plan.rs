@@ -1,13 +1,13 @@
 //! Resolves a call to a source, complete options and a target, without opening the source.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use maniac_base::{Kind, SourceName};
 use maniac_duckdb_host::Session;
 use maniac_duckdb_host::sessions::Lease;
 use maniac_follow::{default_store, is_plain_file};
-use maniac_mirror::stored::find_mirrors;
+use maniac_mirror::stored::{find_mirrors, has_tenant_set};
 use maniac_model::config::{Attachment, Interval, Options, Scope, TierRules};
 use maniac_model::error::{Error, Result};
 use maniac_model::schema::OnMismatch;
@@ -50,7 +50,7 @@ impl Plan {
         let (source, existing) = finder.source_and_mirror()?;
 
         if let Some(existing) = &existing {
-            options = resume_options(&call, &options, existing);
+            options = resume_options(&call, &source, &options, existing);
         }
         let branch = maniac_source::branch_of(&source, options.mirror.branch.clone())?;
         let name = options
@@ -115,11 +115,23 @@ impl Finder<'_> {
             return Ok((source_of_named(first, &existing)?, Some(existing)));
         }
 
+        if may_be_name && !is_local_source(first) && has_tenant_set(self.session, first)? {
+            return Err(Error::input(format!(
+                "{first} is a set of tenants: resume it with CALL maniac_attach_all('{first}')"
+            )));
+        }
+
         let existing = match schema {
             Some(name) => self.by_name(name)?,
             None => self.by_source()?,
         };
-        Ok((first.clone(), existing))
+        let file = match &existing {
+            Some(existing) if self.given.mirror.store_dir.is_none() => {
+                followed_file(first, existing)
+            }
+            _ => None,
+        };
+        Ok((file.unwrap_or_else(|| first.clone()), existing))
     }
 
     fn by_name(&self, name: &str) -> Result<Option<Existing>> {
@@ -188,6 +200,19 @@ impl Finder<'_> {
     }
 }
 
+/// Returns the plain file that a mirror follows, if the call has named that file's store. The
+/// mirror must keep following it, because otherwise the store might get no more commits.
+fn followed_file(source: &str, existing: &Existing) -> Option<String> {
+    let file = &existing.attachment.source;
+    let store = match &existing.attachment.options.mirror.store_dir {
+        // A lake may name only the file that the call's own source implies.
+        Some(directory) if !existing.is_from_lake => PathBuf::from(directory),
+        _ => default_store(Path::new(file)),
+    };
+    let is_its_store = store.canonicalize().ok()? == Path::new(source).canonicalize().ok()?;
+    (is_its_store && is_plain_file(Path::new(file))).then(|| file.clone())
+}
+
 /// Returns true if a mirror has this source. A plain file and its default store are one source.
 fn is_mirror_of(attachment: &Attachment, source: &str) -> bool {
     let store_of = |file: &str| {
@@ -200,10 +225,14 @@ fn is_mirror_of(attachment: &Attachment, source: &str) -> bool {
         || store_of(&attachment.source) == source
 }
 
+fn is_local_source(path: &str) -> bool {
+    Store::is_at(Path::new(path)) || is_plain_file(Path::new(path))
+}
+
 /// Returns the source of a mirror that a call has named by its name.
 fn source_of_named(name: &str, existing: &Existing) -> Result<String> {
     let stored = &existing.attachment.source;
-    if Store::is_at(Path::new(name)) || is_plain_file(Path::new(name)) {
+    if is_local_source(name) {
         if existing
             .attachment
             .has_source(&Attachment::absolute_source(name)?)
@@ -220,6 +249,12 @@ fn source_of_named(name: &str, existing: &Existing) -> Result<String> {
     }
     if existing.is_from_lake || stored.is_empty() {
         return Err(unnamed_source(name, existing));
+    }
+    if stored.starts_with('/') && !Path::new(stored).exists() {
+        return Err(Error::not_found(format!(
+            "the mirror {name} has the source {stored}, which does not exist: if it has moved, give its new \
+             path, with schema := '{name}'"
+        )));
     }
     Ok(stored.clone())
 }
@@ -238,7 +273,7 @@ pub fn unnamed_source(name: &str, existing: &Existing) -> Error {
 }
 
 /// Completes the given options with those of the mirror that the call resumes.
-pub fn resume_options(call: &Call, given: &Options, existing: &Existing) -> Options {
+pub fn resume_options(call: &Call, source: &str, given: &Options, existing: &Existing) -> Options {
     let mut stored = existing.attachment.options.clone();
     if existing.is_from_lake {
         // Whoever writes the lake must not choose a key, nor a place for a new store.
@@ -248,8 +283,8 @@ pub fn resume_options(call: &Call, given: &Options, existing: &Existing) -> Opti
             .store_dir
             .take_if(|directory| !Store::is_at(Path::new(directory)));
     }
-    if !is_plain_file(Path::new(&call.first)) && Store::is_at(Path::new(&call.first)) {
-        // The call names the file's store itself.
+    if Store::is_at(Path::new(source)) {
+        // Only a plain file has this option.
         stored.mirror.store_dir = None;
     }
     if SourceName::parse(&call.first).is_ok_and(|name| name.branch.is_some()) {

@@ -1,0 +1,52 @@
+//! Marks the schemas that a move leaves behind, so that a later process does not resume them if it
+//! has not attached their successor.
+
+use maniac_duckdb_host::sessions::Lease;
+use maniac_model::config::Attachment;
+use maniac_model::error::Result;
+use maniac_sink::{Target, state};
+
+use super::lookup::{Database, databases, find_mirrors};
+use super::tenant_sets::{StoredTenants, write_tenants};
+
+/// Marks the earlier schemas of the mirror that is now in `target`, and has moved `generation` times.
+///
+/// # Errors
+/// Fails if DuckDB rejects a statement.
+pub fn mark_moved_mirrors(session: &Lease, target: &Target, generation: u32) -> Result<()> {
+    for stored in find_mirrors(session, &target.schema)? {
+        // An unreadable state cannot be resumed either.
+        let Ok(Ok(mut attachment)) = stored.state.map(|state| state.attachment()) else {
+            continue;
+        };
+        if !needs_mark(&stored.database, &attachment, generation) {
+            continue;
+        }
+        attachment.moved_to = Some(target.catalog.clone());
+        let old = stored.database.schema(&stored.name);
+        session.with_lakes_paused(|session| state::write_attachment(session, &old, &attachment))?;
+    }
+    Ok(())
+}
+
+/// Like [`mark_moved_mirrors`], for the definitions of a set of tenants.
+///
+/// # Errors
+/// Fails if DuckDB rejects a statement.
+pub fn mark_moved_sets(session: &Lease, target: &Target, generation: u32) -> Result<()> {
+    for database in databases(session)? {
+        let read = || StoredTenants::read(session, &database, &target.schema);
+        let Some(mut stored) = database.between_batches(session, read)? else {
+            continue;
+        };
+        if needs_mark(&database, &stored.definition.attachment, generation) {
+            stored.definition.attachment.moved_to = Some(target.catalog.clone());
+            write_tenants(session, &database.schema(&stored.name), &stored.definition)?;
+        }
+    }
+    Ok(())
+}
+
+fn needs_mark(database: &Database, attachment: &Attachment, generation: u32) -> bool {
+    !database.is_read_only && attachment.generation < generation && attachment.moved_to.is_none()
+}
