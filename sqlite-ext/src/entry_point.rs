@@ -33,9 +33,8 @@ pub unsafe extern "C" fn sqlite3_maniac_init(
     let outcome = catch_unwind(AssertUnwindSafe(|| {
         // SAFETY: every SQLite's function table begins with the same functions, this one among
         // them.
-        if let Some(message) =
-            unsafe { (*api).libversion_number }.and_then(|version| too_old(unsafe { version() }))
-        {
+        let version = unsafe { (*api).libversion_number.map(|version| version()) };
+        if let Some(message) = version.and_then(too_old) {
             // SAFETY: `error` is null or takes a string of this host's allocator.
             unsafe { set_error(error, api, &message) };
             return ffi::SQLITE_ERROR;

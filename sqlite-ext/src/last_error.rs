@@ -55,10 +55,11 @@ impl ErrorSlot {
     /// # Safety
     /// `connection` is null or points to a connection handle.
     pub unsafe fn of(connection: *mut *mut ffi::sqlite3) -> ErrorSlot {
-        // SAFETY: guaranteed by the caller.
         let handle = if connection.is_null() {
             0
         } else {
+            // SAFETY: guaranteed by the caller.
+
             unsafe { (*connection).addr() }
         };
         let slot = CONNECTIONS.lock().get(&handle).cloned();

@@ -106,8 +106,9 @@ impl Args {
     /// `info` is a valid bind info of a function with these parameters.
     pub(super) unsafe fn take(info: ffi::duckdb_bind_info, parameters: &[Parameter]) -> Args {
         // SAFETY: guaranteed by the caller.
+        let caller = unsafe { Caller::of(info) };
         let mut args = Args {
-            caller: Some(unsafe { Caller::of(info) }),
+            caller: Some(caller),
             ..Args::default()
         };
         for parameter in parameters {
@@ -560,11 +561,10 @@ pub(super) unsafe fn contain<I>(
 }
 
 pub(super) unsafe extern "C" fn destroy<T>(data: *mut c_void) {
-    // SAFETY: DuckDB calls this once, with the pointer from `Box::<T>::into_raw`. A panic in the
-    // destructor is caught and does not unwind into DuckDB.
-    let _ = catch_unwind(AssertUnwindSafe(|| {
-        drop(unsafe { Box::from_raw(data.cast::<T>()) })
-    }));
+    // SAFETY: DuckDB calls this once, with the pointer from `Box::<T>::into_raw`.
+    let owned = unsafe { Box::from_raw(data.cast::<T>()) };
+    // A panic in the destructor must not unwind into DuckDB.
+    let _ = catch_unwind(AssertUnwindSafe(|| drop(owned)));
 }
 
 pub(super) fn c_string(text: &str) -> CString {

@@ -61,9 +61,9 @@ pub fn sleep(microseconds: c_int) -> bool {
         return false;
     };
     let timeout = Duration::from_micros(microseconds.max(0) as u64);
-    // SAFETY: the host may have closed the connection, but then `while_open` does not run the
-    // closure.
     let is_interrupted = || {
+        // SAFETY: the host may have closed the connection, but then `while_open` does not run the
+        // closure.
         while_open(waiting.connection, |connection| unsafe {
             is_interrupted(connection)
         })

@@ -133,9 +133,7 @@ impl Pipeline {
             match self.next_response(requests).await? {
                 // Skip this response. openraft would also match it to the following heartbeat, and
                 // wrongly take it as proof of leadership at the time of that heartbeat.
-                Some(Ok(last)) if self.in_flight.front().is_some_and(|next| next.last == last) => {
-                    ()
-                }
+                Some(Ok(last)) if self.in_flight.front().is_some_and(|next| next.last == last) => {}
                 response => return Ok(response),
             }
         }
