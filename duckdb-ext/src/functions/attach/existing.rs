@@ -14,6 +14,8 @@ pub struct Existing {
     pub attachment: Attachment,
     /// The databases and lakes whose tables would stop changing if the call chose others.
     homes: Vec<String>,
+    /// One of those that is attached read-only.
+    read_only_home: Option<String>,
     /// True if the attachment was read from a lake, which others may have written.
     pub is_from_lake: bool,
     /// The highest number of moves among all schemas with its name.
@@ -87,6 +89,7 @@ impl Existing {
             .collect();
         Existing {
             homes,
+            read_only_home: None,
             is_from_lake: false,
             last_generation: attachment.generation,
             attachment,
@@ -133,15 +136,12 @@ impl Existing {
         attachment.generation = last_generation;
         locate(&mut attachment.options, &candidates);
 
-        // This process could not have kept the tables of a read-only database current either.
-        let writable = candidates
-            .iter()
-            .filter(|candidate| !candidate.database.is_read_only);
+        let databases = candidates.iter().map(|candidate| &candidate.database);
+        let read_only = databases.clone().find(|database| database.is_read_only);
         Ok(Some(Existing {
             attachment,
-            homes: writable
-                .map(|candidate| candidate.database.name.clone())
-                .collect(),
+            homes: databases.map(|database| database.name.clone()).collect(),
+            read_only_home: read_only.map(|database| database.name.clone()),
             is_from_lake: origin.database.is_lake,
             last_generation,
         }))
@@ -151,9 +151,16 @@ impl Existing {
     ///
     /// # Errors
     /// Fails if they leave one of its databases, or if the mirror has already moved to one that is
-    /// missing, unless the call allows a move.
+    /// missing, unless the call allows a move. Always fails if one of them is read-only.
     pub fn generation_in(&self, options: &Options, may_move: bool) -> Result<u32> {
         let name = options.mirror.schema.as_deref().unwrap_or_default();
+        if let Some(home) = &self.read_only_home {
+            // A move could neither inherit the mappings from there, nor mark the old tables.
+            return Err(Error::input(format!(
+                "the mirror {name} is in {home}, which is attached read-only: attach that for writing, to \
+                 resume or move the mirror. For a second mirror, choose another name with schema := '...'"
+            )));
+        }
         if let Some(successor) = &self.attachment.moved_to {
             if may_move {
                 // The successor has the next generation, and must lose if it is attached again.
