@@ -274,9 +274,7 @@ pub fn differences(source: &SourceContent, shown: &Shown, terms: Terms) -> Resul
             only(&shown.rejects, &rejects)
         ));
     }
-    if !rejects.is_empty() && !terms.rejects {
-        return Err("values are aside that should have widened their columns".into());
-    }
+
     Ok(compared)
 }
 
@@ -336,6 +334,9 @@ impl SourceTable {
                         (_, None) if *is_key => Err(format!(
                             "{cell:?} of the key's column {name} does not fit {mirror}"
                         )),
+                        (_, None) if !terms.rejects && !is_blank_among_numbers(cell, mirror) => {
+                            Err(format!("{cell:?} should have widened {name} from {mirror}"))
+                        }
                         (_, None) => {
                             let hex: String = cell
                                 .as_text()
@@ -355,6 +356,14 @@ impl SourceTable {
             )
             .collect()
     }
+}
+
+/// Returns true for the one value that is rejected although the policy is to widen.
+fn is_blank_among_numbers(cell: &Cell, mirror_type: &str) -> bool {
+    let is_number = ["BOOLEAN", "BIGINT", "HUGEINT", "DOUBLE", "DECIMAL"]
+        .iter()
+        .any(|number| mirror_type.starts_with(number));
+    is_number && cell.class() == "text" && cell.as_text().is_empty()
 }
 
 /// As multisets: neither side promises an order, and rows may be equal.
