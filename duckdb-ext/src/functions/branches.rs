@@ -77,8 +77,17 @@ fn all_branches(instance: &Arc<Instance>, args: &Args) -> Result<Box<dyn BoundQu
 }
 
 /// Fails if a stored mirror of the store does not run, and its branch is not among `answered`.
+/// Also fails if a lake cannot be listed, because it might have such a mirror.
 fn check_detached(instance: &Instance, store: &Identity, answered: &[String]) -> Result<()> {
-    for stored in instance.list_detached()?.mirrors {
+    let listing = instance.list_detached()?;
+    if let Some(failure) = listing.failures.first() {
+        let message = format!(
+            "cannot tell whether {} has mirrors of other branches: {}. Try again, or DETACH it",
+            failure.database, failure.error
+        );
+        return Err(Error::with_kind(failure.error.kind(), message));
+    }
+    for stored in listing.mirrors {
         let Ok(state) = stored.state else {
             continue;
         };

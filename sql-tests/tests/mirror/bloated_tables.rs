@@ -63,10 +63,12 @@ fn a_table_whose_rows_change_again_and_again_is_reloaded() {
         places.push(number(&mut duckdb, "SELECT max(rowid) + 1 FROM shop.keyed"));
     }
     // A row is written after the deleted ones, until a reload starts again from the beginning.
+    let rounds_per_reload = TOLERATED_DELETED / ROWS + 1;
+    let first_run = (2..=rounds_per_reload).map(|times| times * ROWS);
+    let expected: Vec<i64> = first_run.chain([ROWS]).collect();
+    assert_eq!(places[..expected.len()], expected);
     let reloads = places.iter().filter(|place| **place == ROWS).count();
     assert_eq!(reloads, 2, "{places:?}");
-    let most_deleted = places.iter().max().unwrap() - ROWS;
-    assert!(most_deleted <= TOLERATED_DELETED, "{places:?}");
     let groups = "SELECT count(DISTINCT row_group_id) FROM pragma_storage_info('shop.own')";
     duckdb.run("CHECKPOINT").unwrap();
     // This table hides DuckDB's row ids. Without reloads, it would have five row groups.

@@ -306,8 +306,20 @@ def hot_rows():
             assert shell(hot) == ["100"], source_kind
 
 
+def cluster_log():
+    """The table was created before the cluster, so the log of the URL must say what it lacks."""
+    os.environ.update(MANIAC_CACHE_DIR=os.path.abspath("cache"), MANIAC_LOG="off")
+    with contextlib.closing(Cluster()) as source, contextlib.closing(duckdb()) as shell:
+        source.write(ADD_ORDERS)
+        kinds = "SELECT kind FROM maniac_log('{}') WHERE contains(kind, 'not replicated')"
+        (omission,) = shell(kinds.format(source.location))
+        assert "read them in a node's store" in omission, omission
+        assert shell(kinds.format(source.store)) == []
+
+
 run_case(
     {
+        "cluster_log": cluster_log,
         "store_into_tiers": lambda: check_cell(Store, Tiers),
         "store": lambda: check_all_targets(Store),
         "file": lambda: check_all_targets(File),

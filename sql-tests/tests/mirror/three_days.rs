@@ -38,3 +38,8 @@ fn each_target_resumes_from_a_cluster() {
 fn new_rows_of_each_source_stay_hot() {
     run_cases(PROGRAM, &["hot_rows"]);
 }
+
+#[test]
+fn the_log_of_a_clusters_url_names_the_versions_that_it_lacks() {
+    run_cases(PROGRAM, &["cluster_log"]);
+}

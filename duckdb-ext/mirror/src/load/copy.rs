@@ -304,7 +304,7 @@ pub fn copy_table(
                 let job = CopyJob::of_rows(source.scan(at, &table.source)?, table, on_mismatch);
                 Ok(Arc::new(CopyJob { output, ..job }).register(session))
             };
-            // Whoever has chosen this policy will query the rejects, also while there are none.
+            // A user of this policy queries the rejects, so the table must exist while it is empty.
             if on_mismatch == OnMismatch::Null || !rejected.is_empty() {
                 rejects.create_table(session, target)?;
             }

@@ -250,3 +250,16 @@ fn a_stored_mapping_keeps_the_order_of_its_columns() {
     let mappings: crate::schema::Mappings = serde_json::from_str(stored).unwrap();
     assert_eq!(serde_json::to_string(&mappings).unwrap(), stored);
 }
+
+#[test]
+fn hot_for_does_not_change_the_defaults_of_flushes() {
+    for tiers in [
+        "tiers.tiered = true",
+        "tiers = { tiered = true, hot_for = '1 day' }",
+    ] {
+        let rules = super::TierRules::new(&options(tiers), None).unwrap();
+
+        assert_eq!(rules.flush_interval, std::time::Duration::from_secs(5));
+        assert_eq!(rules.flush_rows, 1_000_000);
+    }
+}

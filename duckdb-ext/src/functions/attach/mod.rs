@@ -68,7 +68,7 @@ fn attach(instance: &Arc<Instance>, call: Call) -> Result<Rows> {
     let may_move = plan.call.may_move();
     let attached = start::attach(instance, plan, None)?;
     let mirror = &attached.mirror;
-    if may_move {
+    if may_move && mirror.attachment.generation > 0 {
         let session = instance.sessions.lease()?;
         mark_moved_mirrors(&session, &mirror.target, mirror.attachment.generation)?;
     }

@@ -276,7 +276,7 @@ pub fn unnamed_source(name: &str, existing: &Existing) -> Error {
 pub fn resume_options(call: &Call, source: &str, given: &Options, existing: &Existing) -> Options {
     let mut stored = existing.attachment.options.clone();
     if existing.is_from_lake {
-        // Whoever writes the lake must not choose a key, nor a place for a new store.
+        // A writer of the lake must not choose a key file, or the directory of a new store.
         stored.mirror.keyfile = None;
         stored
             .mirror
