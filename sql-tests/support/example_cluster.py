@@ -13,7 +13,7 @@ import urllib.error
 import urllib.request
 
 from following import MANIAC, ROOT, connect, value
-from lake_catalog import TOOLS, DuckDB, SqlError
+from lake_catalog import TOOLS, DuckDB, Postgres, SqlError
 from polling import eventually
 
 EXAMPLE, NAMES = ROOT / "clients/examples/cluster", "abc"
@@ -33,6 +33,7 @@ class Cluster:
 
     def __init__(self, network=None, settings=""):
         self.network, self.settings, self.processes = network, settings, {}
+        self.catalog = None
         self.addresses = {
             name: f"{network.host(name)}:5001" if network else f"127.0.0.1:{reserve_port()}"
             for name in NAMES
@@ -63,6 +64,9 @@ class Cluster:
                 "port = 9100": f"port = {self.dashboards[name]}",
                 "# remote =": f"{self.settings}\n#",
             }
+            if name == "lake":
+                self.catalog = self.catalog or Postgres().catalog
+                changes["postgres:host=10.77.0.15 dbname=lake user=maniac"] = self.catalog
             for old, new in (
                 changes | {"/var/lib/maniac": os.path.abspath(name), "/etc/maniac": os.getcwd()}
             ).items():
@@ -126,7 +130,7 @@ class Cluster:
         """Waits until a DuckDB without the extension gives SQLite's answer."""
 
         def answer():
-            reader = DuckDB("sqlite:lake/lake.sqlite", "READ_ONLY", maniac=False)
+            reader = DuckDB(self.catalog, "READ_ONLY", maniac=False)
             try:
                 return reader(f"USE lake.shop; {sql}")
             finally:

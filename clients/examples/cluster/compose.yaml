@@ -5,7 +5,7 @@ x-service: &service
     dockerfile_inline: |
       FROM python:3.12-slim
       COPY *.whl /tmp/
-      RUN pip install /tmp/*.whl duckdb-cli==1.5.5 && duckdb -c "INSTALL ducklake; INSTALL sqlite"
+      RUN pip install /tmp/*.whl duckdb-cli==1.5.5 && duckdb -c "INSTALL ducklake; INSTALL postgres"
   init: true
   restart: unless-stopped
 
@@ -33,10 +33,18 @@ services:
   lake:
     <<: *service
     command: maniac serve /etc/maniac/lake.toml
+    environment: { PGPASSWORD: "${LAKE_PASSWORD:?choose a password for the lake's catalog}" }
+    depends_on: [catalog]
     networks: { default: { ipv4_address: 10.77.0.14 } }
     volumes: ["lake-data:/var/lib/maniac", "./lake.toml:/etc/maniac/lake.toml:ro", "./tls:/etc/maniac/tls:ro"]
+  catalog:
+    image: postgres:17
+    restart: unless-stopped
+    environment: { POSTGRES_USER: maniac, POSTGRES_DB: lake, POSTGRES_PASSWORD: "${LAKE_PASSWORD}" }
+    networks: { default: { ipv4_address: 10.77.0.15 } }
+    volumes: ["catalog-data:/var/lib/postgresql/data"]
 
 networks:
   default: { ipam: { config: [{ subnet: 10.77.0.0/24 }] } }
 
-volumes: { a-data: {}, b-data: {}, c-data: {}, lake-data: {} }
+volumes: { a-data: {}, b-data: {}, c-data: {}, lake-data: {}, catalog-data: {} }

@@ -3,7 +3,7 @@
 #![allow(unsafe_code)]
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use libduckdb_sys as ffi;
@@ -22,6 +22,7 @@ pub struct Activity {
     /// Each guard of [`Activity::bulk_work`] holds a reference.
     bulk: Arc<()>,
     loaded_rows: AtomicU64,
+    is_losing_commits: AtomicBool,
 }
 
 struct Running {
@@ -77,6 +78,16 @@ impl Activity {
     /// Returns the sum of [`Activity::add_loaded_rows`], which shows that a long batch advances.
     pub fn loaded_rows(&self) -> u64 {
         self.loaded_rows.load(Ordering::Relaxed)
+    }
+
+    /// Records whether another writer of a lake has committed before the session's last commit.
+    pub fn set_losing_commits(&self, is_losing: bool) {
+        self.is_losing_commits.store(is_losing, Ordering::Relaxed);
+    }
+
+    /// Returns the last value of [`Activity::set_losing_commits`].
+    pub fn is_losing_commits(&self) -> bool {
+        self.is_losing_commits.load(Ordering::Relaxed)
     }
 
     /// Declares that statements may take minutes, until the result is dropped.

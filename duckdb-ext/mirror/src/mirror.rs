@@ -13,8 +13,8 @@ use maniac_iceberg::{Listing, Status};
 use maniac_model::config::Attachment;
 use maniac_model::error::{Error, Result};
 use maniac_model::source::{Identity, Source};
-use maniac_sink::Target;
 use maniac_sink::tiered::TierLink;
+use maniac_sink::{Target, starvation_advice};
 use parking_lot::{Condvar, Mutex};
 
 use crate::apply::applier::Applier;
@@ -165,7 +165,7 @@ impl Mirror {
     }
 
     /// Describes the worker's statement if it is overdue, and may be waiting for PostgreSQL.
-    fn stall(&self) -> Option<String> {
+    pub(crate) fn stall(&self) -> Option<String> {
         let lake = self
             .in_lake()
             .map(|lake| &lake.target)
@@ -181,6 +181,12 @@ impl Mirror {
             lake.catalog,
             time.as_secs()
         ))
+    }
+
+    /// Returns advice if the worker's last commit has lost to another writer of the lake.
+    fn starvation(&self) -> Option<String> {
+        let is_losing = self.activity.get()?.is_losing_commits();
+        is_losing.then(|| starvation_advice(&self.target))
     }
 
     /// Declares that the worker runs statements until the result is dropped.
@@ -445,6 +451,7 @@ impl Mirror {
                 let (name, lake) = (&self.name, &self.target.catalog);
                 let advice = self
                     .stall()
+                    .or_else(|| self.starvation())
                     .unwrap_or_else(|| "give it longer with timeout := ...".into());
                 let message =
                     format!("mirror {name} has not yet checked the catalog of {lake}; {advice}");
@@ -504,24 +511,28 @@ impl Mirror {
                 && !is_reached(&inner.report)
             {
                 drop(inner);
-                let report = self.report();
-                let reason = report
-                    .last_error
-                    .as_ref()
-                    .map_or(String::new(), |error| format!("; last error: {error}"));
-                return Err(Error::with_kind(
-                    maniac_base::Kind::Busy,
-                    format!(
-                        "mirror {} shows version {} and not yet {version} after {} ms (state {}){reason}. Give it longer \
-                     with timeout := ...",
-                        self.name,
-                        report.complete,
-                        timeout.as_millis(),
-                        report.state
-                    ),
-                ));
+                return Err(self.timeout_error(version, timeout));
             }
         }
+    }
+
+    fn timeout_error(&self, version: Version, timeout: Duration) -> Error {
+        let report = self.report();
+        let advice = match (self.starvation(), &report.last_error) {
+            (Some(advice), _) => format!("; {advice}"),
+            (None, Some(error)) => {
+                format!("; last error: {error}. Give it longer with timeout := ...")
+            }
+            (None, None) => ". Give it longer with timeout := ...".to_string(),
+        };
+        let message = format!(
+            "mirror {} shows version {} and not yet {version} after {} ms (state {}){advice}",
+            self.name,
+            report.complete,
+            timeout.as_millis(),
+            report.state
+        );
+        Error::with_kind(maniac_base::Kind::Busy, message)
     }
 
     /// Waits like [`Mirror::wait`], except that the timeout starts again whenever the mirror has
@@ -530,9 +541,15 @@ impl Mirror {
     /// # Errors
     /// Fails as `wait` does.
     pub fn wait_while_advancing(&self, version: Version, timeout: Duration) -> Result<Report> {
+        let loaded_rows_of =
+            |mirror: &Mirror| mirror.activity.get().map(|activity| activity.loaded_rows());
         let progress = || {
-            let loaded_rows = self.activity.get().map(|activity| activity.loaded_rows());
-            (self.applied(), loaded_rows)
+            // A hot tier may be waiting for a load in its lake.
+            (
+                self.applied(),
+                loaded_rows_of(self),
+                self.in_lake().map(loaded_rows_of),
+            )
         };
         loop {
             let before = progress();

@@ -108,6 +108,8 @@ pub struct Report {
     pub last_error: Option<String>,
     /// The kind of `last_error`.
     pub last_error_kind: Option<Kind>,
+    /// True if `last_error` says that other writers of the lake keep committing first.
+    is_last_error_starvation: bool,
     /// True while the worker waits for an overdue statement.
     is_stalled: bool,
     /// The number of attempts to advance, including those that found no commits.
@@ -168,6 +170,18 @@ impl Report {
     pub(crate) fn set_last_error(&mut self, error: &Error) {
         self.last_error = Some(error.to_string());
         self.last_error_kind = Some(error.kind());
+        self.is_last_error_starvation = matches!(error, Error::Starved(_));
+    }
+
+    /// Returns the error if batches or maintenance are failing because of another writer of the
+    /// lake.
+    pub fn starvation(&self) -> Option<String> {
+        let is_starved = self.is_last_error_starvation && self.visible_state().0 == State::Error;
+        if is_starved {
+            self.last_error.clone()
+        } else {
+            None
+        }
     }
 
     /// Adds an overdue statement, which the blocked worker cannot report itself.

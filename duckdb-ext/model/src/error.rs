@@ -54,6 +54,14 @@ pub enum Error {
     /// The lake snapshots that recorded the mirror's version have expired.
     #[error("{0}")]
     Expired(String),
+    /// Other writers of a lake have committed before each attempt at a transaction. The transaction
+    /// has been rolled back.
+    #[error("{0}")]
+    Starved(String),
+    /// A hot tier has rolled a transaction back, in order to reload a table from its lake as soon
+    /// as the lake has this version.
+    #[error("the lake does not have version {0} yet")]
+    LakeBehind(maniac_base::Version),
     /// A value does not fit its column, and `on_mismatch` says to stop.
     #[error(
         "column {column} of table {table} cannot hold the value {value} of the row {key}: it is not a {wanted}. Repair the \
@@ -122,9 +130,11 @@ pub enum DatabaseCause {
     CheckpointBlocked,
     /// `lock_configuration` forbids changing a setting.
     ConfigurationLocked,
-    /// A commit to a lake failed because another client committed first. It can be repeated at once.
+    /// A commit to a lake failed because another client committed first. It can be repeated at
+    /// once.
     SnapshotTaken,
-    /// A transaction was rolled back because DuckLake reloaded its schema. It can be repeated at once.
+    /// A transaction was rolled back because DuckLake reloaded its schema. It can be repeated at
+    /// once.
     SchemaReloaded,
     /// A table, schema or other catalog entry does not exist.
     MissingObject,
@@ -140,7 +150,8 @@ impl Error {
             | Error::Gone(_)
             | Error::NewerFormat(_)
             | Error::HistoryPruned(_)
-            | Error::Expired(_) => self.to_string(),
+            | Error::Expired(_)
+            | Error::Starved(_) => self.to_string(),
             Error::TypeMismatch {
                 table,
                 column,
@@ -243,6 +254,7 @@ impl Error {
             | Error::HeldBack { .. } => Kind::Input,
             Error::Unreadable { .. } | Error::DuplicateKey { .. } => Kind::Corrupt,
             Error::Fenced(_) => Kind::Stale,
+            Error::Starved(_) | Error::LakeBehind(_) => Kind::Busy,
             Error::Gone(_) | Error::HistoryPruned(_) | Error::Expired(_) => Kind::NotFound,
             Error::NewerFormat(_) => Kind::NewerFormat,
             Error::Database { class, cause, .. } => match (class, cause) {

@@ -19,6 +19,8 @@ pub struct Costs {
     pub write: u64,
     /// Copying one row during a table load.
     pub copy: u64,
+    /// Removing one of the former rows during a reload.
+    pub clear: u64,
     /// The fixed overhead of a table load.
     pub table: u64,
 }

@@ -103,8 +103,8 @@ impl Connection {
     /// Commits or rolls back the transaction.
     ///
     /// # Errors
-    /// Fails if a commit fails, whose outcome is then unknown. Fails with the cause `SchemaReloaded`
-    /// if the transaction had to be rolled back.
+    /// Fails if a commit fails, whose outcome is then unknown. Fails with the cause
+    /// `SchemaReloaded` if the transaction had to be rolled back.
     pub fn end(&self, commit: bool) -> Result<()> {
         let run = || self.session.run_recurring("COMMIT").map(drop);
         let checked = |continuity: &mut Continuity| continuity.commit(&self.session, run);
@@ -124,19 +124,31 @@ impl Connection {
             {
                 self.session.leak_connection();
             }
-            self.locators.clear();
+            // After any other failure, the catalog may have gone back.
+            let cause = ended
+                .as_ref()
+                .err()
+                .and_then(|error| error.database_cause());
+            if cause == Some(&DatabaseCause::SnapshotTaken) {
+                self.locators.lake.roll_back();
+            } else {
+                self.locators.clear();
+            }
+        } else {
+            self.locators.lake.commit();
         }
         self.session.release_guard().and(ended)
     }
 }
 
 /// Runs a transaction, and repeats it if its [`SchemaPin`] has aborted it, or if another client has
-/// taken its snapshot id.
+/// taken its snapshot id. A lake's sink pauses between those attempts, and ends them with the error
+/// `Starved`.
 ///
 /// # Errors
 /// Returns the error of the last attempt.
 pub fn repeat_aborted<T>(mut transaction: impl FnMut() -> Result<T>) -> Result<T> {
-    const MAX_ATTEMPTS: u32 = 20;
+    const MAX_ATTEMPTS: u32 = 50;
     for _ in 1..MAX_ATTEMPTS {
         let outcome = transaction();
         match outcome

@@ -12,6 +12,8 @@
 //!
 //! A catalog in a file is replaced while the lake is detached, so its check looks for a new attach.
 
+use std::time::Duration;
+
 use maniac_base::Kind;
 use maniac_duckdb_host::Session;
 use maniac_model::error::{DatabaseCause, Error, Result};
@@ -181,6 +183,23 @@ impl Continuity {
             self.interrupt(Discontinuity::MissingFiles);
         }
         self.outcome()
+    }
+
+    /// Adds a snapshot that asks other mirrors not to commit for `duration`.
+    pub(crate) fn reserve(&self, session: &Session, duration: Duration) -> Result<()> {
+        let newest = self.newest(session)?;
+        let next = Snapshot {
+            id: newest.id + 1,
+            time_us: newest.time_us + 1,
+            ..newest
+        };
+        let extra_info = format!(
+            "{{{}, \"reserved_ms\": {}}}",
+            self.label,
+            duration.as_millis()
+        );
+        let writer = MetadataWriter::open(session, &self.files.catalog)?;
+        session.in_transaction(|| writer.add_snapshot(next, "next snapshot reserved", &extra_info))
     }
 
     /// Returns true if an applier has written to the mirror that attached later than this one.
@@ -428,6 +447,7 @@ impl Continuity {
             ..snapshot
         };
         let extra_info = format!("{{{}, \"skipped\": {skipped}}}", self.label);
-        MetadataWriter::open(session, &self.files.catalog)?.add_snapshot(snapshot, &extra_info)
+        let writer = MetadataWriter::open(session, &self.files.catalog)?;
+        writer.add_snapshot(snapshot, "catalog checked after a failure", &extra_info)
     }
 }

@@ -23,12 +23,13 @@ pub const MIN_ROWS_FOR_COPY: u64 = if cfg!(feature = "copy-all") {
     10_000
 };
 
-/// The memory limit in bytes for one transaction's decoded changes to one table.
-const MAX_MEMORY: u64 = 96 << 20;
+/// A transaction's changes to one table are applied in pieces if they take more bytes than this
+/// when they are decoded.
+const MAX_MEMORY: u64 = 32 << 20;
 /// The estimated memory overhead of a decoded row, in bytes.
 const ROW_MEMORY: u64 = 300;
 
-/// Returns true if the changes are too large to decode into memory.
+/// Returns true if the changes are too large to decode at once.
 pub fn is_large(extent: Extent) -> bool {
     extent
         .rows
@@ -67,8 +68,8 @@ pub enum Strategy {
     Follow,
     /// Reload the table.
     Copy,
-    /// Applying the changes would be cheaper than a reload, but would exceed the memory limit.
-    TooLarge,
+    /// Apply the changes row by row, but decode only one piece of them at a time.
+    InPieces,
 }
 
 /// The cost accounting of one table.
@@ -111,9 +112,9 @@ impl Costs {
     }
 
     fn copy(&self, size: Size) -> u64 {
-        size.after
-            .saturating_mul(self.copy)
-            .saturating_add(self.table)
+        let clearing = size.before.saturating_mul(self.clear);
+        let copying = size.after.saturating_mul(self.copy);
+        clearing.saturating_add(copying).saturating_add(self.table)
     }
 
     /// Returns true if reloading the table costs less than applying `rows` changes incrementally.
@@ -177,7 +178,7 @@ mod tests {
             assert!(copies(costs, 3_000_000, 0, 3_000_000), "insert");
             assert!(copies(costs, 3_000_000, 3_000_000, 3_000_000), "update");
             assert!(copies(costs, 3_000_000, 3_000_000, 0), "delete");
-            assert!(copies(costs, 400_000, 3_000_000, 3_000_000));
+            assert!(copies(costs, 600_000, 3_000_000, 3_000_000));
             assert!(!copies(costs, 100_000, 3_000_000, 3_000_000));
             assert!(
                 !copies(costs, 1_400_000, 1_600_000, 3_000_000),

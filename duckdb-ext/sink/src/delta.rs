@@ -7,7 +7,7 @@ use std::iter::once;
 
 use super::netting::{Net, NetTable};
 use super::rows_job::register_rows;
-use super::upsert::{self, Outcome, Search};
+use super::upsert::{self, Outcome, Search, has_row_filter};
 use crate::Connection;
 use maniac_model::error::Result;
 use maniac_model::schema::{ColumnType, MirrorColumn, MirrorTable};
@@ -149,14 +149,6 @@ fn delta_table<'t>(
         key_is_rowid: false,
         projection: None,
     }
-}
-
-/// Returns true if the table's mapping may omit rows of the source.
-pub(crate) fn has_row_filter(table: &MirrorTable) -> bool {
-    table
-        .projection
-        .as_ref()
-        .is_some_and(|projection| projection.condition.is_some())
 }
 
 /// Returns the table's visible columns as a select list.

@@ -6,6 +6,7 @@
 //! (docs/design/lakes.md#catalog-failures).
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
 
 use maniac_duckdb_host::{Session, TextRow};
 use maniac_model::error::{Error, Result};
@@ -164,6 +165,23 @@ impl LakeFiles {
     /// Checks the current files, and restores missing ones from the spare file. Returns those that
     /// are still missing. Cold storage is optional, because a mirror runs while it is unavailable.
     pub fn restore(&mut self, session: &Session, includes_cold: bool) -> Result<MissingFiles> {
+        self.restore_where(
+            session,
+            &sql!("{includes_cold} OR path_is_relative::BOOLEAN"),
+        )
+    }
+
+    /// Returns true if the catalog has a table with this name, and all of its files exist.
+    pub(crate) fn is_complete(&mut self, session: &Session, table: &str) -> Result<bool> {
+        if !self.table_ids(session)?.contains_key(table) {
+            return Ok(false);
+        }
+        let missing = self.restore_where(session, &sql!("table_name = {}", literal(table)))?;
+        Ok(missing.is_empty())
+    }
+
+    /// Restores the current files that meet a condition, and returns those that are still missing.
+    fn restore_where(&mut self, session: &Session, condition: &Sql) -> Result<MissingFiles> {
         self.directory = None;
         let live = |kind: &'static str| {
             sql!(
@@ -175,7 +193,7 @@ impl LakeFiles {
         let rows = session.query(&sql!(
             "WITH data AS ({}) SELECT table_name, {}, data_file_id::VARCHAR \
              FROM (FROM data UNION ALL {} AND data_file_id IN (SELECT data_file_id FROM data)) \
-             JOIN {} USING (table_id) WHERE {includes_cold} OR path_is_relative::BOOLEAN",
+             JOIN {} USING (table_id) WHERE {condition}",
             live("data"),
             path_in(&Sql::new("directory")),
             live("delete"),
@@ -224,7 +242,7 @@ impl LakeFiles {
             Ok(None) | Err(_) => return Ok(false),
         }
         let is_local = !path.contains("://");
-        if let Some(directory) = std::path::Path::new(path)
+        if let Some(directory) = Path::new(path)
             .parent()
             .filter(|_| is_local && !path.starts_with('~'))
         {
@@ -241,13 +259,56 @@ impl LakeFiles {
 
     /// Fails if the lake's local directory is absent. Its files are then probably elsewhere.
     pub fn check_data_path(&self) -> Result<()> {
-        let (path, lake) = (&self.data_path, &self.target.catalog);
-        if path.contains(':') || path.starts_with('~') || std::path::Path::new(path).exists() {
+        if self.local_data_path().is_none_or(Path::exists) {
             return Ok(());
         }
         Err(Error::not_found(format!(
-            "{path}, the data path of {lake}, does not exist: mount it, or attach with resync := true if it is lost"
+            "{}, the data path of {}, does not exist: mount it. If it has moved, attach the lake with \
+             DATA_PATH '<new path>', OVERRIDE_DATA_PATH. Only if it is lost, attach the mirror with resync := true",
+            self.data_path, self.target.catalog
         )))
+    }
+
+    /// Fails if the data path is relative, and has none of the lake's files in this working
+    /// directory. Anything that a mirror wrote here, even in a resync, would split the lake.
+    pub fn check_working_directory(&self, session: &Session) -> Result<()> {
+        if !self.local_data_path().is_some_and(Path::is_relative) {
+            return Ok(());
+        }
+        let catalog = &self.catalog;
+        let tables = sql!(
+            "SELECT table_id, {} AS directory FROM {catalog}.ducklake_table JOIN \
+             (SELECT schema_id, {} AS parent FROM {catalog}.ducklake_schema) USING (schema_id)",
+            path_in(&Sql::new("parent")),
+            path_in(&literal(&self.data_path))
+        );
+        let files = texts(
+            session,
+            &sql!(
+                "SELECT directory || path FROM {catalog}.ducklake_data_file JOIN ({tables}) USING (table_id) \
+             WHERE end_snapshot IS NULL AND path_is_relative::BOOLEAN"
+            ),
+        )?;
+        if files.is_empty() || files.iter().any(|file| Path::new(file).exists()) {
+            return Ok(());
+        }
+        let here = std::env::current_dir().unwrap_or_default();
+        Err(Error::not_found(format!(
+            "{}, the data path of {}, is relative to the working directory, and {} has none of the lake's files: \
+             start DuckDB in the directory that has them, or attach the lake with DATA_PATH '<absolute path>', \
+             OVERRIDE_DATA_PATH",
+            self.data_path,
+            self.target.catalog,
+            here.display()
+        )))
+    }
+
+    /// Returns the data path, unless it is a URL or begins with the home directory.
+    fn local_data_path(&self) -> Option<&Path> {
+        if self.data_path.contains(':') || self.data_path.starts_with('~') {
+            return None;
+        }
+        Some(Path::new(&self.data_path))
     }
 
     /// Removes data files from the newest snapshot, so that the rest of their table can be read.

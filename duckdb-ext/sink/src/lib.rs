@@ -58,7 +58,8 @@ pub use catalog_location::CatalogLocation;
 pub use connection::{Connection, repeat_aborted};
 pub use continuity::{Continuity, Discontinuity};
 pub use ducklake::{
-    AUTHOR, CatalogFiles, Pins, history, own_snapshot_filter, snapshot_at_version, upgrade,
+    AUTHOR, CatalogFiles, Pins, history, own_snapshot_filter, prepare_catalog, reuse,
+    snapshot_at_version, starvation_advice, upgrade,
 };
 pub use forking::Fork;
 pub use key_filter::{KEY_FILTER, KeyFilter};
@@ -76,6 +77,7 @@ pub use schema_pin::SchemaPin;
 pub use target::Target;
 pub use tiered::PROBE;
 pub use traits::{
-    Batch, Drift, Maintain, RowWriter, SchemaWriter, Sink, Tier, Transactional, versions,
+    Batch, Drift, LoadSource, Maintain, RowWriter, SchemaWriter, Sink, Tier, Transactional,
+    versions,
 };
 pub use wal::Wal;

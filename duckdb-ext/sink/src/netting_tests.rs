@@ -22,6 +22,7 @@ fn commit(rows: Vec<RowChange>) -> Commit {
         tables,
         unkeyed: vec![],
         left_out: vec![],
+        in_pieces: vec![],
     }
 }
 

@@ -15,6 +15,7 @@ use maniac_base::Version;
 
 use super::netting::NetTable;
 use super::state::VersionChange;
+use super::tiered::{LakeInventory, TierLink};
 use super::upsert::Outcome;
 use super::{
     Capabilities, Connection, Fork, MaintenanceRequest, MaintenanceSettings, StepReport, Target,
@@ -88,6 +89,32 @@ pub trait SchemaWriter: Send {
     /// (`is_valid`), and are dropped otherwise.
     fn drop_table(&mut self, table: &str, is_valid: bool) -> Result<()>;
 
+    /// Like `drop_table`, for a table that the transaction may create again. A lake then keeps the
+    /// table and replaces its rows, so that its change feed continues. The table may stay visible
+    /// to statements until [`SchemaWriter::drop_retired`] or the commit.
+    fn retire_table(&mut self, table: &str, is_valid: bool) -> Result<()> {
+        self.drop_table(table, is_valid)
+    }
+
+    /// Returns true if a table has been retired, and is still visible to statements.
+    fn is_retired(&self, _table: &str) -> bool {
+        false
+    }
+
+    /// Drops the retired tables that have not been created again.
+    fn drop_retired(&mut self) -> Result<()> {
+        Ok(())
+    }
+
+    /// Gives the rows of a table another name, and retires the table. A lake copies the rows, so
+    /// that the change feeds of both names continue.
+    fn move_rows(&mut self, table: &MirrorTable, to: &str) -> Result<()> {
+        self.alter(&Step::RenameTable {
+            from: table.name.clone(),
+            to: to.to_string(),
+        })
+    }
+
     /// Creates an empty table. The sink may sample `scan` to choose a compression method.
     fn create_table(&mut self, table: &MirrorTable, scan: &Arc<dyn TableScan>) -> Result<()>;
 }
@@ -117,6 +144,17 @@ pub trait RowWriter: SchemaWriter {
 
     /// Writes a table's net changes. Every value must fit the type of its column.
     fn write(&mut self, table: &MirrorTable, changes: &NetTable) -> Result<Outcome>;
+
+    /// Writes one of several pieces of a table's changes. No key may be in two pieces. A lake keeps
+    /// the old rows visible until [`RowWriter::finish_pieces`].
+    fn write_piece(&mut self, table: &MirrorTable, changes: &NetTable) -> Result<Outcome> {
+        self.write(table, changes)
+    }
+
+    /// Completes a table's changes after their last piece.
+    fn finish_pieces(&mut self, _table: &MirrorTable) -> Result<Outcome> {
+        Ok(Outcome::Applied)
+    }
 }
 
 /// Controls transactions. A batch and its version are committed atomically.
@@ -137,9 +175,9 @@ pub trait Transactional: RowWriter {
         Ok(())
     }
 
-    /// Declares that the caller cannot repeat the transaction after a conflict with another client,
-    /// or that this would cost too much.
-    fn mark_unrepeatable(&mut self) {}
+    /// Declares that the transaction deletes no committed rows. A lake may then retry its commit
+    /// after a conflict, which saves the caller from repeating it.
+    fn mark_insert_only(&mut self) {}
 
     /// Records the version that the batch reaches. `altered` is true if it changed the schema.
     fn advance(&mut self, change: VersionChange, altered: bool) -> Result<()>;
@@ -225,6 +263,9 @@ pub trait Maintain {
     /// Returns the steps that scheduled maintenance should run now.
     fn due(&self) -> MaintenanceRequest;
 
+    /// Returns true if files should be compacted before the next scheduled maintenance.
+    fn needs_compaction(&self) -> bool;
+
     /// Runs the requested steps on the mirrored tables and the named auxiliary tables.
     ///
     /// # Errors
@@ -238,16 +279,45 @@ pub trait Maintain {
     ) -> Result<Vec<StepReport>>;
 }
 
+/// Says where a hot tier gets the rows of a large table that it loads.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub enum LoadSource {
+    /// From the lake, but only once that has the version to load.
+    AwaitLake,
+    /// From the lake as it is.
+    #[default]
+    Lake,
+    /// From the store, because the lake is failing.
+    Store,
+}
+
 /// Moves rows between the hot tier and the lake.
 ///
 /// # Errors
 /// Methods fail if DuckDB rejects a statement or the source cannot be read.
 pub trait Tier {
-    /// Creates a table from the lake's copy at version `at`, inside the caller's transaction, and
-    /// adopts the lake's column types. Returns the row count, or `None` if the table must be loaded
-    /// from the source.
+    /// Returns the state that the two tiers share.
+    fn link(&self) -> &TierLink;
+
+    /// Sets where the following transactions get the rows of large tables that they load.
+    fn set_load_source(&mut self, source: LoadSource);
+
+    /// Returns the inventory from which a table that is loaded at version `at` should get its rows,
+    /// or `None` if it should get them from the source. Fails with `LakeBehind` if
+    /// [`LoadSource::AwaitLake`] is set, and the lake has yet to reach that version.
+    fn inventory_for_load(
+        &self,
+        table: &MirrorTable,
+        source: &dyn Source,
+        at: Version,
+    ) -> Result<Option<Arc<LakeInventory>>>;
+
+    /// Creates a table that shows the inventory's rows, inside the caller's transaction, and adopts
+    /// the lake's column types. The caller must then write the changes from the inventory's version
+    /// to `at`. Returns the row count, or `None` if the table must be loaded from the source.
     fn load_from_lake(
         &mut self,
+        inventory: &LakeInventory,
         table: &mut MirrorTable,
         source: &dyn Source,
         at: Version,

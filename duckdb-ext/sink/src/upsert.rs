@@ -7,6 +7,8 @@ use super::Target;
 use super::key_filter::KeyFilter;
 use super::netting::{Net, NetTable};
 use super::rows_job::{fitted, register_rows};
+
+use crate::locator::Keys;
 use crate::{Connection, Locators};
 use maniac_duckdb_host::{Session, TableWriter};
 use maniac_model::error::{Error, Result};
@@ -41,6 +43,8 @@ pub enum Outcome {
     Diverged,
     /// Two source keys convert to the same mirror key. Rows with unchanged keys are unaffected.
     Clashed,
+    /// The table's rows are sound, but it must be reloaded to get these changes.
+    Unsuitable,
 }
 
 impl Outcome {
@@ -133,6 +137,18 @@ pub(crate) fn apply(
     search: Search,
     changes: &NetTable,
 ) -> Result<Outcome> {
+    apply_with(connection, table, changes, |keys| {
+        delete_by(connection, table, search, keys)
+    })
+}
+
+/// Like [`apply`]. `delete` deletes the rows with some keys, and returns their number.
+pub(crate) fn apply_with(
+    connection: &Connection,
+    table: &MirrorTable,
+    changes: &NetTable,
+    delete: impl FnOnce(&[&[Value]]) -> Result<u64>,
+) -> Result<Outcome> {
     let gone = changes.keys(Net::was_there);
     let patches: Vec<&[Option<Value>]> = changes
         .changes
@@ -153,12 +169,9 @@ pub(crate) fn apply(
     if completed != patches.len() as u64 {
         return Ok(Outcome::of_count(table, completed, patches.len()));
     }
-    let found = delete_by(connection, table, search, &gone)?;
+    let found = delete(&gone)?;
     // A mapping's row filter may have omitted some of the deleted rows from the mirror.
-    let all_there = table
-        .projection
-        .as_ref()
-        .is_none_or(|projection| projection.condition.is_none());
+    let all_there = !has_row_filter(table);
     if found > gone.len() as u64 || all_there && found < gone.len() as u64 {
         return Ok(Outcome::of_count(table, found, gone.len()));
     }
@@ -178,6 +191,14 @@ pub(crate) fn apply(
         ))?;
     }
     Ok(Outcome::Applied)
+}
+
+/// Returns true if the table's mapping may omit rows of the source.
+pub(crate) fn has_row_filter(table: &MirrorTable) -> bool {
+    table
+        .projection
+        .as_ref()
+        .is_some_and(|projection| projection.condition.is_some())
 }
 
 /// Inserts rows without applying a mapping.
@@ -259,6 +280,41 @@ pub(crate) fn delete_by(
         )
     };
     search.parts(keys).map(delete).sum()
+}
+
+/// Returns the rowids of the rows with these keys in a lake's table, which has no column `rowid`.
+/// The source's table must have had all of the keys.
+pub(crate) fn lake_rowids(
+    connection: &Connection,
+    table: &MirrorTable,
+    keys: &[&[Value]],
+) -> Result<Vec<i64>> {
+    let Connection {
+        session,
+        target,
+        locators,
+        ..
+    } = connection;
+    if keys.is_empty() {
+        return Ok(Vec::new());
+    }
+    if Locators::suit(table) {
+        let existence = if has_row_filter(table) {
+            Keys::MayBeAbsent
+        } else {
+            Keys::Exist
+        };
+        return locators.lake.find(session, target, table, keys, existence);
+    }
+    let mut rowids = Vec::with_capacity(keys.len());
+    of_keys(session, target, table, keys, |rows| {
+        session.for_each_row(&sql!("SELECT t.rowid::VARCHAR FROM {rows}"), &mut |row| {
+            let rowid = row[0].as_deref().unwrap_or_default();
+            rowids.push(rowid.parse().map_err(Error::source)?);
+            Ok(())
+        })
+    })?;
+    Ok(rowids)
 }
 
 /// Returns true if the table exists with the expected column names and types.

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use maniac_base::{Kind, Version};
 use maniac_changeset::{Change, ChangesetError, Item, Op, Reader, Record, TableHeader, Target};
-use maniac_history::{HistoryError, StreamReader, sound_difference};
+use maniac_history::{HistoryError, StreamReader, sound_difference, table_difference};
 use maniac_sqlite_format::{Selection, Table};
 use maniac_store::{Entry, Snapshot, Unreadable};
 
@@ -15,12 +15,12 @@ use super::tables::{is_needed, table_changes};
 use super::virtual_tables::{VirtualTables, filtered_name};
 use maniac_model::error::{Error, Result};
 use maniac_model::source::{
-    Backlog, BorrowedValue, Commit, Commits, DecodeFilter, Extent, RowChange, SquashFilter,
-    TableChange, TableChanges, TableFilter, Value,
+    Backlog, BorrowedValue, ChangePieces, Commit, Commits, DecodeFilter, Extent, RowChange,
+    SquashFilter, TableChange, TableChanges, TableFilter, Value,
 };
 
-/// In a changeset of this size, rows are counted first, so that tables which will be reloaded are
-/// not decoded. Counting takes a tenth of the time.
+/// In a changeset of this size, rows are counted first, so that tables which will be reloaded or
+/// read in pieces are not decoded. Counting takes a tenth of the time.
 const LARGE_CHANGESET_BYTES: usize = 1 << 20;
 
 pub struct LocalCommits {
@@ -177,6 +177,30 @@ pub fn difference(source: &LocalSource, from: &Snapshot, to: &Snapshot) -> Resul
     let mut commit = Commit::empty(to.version(), 0);
     decode(&changeset, &mut commit).map_err(corrupt_changeset(to.version()))?;
     Ok(commit)
+}
+
+/// Returns the changes of one table between two snapshots, with all stored columns. Returns `None`
+/// if malformed pages, which may be another table's, prevent the comparison.
+pub fn table_pieces(
+    source: &LocalSource,
+    from: &Snapshot,
+    to: &Snapshot,
+    table: &str,
+) -> Result<Option<ChangePieces>> {
+    let changesets = match table_difference(from, to, Selection::Stored, table) {
+        Ok(changesets) => changesets,
+        Err(HistoryError::Diff { source, .. }) if source.is_invalid_content() => return Ok(None),
+        Err(error) => return Err(source.of_history(error)),
+    };
+    let source = source.clone();
+    let version = to.version();
+    let pieces = changesets.map(move |changeset| {
+        let changeset = changeset.map_err(|error| source.of_history(error))?;
+        let mut piece = Commit::empty(version, 0);
+        decode(&changeset, &mut piece).map_err(corrupt_changeset(version))?;
+        Ok(piece)
+    });
+    Ok(Some(Box::new(pieces)))
 }
 
 fn corrupt_changeset(version: Version) -> impl Fn(ChangesetError) -> Error {

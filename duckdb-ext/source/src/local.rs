@@ -15,7 +15,7 @@ use maniac_sqlite_format::{
 };
 use maniac_store::{StoreError, VersionRef};
 
-use super::commits::{LocalBacklog, LocalCommits, difference};
+use super::commits::{LocalBacklog, LocalCommits, difference, table_pieces};
 use super::follow::of_capture;
 use super::key::resolve;
 use super::scan::{PageScan, layout_of};
@@ -25,8 +25,8 @@ use super::virtual_tables::{RowReader, VirtualTables, scan_of};
 use maniac_model::error::{Error, Result};
 use maniac_model::source::Key;
 use maniac_model::source::{
-    Backlog, Commit, Commits, Heads, Identity, Row, Source, SourceTable, TableChange, TableFilter,
-    TableScan,
+    Backlog, ChangePieces, Commit, Commits, Heads, Identity, Row, Source, SourceTable, TableChange,
+    TableFilter, TableScan,
 };
 use maniac_remote::Freshness;
 
@@ -169,6 +169,30 @@ impl Source for LocalSource {
             [old, self.schema(to)?].map(|schema| VirtualTables::of(&schema, &|_, _| true));
         new.rewrite(&old, &mut commit, || Ok([before.clone(), after.clone()]))?;
         Ok(Some(commit))
+    }
+
+    fn table_changes(
+        &self,
+        from: Version,
+        to: Version,
+        table: &str,
+    ) -> Result<Option<ChangePieces>> {
+        let before = match self.snapshot(from) {
+            Err(Error::HistoryPruned(_)) => return Ok(None),
+            before => before?,
+        };
+        let pairs = match_tables(&*self.schema(from)?, &*self.schema(to)?);
+        let is_it = |side: &Option<Arc<Table>>| {
+            side.as_ref()
+                .is_some_and(|side| is_mirrored(side) && side.name.eq_ignore_ascii_case(table))
+        };
+        if !pairs
+            .iter()
+            .any(|pair| is_it(&pair.old) && is_it(&pair.new))
+        {
+            return Ok(None);
+        }
+        table_pieces(self, &before, &self.snapshot(to)?, table)
     }
 
     fn renamed(&self, (of, from): (&Identity, Version), to: Version) -> Result<Vec<TableChange>> {

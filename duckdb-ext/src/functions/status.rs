@@ -48,6 +48,7 @@ pub static STATUS: Function<Instance> = Function {
         ("back_pressure", Kind::Text),
         ("iceberg_version", Kind::Integer),
         ("warnings", Kind::Text),
+        ("starvation", Kind::Text),
         ("last_commit_at", Kind::Timestamp),
         ("duckdb_warning", Kind::Text),
     ],
@@ -161,6 +162,10 @@ pub fn row(mirror: &Mirror) -> Vec<Field> {
             );
         }
     }
+    let starvation = match &lake {
+        Some((_, lake)) => lake.starvation(),
+        None => report.starvation(),
+    };
     // An unreadable store is reported as the mirror's error, and does not fail this call.
     let committed = mirror.source.head();
     let contact = mirror.source.check_contact();
@@ -254,6 +259,7 @@ pub fn row(mirror: &Mirror) -> Vec<Field> {
             .and_then(|iceberg| iceberg.version)
             .map_or(Field::Null, |at| Field::Integer(at.0 as i64)),
         Field::optional(report.warnings_of(None)),
+        Field::optional(starvation),
         // Only a stored mirror has `last_commit_at`, and only `status` asks for `duckdb_warning`.
         Field::Null,
         Field::Null,

@@ -23,6 +23,7 @@ SEED, SCALE = (int(os.environ.get(name, 1)) for name in ("MANIAC_SEED", "MANIAC_
 ATTACH = "CALL maniac_attach('shop.maniac', lake := 'lake', maintenance_interval := 0{})"
 TIERS = ", tiered := true, flush_interval := '1 hour', hot_for := '1 day', age_column := {plain: 'day'}, iceberg := true"
 WAIT, MAINTAIN = "CALL maniac_wait('shop')", "CALL maniac_maintain('shop')"
+RELATIVE = "DATA_PATH 'files'"
 GROUPS = "SELECT k, count(*) AS n, max(v) AS top FROM t GROUP BY k"
 
 
@@ -41,8 +42,8 @@ class Shop:
         self.duck("CALL maniac_map('shop', 't', history_table := 'past')")
         self.duck(f"CALL maniac_view('shop', 'groups', '{GROUPS}')")
 
-    def start(self, more=""):
-        self.duck = DuckDB(self.proxy.catalog, database="hot.db")
+    def start(self, more="", lake_options=RELATIVE):
+        self.duck = DuckDB(self.proxy.catalog, lake_options, database="hot.db")
         self.duck(ATTACH.format(self.options + more))
 
     def write(self, rows=2):
@@ -300,11 +301,14 @@ def lost_files():
     shop.check()
     pathlib.Path("mirror.toml").write_text(shop.duck("FROM maniac_config('shop')")[0][0])
     lose("")
-    try:
-        shop.start()
-        raise AssertionError("the loss was not reported")
-    except SqlError as error:
-        assert "are missing" in str(error) and "resync := true" in str(error), error
+    absolute = f"DATA_PATH '{os.path.abspath('files')}', OVERRIDE_DATA_PATH"
+    for lake_options, advice in (RELATIVE, "OVERRIDE_DATA_PATH"), (absolute, "resync := true"):
+        shop.duck.kill()
+        try:
+            shop.start(lake_options=lake_options)
+            raise AssertionError("the loss was not reported")
+        except SqlError as error:
+            assert advice in str(error), error
     shop.duck(ATTACH.format(", resync := true, config := 'mirror.toml'"))
     shop.duck(f"CALL maniac_view('shop', 'groups', '{GROUPS}')")
     shop.past.clear()

@@ -174,8 +174,8 @@ def old_rows_have_the_default_of_a_new_column():
 
 @case
 def columns_keep_their_identity():
-    """Trino 434 loses rows if a filter's column has the name of another column of the file. DuckLake
-    1.5.5 numbers a reloaded table's columns anew."""
+    """Trino 434 loses rows if a filter's column has the name of another column of the file. A
+    column that gets another type is a new column of the same table."""
     mirror = Mirror(
         "columns",
         f"CREATE TABLE t(id INTEGER PRIMARY KEY, a INT, b INT, c INT); INSERT INTO t SELECT i, i, -i, 7 FROM {numbers(300)}",
@@ -189,7 +189,8 @@ def columns_keep_their_identity():
     assert_snapshots(before, "t", "columns")
     mirror.db.execute("UPDATE t SET a = 'text' WHERE id = 1")
     after = mirror.check(expected="SELECT id, CAST(a AS TEXT), c FROM t")
-    assert after.metadata.table_uuid != before.metadata.table_uuid and len(after.snapshots()) == 1
+    assert after.metadata.table_uuid == before.metadata.table_uuid
+    assert_snapshots(after, "t", "columns")
 
 
 @case

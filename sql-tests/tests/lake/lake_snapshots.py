@@ -1,4 +1,5 @@
 """Every kept snapshot of a lake equals SQLite at its version, for readers without the extension.
+A consumer of `table_changes` arrives at the same rows.
 
 MANIAC_SEED selects the history, and MANIAC_STEPS its length. With MANIAC_STRIDE=1, each other
 implementation reads both kinds of catalog.
@@ -13,7 +14,8 @@ import sys
 import tempfile
 import threading
 
-from lake_catalog import TOOLS, DuckDB, Postgres, Proxy, eventually, open_store, refused
+from feed_consumer import FeedConsumer
+from lake_catalog import TOOLS, DuckDB, Postgres, Proxy, SqlError, eventually, open_store, refused
 
 SEED, STEPS = int(os.environ.get("MANIAC_SEED", 1)), int(os.environ.get("MANIAC_STEPS", 15))
 ATTACH = "CALL maniac_attach('shop.maniac', lake := 'lake', maintenance_interval := 0{})"
@@ -22,7 +24,16 @@ NEWEST = "SELECT id::BIGINT FROM lake.current_snapshot()"
 SQLITE = "sqlite:catalog.sqlite"
 FACTS = "SELECT k, count(*) AS rows, max(n) AS top FROM t JOIN log ON log.id = t.id GROUP BY k"
 FILTERS = "true", "id <= 40", "id = 3", "n < 0", "n >= 20", "n IS NULL", "note = 'a'", "note > 'a'"
+FACTS_VIEW = f"CALL maniac_view('shop', 'facts', '{FACTS}', partition_by := ['k'])"
+SERIES = "WITH s(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM s LIMIT {})"
+# Changes of this many documents with such a body are applied in pieces.
+LARGE_ROWS, LARGE_BODY = 3600, "printf('%.10000c', '{}')"
+DIGESTS = {
+    "docs": "SELECT count(*), CAST(sum(n * unicode(body)) AS BIGINT), max(id) FROM {}",
+    "bulk": "SELECT count(*), max(tag), count(*) FILTER (WHERE CAST(n AS TEXT) LIKE '7%') FROM {}",
+}
 TEXTS = "a", "b", "日" * 90, None
+HOME = os.getcwd()
 rng = random.Random(SEED)
 sys.path.insert(0, str(TOOLS.parent / "hosts/lake_readers"))
 
@@ -30,18 +41,19 @@ sys.path.insert(0, str(TOOLS.parent / "hosts/lake_readers"))
 class Shop:
     """A store, its answers at each version, and its mirror."""
 
-    def __init__(self, catalog, options=""):
-        self.catalog, self.options, self.app, self.past, self.added = (
-            catalog,
-            options,
-            open_store(),
-            {},
-            [],
-        )
+    def __init__(self, catalog, options="", lake_options="", settings="SELECT 1"):
+        self.catalog = catalog
+        self.options = options
+        self.lake_options = lake_options
+        self.settings = settings
+        self.app = open_store()
+        self.past = {}
+        self.added = []
         self.app.executescript(
             "CREATE TABLE t(id INTEGER PRIMARY KEY, n INTEGER, note TEXT, filename TEXT);"
             "CREATE TABLE log(id INTEGER PRIMARY KEY, k INTEGER)"
         )
+        self.digests = {}
         self.app.executemany(
             "INSERT INTO t(n, note) VALUES (?, 'a')", [[n - 50] for n in range(100)]
         )
@@ -49,12 +61,16 @@ class Shop:
         self.start()
 
     def client(self, maniac=False):
-        wal = ", META_JOURNAL_MODE 'WAL'" * (self.catalog == SQLITE)
         # See findings/ducklake-sdk-absolute-data-path.sh.
-        return DuckDB(self.catalog, f"DATA_PATH 'file://{os.getcwd()}/files'{wal}", maniac)
+        options = f"DATA_PATH 'file://{os.getcwd()}/files'{self.lake_options}"
+        client = DuckDB(self.catalog, options, maniac)
+        if self.catalog == SQLITE and not maniac:
+            client("SET GLOBAL sqlite_disable_multithreaded_scans = true")
+        return client
 
     def start(self):
         self.duck = self.client(maniac=True)
+        self.duck(self.settings)
         self.duck(ATTACH.format(self.options))
 
     def commit(self, sql, parameters=()):
@@ -69,6 +85,7 @@ class Shop:
             ("t", "SELECT count(*), min(id), max(n) FROM {}"),
             ("log", "SELECT * FROM {} ORDER BY id"),
         ]
+        queries += self.digests.items()
         answers = {
             (table, query): self.app.execute(query.format(table)).fetchall()
             for table, query in queries
@@ -106,6 +123,50 @@ class Shop:
             return self.commit(f"ALTER TABLE t DROP COLUMN {self.added.pop()}")
         self.added.append(name)
 
+    def add_tables(self, bulk_rows):
+        """Adds `docs`, which has text keys, and `bulk`, in which reloads and wider types occur."""
+        self.commit("CREATE TABLE docs(id TEXT PRIMARY KEY, n INTEGER, body TEXT)")
+        self.commit("CREATE TABLE bulk(id INTEGER PRIMARY KEY, n INTEGER, tag TEXT)")
+        self.digests = DIGESTS
+        self.commit(f"{SERIES.format(300)} INSERT INTO docs SELECT 'd' || i, i, 'a' FROM s")
+        self.commit(f"{SERIES.format(bulk_rows)} INSERT INTO bulk SELECT i, i, 'a' FROM s")
+
+    def change_docs(self):
+        step = len(self.past)
+        self.commit(f"UPDATE docs SET n = n + 1 WHERE rowid % 31 = {rng.randrange(31)}")
+        self.commit(f"UPDATE docs SET id = id || '.{step}' WHERE rowid % 301 = {step}")
+
+    def change_many_docs(self):
+        """Imports large documents, or replaces or deletes those of the last import."""
+        step = len(self.past)
+        [(has_large,)] = self.app.execute("SELECT max(length(body)) > 1 FROM docs")
+        if not has_large:
+            body = LARGE_BODY.format("b")
+            self.commit(
+                f"{SERIES.format(LARGE_ROWS)} INSERT INTO docs SELECT '{step}-' || i, i, {body} FROM s"
+            )
+        elif rng.random() < 0.5:
+            body = LARGE_BODY.format(chr(ord("c") + step % 20))
+            self.commit(f"UPDATE docs SET body = {body} WHERE length(body) > 1")
+        else:
+            self.commit("DELETE FROM docs WHERE length(body) > 1")
+
+    def change_all_of_bulk(self):
+        self.commit(f"UPDATE bulk SET tag = 'v{len(self.past)}'")
+
+    def change_type(self):
+        """Widens a column to DOUBLE, then to VARCHAR, and then narrows it again."""
+        [(present,)] = self.app.execute("SELECT typeof(n) FROM bulk WHERE id = 1")
+        value = {"integer": 0.5, "real": "text", "text": 1}[present]
+        self.commit("UPDATE bulk SET n = ? WHERE id = 1", [value])
+
+    def consumers(self):
+        return [
+            FeedConsumer(self.duck, "t", "id", "concat(n, note)"),
+            FeedConsumer(self.duck, "docs", "id", "concat(n, body[:2])"),
+            FeedConsumer(self.duck, "bulk", "id", "concat(n, tag)"),
+        ]
+
     def versions(self, reader, condition="true"):
         """Returns the source's version by snapshot, from the initial load on."""
         first = 'SELECT min(snapshot_id) FROM lake.snapshots() WHERE commit_extra_info LIKE \'%"shop", "version"%\''
@@ -138,9 +199,38 @@ class Shop:
 
 
 def history(catalog, options=""):
-    shop, sync = Shop(catalog, options), "CALL maniac_flush('shop')" if options else WAIT
-    shop.duck(f"CALL maniac_view('shop', 'facts', '{FACTS}', partition_by := ['k'])")
+    shop = Shop(catalog, options)
+    sync = "CALL maniac_flush('shop')" if options else WAIT
+    shop.add_tables(bulk_rows=30_000)
+    shop.duck(f"{sync}; {FACTS_VIEW}; {sync}; CREATE TABLE lake.theirs(n INTEGER)")
     [(facts_from,)] = shop.duck(NEWEST)
+    consumers = shop.consumers()
+
+    def consume():
+        for consumer in consumers:
+            consumer.catch_up(shop.duck)
+
+    def resync():
+        shop.duck("CALL maniac_resync('shop')")
+
+    def write_beside_a_batch():
+        # Only a catalog in PostgreSQL admits a second process that writes.
+        other = shop.client() if catalog.startswith("postgres") else shop.duck
+        shop.change_rows()
+        shop.change_docs()
+        for _ in range(8):
+            # The other writer can lose too.
+            with contextlib.suppress(SqlError):
+                other("INSERT INTO lake.theirs FROM range(20)")
+
+    def query_during_a_flush():
+        queries = [digest.format(f"lake.shop.{table}") for table, digest in DIGESTS.items()]
+        query = "; ".join([*queries, "SELECT count(id), sum(n) FROM lake.shop.t"])
+        before = shop.duck(f"BEGIN; {query}")
+        shop.change_rows()
+        shop.change_docs()
+        shop.duck(sync if options else "CALL maniac_wait('shop', next_transaction := true)")
+        assert shop.duck(f"{query}; COMMIT") == before
 
     def kill():
         shop.change_rows()
@@ -157,6 +247,7 @@ def history(catalog, options=""):
         other("CALL lake.set_option('rewrite_delete_threshold', 0.05); CHECKPOINT lake")
 
     def expire():
+        consume()
         ids = [id for (id,) in shop.duck("SELECT snapshot_id FROM lake.snapshots() ORDER BY 1")]
         shop.duck(f"CALL ducklake_expire_snapshots('lake', versions => {rng.sample(ids[:-1], 2)})")
         shop.duck("CALL maniac_maintain('shop', step := 'clean', older_than := 0)")
@@ -164,11 +255,17 @@ def history(catalog, options=""):
     kinds = (
         [shop.change_rows] * 8
         + [shop.change_schema, lambda: shop.duck(MAINTAIN)] * 2
+        + [shop.change_docs, shop.change_many_docs] * 2
+        + [shop.change_type] * 3
+        + [shop.change_all_of_bulk, resync, write_beside_a_batch, query_during_a_flush]
         + [kill, checkpoint]
     )
     steps = (kinds + [expire] * (not options)) * (STEPS // 15)
     for step in rng.sample(steps, len(steps)):
-        step(), shop.duck(sync)
+        step()
+        shop.duck(sync)
+        if rng.random() < 0.3:
+            consume()
     # The second deletion replaces delete files, which running queries may still need.
     for condition in "id % 2", "id % 6 = 0 OR id <= 40":
         shop.commit(f"DELETE FROM t WHERE {condition}"), shop.duck(sync)
@@ -177,7 +274,74 @@ def history(catalog, options=""):
     assert shop.duck("SELECT errors, repaired_tables, last_error FROM maniac_status()") == [
         (0, 0, None)
     ]
+    consume()
     shop.check(facts_from=facts_from)
+
+
+def short_history(lake_options="", settings="SELECT 1"):
+    """Runs each kind of write once, in a lake with these options of ATTACH and these settings."""
+    print(lake_options, settings, file=sys.stderr)
+    os.chdir(tempfile.mkdtemp(dir=HOME))
+    shop = Shop("lake.ducklake", "", lake_options, settings)
+    shop.add_tables(bulk_rows=5000)
+    shop.duck(f"{WAIT}; {FACTS_VIEW}")
+    [(facts_from,)] = shop.duck(NEWEST)
+    consumers = shop.consumers()
+
+    for step in shop.change_docs, shop.change_type, shop.change_type:
+        shop.commit(f"DELETE FROM t WHERE id % 5 = {len(shop.past) % 5}")
+        shop.change_rows()
+        step()
+        shop.duck(WAIT)
+    shop.duck(f"{MAINTAIN}; CALL maniac_resync('shop')")
+    shop.change_docs()
+    shop.duck(WAIT)
+
+    for consumer in consumers:
+        consumer.catch_up(shop.duck)
+    assert shop.duck("SELECT errors, repaired_tables FROM maniac_status()") == [(0, 0)]
+    shop.check(facts_from=facts_from).kill()
+
+
+def options_of_attach():
+    for option in (
+        "ENCRYPTED",
+        "WRITE_DELETION_VECTORS",
+        "DATA_INLINING_ROW_LIMIT 50",
+        "METADATA_SCHEMA 'main', BUSY_TIMEOUT 900, AUTOMATIC_MIGRATION",
+    ):
+        short_history(f", {option}", f"LOAD '{TOOLS}/httpfs.duckdb_extension'")
+
+
+# Each group has options of `set_option` that do not hide each other's effects.
+OPTION_GROUPS = (
+    {"write_deletion_vectors": True, "require_commit_message": True, "parquet_version": 1},
+    {"data_inlining_row_limit": 50, "auto_compact": False, "hive_file_pattern": False},
+    {"per_thread_output": True, "parquet_row_group_size": 10, "sort_on_insert": False},
+    {"target_file_size": "1KB", "parquet_compression": "gzip", "rewrite_delete_threshold": 0},
+    {"parquet_compression": "zstd", "parquet_compression_level": 9, "delete_older_than": "0 s"},
+    {"parquet_row_group_size_bytes": "1MB", "expire_older_than": "0 s"},
+)
+
+
+def options_of_the_lake():
+    for group in OPTION_GROUPS:
+        calls = [f"CALL lake.set_option('{name}', {value!r})" for name, value in group.items()]
+        short_history(settings="; ".join(calls))
+
+
+def options_that_are_set_later():
+    """The options of a table take precedence over those that the mirror has set for its schema."""
+    shop = Shop("lake.ducklake")
+    consumer = FeedConsumer(shop.duck, "t", "id", "n")
+    for scope in "schema => 'shop'", "schema => 'shop', table_name => 't'":
+        for option in "'write_deletion_vectors', true", "'data_inlining_row_limit', 50":
+            shop.duck(f"CALL lake.set_option({option}, {scope})")
+        for _ in range(2):
+            shop.commit("DELETE FROM t WHERE id = (SELECT min(id) FROM t)")
+            shop.duck(WAIT)
+    consumer.catch_up(shop.duck)
+    shop.check()
 
 
 def in_duckdb():
@@ -206,7 +370,7 @@ def read_with(scan, reads_the_past, default, offset):
     for catalog, url in catalogs[offset % stride :: stride]:
         os.chdir(tempfile.mkdtemp(dir="."))
         shop, versions = Shop(catalog), {}
-        shop.duck(f"CALL maniac_view('shop', 'facts', '{FACTS}', partition_by := ['k'])")
+        shop.duck(FACTS_VIEW)
 
         def compare(snapshot):
             for (table, query), rows in shop.past[versions[snapshot]].items():
@@ -263,6 +427,7 @@ def beside_another_writer():
         DuckDB(server.catalog, "CREATE_IF_NOT_EXISTS false", maniac=False),
     )
     other("CREATE TABLE lake.theirs(n INTEGER)")
+    consumer = FeedConsumer(other, "t", "id", "n")
 
     def overtake(times, work):
         left = list(range(times))
@@ -282,17 +447,84 @@ def beside_another_writer():
     update(1)
     overtake(2, lambda: update(2))
     shop.commit("DELETE FROM t WHERE id > 60"), shop.duck(WAIT)
-    # DuckLake's compaction loses three times, and the mirror's own once.
-    assert overtake(4, lambda: shop.duck(MAINTAIN)) == [("rewrite", "t", 1, "files")]
+    assert overtake(2, lambda: shop.duck(MAINTAIN)) == [("rewrite", "t", 1, "files")]
     assert shop.duck(
         "SELECT count(delete_file) FROM ducklake_list_files('lake', 't', schema => 'shop')"
     ) == [(0,)]
-    # A busy writer cannot starve a batch. Only its own snapshots may then show deletions early.
     update(3)
-    [(busy,)] = other(NEWEST)
-    overtake(5, lambda: update(4))
+    overtake(3, lambda: update(4))
     assert shop.duck("SELECT errors FROM maniac_status()") == [(0,)]
-    shop.check(f"(snapshot_id <= {busy} OR author = 'maniac')")
+    consumer.catch_up(other)
+
+    # A writer that wins every time starves batches and compactions, and no snapshot lacks a row.
+    def always_overtake(statement):
+        if b"ducklake_snapshot VALUES" in statement:
+            other("INSERT INTO lake.theirs VALUES (0)")
+
+    shop.commit("DELETE FROM t WHERE id > 30")
+    shop.duck(WAIT)
+    proxy.fault = always_overtake
+    refused(shop.duck, MAINTAIN, "METADATA_SCHEMA")
+    shop.commit("UPDATE t SET n = 0 WHERE id = 5")
+    status = "SELECT state, starvation LIKE '%METADATA_SCHEMA%' FROM maniac_status()"
+    eventually(lambda: shop.duck(status) == [("Error", True)])
+    refused(shop.duck, "CALL maniac_wait('shop', timeout := '1 second')", "METADATA_SCHEMA")
+
+    proxy.fault = lambda _: None
+    eventually(lambda: shop.duck(WAIT))
+    assert shop.duck(status) == [("Streaming", None)]
+    consumer.catch_up(shop.duck)
+    shop.check()
+
+    # The advice ends the starvation while the other writer goes on.
+    shop.start()
+    proxy.fault = always_overtake
+    shop.commit("UPDATE t SET n = 0 WHERE id = 6")
+    eventually(lambda: shop.duck(status) == [("Error", True)])
+    shop.duck(
+        f"ATTACH 'ducklake:{server.catalog}' AS mirrors (METADATA_SCHEMA 'mirrors', DATA_PATH 'own')"
+    )
+    shop.duck("CALL maniac_detach('shop')")
+    shop.duck("CALL maniac_attach('shop.maniac', lake := 'mirrors', move := true)")
+    assert shop.duck("SELECT n FROM mirrors.shop.t WHERE id = 6") == [(0,)]
+    assert shop.duck(status) == [("Streaming", None), ("Moved", None)]
+
+
+def two_mirrors():
+    """A reload takes longer than the pauses between another process's batches, and still commits."""
+    server = Postgres()
+    proxy = Proxy(server)
+    shop = Shop(proxy.catalog)
+    consumer = FeedConsumer(shop.duck, "t", "id", "n")
+    neighbour = DuckDB(server.catalog, "CREATE_IF_NOT_EXISTS false")
+    busy_app = open_store("busy")
+    busy_app.executescript("CREATE TABLE counter(n INTEGER); INSERT INTO counter VALUES (0)")
+    neighbour("CALL maniac_attach('busy.maniac', lake := 'lake')")
+    is_done = threading.Event()
+
+    def keep_writing():
+        app = open_store("busy")
+        while not is_done.wait(0.1):
+            app.execute("UPDATE counter SET n = n + 1")
+
+    def delay_long_commits(statement):
+        if b"ducklake_snapshot VALUES" in statement and b"ducklake_data_file" in statement:
+            is_done.wait(3)
+
+    writer = threading.Thread(target=keep_writing, daemon=True)
+    writer.start()
+    proxy.fault = delay_long_commits
+    shop.commit("UPDATE t SET n = 0.5 WHERE id = 1")
+    shop.duck("CALL maniac_wait('shop', timeout := '90 seconds')")
+    is_done.set()
+    writer.join()
+
+    neighbour("CALL maniac_wait('busy')")
+    expected = busy_app.execute("SELECT n FROM counter").fetchall()
+    assert neighbour("SELECT n FROM lake.busy.counter") == expected
+    errors = neighbour("SELECT last_error FROM maniac_status() WHERE mirror = 'busy'")
+    assert errors == [(None,)], errors
+    consumer.catch_up(shop.duck)
 
 
 def second_process():

@@ -5,7 +5,12 @@ use maniac_sql_tests::python::run_cases;
 const PROGRAM: &str = "lake/lake_snapshots.py";
 
 #[test]
-fn smoke_random_history_in_duckdb() {
+fn smoke_short_history() {
+    run_cases(PROGRAM, &["short_history"]);
+}
+
+#[test]
+fn random_history_in_duckdb() {
     run_cases(PROGRAM, &["in_duckdb"]);
 }
 
@@ -20,7 +25,6 @@ fn random_history_with_tiers_in_sqlite() {
 }
 
 #[test]
-#[ignore = "the test of tiers has this catalog too; `make torture` runs it"]
 fn random_history_in_sqlite() {
     run_cases(PROGRAM, &["in_sqlite"]);
 }
@@ -33,6 +37,23 @@ fn other_implementations_read_the_lake() {
 #[test]
 fn several_writers_need_postgres() {
     run_cases(PROGRAM, &["beside_another_writer", "second_process"]);
+}
+
+#[test]
+fn a_long_transaction_commits_beside_another_mirror() {
+    run_cases(PROGRAM, &["two_mirrors"]);
+}
+
+#[test]
+fn no_option_of_the_lake_makes_a_snapshot_wrong() {
+    run_cases(
+        PROGRAM,
+        &[
+            "options_of_attach",
+            "options_of_the_lake",
+            "options_that_are_set_later",
+        ],
+    );
 }
 
 #[test]

@@ -3,6 +3,8 @@
 mod catalog_faults;
 mod iceberg;
 mod lake_ageing;
+mod lake_consumers;
+mod lake_costs;
 mod lake_maintenance;
 mod lake_options;
 mod lake_others;

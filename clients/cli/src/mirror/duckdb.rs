@@ -167,7 +167,8 @@ impl DuckDb {
         );
         while start.elapsed() < timeout {
             match lines.recv_timeout(POLL_INTERVAL) {
-                // A warning leaves the escape sequence that ends its colour at the start of the line.
+                // A warning leaves the escape sequence that ends its colour at the start of the
+                // line.
                 Ok(line) if line.ends_with(&self.socket.0) => return Ok(()),
                 Ok(line) => printed += &format!(" {line}"),
                 Err(RecvTimeoutError::Timeout) => signals::check()?,
@@ -184,15 +185,26 @@ impl DuckDb {
         Err(Failure::new(Kind::Unavailable, message.trim_end()))
     }
 
+    fn extension_file(&self, name: &str) -> PathBuf {
+        self.program
+            .with_file_name(format!("{name}.duckdb_extension"))
+    }
+
+    /// Loads an extension if its file is beside DuckDB's shell.
+    pub fn load_if_provided(&self, name: &str) -> Result {
+        let file = self.extension_file(name);
+        if !file.is_file() {
+            return Ok(());
+        }
+        self.socket
+            .execute(&format!("LOAD {}", literal(utf8(&file)?)))
+    }
+
     /// Loads one of DuckDB's extensions from the shell's directory, or has DuckDB install it.
     pub fn load(&self, name: &str) -> Result {
-        let file = self
-            .program
-            .with_file_name(format!("{name}.duckdb_extension"));
+        let file = self.extension_file(name);
         if file.is_file() {
-            return self
-                .socket
-                .execute(&format!("LOAD {}", literal(utf8(&file)?)));
+            return self.load_if_provided(name);
         }
         let load = || self.socket.execute(&format!("LOAD {name}"));
         load()

@@ -117,6 +117,12 @@ impl MirrorService {
             // DuckDB would keep the files that maintenance deletes, up to its memory limit.
             socket.execute("SET enable_external_file_cache = false")?;
         }
+        if !settings.setup.is_empty() {
+            // DuckDB would try to download the extension that defines the type of a secret.
+            for extension in ["httpfs", "postgres_scanner"] {
+                duckdb.load_if_provided(extension)?;
+            }
+        }
         settings
             .setup
             .iter()

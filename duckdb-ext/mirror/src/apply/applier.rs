@@ -430,6 +430,9 @@ impl Applier {
                     }
                     (Err(error), draft) => (error, draft),
                 };
+            if matches!(error, Error::Starved(_) | Error::LakeBehind(_)) {
+                return Err(error);
+            }
             let has_view_failed = self.blame_view(draft, &error);
             if self.has_committed(version)? {
                 tracing::warn!(kind = ?error.kind(), "a batch committed although its commit reported an error");

@@ -6,7 +6,7 @@ use maniac_base::Version;
 use maniac_model::error::Result;
 use maniac_model::schema::{MirrorTable, OnMismatch, Step, Tables};
 use maniac_model::schema::{Selection, plan};
-use maniac_model::source::{Commit, SourceTable, TableChange, Value};
+use maniac_model::source::{Commit, SourceTable, TableChange};
 use maniac_sink::netting::{NetTable, Nets};
 use maniac_sink::state::VersionChange;
 use maniac_sink::upsert::Outcome;
@@ -15,15 +15,14 @@ use maniac_sink::{Batch, Connection, Sink, versions};
 use super::evolution_records as records;
 use crate::apply::context::Context;
 use crate::apply::recovery::Recovery;
+use crate::apply::rows::RowChanges;
 use crate::apply::state::MirrorState;
 use crate::apply::{history, history_batch, loader, remap};
 use crate::load::copy::widen;
 use crate::load::expressions::bind;
-use crate::load::rejects::{Rejects, Resolution};
+use crate::load::narrow;
+use crate::load::rejects::Rejects;
 use crate::load::stats::WriteStats;
-use crate::load::transform::transform;
-use crate::load::whole_rows::complete;
-use crate::load::{changed_rows, narrow};
 
 /// The work that remains of a batch after its schema changes.
 struct RowPlan<'c> {
@@ -161,14 +160,23 @@ pub fn write(
                 index,
                 commits,
             )?;
-        let is_unfollowed = unfollowed.contains(name.as_str());
+        let has_pieces = commits
+            .iter()
+            .any(|commit| commit.in_pieces.contains(&name));
+        let is_unkeyed = commits.iter().any(|commit| commit.unkeyed.contains(&name));
+        let pieces = if has_pieces && !is_unkeyed {
+            cx.source.table_changes(cx.state.version, at, &name)?
+        } else {
+            None
+        };
+        // A table is `unfollowed` if its changes have a NULL key or cost more to apply than a
+        // reload.
+        let is_unfollowed = unfollowed.contains(name.as_str()) && pieces.is_none();
         // Rows are written by column position, so a table that another client has altered must be
         // reloaded.
         let table = &cx.state.tables[index];
         let has_drifted =
-            recovery.has_drifted(&table.source) || !is_unfollowed && !cx.sink.is_intact(table);
-        // A table is `unfollowed` if its changes have a NULL key or cost more to apply than a
-        // reload.
+            recovery.has_drifted(&table.source) || (!is_unfollowed && !cx.sink.is_intact(table));
         let needs_reload = narrow_columns(
             cx.sink.connection(),
             cx.state,
@@ -180,46 +188,33 @@ pub fn write(
             || !has_drifted
                 && cx.sink.is_bloated(&cx.state.tables[index], &changes)?
                 && !records::copy_in_background(cx.sink, cx.state, index)?;
-        let outcome = match needs_reload || has_drifted {
-            true => Outcome::Diverged,
-            false => write_rows(cx, index, &mut changes, at, keeps_schema, &mut stats)?,
+
+        let row_changes = RowChanges {
+            index,
+            at,
+            keeps_schema,
         };
-        if outcome == Outcome::Applied {
-            stats.rows += changes.changes.len() as u64;
-            if cx.state.tables[index].history().is_some() && !has_history_rows {
-                let keys: Vec<&[Value]> = changes
-                    .changes
-                    .iter()
-                    .map(|(key, _)| key.as_slice())
-                    .collect();
-                history::record(cx.sink, cx.state, index, at, Some(&keys))?;
-            }
-            continue;
+        let is_in_pieces = pieces.is_some();
+        let outcome = if needs_reload {
+            Outcome::Unsuitable
+        } else if has_drifted {
+            Outcome::Diverged
+        } else if let Some(pieces) = pieces {
+            row_changes.write_pieces(cx, pieces, &mut stats)?
+        } else {
+            row_changes.write(cx, &mut changes, &mut stats)?
+        };
+        if outcome != Outcome::Applied {
+            stats += reload(cx, index, at, outcome)?;
+            copied.insert(name);
+        } else if is_in_pieces {
+            // The keys of the pieces are gone, so a history compares the whole table.
+            history::record(cx.sink, cx.state, index, at, None)?;
+        } else if cx.state.tables[index].history().is_some() && !has_history_rows {
+            history::record(cx.sink, cx.state, index, at, Some(&changes.keys(|_| true)))?;
         }
-        let has_valid_rows = needs_reload || outcome != Outcome::Diverged;
-        cx.sink
-            .drop_table(&cx.state.tables[index].name, has_valid_rows)?;
-        if let Outcome::Mismatches(columns) = outcome {
-            stats.widened += columns.len() as u64;
-            let Connection {
-                session, target, ..
-            } = cx.sink.connection();
-            widen(
-                session,
-                target,
-                cx.source,
-                at,
-                cx.state.tables.table(index),
-                &columns,
-                cx.options.on_mismatch,
-            )?;
-        } else if !needs_reload {
-            tracing::warn!(table = name, "the table has drifted from its source");
-            stats.repaired += 1;
-        }
-        stats += loader::load(cx, index, at, &|_| {})?;
-        copied.insert(name);
     }
+    cx.sink.drop_retired()?;
     history::close_dropped(cx.sink.connection(), cx.state, &before, &mapper, at)?;
     let reshaped = cx.state.tables.unlike(&before).next().is_some()
         || before.unlike(&cx.state.tables).next().is_some();
@@ -247,6 +242,40 @@ pub fn write(
     }
     cx.sink.set_commit_message(&versions(commits), Some(at))?;
     cx.state.version = at;
+    Ok(stats)
+}
+
+/// Reloads a table whose changes could not be written, for the reason that `outcome` gives.
+fn reload(cx: &mut Context, index: usize, at: Version, outcome: Outcome) -> Result<WriteStats> {
+    let mut stats = WriteStats::default();
+    let has_valid_rows = outcome != Outcome::Diverged;
+    cx.sink
+        .retire_table(&cx.state.tables[index].name, has_valid_rows)?;
+    match outcome {
+        Outcome::Mismatches(columns) => {
+            stats.widened = columns.len() as u64;
+            let Connection {
+                session, target, ..
+            } = cx.sink.connection();
+            let table = cx.state.tables.table(index);
+            widen(
+                session,
+                target,
+                cx.source,
+                at,
+                table,
+                &columns,
+                cx.options.on_mismatch,
+            )?;
+        }
+        Outcome::Diverged | Outcome::Clashed => {
+            let table = &cx.state.tables[index].source;
+            tracing::warn!(table, "the table has drifted from its source");
+            stats.repaired = 1;
+        }
+        Outcome::Applied | Outcome::Unsuitable => {}
+    }
+    stats += loader::load(cx, index, at, &|_| {})?;
     Ok(stats)
 }
 
@@ -285,85 +314,6 @@ fn narrow_columns(
     Ok(has_narrowed)
 }
 
-/// Marks the columns in which the changes have the first number that is read as a time.
-fn find_numeric_times(cx: &mut Context, index: usize, changes: &NetTable) {
-    for position in 0..cx.state.tables[index].columns.len() {
-        let column = &cx.state.tables[index].columns[position];
-        let mut values = changes
-            .changes
-            .iter()
-            .filter_map(|(_, net)| net.value(position));
-        if column.column_type.is_temporal()
-            && !column.has_numeric_times
-            && values.any(|value| column.is_numeric_time(value))
-        {
-            cx.state.tables.table(index).columns[position].has_numeric_times = true;
-        }
-    }
-}
-
-/// Writes a table's net changes, and propagates them to the views that read it.
-fn write_rows(
-    cx: &mut Context,
-    index: usize,
-    changes: &mut NetTable,
-    at: Version,
-    keeps_schema: bool,
-    stats: &mut WriteStats,
-) -> Result<Outcome> {
-    find_numeric_times(cx, index, changes);
-    let (table, on_mismatch) = (&cx.state.tables[index], cx.options.on_mismatch);
-    complete(
-        cx.source,
-        table,
-        cx.sink.is_composite(&table.name),
-        changes,
-        at,
-    )?;
-    let connection @ Connection { session, .. } = cx.sink.connection();
-    let (rounded, rejected) =
-        match cx
-            .rejects
-            .resolve_mismatches(connection, table, changes, on_mismatch, at)?
-        {
-            Resolution::Widen(columns) => return Ok(Outcome::Mismatches(columns)),
-            Resolution::Fitting { rounded, rejected } => (rounded, rejected),
-        };
-    // In these cases, a value that is unchanged in the source may still change in the mirror.
-    if !keeps_schema || cx.rejects.may_have(&table.name) {
-        changes.unchanged.clear();
-    }
-    let for_views = keeps_schema && cx.state.views.needs_delta(table, changes);
-    let known = for_views
-        .then(|| changed_rows::register(session, cx.source, table, changes, cx.state.version))
-        .flatten();
-    if known.is_none() {
-        cx.state.views.before_write(connection, table, changes)?;
-    }
-    let mapped = transform(connection, table, cx.rejects, changes, on_mismatch, at)?;
-    stats.failed += mapped.as_ref().map_or(0, |(_, failed)| *failed);
-    let outcome = cx
-        .sink
-        .write(table, changes)
-        .map_err(|error| error.of_rows(&table.source))?;
-    if outcome == Outcome::Applied {
-        match &known {
-            Some([(_, old), (_, new)]) => {
-                cx.state
-                    .views
-                    .rows_replaced(cx.sink.connection(), table, changes, [old, new])?
-            }
-            None => cx
-                .state
-                .views
-                .after_write(cx.sink.connection(), table, changes)?,
-        }
-        stats.rounded += rounded;
-        stats.rejected += rejected;
-    }
-    Ok(outcome)
-}
-
 /// Applies the batch's schema changes, except to tables that will be loaded, and nets its rows.
 fn apply_schema_changes<'c>(
     cx: &mut Context,
@@ -390,7 +340,7 @@ fn apply_schema_changes<'c>(
             &mut changes,
             recovery.failed_mappings(),
         )?;
-        reserve_existing_names(cx.sink.connection(), &mut cx.state.tables, &changes);
+        reserve_existing_names(cx.sink, &mut cx.state.tables, &changes);
         // The rejects table contains table and column names, which a reload brings up to date.
         let rejects = &cx.rejects;
         let sink = &cx.sink;
@@ -442,10 +392,7 @@ fn apply_schema_changes<'c>(
 }
 
 /// Prevents new or renamed tables from taking the name of an existing object, such as a history.
-fn reserve_existing_names(connection: &Connection, tables: &mut Tables, changes: &[TableChange]) {
-    let Connection {
-        session, target, ..
-    } = connection;
+fn reserve_existing_names(sink: &dyn Sink, tables: &mut Tables, changes: &[TableChange]) {
     let has_new_name = |change: &&TableChange| {
         change.before.as_ref() != change.after.as_ref().map(|after| &after.name)
     };
@@ -454,7 +401,10 @@ fn reserve_existing_names(connection: &Connection, tables: &mut Tables, changes:
         .filter(has_new_name)
         .filter_map(|change| change.after.as_ref())
     {
-        if tables.names().is_free(name) && target.columns(session, name).is_some() {
+        if tables.names().is_free(name)
+            && sink.connection().has_table(name)
+            && !sink.is_retired(name)
+        {
             tables.names().keep(name);
         }
     }

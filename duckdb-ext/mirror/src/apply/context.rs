@@ -55,6 +55,8 @@ impl Context<'_> {
     /// Brings the materialized views up to date. `replan` says that their inputs may have other
     /// columns now. Returns true if a view was recreated.
     pub fn finish_views(&mut self, replan: bool) -> Result<bool> {
+        // A view must not find a table that is about to be dropped.
+        self.sink.drop_retired()?;
         self.state.views.finish(
             &mut *self.sink,
             &self.state.tables,

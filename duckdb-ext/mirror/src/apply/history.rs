@@ -18,7 +18,7 @@ use maniac_model::error::{Error, Result};
 use maniac_model::schema::{History, MirrorColumn, MirrorTable, Step, Tables};
 use maniac_model::source::{Value, now_ms};
 use maniac_model::sql::{Joined, Sql, ident, sql};
-use maniac_sink::{Connection, Sink, Target, delta, state, upsert};
+use maniac_sink::{Connection, Sink, Target, delta, reuse, state, upsert};
 
 use crate::apply::mapper::Mapper;
 use crate::apply::state::MirrorState;
@@ -52,8 +52,9 @@ pub fn has_same_key(table: &MirrorTable) -> Sql {
         .joined(" AND ")
 }
 
-/// Returns the condition under which the new row `k` replaces the soft-deleted row `t` with its key.
-/// SQLite reuses rowids, so a row with such a key must repeat all non-NULL values of the deleted row.
+/// Returns the condition under which the new row `k` replaces the soft-deleted row `t` with its
+/// key. SQLite reuses rowids, so a row with such a key must repeat all non-NULL values of the
+/// deleted row.
 pub fn repeats_values(table: &MirrorTable) -> Sql {
     let columns = table
         .output_columns()
@@ -465,10 +466,12 @@ fn create_or_alter(
     let added: Sql = added
         .map(|(column, data_type)| sql!(", NULL::{data_type} AS {}", ident(column)))
         .collect();
-    run(sql!(
-        "CREATE OR REPLACE TABLE {qualified} AS SELECT * REPLACE ({}){added} FROM {qualified}",
+    let converted = sql!(
+        "SELECT * REPLACE ({}){added} FROM {qualified}",
         casts.iter().joined(", ")
-    ))
+    );
+    reuse::replace_rows(connection, name, &converted)
+        .map_err(|error| mapping_error(format!("{name}: {error}")))
 }
 
 /// Copies a history from another mirror. `earlier` has its key columns and the version of an
@@ -487,7 +490,9 @@ pub fn copy_from(
     let (original, copy) = (from.table(&history.name), target.table(&history.name));
     let shape = |of: &Target| of.columns(session, &history.name);
     let statements = match earlier.filter(|_| shape(from) == shape(target)) {
-        None => vec![sql!("CREATE OR REPLACE TABLE {copy} AS FROM {original}")],
+        None => {
+            return reuse::replace_rows(sink.connection(), &history.name, &sql!("FROM {original}"));
+        }
         Some((keys, since)) => {
             let recent = if history.has_versions {
                 sql!("from_version >= {since} OR to_version >= {since}")

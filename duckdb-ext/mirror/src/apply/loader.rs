@@ -5,13 +5,14 @@ use std::sync::Arc;
 
 use maniac_base::Version;
 use maniac_model::error::Result;
-use maniac_model::schema::Step;
+use maniac_model::schema::MirrorTable;
 use maniac_model::source::SourceTable;
 use maniac_sink::Sink;
 
 use crate::apply::context::Context;
 use crate::apply::history;
-use crate::apply::source_views::SourceViews;
+use crate::apply::lake_load::load_from_lake;
+
 use crate::apply::state::MirrorState;
 use crate::load::copy::{CopyProgress, copy_table};
 use crate::load::rejects::Rejects;
@@ -20,28 +21,35 @@ use crate::load::stats::WriteStats;
 /// Is called when the load of a table starts, with the table's name and its row counter.
 pub type Progress<'a> = &'a dyn Fn(&str, Arc<CopyProgress>);
 
-/// Creates and fills a table that does not exist in the sink, and updates its history.
+/// Creates and fills a table that does not exist in the sink or is retired, and updates its
+/// history.
 pub fn load(
     cx: &mut Context,
     index: usize,
     at: Version,
     progress: &dyn Fn(Arc<CopyProgress>),
 ) -> Result<WriteStats> {
-    let table = cx.state.tables.table(index);
+    let name = cx.state.tables[index].name.clone();
     cx.source_views
-        .drop_conflicting_view(cx.sink.connection(), &table.name)?;
-    cx.rejects.delete(cx.sink.connection(), &table.name)?;
-    let on_mismatch = cx.options.on_mismatch;
-    let copied = copy_table(
-        &mut *cx.sink,
-        cx.source,
-        cx.rejects,
-        at,
-        table,
-        on_mismatch,
-        progress,
-    )?;
-    cx.state.views.table_reloaded(&table.name);
+        .drop_conflicting_view(cx.sink.connection(), &name)?;
+    cx.rejects.delete(cx.sink.connection(), &name)?;
+    cx.state.views.table_reloaded(&name);
+    let copied = match load_from_lake(cx, index, at)? {
+        Some(copied) => copied,
+        None => {
+            let table = cx.state.tables.table(index);
+            copy_table(
+                &mut *cx.sink,
+                cx.source,
+                cx.rejects,
+                at,
+                table,
+                cx.options.on_mismatch,
+                progress,
+            )?
+        }
+    };
+    let table = &cx.state.tables[index];
     tracing::info!(
         table = table.name,
         version = at.0,
@@ -55,22 +63,15 @@ pub fn load(
     Ok(copied)
 }
 
-pub fn rename(
-    sink: &mut dyn Sink,
-    rejects: &mut Rejects,
-    views: &SourceViews,
-    from: &str,
-    to: &str,
-) -> Result<()> {
-    views.drop_conflicting_view(sink.connection(), to)?;
-    rejects.rename(sink.connection(), from, to)?;
-    sink.alter(&Step::RenameTable {
-        from: from.to_string(),
-        to: to.to_string(),
-    })
+/// Gives the rows and the rejects of a table another name.
+pub fn rename(cx: &mut Context, table: &MirrorTable, to: &str) -> Result<()> {
+    cx.source_views
+        .drop_conflicting_view(cx.sink.connection(), to)?;
+    cx.rejects.rename(cx.sink.connection(), &table.name, to)?;
+    cx.sink.move_rows(table, to)
 }
 
-/// Drops a table by its name in the mirror, and releases the name.
+/// Retires a table by its name in the mirror, and releases the name.
 pub fn drop_table(
     sink: &mut dyn Sink,
     state: &mut MirrorState,
@@ -79,7 +80,7 @@ pub fn drop_table(
 ) -> Result<()> {
     state.tables.names().release(name);
     rejects.delete(sink.connection(), name)?;
-    sink.drop_table(name, true)
+    sink.retire_table(name, true)
 }
 
 /// Drops the mirror table of a source table, if that table has stopped.

@@ -8,6 +8,7 @@
 //!   batch    schema changes and net row changes ──┐
 //!   remap    changed mappings ────────────────────┼── loader (whole tables) ── history
 //!   repair   tables that have drifted ────────────┘
+//!   rows     one table's changed rows, at once or in pieces
 //! ```
 
 pub mod applier;
@@ -16,11 +17,13 @@ pub mod context;
 pub mod evolution_records;
 pub mod history;
 pub mod history_batch;
+mod lake_load;
 pub mod loader;
 pub mod mapper;
 pub mod recovery;
 pub mod remap;
 pub mod repair;
+mod rows;
 pub mod source_views;
 pub mod state;
 mod transaction;

@@ -103,7 +103,9 @@ pub fn split<'c>(
     has_mismatch: impl Fn(&Commit) -> bool,
 ) -> Vec<&'c [Commit]> {
     let mut split: Vec<&[Commit]> = match error {
-        Error::Fenced(_) | Error::Expired(_) => Vec::new(),
+        Error::Fenced(_) | Error::Expired(_) | Error::Starved(_) | Error::LakeBehind(_) => {
+            Vec::new()
+        }
         _ if error.is_interrupt() => Vec::new(),
         _ if commits.iter().any(|commit| commit.schema.is_some()) => {
             split_at_schema_changes(commits).collect()

@@ -51,7 +51,7 @@ fn reload_tables(cx: &mut Context, drifted: &HashSet<String>, progress: Progress
     for index in &indexes {
         let name = cx.state.tables[*index].name.clone();
         tracing::warn!(table = name, "the table has drifted from its source");
-        cx.sink.drop_table(&name, false)?;
+        cx.sink.retire_table(&name, false)?;
         loader::load(cx, *index, cx.state.version, &|counter| {
             progress(&name, counter)
         })?;

@@ -12,7 +12,7 @@ use maniac_model::sql::sql;
 use maniac_sink::state::{State, StoredOptions};
 use maniac_sink::{
     Connection, Continuity, Discontinuity, MaintenanceChange, MaintenanceSettings, Target,
-    new_owner, state,
+    new_owner, prepare_catalog, state,
 };
 use parking_lot::Mutex;
 
@@ -54,6 +54,7 @@ pub fn attach(
     let _span =
         tracing::error_span!("mirror", mirror = mirror.name, database = target.catalog).entered();
     let lake = mirror.lake_lock.as_deref().map(Mutex::lock);
+    prepare_catalog(&session, &target)?;
     let mut continuity = target
         .lake
         .then(|| Continuity::open(&session, &target, &source.identity()))
@@ -438,6 +439,7 @@ impl Bootstrap<'_> {
 
 impl InitialLoad<'_> {
     fn run(&self, cx: &mut Context, progress: Progress) -> Result<Vec<LoadedTable>> {
+        cx.sink.mark_insert_only();
         let at = self.at.map_or_else(|| cx.source.head(), Ok)?;
         remap::follow_missed_migrations(cx, at)?;
         let tables = reload::plan_tables(cx, at, &FailedMappings::new(), self.has_own_mappings)?;

@@ -14,7 +14,7 @@ use crate::apply::recovery::FailedMappings;
 use crate::apply::{history, loader, remap};
 use crate::bootstrap::overlay::Overlay;
 use crate::load::expressions::name_taken;
-use crate::load::stats::{LoadedTable, WriteStats};
+use crate::load::stats::LoadedTable;
 
 /// Fails with the error for a selection that matches nothing, unless the source has no ordinary
 /// tables.
@@ -95,26 +95,13 @@ pub fn load_tables(
     over: Option<&Overlay>,
     progress: Progress,
 ) -> Result<Vec<LoadedTable>> {
-    cx.sink.mark_unrepeatable();
     let mut attached = Vec::new();
     cx.state.tables = tables;
     for index in 0..cx.state.tables.len() {
         let name = cx.state.tables[index].name.clone();
         let shared = match over {
             Some(over) => over.create_table(cx.sink, &mut cx.state.tables, cx.rejects, index)?,
-            None => {
-                let rows = match cx.sink.tier_mut() {
-                    Some(tier) => {
-                        tier.load_from_lake(cx.state.tables.table(index), cx.source, at)?
-                    }
-                    None => None,
-                };
-                rows.inspect(|_| cx.state.views.table_reloaded(&name))
-                    .map(|rows| WriteStats {
-                        rows,
-                        ..WriteStats::default()
-                    })
-            }
+            None => None,
         };
         let copied = match shared {
             Some(copied) => copied,
@@ -152,7 +139,13 @@ pub fn replace_tables(
     );
     tracing::info!(version = at.0, "reloading all tables");
     cx.source_views.clear(cx.sink.connection())?;
-    cx.state.views.clear(&mut *cx.sink)?;
+    // A lake keeps the tables of its views, so that their change feeds continue.
+    let keeps_views = cx.sink.target().lake;
+    if keeps_views {
+        cx.state.views.schedule_rebuilds();
+    } else {
+        cx.state.views.clear(&mut *cx.sink)?;
+    }
     state::rebase(cx.sink.connection(), at, &cx.options.selection)?;
     common.map_or(Ok(()), |common| {
         history::abandon_versions(cx.sink, &mut cx.state.mapper, common, at)
@@ -165,14 +158,18 @@ pub fn replace_tables(
     loader::drop_all_but(cx.sink, cx.state, cx.rejects, &selected)?;
     let tables = plan_tables(cx, at, failed, false)?;
     for table in std::mem::take(&mut cx.state.tables).iter() {
-        cx.sink.drop_table(&table.name, true)?;
+        cx.sink.retire_table(&table.name, true)?;
     }
     if !cx.state.mapper.mappings().is_empty() {
         cx.state.mapper.write(cx.sink)?;
     }
     let copied = load_tables(cx, tables, at, None, progress)?;
     remap::record_renames(cx.sink, cx.state, &before, successors)?;
-    history::close_dropped(cx.sink.connection(), cx.state, &before, &mapper, at).map(|()| copied)
+    history::close_dropped(cx.sink.connection(), cx.state, &before, &mapper, at)?;
+    if keeps_views {
+        cx.finish_views(true)?;
+    }
+    Ok(copied)
 }
 
 /// Runs `replace_tables` in its own transaction.

@@ -53,6 +53,7 @@ impl Inspection {
     ) -> Result<Inspection> {
         let mut found = Inspection::default();
         if let Some(files) = continuity.map(Continuity::files) {
+            files.check_working_directory(session)?;
             found.missing = files.restore(session, is_running)?;
             if !found.missing.is_empty() && !options.resync {
                 files.check_data_path()?;

@@ -259,6 +259,9 @@ pub fn copy_table(
     progress: &dyn Fn(Arc<CopyProgress>),
 ) -> Result<WriteStats> {
     let mut copied = WriteStats::default();
+    if writer.is_retired(&table.name) {
+        copied.widened = widen_before_reuse(writer.connection(), source, at, table, on_mismatch)?;
+    }
     loop {
         let scan = source.scan(at, &table.source)?;
         writer.create_table(table, &scan)?;
@@ -323,8 +326,52 @@ pub fn copy_table(
         } = writer.connection();
         widen(session, target, source, at, table, &widened, on_mismatch)?;
         // Start again with the wider types.
-        session.run(&sql!("DROP TABLE {}", target.table(&table.name)))?;
+        writer.retire_table(&table.name, true)?;
     }
+}
+
+/// Finds the types that a load will need, if they may be those that the lake's table has already.
+/// Returns the number of widened columns.
+///
+/// A load that starts from the declared types would replace a widened column twice, and the change
+/// feed would lose its values although its type stays.
+fn widen_before_reuse(
+    connection: &Connection,
+    source: &dyn Source,
+    at: Version,
+    table: &mut MirrorTable,
+    on_mismatch: OnMismatch,
+) -> Result<u64> {
+    let Connection {
+        session, target, ..
+    } = connection;
+    let present = target.describe(session, &table.name)?;
+    let changes_type = |(name, wanted): &(&str, Sql)| {
+        present
+            .iter()
+            .any(|(other, data_type)| other == name && data_type != wanted.as_str())
+    };
+    let mut widened = 0;
+    while table.output_columns().iter().any(changes_type) {
+        let job = Arc::new(CopyJob::of_rows(
+            source.scan(at, &table.source)?,
+            table,
+            on_mismatch,
+        ));
+        let (_handle, from) = job.clone().register(session);
+        let _bulk = session.activity().bulk_work();
+        let scanned = session.run(&sql!("SELECT count(COLUMNS(*)) FROM {from}"));
+        job.take_failure()?;
+        scanned?;
+
+        let columns = job.columns_to_widen();
+        if columns.is_empty() {
+            break;
+        }
+        widened += columns.len() as u64;
+        widen(session, target, source, at, table, &columns, on_mismatch)?;
+    }
+    Ok(widened)
 }
 
 /// Sets `preserve_insertion_order`, unless the configuration is locked. That affects only speed.

@@ -307,7 +307,7 @@ impl Migration {
         };
         let stepped = applier.transaction(|cx| {
             cx.sink.check_owner()?;
-            cx.sink.mark_unrepeatable();
+
             let stepped = shadow.step(cx.sink, cx.rejects, cx.state.version)?;
             cx.set_commit_message(&format!("{} evolves", evolution.table))
                 .map(|()| stepped)
@@ -397,13 +397,7 @@ impl Migration {
                 {
                     cx.state.tables.names().release(&old.name);
                     indexes::remove(cx.sink.connection(), &old)?;
-                    loader::rename(
-                        cx.sink,
-                        cx.rejects,
-                        cx.source_views,
-                        &old.name,
-                        &next.shadow_name(),
-                    )?;
+                    loader::rename(cx, &old, &next.shadow_name())?;
                 }
                 Some(old) => loader::drop_table(cx.sink, cx.state, cx.rejects, &old.name)?,
                 None => {}
@@ -419,13 +413,7 @@ impl Migration {
                     ..shadow.clone()
                 },
             };
-            loader::rename(
-                cx.sink,
-                cx.rejects,
-                cx.source_views,
-                &shadow.name,
-                &table.name,
-            )?;
+            loader::rename(cx, shadow, &table.name)?;
             cx.sink.reindex(&table)?;
             cx.state.views.table_reloaded(&table.name);
             cx.state.tables.add(table);

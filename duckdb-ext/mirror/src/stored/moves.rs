@@ -3,8 +3,8 @@
 
 use maniac_duckdb_host::sessions::Lease;
 use maniac_model::config::Attachment;
-use maniac_model::error::Result;
-use maniac_sink::{Target, state};
+use maniac_model::error::{DatabaseCause, Result};
+use maniac_sink::{Target, repeat_aborted, state};
 
 use super::lookup::{Database, databases, find_mirrors};
 use super::tenant_sets::{StoredTenants, write_tenants};
@@ -24,7 +24,10 @@ pub fn mark_moved_mirrors(session: &Lease, target: &Target, generation: u32) -> 
         }
         attachment.moved_to = Some(target.catalog.clone());
         let old = stored.database.schema(&stored.name);
-        session.with_lakes_paused(|session| state::write_attachment(session, &old, &attachment))?;
+        let write = || {
+            session.with_lakes_paused(|session| state::write_attachment(session, &old, &attachment))
+        };
+        commit_mark(session, &old, write)?;
     }
     Ok(())
 }
@@ -41,10 +44,37 @@ pub fn mark_moved_sets(session: &Lease, target: &Target, generation: u32) -> Res
         };
         if needs_mark(&database, &stored.definition.attachment, generation) {
             stored.definition.attachment.moved_to = Some(target.catalog.clone());
-            write_tenants(session, &database.schema(&stored.name), &stored.definition)?;
+            let old = database.schema(&stored.name);
+            commit_mark(session, &old, || {
+                write_tenants(session, &old, &stored.definition)
+            })?;
         }
     }
     Ok(())
+}
+
+/// Runs `write`, and repeats it in place of DuckLake if another writer commits first.
+///
+/// A move is the way out of a lake whose other writer starves the mirror, so it must not depend on
+/// a commit there. Without the mark, a process that has only that lake can resume the old schema,
+/// which is still a correct mirror.
+fn commit_mark(session: &Lease, old: &Target, write: impl Fn() -> Result<()>) -> Result<()> {
+    if !old.lake {
+        return write();
+    }
+    session.run("SET SESSION ducklake_max_retry_count = 0")?;
+    let marked = repeat_aborted(write);
+    session.run("RESET SESSION ducklake_max_retry_count")?;
+    match marked {
+        Err(error) if error.database_cause() == Some(&DatabaseCause::SnapshotTaken) => {
+            tracing::warn!(
+                lake = old.catalog,
+                "another writer of the lake has kept the move from being recorded there: drop the old schema"
+            );
+            Ok(())
+        }
+        other => other,
+    }
 }
 
 fn needs_mark(database: &Database, attachment: &Attachment, generation: u32) -> bool {

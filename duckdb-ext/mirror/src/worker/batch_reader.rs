@@ -1,5 +1,6 @@
 //! Reads the next batch from the source. For each table it chooses the cheaper of decoding the
-//! changes and reloading the table, by the sink's cost model.
+//! changes and reloading the table, by the sink's cost model. Changes that are too large to decode
+//! at once are left to the applier, which reads them in pieces.
 
 use std::collections::HashSet;
 use std::ops::ControlFlow;
@@ -7,7 +8,7 @@ use std::ops::ControlFlow;
 use maniac_base::Version;
 use maniac_model::error::{Error, Result};
 use maniac_model::schema::OnMismatch;
-use maniac_model::source::{Coalesce, Commit, Extent};
+use maniac_model::source::{Coalesce, Commit, Commits, Extent};
 use maniac_sink::copy_cost::{
     CopyCosts, MIN_ROWS_FOR_COPY, RESIZE_PERCENT, Size, Strategy, is_large, is_worth_joining,
 };
@@ -66,9 +67,7 @@ impl BatchReader {
         let mut commits = applier
             .source()
             .commits(applier.version(), table_filter(applier.options()))?;
-        while let Some(commit) = commits.next(&mut |at, table, extent| {
-            self.strategy(applier, at, table, extent) == Strategy::Follow
-        })? {
+        while let Some(commit) = self.next_commit(applier, &mut *commits)? {
             if let Some(reason) = commit.unreadable {
                 unreadable.get_or_insert(Error::Unreadable {
                     version: commit.version,
@@ -81,8 +80,14 @@ impl BatchReader {
             let full =
                 !batch.is_empty() && (batch.len() >= limit || memory + more > MAX_BATCH_BYTES);
             let is_alone = needs_own_batch(applier.state(), &commit);
-            if full || is_alone && !batch.is_empty() || !coalesce.takes(&commit) {
+            let must_start_batch = full
+                || (!batch.is_empty() && (is_alone || mixes_pieces_and_schemas(&batch, &commit)));
+            if must_start_batch || !coalesce.takes(&commit) {
                 return Ok((batch, true));
+            }
+            // A reload replaces the pieces of earlier commits, too.
+            for earlier in &mut batch {
+                earlier.in_pieces.retain(|table| !commit.reloads(table));
             }
             memory += more;
             if commit
@@ -115,6 +120,26 @@ impl BatchReader {
         Ok((batch, false))
     }
 
+    /// Reads a commit, and decodes the tables whose strategy is to follow them.
+    fn next_commit(
+        &mut self,
+        applier: &Applier,
+        commits: &mut dyn Commits,
+    ) -> Result<Option<Commit>> {
+        let mut in_pieces = Vec::new();
+        let commit = commits.next(&mut |at, table, extent| {
+            let strategy = self.strategy(applier, at, table, extent);
+            if strategy == Strategy::InPieces {
+                in_pieces.push(table.to_string());
+            }
+            strategy == Strategy::Follow
+        })?;
+        Ok(commit.map(|commit| Commit {
+            in_pieces,
+            ..commit
+        }))
+    }
+
     /// Records that a batch has failed. Returns true if it should be read again row by row, so that
     /// the mirror stops exactly before the transaction that introduced a bad value.
     pub fn should_reread(&mut self, commits: &[Commit], error: &Error) -> bool {
@@ -122,8 +147,12 @@ impl BatchReader {
         if let Some(commit) = squashed {
             self.copy_costs.each = commit.version;
         }
-        let is_coarse =
-            squashed.is_some() || commits.iter().any(|commit| !commit.left_out.is_empty());
+        // The pieces of a single commit already show which transaction is at fault.
+        let hides_transactions = |commit: &Commit| {
+            let mut left_out = commit.left_out.iter();
+            left_out.any(|table| commits.len() > 1 || commit.reloads(table))
+        };
+        let is_coarse = squashed.is_some() || commits.iter().any(hides_transactions);
         let rereads = is_coarse && error.is_value_error();
         self.copy_costs.follow_next |= rereads;
         rereads
@@ -166,7 +195,7 @@ impl BatchReader {
                     &mut |at, table, extent| match self.strategy(applier, at, table, extent) {
                         Strategy::Follow if !is_large(extent) => ControlFlow::Continue(true),
                         Strategy::Copy => ControlFlow::Continue(false),
-                        Strategy::Follow | Strategy::TooLarge => ControlFlow::Break(()),
+                        Strategy::Follow | Strategy::InPieces => ControlFlow::Break(()),
                     },
                 ),
             _ => Ok(None),
@@ -204,13 +233,12 @@ impl BatchReader {
         estimate.copied |= known.is_none()
             && extent.bytes > MAX_IGNORED_BYTES
             && !applier.options().selection.has(table);
+        if estimate.copied {
+            return Strategy::Copy;
+        }
         let rows = estimate.rows + extent.rows;
-        if estimate.copied || rows < MIN_ROWS_FOR_COPY {
-            return if estimate.copied {
-                Strategy::Copy
-            } else {
-                Strategy::Follow
-            };
+        if rows < MIN_ROWS_FOR_COPY && !is_large(extent) {
+            return Strategy::Follow;
         }
         if estimate
             .size
@@ -235,12 +263,21 @@ impl BatchReader {
         let copy = estimate
             .size
             .is_some_and(|size| costs.prefer_copy(estimate.spent, rows, size));
+        // A hot tier would keep all of these rows in native tables. It reloads from its lake
+        // instead.
+        let exceeds_hot_tier = applier.sink().tier().is_some_and(|tier| {
+            let is_merged = known.is_some_and(|known| tier.native_parts(&known.name).is_some());
+            is_merged && is_large(extent) && rows > tier.link().rules.flush_rows
+        });
         // An unknown table needs no changes: it is not mirrored, or this batch will load it.
-        estimate.copied = known.is_none() || copy || is_large(extent);
-        match (estimate.copied, known.is_none() || copy) {
-            (false, _) => Strategy::Follow,
-            (true, true) => Strategy::Copy,
-            (true, false) => Strategy::TooLarge,
+        estimate.copied = known.is_none() || copy || exceeds_hot_tier;
+        if estimate.copied {
+            Strategy::Copy
+        } else if is_large(extent) {
+            estimate.rows = rows;
+            Strategy::InPieces
+        } else {
+            Strategy::Follow
         }
     }
 
@@ -254,4 +291,13 @@ impl BatchReader {
             estimate.rows += changes.rows.len() as u64;
         }
     }
+}
+
+/// Returns true if the commit would put pieces and another commit's schema change into one batch.
+/// Pieces are the difference between a table before and after the batch, which needs one
+/// definition.
+fn mixes_pieces_and_schemas(batch: &[Commit], commit: &Commit) -> bool {
+    let commits = || batch.iter().chain([commit]);
+    let has_pieces = commits().any(|commit| !commit.in_pieces.is_empty());
+    has_pieces && commits().any(|commit| commit.schema.is_some())
 }

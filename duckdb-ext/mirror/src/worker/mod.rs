@@ -8,6 +8,7 @@ mod launch;
 mod pool;
 pub mod scheduler;
 mod thread;
+mod tier_loads;
 mod turn;
 
 pub use launch::start;

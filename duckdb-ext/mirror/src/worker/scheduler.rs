@@ -47,11 +47,15 @@ pub struct PendingWork {
     /// The time until a view is refreshed, a stopped table is restarted, or the audit continues.
     pub refresh_in: Option<Duration>,
     pub has_migration_step: bool,
+    /// Batches have left enough small files to make further batches expensive.
+    pub needs_compaction: bool,
 }
 
 #[derive(Debug, PartialEq)]
 pub enum Action {
     Maintain,
+    /// Run only the steps of maintenance that compact files.
+    Compact,
     /// Sleep without waking for commits.
     Sleep(Duration),
     /// Wait up to `timeout` for a commit newer than `after`, then apply what is pending.
@@ -80,6 +84,8 @@ pub struct Scheduler {
     /// Zero disables scheduled maintenance.
     maintenance_interval: Duration,
     last_maintenance: Instant,
+    /// True if a compaction has failed since the last scheduled maintenance.
+    has_compaction_failed: bool,
 }
 
 impl Scheduler {
@@ -89,6 +95,7 @@ impl Scheduler {
             last_batch: None,
             maintenance_interval,
             last_maintenance: now,
+            has_compaction_failed: false,
         }
     }
 
@@ -97,6 +104,10 @@ impl Scheduler {
             && now - self.last_maintenance >= self.maintenance_interval
         {
             return Action::Maintain;
+        }
+        let may_compact = !self.maintenance_interval.is_zero() && !self.has_compaction_failed;
+        if work.needs_compaction && may_compact {
+            return Action::Compact;
         }
         let may_sleep = !health.is_urgent && health.state == State::Streaming;
         if let Some(left) = work.flush_in.filter(|left| may_sleep && !left.is_zero()) {
@@ -189,7 +200,13 @@ impl Scheduler {
     /// Records a maintenance run, successful or not, and returns the time until the next one.
     pub fn record_maintenance(&mut self, now: Instant) -> Duration {
         self.last_maintenance = now;
+        self.has_compaction_failed = false;
         self.maintenance_interval
+    }
+
+    /// Leaves further compactions to the next scheduled maintenance.
+    pub fn record_failed_compaction(&mut self) {
+        self.has_compaction_failed = true;
     }
 }
 
@@ -213,6 +230,7 @@ mod tests {
         flush_in: None,
         refresh_in: None,
         has_migration_step: false,
+        needs_compaction: false,
     };
 
     fn ms(count: u64) -> Duration {

@@ -10,11 +10,12 @@ use maniac_duckdb_host::busy;
 use maniac_duckdb_host::sessions::{Lease, Sessions};
 use maniac_model::error::{Error, Result};
 use maniac_model::source::{Commit, now_ms};
-use maniac_sink::{Continuity, Wal};
+use maniac_sink::{Continuity, LoadSource, MaintenanceRequest, MaintenanceStep, Wal};
 use parking_lot::Mutex;
 
 use crate::apply::applier::Applier;
 use crate::bootstrap::reload;
+use crate::maintenance;
 use crate::migration::driver::Migration;
 use crate::mirror::{DesiredState, Mirror, TierRole};
 use crate::pipeline::Pipeline;
@@ -27,6 +28,7 @@ use crate::worker::lake_watch::LakeWatch;
 use crate::worker::scheduler::{
     Action, LAKE_POLL_INTERVAL, MAX_POLL_INTERVAL, PendingWork, Reaction, Scheduler,
 };
+use crate::worker::tier_loads::{await_lake, with_load_source};
 use crate::worker::turn::{Turn, Wakeup};
 
 /// While commits accumulate, the worker counts them at most this often, so that a writer does not
@@ -183,6 +185,30 @@ impl Worker {
             .ok_or(Abort::Shutdown)
     }
 
+    /// Runs work that may load tables. If a hot tier needs a large table from its lake, this waits
+    /// for the lake tier outside any transaction, and then repeats the work.
+    fn with_lake_tier<T>(&mut self, work: impl Fn(&mut Applier) -> Result<T>) -> ActionResult<T> {
+        let mirror = self.mirror.clone();
+        let Some((_, lake)) = mirror.tiers() else {
+            return self.with_duckdb(|pipeline| work(&mut pipeline.applier));
+        };
+        let mut attempt = |source| {
+            self.with_duckdb(|pipeline| with_load_source(&mut pipeline.applier, source, &work))
+        };
+        let version = match attempt(LoadSource::AwaitLake) {
+            Err(Abort::Failed(Error::LakeBehind(version))) => version,
+            outcome => return outcome,
+        };
+        match await_lake(&mirror, lake, version) {
+            Ok(()) => attempt(LoadSource::Lake),
+            Err(_) if mirror.desired_state() == DesiredState::Stopped => Err(Abort::Shutdown),
+            Err(error) => {
+                tracing::warn!(kind = ?error.kind(), "the lake is failing, so a table is loaded into native tables");
+                attempt(LoadSource::Store)
+            }
+        }
+    }
+
     fn run_command(&mut self) -> ActionResult {
         let Some(command) = self.mirror.next_command() else {
             return Ok(());
@@ -238,9 +264,16 @@ impl Worker {
                 .chain(self.pipeline.audit.next_due())
                 .min(),
             has_migration_step: Migration::is_due(&self.pipeline.applier),
+            needs_compaction: self
+                .pipeline
+                .applier
+                .sink()
+                .maintenance()
+                .is_some_and(|sink| sink.needs_compaction()),
         };
         let outcome = match self.scheduler.next(mirror.health(), work, Instant::now()) {
             Action::Maintain => self.maintain(),
+            Action::Compact => self.compact(),
             Action::Sleep(time) => {
                 mirror.sleep_until(Instant::now() + time);
                 Ok(())
@@ -527,7 +560,7 @@ impl Worker {
 
     fn apply(&mut self, commits: &[Commit], has_more: bool, head: Version) -> ActionResult {
         let (mirror, start, cpu_before) = (&self.mirror.clone(), Instant::now(), thread_cpu_time());
-        let outcome = self.with_duckdb(|pipeline| pipeline.applier.apply(commits));
+        let outcome = self.with_lake_tier(|applier| applier.apply(commits));
         self.scheduler
             .record_batch(start, thread_cpu_time().saturating_sub(cpu_before));
         if let Err(Abort::Failed(error)) = &outcome
@@ -659,7 +692,7 @@ impl Worker {
                 return Ok(());
             }
         }
-        self.with_duckdb(|pipeline| reload::catch_up(&mut pipeline.applier))?;
+        self.with_lake_tier(reload::catch_up)?;
         self.report_reload();
         self.timeline = timeline;
         self.mirror
@@ -708,6 +741,25 @@ impl Worker {
                     report.record_error(&error);
                     report.maintenance_retry_ms = Some(now_ms() + next_in.as_millis() as i64);
                 });
+            }
+        }
+        Ok(())
+    }
+
+    /// Compacts small files between two scheduled runs of maintenance.
+    fn compact(&mut self) -> ActionResult {
+        let request = MaintenanceRequest {
+            steps: vec![MaintenanceStep::Rewrite, MaintenanceStep::Merge],
+            dry_run: false,
+            older_than: None,
+        };
+        match self.with_duckdb(|pipeline| Ok(maintenance::run(&mut pipeline.applier, &request)))? {
+            Ok(_) => {}
+            Err(error) if error.is_final() => return Err(error.into()),
+            // The next scheduled run repeats these steps, and reports their failure.
+            Err(error) => {
+                tracing::warn!(kind = ?error.kind(), "a compaction between batches failed");
+                self.scheduler.record_failed_compaction();
             }
         }
         Ok(())

@@ -128,6 +128,7 @@ mod tests {
                 .collect(),
             unkeyed: Vec::new(),
             left_out: Vec::new(),
+            in_pieces: Vec::new(),
         }
     }
 

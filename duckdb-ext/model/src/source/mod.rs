@@ -167,6 +167,8 @@ pub struct Commit {
     pub unkeyed: Vec<String>,
     /// Tables whose changes were not decoded.
     pub left_out: Vec<String>,
+    /// Those of `left_out` whose changes are to be read in pieces, instead of reloading the table.
+    pub in_pieces: Vec<String>,
 }
 
 impl Commit {
@@ -181,9 +183,14 @@ impl Commit {
         }
     }
 
-    /// Returns the changed tables that must be reloaded, because `tables` lacks their changes.
+    /// Returns the changed tables whose changes are not in `tables`.
     pub fn unfollowed(&self) -> impl Iterator<Item = &String> {
         self.unkeyed.iter().chain(&self.left_out)
+    }
+
+    /// Returns true if the table's changes were left out in favour of a reload.
+    pub fn reloads(&self, table: &String) -> bool {
+        self.left_out.contains(table) && !self.in_pieces.contains(table)
     }
 
     /// Returns the names of all tables whose rows have changed, decoded or not.
@@ -306,6 +313,10 @@ pub trait Commits: Send {
     fn next(&mut self, follows: DecodeFilter<'_>) -> Result<Option<Commit>>;
 }
 
+/// The changes of one table, in pieces of a few megabytes. No key is in two pieces. A piece is a
+/// commit that has only rows of that table, or names the table as `unkeyed`.
+pub type ChangePieces = Box<dyn Iterator<Item = Result<Commit>>>;
+
 /// A parallel scan of a table at a version. Each row goes to exactly one of its readers.
 pub trait TableScan: Send + Sync {
     /// Returns the maximum useful number of readers.
@@ -395,6 +406,16 @@ pub trait Source: std::any::Any + Send + Sync {
         to: Version,
         max_bytes: u64,
     ) -> Result<Option<Commit>>;
+
+    /// Returns the net changes of a table from one version to another, which may be the earlier
+    /// one. Returns `None` unless it is the same ordinary table at both, and its pages can be
+    /// compared.
+    fn table_changes(
+        &self,
+        from: Version,
+        to: Version,
+        table: &str,
+    ) -> Result<Option<ChangePieces>>;
 
     /// Returns the tables renamed between `from` and `to`, or none if `from` has been pruned.
     fn renamed(&self, from: (&Identity, Version), to: Version) -> Result<Vec<TableChange>>;

@@ -19,7 +19,7 @@ use std::cmp::Reverse;
 use maniac_base::Version;
 use maniac_model::config::TierRules;
 
-use super::connection::{LakeConnection, Retries};
+use super::connection::LakeConnection;
 use super::settings::FILE_BYTES;
 use crate::Connection;
 use crate::tiered::{DataFile, TieringKey};
@@ -274,17 +274,12 @@ impl Compaction {
             self.condition(&lake.connection, rules, table),
             order_by(rules, table),
         );
-        let retries = if matches!(self, Compaction::Files(..)) {
-            Retries::Always
-        } else {
-            Retries::WhenContended
-        };
-        reinsert(lake, &table.name, (&condition, &order), retries, version)
+        reinsert(lake, &table.name, (&condition, &order), version)
     }
 }
 
-/// Rewrites whole files by deleting and inserting their rows. That writes no list of deleted rows,
-/// so DuckLake can safely retry the commit.
+/// Rewrites whole files that DuckLake's own compaction cannot select, by deleting and inserting
+/// their rows.
 pub fn reinsert_files(
     lake: &mut LakeConnection,
     table: &str,
@@ -292,13 +287,7 @@ pub fn reinsert_files(
     version: Version,
 ) -> Result<()> {
     let condition = is_in(&lake.connection, table, paths);
-    reinsert(
-        lake,
-        table,
-        (&condition, &Sql::default()),
-        Retries::Always,
-        version,
-    )
+    reinsert(lake, table, (&condition, &Sql::default()), version)
 }
 
 /// Returns the predicate that selects a table's rows in these files.
@@ -336,14 +325,12 @@ fn reinsert(
     lake: &mut LakeConnection,
     table: &str,
     (condition, order): (&Sql, &Sql),
-    retries: Retries,
     version: Version,
 ) -> Result<()> {
     let name = lake.connection.target.table(table);
-    lake.transaction(&format!("{table}{COMPACTED}{version}"), Some(version), |lake| {
-        lake.retries = retries;
-        lake.connection.with_continuity(|continuity| continuity.files().writes_only(table));
-        let session = &lake.connection.session;
+    lake.transaction(&format!("{table}{COMPACTED}{version}"), Some(version), |connection| {
+        connection.with_continuity(|continuity| continuity.files().writes_only(table));
+        let session = &connection.session;
         let _bulk = session.activity().bulk_work();
         session.run(&sql!("CREATE OR REPLACE TEMP TABLE {STAGING_TABLE} AS FROM {name} WHERE {condition}"))?;
         let deleted = session.run(&sql!("DELETE FROM {name} WHERE {condition}"))?;

@@ -3,16 +3,14 @@
 //! If another client takes a transaction's snapshot id, DuckLake 1.5.5 retries the commit under a
 //! later id. That corrupts a compaction (docs/design/lakes.md#concurrent-clients), and it shows the
 //! transaction's deletions in the other client's snapshot
-//! (findings/ducklake-retry-backdates-deletions.sh). So a commit is first tried without those
-//! retries, and the caller repeats the whole transaction.
+//! (findings/ducklake-retry-backdates-deletions.sh). So the mirror turns those retries off, and
+//! repeats the whole transaction. Only an initial load, which deletes no rows, keeps them.
 //!
-//! A commit without retries is also fenced, because a takeover takes its snapshot id. Any other
-//! commit writes the state row, and so conflicts with a takeover.
-
-use std::time::{Duration, Instant};
+//! A commit without retries is also fenced, because a takeover takes its snapshot id.
 
 use maniac_base::Version;
 
+use super::contention::Contention;
 use super::files::numbers;
 use super::metadata::AUTHOR;
 use super::metadata::MetadataWriter;
@@ -23,27 +21,11 @@ use maniac_model::error::{DatabaseCause, Result};
 use maniac_model::schema::STATE_TABLE;
 use maniac_model::sql::{literal, sql};
 
-/// A transaction is repeated this often, and for this long. A busy client must not starve a mirror.
-const MAX_CONFLICTS: u32 = 3;
-const MAX_REPEAT_TIME: Duration = Duration::from_secs(30);
-
-/// Says when DuckLake may retry the commit of a transaction.
-#[derive(Clone, Copy, PartialEq)]
-pub enum Retries {
-    Never,
-    /// Only when [`LakeConnection::is_contended`] is true.
-    WhenContended,
-    Always,
-}
-
 pub struct LakeConnection {
     pub connection: Connection,
-    /// The rule for the current transaction. `begin` resets it.
-    pub retries: Retries,
-    /// The number of consecutive attempts that have lost their snapshot id, and the first one's start.
-    conflicts: (u32, Instant),
-    /// True if the current transaction relies on having read the owner.
-    has_read_owner: bool,
+    /// True if DuckLake may retry the commit of the current transaction. `begin` resets it.
+    pub is_insert_only: bool,
+    contention: Contention,
     /// True if a commit may have created column statistics that are not deleted yet.
     may_have_stats: bool,
     /// A hash of the tables that had statistics at the last check, none of which is the mirror's.
@@ -56,9 +38,8 @@ impl LakeConnection {
     pub fn new(connection: Connection) -> LakeConnection {
         LakeConnection {
             connection,
-            retries: Retries::WhenContended,
-            conflicts: (0, Instant::now()),
-            has_read_owner: false,
+            is_insert_only: false,
+            contention: Contention::default(),
             may_have_stats: true,
             foreign_stats: None,
             placed_until: 0,
@@ -73,17 +54,16 @@ impl LakeConnection {
     pub fn begin(&mut self) -> Result<()> {
         settings::check(&self.connection)?;
         self.delete_column_stats()?;
-        (self.retries, self.has_read_owner) = (Retries::WhenContended, false);
-        if self.conflicts.0 == 0 {
-            self.conflicts.1 = Instant::now();
-        }
+        self.is_insert_only = false;
+        self.contention.begin_attempt(&self.connection)?;
         self.connection.begin()
     }
 
-    /// Commits or rolls back. After an error with the cause `SnapshotTaken`, nothing has changed.
+    /// Commits or rolls back. Nothing has changed after the error `Starved`, or after an error with
+    /// the cause `SnapshotTaken`.
     pub fn end(&mut self, commit: bool) -> Result<()> {
-        let prepared = if commit {
-            self.prepare_commit()
+        let prepared = if commit && !self.is_insert_only {
+            self.connection.session.set("ducklake_max_retry_count", 0)
         } else {
             Ok(())
         };
@@ -100,7 +80,11 @@ impl LakeConnection {
         let has_lost = ended
             .as_ref()
             .is_err_and(|error| error.database_cause() == Some(&DatabaseCause::SnapshotTaken));
-        self.conflicts.0 = if has_lost { self.conflicts.0 + 1 } else { 0 };
+        if has_lost {
+            self.contention.record_loss(&self.connection)?;
+        } else {
+            self.contention.record_end(&self.connection);
+        }
         self.may_have_stats |= commit;
         ended?;
         if let Err(error) = self.delete_column_stats() {
@@ -109,50 +93,23 @@ impl LakeConnection {
         Ok(())
     }
 
-    fn prepare_commit(&self) -> Result<()> {
-        let Connection {
-            session, target, ..
-        } = &self.connection;
-        if self.retries == Retries::Never
-            || self.retries == Retries::WhenContended && !self.is_contended()
-        {
-            return session.set("ducklake_max_retry_count", 0);
-        }
-        if self.has_read_owner {
-            session.run(&sql!(
-                "UPDATE {} SET owner = owner",
-                target.table(STATE_TABLE)
-            ))?;
-            self.connection
-                .with_continuity(|continuity| continuity.files().written.push(STATE_TABLE));
-        }
-        Ok(())
-    }
-
-    /// Returns true if repeating the current transaction again would cost too much.
-    pub fn is_contended(&self) -> bool {
-        self.conflicts.0 >= MAX_CONFLICTS || self.conflicts.1.elapsed() > MAX_REPEAT_TIME
-    }
-
     /// Runs `work` in a transaction that is fenced and labelled, and repeats it after a conflict.
-    pub fn transaction(
+    pub fn transaction<T>(
         &mut self,
         message: &str,
         version: Option<Version>,
-        mut work: impl FnMut(&mut LakeConnection) -> Result<()>,
-    ) -> Result<()> {
+        mut work: impl FnMut(&Connection) -> Result<T>,
+    ) -> Result<T> {
         repeat_aborted(|| {
             self.begin()?;
-            let outcome = self.check_owner().and_then(|()| work(self));
-            let outcome = outcome.and_then(|()| self.set_commit_message(message, version));
+            let mut labelled_work = || {
+                state::check_owner(&self.connection)?;
+                self.set_commit_message(message, version)?;
+                work(&self.connection)
+            };
+            let outcome = labelled_work();
             self.end(outcome.is_ok()).and(outcome)
         })
-    }
-
-    /// Verifies that this applier still owns the mirror. Call it first in a transaction.
-    pub fn check_owner(&mut self) -> Result<()> {
-        self.has_read_owner = true;
-        state::check_owner(&self.connection)
     }
 
     /// Labels the transaction's snapshot with a description and the resulting version.
@@ -241,8 +198,8 @@ impl LakeConnection {
             // DuckLake has cached the wrong location. This comment makes a new schema version.
             let comment = sql!("COMMENT ON TABLE {} IS NULL", target.table(STATE_TABLE));
             self.reset();
-            self.transaction("misplaced tables repaired", None, |lake| {
-                lake.connection.session.run(&comment).map(drop)
+            self.transaction("misplaced tables repaired", None, |connection| {
+                connection.session.run(&comment)
             })?;
         }
         self.placed_until = newest;

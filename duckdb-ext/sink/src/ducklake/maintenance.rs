@@ -11,26 +11,27 @@ use maniac_base::Version;
 use maniac_model::config::TierRules;
 
 use super::cold::move_file;
-use super::compaction::{self, COMPACTED, Compaction};
-use super::connection::{LakeConnection, Retries};
+use super::compaction::{self, COMPACTED, Compaction, MANY_FILES};
+use super::connection::LakeConnection;
 use super::expiry::Expiry;
 use super::files::{CatalogFiles, numbers};
 use super::metadata::MetadataWriter;
 use super::pins::Pins;
 use super::settings;
+use super::statistics;
 use super::table_files::{Job, TableFiles};
 use crate::tiered::{DataFile, TierLink};
 use crate::{
     Connection, MaintenanceRequest, MaintenanceSettings, MaintenanceStep, StepReport, state,
 };
-use maniac_model::error::{DatabaseCause, Error, Result};
+use maniac_model::error::{Error, Result};
 use maniac_model::schema::{COLUMNS_TABLE, MirrorTable, REJECTS_TABLE, STATE_TABLE, Tables};
 use maniac_model::source::now_ms;
 use maniac_model::sql::{Joined, Sql, literal, sql};
 
 /// The most snapshots to expire in one statement, which lists them.
 const EXPIRED_TOGETHER: usize = 50_000;
-/// Unreferenced files are kept this long for queries that are still running.
+/// Unreferenced files are kept at least this long for queries that are still running.
 const GRACE: Duration = Duration::from_secs(10 * 60);
 /// The share of deleted rows at which a file is rewritten.
 const DELETED_SHARE: f64 = 0.25;
@@ -41,6 +42,8 @@ const OWN_TABLES: [&str; 2] = [COLUMNS_TABLE, REJECTS_TABLE];
 pub struct MaintenanceState {
     /// True if batches were applied since the last complete run.
     pub is_due: bool,
+    /// The number of batches that have deleted rows since the last compaction.
+    pub deleting_batches: usize,
     /// The progress of thinning snapshots.
     pub expiry: Expiry,
     /// Present if the lake belongs to a tiered mirror.
@@ -51,9 +54,17 @@ impl MaintenanceState {
     pub fn new(link: Option<Arc<TierLink>>) -> MaintenanceState {
         MaintenanceState {
             is_due: true,
+            deleting_batches: 0,
             expiry: Expiry::default(),
             link,
         }
+    }
+
+    /// Returns true if the small files should be compacted before the next scheduled run. A batch
+    /// writes a delete file for each data file with a changed row, so every small file that an
+    /// earlier batch has left makes it more expensive. The flushes of a tier are too rare for that.
+    pub fn needs_compaction(&self) -> bool {
+        self.link.is_none() && self.deleting_batches >= MANY_FILES
     }
 
     /// Returns all steps if batches were applied, and otherwise only the time-based steps.
@@ -79,6 +90,7 @@ pub fn run(
     lake: &mut LakeConnection,
     MaintenanceState {
         is_due,
+        deleting_batches,
         expiry,
         link,
     }: &mut MaintenanceState,
@@ -87,6 +99,9 @@ pub fn run(
     (tables, views): (&Tables, &[String]),
     version: Version,
 ) -> Result<Vec<StepReport>> {
+    if request.steps.contains(&MaintenanceStep::Rewrite) && !request.dry_run {
+        *deleting_batches = 0;
+    }
     settings::check(&lake.connection)?;
     state::check_owner(&lake.connection)?;
     let own = OWN_TABLES
@@ -104,6 +119,7 @@ pub fn run(
         own,
         version,
         reports: Vec::new(),
+        is_starved: false,
     };
     let outcome = run.try_all(&request.steps, |run, step| run.step(*step));
     for StepReport {
@@ -134,6 +150,8 @@ struct Run<'r> {
     own: Vec<String>,
     version: Version,
     reports: Vec<StepReport>,
+    /// True once another writer has kept a compaction from committing.
+    is_starved: bool,
 }
 
 impl Run<'_> {
@@ -149,6 +167,7 @@ impl Run<'_> {
             let Err(error) = work(self, item) else {
                 continue;
             };
+            self.is_starved |= matches!(error, Error::Starved(_));
             first = first.and(Err(error));
             if self.lake.connection.verify().is_err() {
                 break;
@@ -159,7 +178,8 @@ impl Run<'_> {
 
     fn step(&mut self, step: MaintenanceStep) -> Result<()> {
         let outcome = match step {
-            MaintenanceStep::Rewrite | MaintenanceStep::Merge => self.compact(step),
+            MaintenanceStep::Rewrite => self.compact(step),
+            MaintenanceStep::Merge => self.merge(),
             MaintenanceStep::Move => self.move_old(),
             MaintenanceStep::Expire => self.expire(),
             MaintenanceStep::Clean => self.clean(),
@@ -167,10 +187,11 @@ impl Run<'_> {
         outcome.map_err(|error| {
             tracing::warn!(%step, kind = ?error.kind(), "maintenance step failed");
             let mirror = self.lake.connection.target.display_name();
-            Error::with_kind(
-                error.kind(),
-                format!("maintenance of {mirror}, step {step}: {error}"),
-            )
+            let message = format!("maintenance of {mirror}, step {step}: {error}");
+            match error {
+                Error::Starved(_) => Error::Starved(message),
+                _ => Error::with_kind(error.kind(), message),
+            }
         })
     }
 
@@ -187,6 +208,10 @@ impl Run<'_> {
         self.try_all(
             mirrored.chain(own.iter().map(|name| (name, None))),
             |run, (name, table)| {
+                // Each further table would only delay the batches, and be starved too.
+                if run.is_starved {
+                    return Ok(());
+                }
                 if let (Some(rules), Some(table), Some(files)) =
                     (rules, table, tier_files.get(name))
                     && let Some(compactions) = plan_compactions(step, rules, table, files)
@@ -217,54 +242,44 @@ impl Run<'_> {
     }
 
     /// Returns the number of compacted files. DuckLake's own compaction is preferred, because
-    /// `table_changes` does not show it, but it cannot commit beside a busy client.
+    /// it keeps the rowids of the rows.
     fn run_job(&mut self, table: &str, Job { call, groups }: &Job) -> Result<u64> {
         let planned = groups.iter().map(|paths| paths.len() as u64).sum();
         if self.request.dry_run {
             return Ok(planned);
         }
-        if let Some((function, argument)) = call {
-            load_schema_versions(&self.lake.connection, table)?;
-            let (lake, name, schema) = (
-                self.lake_name(),
-                literal(table),
-                literal(&self.lake.connection.target.schema),
-            );
-            let statement = sql!(
-                "SELECT files_processed::VARCHAR FROM {function}({lake}, {name}, schema => {schema}, {argument})"
-            );
-            loop {
-                match self.call_compaction(table, &statement) {
-                    Err(error) if error.database_cause() != Some(&DatabaseCause::SnapshotTaken) => {
-                        return Err(error);
-                    }
-                    Err(_) if self.lake.is_contended() => break,
-                    Err(_) => {}
-                    Ok(files) => return Ok(files),
-                }
+        let Some((function, argument)) = call else {
+            for paths in groups {
+                compaction::reinsert_files(self.lake, table, paths, self.version)?;
             }
-        }
-        groups.iter().try_for_each(|paths| {
-            compaction::reinsert_files(self.lake, table, paths, self.version)
-        })?;
-        Ok(planned)
+            return Ok(planned);
+        };
+        load_schema_versions(&self.lake.connection, table)?;
+        let statement = sql!(
+            "SELECT files_processed::VARCHAR FROM {function}({}, {}, schema => {}, {argument})",
+            self.lake_name(),
+            literal(table),
+            literal(&self.lake.connection.target.schema)
+        );
+        let message = format!("{table}{COMPACTED}{}", self.version);
+        let counts = self
+            .lake
+            .transaction(&message, Some(self.version), |connection| {
+                connection.with_continuity(|continuity| continuity.files().writes_only(table));
+                let _bulk = connection.session.activity().bulk_work();
+                numbers(&connection.session, &statement)
+            })?;
+        Ok(counts.iter().sum::<i64>() as u64)
     }
 
-    /// Runs one of DuckLake's compactions in its own transaction, and returns its number of files.
-    fn call_compaction(&mut self, table: &str, statement: &Sql) -> Result<u64> {
-        let (lake, version) = (&mut *self.lake, self.version);
-        lake.begin()?;
-        lake.retries = Retries::Never;
-        lake.connection
-            .with_continuity(|continuity| continuity.files().writes_only(table));
-        let outcome = lake.check_owner().and_then(|()| {
-            lake.set_commit_message(&format!("{table}{COMPACTED}{version}"), Some(version))?;
-            let _bulk = lake.connection.session.activity().bulk_work();
-            numbers(&lake.connection.session, statement)
-        });
-        lake.end(outcome.is_ok())
-            .and(outcome)
-            .map(|counts| counts.iter().sum::<i64>() as u64)
+    /// Merges small files, and then corrects the statistics, which all compactions have changed.
+    fn merge(&mut self) -> Result<()> {
+        self.compact(MaintenanceStep::Merge)?;
+        if self.request.dry_run {
+            return Ok(());
+        }
+        statistics::delete_those_of_superseded_files(&self.lake.connection)?;
+        statistics::correct_row_counts(self.lake, self.version)
     }
 
     fn move_old(&mut self) -> Result<()> {
@@ -312,9 +327,14 @@ impl Run<'_> {
             .link
             .map(TierLink::snapshots_in_use)
             .unwrap_or_default();
+        let retention_of_lake = settings::interval(&self.lake.connection, "expire_older_than")?;
+        let settings = MaintenanceSettings {
+            keep: self.settings.keep.max(retention_of_lake),
+            ..self.settings
+        };
         let (old, progress) = self.expiry.plan(
             &self.lake.connection,
-            self.settings,
+            settings,
             self.request.older_than,
             |id| in_use.contains(&id),
         )?;
@@ -340,7 +360,10 @@ impl Run<'_> {
     }
 
     fn clean(&mut self) -> Result<()> {
-        let age = self.request.older_than.unwrap_or(GRACE);
+        let age = match self.request.older_than {
+            Some(age) => age,
+            None => settings::interval(&self.lake.connection, "delete_older_than")?.max(GRACE),
+        };
         let Connection {
             session, target, ..
         } = &self.lake.connection;
@@ -393,8 +416,8 @@ impl Run<'_> {
     }
 }
 
-/// Makes DuckLake cache the schema versions in which a table changed. A compaction of DuckLake 1.5.5
-/// may load them as of the wrong snapshot, and `AT` is then wrong in this process
+/// Makes DuckLake cache the schema versions in which a table changed. A compaction of DuckLake
+/// 1.5.5 may load them as of the wrong snapshot, and `AT` is then wrong in this process
 /// (docs/design/lakes.md#maintenance).
 fn load_schema_versions(
     Connection {

@@ -73,6 +73,33 @@ impl<'w> MetadataWriter<'w> {
         ))
     }
 
+    /// Deletes the column statistics of the data files whose ids the query `files` returns. A
+    /// query then reads those files instead of skipping them.
+    ///
+    /// DuckLake reads the statistics of all of a table's files, also of superseded ones, for each
+    /// query with a filter. It deletes them only when the last snapshot with the file expires.
+    pub fn delete_file_stats(&self, files: &Sql) -> Result<()> {
+        let stats = sql!(
+            "{}.ducklake_file_column_stats WHERE data_file_id IN ({files})",
+            self.catalog
+        );
+        // A catalog in SQLite would take its write lock even for a deletion of no rows.
+        if self.session.count(&stats)? == 0 {
+            return Ok(());
+        }
+        self.run(&sql!("DELETE FROM {stats}"))
+    }
+
+    /// Sets the number of rows that the planner assumes for a table.
+    ///
+    /// DuckLake 1.5.5 adds inserted rows to that number, and never subtracts deleted ones.
+    pub fn set_row_count(&self, table: i64, rows: i64) -> Result<()> {
+        self.run(&sql!(
+            "UPDATE {}.ducklake_table_stats SET record_count = {rows} WHERE table_id = {table}",
+            self.catalog
+        ))
+    }
+
     /// Moves tables to the schema whose id the query `schema` returns.
     ///
     /// DuckLake 1.5.5 can commit a new table into another schema (its issue 1248,
@@ -161,8 +188,9 @@ impl<'w> MetadataWriter<'w> {
     /// Adds a snapshot that changes nothing. Call it in a transaction.
     ///
     /// After a failover the mirror must take one particular id, and skip the ids that processes
-    /// have cached (docs/design/lakes.md#catalog-failures). DuckLake chooses all ids itself.
-    pub fn add_snapshot(&self, snapshot: Snapshot, extra_info: &str) -> Result<()> {
+    /// have cached (docs/design/lakes.md#catalog-failures). DuckLake chooses all ids itself, and
+    /// makes no snapshot for a transaction without changes.
+    pub fn add_snapshot(&self, snapshot: Snapshot, message: &str, extra_info: &str) -> Result<()> {
         let (
             Snapshot {
                 id,
@@ -180,7 +208,8 @@ impl<'w> MetadataWriter<'w> {
         // DuckLake needs a list of changes, and no table has the id 0.
         self.run(&sql!(
             "INSERT INTO {catalog}.ducklake_snapshot_changes \
-             VALUES ({id}, 'altered_table:0', '{AUTHOR}', 'catalog checked after a failure', {})",
+             VALUES ({id}, 'altered_table:0', '{AUTHOR}', {}, {})",
+            literal(message),
             literal(extra_info)
         ))
     }

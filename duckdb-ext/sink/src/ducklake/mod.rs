@@ -8,10 +8,14 @@
 //!     table_files       chooses the files of other tables to compact
 //!     expiry            chooses the snapshots that expire
 //!     pins              keeps the files that Iceberg snapshots need
-//!   connection          runs transactions, labels their snapshots, and handles conflicts
+//!     statistics        corrects row counts, and deletes the statistics of superseded files
+//!   reuse               reloads a table without replacing it
+//!   connection          runs transactions, and labels their snapshots
+//!     contention        decides when to repeat a transaction that has lost to another writer
 //!     settings          checks the lake's format and options before each transaction
 //!   snapshots           finds snapshots by their labels
 //!   metadata            has all direct writes to DuckLake's metadata tables
+//!   sqlite_catalog      makes a catalog in SQLite safe for concurrent queries
 //!   process_lock        admits one process to a catalog in SQLite
 //!   upgrade             reads what earlier releases have left in a lake
 //! ```
@@ -19,18 +23,23 @@
 mod cold;
 mod compaction;
 mod connection;
+mod contention;
 mod expiry;
 mod files;
 mod maintenance;
 pub mod metadata;
 mod pins;
 mod process_lock;
+pub mod reuse;
 mod settings;
 mod sink;
 mod snapshots;
+mod sqlite_catalog;
+mod statistics;
 mod table_files;
 pub mod upgrade;
 
+pub use contention::starvation_advice;
 pub use files::CatalogFiles;
 pub use metadata::AUTHOR;
 pub use pins::Pins;
@@ -38,3 +47,4 @@ pub use pins::Pins;
 pub use sink::COSTS;
 pub use sink::DuckLakeSink;
 pub use snapshots::{history, own_snapshot_filter, snapshot_at_version};
+pub use sqlite_catalog::prepare_catalog;

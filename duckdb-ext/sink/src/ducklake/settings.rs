@@ -1,45 +1,82 @@
 //! Sets and checks the settings of DuckDB and DuckLake on which a mirror's writes depend.
 
+use std::time::Duration;
+
 use maniac_base::Kind;
-use maniac_duckdb_host::{Session, TextRow};
+use maniac_duckdb_host::Session;
 use maniac_model::error::{Error, Result};
 use maniac_model::sql::{AsSql, Sql, literal, sql};
 
 use super::metadata::check_format;
+use super::sqlite_catalog;
 use crate::Connection;
 
 /// The target size of a base file.
 pub const FILE_BYTES: u64 = 256_000_000;
 
-const INLINING: &str = "data_inlining_row_limit";
+/// An option of DuckLake to which a mirror gives a fixed value in its own schema.
+struct Override {
+    option: &'static str,
+    value: &'static str,
+}
 
-/// Fails if a write would be unsafe, and turns inlining off where a user has turned it on again.
-/// Call it before each transaction, because all of this can change under a running mirror.
-pub fn check(
-    connection @ Connection {
+const ROW_GROUP_BYTES: &str = "parquet_row_group_size_bytes";
+
+const OVERRIDES: [Override; 2] = [
+    // Readers get wrong answers from inlined rows (docs/design/lakes.md#writing).
+    Override {
+        option: "data_inlining_row_limit",
+        value: "0",
+    },
+    // A deletion vector replaces the previous one without recording when each row was deleted, so
+    // earlier snapshots and `table_changes` would be wrong.
+    Override {
+        option: "write_deletion_vectors",
+        value: "false",
+    },
+];
+
+/// Fails if a write would be unsafe, and overrides harmful options that a user has set again. Call
+/// it before each transaction, because all of this can change under a running mirror.
+pub fn check(connection: &Connection) -> Result<()> {
+    let Connection {
         session, target, ..
-    }: &Connection,
-) -> Result<()> {
+    } = connection;
     check_default_order(session)?;
+    sqlite_catalog::require_single_threaded_scans(session, target)?;
+
     let schema = literal(&target.schema);
-    let rows = session.query(&sql!(
-        "SELECT scope, if(scope = 'TABLE', scope_entry[length({schema}) + 2:], value) FROM {}() \
-         WHERE option_name = 'version' OR option_name = '{INLINING}' AND value <> '0' AND if(scope = 'TABLE', \
+    let options = session.query(&sql!(
+        "SELECT option_name, value, if(scope = 'TABLE', scope_entry[length({schema}) + 2:], NULL) FROM {}() \
+         WHERE option_name IN ('version', '{ROW_GROUP_BYTES}') OR if(scope = 'TABLE', \
          starts_with(lower(scope_entry), lower({schema}) || '.'), lower(scope_entry) = lower({schema}))",
         target.function("options")
     ))?;
-    let (format, limits): (Vec<TextRow>, _) = rows
-        .into_iter()
-        .partition(|row| row[0].as_deref() == Some("GLOBAL"));
-    check_format(format.first().and_then(|row| row[1].as_deref()))?;
-    for row in limits {
-        tracing::warn!("setting data_inlining_row_limit to 0, because a mirror writes only files");
-        disable_inlining(
-            connection,
-            row[1]
-                .as_deref()
-                .filter(|_| row[0].as_deref() == Some("TABLE")),
-        )?;
+    let format = options
+        .iter()
+        .find(|row| row[0].as_deref() == Some("version"));
+    check_format(format.and_then(|row| row[1].as_deref()))?;
+
+    for row in &options {
+        let [Some(option), Some(value), table] = row.as_slice() else {
+            continue;
+        };
+        // With this option, DuckDB writes no file while it preserves the order of insertion. The
+        // mirror's statements sort explicitly where the order matters.
+        if option == ROW_GROUP_BYTES {
+            session.set("preserve_insertion_order", false)?;
+        }
+        let violated = OVERRIDES
+            .iter()
+            .find(|fixed| fixed.option == option && fixed.value != value);
+        if let Some(fixed) = violated {
+            tracing::warn!(
+                option,
+                value = fixed.value,
+                "overriding an option of the lake for the mirror's tables"
+            );
+            fixed.apply(connection, table.as_deref())?;
+        }
     }
     Ok(())
 }
@@ -63,7 +100,9 @@ fn check_default_order(session: &Session) -> Result<()> {
 
 /// Sets the options of the mirror's schema, which must exist.
 pub fn configure_schema(connection: &Connection, is_tier: bool) -> Result<()> {
-    disable_inlining(connection, None)?;
+    for fixed in &OVERRIDES {
+        fixed.apply(connection, None)?;
+    }
     if !is_tier {
         return Ok(());
     }
@@ -71,22 +110,38 @@ pub fn configure_schema(connection: &Connection, is_tier: bool) -> Result<()> {
     set_default(connection, "target_file_size", &sql!("'{FILE_BYTES}B'"))
 }
 
-/// Sets the limit of a table or of the schema. Both override those of the lake and of its ATTACH.
-fn disable_inlining(
-    Connection {
-        session, target, ..
-    }: &Connection,
-    table: Option<&str>,
-) -> Result<()> {
-    let table = table.map_or(Sql::default(), |table| {
-        sql!(", table_name => {}", literal(table))
-    });
-    let (set, schema) = (target.function("set_option"), literal(&target.schema));
-    session
-        .run(&sql!(
-            "CALL {set}('{INLINING}', 0, schema => {schema}{table})"
-        ))
-        .map(drop)
+impl Override {
+    /// Sets the option for a table or for the schema. Both take precedence over the options of the
+    /// lake and of its ATTACH.
+    fn apply(&self, connection: &Connection, table: Option<&str>) -> Result<()> {
+        let Override { option, value } = *self;
+        let table = match table {
+            Some(table) => sql!(", table_name => {}", literal(table)),
+            None => Sql::default(),
+        };
+        connection.session.run(&sql!(
+            "CALL {}('{option}', {value}, schema => {}{table})",
+            connection.target.function("set_option"),
+            literal(&connection.target.schema)
+        ))?;
+        Ok(())
+    }
+}
+
+/// Returns the longest value that an option with an interval has for the lake, the mirror's schema
+/// or one of its tables. The result is zero if the option is not set.
+pub fn interval(connection: &Connection, option: &'static str) -> Result<Duration> {
+    let seconds = connection.session.value(&sql!(
+        "SELECT max(epoch(TRY_CAST(value AS INTERVAL)))::BIGINT::VARCHAR FROM {}() WHERE option_name = '{option}' \
+         AND (scope = 'GLOBAL' OR starts_with(lower(scope_entry) || '.', lower({}) || '.'))",
+        connection.target.function("options"),
+        literal(&connection.target.schema)
+    ))?;
+    let Some(seconds) = seconds else {
+        return Ok(Duration::ZERO);
+    };
+    let seconds: i64 = seconds.parse().map_err(Error::source)?;
+    Ok(Duration::from_secs(seconds.max(0).unsigned_abs()))
 }
 
 /// Sets an option for the mirror's schema, unless it is already set there or globally.

@@ -8,8 +8,9 @@ use std::time::{Duration, Instant};
 use maniac_base::Version;
 
 use super::compaction::{has_layout, is_by_rowids, order_by};
-use super::connection::{LakeConnection, Retries};
+use super::connection::LakeConnection;
 use super::maintenance::{self, MaintenanceState};
+use super::reuse::{ColumnDefinition, clear_table, has_partitions, is_partitioned, is_reusable};
 use super::{process_lock, settings};
 use crate::forking::SharedTables;
 use crate::netting::{Net, NetTable};
@@ -19,14 +20,17 @@ use crate::tiered::TierLink;
 use crate::traits::{Maintain, RowWriter, SchemaWriter, Sink, Transactional};
 use crate::upsert::{self, Outcome, Search};
 use crate::{
-    Batch, Capabilities, Connection, Costs, Drift, Fork, MaintenanceRequest, MaintenanceSettings,
-    StepReport,
+    Batch, Capabilities, Connection, Costs, Drift, Fork, Locators, MaintenanceRequest,
+    MaintenanceSettings, StepReport,
 };
 use maniac_duckdb_host::sessions::Lease;
 use maniac_model::error::Result;
 use maniac_model::schema::{MirrorTable, STATE_TABLE, Step, Tables};
 use maniac_model::source::{TableScan, Value};
 use maniac_model::sql::{Sql, sql};
+
+/// Deletes the rows with some keys, and returns their number.
+type DeleteKeys<'f> = &'f mut dyn FnMut(&Connection, &[&[Value]]) -> Result<u64>;
 
 /// The interval between checks of forks and overlays, each of which takes milliseconds in a lake.
 const FORK_CHECK_INTERVAL: Duration = Duration::from_secs(5);
@@ -35,6 +39,7 @@ pub const COSTS: Costs = Costs {
     decode: 1_000,
     write: 4_500,
     copy: 300,
+    clear: 700,
     table: 100_000_000,
 };
 /// A rename in DuckLake 1.5.5 loses earlier alterations of the same transaction (its issue 1332).
@@ -53,6 +58,17 @@ pub struct DuckLakeSink {
     last_check: Option<Instant>,
     /// The tables into which the last transaction wrote a text that may have broken its commit.
     with_placeholders: HashSet<String>,
+    /// The tables that the current transaction drops, unless it creates them again.
+    retired: Vec<String>,
+    /// The reused tables whose partitions the current transaction removes when it commits.
+    losing_partitions: Vec<String>,
+    /// The rowids that the pieces of a table's changes have deleted so far. One statement deletes
+    /// them all, because DuckLake rewrites a file's whole list of deletions for each, and its feed
+    /// repeats deletions if two statements empty a file
+    /// (findings/ducklake-feed-repeats-deletions.sh).
+    postponed_deletions: Vec<i64>,
+    /// True if the current transaction has deleted rows by their keys.
+    has_deleted: bool,
     _process_lock: Option<Arc<File>>,
 }
 
@@ -67,12 +83,120 @@ impl DuckLakeSink {
             shared_before: SharedTables::default(),
             last_check: None,
             with_placeholders: HashSet::new(),
+            retired: Vec::new(),
+            losing_partitions: Vec::new(),
+            postponed_deletions: Vec::new(),
+            has_deleted: false,
         };
         sink.reset().map(|()| sink)
     }
 
     fn is_tiered(&self) -> bool {
         self.maintenance.link.is_some()
+    }
+
+    /// Creates an empty table with the columns and the layout of `table`, or empties a retired one.
+    fn create_or_reuse(&mut self, table: &MirrorTable) -> Result<()> {
+        let layout = match &table.projection {
+            Some(projection) => projection.lake_layout(),
+            None => Vec::new(),
+        };
+        if !self.try_reuse(table, &layout)? {
+            self.release_name(&table.name)?;
+            let Connection {
+                session, target, ..
+            } = &self.lake.connection;
+            session.run(&target.create_table(table, &[]))?;
+            for clause in layout {
+                session.run(&sql!("ALTER TABLE {} {clause}", target.table(&table.name)))?;
+            }
+        }
+        self.lake.connection.comment_on_table(&table.name)
+    }
+
+    /// Empties the retired table that has this one's name. Returns false if there is none, or if it
+    /// cannot become this table.
+    fn try_reuse(&mut self, table: &MirrorTable, layout: &[Sql]) -> Result<bool> {
+        if !self.retired.contains(&table.name) {
+            return Ok(false);
+        }
+        let connection = &self.lake.connection;
+        let mut columns = Vec::new();
+        for (name, data_type) in table.output_columns() {
+            let name = name.to_string();
+            columns.push(ColumnDefinition { name, data_type });
+        }
+        // DuckLake 1.5.5 cannot insert into a table whose partitions the transaction has removed.
+        // They stay until the commit, so the columns that they may use must stay too.
+        if !has_partitions(layout) && is_partitioned(connection, &table.name)? {
+            let present =
+                ColumnDefinition::describe(connection, &connection.target.table(&table.name))?;
+            if !columns.starts_with(&present) {
+                return Ok(false);
+            }
+            self.losing_partitions.push(table.name.clone());
+        }
+        self.retired.retain(|name| *name != table.name);
+        clear_table(connection, &table.name, &columns, layout)?;
+        Ok(true)
+    }
+
+    /// Runs the statements that have waited for the end of the transaction.
+    fn prepare_commit(&mut self) -> Result<()> {
+        self.drop_retired()?;
+        for table in std::mem::take(&mut self.losing_partitions) {
+            let name = self.target().table(&table);
+            self.session()
+                .run(&sql!("ALTER TABLE {name} RESET PARTITIONED BY"))?;
+        }
+        Ok(())
+    }
+
+    /// Drops a retired table that has this name in any case of its letters.
+    fn release_name(&mut self, name: &str) -> Result<()> {
+        if self.is_retired(name) {
+            self.drop_table(name, true)?;
+        }
+        Ok(())
+    }
+
+    /// Writes changes, and leaves their deletions to `delete`.
+    fn write_with(
+        &mut self,
+        table: &MirrorTable,
+        changes: &NetTable,
+        delete: DeleteKeys<'_>,
+    ) -> Result<Outcome> {
+        if changes.rows().flatten().any(has_placeholder) {
+            self.with_placeholders.insert(table.name.clone());
+        }
+        self.has_deleted |= changes.deleted() > 0;
+        let connection = &self.lake.connection;
+        if let Some(outcome) = self.shared.write(connection, table, changes)? {
+            return Ok(outcome);
+        }
+        let mut upsert = |changes: &NetTable| {
+            upsert::apply_with(connection, table, changes, |keys| delete(connection, keys))
+        };
+        if !self.is_tiered() || !is_by_rowids(table) {
+            return upsert(changes);
+        }
+        // Write appended keys and updated rows separately, to get a base file and a delta file.
+        let known = changes
+            .changes
+            .iter()
+            .filter(|(_, net)| !matches!(net, Net::Insert(_)));
+        let old = Ranges::up_to(known.filter_map(|(key, _)| rowid(key)).max());
+        for part in [old.complement(), old]
+            .iter()
+            .rev()
+            .filter_map(|ranges| ranges.part_of(table, changes))
+        {
+            if upsert(&part)? != Outcome::Applied {
+                return Ok(Outcome::Diverged);
+            }
+        }
+        Ok(Outcome::Applied)
     }
 
     fn remove_idle_forks(&mut self, version: Version) -> Result<()> {
@@ -82,9 +206,9 @@ impl DuckLakeSink {
         );
         if !idle.is_empty() {
             self.lake
-                .transaction("forks removed", Some(version), |lake| {
+                .transaction("forks removed", Some(version), |connection| {
                     forks.clone_from(&self.shared.forks);
-                    forks.remove(&lake.connection, &idle)
+                    forks.remove(connection, &idle)
                 })?;
             self.shared.forks = forks;
         }
@@ -115,28 +239,64 @@ impl SchemaWriter for DuckLakeSink {
     }
 
     fn alter(&mut self, step: &Step) -> Result<()> {
+        match step {
+            Step::Drop { table } => return self.retire_table(table, true),
+            Step::RenameTable { to, .. } => self.release_name(to)?,
+            _ => {}
+        }
         self.shared.alter(&self.lake.connection, step)
     }
 
     fn drop_table(&mut self, table: &str, is_valid: bool) -> Result<()> {
+        self.retired
+            .retain(|name| !name.eq_ignore_ascii_case(table));
+        self.losing_partitions.retain(|name| name != table);
         self.shared
             .drop_table(&self.lake.connection, table, is_valid)
     }
 
-    fn create_table(&mut self, table: &MirrorTable, _: &Arc<dyn TableScan>) -> Result<()> {
-        let Connection {
-            session, target, ..
-        } = &self.lake.connection;
-        session.run(&target.create_table(table, &[]))?;
-        self.lake.connection.comment_on_table(&table.name)?;
-        for layout in table
-            .projection
+    fn retire_table(&mut self, table: &str, is_valid: bool) -> Result<()> {
+        let connection = &self.lake.connection;
+        self.postponed_deletions.clear();
+        if self.shared.is_overlay(table) || !is_reusable(connection, table)? {
+            return self.drop_table(table, is_valid);
+        }
+        self.shared.forks.detach(connection, table, is_valid)?;
+        self.retired.push(table.to_string());
+        Ok(())
+    }
+
+    fn is_retired(&self, table: &str) -> bool {
+        self.retired
             .iter()
-            .flat_map(|projection| projection.lake_layout())
-        {
-            session.run(&sql!("ALTER TABLE {} {layout}", target.table(&table.name)))?;
+            .any(|name| name.eq_ignore_ascii_case(table))
+    }
+
+    fn drop_retired(&mut self) -> Result<()> {
+        while let Some(table) = self.retired.pop() {
+            self.drop_table(&table, true)?;
         }
         Ok(())
+    }
+
+    fn move_rows(&mut self, table: &MirrorTable, to: &str) -> Result<()> {
+        let copy = MirrorTable {
+            name: to.to_string(),
+            ..table.clone()
+        };
+        self.create_or_reuse(&copy)?;
+        let target = self.target();
+        let insert = sql!(
+            "INSERT INTO {} FROM {}",
+            target.table(to),
+            target.table(&table.name)
+        );
+        self.fill(&copy, &insert)?;
+        self.retire_table(&table.name, true)
+    }
+
+    fn create_table(&mut self, table: &MirrorTable, _: &Arc<dyn TableScan>) -> Result<()> {
+        self.create_or_reuse(table)
     }
 }
 
@@ -160,34 +320,56 @@ impl RowWriter for DuckLakeSink {
     }
 
     fn write(&mut self, table: &MirrorTable, changes: &NetTable) -> Result<Outcome> {
-        if changes.rows().flatten().any(has_placeholder) {
-            self.with_placeholders.insert(table.name.clone());
-        }
-        if let Some(outcome) = self.shared.write(&self.lake.connection, table, changes)? {
-            return Ok(outcome);
-        }
-        let upsert = |changes: &NetTable| {
-            upsert::apply(&self.lake.connection, table, Search::Statistics, changes)
-        };
-        if !self.is_tiered() || !is_by_rowids(table) {
-            return upsert(changes);
-        }
-        // Write appended keys and updated rows separately, to get a base file and a delta file.
-        let known = changes
-            .changes
-            .iter()
-            .filter(|(_, net)| !matches!(net, Net::Insert(_)));
-        let old = Ranges::up_to(known.filter_map(|(key, _)| rowid(key)).max());
-        for part in [old.complement(), old]
-            .iter()
-            .rev()
-            .filter_map(|ranges| ranges.part_of(table, changes))
-        {
-            if upsert(&part)? != Outcome::Applied {
-                return Ok(Outcome::Diverged);
+        self.write_with(table, changes, &mut |connection, keys| {
+            if !Locators::suit(table) {
+                return upsert::delete_by(connection, table, Search::Statistics, keys);
             }
+            let Connection {
+                session,
+                target,
+                locators,
+                ..
+            } = connection;
+            let rowids = upsert::lake_rowids(connection, table, keys)?;
+            locators
+                .lake
+                .delete_rowids(session, target, &table.name, rowids)
+        })
+    }
+
+    fn write_piece(&mut self, table: &MirrorTable, changes: &NetTable) -> Result<Outcome> {
+        if Locators::is_rowid_shadowed(table) {
+            return self.write(table, changes);
         }
-        Ok(Outcome::Applied)
+        let mut rowids = Vec::new();
+        let outcome = self.write_with(table, changes, &mut |connection, keys| {
+            let found = upsert::lake_rowids(connection, table, keys)?;
+            rowids.extend(&found);
+            Ok(found.len() as u64)
+        })?;
+        self.postponed_deletions.append(&mut rowids);
+        Ok(outcome)
+    }
+
+    fn finish_pieces(&mut self, table: &MirrorTable) -> Result<Outcome> {
+        let Connection {
+            session,
+            target,
+            locators,
+            ..
+        } = &self.lake.connection;
+        let rowids = std::mem::take(&mut self.postponed_deletions);
+        let expected = rowids.len() as u64;
+        let _bulk = session.activity().bulk_work();
+        if locators
+            .lake
+            .delete_rowids(session, target, &table.name, rowids)?
+            == expected
+        {
+            Ok(Outcome::Applied)
+        } else {
+            Ok(Outcome::Diverged)
+        }
     }
 }
 
@@ -195,25 +377,36 @@ impl Transactional for DuckLakeSink {
     fn begin(&mut self) -> Result<()> {
         self.shared_before = self.shared.clone();
         self.with_placeholders.clear();
+        self.retired.clear();
+        self.losing_partitions.clear();
+        self.postponed_deletions.clear();
+        self.has_deleted = false;
         self.lake.begin()
     }
 
     fn end(&mut self, commit: bool) -> Result<()> {
-        let ended = self.lake.end(commit);
+        let prepared = if commit {
+            self.prepare_commit()
+        } else {
+            Ok(())
+        };
+        let ended = self.lake.end(commit && prepared.is_ok()).and(prepared);
         if !commit || ended.is_err() {
             self.shared = std::mem::take(&mut self.shared_before);
+        } else if self.has_deleted {
+            self.maintenance.deleting_batches += 1;
         }
         self.with_placeholders.retain(|_| commit && ended.is_err());
         self.maintenance.is_due = true;
         ended
     }
 
-    fn mark_unrepeatable(&mut self) {
-        self.lake.retries = Retries::Always;
+    fn mark_insert_only(&mut self) {
+        self.lake.is_insert_only = true;
     }
 
     fn check_owner(&mut self) -> Result<()> {
-        self.lake.check_owner()
+        state::check_owner(&self.lake.connection)
     }
 
     fn advance(&mut self, change: VersionChange, altered: bool) -> Result<()> {
@@ -323,6 +516,10 @@ impl Sink for DuckLakeSink {
 impl Maintain for DuckLakeSink {
     fn due(&self) -> MaintenanceRequest {
         self.maintenance.due()
+    }
+
+    fn needs_compaction(&self) -> bool {
+        self.maintenance.needs_compaction()
     }
 
     fn maintain(

@@ -292,7 +292,7 @@ impl ForkEntry {
             connection,
             table,
             &kept,
-            &keys(&|net| !net.was_there() || delta::has_row_filter(table)),
+            &keys(&|net| !net.was_there() || upsert::has_row_filter(table)),
         )
     }
 

@@ -11,8 +11,14 @@
 //! verifies that the candidates are where the index expects them, and that the last indexed row, an
 //! *anchor*, is too. Otherwise it is repeated with a shorter index. See
 //! docs/design/mirrors.md#the-row-locator.
+//!
+//! In a lake, even those checks would read most of the key column. `lake` has its own index.
 
 mod index;
+mod keys;
+mod lake;
+mod lake_index;
+mod lake_scan;
 mod probe;
 
 use std::cell::RefCell;
@@ -23,13 +29,15 @@ use maniac_duckdb_host::Session;
 use maniac_model::error::Result;
 use maniac_model::schema::{ColumnType, MirrorTable};
 use maniac_model::source::Value;
-use maniac_model::sql::{Joined, Sql, ident, sql};
+use maniac_model::sql::{Sql, sql};
 
-use crate::rows_job::register_rows;
 use crate::{KeyFilter, Target};
 use index::RowIndex;
-pub use probe::ROW_FILTER;
-use probe::{KeyCollector, Probe, WantedKeys};
+pub use keys::ROW_FILTER;
+use keys::{encode_keys, encoded_key};
+pub(crate) use lake::Keys;
+use lake::LakeLocator;
+use probe::Probe;
 
 /// The temporary table that holds the result of `Locators::select`.
 const LOCATED: &str = "temp.main._maniac_located";
@@ -40,30 +48,38 @@ const LOCATED: &str = "temp.main._maniac_located";
 #[derive(Default)]
 pub struct Locators {
     indexes: RefCell<HashMap<String, RowIndex>>,
+    pub(crate) lake: LakeLocator,
 }
 
 impl Locators {
-    /// Returns true if rows of this table should be found by a locator. A single integer is cheap to
-    /// scan, and a column named `rowid` shadows DuckDB's pseudocolumn.
+    /// Returns true if rows of this table should be found by a locator. A single integer is cheap
+    /// to scan, and a column named `rowid` shadows DuckDB's pseudocolumn.
     pub(crate) fn suit(table: &MirrorTable) -> bool {
         !table
             .key_columns()
             .map(|column| column.column_type)
             .eq([ColumnType::BigInt])
-            && !table
-                .output_columns()
-                .iter()
-                .any(|(name, _)| name.eq_ignore_ascii_case("rowid"))
+            && !Locators::is_rowid_shadowed(table)
+    }
+
+    /// Returns true if the table has a column named `rowid`.
+    pub(crate) fn is_rowid_shadowed(table: &MirrorTable) -> bool {
+        table
+            .output_columns()
+            .iter()
+            .any(|(name, _)| name.eq_ignore_ascii_case("rowid"))
     }
 
     /// Discards the index of a table.
     pub(crate) fn forget(&self, table: &str) {
         self.indexes.borrow_mut().remove(table);
+        self.lake.forget(table);
     }
 
     /// Discards all indexes.
     pub fn clear(&self) {
         self.indexes.borrow_mut().clear();
+        self.lake.clear();
     }
 
     /// Deletes the rows with these keys, and returns their number.
@@ -74,17 +90,21 @@ impl Locators {
         table: &MirrorTable,
         keys: &[&[Value]],
     ) -> Result<u64> {
+        if target.lake {
+            let rowids = self
+                .lake
+                .find(session, target, table, keys, Keys::MayBeAbsent)?;
+            return self
+                .lake
+                .delete_rowids(session, target, &table.name, rowids);
+        }
         let mut deleted = 0;
         self.run(session, table, keys, true, &mut |condition| {
             let delete = sql!(
                 "DELETE FROM {} AS t WHERE {condition}",
                 target.table(&table.name)
             );
-            deleted += if target.lake {
-                target.change(session, &delete)
-            } else {
-                session.run_recurring(&delete)
-            }?;
+            deleted += session.run_recurring(&delete)?;
             Ok(())
         })?;
         Ok(deleted)
@@ -98,16 +118,27 @@ impl Locators {
         table: &MirrorTable,
         keys: &[&[Value]],
     ) -> Result<Sql> {
-        self.run(session, table, keys, false, &mut |condition| {
+        let mut copy = |condition: &Sql| {
             let rows = sql!("FROM {} AS t WHERE {condition}", target.table(&table.name));
-            session
-                .run(&sql!("CREATE OR REPLACE TEMP TABLE {LOCATED} AS {rows}"))
-                .map(drop)
-        })?;
+            session.run(&sql!("CREATE OR REPLACE TEMP TABLE {LOCATED} AS {rows}"))?;
+            Ok(())
+        };
+        if target.lake {
+            let rowids = self
+                .lake
+                .find(session, target, table, keys, Keys::MayBeAbsent)?;
+            match KeyFilter::of_numbers(session, rowids) {
+                Some(filter) => copy(&filter.recurring(&Sql::new("t.rowid")))?,
+                None => copy(&Sql::new("false"))?,
+            }
+        } else {
+            self.run(session, table, keys, false, &mut copy)?;
+        }
         Ok(Sql::new(LOCATED))
     }
 
-    /// Runs a statement with a predicate on alias `t`, until it has reached every row with these keys.
+    /// Runs a statement with a predicate on alias `t`, until it has reached every row with these
+    /// keys.
     fn run(
         &self,
         session: &Session,
@@ -176,33 +207,4 @@ impl Locators {
             anchor_count = u32::BITS;
         }
     }
-}
-
-/// Returns an expression that encodes the key of alias `t` as a BLOB. Equal keys have equal BLOBs.
-fn encoded_key(table: &MirrorTable) -> Sql {
-    let parts = table
-        .key_columns()
-        .map(|column| sql!("t.{}, 'ASC NULLS LAST'", ident(&column.name)));
-    // Without the empty string, DuckDB would encode a short key of fixed length as a BIGINT.
-    sql!(
-        "create_sort_key({}, '', 'ASC NULLS LAST')",
-        parts.joined(", ")
-    )
-}
-
-fn encode_keys(session: &Session, table: &MirrorTable, keys: &[&[Value]]) -> Result<WantedKeys> {
-    let (_rows, from) = register_rows(
-        session,
-        table.key_table(),
-        keys.iter().map(|key| key.to_vec()).collect(),
-    )?;
-    let collector = Arc::new(KeyCollector::default());
-    let handle = session.register_reusable(collector.clone());
-    session.run_recurring(&sql!(
-        "SELECT {}(0, {}, {}) FROM {from} AS t",
-        ROW_FILTER.name,
-        encoded_key(table),
-        handle.number
-    ))?;
-    Ok(collector.finish())
 }

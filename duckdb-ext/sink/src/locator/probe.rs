@@ -3,29 +3,25 @@
 use std::hash::{DefaultHasher, Hasher};
 use std::sync::Arc;
 
-use maniac_duckdb_host::{FilterFunction, RowFilter};
+use maniac_duckdb_host::RowFilter;
 use parking_lot::Mutex;
 
 use super::index::HashedRow;
 
-/// The SQL function that evaluates a `KeyCollector` or a `Probe`.
-pub static ROW_FILTER: FilterFunction<dyn RowFilter> = FilterFunction {
-    name: "_maniac_locate",
-    filter: |handles, number| match handles.get::<Probe>(number) {
-        Some(probe) => Some(probe),
-        None => Some(handles.get::<KeyCollector>(number)?),
-    },
-};
-
 /// DuckDB and DuckLake give uncommitted rows temporary rowids above this one.
-const MAX_COMMITTED_ROWID: i64 = 1 << 54;
+pub const MAX_COMMITTED_ROWID: i64 = 1 << 54;
 /// One statement indexes between this many rows and twice as many, which bounds its memory.
 const MAX_NEW_ROWS: usize = 4 << 20;
 
-fn hash(key: &[u8]) -> u32 {
+/// Hashes an encoded key.
+pub fn wide_hash(key: &[u8]) -> u64 {
     let mut hasher = DefaultHasher::new();
     hasher.write(key);
-    hasher.finish() as u32
+    hasher.finish()
+}
+
+fn hash(key: &[u8]) -> u32 {
+    wide_hash(key) as u32
 }
 
 /// Encoded keys with their hashes, sorted.
@@ -34,6 +30,15 @@ pub struct WantedKeys(Vec<(u32, Box<[u8]>)>);
 impl WantedKeys {
     pub fn hashes(&self) -> impl Iterator<Item = u32> {
         self.0.iter().map(|(hash, _)| *hash)
+    }
+
+    pub fn keys(&self) -> impl Iterator<Item = &[u8]> {
+        self.0.iter().map(|(_, key)| &**key)
+    }
+
+    /// Returns true if `key` is wanted. Its `wide_hash` is passed so that it is computed only once.
+    pub fn contains(&self, wide_hash: u64, key: &[u8]) -> bool {
+        self.has(wide_hash as u32, key)
     }
 
     fn has(&self, hash: u32, key: &[u8]) -> bool {

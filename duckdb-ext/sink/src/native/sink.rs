@@ -24,6 +24,7 @@ pub const COSTS: Costs = Costs {
     decode: 1_000,
     write: 3_500,
     copy: 350,
+    clear: 0,
     table: 10_000_000,
 };
 static CAPABILITIES: Capabilities = Capabilities {

@@ -15,6 +15,9 @@ use maniac_model::config::TierRules;
 use maniac_model::schema::Mappings;
 use maniac_model::source::{SourceTable, now_ms};
 
+/// While flushes fail, further batches are counted as part of the last one, to bound the memory.
+const MAX_UNFLUSHED_BATCHES: usize = 10_000;
+
 /// Connects the threads of the hot tier and the lake tier.
 ///
 /// The methods hold an internal lock only briefly, and take no other lock while they hold it.
@@ -146,9 +149,16 @@ impl TierLink {
         {
             return false;
         }
-        exchange
-            .unflushed
-            .push_back((version, rows, Instant::now()));
+        let is_full = exchange.unflushed.len() >= MAX_UNFLUSHED_BATCHES;
+        match exchange.unflushed.back_mut() {
+            Some((last_version, last_rows, _)) if is_full => {
+                *last_version = version;
+                *last_rows += rows;
+            }
+            _ => exchange
+                .unflushed
+                .push_back((version, rows, Instant::now())),
+        }
         exchange.unflushed_rows += rows;
         exchange.unrequested_rows += rows;
         let is_due = exchange.unrequested_rows >= self.rules.flush_rows;

@@ -15,7 +15,7 @@ use crate::plain_keys::{changes_plain_keys, has_plain_keys};
 use crate::ranges::{Ranges, rowid};
 use crate::state::VersionChange;
 use crate::tiered::{LakeInventory, LakeTable, ReadCounter, TierLink, TieringKey};
-use crate::traits::{RowWriter, SchemaWriter, Sink, Tier, Transactional};
+use crate::traits::{LoadSource, RowWriter, SchemaWriter, Sink, Tier, Transactional};
 use crate::upsert::{Outcome, Search};
 use crate::{Batch, Capabilities, Connection, Drift, Fork, delta};
 use maniac_duckdb_host::Handle;
@@ -45,6 +45,7 @@ pub struct TieredSink {
     /// The tables whose keys may collide in the mirror's column types (see `marks`). They stay hot
     /// until they are reloaded.
     unmarkable: HashSet<String>,
+    load_source: LoadSource,
     /// The read counters, by merged table number.
     reads: HashMap<i64, Handle>,
 }
@@ -67,6 +68,7 @@ impl TieredSink {
             due: VecDeque::new(),
             bloated: HashSet::new(),
             unmarkable: HashSet::new(),
+            load_source: LoadSource::default(),
             reads: HashMap::new(),
         };
         writer.publish_pinned_snapshots();
@@ -621,29 +623,63 @@ impl Sink for TieredSink {
 }
 
 impl Tier for TieredSink {
+    fn link(&self) -> &TierLink {
+        &self.link
+    }
+
+    fn set_load_source(&mut self, source: LoadSource) {
+        self.load_source = source;
+    }
+
+    fn inventory_for_load(
+        &self,
+        table: &MirrorTable,
+        source: &dyn Source,
+        at: Version,
+    ) -> Result<Option<Arc<LakeInventory>>> {
+        let stays_hot =
+            table.history().is_some() || TieringKey::of(&self.link.rules, table).is_none();
+        if stays_hot || self.load_source == LoadSource::Store {
+            return Ok(None);
+        }
+        let inventory = self.link.inventory();
+        let flushed = inventory.as_ref().map(|inventory| inventory.version);
+        // The native tables take as many rows between two flushes anyway.
+        if source.estimate_rows(at, &table.source)? <= self.link.rules.flush_rows {
+            return Ok(inventory.filter(|inventory| inventory.version == at));
+        }
+        // Even a lake that has the version may not have applied the tiering rules to a new table.
+        let has_ranges = inventory
+            .as_ref()
+            .and_then(|inventory| inventory.table(&table.source))
+            .is_some_and(|lake| lake.old.is_some());
+        if self.load_source == LoadSource::AwaitLake && (flushed < Some(at) || !has_ranges) {
+            return Err(Error::LakeBehind(at));
+        }
+        Ok(inventory)
+    }
+
     fn load_from_lake(
         &mut self,
+        inventory: &LakeInventory,
         table: &mut MirrorTable,
         source: &dyn Source,
         at: Version,
     ) -> Result<Option<u64>> {
-        let Some(inventory) = self
-            .link
-            .inventory()
-            .filter(|inventory| inventory.version == at)
-        else {
+        let Some(lake) = inventory.table(&table.source).filter(|lake| lake.has_old()) else {
             return Ok(None);
         };
-        let is_of_use = |lake: &&LakeTable| lake.has_old() && !lake.has_rejects;
-        let Some(lake) = inventory.table(&table.source).filter(is_of_use) else {
-            return Ok(None);
-        };
+        // The marks of the changes that the caller writes next carry this version.
+        self.at = at;
+        self.unmarkable.remove(&table.name);
         if table.projection.is_none() && lake.table.projection.is_none() {
             for (column, there) in table.columns.iter_mut().zip(&lake.table.columns) {
-                (column.column_type, column.narrower) = (there.column_type, there.narrower.clone());
+                column.column_type = there.column_type;
+                column.narrower.clone_from(&there.narrower);
+                column.has_numeric_times = there.has_numeric_times;
             }
         }
-        let Some((_, tiering_key)) = self.in_lake(&inventory, table) else {
+        let Some((_, tiering_key)) = self.in_lake(inventory, table) else {
             return Ok(None);
         };
         let Some(mut merged) = self.begin_merged(table, source, at)? else {
@@ -653,7 +689,7 @@ impl Tier for TieredSink {
         connection
             .session
             .run(&connection.target.create_table(&hot, &[]))?;
-        merged.pin(connection, table, (&inventory, lake, tiering_key), &[])?;
+        merged.pin(connection, table, (inventory, lake, tiering_key), &[])?;
         merged.ranges = Ranges::default().complement();
         let fetched = merged.fetch(
             connection,

@@ -10,8 +10,8 @@ use maniac_follow::FileFingerprint;
 use maniac_history::Bookmark;
 use maniac_model::error::Result;
 use maniac_model::source::{
-    Backlog, Commit, Commits, Heads, Identity, Key, Row, Source, SourceTable, TableChange,
-    TableFilter, TableScan,
+    Backlog, ChangePieces, Commit, Commits, Heads, Identity, Key, Row, Source, SourceTable,
+    TableChange, TableFilter, TableScan,
 };
 use maniac_sqlite_format::Schema;
 use maniac_store::HeadFingerprint;
@@ -310,6 +310,15 @@ impl Source for ClosableSource {
         max_bytes: u64,
     ) -> Result<Option<Commit>> {
         self.source()?.differing(from, to, max_bytes)
+    }
+
+    fn table_changes(
+        &self,
+        from: Version,
+        to: Version,
+        table: &str,
+    ) -> Result<Option<ChangePieces>> {
+        self.source()?.table_changes(from, to, table)
     }
 
     fn renamed(&self, from: (&Identity, Version), to: Version) -> Result<Vec<TableChange>> {

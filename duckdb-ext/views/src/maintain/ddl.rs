@@ -8,7 +8,7 @@ use super::catalog;
 use super::histories::with_histories;
 use super::materialized_views::{MaterializedViews, pending_delta};
 use super::step::Step;
-use super::view::{View, ViewRequest, ViewState};
+use super::view::{OwnTable, View, ViewRequest, ViewState};
 use crate::plan::float_sum::is_float;
 use crate::plan::statements::verification_query;
 use crate::plan::step_plan::Class;
@@ -342,7 +342,7 @@ impl MaterializedViews {
             ..
         }) = view.steps.last().cloned()
         else {
-            return self.list[index].create_steps(writer, None);
+            return self.list[index].create_steps(writer, None, OwnTable::New);
         };
         let (connection, last) = (writer.connection(), view.steps.len() - 1);
         if !slices.has_begun() {

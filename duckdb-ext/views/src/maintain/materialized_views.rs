@@ -227,6 +227,13 @@ impl MaterializedViews {
             .for_each(|view| view.state = ViewState::NeedsRebuild);
     }
 
+    /// Schedules the rebuild of all views, including stopped ones.
+    pub fn schedule_rebuilds(&mut self) {
+        for view in &mut self.list {
+            view.state = ViewState::NeedsRebuild;
+        }
+    }
+
     /// Records a table rename, so that views find the table under its new name.
     ///
     /// # Errors

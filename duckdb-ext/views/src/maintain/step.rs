@@ -11,6 +11,7 @@ use crate::plan::statements::Statements;
 use crate::plan::step_plan::{Class, Shape, StepPlan};
 use maniac_model::error::Result;
 use maniac_model::sql::{Sql, ident, sql};
+use maniac_sink::reuse::{ColumnDefinition, clear_table};
 use maniac_sink::{Connection, RowWriter, Sink};
 
 /// The name of a new backing table until it replaces the old one, in the same transaction.
@@ -66,12 +67,34 @@ impl Step {
         )
     }
 
-    /// Creates the backing table, and fills it from `rows` or else from the step's inputs.
-    pub fn create(&self, writer: &mut dyn RowWriter, rows: Option<&Sql>) -> Result<()> {
+    /// Returns the plan by which the step gets its first rows: `rows`, or else those of its inputs.
+    fn initial_plan(&self, rows: Option<&Sql>) -> Arc<StepPlan> {
         let mut plan = self.backfilled_plan();
         if let Some(rows) = rows {
             Arc::make_mut(&mut plan).query = rows.clone();
         }
+        plan
+    }
+
+    /// Like [`Step::create`], for a backing table that exists in a lake.
+    pub fn refill(&self, connection: &Connection, rows: Option<&Sql>) -> Result<()> {
+        let statements = Statements {
+            target: &connection.target,
+            name: &self.name,
+            plan: &self.initial_plan(rows),
+        };
+        let query = statements.sorted(&statements.all_rows());
+        let columns = ColumnDefinition::describe(connection, &sql!("FROM ({query})"))?;
+        clear_table(connection, &self.name, &columns, &statements.lake_layout())?;
+        connection
+            .session
+            .run(&sql!("INSERT INTO {} {query}", statements.backing_table()))?;
+        Ok(())
+    }
+
+    /// Creates the backing table, and fills it from `rows` or else from the step's inputs.
+    pub fn create(&self, writer: &mut dyn RowWriter, rows: Option<&Sql>) -> Result<()> {
+        let plan = self.initial_plan(rows);
         let Connection {
             session, target, ..
         } = writer.connection();

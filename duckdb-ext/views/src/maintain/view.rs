@@ -12,6 +12,7 @@ use crate::view_plan::{Mode, ViewPlan};
 use maniac_base::{Backoff, Version};
 use maniac_model::error::{Error, Result};
 use maniac_model::sql::{Sql, ident, sql};
+use maniac_sink::reuse::is_reusable;
 use maniac_sink::{Connection, RowWriter, Target};
 
 /// The refresh interval of a plain view, which stores no rows.
@@ -80,6 +81,13 @@ pub struct View {
     pub computed_at: Option<Instant>,
     /// Schedules the next attempt to compute a view that has stopped.
     pub restart: Backoff,
+}
+
+/// Says whether a view that is computed again keeps the table that has its name.
+#[derive(Clone, Copy, PartialEq)]
+pub enum OwnTable {
+    New,
+    Reused,
 }
 
 impl View {
@@ -276,6 +284,10 @@ impl View {
     }
 
     pub fn drop(&mut self, writer: &mut dyn RowWriter) -> Result<()> {
+        self.drop_tables(writer, OwnTable::New)
+    }
+
+    fn drop_tables(&mut self, writer: &mut dyn RowWriter, own_table: OwnTable) -> Result<()> {
         self.steps.clear();
         if self.backing_table.is_empty() {
             return Ok(());
@@ -286,7 +298,8 @@ impl View {
             .rev()
             .map(|step| (&step.name, &step.table));
         for (name, table) in steps.chain([(&self.name, &self.backing_table)]) {
-            if writer.connection().has_table(table) {
+            let is_kept = own_table == OwnTable::Reused && *table == self.name;
+            if !is_kept && writer.connection().has_table(table) {
                 writer.drop_table(table, true)?;
             }
             let connection @ Connection {
@@ -323,7 +336,8 @@ impl View {
 
     /// Replaces the view's tables. `rows` is a query for the result, if that is already known.
     pub fn create(&mut self, writer: &mut dyn RowWriter, rows: Option<&Sql>) -> Result<()> {
-        self.drop(writer)?;
+        let own_table = self.own_table(writer.connection())?;
+        self.drop_tables(writer, own_table)?;
         let Some(plan) = &self.plan else {
             return Ok(());
         };
@@ -332,13 +346,35 @@ impl View {
             plan.backing_table(&self.name, target),
             stored_steps(plan, target),
         );
-        self.create_steps(writer, rows)?;
+        self.create_steps(writer, rows, own_table)?;
         (self.state, self.restart) = (ViewState::Live, Backoff::default());
         Ok(())
     }
 
+    /// A lake keeps a table that readers know by the view's name, so that its change feed
+    /// continues.
+    fn own_table(&self, connection: &Connection) -> Result<OwnTable> {
+        let next_table = self
+            .plan
+            .as_ref()
+            .map(|plan| plan.backing_table(&self.name, &connection.target));
+        let stays_a_table = self.backing_table == self.name
+            && next_table.as_ref() == Some(&self.name)
+            && self.stores_rows();
+        if stays_a_table && is_reusable(connection, &self.name)? {
+            Ok(OwnTable::Reused)
+        } else {
+            Ok(OwnTable::New)
+        }
+    }
+
     /// Creates the missing steps. In a shadow, it returns after one that has to be backfilled.
-    pub fn create_steps(&mut self, writer: &mut dyn RowWriter, rows: Option<&Sql>) -> Result<()> {
+    pub fn create_steps(
+        &mut self,
+        writer: &mut dyn RowWriter,
+        rows: Option<&Sql>,
+        own_table: OwnTable,
+    ) -> Result<()> {
         let Some(plan) = &self.plan else {
             return Ok(());
         };
@@ -350,7 +386,11 @@ impl View {
                 backfill: is_sliced.then(Backfill::default),
                 ..Step::new(name, plan)
             };
-            step.create(writer, rows)?;
+            if own_table == OwnTable::Reused && *name == self.name {
+                step.refill(writer.connection(), rows)?;
+            } else {
+                step.create(writer, rows)?;
+            }
             self.steps.push(step);
             if is_sliced {
                 break;

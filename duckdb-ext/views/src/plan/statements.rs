@@ -80,7 +80,8 @@ impl Statements<'_> {
     /// Returns the statements that create a backing table with the rows of `query`.
     pub fn create_table(&self, table: &Sql, query: &Sql) -> Vec<Sql> {
         let create = match &self.plan.shape {
-            // A lake must keep its schema cached during a DDL statement, so that statement is short.
+            // A lake must keep its schema cached during a DDL statement, so that statement is
+            // short.
             _ if self.target.lake => sql!("CREATE TABLE {table} AS FROM ({query}) LIMIT 0"),
             Shape::Aggregation(aggregation) => sql!(
                 "CREATE TABLE {table} ({})",
@@ -88,14 +89,20 @@ impl Statements<'_> {
             ),
             _ => return vec![sql!("CREATE TABLE {table} AS {query}")],
         };
-        let partitions = self.plan.partitions.iter().filter(|_| self.target.lake);
-        let partitions =
-            partitions.map(|keys| sql!("ALTER TABLE {table} SET PARTITIONED BY ({keys})"));
-        [create]
-            .into_iter()
-            .chain(partitions)
-            .chain([sql!("INSERT INTO {table} {query}")])
-            .collect()
+        let mut statements = vec![create];
+        for clause in self.lake_layout() {
+            statements.push(sql!("ALTER TABLE {table} {clause}"));
+        }
+        statements.push(sql!("INSERT INTO {table} {query}"));
+        statements
+    }
+
+    /// Returns the clauses of ALTER TABLE that partition the backing table, if it is in a lake.
+    pub fn lake_layout(&self) -> Vec<Sql> {
+        match &self.plan.partitions {
+            Some(keys) if self.target.lake => vec![sql!("SET PARTITIONED BY ({keys})")],
+            _ => Vec::new(),
+        }
     }
 
     /// Returns the statements that propagate a table's delta into `changes`. With `is_new`, they

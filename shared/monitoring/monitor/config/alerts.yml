@@ -20,6 +20,15 @@ groups:
         annotations:
           summary: "The mirror {{ $labels.mirror }} has failed. See maniac_status()."
 
+      - alert: ManiacMirrorStarved
+        expr: maniac_mirror_starved == 1
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: >-
+            Another writer of the lake keeps the mirror {{ $labels.mirror }} from committing.
+            Give the mirror a catalog of its own, with METADATA_SCHEMA.
+
       - alert: ManiacReplicationLag
         expr: maniac_replication_lag_seconds > 1 + 2 * maniac_batch_interval_seconds unless maniac_mirror_paused == 1
         for: 2m

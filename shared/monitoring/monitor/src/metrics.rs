@@ -35,6 +35,7 @@ type Definition<T> = (&'static str, &'static str, fn(&T) -> Option<f64>);
 const MIRROR: &[Definition<Value>] = &[
     ("maniac_mirror_up", "1 unless the mirror, or one of its tables or views, has failed.", |row| flag(mirror_problems(row).is_empty())),
     ("maniac_mirror_paused", "1 if the mirror is paused.", |row| flag(row["state"] == "Paused")),
+    ("maniac_mirror_starved", "1 if another writer of the lake keeps the mirror from committing.", |row| flag(row["starvation"].is_string())),
     ("maniac_replication_lag_seconds", "The age of the oldest transaction that is not applied.", |row| seconds(&row["lag_ms"])),
     ("maniac_batch_interval_seconds", "The time for which a transaction may wait for its batch, or 0.", |row| seconds(&row["batch_interval_ms"]).or(Some(0.0))),
     ("maniac_changesets_pending", "The transactions that are not applied, counted up to 10,000.", |row| row["lag_transactions"].as_f64()),

@@ -85,6 +85,9 @@ pub fn mirror_problems(status: &Value) -> Vec<Problem> {
         .then(|| {
             let kind = status["error_kind"].as_str().unwrap_or("internal");
             let cause = match kind {
+                _ if status["starvation"].is_string() => {
+                    "Another writer of the lake keeps committing first: give the mirror a catalog of its own, with METADATA_SCHEMA.".to_owned()
+                }
                 "input" => {
                     "Correct the row, mapping, file or setting that the message names.".to_owned()
                 }

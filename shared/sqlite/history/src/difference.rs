@@ -4,7 +4,9 @@ use std::sync::Arc;
 
 use maniac_base::{PageNo, Version};
 use maniac_changeset::{Item, Reader};
-use maniac_diff::{DiffError, Readable, Tracker, Trees, changed_rows, resolve_references};
+use maniac_diff::{
+    DiffError, Readable, TableFilter, Tracker, Trees, changed_rows, resolve_references,
+};
 use maniac_sqlite_format::{Schema, Selection};
 use maniac_store::{EntryKind, Snapshot};
 
@@ -39,6 +41,30 @@ pub fn difference_in_pieces(
         schema,
         Pieces::Listed(rows, Box::new([from.clone(), to.clone()])),
     ))
+}
+
+/// Returns the changed rows of one table between any two snapshots, in pieces, with the columns
+/// that `selection` chooses from the schema of `to`.
+///
+/// # Errors
+/// `Store` or `Diff` if a page cannot be read or is malformed.
+pub fn table_difference(
+    from: &Snapshot,
+    to: &Snapshot,
+    selection: Selection,
+    table: &str,
+) -> Result<Pieces, HistoryError> {
+    let pages = from.differing_pages(to)?;
+    let list = || {
+        let tracker = Tracker::with_selection(from, selection)?;
+        let is_wanted: TableFilter<'_> = &mut |other, _| other.name.eq_ignore_ascii_case(table);
+        list_rows(tracker, [from, to], &pages, Some(is_wanted))
+    };
+    let (_, rows) = list().map_err(|source| HistoryError::Diff {
+        version: to.version(),
+        source,
+    })?;
+    Ok(Pieces::Listed(rows, Box::new([from.clone(), to.clone()])))
 }
 
 /// Returns the row changes of [`difference_in_pieces`] as one changeset.

@@ -31,7 +31,7 @@ mod stream;
 pub use bookmark::{Bookmark, commit_time, named_head};
 pub use changeset::changeset;
 pub use coalesce::{Backlog, CoalesceFilter};
-pub use difference::{difference_in_pieces, difference_rows, sound_difference};
+pub use difference::{difference_in_pieces, difference_rows, sound_difference, table_difference};
 pub use error::HistoryError;
 pub use gaps::unreadable_reason;
 pub use literal::sql_literal;

@@ -1,0 +1,109 @@
+//! Loads a table of the hot tier from the lake, so that its old rows never enter native tables.
+//!
+//! The tiers apply their batches independently, so the lake may be at an earlier or at a later
+//! version than the one to load. The difference between the two is written as ordinary changes.
+
+use maniac_base::Version;
+use maniac_model::error::Result;
+use maniac_model::schema::{OnMismatch, REJECTS_TABLE};
+use maniac_model::source::{ChangePieces, Source};
+use maniac_model::sql::{literal, sql};
+use maniac_sink::Target;
+use maniac_sink::tiered::LakeInventory;
+use maniac_sink::upsert::Outcome;
+
+use crate::apply::context::Context;
+use crate::apply::rows::RowChanges;
+use crate::load::stats::WriteStats;
+
+/// Creates a table as of version `at`. Returns `None`, and creates nothing, if the sink is no hot
+/// tier or the table must be copied from the source.
+pub fn load_from_lake(cx: &mut Context, index: usize, at: Version) -> Result<Option<WriteStats>> {
+    let Some(tier) = cx.sink.tier_mut() else {
+        return Ok(None);
+    };
+    let table = cx.state.tables[index].clone();
+    let Some(inventory) = tier.inventory_for_load(&table, cx.source, at)? else {
+        return Ok(None);
+    };
+    let Some(difference) = difference(cx.source, &table.source, inventory.version, at)? else {
+        return Ok(None);
+    };
+    let lake = tier.link().lake.clone();
+    let Some(rows) =
+        tier.load_from_lake(&inventory, cx.state.tables.table(index), cx.source, at)?
+    else {
+        return Ok(None);
+    };
+    let rejected = copy_rejects(cx, index, &lake, &inventory)?;
+
+    let changes = RowChanges {
+        index,
+        at,
+        keeps_schema: false,
+    };
+    if changes.write_pieces(cx, difference, &mut WriteStats::default())? != Outcome::Applied {
+        cx.rejects.delete(cx.sink.connection(), &table.name)?;
+        cx.sink.drop_table(&table.name, true)?;
+        return Ok(None);
+    }
+    Ok(Some(WriteStats {
+        rows,
+        rejected,
+        ..WriteStats::default()
+    }))
+}
+
+/// Returns the changes of a table between two versions, if it has the same definition at both.
+fn difference(
+    source: &dyn Source,
+    table: &str,
+    from: Version,
+    to: Version,
+) -> Result<Option<ChangePieces>> {
+    if from == to {
+        return Ok(Some(Box::new(std::iter::empty())));
+    }
+    let Some(pieces) = source.table_changes(from, to, table)? else {
+        return Ok(None);
+    };
+    let definition_at = |version| -> Result<_> {
+        let mut tables = source.tables(version)?.into_iter();
+        Ok(tables.find(|other| other.name == table))
+    };
+    if definition_at(from)? != definition_at(to)? {
+        return Ok(None);
+    }
+    Ok(Some(pieces))
+}
+
+/// Copies the table's rejected values from the lake, and returns their number.
+fn copy_rejects(
+    cx: &mut Context,
+    index: usize,
+    lake: &Target,
+    inventory: &LakeInventory,
+) -> Result<u64> {
+    let session = cx.sink.session();
+    let table = &cx.state.tables[index];
+    // A user of this policy queries the rejects, so the table must exist while it is empty.
+    if cx.options.on_mismatch == OnMismatch::Null {
+        cx.rejects.create_table(session, cx.sink.target())?;
+    }
+    let Some(in_lake) = inventory
+        .table(&table.source)
+        .filter(|in_lake| in_lake.has_rejects)
+    else {
+        return Ok(0);
+    };
+    cx.rejects.create_table(session, cx.sink.target())?;
+    cx.rejects.mark(&table.name);
+    session.run(&sql!(
+        "INSERT INTO {} SELECT * REPLACE ({} AS table_name) FROM {} AT (VERSION => {}) WHERE table_name = {}",
+        cx.sink.target().table(REJECTS_TABLE),
+        literal(&table.name),
+        lake.table(REJECTS_TABLE),
+        inventory.snapshot,
+        literal(&in_lake.table.name)
+    ))
+}

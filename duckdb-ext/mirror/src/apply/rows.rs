@@ -1,0 +1,170 @@
+//! Writes the changed rows of one table, at once or in pieces.
+
+use maniac_base::Version;
+use maniac_model::error::Result;
+use maniac_model::source::ChangePieces;
+use maniac_sink::Connection;
+use maniac_sink::netting::{NetTable, net};
+use maniac_sink::upsert::Outcome;
+
+use crate::apply::context::Context;
+use crate::load::changed_rows;
+use crate::load::rejects::Resolution;
+use crate::load::stats::WriteStats;
+use crate::load::transform::transform;
+use crate::load::whole_rows::complete;
+
+/// Describes the changes of a table that are being written.
+#[derive(Clone, Copy)]
+pub struct RowChanges {
+    /// The table's index in the mirror's tables.
+    pub index: usize,
+    /// The version that the changes lead to.
+    pub at: Version,
+    /// True if no table's definition differs from that at the mirror's version.
+    pub keeps_schema: bool,
+}
+
+/// The share of a table's changes that one call writes.
+#[derive(Clone, Copy)]
+enum Share {
+    All,
+    Piece,
+}
+
+impl RowChanges {
+    /// Writes the table's net changes, and propagates them to the views that read it.
+    pub fn write(
+        self,
+        cx: &mut Context,
+        changes: &mut NetTable,
+        stats: &mut WriteStats,
+    ) -> Result<Outcome> {
+        self.write_share(cx, Share::All, changes, stats)
+    }
+
+    /// Like [`RowChanges::write`], with only one piece in memory at a time. Unless the outcome is
+    /// `Applied`, some pieces may have been written, and the caller must reload the table.
+    pub fn write_pieces(
+        self,
+        cx: &mut Context,
+        pieces: ChangePieces,
+        stats: &mut WriteStats,
+    ) -> Result<Outcome> {
+        let table = cx.state.tables[self.index].clone();
+        let mut written = WriteStats::default();
+        for piece in pieces {
+            let piece = piece?;
+            if !piece.unkeyed.is_empty() {
+                return Ok(Outcome::Unsuitable);
+            }
+            let Some((_, mut changes)) = net(&[piece]).pop() else {
+                continue;
+            };
+            if cx.sink.is_bloated(&table, &changes)? {
+                return Ok(Outcome::Unsuitable);
+            }
+            // Until the last piece, a lake shows the old rows beside the new ones. The delta of a
+            // view cannot be computed from such a table.
+            if cx.sink.target().lake && changes.deleted() > 0 {
+                cx.state.views.table_reloaded(&table.name);
+            }
+            let outcome = self.write_share(cx, Share::Piece, &mut changes, &mut written)?;
+            if outcome != Outcome::Applied {
+                return Ok(outcome);
+            }
+            let rows = changes.changes.len() as u64;
+            cx.sink.session().activity().add_loaded_rows(rows);
+        }
+        let outcome = cx.sink.finish_pieces(&table)?;
+        if outcome == Outcome::Applied {
+            *stats += written;
+        }
+        Ok(outcome)
+    }
+
+    fn write_share(
+        self,
+        cx: &mut Context,
+        share: Share,
+        changes: &mut NetTable,
+        stats: &mut WriteStats,
+    ) -> Result<Outcome> {
+        let RowChanges {
+            index,
+            at,
+            keeps_schema,
+        } = self;
+        find_numeric_times(cx, index, changes);
+        let (table, on_mismatch) = (&cx.state.tables[index], cx.options.on_mismatch);
+        complete(
+            cx.source,
+            table,
+            cx.sink.is_composite(&table.name),
+            changes,
+            at,
+        )?;
+        let connection @ Connection { session, .. } = cx.sink.connection();
+        let (rounded, rejected) =
+            match cx
+                .rejects
+                .resolve_mismatches(connection, table, changes, on_mismatch, at)?
+            {
+                Resolution::Widen(columns) => return Ok(Outcome::Mismatches(columns)),
+                Resolution::Fitting { rounded, rejected } => (rounded, rejected),
+            };
+        // In these cases, a value that is unchanged in the source may still change in the mirror.
+        if !keeps_schema || cx.rejects.may_have(&table.name) {
+            changes.unchanged.clear();
+        }
+        let for_views = keeps_schema && cx.state.views.needs_delta(table, changes);
+        let known = for_views
+            .then(|| changed_rows::register(session, cx.source, table, changes, cx.state.version))
+            .flatten();
+        if known.is_none() {
+            cx.state.views.before_write(connection, table, changes)?;
+        }
+        let mapped = transform(connection, table, cx.rejects, changes, on_mismatch, at)?;
+        stats.failed += mapped.as_ref().map_or(0, |(_, failed)| *failed);
+        let written = match share {
+            Share::All => cx.sink.write(table, changes),
+            Share::Piece => cx.sink.write_piece(table, changes),
+        };
+        let outcome = written.map_err(|error| error.of_rows(&table.source))?;
+        if outcome == Outcome::Applied {
+            match &known {
+                Some([(_, old), (_, new)]) => cx.state.views.rows_replaced(
+                    cx.sink.connection(),
+                    table,
+                    changes,
+                    [old, new],
+                )?,
+                None => cx
+                    .state
+                    .views
+                    .after_write(cx.sink.connection(), table, changes)?,
+            }
+            stats.rows += changes.changes.len() as u64;
+            stats.rounded += rounded;
+            stats.rejected += rejected;
+        }
+        Ok(outcome)
+    }
+}
+
+/// Marks the columns in which the changes have the first number that is read as a time.
+fn find_numeric_times(cx: &mut Context, index: usize, changes: &NetTable) {
+    for position in 0..cx.state.tables[index].columns.len() {
+        let column = &cx.state.tables[index].columns[position];
+        let mut values = changes
+            .changes
+            .iter()
+            .filter_map(|(_, net)| net.value(position));
+        if column.column_type.is_temporal()
+            && !column.has_numeric_times
+            && values.any(|value| column.is_numeric_time(value))
+        {
+            cx.state.tables.table(index).columns[position].has_numeric_times = true;
+        }
+    }
+}

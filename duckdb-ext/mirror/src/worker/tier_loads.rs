@@ -1,0 +1,47 @@
+//! Lets a hot tier wait for its lake before it loads a large table (docs/design/lakes.md#tiers).
+
+use std::time::Duration;
+
+use maniac_base::{Kind, Version};
+use maniac_model::error::Result;
+use maniac_sink::LoadSource;
+
+use crate::apply::applier::Applier;
+use crate::mirror::{DesiredState, Mirror};
+use crate::tiers::lake_tier::InventoryTrigger;
+
+/// Runs `work` while a hot tier loads large tables from `source`.
+pub fn with_load_source<T>(
+    applier: &mut Applier,
+    source: LoadSource,
+    work: impl FnOnce(&mut Applier) -> T,
+) -> T {
+    let set = |applier: &mut Applier, source| {
+        if let Some(tier) = applier.context().sink.tier_mut() {
+            tier.set_load_source(source);
+        }
+    };
+    set(applier, source);
+    let outcome = work(applier);
+    set(applier, LoadSource::default());
+    outcome
+}
+
+/// Waits until the lake tier has `version`, and has published an inventory with its tiering ranges.
+/// There is no timeout, because the lake may be loading a large table itself.
+///
+/// # Errors
+/// Fails if the lake tier fails, hangs or is paused, or if the hot tier is being detached.
+pub fn await_lake(hot: &Mirror, lake: &Mirror, version: Version) -> Result<()> {
+    const CHECK_INTERVAL: Duration = Duration::from_secs(5);
+    while let Err(error) = lake.wait(version, CHECK_INTERVAL) {
+        let is_working = error.kind() == Kind::Busy && lake.stall().is_none();
+        if !is_working || hot.desired_state() == DesiredState::Stopped {
+            return Err(error);
+        }
+    }
+    lake.with_pipeline(|pipeline| {
+        pipeline.sync_tiers()?;
+        pipeline.publish_inventory(InventoryTrigger::Call)
+    })
+}

@@ -1,0 +1,276 @@
+//! Finds the rowids of keys in a lake's table, usually without reading any key
+//! (docs/design/lakes.md#finding-rows).
+//!
+//! The index of a table has an entry for every row that is live in the transaction's snapshot, and
+//! may have entries of deleted rows. That holds because each lookup first reads the rows that any
+//! client has written since the previous one, and because a row of one table keeps its rowid and
+//! its key until it is written again.
+//!
+//! If a key is known to exist, and only one entry has its hash, that entry is therefore the key's.
+//! In every other case, the keys of the candidates are read and compared.
+
+use std::cell::RefCell;
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use maniac_duckdb_host::Session;
+use maniac_model::error::{Error, Result};
+use maniac_model::schema::MirrorTable;
+use maniac_model::source::Value;
+use maniac_model::sql::{Joined, Sql, literal, sql};
+
+use super::keys::{ROW_FILTER, encode_keys, encoded};
+use super::lake_index::{KeyHash, LakeIndex, RowidSet};
+use super::lake_scan::{LakeScan, Purpose, ScannedRows};
+use super::probe::{MAX_COMMITTED_ROWID, WantedKeys, wide_hash};
+
+use crate::{KeyFilter, Target};
+
+/// The indexes of one connection's tables in a lake, by mirror table name.
+#[derive(Default)]
+pub struct LakeLocator {
+    tables: RefCell<HashMap<String, IndexedTable>>,
+}
+
+/// Says whether the caller knows that the table has a row for each key that it looks up.
+#[derive(Clone, Copy, PartialEq)]
+pub enum Keys {
+    Exist,
+    MayBeAbsent,
+}
+
+/// A table at a snapshot of the lake.
+#[derive(Clone, Copy, Default, PartialEq)]
+struct TableSnapshot {
+    /// `None` if the current transaction has created or renamed the table.
+    table_id: Option<i64>,
+    snapshot: i64,
+}
+
+#[derive(Default)]
+struct IndexedTable {
+    index: LakeIndex,
+    /// The state up to which the index has all rows.
+    indexed: TableSnapshot,
+    /// The number of entries when the index last had none of deleted rows.
+    swept_len: usize,
+    /// The rows that the current transaction has deleted. A rollback would bring them back.
+    deleted: Vec<i64>,
+}
+
+impl LakeLocator {
+    pub fn forget(&self, table: &str) {
+        self.tables.borrow_mut().remove(table);
+    }
+
+    pub fn clear(&self) {
+        self.tables.borrow_mut().clear();
+    }
+
+    /// Removes the entries of the rows that a committed transaction has deleted.
+    pub fn commit(&self) {
+        for table in self.tables.borrow_mut().values_mut() {
+            let mut deleted = RowidSet::default();
+            for rowid in std::mem::take(&mut table.deleted) {
+                deleted.insert(rowid);
+            }
+            table.index.remove(&deleted);
+        }
+    }
+
+    /// Keeps the entries of the rows that a transaction had deleted before it was rolled back.
+    pub fn roll_back(&self) {
+        for table in self.tables.borrow_mut().values_mut() {
+            table.deleted = Vec::new();
+        }
+    }
+
+    /// Returns the rowids of the rows with these keys, in the caller's transaction. If another
+    /// client has deleted a row, its rowid may be among them, and deleting it finds no row.
+    pub fn find(
+        &self,
+        session: &Session,
+        target: &Target,
+        table: &MirrorTable,
+        keys: &[&[Value]],
+        existence: Keys,
+    ) -> Result<Vec<i64>> {
+        let lookup = Lookup {
+            session,
+            target,
+            table,
+            wanted: Arc::new(encode_keys(session, table, keys)?),
+            existence,
+        };
+        // The index is lost if a statement fails.
+        let known = self.tables.borrow_mut().remove(&table.name);
+        let mut indexed = known.unwrap_or_default();
+        let rowids = lookup.run(&mut indexed)?;
+        self.tables.borrow_mut().insert(table.name.clone(), indexed);
+        Ok(rowids)
+    }
+
+    /// Deletes rows without reading any column, and returns their number.
+    pub fn delete_rowids(
+        &self,
+        session: &Session,
+        target: &Target,
+        table: &str,
+        rowids: Vec<i64>,
+    ) -> Result<u64> {
+        if let Some(indexed) = self.tables.borrow_mut().get_mut(table) {
+            indexed.deleted.extend(&rowids);
+        }
+        let Some(filter) = KeyFilter::of_numbers(session, rowids) else {
+            return Ok(0);
+        };
+        let condition = filter.recurring(&Sql::new("rowid"));
+        target.change(
+            session,
+            &sql!("DELETE FROM {} WHERE {condition}", target.table(table)),
+        )
+    }
+}
+
+/// One search for keys in a table.
+struct Lookup<'l> {
+    session: &'l Session,
+    target: &'l Target,
+    table: &'l MirrorTable,
+    wanted: Arc<WantedKeys>,
+    existence: Keys,
+}
+
+impl Lookup<'_> {
+    fn run(&self, indexed: &mut IndexedTable) -> Result<Vec<i64>> {
+        let mut rowids = self.index_new_rows(indexed)?;
+        let mut hashes: Vec<KeyHash> = self
+            .wanted
+            .keys()
+            .map(|key| KeyHash::new(wide_hash(key)))
+            .collect();
+        hashes.sort_unstable();
+
+        // A compaction that inserts rows again leaves their former entries behind. Removing those
+        // reads no column, so it is cheaper than comparing keys.
+        let mut candidates = indexed.index.candidates(&hashes);
+        let has_grown = indexed.index.len() > indexed.swept_len + indexed.swept_len / 2;
+        if has_grown || candidates.values().any(|rowids| rowids.len() > 1) {
+            self.remove_deleted_rows(indexed)?;
+            candidates = indexed.index.candidates(&hashes);
+        }
+
+        // The index lacks the rows that this transaction has written.
+        let are_all_committed = rowids.iter().all(|rowid| *rowid <= MAX_COMMITTED_ROWID);
+        let are_keys_indexed = self.existence == Keys::Exist && are_all_committed;
+        let mut unproven = Vec::new();
+        for same_hash in candidates.into_values() {
+            if are_keys_indexed && same_hash.len() == 1 {
+                rowids.extend(same_hash);
+            } else {
+                unproven.extend(same_hash);
+            }
+        }
+        if let Some(filter) = KeyFilter::of_numbers(self.session, unproven) {
+            let compared = self.scan(&filter.recurring(&Sql::new("t.rowid")), Purpose::Compare)?;
+            rowids.extend(compared.matches);
+        }
+        rowids.sort_unstable();
+        rowids.dedup();
+        Ok(rowids)
+    }
+
+    /// Adds the rows that were written after the indexed snapshot. Returns those of them, and of
+    /// the uncommitted rows, that have a wanted key.
+    fn index_new_rows(&self, indexed: &mut IndexedTable) -> Result<Vec<i64>> {
+        let current = self.current_snapshot()?;
+        let is_continued = current.table_id.is_some()
+            && current.table_id == indexed.indexed.table_id
+            && current.snapshot >= indexed.indexed.snapshot;
+        let condition = if is_continued {
+            // An uncommitted row has no snapshot id.
+            sql!(
+                "coalesce(t.snapshot_id > {}, true)",
+                indexed.indexed.snapshot
+            )
+        } else {
+            *indexed = IndexedTable::default();
+            Sql::new("true")
+        };
+        let _bulk = self.session.activity().bulk_work();
+        let new_rows = self.scan(&condition, Purpose::Index)?;
+
+        indexed.index.add(new_rows.entries);
+        indexed.indexed = current;
+        if !is_continued {
+            indexed.swept_len = indexed.index.len();
+        }
+        Ok(new_rows.matches)
+    }
+
+    fn remove_deleted_rows(&self, indexed: &mut IndexedTable) -> Result<()> {
+        let mut live = self.scan(&Sql::new("true"), Purpose::ListRowids)?.rowids;
+        for rowid in &indexed.deleted {
+            live.insert(*rowid);
+        }
+        indexed.index.retain(&live);
+        indexed.swept_len = indexed.index.len();
+        Ok(())
+    }
+
+    /// Returns the snapshot that the transaction reads, and the table that has the name there.
+    fn current_snapshot(&self) -> Result<TableSnapshot> {
+        let row = self.session.query(&sql!(
+            "SELECT id::VARCHAR, (SELECT max(table_id) FROM {}.ducklake_table WHERE table_name = {} AND schema_id = {} \
+               AND begin_snapshot <= id AND coalesce(end_snapshot > id, true))::VARCHAR FROM {}()",
+            self.target.metadata(),
+            literal(&self.table.name),
+            self.target.schema_id(),
+            self.target.function("current_snapshot")
+        ))?;
+        let Ok([Some(snapshot), table_id]) = <[_; 2]>::try_from(row.concat()) else {
+            return Err(Error::source("the lake has no current snapshot"));
+        };
+        let parse = |text: String| text.parse::<i64>().map_err(Error::source);
+        Ok(TableSnapshot {
+            table_id: table_id.map(parse).transpose()?,
+            snapshot: parse(snapshot)?,
+        })
+    }
+
+    /// Reads the rows that meet a condition on the pseudocolumns of alias `t`.
+    fn scan(&self, condition: &Sql, purpose: Purpose) -> Result<ScannedRows> {
+        // The aliases uncover DuckLake's pseudocolumns if the table has columns of those names.
+        let columns = self
+            .target
+            .columns(self.session, &self.table.name)
+            .unwrap_or_default();
+        let aliases = (0..columns.len())
+            .map(|index| sql!("c{index}"))
+            .joined(", ");
+        let mut key_columns = Vec::new();
+        for key in self.table.key_columns() {
+            let index = columns
+                .iter()
+                .position(|(name, _)| name.eq_ignore_ascii_case(&key.name));
+            // DuckDB reports a column that another client has dropped.
+            key_columns.push(sql!("t.c{}", index.unwrap_or(columns.len())));
+        }
+        let key = match purpose {
+            Purpose::Index | Purpose::Compare => encoded(key_columns.into_iter()),
+            Purpose::ListRowids => Sql::new("''::BLOB"),
+        };
+
+        let scan = Arc::new(LakeScan::new(purpose, self.wanted.clone()));
+        let handle = self.session.register(scan.clone());
+        // The function is an aggregate's argument, so that it sees only rows that meet the
+        // condition.
+        self.session.run_on_files(&sql!(
+            "SELECT bool_or({}(t.rowid, {key}, {})) FROM {} AS t({aliases}) WHERE {condition}",
+            ROW_FILTER.name,
+            handle.number,
+            self.target.table(&self.table.name)
+        ))?;
+        Ok(scan.finish())
+    }
+}

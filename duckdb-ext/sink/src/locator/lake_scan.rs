@@ -1,0 +1,78 @@
+//! Collects the rows that a statement on a lake's table passes to `_maniac_locate`.
+
+use std::sync::Arc;
+
+use maniac_duckdb_host::RowFilter;
+use parking_lot::Mutex;
+
+use super::lake_index::{KeyHash, NewEntries, RowidSet};
+use super::probe::{MAX_COMMITTED_ROWID, WantedKeys, wide_hash};
+
+/// The reason for which a statement reads rows.
+#[derive(Clone, Copy, PartialEq)]
+pub enum Purpose {
+    /// Collect entries for the index, and compare the keys with the wanted ones.
+    Index,
+    /// Only compare the keys.
+    Compare,
+    /// Collect the rowids, without reading the keys.
+    ListRowids,
+}
+
+#[derive(Default)]
+pub struct ScannedRows {
+    /// The rows with wanted keys.
+    pub matches: Vec<i64>,
+    pub entries: NewEntries,
+    pub rowids: RowidSet,
+}
+
+/// Receives the rows of one statement from DuckDB's threads.
+pub struct LakeScan {
+    purpose: Purpose,
+    wanted: Arc<WantedKeys>,
+    rows: Mutex<ScannedRows>,
+}
+
+impl LakeScan {
+    pub fn new(purpose: Purpose, wanted: Arc<WantedKeys>) -> LakeScan {
+        LakeScan {
+            purpose,
+            wanted,
+            rows: Mutex::default(),
+        }
+    }
+
+    /// Returns what the finished statement has read.
+    pub fn finish(&self) -> ScannedRows {
+        std::mem::take(&mut *self.rows.lock())
+    }
+}
+
+impl RowFilter for LakeScan {
+    fn mark(&self, rowids: &[i64], keys: &[&[u8]], _: &mut [bool]) {
+        if self.purpose == Purpose::ListRowids {
+            let mut rows = self.rows.lock();
+            for rowid in rowids {
+                rows.rowids.insert(*rowid);
+            }
+            return;
+        }
+        // Hash and compare before taking the lock, so that the threads do it in parallel.
+        let hashes: Vec<u64> = keys.iter().map(|key| wide_hash(key)).collect();
+        let mut matches = Vec::new();
+        for ((rowid, key), hash) in rowids.iter().zip(keys).zip(&hashes) {
+            if self.wanted.contains(*hash, key) {
+                matches.push(*rowid);
+            }
+        }
+
+        let mut rows = self.rows.lock();
+        rows.matches.append(&mut matches);
+        for (rowid, hash) in rowids.iter().zip(hashes) {
+            if self.purpose == Purpose::Index && *rowid <= MAX_COMMITTED_ROWID {
+                rows.entries.push(*rowid, KeyHash::new(hash));
+            }
+        }
+    }
+}

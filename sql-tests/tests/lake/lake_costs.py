@@ -1,0 +1,230 @@
+"""A transaction costs a lake what it changes. The tests count bytes, files and rows."""
+
+import pathlib
+import sys
+
+from feed_consumer import FeedConsumer
+from lake_catalog import DuckDB, open_store
+
+SERIES = "WITH s(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM s LIMIT {})"
+TIERS = ", tiered := true, flush_interval := '1 hour'"
+WAIT = "CALL maniac_wait('shop', timeout := '5 minutes')"
+FLUSH = "CALL maniac_flush('shop')"
+MAINTAIN = "CALL maniac_maintain('shop')"
+METADATA = "__ducklake_metadata_lake"
+
+
+class Shop:
+    """A store with the table `t(id, n, body)`, and its mirror."""
+
+    def __init__(self, rows, has_text_keys=False, options="", maintenance_interval=0):
+        self.app = open_store()
+        key_type, key = ("TEXT", "hex(randomblob(16))") if has_text_keys else ("INTEGER", "i")
+        self.app.execute(f"CREATE TABLE t(id {key_type} PRIMARY KEY, n INTEGER, body TEXT)")
+        self.app.execute(f"{SERIES.format(rows)} INSERT INTO t SELECT {key}, i, 'a' FROM s")
+        self.duck = DuckDB("lake.ducklake")
+        self.duck("SET enable_external_file_cache = false")
+        self.duck(
+            "CALL maniac_attach('shop.maniac', lake := 'lake', "
+            f"maintenance_interval := {maintenance_interval}{options})"
+        )
+
+    def commit(self, sql):
+        self.app.executescript(sql)
+        self.duck(WAIT)
+
+    def bytes_read_for(self, sql):
+        counters = pathlib.Path(f"/proc/{self.duck.process.pid}/io")
+        before = int(counters.read_text().split()[1])
+        self.commit(sql)
+        return int(counters.read_text().split()[1]) - before
+
+    def files(self):
+        rows = self.duck("SELECT data_file FROM ducklake_list_files('lake', 't', schema => 'shop')")
+        return {path for (path,) in rows}
+
+    def native_rows(self):
+        tiers = "FROM maniac_tiers('shop') WHERE table_name = 't' AND tier IN ('hot', 'delta')"
+        return self.duck(f"SELECT sum(rows)::BIGINT {tiers}")[0][0]
+
+    def repaired_tables(self):
+        return self.duck("SELECT repaired_tables FROM maniac_status()")[0][0]
+
+    def assert_equal(self, table="lake.shop.t"):
+        results = self.duck("SELECT DISTINCT result FROM maniac_verify('shop')")
+        assert results == [("equal",)], results
+        digest = "SELECT count(*), max(id), CAST(sum(length(body)) AS BIGINT) FROM {}"
+        assert self.duck(digest.format(table)) == self.app.execute(digest.format("t")).fetchall()
+
+
+def text_keys_are_not_read():
+    shop = Shop(300_000, has_text_keys=True)
+    update = "UPDATE t SET n = -n WHERE rowid % 1500 = {}"
+    key_bytes = shop.bytes_read_for(update.format(0))
+
+    for remainder in 1, 1, 2:
+        assert shop.bytes_read_for(update.format(remainder)) < key_bytes / 20
+    # A compaction moves rows. Only the moved ones are read again.
+    for remainder in range(3, 15):
+        shop.commit(update.format(remainder) + " OR rowid = 7")
+    assert shop.duck(MAINTAIN)
+    assert shop.bytes_read_for(update.format(3)) < key_bytes / 20
+    assert shop.repaired_tables() == 0
+    shop.assert_equal()
+
+
+def foreign_writes_are_seen_by_the_index():
+    """Another client gives a row another key, or the table's name to another table."""
+    shop = Shop(1000, has_text_keys=True)
+    shop.commit("UPDATE t SET body = 'b' WHERE n = 1")
+    [(second,), (third,)] = shop.app.execute("SELECT id FROM t WHERE n IN (2, 3) ORDER BY n")
+
+    # The rows stay the same, but each is now at the rowid that the index has for the other.
+    shop.duck(
+        f"UPDATE lake.shop.t SET id = if(n = 2, '{third}', '{second}'), n = 5 - n WHERE n IN (2, 3)"
+    )
+    shop.commit("DELETE FROM t WHERE n = 2")
+    assert shop.duck("SELECT id FROM lake.shop.t WHERE n IN (2, 3)") == [(third,)]
+
+    shop.duck("CREATE TABLE lake.shop.reversed AS FROM lake.shop.t ORDER BY n DESC")
+    shop.app.execute("CREATE TABLE unrelated(n)")
+    shop.duck(f"{WAIT}; DROP TABLE lake.shop.t; ALTER TABLE lake.shop.reversed RENAME TO t")
+    shop.commit("DELETE FROM t WHERE n = 3")
+    assert shop.duck("SELECT count(*) FROM lake.shop.t WHERE n = 3") == [(0,)]
+    assert shop.repaired_tables() == 0
+    shop.assert_equal()
+
+
+def large_transactions(has_text_keys, options=""):
+    """Each transaction has about nine pieces, and is one snapshot."""
+    shop = Shop(50_000, has_text_keys, options)
+    sync = FLUSH if options else WAIT
+    shop.duck(
+        "CALL maniac_view('shop', 'sizes', 'SELECT length(body), count(*) FROM t GROUP BY 1')"
+    )
+    shop.duck(sync)
+    first_files = shop.files()
+    consumer = FeedConsumer(shop.duck, "t", "id", "body[:2]")
+    key = "hex(randomblob(16))" if has_text_keys else "NULL"
+
+    for sql in (
+        f"{SERIES.format(3600)} INSERT INTO t SELECT {key}, -i, printf('%.10000c', 'b') FROM s",
+        "UPDATE t SET body = printf('%.10001c', 'c') WHERE n < 100",
+        "DELETE FROM t WHERE n < 200",
+    ):
+        shop.commit(sql)
+        shop.assert_equal("shop.t" if options else "lake.shop.t")
+        sizes = shop.app.execute("SELECT length(body), count(*) FROM t GROUP BY 1").fetchall()
+        assert shop.duck(f"FROM {'' if options else 'lake.'}shop.sizes ORDER BY 1") == sizes
+        shop.duck(sync)
+        consumer.catch_up(shop.duck)
+        assert first_files <= shop.files()
+    assert shop.repaired_tables() == 0
+
+
+def large_transactions_with_integer_keys():
+    large_transactions(has_text_keys=False)
+
+
+def large_transactions_with_text_keys():
+    large_transactions(has_text_keys=True)
+
+
+def large_transactions_with_tiers():
+    large_transactions(has_text_keys=True, options=TIERS)
+
+
+def pieces_of_a_backlog():
+    """A batch with several large transactions writes only their net changes."""
+    shop = Shop(100_000, has_text_keys=True)
+    first_files = shop.files()
+    consumer = FeedConsumer(shop.duck, "t", "id", "n")
+    insert = f"{SERIES.format(3600)} INSERT INTO t SELECT '{{}}' || i, -i, printf('%.10000c', 'b') FROM s"
+    between = [
+        "UPDATE t SET n = 0 WHERE n = 7; DELETE FROM t WHERE n < -10",
+        "CREATE TABLE other(a); DELETE FROM t WHERE n < -10",
+        "UPDATE t SET body = 'everything'",
+    ]
+
+    for step, sql in enumerate(between):
+        assert first_files <= shop.files()
+        shop.duck("CALL maniac_pause('shop')")
+        shop.app.executescript(f"{insert.format(f'x{step}-')}; {sql}; DELETE FROM t WHERE n = -1")
+        shop.duck(f"CALL maniac_resume('shop'); {WAIT}")
+        shop.assert_equal()
+        consumer.catch_up(shop.duck)
+        if step == 0:
+            assert shop.duck("SELECT max(rowid) FROM lake.shop.t") == [(100_009,)]
+    assert shop.repaired_tables() == 0
+
+
+def a_late_piece_needs_a_reload():
+    shop = Shop(100, has_text_keys=True)
+    consumer = FeedConsumer(shop.duck, "t", "id", "n")
+    rows = f"{SERIES.format(3600)} INSERT INTO t SELECT {{}}, printf('%.10000c', 'b') FROM s"
+
+    for key_and_n in "'a' || i, iif(i = 3600, 0.5, i)", "iif(i = 3600, NULL, 'b' || i), i":
+        shop.commit(f"BEGIN; DELETE FROM t WHERE rowid % 9 = 0; {rows.format(key_and_n)}; COMMIT")
+        shop.assert_equal()
+        consumer.catch_up(shop.duck)
+    assert shop.repaired_tables() == 0
+
+
+def tiers_reload_from_the_lake(has_text_keys):
+    shop = Shop(30_000, has_text_keys, TIERS + ", flush_rows := 20000")
+    for sql in (
+        "UPDATE t SET body = 'b'",
+        "UPDATE t SET n = '' WHERE rowid = 2",
+        "UPDATE t SET n = 0.5 WHERE rowid = 1",
+    ):
+        shop.commit(sql)
+        # A changed row with a text key is in the hot table, and has a mark in the delta.
+        assert shop.native_rows() <= 2, sql
+        shop.assert_equal("shop.t")
+    assert shop.duck("SELECT count(*) FROM shop._maniac_rejects") == [(1,)]
+
+    # A change of another table's columns ends the hot tier's batch, while the lake goes on.
+    shop.commit("CREATE TABLE other(a)")
+    shop.duck("CALL maniac_pause('shop')")
+    shop.app.executescript(
+        """BEGIN; INSERT INTO other VALUES (1); UPDATE t SET body = 'cc'; COMMIT;
+        BEGIN; ALTER TABLE other ADD b; DELETE FROM t WHERE rowid = 5; COMMIT;
+        UPDATE t SET body = 'ddd' WHERE rowid = 6"""
+    )
+    shop.duck(f"CALL maniac_resume('shop'); {WAIT}")
+    assert shop.native_rows() <= 6
+    shop.assert_equal("shop.t")
+    assert shop.duck("SELECT errors, repaired_tables FROM maniac_status()") == [(0, 0)]
+
+
+def tiers_reload_integer_keys_from_the_lake():
+    tiers_reload_from_the_lake(has_text_keys=False)
+
+
+def tiers_reload_text_keys_from_the_lake():
+    tiers_reload_from_the_lake(has_text_keys=True)
+
+
+def statistics_do_not_age():
+    shop = Shop(1000, options=TIERS)
+    estimate = "SELECT estimated_size FROM duckdb_tables() WHERE database_name = 'lake' AND table_name = 't'"
+    count_stats = f"SELECT count(*) FROM {METADATA}.ducklake_file_column_stats"
+    stats = []
+    for turn in range(6):
+        shop.commit(f"UPDATE t SET n = n + 1 WHERE id % 2 = {turn % 2}")
+        shop.duck(f"{FLUSH}; {estimate}; {MAINTAIN}")
+        [(rows,)] = shop.duck(estimate)
+        assert 1000 <= rows <= 1600, rows
+        stats += shop.duck(count_stats)
+    assert max(stats[2:]) <= max(stats[:2]), stats
+
+
+def small_files_are_compacted_between_batches():
+    shop = Shop(2000, maintenance_interval="'1 hour'")
+    for turn in range(30):
+        shop.commit(f"UPDATE t SET n = n + 1 WHERE (id * {turn + 3} + {turn}) % 23 = 0")
+        assert len(shop.files()) <= 16, turn
+    shop.assert_equal()
+
+
+globals()[sys.argv[2]]()
