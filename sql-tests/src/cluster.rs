@@ -130,12 +130,17 @@ impl Node {
     }
 
     pub fn leads(&mut self) -> bool {
-        number(
-            &mut self.session,
-            "SELECT count(*) FROM maniac_cluster WHERE is_local AND role = 'leader'",
-        )
-        .unwrap()
-            == 1
+        let leads = "SELECT count(*) FROM maniac_cluster WHERE is_local AND role = 'leader'";
+        self.local_text(leads) == "1"
+    }
+
+    /// Runs a query on what the node has, even without a quorum, and returns its result as text.
+    pub fn local_text(&mut self, sql: &str) -> String {
+        let level = self.text("PRAGMA maniac_read");
+        self.text("PRAGMA maniac_read = 'local'");
+        let result = self.text(sql);
+        self.text(&format!("PRAGMA maniac_read = '{level}'"));
+        result
     }
 }
 

@@ -17,6 +17,8 @@ from lake_catalog import TOOLS, DuckDB, Postgres, SqlError
 from polling import eventually
 
 EXAMPLE, NAMES = ROOT / "clients/examples/cluster", "abc"
+#: The parameter with which a connection reads a node that may be behind.
+LOCAL = "&maniac_read=local"
 
 
 def reserve_port():
@@ -31,9 +33,9 @@ def reserve_port():
 class Cluster:
     """Without a `Network`, the members use ports of the loopback interface."""
 
-    def __init__(self, network=None, settings=""):
+    def __init__(self, network=None, settings="", election_timeout="400 ms"):
         self.network, self.settings, self.processes = network, settings, {}
-        self.catalog = None
+        self.catalog, self.election_timeout = None, election_timeout
         self.addresses = {
             name: f"{network.host(name)}:5001" if network else f"127.0.0.1:{reserve_port()}"
             for name in NAMES
@@ -62,6 +64,7 @@ class Cluster:
             }
             changes |= {
                 "port = 9100": f"port = {self.dashboards[name]}",
+                "[database.cluster]": f'[database.cluster]\nelection_timeout = "{self.election_timeout}"',
                 "# remote =": f"{self.settings}\n#",
             }
             if name == "lake":
@@ -110,7 +113,7 @@ class Cluster:
     def leader(self, names=NAMES):
         leads = "SELECT 1 FROM maniac_cluster WHERE is_local AND role = 'leader'"
         return eventually(
-            lambda: next((name for name in names if query(name, leads)), None),
+            lambda: next((name for name in names if query(name, leads, LOCAL)), None),
             retried=sqlite3.Error,
         )
 
@@ -119,7 +122,7 @@ class Cluster:
         voters = "SELECT count(*), sum(role != 'learner') FROM maniac_cluster"
         for name in NAMES:
             eventually(
-                lambda: query(name, voters) == [(3, 3)] and not problem(name),
+                lambda: query(name, voters, LOCAL) == [(3, 3)] and not problem(name),
                 300,
                 0.3,
                 sqlite3.Error,

@@ -16,7 +16,7 @@ use maniac_migrate::MigrateError;
 use maniac_remote::RemoteError;
 use maniac_router::RouterError;
 use maniac_sqlite_host::{HostError, needs_extension};
-use maniac_store::StoreError;
+use maniac_store::{LogError, StoreError};
 use maniac_sync::SyncError;
 use rusqlite::ffi;
 
@@ -96,6 +96,10 @@ pub fn catch_panic<T>(call: impl FnOnce() -> VfsResult<T>) -> VfsResult<T> {
 impl From<StoreError> for VfsError {
     fn from(error: StoreError) -> VfsError {
         let mut converted = VfsError::new(error.kind(), &error);
+        if let StoreError::Log(LogError::AppendLockBusy { .. }) = &error {
+            // After a plain `SQLITE_BUSY`, SQLite would keep the half-committed transaction open.
+            converted.code = ffi::SQLITE_BUSY_TIMEOUT;
+        }
         if let StoreError::PlainFile { path } = &error {
             converted.message += &format!(
                 "; to use it together with a store, ATTACH 'file:{}?vfs=unix'",

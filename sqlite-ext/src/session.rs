@@ -4,6 +4,7 @@ use std::collections::HashMap;
 use std::sync::{Arc, Weak};
 
 use maniac_base::{BranchId, Kind};
+use maniac_connection::LockPurpose;
 use maniac_follow::FileCapture;
 use maniac_merge::Conflict;
 use maniac_router::RouterState;
@@ -56,13 +57,18 @@ impl Session {
     }
 
     /// Raises the lock level. A new transaction first waits for the capture of `follow=`.
-    pub fn lock(&mut self, level: i32, connection: Option<usize>) -> VfsResult<()> {
+    pub fn lock(
+        &mut self,
+        level: i32,
+        connection: Option<usize>,
+        purpose: &dyn Fn() -> LockPurpose,
+    ) -> VfsResult<()> {
         if let (Some(freshness), Some(capture)) = (&mut self.freshness, &self.capture)
             && self.database.level() == ffi::SQLITE_LOCK_NONE
         {
             freshness.renew(self.database.store(), capture)?;
         }
-        self.database.lock(level, connection)
+        self.database.lock(level, connection, purpose)
     }
 
     /// Returns the router's state. It is created at first use, and again if the store is replaced.

@@ -702,8 +702,9 @@ pub enum Cluster {
     },
     /// Add a node that has started. STORE is that of any member
     Add {
-        #[command(flatten)]
-        member: Member,
+        store: PathBuf,
+        /// The number of the node
+        id: u32,
         address: String,
         /// Replicate to the node, but give it no vote
         #[arg(long)]
@@ -736,8 +737,8 @@ pub struct Node {
 #[derive(clap::Args)]
 pub struct Member {
     pub store: PathBuf,
-    /// The number of the node
-    pub id: u32,
+    /// The node's name in `members`, or its number
+    pub node: String,
 }
 
 pub type JsonObject = serde_json::Map<String, serde_json::Value>;

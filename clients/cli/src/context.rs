@@ -39,7 +39,8 @@ pub fn source_name(path: &Path) -> Result<SourceName<'_>> {
     SourceName::parse(utf8(path)?).map_err(|reason| Failure::new(Kind::Input, reason))
 }
 
-/// Returns the file that a dangling link will name once it is created, and any other path unchanged.
+/// Returns the file that a dangling link will name once it is created, and any other path
+/// unchanged.
 pub fn link_target(path: PathBuf) -> PathBuf {
     const MAX_LINKS: usize = 40;
     let next = |link: &PathBuf| {
@@ -158,15 +159,23 @@ impl Context {
 
     /// Opens a branch for writing.
     pub fn write(&self, path: &Path, branch: Option<&str>) -> Result<Session> {
-        Session::new(
-            self.locate_current(path)?
-                .branch(branch.unwrap_or("main"))?,
-        )
-        .with_schema()
+        let branch = self
+            .locate_current(path)?
+            .branch(branch.unwrap_or("main"))?;
+        Session::new(branch).with_bounded_reads()?.with_schema()
     }
 
     /// Opens a branch. It is read-only at an earlier version, and at a URL.
-    pub fn open(&self, path: &Path, Selection { branch, at }: &Selection) -> Result<Session> {
+    pub fn open(&self, path: &Path, selection: &Selection) -> Result<Session> {
+        self.open_as_it_is(path, selection)?.with_bounded_reads()
+    }
+
+    /// Like `open`, but a node that may be behind its cluster is read without waiting.
+    pub fn open_as_it_is(
+        &self,
+        path: &Path,
+        Selection { branch, at }: &Selection,
+    ) -> Result<Session> {
         let database = self.locate_current(path)?;
         Ok(Session::new(match at.is_some() || is_url(utf8(path)?) {
             true => database.read(branch.as_deref(), at.as_deref())?,
@@ -178,7 +187,9 @@ impl Context {
 /// A connection whose statements a signal interrupts, and whose errors have the store's reason.
 ///
 /// It skips the statements of the schema that this SQLite cannot parse, because Maniac's own tables
-/// do not depend on them. A caller that uses the application's tables needs `with_schema`.
+/// do not depend on them. It also reads a node as it is, because an operator must be able to
+/// examine and repair a cluster without a quorum. A caller that uses the application's tables needs
+/// `with_schema` and `with_bounded_reads`.
 pub struct Session {
     connection: Connection,
     _interrupt: Option<Arc<InterruptHandle>>,
@@ -208,7 +219,28 @@ impl Session {
 
     /// Returns a connection for short statements. Nothing of it remains after it is closed.
     pub fn uninterruptible(branch: Branch) -> Session {
-        Session::ignoring_schema(branch.into_connection())
+        let session = Session::ignoring_schema(branch.into_connection());
+        // If this fails, reads on a node merely wait for its quorum.
+        let _ = session.replace_read_level("bounded", "local");
+        session
+    }
+
+    /// Makes reads on a node wait until it has caught up, as those of an application do.
+    pub fn with_bounded_reads(self) -> Result<Session> {
+        self.replace_read_level("local", "bounded")?;
+        Ok(self)
+    }
+
+    /// The replica of a URL has neither level, so it keeps its own.
+    fn replace_read_level(&self, old: &str, new: &str) -> rusqlite::Result<()> {
+        let level: String = self
+            .connection
+            .pragma_query_value(None, "maniac_read", |row| row.get(0))?;
+        if level == old {
+            self.connection
+                .pragma_update_and_check(None, "maniac_read", new, |_| Ok(()))?;
+        }
+        Ok(())
     }
 
     fn ignoring_schema(connection: Connection) -> Session {
@@ -256,7 +288,10 @@ impl Session {
             "encoding",
             source.value("PRAGMA encoding", [])?.as_str(),
         )?;
-        let uri = database.uri(branch.as_deref(), at.as_deref()) + "&mode=ro";
+        let mut uri = database.uri(branch.as_deref(), at.as_deref()) + "&mode=ro";
+        if !is_url(utf8(database.path())?) {
+            uri += "&maniac_read=local";
+        }
         session
             .connection
             .execute("ATTACH ? AS source", [uri])
@@ -321,7 +356,8 @@ impl Session {
         self.value(sql, parameters).map(parsed)
     }
 
-    /// Waits until the bucket has all commits, and returns its version. Fails if uploads keep failing.
+    /// Waits until the bucket has all commits, and returns its version. Fails if uploads keep
+    /// failing.
     pub fn wait_for_upload(&self) -> Result<Value> {
         const MAX_FAILED_WAITS: u32 = 3;
         const FAILURES: &str =

@@ -80,7 +80,7 @@ impl DashboardConfig {
 /// Returns true if a store belongs to a cluster or waits for one, whether or not its node runs.
 pub fn is_node(directory: &Path) -> bool {
     let has = |name| directory.join(name).exists();
-    has("JOINING") || has("RAFT") && has("NODE")
+    has("JOINING") || has("FENCED") || (has("RAFT") && has("NODE"))
 }
 
 /// The system tables as an open connection sees them.
@@ -105,6 +105,7 @@ impl StoreReader for SessionTables<'_> {
             Query::Capture => all("maniac_capture"),
             Query::Remote => all("maniac_remote"),
             Query::Cluster => all("maniac_cluster"),
+            Query::WriteLocks => all("maniac_write_locks"),
             Query::Migrations => all("maniac_migrations"),
             Query::Branches => all("maniac_branches"),
             Query::Log {

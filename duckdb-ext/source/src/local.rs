@@ -33,6 +33,9 @@ use maniac_remote::Freshness;
 /// Reading fewer rows than this takes less time than starting a thread.
 const ROWS_PER_THREAD: usize = 256;
 
+/// How long a wait allows a node on this machine to start and catch up.
+const MAX_NODE_WAIT: Duration = Duration::from_secs(10);
+
 /// Opens a branch of the directory, bucket or cluster at `location`. A new kind of source is added
 /// here. The source keeps `capture` running, and waits for it when it catches up.
 ///
@@ -81,6 +84,12 @@ impl Source for LocalSource {
                 Freshness::new(Some(Duration::ZERO)).wait(&self.store(), &self.identity.location);
             polled.map_err(|error| Error::with_kind(error.kind(), error.to_string()))?;
         }
+        if self.identity.kind() == SourceKind::Path {
+            self.store()
+                .cluster_node()
+                .check_current(timeout.min(MAX_NODE_WAIT))
+                .map_err(of_store)?;
+        }
         self.store()
             .cluster_node()
             .wait_for_pending()
@@ -105,6 +114,10 @@ impl Source for LocalSource {
                 Kind::Unavailable,
                 format!("{location} is currently not being replicated: {failure}"),
             )),
+            None if self.identity.kind() == SourceKind::Path => store
+                .cluster_node()
+                .check_current(Duration::ZERO)
+                .map_err(of_store),
             None => store.cluster_node().check_contact().map_err(of_store),
         }
     }

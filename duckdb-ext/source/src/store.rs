@@ -416,6 +416,7 @@ mod tests {
         assert!(of_store(newer.into()).is_final());
         assert!(
             !of_store(StoreError::Busy {
+                holder: None,
                 branch: "main".into()
             })
             .is_final()

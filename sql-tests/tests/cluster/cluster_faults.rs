@@ -6,7 +6,7 @@ use std::net::TcpStream;
 use std::os::unix::fs::PermissionsExt;
 use std::process::{Command, Stdio};
 
-use maniac_sql_tests::cluster::{Node, STEADY, agree, cluster_of, number, under_load, unite};
+use maniac_sql_tests::cluster::{Node, STEADY, agree, cluster_of, under_load, unite};
 use maniac_sql_tests::dice::Dice;
 use maniac_sql_tests::{Expect, Tools};
 
@@ -225,9 +225,11 @@ fn a_node_continues_when_its_disk_has_room_again_in_a_namespace() {
             ))
             .unwrap();
     }
-    let heads = nodes
-        .each_mut()
-        .map(|node| number(&mut node.session, "SELECT maniac_head()").unwrap());
+    let heads = nodes.each_mut().map(|node| {
+        node.local_text("SELECT maniac_head()")
+            .parse::<i64>()
+            .unwrap()
+    });
     assert!(heads[2] < heads[0], "the disk was not full: {heads:?}");
     nodes[2].session.run(".shell rm filler").unwrap();
     let mut keys: BTreeSet<usize> = (0..=30).collect();
@@ -238,7 +240,7 @@ fn a_node_continues_when_its_disk_has_room_again_in_a_namespace() {
 }
 
 #[test]
-fn a_store_without_a_cluster_has_no_thread_and_no_socket() {
+fn a_store_without_a_cluster_has_no_runtime_and_no_socket() {
     let directory = tempfile::tempdir().unwrap();
     let mut node = Node::new(&Tools::find(), directory.path(), 1);
     node.session
@@ -259,7 +261,8 @@ fn a_store_without_a_cluster_has_no_thread_and_no_socket() {
                 .count(),
         )
     };
-    assert_eq!(counts(), (1, 0));
+    // The second thread sleeps, and closes the files that other processes delete.
+    assert_eq!(counts(), (2, 0));
     node.start(None);
-    assert!(counts().0 > 1 && counts().1 > 0, "a node has both");
+    assert!(counts().0 > 2 && counts().1 > 0, "a node has both");
 }

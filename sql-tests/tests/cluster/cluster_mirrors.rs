@@ -225,7 +225,10 @@ fn invalid_replica_requests_are_reported() {
         .path();
     let mut sqlite = Session::new(Kind::Sqlite, &tools, directory);
     sqlite
-        .open(&format!("file:{}?vfs=maniac", copy.display()))
+        .open(&format!(
+            "file:{}?vfs=maniac&maniac_read=local",
+            copy.display()
+        ))
         .unwrap();
     while number(&mut sqlite, "SELECT count(*) FROM t").unwrap() < 1 {
         sleep(PAUSE);

@@ -52,7 +52,9 @@ fn a_copy_of_a_node_shows_every_commit_or_refuses() {
         directory,
         "for n in 5 6 7; do cp -r 1.maniac $n.maniac; done; rm 6.maniac/HEAD; cp older 7.maniac/HEAD",
     );
-    assert_eq!(Node::new(&tools, directory, 5).text(COUNT), "20");
+    let mut intact = Node::new(&tools, directory, 5);
+    intact.refuses(COUNT, "disk I/O error");
+    assert_eq!(intact.local_text(COUNT), "20");
     for id in [6, 7] {
         let mut copy = Node::new(&tools, directory, id);
         copy.refuses(COUNT, "disk I/O error");

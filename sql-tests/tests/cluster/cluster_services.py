@@ -81,6 +81,8 @@ def first_moment():
         db = eventually(lambda: open_node("c"), interval=0, retried=sqlite3.Error)
         db.execute("PRAGMA busy_timeout = 0")
         fails(lambda: db.execute(CREATE))
+        db.execute("PRAGMA maniac_read = 'local'")
+        fails(lambda: db.execute(CREATE))
         assert problem("c") and value(db, "SELECT maniac_head()") == 0
         db.close(), cluster.wipe("c")
 

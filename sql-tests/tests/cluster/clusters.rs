@@ -145,7 +145,7 @@ fn reads_are_as_fresh_as_a_connection_asks() {
         assert_eq!(answer(&mut nodes[2]), key as i64);
     }
     let says = |node: &mut Node| node.session.run("PRAGMA maniac_read").unwrap()[0][0].clone();
-    assert_eq!(says(&mut nodes[0]), Value::Text("local".into()));
+    assert_eq!(says(&mut nodes[0]), Value::Text("bounded".into()));
     assert_eq!(says(&mut nodes[1]), Value::Text("linearizable".into()));
     assert_eq!(says(&mut nodes[2]), Value::Text("1".into()));
     let error = guest

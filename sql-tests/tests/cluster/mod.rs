@@ -6,6 +6,7 @@ mod cluster_mirrors;
 mod cluster_mistakes;
 mod cluster_operations;
 mod cluster_partitions;
+mod cluster_reads;
 mod cluster_recovery;
 mod cluster_services;
 mod cluster_synchronous;

@@ -9,6 +9,7 @@ mod incremental_blobs;
 mod interrupts;
 mod kill_nine;
 mod live_copies;
+mod long_lived;
 mod older_formats;
 mod other_openers;
 mod reconnects;

@@ -23,6 +23,8 @@ const CLIENTS: usize = 6;
 const PORT: u16 = 5001;
 /// The checker gives up then, which is a failure too.
 const TIMEOUT: Duration = Duration::from_secs(300);
+/// How old a default read may be at the default election timeout.
+const READ_BOUND: Duration = Duration::from_secs(4);
 
 type Registers = [i64; 3];
 
@@ -95,6 +97,41 @@ fn the_checker_detects_violations() {
     );
 }
 
+/// Returns true if a read has a value that had certainly been overwritten `READ_BOUND` before it
+/// began. The linearizability checker would take too long for reads that overlap so many writes.
+fn is_too_old(done: &[Operation<Store>], call: i64, read: Registers) -> bool {
+    let oldest = call - READ_BOUND.as_nanos() as i64;
+    read.into_iter().enumerate().any(|(register, value)| {
+        let source = done
+            .iter()
+            .find(|write| write.op.write == Some((register, value)));
+        // The initial value has no write.
+        let written_by = source.map_or(-1, |write| write.return_time);
+        done.iter().any(|later| {
+            later.op.write.is_some_and(|(other, _)| other == register)
+                && later.call_time > written_by
+                && later.return_time < oldest
+        })
+    })
+}
+
+#[test]
+fn the_checker_detects_old_reads() {
+    let write = |value| Transaction {
+        read: None,
+        write: Some((0, value)),
+    };
+    let done = [
+        operation(0, write(1), 0, 10),
+        operation(0, write(2), 20, 30),
+    ];
+    let bound = READ_BOUND.as_nanos() as i64;
+    assert!(!is_too_old(&done, bound + 30, [1, 0, 0]));
+    assert!(!is_too_old(&done, bound + 31, [2, 0, 0]));
+    assert!(is_too_old(&done, bound + 31, [1, 0, 0]));
+    assert!(is_too_old(&done, bound + 11, [0, 0, 0]));
+}
+
 /// The clients' operations and their results.
 struct History {
     start: Instant,
@@ -102,6 +139,8 @@ struct History {
     /// Writes with an unknown outcome, and writes that were refused.
     open: Mutex<Vec<Operation<Store>>>,
     refused: Mutex<Vec<i64>>,
+    /// The start and the result of each read at the default level.
+    bounded_reads: Mutex<Vec<(i64, Registers)>>,
     last: AtomicI64,
     ends: AtomicBool,
 }
@@ -149,6 +188,20 @@ fn is_refused(session: &mut Session, error: &Failure) -> bool {
 impl History {
     fn now(&self) -> i64 {
         self.start.elapsed().as_nanos() as i64
+    }
+
+    /// Reads at the default level, until the end.
+    fn read_bounded(&self, session: &mut Session) {
+        while !self.ends.load(Ordering::Relaxed) {
+            sleep(Duration::from_millis(50));
+            let call = self.now();
+            if let Ok(rows) = session.run(READ) {
+                self.bounded_reads
+                    .lock()
+                    .unwrap()
+                    .push((call, registers(&rows)));
+            }
+        }
     }
 
     /// One client's transactions, until the end.
@@ -309,22 +362,29 @@ fn every_history_is_linearizable_in_a_network() {
         done: Mutex::default(),
         open: Mutex::default(),
         refused: Mutex::default(),
+        bounded_reads: Mutex::default(),
         last: AtomicI64::new(0),
         ends: AtomicBool::new(false),
     };
     let mut clients: Vec<Node> = (0..CLIENTS).map(|n| node(1 + n % NODES)).collect();
+    let mut readers: Vec<Node> = (1..=NODES).map(node).collect();
     let seeds: Vec<u64> = clients.iter().map(|_| dice.below(u64::MAX)).collect();
     std::thread::scope(|scope| {
         for (n, (client, seed)) in clients.iter_mut().zip(seeds).enumerate() {
             let history = &history;
             scope.spawn(move || history.run(n, &mut client.session, Dice::seeded(seed)));
         }
+        for reader in &mut readers {
+            scope.spawn(|| history.read_bounded(&mut reader.session));
+        }
         let _ends = SetOnDrop(&history.ends);
         let mut faults = Vec::new();
         for _ in 0..rounds {
             let (one, other) = (1 + dice.below(3) as usize, 1 + dice.below(2) as usize);
             let other = if other < one { other } else { other + 1 };
-            let length = Duration::from_millis(200 + dice.below(3000));
+            // Some faults outlast the bound of default reads.
+            let max_ms = if dice.chance(40) { 8000 } else { 3000 };
+            let length = Duration::from_millis(200 + dice.below(max_ms));
             let processes = network.processes(one);
             // Each once, before any comes again.
             if faults.is_empty() {
@@ -416,4 +476,12 @@ fn every_history_is_linearizable_in_a_network() {
         done.len() - acknowledged
     );
     assert_eq!(check_operations_timeout(&done, TIMEOUT), CheckResult::Ok);
+    let bounded_reads = history.bounded_reads.into_inner().unwrap();
+    assert!(!bounded_reads.is_empty());
+    for (call, read) in bounded_reads {
+        assert!(
+            !is_too_old(&done, call, read),
+            "a default read at {call} ns has {read:?}"
+        );
+    }
 }

@@ -198,14 +198,14 @@ pub static FUNCTIONS: &[Function] = functions! {
     /// Adds a node to the cluster. With 'learner', the node does not vote.
     maniac_cluster_add(id, address, [learner]): Write => cluster::add;
 
-    /// Removes a node from the cluster.
-    maniac_cluster_remove(id): Write => cluster::remove;
+    /// Removes a node, given by its name or its number, from the cluster.
+    maniac_cluster_remove(node): Write => cluster::remove;
 
     /// Promotes a learner to a voter.
-    maniac_cluster_promote(id): Write => cluster::promote;
+    maniac_cluster_promote(node): Write => cluster::promote;
 
     /// Transfers the leadership to a node.
-    maniac_cluster_transfer_leader(id): Write => cluster::transfer_leader;
+    maniac_cluster_transfer_leader(node): Write => cluster::transfer_leader;
 
     /// Writes this node's whole log to a standalone store, and returns its latest version.
     maniac_cluster_recover(path, [uri]): WriteExternal => cluster::recover;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use maniac_cluster::{ChangeKind, Config};
 use maniac_store::CommitId;
-use rusqlite::types::Null;
+use rusqlite::types::{Null, Value};
 use rusqlite::{Connection, OpenFlags};
 
 use super::call::Call;
@@ -88,9 +88,14 @@ pub fn transfer_leader(call: &Call<'_>) -> VfsResult<i64> {
     change(call, ChangeKind::TransferLeader, "")
 }
 
-/// Applies a change to the node whose id is the first argument.
+/// Applies a change to the node whose number or name is the first argument.
 fn change(call: &Call<'_>, kind: ChangeKind, address: &str) -> VfsResult<i64> {
-    let id: i64 = call.get(0)?;
+    let id: i64 = match call.get::<Value>(0)? {
+        Value::Text(name) if address.is_empty() => {
+            maniac_cluster::node_named(&*call.store()?, &name)? as i64
+        }
+        _ => call.get(0)?,
+    };
     maniac_cluster::change(
         &*call.store()?,
         (kind, id as u64, address),

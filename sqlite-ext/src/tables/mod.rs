@@ -20,6 +20,9 @@ const TABLES: &[TableFunction] = &[
     TableFunction::new(maniac_inspect::CLUSTER, |session, _| {
         Ok(maniac_inspect::cluster(session.database.store())?)
     }),
+    TableFunction::new(maniac_inspect::WRITE_LOCKS, |session, _| {
+        Ok(maniac_inspect::write_locks(session.database.store())?)
+    }),
     durability::DURABILITY,
     conflicts::CONFLICTS,
     history::BLAME,

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use maniac_base::{BranchId, Kind, Presence, SourceKind, Version, duration};
-use maniac_connection::{ConnectionId, Level, Process, StoreCommitter, Target};
+use maniac_connection::{ConnectionId, Level, LockPurpose, Process, ReadLevel, Target};
 use maniac_disk::os::ProcessLocal;
 use maniac_history::{Bookmark, Stream, named_head};
 use maniac_remote::Freshness;
@@ -12,27 +12,105 @@ use maniac_sqlite_host::private_connection::encode_uri_part;
 use maniac_store::{Durability, OpenOptions, QueueTicket, Snapshot, Store, VersionRef};
 use rusqlite::ffi;
 
+use super::busy_handler::BusyCommitter;
 use super::uri::Request;
 use crate::errors::{VfsError, VfsResult, print, warn};
 
 /// The state that all databases of this process share.
 pub static PROCESS: ProcessLocal<Arc<Process>> = ProcessLocal::new(|| Process::new(warn));
 
+/// The result of the check that a store is still at its path is reused for this long, so that tiny
+/// transactions do not pay its system calls.
+const LOCATION_CHECK_INTERVAL: Duration = Duration::from_millis(1);
+
 /// Parses the value of `maniac_read`. A bare number is in milliseconds, as in the pragma's result.
-fn max_staleness(value: &str) -> VfsResult<Option<Duration>> {
+fn parse_read_level(value: &str) -> VfsResult<ReadLevel> {
     let age = value
         .parse()
         .map(Duration::from_millis)
         .ok()
         .or_else(|| duration::parse(value));
     match (value.to_ascii_lowercase().as_str(), age) {
-        ("local", _) => Ok(None),
-        ("linearizable", _) => Ok(Some(Duration::ZERO)),
-        (_, Some(age)) => Ok(Some(age)),
+        ("local", _) => Ok(ReadLevel::Local),
+        ("bounded", _) => Ok(ReadLevel::Bounded),
+        ("linearizable", _) => Ok(ReadLevel::Within(Duration::ZERO)),
+        (_, Some(age)) => Ok(ReadLevel::Within(age)),
         _ => Err(VfsError::input(format!(
-            "maniac_read is 'local', 'linearizable' or a duration such as '500 ms', not '{value}'"
+            "maniac_read is 'local', 'bounded', 'linearizable' or a duration such as '500 ms', not '{value}'"
         ))),
     }
+}
+
+fn format_read_level(level: ReadLevel) -> String {
+    match level {
+        ReadLevel::Local => "local".into(),
+        ReadLevel::Bounded => "bounded".into(),
+        ReadLevel::Within(Duration::ZERO) => "linearizable".into(),
+        ReadLevel::Within(age) => age.as_millis().to_string(),
+    }
+}
+
+/// Returns the bound that a read level means for the replica of a URL.
+fn replica_staleness(level: ReadLevel) -> Option<Duration> {
+    match level {
+        ReadLevel::Local => None,
+        ReadLevel::Bounded => Freshness::default().max_staleness,
+        ReadLevel::Within(age) => Some(age),
+    }
+}
+
+/// Returns the branch and the version that a request names.
+fn resolve_target(store: &Arc<Store>, request: &Request) -> VfsResult<Target> {
+    let tagged = match (&request.branch, &request.at) {
+        (None, Some(VersionRef::Tag(name))) => store
+            .refs()
+            .tags()?
+            .into_iter()
+            .find(|tag| tag.name == *name),
+        _ => None,
+    };
+    let branch = match tagged {
+        Some(tag) => tag.branch,
+        None => {
+            store
+                .refs()
+                .branch(request.branch.as_deref().unwrap_or("main"))?
+                .id
+        }
+    };
+    let at = match &request.at {
+        Some(at) => Some(store.refs().resolve(branch, at.clone())?),
+        None if request.has_no_locks => Some(store.branch_head(branch)?),
+        None => None,
+    };
+    Ok(Target {
+        branch,
+        at,
+        read_only: request.read_only,
+    })
+}
+
+/// Like `resolve_target`, but a node first catches up if later commits could change the result.
+fn resolve_current_target(
+    store: &Arc<Store>,
+    request: &Request,
+    level: ReadLevel,
+) -> VfsResult<Target> {
+    let target = resolve_target(store, request);
+    if !store.is_replica() {
+        return target;
+    }
+    let is_final = match (&target, &request.at) {
+        (Err(error), _) => error.kind != Kind::NotFound,
+        (Ok(_), Some(VersionRef::Time(time_ms))) => *time_ms < store.last_time_ms(),
+        (Ok(_), Some(_)) => true,
+        (Ok(_), None) => !request.has_no_locks,
+    };
+    if is_final {
+        return target;
+    }
+    level.catch_up(store)?;
+    resolve_target(store, request)
 }
 
 /// Uploads pending commits. SQLite ignores errors at close, so a failure is printed and logged.
@@ -90,6 +168,8 @@ pub struct Database {
     branch_name: Option<String>,
     /// When the store's upload settings were last checked.
     last_upload_poll: Instant,
+    /// When the store was last seen at its path.
+    last_location_check: Instant,
     /// True if SQLite shares this file with a second connection, which may want another branch.
     pub is_shared: bool,
     /// True if the connection sees no later commits, as with `at=`.
@@ -161,16 +241,18 @@ impl Database {
 
     /// Opens the requested branch and version of a store.
     pub fn open(store: Arc<Store>, request: &Request) -> VfsResult<Database> {
-        let staleness = request
-            .maniac_read
-            .as_deref()
-            .map(max_staleness)
-            .transpose()
-            .map_err(VfsError::on_opening)?;
+        let mut level = match &request.maniac_read {
+            Some(value) => parse_read_level(value).map_err(VfsError::on_opening)?,
+            None => ReadLevel::Bounded,
+        };
         let mut replica = request.url().map(|_| Replica {
             request: request.clone(),
-            freshness: staleness.map_or_else(Freshness::default, Freshness::new),
+            freshness: Freshness::new(replica_staleness(level)),
         });
+        if replica.is_some() {
+            // The replica enforces the bound instead of the connection.
+            level = ReadLevel::Local;
+        }
         // Only a version number means the same in a stale replica.
         if let Some(replica) = replica
             .as_mut()
@@ -181,42 +263,11 @@ impl Database {
         if request.at.is_some() || request.has_no_locks {
             store.cluster_node().wait_for_pending()?;
         }
-        let tagged = match (&request.branch, &request.at) {
-            (None, Some(VersionRef::Tag(name))) => store
-                .refs()
-                .tags()?
-                .into_iter()
-                .find(|tag| tag.name == *name),
-            _ => None,
-        };
-        let branch = match tagged {
-            Some(tag) => tag.branch,
-            None => {
-                store
-                    .refs()
-                    .branch(request.branch.as_deref().unwrap_or("main"))?
-                    .id
-            }
-        };
-        let at = request
-            .at
-            .clone()
-            .map(|at| store.refs().resolve(branch, at))
-            .transpose()?;
-        let at = at.or(request
-            .has_no_locks
-            .then(|| store.branch_head(branch))
-            .transpose()?);
-        let target = Target {
-            branch,
-            at,
-            read_only: request.read_only,
-        };
+        let target = resolve_current_target(&store, request, level)?;
+        let at = target.at;
         let mut connection =
-            maniac_connection::Database::open(&PROCESS, Arc::new(StoreCommitter), store, target);
-        if let Some(staleness) = staleness.filter(|_| replica.is_none()) {
-            *connection.max_staleness() = staleness;
-        }
+            maniac_connection::Database::open(&PROCESS, Arc::new(BusyCommitter), store, target);
+        connection.set_read_level(level);
         Ok(Database {
             connection,
             stream: None,
@@ -225,12 +276,14 @@ impl Database {
                 .is_none()
                 .then(|| request.branch.as_deref().unwrap_or("main").to_owned()),
             last_upload_poll: Instant::now(),
+            last_location_check: Instant::now(),
             is_shared: false,
             is_at_fixed_version: at.is_some(),
         })
     }
 
-    /// Between transactions, switches to the store that replaced an empty one when it joined a cluster.
+    /// Between transactions, switches to the store that replaced an empty one when it joined a
+    /// cluster.
     pub fn switch_to_replacement(&mut self) -> VfsResult<()> {
         if self.connection.level() == Level::Unlocked
             && !self.is_at_fixed_version
@@ -242,14 +295,10 @@ impl Database {
                 at: None,
                 read_only: self.connection.is_read_only(),
             };
-            let staleness = *self.connection.max_staleness();
-            self.connection = maniac_connection::Database::open(
-                &PROCESS,
-                Arc::new(StoreCommitter),
-                store,
-                target,
-            );
-            *self.connection.max_staleness() = staleness;
+            let level = self.connection.read_level();
+            self.connection =
+                maniac_connection::Database::open(&PROCESS, Arc::new(BusyCommitter), store, target);
+            self.connection.set_read_level(level);
         }
         Ok(())
     }
@@ -327,7 +376,12 @@ impl Database {
     }
 
     /// Raises the lock level. `connection` identifies the databases that commit together.
-    pub fn lock(&mut self, level: i32, connection: Option<usize>) -> VfsResult<()> {
+    pub fn lock(
+        &mut self,
+        level: i32,
+        connection: Option<usize>,
+        purpose: &dyn Fn() -> LockPurpose,
+    ) -> VfsResult<()> {
         let level = match level {
             ffi::SQLITE_LOCK_NONE => Level::Unlocked,
             ffi::SQLITE_LOCK_SHARED => Level::Shared,
@@ -341,7 +395,41 @@ impl Database {
             return Err(VfsError::input(message).on_opening());
         }
         self.refresh_store()?;
-        Ok(self.connection.lock(level, connection.map(ConnectionId))?)
+        if level == Level::Shared {
+            self.check_location()?;
+        }
+        let connection = connection.map(ConnectionId);
+        let locked = self.connection.lock_for(level, connection, purpose);
+        if level == Level::Shared && self.store().is_empty_and_replaced() {
+            // The store has joined its cluster while the transaction was waiting for that.
+            self.connection.unlock();
+            self.switch_to_replacement()?;
+            return Ok(self.connection.lock_for(level, connection, purpose)?);
+        }
+        Ok(locked?)
+    }
+
+    /// Fails if the store was deleted, moved or replaced. Its rows would be old, and its commits
+    /// lost. A replica is reopened instead, and a fixed version stays right.
+    fn check_location(&mut self) -> VfsResult<()> {
+        let now = Instant::now();
+        let is_due = now - self.last_location_check >= LOCATION_CHECK_INTERVAL;
+        if !is_due || self.replica.is_some() || self.is_at_fixed_version {
+            return Ok(());
+        }
+        if !self.store().is_in_place() {
+            let path = self.store().path().display();
+            let message = format!("{path} was deleted, moved or replaced: open the store again");
+            return Err(VfsError::new(Kind::Unavailable, message));
+        }
+        self.last_location_check = now;
+        Ok(())
+    }
+
+    /// Runs the first commit phase. `super_journal` names a transaction over several files.
+    pub fn commit(&mut self, super_journal: Option<&[u8]>) -> VfsResult<()> {
+        self.check_location()?;
+        Ok(self.connection.commit(super_journal)?)
     }
 
     /// Between transactions, reopens a replica or a store that has been replaced by its successor.
@@ -365,7 +453,8 @@ impl Database {
             let request = &replica.request;
             let bookmark = Bookmark::at_head(store, self.connection.branch())?;
             let again = Database::open(Database::open_store(request)?, request)?;
-            // SQLite identifies its cached pages and schema by counters that another history reuses.
+            // SQLite identifies its cached pages and schema by counters that another history
+            // reuses.
             if again.branch() != bookmark.branch
                 || matches!(bookmark.find_in(again.store())?, Presence::Absent { .. })
             {
@@ -435,6 +524,22 @@ impl Database {
             .map_err(|error| late(error.into()))
     }
 
+    /// Returns the read level, after setting it to `new_level` if that is given.
+    fn read_level(&mut self, new_level: Option<ReadLevel>) -> ReadLevel {
+        let Some(Replica { freshness, .. }) = &mut self.replica else {
+            if let Some(level) = new_level {
+                self.connection.set_read_level(level);
+            }
+            return self.connection.read_level();
+        };
+        if let Some(level) = new_level {
+            freshness.max_staleness = replica_staleness(level);
+        }
+        freshness
+            .max_staleness
+            .map_or(ReadLevel::Local, ReadLevel::Within)
+    }
+
     /// Intercepts the pragmas that concern the store. `autocommit` is true outside a transaction.
     pub fn pragma(
         &mut self,
@@ -454,18 +559,8 @@ impl Database {
                 Ok(Pragma::Unhandled)
             }
             ("maniac_read", value) => {
-                let staleness = match &mut self.replica {
-                    Some(replica) => &mut replica.freshness.max_staleness,
-                    None => self.connection.max_staleness(),
-                };
-                if let Some(value) = value {
-                    *staleness = max_staleness(value)?;
-                }
-                Ok(Pragma::Row(match staleness {
-                    None => "local".into(),
-                    Some(Duration::ZERO) => "linearizable".into(),
-                    Some(age) => age.as_millis().to_string(),
-                }))
+                let new_level = value.map(parse_read_level).transpose()?;
+                Ok(Pragma::Row(format_read_level(self.read_level(new_level))))
             }
             // As in WAL mode, the page size is fixed after the first write.
             ("page_size", Some(_)) if self.store().page_size() != 0 => Ok(Pragma::Ignored),

@@ -10,9 +10,11 @@ use maniac_disk::os::{Os, ProcessLocal};
 use maniac_sqlite_host::DraftFile;
 use rusqlite::ffi;
 
+use super::busy_handler::BusyHandler;
 use super::database::Pragma;
 use super::journal::Journal;
 use super::journal_names::JournalName;
+use super::statement::lock_purpose;
 use super::waiting;
 use crate::errors::{VfsError, VfsResult, catch_panic, print};
 use crate::last_error::{ErrorSlot, report};
@@ -34,6 +36,7 @@ pub struct FileHandle {
     pub connection: *mut *mut ffi::sqlite3,
     /// True if a lock failed with `SQLITE_BUSY` and no write lock was granted since.
     pub was_busy: bool,
+    pub busy_handler: BusyHandler,
     /// The fork count of the process that opened the file.
     pub forks: u64,
     /// Set for a database.
@@ -286,8 +289,11 @@ unsafe extern "C" fn lock(file: *mut ffi::sqlite3_file, level: c_int) -> c_int {
         let connection = connection_of(file);
         let code = on_file(file, |file| {
             if let OpenFile::Database(session) = file {
-                let locked =
-                    session.lock(level, (!connection.is_null()).then(|| connection.addr()));
+                let locked = session.lock(
+                    level,
+                    (!connection.is_null()).then(|| connection.addr()),
+                    &|| lock_purpose(connection),
+                );
                 if locked.as_ref().is_err_and(VfsError::is_busy)
                     && waiting::is_interrupted(connection)
                 {
@@ -345,6 +351,10 @@ unsafe extern "C" fn file_control(
             // SQLite also asks this when it closes an inherited file, which is no error.
             return ffi::SQLITE_NOTFOUND;
         }
+        if op == ffi::SQLITE_FCNTL_BUSYHANDLER {
+            (*file.cast::<FileHandle>()).busy_handler = *argument.cast::<BusyHandler>();
+            return ffi::SQLITE_OK;
+        }
         if op == ffi::SQLITE_FCNTL_PDB {
             // SQLite sends this for each connection that opens the file. A second call is the only
             // sign of a shared cache.
@@ -360,16 +370,17 @@ unsafe extern "C" fn file_control(
             });
         }
         let connection = (*file.cast::<FileHandle>()).connection;
+        let busy_handler = (*file.cast::<FileHandle>()).busy_handler;
         on_file(file, |file| match (file, op) {
             (OpenFile::Database(session), ffi::SQLITE_FCNTL_SYNC) => {
                 let super_journal = argument.cast::<c_char>().cast_const();
                 let super_journal =
                     (!super_journal.is_null()).then(|| CStr::from_ptr(super_journal).to_bytes());
-                session.database.connection.commit(super_journal)?;
+                busy_handler.during(|| session.database.commit(super_journal))?;
                 Ok(ffi::SQLITE_OK)
             }
             (OpenFile::Database(session), ffi::SQLITE_FCNTL_COMMIT_PHASETWO) => {
-                session.database.finish_commit()?;
+                busy_handler.during(|| session.database.finish_commit())?;
                 Ok(ffi::SQLITE_OK)
             }
             (OpenFile::Database(session), ffi::SQLITE_FCNTL_PRAGMA) => {
@@ -385,9 +396,9 @@ unsafe extern "C" fn file_control(
                     match session.database.pragma(&name, value.as_deref(), autocommit) {
                         Ok(Pragma::Unhandled) => return Ok(ffi::SQLITE_NOTFOUND),
                         Ok(Pragma::Ignored) => {
-                            // A pragma that the VFS handles always has a result column, which drivers
-                            // do not expect here. SQLite therefore executes it, with its own copy of
-                            // the value emptied.
+                            // A pragma that the VFS handles always has a result column, which
+                            // drivers do not expect here. SQLite therefore executes it, with its
+                            // own copy of the value emptied.
                             **texts.add(2) = 0;
                             return Ok(ffi::SQLITE_NOTFOUND);
                         }

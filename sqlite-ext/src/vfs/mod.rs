@@ -14,6 +14,7 @@
 
 #![allow(unsafe_code)]
 
+mod busy_handler;
 mod database;
 mod file;
 mod journal;
@@ -23,6 +24,7 @@ mod open;
 mod parent;
 mod private_cache;
 mod register;
+mod statement;
 mod uri;
 mod waiting;
 

@@ -8,6 +8,7 @@ use maniac_disk::os::{Os, path_from_bytes};
 use maniac_sqlite_host::DraftFile;
 use rusqlite::ffi;
 
+use super::busy_handler::BusyHandler;
 use super::database::PROCESS;
 use super::file::{FileHandle, METHODS, OpenFile, contain};
 use super::journal::Journal;
@@ -169,6 +170,7 @@ pub unsafe extern "C" fn open(
             (*file.cast::<FileHandle>()).file = Box::into_raw(Box::new(opened));
             (*file.cast::<FileHandle>()).connection = connection;
             (*file.cast::<FileHandle>()).was_busy = false;
+            (*file.cast::<FileHandle>()).busy_handler = BusyHandler::NONE;
             (*file.cast::<FileHandle>()).forks = Os.forks();
             let journal_name = (flags & ffi::SQLITE_OPEN_MAIN_DB != 0)
                 .then(|| JournalName::register(name, file, flags));

@@ -2,7 +2,7 @@
 
 use serde_json::json;
 
-use crate::args::{Cluster, Member, Node};
+use crate::args::{Cluster, Member, Node, Selection};
 use crate::config::Config;
 use crate::context::{Context, Session, utf8};
 use crate::database::settings::DatabaseSettings;
@@ -10,15 +10,17 @@ use crate::failure::{Failure, FailureKind, Result};
 use crate::serve;
 
 pub fn run(context: &Context, command: Cluster) -> Result {
-    let change = |Member { store, id }: &Member, sql: &str, verb: &str| {
-        context.write(store, None)?.value(sql, [id])?;
+    let change = |Member { store, node }: &Member, sql: &str, verb: &str| {
+        let id = context
+            .open_as_it_is(store, &Selection::default())?
+            .value(sql, [node])?;
         context
             .output
-            .done(&format!("Node {id} {verb}."), &json!({"node": id}))
+            .done(&format!("Node {node} {verb}."), &json!({"node": id}))
     };
     match command {
         Cluster::Status(args) => {
-            let session = context.write(&args.store, None)?;
+            let session = context.open_as_it_is(&args.store, &Selection::default())?;
             if session
                 .records("SELECT 1 FROM maniac_cluster", [])?
                 .is_empty()
@@ -39,7 +41,8 @@ pub fn run(context: &Context, command: Cluster) -> Result {
         ),
         Cluster::Start { node, join } => serve::run(context, Config::of(service(node, join))),
         Cluster::Add {
-            member: Member { store, id },
+            store,
+            id,
             address,
             learner,
         } => {
@@ -48,7 +51,9 @@ pub fn run(context: &Context, command: Cluster) -> Result {
             } else {
                 "SELECT maniac_cluster_add(?, ?)"
             };
-            context.write(&store, None)?.value(sql, (id, address))?;
+            context
+                .open_as_it_is(&store, &Selection::default())?
+                .value(sql, (id, address))?;
             context
                 .output
                 .done(&format!("Node {id} was added."), &json!({"node": id}))

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::args::{Gc, Store};
 use crate::context::{Context, Session, source_name, utf8};
@@ -20,7 +20,7 @@ pub fn status(context: &Context, args: &Store) -> Result {
         .join("KEY")
         .exists();
     let rebuilt = RebuildReport::read(database.path());
-    let status = json!({"store": described.store, "capture": described.capture, "remote": described.remote, "cluster": described.cluster, "encrypted": is_encrypted, "rebuilt": rebuilt});
+    let status = json!({"store": described.store, "capture": described.capture, "remote": described.remote, "cluster": described.cluster, "write_locks": described.write_locks, "encrypted": is_encrypted, "rebuilt": rebuilt});
     let field = |table: &str, column: &str| text(&status[table][column]);
     let megabytes = |columns: &[&str]| {
         let bytes: f64 = columns
@@ -70,11 +70,12 @@ pub fn status(context: &Context, args: &Store) -> Result {
     if let Some(node) = described.local_node() {
         lines.push(format!(
             "Cluster:    node {} of {} members, {}",
-            node["node"],
+            describe_node(&node["node"], &node["name"]),
             described.cluster.len(),
             text(&node["role"])
         ));
     }
+    lines.extend(described.write_locks.iter().filter_map(describe_write_lock));
     let warnings = ["capture", "remote"]
         .into_iter()
         .filter_map(|table| status[table]["warning"].as_str());
@@ -97,6 +98,33 @@ pub fn status(context: &Context, args: &Store) -> Result {
     Some(problems.join("; "))
         .filter(|all| !all.is_empty())
         .map_or(Ok(()), |all| Err(Failure::new(FailureKind::Problem, all)))
+}
+
+/// Returns a line for a row of `maniac_write_locks`, unless its transaction is an ordinary short
+/// one.
+fn describe_write_lock(lock: &Value) -> Option<String> {
+    let seconds = lock["held_ms"].as_u64()? / 1000;
+    if seconds == 0 {
+        return None;
+    }
+    let mut holder = format!("process {}", lock["process_id"]);
+    if !lock["node"].is_null() {
+        holder += &format!(
+            " on node {}",
+            describe_node(&lock["node"], &lock["node_name"])
+        );
+    }
+    Some(format!(
+        "Write lock: {holder} has held that of {} for {seconds} s",
+        text(&lock["branch"])
+    ))
+}
+
+fn describe_node(id: &Value, name: &Value) -> String {
+    match name.as_str() {
+        Some(name) => format!("{name} ({id})"),
+        None => id.to_string(),
+    }
 }
 
 pub fn fsck(context: &Context, args: &Store) -> Result {

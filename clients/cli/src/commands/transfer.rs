@@ -9,6 +9,7 @@ use crate::args::{Backup, Export, Histories, Import, Selection};
 use crate::context::{Context, Session, is_url, utf8};
 use crate::context::{committed_version, options_text};
 use crate::failure::{Failure, Result};
+use crate::monitoring::is_node;
 
 pub fn import(context: &Context, args: &Import) -> Result {
     let is_new = !args.store.exists() && args.branch.is_none();
@@ -28,6 +29,15 @@ pub fn import(context: &Context, args: &Import) -> Result {
 }
 
 pub fn export(context: &Context, args: &Export) -> Result {
+    if is_node(&args.store) && args.selection.at.is_none() {
+        // An export must work without a quorum, but should not be old if the node can catch up.
+        let caught_up = context.open(&args.store, &args.selection)?.head();
+        if caught_up.is_err() {
+            eprintln!(
+                "maniac: warning: this node cannot catch up with its cluster, so the export may lack commits"
+            );
+        }
+    }
     let source = Session::for_copying(&context.locate_current(&args.store)?, &args.selection)?;
     if args.selection.at.is_some() {
         committed_version(&source, utf8(&args.store)?)?;
@@ -52,7 +62,7 @@ pub fn backup(context: &Context, args: &Backup) -> Result {
             .create_for(&args.store, &beside)?
             .follow(&args.store)?;
     }
-    let session = context.open(&args.store, &Selection::default())?;
+    let session = context.open_as_it_is(&args.store, &Selection::default())?;
     let version = match is_url(&args.destination) {
         true => upload(&session, args)?,
         false => session.value("SELECT maniac_backup(?)", [&args.destination])?,

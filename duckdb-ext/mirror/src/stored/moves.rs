@@ -9,7 +9,8 @@ use maniac_sink::{Target, repeat_aborted, state};
 use super::lookup::{Database, databases, find_mirrors};
 use super::tenant_sets::{StoredTenants, write_tenants};
 
-/// Marks the earlier schemas of the mirror that is now in `target`, and has moved `generation` times.
+/// Marks the earlier schemas of the mirror that is now in `target`, and has moved `generation`
+/// times.
 ///
 /// # Errors
 /// Fails if DuckDB rejects a statement.

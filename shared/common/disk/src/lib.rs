@@ -31,7 +31,7 @@ use std::time::Duration;
 pub use access::Access;
 pub use condvar::Condvar;
 pub use whole::{discard_temporary, read_whole, replace_whole};
-pub use words::{CUTS, HEAD_BYTES, HeadWords, SLOTS, Slot, Slots};
+pub use words::{CUTS, HEAD_BYTES, HOLDERS, HeadWords, HolderSlot, SLOTS, Slot, Slots};
 
 /// The mode in which a file is opened. All modes allow reading.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -58,12 +58,31 @@ pub struct HeadWords {
     pub tickets: AtomicU64,
     /// The write queue.
     pub slots: Slots,
+    /// In a cluster, the time until which default reads may use the visible version, in nanoseconds
+    /// of the monotonic clock. It is 0 if no leader has confirmed that version.
+    pub current_until: AtomicU64,
+    /// The processes that hold the write locks of branches.
+    pub holders: [HolderSlot; HOLDERS],
 }
 
 /// The number of recent truncations that `HEAD` records.
 pub const CUTS: usize = 8;
 /// The capacity of the write queue, over all branches. Further writers poll, as in SQLite.
 pub const SLOTS: usize = 120;
+/// The number of write locks whose holders `HEAD` can name at one time.
+pub const HOLDERS: usize = 32;
+
+/// Describes the holder of a branch's write lock. It serves messages and metrics, and is no lock.
+#[repr(C)]
+#[derive(Default)]
+pub struct HolderSlot {
+    /// The time of the acquisition in nanoseconds of the monotonic clock, or 0 if the slot is free.
+    pub since: AtomicU64,
+    /// The id of the branch.
+    pub branch: AtomicU32,
+    /// The id of the process.
+    pub process: AtomicU32,
+}
 
 /// The slots of the write queue.
 #[repr(transparent)]

@@ -18,6 +18,7 @@ pub const CLUSTER: Relation = Relation {
         ("last_contact_ms", Type::Integer),
         ("certificate_expires_in_ms", Type::Integer),
         ("problem", Type::Text),
+        ("name", Type::Text),
     ],
 };
 
@@ -43,6 +44,7 @@ pub fn cluster(store: &Store) -> Result<Rows, StoreError> {
                 Field::Integer(seconds as i64 * 1000 - now_ms)
             }),
             node.problem.map_or(Field::Null, Field::Text),
+            node.name.map_or(Field::Null, Field::Text),
         ])
     });
     Ok(Box::new(rows))

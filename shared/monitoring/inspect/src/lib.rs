@@ -5,7 +5,9 @@
 mod cluster;
 mod metrics;
 mod tables;
+mod write_locks;
 
 pub use cluster::{CLUSTER, cluster};
 pub use metrics::{METRICS, metrics};
 pub use tables::StoreTables;
+pub use write_locks::{WRITE_LOCKS, write_locks};

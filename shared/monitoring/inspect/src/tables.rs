@@ -11,6 +11,7 @@ use maniac_store::{Store, time_text};
 use serde_json::Value;
 
 use crate::cluster::{CLUSTER, cluster};
+use crate::write_locks::{WRITE_LOCKS, write_locks};
 
 /// The system tables of one store.
 pub struct StoreTables {
@@ -56,6 +57,7 @@ impl StoreTables {
             ),
             Query::Remote => (relations::REMOTE, relations::remote(store)),
             Query::Cluster => (CLUSTER, cluster(store).map_err(HistoryError::from)),
+            Query::WriteLocks => (WRITE_LOCKS, write_locks(store).map_err(HistoryError::from)),
             Query::Migrations => (relations::MIGRATIONS, relations::migrations(store)),
             Query::Branches => (relations::BRANCHES, relations::branches(store)),
             Query::Log {

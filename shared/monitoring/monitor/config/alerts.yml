@@ -107,6 +107,12 @@ groups:
         annotations:
           summary: "Commits of {{ $labels.store }} do not reach its bucket. See maniac_remote."
 
+      - alert: ManiacWriteLockHeld
+        expr: maniac_write_lock_held_seconds > 60
+        labels: { severity: warning }
+        annotations:
+          summary: "One transaction blocks the writers of {{ $labels.branch }} in {{ $labels.store }}. Run maniac status."
+
       - alert: ManiacClusterWithoutLeader
         expr: maniac_cluster_has_leader == 0
         for: 30s

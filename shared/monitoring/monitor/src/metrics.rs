@@ -105,6 +105,11 @@ const NODE: &[Definition<Value>] = &[
     ("maniac_cluster_node_last_contact_seconds", "The time since the node's last message.", |row| seconds(&row["last_contact_ms"])),
 ];
 
+#[rustfmt::skip]
+const WRITE_LOCK: &[Definition<Value>] = &[
+    ("maniac_write_lock_held_seconds", "The time for which a transaction has held the write lock of a branch.", |row| seconds(&row["held_ms"])),
+];
+
 fn flag(is_set: bool) -> Option<f64> {
     Some(f64::from(u8::from(is_set)))
 }
@@ -178,6 +183,18 @@ pub fn samples(
         stores.iter().map(|status| (vec![store(status)], status)),
     ));
     samples.extend(evaluate(NODE, nodes));
+    let write_locks = stores.iter().flat_map(|status| {
+        status.write_locks.iter().map(move |lock| {
+            let node = lock["node"]
+                .as_u64()
+                .map_or(String::new(), |id| id.to_string());
+            (
+                vec![store(status), label("branch", lock), ("node", node)],
+                lock,
+            )
+        })
+    });
+    samples.extend(evaluate(WRITE_LOCK, write_locks));
     samples
 }
 

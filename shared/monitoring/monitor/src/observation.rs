@@ -32,6 +32,7 @@ pub enum Query<'a> {
     Capture,
     Remote,
     Cluster,
+    WriteLocks,
     Migrations,
     Branches,
     /// The versions after `after`, up to and including `up_to`, oldest first.
@@ -88,8 +89,8 @@ pub trait Observer: Send + Sync + 'static {
         Vec::new()
     }
 
-    /// Returns the `publisher`, `version`, `lag_ms`, `events`, `errors`, `error_kind` and `last_error`
-    /// of each publisher of change events.
+    /// Returns the `publisher`, `version`, `lag_ms`, `events`, `errors`, `error_kind` and
+    /// `last_error` of each publisher of change events.
     fn publishers(&self) -> Vec<Value> {
         Vec::new()
     }
@@ -125,6 +126,8 @@ pub struct StoreStatus {
     pub remote: Value,
     /// The rows of `maniac_cluster`.
     pub cluster: Vec<Value>,
+    /// The rows of `maniac_write_locks`.
+    pub write_locks: Vec<Value>,
     is_node: bool,
     /// The first error that occurred.
     pub failure: Option<Failure>,
@@ -143,12 +146,19 @@ impl StoreStatus {
         let [store, capture, remote] = [Query::Store, Query::Capture, Query::Remote]
             .map(|query| rows(query).pop().unwrap_or_default());
         let cluster = rows(Query::Cluster);
+        // A node that does not answer would make this query wait as long as the last one.
+        let write_locks = if failure.is_none() {
+            reader.rows(&Query::WriteLocks).unwrap_or_default()
+        } else {
+            Vec::new()
+        };
         StoreStatus {
             location: reader.location(),
             store,
             capture,
             remote,
             cluster,
+            write_locks,
             is_node: reader.is_node(),
             failure,
         }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use maniac_store::{KeyChoice, Store, StoreError};
+use maniac_store::{KeyChoice, LockHolder, Store, StoreError};
 
 type Result<T> = std::result::Result<T, StoreError>;
 
@@ -47,6 +47,7 @@ impl Location {
 
 pub struct MemberState {
     pub id: u64,
+    pub name: Option<String>,
     pub address: String,
     pub role: String,
     pub is_here: bool,
@@ -78,6 +79,14 @@ pub fn attach(_: &Store) {}
 
 pub fn nodes(store: &Store) -> Result<Vec<MemberState>> {
     check_supported(store).map(|()| Vec::new())
+}
+
+pub fn lock_holders(store: &Store) -> Result<Vec<LockHolder>> {
+    store.lock_holders()
+}
+
+pub fn node_named(_: &Store, _: &str) -> Result<u64> {
+    refuse("changing a cluster")
 }
 
 pub fn create(_: &Arc<Store>, _: &Config) -> Result<u64> {

@@ -18,6 +18,7 @@ use tonic::{Code, Status};
 
 use crate::config::Config;
 use crate::membership::Address;
+use crate::node_file::NodeFile;
 use crate::runtime::{new_runtime, wait};
 use crate::transport::tls::{Tls, tls_hint};
 use crate::transport::{Candidate, Identified, Listener, PEER_TIMEOUT, identify};
@@ -69,11 +70,23 @@ pub fn discover(
         let questions =
             others.map(|(name, address)| ask(name.clone(), address.clone(), tls.clone()));
         let answers = wait(runtime.handle(), join_all(questions))?;
+        let has_cluster = answers
+            .iter()
+            .any(|(_, answer)| matches!(answer, Answer::Member(_)));
         let decision = decide(config, &own, answers, |found| (found.store, found.cluster))
             .and_then(|decision| match decision {
                 Decision::Found(_) => check_bucket(config, should_continue).map(|()| decision),
                 Decision::Join(_) => Ok(decision),
             });
+        if let Err(reason) = &decision
+            && has_cluster
+            && own.has_data
+            && !store.is_replica()
+        {
+            // Applications take the store for the cluster's, and would lose their commits with it.
+            NodeFile::set_waiting(store, config, Some(reason.clone()))?;
+            store.log().replica().fence()?;
+        }
         if decision.is_ok() || Instant::now() > deadline || !should_continue() {
             break decision;
         }
@@ -155,7 +168,9 @@ fn decide<C, K: PartialEq>(
                 "members {other} and {name} belong to different clusters: stop the obsolete one"
             )),
             None if own.has_data => Err(format!(
-                "member {name} belongs to a cluster, and this store has data from outside it: move the store away, and restart the service"
+                "member {name} belongs to a cluster, and this store has data from outside it, so it accepts no commit: \
+                 stop the service and its applications, move the store away, and start them again. \
+                 `maniac cluster recover` copies the moved store's data into a standalone store"
             )),
             None => Ok(Decision::Join(cluster)),
         };

@@ -10,14 +10,17 @@ use std::time::{Duration, Instant};
 
 use maniac_base::{BranchId, Term, Version};
 use maniac_log::{Durability, EntryCopy, TruncationCount};
-use maniac_store::{Acknowledged, BaseState, Cluster, Lease, OnWritten, Store, StoreError};
+use maniac_store::{
+    Acknowledged, BaseState, Cluster, Lease, LockHolder, NodeName, OnWritten, Store, StoreError,
+    Task, TaskLock,
+};
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
 use tonic::{Code, Status};
 
 use crate::admin::{ShouldContinue, await_change};
-use crate::config::cluster_error;
+use crate::config::{TIMEOUT, cluster_error, misconfigured};
 use crate::member::{failure, running};
 use crate::node_file::{NodeFile, check_in_place};
 use crate::progress::Progress;
@@ -27,6 +30,10 @@ use crate::transport::{
 };
 
 const RETRY_DELAY: Duration = Duration::from_millis(20);
+/// The timeout of a request whose answer only serves an error message.
+const DIAGNOSIS_TIMEOUT: Duration = Duration::from_millis(300);
+/// The nodes exchange their lock holders once in this time, so asking more often is useless.
+const HOLDERS_MAX_AGE: Duration = Duration::from_secs(1);
 
 /// Routes this process's commits through Raft whenever the store is a cluster node.
 pub fn attach(store: &Store) {
@@ -40,8 +47,94 @@ pub fn attach(store: &Store) {
 /// `Cluster` if the process that runs the node does not respond in time, if the node waits for its
 /// cluster, or if it has failed or was refused.
 pub fn nodes(store: &Store) -> Result<Vec<MemberState>, StoreError> {
+    Ok(with_names(store, ask_for_nodes(store)?))
+}
+
+/// Returns the processes that hold write locks, on this machine and on all nodes that answer. The
+/// locks of other nodes are up to two seconds old.
+///
+/// # Errors
+/// As for [`nodes`].
+pub fn lock_holders(store: &Store) -> Result<Vec<LockHolder>, StoreError> {
+    let nodes = if is_node(store) {
+        nodes(store)?
+    } else {
+        Vec::new()
+    };
+    if nodes.is_empty() {
+        return store.lock_holders();
+    }
+    Ok(holders_on(nodes))
+}
+
+fn holders_on(nodes: Vec<MemberState>) -> Vec<LockHolder> {
+    let mut holders = Vec::new();
+    for node in nodes {
+        for lock in node.write_locks {
+            holders.push(LockHolder {
+                branch: BranchId(lock.branch),
+                process: lock.process,
+                held_for: Duration::from_millis(lock.held_ms),
+                node: Some(NodeName {
+                    id: node.id,
+                    name: node.name.clone(),
+                }),
+            });
+        }
+    }
+    holders
+}
+
+/// Returns the number of the node that has a name in the setting `members`. If no member has that
+/// name, it may be a number.
+///
+/// # Errors
+/// `BadNode` if no node of the cluster has that name, and otherwise as for [`nodes`].
+pub fn node_named(store: &Store, name: &str) -> Result<u64, StoreError> {
+    let nodes = nodes(store)?;
+    if nodes.is_empty() {
+        return Err(not_running(store));
+    }
+    if let Some(node) = nodes.iter().find(|node| node.name.as_deref() == Some(name)) {
+        return Ok(node.id);
+    }
+    if let Ok(id) = name.parse() {
+        return Ok(id);
+    }
+    let known: Vec<String> = nodes
+        .into_iter()
+        .map(|node| node.name.unwrap_or(node.id.to_string()))
+        .collect();
+    Err(misconfigured(format!(
+        "the cluster has no member named {name:?}; its members are: {}",
+        known.join(", ")
+    )))
+}
+
+/// Returns true if any process runs the store's node, or is starting it.
+fn is_running_anywhere(store: &Store) -> bool {
+    TaskLock::is_taken(&**store.disk(), store.path(), Task::Node).unwrap_or(false)
+}
+
+fn not_running(store: &Store) -> StoreError {
+    cluster_error(format!(
+        "no process runs {} as a node of a cluster",
+        store.path().display()
+    ))
+}
+
+fn with_names(store: &Store, mut nodes: Vec<MemberState>) -> Vec<MemberState> {
+    if let Some(config) = NodeFile::config(store) {
+        for node in &mut nodes {
+            node.name = config.name_at(&node.address);
+        }
+    }
+    nodes
+}
+
+fn ask_for_nodes(store: &Store) -> Result<Vec<MemberState>, StoreError> {
     if let Some(member) = running(store) {
-        return Ok(member.proposer.nodes());
+        return Ok(member.proposer.nodes_with_locks());
     }
     if let Some(reason) = failure(store) {
         return Err(cluster_error(format!(
@@ -92,12 +185,7 @@ pub fn change(
     if let Some(member) = running(store) {
         return member.admin.submit(&change, should_continue);
     }
-    let stopped = || {
-        cluster_error(format!(
-            "no process runs {} as a node of a cluster",
-            store.path().display()
-        ))
-    };
+    let stopped = || not_running(store);
     let NodeFile { socket, config, .. } = NodeFile::current(store).map_err(|_| stopped())?;
     let (runtime, id) = (BackgroundRuntime::start(1)?, store.id());
     let peer = wait(runtime.handle(), async move {
@@ -114,6 +202,8 @@ struct Client {
     socket: Mutex<Socket>,
     /// Everything committed before this time is known to be visible locally.
     fresh_as_of: Mutex<Option<Instant>>,
+    /// The holders of write locks on other nodes, and the time at which this process has asked.
+    remote_holders: Mutex<Option<(Instant, Vec<LockHolder>)>>,
 }
 
 /// Returns the commit timeout.
@@ -251,6 +341,63 @@ impl Cluster for Client {
         running(store).is_some_and(|member| member.proposer.leads())
     }
 
+    fn wait_until_current(&self, store: &Arc<Store>) -> Result<(), StoreError> {
+        let not_current = |reason, is_final| StoreError::NotCurrent {
+            path: store.path().to_owned(),
+            reason,
+            is_final,
+        };
+        let config = NodeFile::config(store);
+        let started = Instant::now();
+        // The wait is in short parts, because nothing wakes it if the node ends or is replaced.
+        loop {
+            check_in_place(store)?;
+            if let Some(reason) = self.final_obstacle(store) {
+                store.cluster_node().check_confirmed()?;
+                return Err(not_current(reason.to_string(), true));
+            }
+            if store.wait_until(Some(5 * RETRY_DELAY), || store.cluster_node().is_current())? {
+                return Ok(());
+            }
+            let timeout = match &config {
+                Some(config) if is_running_anywhere(store) => config.read_timeout(),
+                Some(config) => config.timeout(),
+                None => TIMEOUT,
+            };
+            if started.elapsed() >= timeout {
+                break;
+            }
+        }
+
+        store.cluster_node().check_confirmed()?;
+        let reason = match self.leader_head(store, DIAGNOSIS_TIMEOUT) {
+            Ok(head) if store.head() >= head => return Ok(()),
+            Ok(head) => format!("it has version {}, and the leader has {head}", store.head()),
+            Err(error) => format!("this node has no leader with a quorum ({error})"),
+        };
+        Err(not_current(reason, false))
+    }
+
+    fn is_node_expected(&self, store: &Store) -> bool {
+        let has_service = NodeFile::config(store).is_some_and(|config| !config.members.is_empty());
+        has_service || is_running_anywhere(store)
+    }
+
+    fn lease_holder(&self, store: &Store, branch: BranchId) -> Option<LockHolder> {
+        let mut known = self.remote_holders.lock();
+        known.take_if(|(asked_at, _)| asked_at.elapsed() > HOLDERS_MAX_AGE);
+        let (_, holders) = known.get_or_insert_with(|| {
+            (
+                Instant::now(),
+                self.ask_for_remote_holders(store).unwrap_or_default(),
+            )
+        });
+        holders
+            .iter()
+            .find(|holder| holder.branch == branch)
+            .cloned()
+    }
+
     fn read_within(&self, store: &Arc<Store>, age: Duration) -> Result<(), StoreError> {
         if self
             .fresh_as_of
@@ -264,6 +411,7 @@ impl Cluster for Client {
         let left = || deadline.saturating_duration_since(Instant::now());
         loop {
             let requested_at = Instant::now();
+            check_in_place(store)?;
             let caught_up = self.leader_head(store, left()).and_then(|head| {
                 let is_visible = store.wait_until(Some(left()), || store.head() >= head)?;
                 if is_visible {
@@ -280,11 +428,14 @@ impl Cluster for Client {
                     return Ok(());
                 }
                 Err(error) if left() < RETRY_DELAY => {
-                    return Err(cluster_error(format!(
-                        "this node cannot confirm the latest commit within {} ms ({error}): set \
-                         PRAGMA maniac_read = 'local' to allow stale reads",
-                        timeout.as_millis()
-                    )));
+                    return Err(StoreError::NotCurrent {
+                        path: store.path().to_owned(),
+                        reason: format!(
+                            "this node cannot confirm the latest commit within {} ms ({error})",
+                            timeout.as_millis()
+                        ),
+                        is_final: self.final_obstacle(store).is_some(),
+                    });
                 }
                 Err(error) => {
                     tracing::debug!(%error, "cannot confirm the latest commit; retrying");
@@ -296,6 +447,29 @@ impl Cluster for Client {
 }
 
 impl Client {
+    /// Returns the reason why no wait can make the node current: it was refused or stopped, or the
+    /// store is a copy.
+    fn final_obstacle(&self, store: &Store) -> Option<StoreError> {
+        let obstacle = NodeFile::current(store).err()?;
+        let is_refused = NodeFile::refusal(store).is_some() || store.log().replica().is_fenced();
+        (is_refused || !self.is_node_expected(store)).then_some(obstacle)
+    }
+
+    /// Returns `None` if the node does not answer at once.
+    fn ask_for_remote_holders(&self, store: &Store) -> Option<Vec<LockHolder>> {
+        let mut nodes = match running(store) {
+            Some(member) => member.proposer.nodes_with_locks(),
+            None => {
+                let (runtime, peer) = self.connect(store).ok()?;
+                wait(&runtime, async move { peer.nodes(DIAGNOSIS_TIMEOUT).await })
+                    .ok()?
+                    .ok()?
+            }
+        };
+        nodes.retain(|node| !node.is_here);
+        Some(holders_on(with_names(store, nodes)))
+    }
+
     /// Commits through the process that runs the node.
     fn commit_over_socket(
         &self,

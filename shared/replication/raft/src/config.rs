@@ -20,6 +20,10 @@ const CATCH_UP_BYTES: u64 = 1_000_000_000;
 /// The default and minimum election timeout: four heartbeats.
 const ELECTION_MS: u64 = 400;
 const MAX_ELECTION_MS: u64 = 60_000;
+/// An ordinary failover takes three or four election timeouts, so this leaves a margin.
+const ELECTIONS_PER_FAILOVER: u64 = 5;
+/// The part of the bound on reads that does not depend on the election timeout.
+const MIN_READ_BOUND: Duration = Duration::from_secs(2);
 
 /// The options of `maniac_cluster_create` and `maniac_cluster_start`; see docs/guides/cluster.md.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -259,6 +263,27 @@ impl Config {
             .map_or(Ok(()), |defect| {
                 Err(misconfigured(format!("other nodes would refuse {defect}")))
             })
+    }
+
+    /// Returns how old a default read may be. It covers the time between two confirmations, and an
+    /// ordinary failover.
+    pub(crate) fn read_bound(&self) -> Duration {
+        MIN_READ_BOUND + self.failover_time()
+    }
+
+    /// Returns how long a read waits for a node that has not caught up.
+    pub(crate) fn read_timeout(&self) -> Duration {
+        self.timeout().max(self.failover_time())
+    }
+
+    fn failover_time(&self) -> Duration {
+        Duration::from_millis(ELECTIONS_PER_FAILOVER * self.election_ms())
+    }
+
+    /// Returns the name that `members` gives to an address.
+    pub(crate) fn name_at(&self, address: &str) -> Option<String> {
+        let member = self.members.iter().find(|(_, other)| *other == address);
+        member.map(|(name, _)| name.clone())
     }
 
     pub(crate) fn to_json(&self) -> Result<String, StoreError> {

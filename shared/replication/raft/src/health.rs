@@ -1,7 +1,7 @@
 //! What a node knows about its own lag, its files and its certificate.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use maniac_base::Version;
 use maniac_store::Store;
@@ -9,8 +9,6 @@ use parking_lot::Mutex;
 
 /// A node that takes longer to receive an entry does not hold a write lease meanwhile.
 pub const MAX_WRITER_LAG: Duration = Duration::from_secs(1);
-/// A node is unhealthy if it may lack a commit that is older than this.
-const MAX_LAG: Duration = Duration::from_secs(10);
 
 pub struct Health {
     store: Arc<Store>,
@@ -21,8 +19,8 @@ pub struct Health {
 
 #[derive(Default)]
 pub struct Report {
-    /// The node has everything that was committed before this time.
-    pub current_as_of: Option<Instant>,
+    /// True once the node has caught up after its start, and is no longer joining.
+    pub has_caught_up: bool,
     /// The description of corrupt files or of an invalid certificate.
     pub defect: Option<String>,
     /// In seconds since the Unix epoch.
@@ -32,8 +30,8 @@ pub struct Report {
 
 impl Report {
     /// Returns the reason why the node should neither lead nor receive requests.
-    pub fn problem(&self) -> Option<String> {
-        let is_current = self.current_as_of.is_some_and(|at| at.elapsed() < MAX_LAG);
+    pub fn problem(&self, store: &Store) -> Option<String> {
+        let is_current = self.has_caught_up && store.cluster_node().is_current();
         let state = match () {
             () if self.is_stopping => Some("this node is stopping"),
             () => (!is_current).then_some("this node has not caught up with a leader"),

@@ -3,57 +3,41 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use maniac_base::Version;
 use tokio::task::spawn_blocking;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use crate::admin::Admin;
 use crate::health::MAX_WRITER_LAG;
-use crate::transport::{PEER_TIMEOUT, Proposer};
+use crate::transport::Proposer;
 
 const INTERVAL: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Asks the leader for its version, and measures how long that takes to become visible here.
-pub async fn check_lag(proposer: Arc<Proposer>) {
+/// Asks the leader for a version that a quorum confirms, and waits until that is visible here.
+/// Default reads may then use the node until `read_bound` after the question.
+pub async fn check_lag(proposer: Arc<Proposer>, read_bound: Duration) {
     let Proposer { store, health, .. } = &*proposer;
     loop {
         let asked_at = Instant::now();
-        let Some(version) = leader_version(&proposer).await else {
+        let current_until_ns = store.disk().monotonic_ns() + read_bound.as_nanos() as u64;
+        let Ok(Ok(version)) = timeout(read_bound / 2, proposer.confirmed_head()).await else {
             sleep(POLL_INTERVAL).await;
             continue;
         };
         while store.head() < version {
-            if asked_at.elapsed() > MAX_WRITER_LAG || health.report.lock().current_as_of.is_none() {
+            if asked_at.elapsed() > MAX_WRITER_LAG || !health.report.lock().has_caught_up {
                 health.record_lag(proposer.term(), version);
             }
             sleep(POLL_INTERVAL).await;
         }
-        // The cluster cannot tolerate the next failure before a new member votes.
-        while store.log().replica().is_joining() {
-            sleep(POLL_INTERVAL).await;
-        }
-        health.report.lock().current_as_of = Some(asked_at);
-        sleep(INTERVAL.saturating_sub(asked_at.elapsed())).await;
-    }
-}
+        store.log().head().set_current_until(current_until_ns);
 
-async fn leader_version(proposer: &Proposer) -> Option<Version> {
-    if proposer.leads() {
-        return Some(proposer.store.head());
+        // The cluster cannot tolerate the next failure before a new member votes.
+        let is_joining = store.log().replica().is_joining();
+        health.report.lock().has_caught_up = !is_joining;
+        let interval = if is_joining { POLL_INTERVAL } else { INTERVAL };
+        sleep(interval.saturating_sub(asked_at.elapsed())).await;
     }
-    let (leader, address) = proposer.leader()?;
-    let view = proposer
-        .peers
-        .at(leader, &address)
-        .ok()?
-        .nodes(PEER_TIMEOUT)
-        .await
-        .ok()?;
-    view.iter()
-        .find(|node| node.is_here && node.role == "leader")?
-        .version
-        .map(Version)
 }
 
 /// Reports an invalid certificate, and the corruption that any process has found in the store. A
@@ -75,7 +59,7 @@ pub async fn check_defects(admin: Arc<Admin>) {
             // The error may have been transient, or the files may have been repaired since.
             drop(spawn_blocking(move || store.fsck().check()));
         }
-        let advice = "Stop the node, delete its store, and let it join again";
+        let advice = "Stop the node and its applications, delete its store, and let it join again";
         let corruption =
             corruption.map(|reason| format!("this node's copy is corrupt: {reason}. {advice}"));
         let defect =

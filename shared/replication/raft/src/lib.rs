@@ -40,7 +40,7 @@ mod transport;
 mod types;
 
 pub use admin::ShouldContinue;
-pub use client::{attach, change, is_node, nodes};
+pub use client::{attach, change, is_node, lock_holders, node_named, nodes};
 pub use config::Config;
 pub use election::{seek_reelection, vote};
 pub use leader::proposals::Proposals;

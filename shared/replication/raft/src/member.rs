@@ -111,7 +111,8 @@ pub fn is_started(store: &Store) -> bool {
         || running(store).is_some()
 }
 
-/// Applies a change that another process has requested. That of another node is not forwarded again.
+/// Applies a change that another process has requested. That of another node is not forwarded
+/// again.
 fn apply_change(store: &Store, change: &ChangeRequest, forwards: bool) -> Result<(), StoreError> {
     let admin = running(store)
         .ok_or_else(|| cluster_error("the node is stopping"))?
@@ -197,6 +198,8 @@ pub fn run(
 ) -> Result<(), StoreError> {
     let (tls, runtime) = (config.tls()?, new_runtime(THREADS)?);
     let (id, listen) = (config.id, config.listen);
+    // A killed node leaves its last confirmation behind, and the cluster may have moved on since.
+    store.log().head().set_current_until(0);
     // Bind first, so that the store does not become a node if the address is in use.
     let port = wait(runtime.handle(), Listener::bind(listen, tls.clone()))??;
     let node = Node::open(
@@ -284,7 +287,7 @@ pub fn run(
         leasing,
         handle: handle.clone(),
     });
-    drop(runtime.spawn(check_lag(proposer.clone())));
+    drop(runtime.spawn(check_lag(proposer.clone(), config.read_bound())));
     drop(runtime.spawn(check_defects(admin.clone())));
     drop(runtime.spawn(seek_admission(
         store.clone(),
@@ -382,6 +385,7 @@ impl Member {
         if let Some(runtime) = self.runtime.lock().take() {
             runtime.shutdown_timeout(SHUTDOWN_TIMEOUT);
         }
+        self.proposer.store.log().head().set_current_until(0);
         true
     }
 

@@ -20,6 +20,7 @@ use crate::bytes;
 use crate::capture::{Capture, Captures};
 use crate::committer::Committer;
 use crate::error::ConnectionError;
+use crate::freshness::{LockPurpose, ReadLevel};
 use crate::page_one;
 use crate::peers::{ConnectionId, Journalled, WriterRegistration};
 use crate::process::Process;
@@ -110,10 +111,14 @@ impl Database {
         self.durability = durability;
     }
 
-    /// Returns the maximum staleness of reads in a cluster. `None` reads this node's local state. A
-    /// change takes effect with the next transaction.
-    pub fn max_staleness(&mut self) -> &mut Option<Duration> {
-        &mut self.view.max_staleness
+    /// Returns how old a read on a cluster's node may be. It is `Local` at first.
+    pub fn read_level(&self) -> ReadLevel {
+        self.view.freshness.level
+    }
+
+    /// Sets the read level of subsequent transactions.
+    pub fn set_read_level(&mut self, level: ReadLevel) {
+        self.view.freshness.level = level;
     }
 
     /// Records the source branch and version of a merge in the next commit.
@@ -151,16 +156,30 @@ impl Database {
         level: Level,
         connection: Option<ConnectionId>,
     ) -> Result<(), ConnectionError> {
+        self.lock_for(level, connection, &|| LockPurpose::Read)
+    }
+
+    /// Like [`Database::lock`], for a host that can say why it wants the lock. `purpose` is called
+    /// only on a node that must catch up, or that refuses the write lock.
+    ///
+    /// # Errors
+    /// As for [`Database::lock`].
+    pub fn lock_for(
+        &mut self,
+        level: Level,
+        connection: Option<ConnectionId>,
+        purpose: &dyn Fn() -> LockPurpose,
+    ) -> Result<(), ConnectionError> {
         self.store().check_process()?;
         if level >= Level::Shared && self.level() == Level::Unlocked {
             self.reread |= self.view.was_truncated();
-            self.transition(|state, database| state.pin(&mut database.view))?;
+            self.transition(|state, database| state.pin(&mut database.view, purpose))?;
             // Pinning may have waited through an election, which can truncate the log.
             self.reread |= self.view.was_truncated();
         }
         if level >= Level::Reserved && self.level() == Level::Shared {
             self.view.check_not_followed()?;
-            self.transition(|state, _| state.reserve())?;
+            self.transition(|state, database| state.reserve(&mut database.view, purpose))?;
         }
         if level >= Level::Exclusive && !self.journalled.load(Ordering::Relaxed) {
             // This database was only read. The version that it read must be committed before the

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use maniac_base::{Kind, PageError, Version};
 use maniac_diff::DiffError;
-use maniac_store::StoreError;
+use maniac_store::{LockHolder, StoreError};
 
 /// A failure of a connection. [`ConnectionError::kind`] tells the host how to react.
 #[derive(Debug, thiserror::Error)]
@@ -20,8 +20,8 @@ pub enum ConnectionError {
     #[error(transparent)]
     Page(#[from] PageError),
     /// The write lock is taken. The caller should unlock, wait in the queue and retry.
-    #[error("another connection is writing to the branch")]
-    Busy,
+    #[error("another connection is writing to the branch{}", holder.as_ref().map_or(String::new(), |holder| format!(": {holder}")))]
+    Busy { holder: Option<LockHolder> },
     /// The snapshot is outdated. The caller should roll back and retry the transaction.
     #[error(
         "the snapshot at version {base} is no longer the head, {head}: roll back and run the transaction again"
@@ -70,7 +70,7 @@ impl ConnectionError {
         match self {
             ConnectionError::Store(error) => error.kind(),
             ConnectionError::Page(error) => error.kind(),
-            ConnectionError::Busy => Kind::Busy,
+            ConnectionError::Busy { .. } => Kind::Busy,
             ConnectionError::Stale { .. } | ConnectionError::StaleExclusive { .. } => Kind::Stale,
             ConnectionError::PartialCommit { .. } => Kind::Undecided,
             ConnectionError::ReadOnly | ConnectionError::Followed { .. } => Kind::ReadOnly,

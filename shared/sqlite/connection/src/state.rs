@@ -17,6 +17,7 @@ use maniac_base::PageSource;
 use maniac_store::{LeaseAttempt, QueueTicket, Snapshot, Transaction, VerifiedPages, WriteLock};
 
 use crate::error::ConnectionError;
+use crate::freshness::LockPurpose;
 use crate::group::{Member, SharedMember};
 use crate::page_one::schema_cookie;
 use crate::peers::WriterRegistration;
@@ -187,7 +188,7 @@ impl State {
     }
 
     /// From no lock to SHARED.
-    pub fn pin(self, view: &mut View) -> Step {
+    pub fn pin(self, view: &mut View, purpose: &dyn Fn() -> LockPurpose) -> Step {
         let mut lock = match self {
             State::Unlocked(lock) => lock,
             State::Broken => return (self, Err(ConnectionError::Broken)),
@@ -197,7 +198,7 @@ impl State {
             .store()
             .is_replica()
             .then(|| view.store().disk().monotonic_ns());
-        let pinned = pin(&mut lock, view);
+        let pinned = pin(&mut lock, view, purpose);
         let waited = Duration::from_nanos(
             started.map_or(0, |started| view.store().disk().monotonic_ns() - started),
         );
@@ -216,7 +217,7 @@ impl State {
     }
 
     /// Moves from SHARED to RESERVED, if the snapshot is still the head of the branch.
-    pub fn reserve(self) -> Step {
+    pub fn reserve(self, view: &mut View, purpose: &dyn Fn() -> LockPurpose) -> Step {
         let State::Reading(Reading {
             snapshot,
             mut lock,
@@ -226,7 +227,7 @@ impl State {
         else {
             return (self, Ok(()));
         };
-        match reserve(&snapshot, &mut lock, waited) {
+        match reserve(&snapshot, &mut lock, view, waited) {
             Ok(lock) => {
                 let write_state = WriteState {
                     level: Level::Reserved,
@@ -246,6 +247,9 @@ impl State {
             }
             Err(error) => {
                 let refused = error.is_busy();
+                if refused {
+                    view.freshness.record_refusal(snapshot.store(), purpose);
+                }
                 (
                     State::Reading(Reading {
                         snapshot,
@@ -335,10 +339,17 @@ impl State {
 
 /// Pins the snapshot for a new transaction. A connection at the front of the writer queue takes the
 /// write lock first, so that its snapshot cannot become stale.
-fn pin(lock: &mut Option<WriteLock>, view: &mut View) -> Result<Snapshot, ConnectionError> {
-    view.catch_up()?;
+fn pin(
+    lock: &mut Option<WriteLock>,
+    view: &mut View,
+    purpose: &dyn Fn() -> LockPurpose,
+) -> Result<Snapshot, ConnectionError> {
+    let remaining_wait = lock
+        .as_ref()
+        .and_then(|lock| lock.ticket().remaining_wait());
+    view.catch_up_for(purpose, remaining_wait.is_some())?;
     if let Some(lock) = lock
-        && let Some(left) = lock.ticket().remaining_wait()
+        && let Some(left) = remaining_wait
         && lock.try_acquire()?
     {
         // The transaction may be read-only, so errors are reported only when it requests the write
@@ -380,6 +391,7 @@ fn has_committed_schema(snapshot: &Snapshot, view: &mut View, timeout: Duration)
 fn reserve(
     snapshot: &Snapshot,
     kept: &mut Option<WriteLock>,
+    view: &mut View,
     waited: Duration,
 ) -> Result<WriteLock, ConnectionError> {
     let (store, branch) = (snapshot.store(), snapshot.branch());
@@ -387,23 +399,7 @@ fn reserve(
         Some(lock) => lock,
         None => store.write_lock(branch)?,
     };
-    let taken = (|| {
-        if lock.is_held() {
-            return Ok(());
-        }
-        if !lock.try_acquire()? || !lock.extend_to_cluster(LeaseAttempt::AfterSnapshot(waited))? {
-            return Err(ConnectionError::Busy);
-        }
-        let Some(head) = store.appender().conflicting_head(snapshot)? else {
-            return Ok(());
-        };
-        lock.release_stale();
-        Err(ConnectionError::Stale {
-            base: snapshot.version(),
-            head,
-        })
-    })();
-    match taken {
+    match lock_head(&mut lock, snapshot, view, waited) {
         Ok(()) => Ok(lock),
         Err(error) => {
             lock.release();
@@ -411,6 +407,38 @@ fn reserve(
             Err(error)
         }
     }
+}
+
+/// Takes the lock and the lease, and checks the snapshot. After an error, the caller releases both.
+fn lock_head(
+    lock: &mut WriteLock,
+    snapshot: &Snapshot,
+    view: &mut View,
+    waited: Duration,
+) -> Result<(), ConnectionError> {
+    let store = snapshot.store();
+    let precedes_snapshot = lock.is_held();
+    if !precedes_snapshot {
+        let is_taken =
+            lock.try_acquire()? && lock.extend_to_cluster(LeaseAttempt::AfterSnapshot(waited))?;
+        if !is_taken {
+            return Err(ConnectionError::Busy {
+                holder: lock.holder(),
+            });
+        }
+    }
+    let has_caught_up = view.freshness.after_write_lock(store)?;
+    if precedes_snapshot && !has_caught_up {
+        return Ok(());
+    }
+    let Some(head) = store.appender().conflicting_head(snapshot)? else {
+        return Ok(());
+    };
+    lock.release_stale();
+    Err(ConnectionError::Stale {
+        base: snapshot.version(),
+        head,
+    })
 }
 
 impl Writing {

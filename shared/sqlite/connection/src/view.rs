@@ -3,22 +3,20 @@
 
 use std::mem;
 use std::sync::Arc;
-use std::time::Duration;
 
 use maniac_base::{BranchId, Version};
 use maniac_store::{PendingCommit, Snapshot, Store, TruncationCount, WriteLock};
 
 use crate::error::ConnectionError;
+use crate::freshness::{Freshness, LockPurpose};
+use crate::snapshot_cache::SnapshotCache;
 
 pub(crate) struct View {
     store: Arc<Store>,
     branch: BranchId,
     /// The version of a connection that was opened at a point in time.
     fixed: Option<Version>,
-    /// The latest snapshot and the store's head at its creation. It is reused until the head moves.
-    recent: Option<(Version, Snapshot)>,
-    /// The connection's last commit, if it was acknowledged before the cluster committed it.
-    held: Option<Snapshot>,
+    cache: Arc<SnapshotCache>,
     /// The version of the connection's last commit.
     last_commit: Option<Version>,
     /// True after a failed read. The next transaction reopens the store's files, which a rebuild
@@ -26,22 +24,25 @@ pub(crate) struct View {
     failed: bool,
     /// The log's truncation count at the last read.
     truncations: TruncationCount,
-    /// The maximum staleness of reads in a cluster. `None` reads this node's local state.
-    pub max_staleness: Option<Duration>,
+    pub freshness: Freshness,
 }
 
 impl View {
     pub fn new(store: Arc<Store>, branch: BranchId, fixed: Option<Version>) -> View {
+        let cache = Arc::<SnapshotCache>::default();
+        // A fixed version must stay readable after it has been pruned.
+        if fixed.is_none() {
+            store.register_snapshot_holder(Arc::<SnapshotCache>::downgrade(&cache));
+        }
         View {
             truncations: store.truncations(),
             store,
             branch,
             fixed,
-            recent: None,
-            held: None,
+            cache,
             last_commit: None,
             failed: false,
-            max_staleness: None,
+            freshness: Freshness::default(),
         }
     }
 
@@ -56,11 +57,11 @@ impl View {
     /// Returns the snapshot for a read that starts now.
     pub fn newest(&mut self) -> Result<Snapshot, ConnectionError> {
         if mem::take(&mut self.failed) {
-            self.recent = None;
+            *self.cache.recent.lock() = None;
             self.store.replication_target().reload_checkpoints()?;
         }
         let head = self.store.head();
-        if let Some((made_at, snapshot)) = &self.recent
+        if let Some((made_at, snapshot)) = &*self.cache.recent.lock()
             && (*made_at == head && snapshot.is_in_current_epoch() || self.fixed.is_some())
         {
             return Ok(snapshot.clone());
@@ -69,18 +70,29 @@ impl View {
             Some(at) => (head, self.store.snapshot(self.branch, at)?),
             None => self.store.newest_snapshot(self.branch)?,
         };
-        self.recent = Some((head, snapshot.clone()));
+        *self.cache.recent.lock() = Some((head, snapshot.clone()));
         Ok(snapshot)
     }
 
-    /// Waits until this node satisfies the staleness bound.
-    pub fn catch_up(&self) -> Result<(), ConnectionError> {
-        match self.max_staleness {
-            Some(age) if self.fixed.is_none() => {
-                Ok(self.store.replication_target().read_within(age)?)
-            }
-            _ => Ok(()),
+    /// Waits until this node satisfies the read level.
+    pub fn catch_up(&mut self) -> Result<(), ConnectionError> {
+        if self.fixed.is_none() {
+            self.freshness.catch_up(&self.store)?;
         }
+        Ok(())
+    }
+
+    /// Like `catch_up`, before a transaction. See `Freshness::before_snapshot`.
+    pub fn catch_up_for(
+        &mut self,
+        purpose: &dyn Fn() -> LockPurpose,
+        is_woken: bool,
+    ) -> Result<(), ConnectionError> {
+        if self.fixed.is_none() {
+            self.freshness
+                .before_snapshot(&self.store, purpose, is_woken)?;
+        }
+        Ok(())
     }
 
     /// Returns the snapshot for a new read transaction, including commits that a crashed writer
@@ -89,16 +101,20 @@ impl View {
         self.store.cluster_node().check_confirmed()?;
         if self.fixed.is_none() {
             self.store.appender().publish_abandoned(self.branch)?;
+            let pending = if self.store.is_replica() {
+                self.cache.pending.lock().take()
+            } else {
+                None
+            };
             if let Some(newest) = self.store.cluster_node().pending_version(self.branch)? {
-                let is_it = |own: &&Snapshot| {
+                let is_newest = |own: &Snapshot| {
                     own.truncations() == Some(self.store.truncations()) && own.version() == newest
                 };
-                if let Some(own) = self.held.as_ref().filter(is_it) {
-                    return Ok(own.clone());
+                if let Some(own) = pending.filter(is_newest) {
+                    return Ok(self.cache.pending.lock().insert(own).clone());
                 }
                 self.store.cluster_node().wait_for_pending()?;
             }
-            self.held = None;
         }
         self.newest()
     }
@@ -130,7 +146,8 @@ impl View {
         version: Version,
         lock: &WriteLock,
     ) -> Result<Snapshot, ConnectionError> {
-        (self.recent, self.last_commit) = (None, Some(version));
+        *self.cache.recent.lock() = None;
+        self.last_commit = Some(version);
         let snapshot = match (
             self.store.local_snapshot(self.branch, version),
             lock.take_handover_snapshot(),
@@ -140,7 +157,7 @@ impl View {
             (Err(_), Some(snapshot)) => return Ok(snapshot),
             (snapshot, _) => snapshot?,
         };
-        self.recent = Some((version, snapshot.clone()));
+        *self.cache.recent.lock() = Some((version, snapshot.clone()));
         Ok(snapshot)
     }
 
@@ -167,7 +184,7 @@ impl View {
         }
         let own = own.map_err(|error| held.id.in_doubt(&error.to_string()))?;
         own.acknowledge();
-        Ok(self.held.insert(own).clone())
+        Ok(self.cache.pending.lock().insert(own).clone())
     }
 
     /// Returns true if the log was truncated since the last call. The host must then discard its
@@ -176,7 +193,7 @@ impl View {
         let truncations = self.store.truncations();
         let lost = truncations != mem::replace(&mut self.truncations, truncations);
         if lost {
-            self.recent = None;
+            *self.cache.recent.lock() = None;
         }
         lost
     }

@@ -185,7 +185,10 @@ impl<'w> Model<'w> {
             return outcome.unwrap();
         }
         match self.writers[handle.branch] {
-            Some(_) => assert!(matches!(outcome, Err(ConnectionError::Busy)), "{outcome:?}"),
+            Some(_) => assert!(
+                matches!(outcome, Err(ConnectionError::Busy { .. })),
+                "{outcome:?}"
+            ),
             None if handle.base != self.heads[handle.branch] => match outcome {
                 Err(ConnectionError::Stale { base, head }) => {
                     assert_eq!((base, head), (handle.base, self.heads[handle.branch]));

@@ -122,7 +122,7 @@ fn a_second_writer_is_queued() {
     begin(&mut first);
     assert!(matches!(
         second.lock(Level::Reserved, None),
-        Err(ConnectionError::Busy)
+        Err(ConnectionError::Busy { .. })
     ));
     assert_eq!(second.level(), Level::Shared, "what it had it has");
     assert!(second.unlock().is_some());

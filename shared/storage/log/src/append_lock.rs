@@ -43,13 +43,18 @@ impl AppendLock {
         }
     }
 
-    /// Waits for the lock. The caller must repair anything that a dead holder left unfinished.
+    /// Waits for the lock, and returns `None` if a live process still holds it after `timeout`. The
+    /// caller must repair anything that a dead holder left unfinished.
     pub fn take<'a>(
         &self,
         head: &'a Head,
         disk: &'a dyn Disk,
-    ) -> Result<AppendGuard<'a>, LogError> {
-        let (word, mut expected, mut own) = (head.append_lock(), FREE, self.number << 1);
+        timeout: Duration,
+    ) -> Result<Option<AppendGuard<'a>>, LogError> {
+        let word = head.append_lock();
+        let mut expected = FREE;
+        let mut own = self.number << 1;
+        let mut first_wait_ns = None;
         while let Err(found) = word.compare_exchange(expected, own, SeqCst, SeqCst) {
             // Others may be waiting too.
             own |= CONTENDED;
@@ -60,10 +65,16 @@ impl AppendLock {
                 .compare_exchange(found, found | CONTENDED, SeqCst, SeqCst)
                 .is_ok()
             {
+                // The word is marked as contended, so giving up loses no other waiter's wake-up.
+                let now_ns = disk.monotonic_ns();
+                let waited = Duration::from_nanos(now_ns - *first_wait_ns.get_or_insert(now_ns));
+                if waited >= timeout {
+                    return Ok(None);
+                }
                 disk.wait(word, found | CONTENDED, LIVENESS_INTERVAL);
             }
         }
-        Ok(AppendGuard { word, disk })
+        Ok(Some(AppendGuard { word, disk }))
     }
 }
 

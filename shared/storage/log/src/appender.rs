@@ -1,6 +1,7 @@
 //! Serialises changes to the log among threads and processes.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use parking_lot::Mutex;
 
@@ -10,6 +11,18 @@ use crate::files::LogFiles;
 use crate::head::Head;
 use crate::lock::LockFile;
 use crate::tail::Tail;
+
+/// A writer waits for the lock at least this long, even without a busy handler. The holder may be
+/// writing a large entry.
+const MIN_WRITER_WAIT: Duration = Duration::from_secs(5);
+/// The length of an attempt to take the lock.
+const ATTEMPT: Duration = Duration::from_millis(100);
+/// The length of an attempt between two calls of a busy handler.
+const SHORT_ATTEMPT: Duration = Duration::from_millis(1);
+
+/// Sleeps briefly, and returns true if the caller should keep waiting for a lock. It has the
+/// contract of SQLite's busy handler.
+pub type BusyHandler<'a> = &'a dyn Fn() -> bool;
 
 /// Grants exclusive access to the `Tail`: by a mutex among threads, then by the `AppendLock`.
 pub struct Appender {
@@ -62,21 +75,53 @@ impl Appender {
             .locks)
     }
 
-    /// Runs a closure under the append lock.
+    /// Runs a closure under the append lock, for which it waits without a limit.
     pub fn with_lock<T, E: From<LogError>>(
         &self,
         run: impl FnOnce(&Tail) -> Result<T, E>,
     ) -> Result<T, E> {
+        self.with_lock_or_busy(&|| true, run)
+    }
+
+    /// Runs a closure under the append lock. Fails with `AppendLockBusy` once `MIN_WRITER_WAIT` has
+    /// passed and the busy handler has given up.
+    pub fn with_lock_or_busy<T, E: From<LogError>>(
+        &self,
+        busy_handler: BusyHandler<'_>,
+        run: impl FnOnce(&Tail) -> Result<T, E>,
+    ) -> Result<T, E> {
         // A forked child would take the lock under its parent's number.
         self.check_process()?;
-        let writer = self.writer.lock();
-        let (lock, tail) = writer.as_ref().ok_or_else(|| LogError::ReadOnly {
-            path: self.files.path().to_owned(),
-        })?;
-        let guard = lock.take(&self.head, &**self.files.disk())?;
-        let outcome = run(tail);
-        guard.release();
-        outcome
+        let disk = &**self.files.disk();
+        let path = || self.files.path().to_owned();
+        let mut first_failure_ns = None;
+        let mut is_handler_waiting = true;
+        loop {
+            // The mutex is released between attempts, so that each thread keeps its own deadline.
+            let timeout = if is_handler_waiting && first_failure_ns.is_some() {
+                // The handler counts only its own sleeps, so it must do the waiting.
+                SHORT_ATTEMPT
+            } else {
+                ATTEMPT
+            };
+            if let Some(writer) = self.writer.try_lock_for(timeout) {
+                let (lock, tail) = writer
+                    .as_ref()
+                    .ok_or_else(|| LogError::ReadOnly { path: path() })?;
+                if let Some(guard) = lock.take(&self.head, disk, timeout)? {
+                    let outcome = run(tail);
+                    guard.release();
+                    return outcome;
+                }
+            }
+
+            let now_ns = disk.monotonic_ns();
+            let waited = Duration::from_nanos(now_ns - *first_failure_ns.get_or_insert(now_ns));
+            is_handler_waiting = is_handler_waiting && busy_handler();
+            if !is_handler_waiting && waited >= MIN_WRITER_WAIT {
+                return Err(LogError::AppendLockBusy { path: path() }.into());
+            }
+        }
     }
 
     /// Repairs the tail and runs a closure under the lock. See `Log::try_with_append_lock`.
@@ -95,7 +140,9 @@ impl Appender {
         if !when(&lock.locks)? {
             return Ok(None);
         }
-        let guard = lock.take(&self.head, &**self.files.disk())?;
+        let Some(guard) = lock.take(&self.head, &**self.files.disk(), ATTEMPT)? else {
+            return Ok(None);
+        };
         let outcome = tail.repair().map_err(E::from).and_then(|()| run());
         guard.release();
         outcome.map(Some)

@@ -66,6 +66,15 @@ pub enum LogError {
         /// The affected file or store.
         path: PathBuf,
     },
+    /// Another process has held the append lock for too long. Nothing was written.
+    #[error(
+        "nothing was committed, because another process keeps appending to {path}, or is suspended in a commit: resume or \
+         end that process, or wait longer with PRAGMA busy_timeout"
+    )]
+    AppendLockBusy {
+        /// The affected store.
+        path: PathBuf,
+    },
     /// The version was discarded after a failed fsync.
     #[error(
         "{path}: the disk failed to write version {version}, or one that it builds on. The transaction is not \
@@ -206,6 +215,7 @@ impl LogError {
             | LogError::NoDataKey { .. } => Kind::Input,
             LogError::Lost { .. } | LogError::SharedFileReplaced { .. } => Kind::Unavailable,
             LogError::Replaced { .. } => Kind::Stale,
+            LogError::AppendLockBusy { .. } => Kind::Busy,
             LogError::ReadOnly { .. } | LogError::Replica { .. } => Kind::ReadOnly,
             LogError::Forked { .. } => Kind::Misuse,
             LogError::Corrupt { .. } => Kind::Corrupt,

@@ -27,16 +27,18 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use maniac_base::{LittleEndian, StoreId, Version};
-use maniac_disk::{CUTS, Disk, HEAD_BYTES, HeadWords, Open, SLOTS, Slot, Words};
+use maniac_disk::{
+    CUTS, Disk, HEAD_BYTES, HOLDERS, HeadWords, HolderSlot, Open, SLOTS, Slot, Words,
+};
 
 use crate::claims::{Claims, SharedFile};
 use crate::error::LogError;
 
 const MAGIC: u64 = u64::from_le_bytes(*b"MANIHEAD");
 /// The version of the layout and of its protocol.
-const FORMAT: u64 = 10;
+const FORMAT: u64 = 12;
 /// The same layout for a cluster's log. Its number keeps builds without cluster support out.
-const REPLICA_FORMAT: u64 = 11;
+const REPLICA_FORMAT: u64 = 13;
 /// The length of the leading words, which have the same meaning in every format.
 const COMMON_BYTES: usize = 112;
 /// Bits of the word `appending`.
@@ -403,6 +405,28 @@ impl Head {
         &self.words().slots.0[n]
     }
 
+    /// Returns the slots that describe the holders of write locks.
+    pub fn holders(&self) -> &[HolderSlot; HOLDERS] {
+        &self.words().holders
+    }
+
+    /// Returns true if a leader with a quorum has recently confirmed this node's visible version.
+    pub fn is_current(&self) -> bool {
+        self.disk.monotonic_ns() < self.words().current_until.load(SeqCst)
+    }
+
+    /// Makes [`Head::is_current`] true until a time of the monotonic clock, in nanoseconds, and
+    /// wakes the readers that wait for that. 0 withdraws the confirmation.
+    pub fn set_current_until(&self, deadline_ns: u64) {
+        let was_current = self.is_current();
+        self.writable_words()
+            .current_until
+            .store(deadline_ns, SeqCst);
+        if !was_current {
+            self.notify();
+        }
+    }
+
     /// Returns true if the log belongs to a cluster.
     pub fn is_replica(&self) -> bool {
         self.words().format.load(SeqCst) == REPLICA_FORMAT
@@ -441,6 +465,11 @@ impl Head {
     /// Wakes the writer that sleeps in `slot`.
     pub fn wake(&self, slot: &Slot) {
         self.disk.wake(&slot.state, 1);
+    }
+
+    /// Returns how many fsyncs have begun under the sync lock.
+    pub(crate) fn syncs(&self) -> u32 {
+        self.words().syncs.load(SeqCst)
     }
 
     /// Records the start of an fsync that covers all entries up to `version`.

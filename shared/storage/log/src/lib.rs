@@ -37,6 +37,7 @@ mod shorten;
 mod sync;
 mod tail;
 
+pub use appender::BusyHandler;
 pub use compress::{ClosedSegment, SegmentCompressor};
 pub use compressed::footer::Footer;
 pub use copy::{CLOCK_TOLERANCE_MS, EntryCopy};

@@ -17,6 +17,8 @@ pub enum LockName {
     Alive(u32),
     /// Held by the process that is syncing the log.
     Sync,
+    /// Held by a process that syncs the log while the holder of `Sync` makes no progress.
+    SpareSync,
     /// Shared by all processes that have the store open for writing.
     Open,
     /// Held while reading or changing `KEY` or the key slots.
@@ -41,6 +43,7 @@ impl LockName {
             LockName::Keys => 5,
             LockName::Compress => 10,
             LockName::Purge => 11,
+            LockName::SpareSync => 16,
             LockName::KeySlot(n) => (1 << 41) + n,
             LockName::Other(byte) => byte,
         }

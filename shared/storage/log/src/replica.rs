@@ -13,7 +13,7 @@ use crate::entry::Header;
 use crate::error::LogError;
 use crate::files::LogFiles;
 use crate::head::{Head, LogEnd};
-use crate::replica_state::{ReplicaState, joining_path};
+use crate::replica_state::{ReplicaState, fenced_path, joining_path};
 use crate::segment::{HEADER, sync_dir};
 use crate::sync::Syncer;
 use crate::tail::{AppendedRange, SMALL, end_of, zero};
@@ -85,6 +85,35 @@ impl<'a> ReplicaLog<'a> {
             }
             Ok(())
         })
+    }
+
+    /// Makes a standalone log refuse all further commits, also after a restart, because it is in
+    /// the place of a cluster's node and has other data. Its entries stay readable.
+    ///
+    /// # Errors
+    /// `ReadOnly` or `Forked` if this process may not write; `Io` if a file operation fails.
+    pub fn fence(&self) -> Result<(), LogError> {
+        if self.head.is_replica() {
+            return Ok(());
+        }
+        let disk = &**self.files.disk();
+        let path = fenced_path(self.files.path());
+        self.appender.with_lock(|tail| {
+            tail.repair()?;
+            self.syncer
+                .publish_up_to(self.head.written(), self.head.truncations())?;
+            replace_whole(disk, &path, |file| file.sync_all())
+                .map_err(LogError::io(&path, "write"))?;
+            sync_dir(disk, self.files.path())?;
+            self.head.set_replica();
+            Ok(())
+        })
+    }
+
+    /// Returns true after `fence`, unless the store has founded a cluster of its own since.
+    pub fn is_fenced(&self) -> bool {
+        let (disk, path) = (&**self.files.disk(), self.files.path());
+        disk.stat(&fenced_path(path)).is_ok() && !ReplicaState::is_at(disk, path)
     }
 
     /// Returns true between `begin_join` and `end_join`.

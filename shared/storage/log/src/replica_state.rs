@@ -101,6 +101,11 @@ pub(crate) fn joining_path(store: &Path) -> PathBuf {
     store.join("JOINING")
 }
 
+/// Returns the path of the empty file that marks a store with data from outside its cluster.
+pub(crate) fn fenced_path(store: &Path) -> PathBuf {
+    store.join("FENCED")
+}
+
 impl ReplicaState {
     pub(crate) fn is_at(disk: &dyn Disk, store: &Path) -> bool {
         disk.stat(&path_of(store)).is_ok()

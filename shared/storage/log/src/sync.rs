@@ -18,6 +18,8 @@ use crate::segment::{self, Segment};
 const FLUSH_INTERVAL: Duration = Duration::from_millis(900);
 /// The time after which a waiter checks on another process's fsync without being woken.
 const SYNC_TIMEOUT: Duration = Duration::from_millis(5);
+/// Another process's fsync counts as stalled after this time. That process may be suspended.
+const STALLED_SYNC: Duration = Duration::from_secs(1);
 
 /// Makes written entries durable, with one fsync for all threads and processes that wait.
 pub struct Syncer {
@@ -32,6 +34,16 @@ pub struct Syncer {
     done: Condvar,
     /// The cached active segment. After a truncation, its name may belong to another file.
     active: Mutex<Option<(TruncationCount, Arc<Segment>)>>,
+    /// The fsync of another process for which this one has last waited.
+    awaited: Mutex<Option<AwaitedSync>>,
+}
+
+#[derive(Clone, Copy)]
+struct AwaitedSync {
+    /// The value of `Head::syncs`.
+    number: u32,
+    /// The time of the first wait, by the monotonic clock.
+    since_ns: u64,
 }
 
 #[derive(Default)]
@@ -53,6 +65,7 @@ impl Syncer {
             sync_ns: AtomicU64::new(u64::MAX),
             done: Condvar::default(),
             active: Mutex::default(),
+            awaited: Mutex::default(),
         }
     }
 
@@ -160,6 +173,12 @@ impl Syncer {
     fn sync_for_all(&self, version: Version, truncations: TruncationCount) -> Result<(), LogError> {
         let lock = self.sync_lock()?;
         if !lock.try_lock(LockName::Sync)? {
+            if self.is_other_sync_stalled() && lock.try_lock(LockName::SpareSync)? {
+                let outcome = self.sync_up_to(self.head.written());
+                lock.unlock(LockName::SpareSync);
+                self.head.notify_synced();
+                return outcome;
+            }
             // The timeout is needed because that process may die without waking its waiters.
             let done = || {
                 self.is_durable(version, truncations).unwrap_or(true) || self.head.sync_has_failed()
@@ -178,13 +197,32 @@ impl Syncer {
         outcome
     }
 
+    /// Returns true if no fsync has begun under the lock since this process began to wait, and that
+    /// was long ago.
+    fn is_other_sync_stalled(&self) -> bool {
+        let number = self.head.syncs();
+        let now_ns = self.files.disk().monotonic_ns();
+        let mut awaited = self.awaited.lock();
+        awaited.take_if(|awaited| awaited.number != number);
+        let awaited = awaited.get_or_insert(AwaitedSync {
+            number,
+            since_ns: now_ns,
+        });
+        Duration::from_nanos(now_ns - awaited.since_ns) >= STALLED_SYNC
+    }
+
     fn sync_written(&self, version: Version, truncations: TruncationCount) -> Result<(), LogError> {
         if self.is_durable(version, truncations)? || self.head.sync_has_failed() {
             return Ok(());
         }
-        // Earlier segments were synced when they were closed.
         let written = self.head.written();
         self.head.begin_sync(written);
+        self.sync_up_to(written)
+    }
+
+    /// The caller has read `written` while it holds a lock that excludes truncations.
+    fn sync_up_to(&self, written: Version) -> Result<(), LogError> {
+        // Earlier segments were synced when they were closed.
         let segment = self.active_segment()?;
         let started = self.files.disk().monotonic_ns();
         self.sync_segment(&segment)?;
@@ -223,11 +261,13 @@ impl Syncer {
         drop(state);
         let leading = SyncLeader(self);
         lock.lock(LockName::Sync)?;
-        Ok(SyncsStopped {
+        let stopped = SyncsStopped {
             head: &self.head,
             lock,
             _leading: leading,
-        })
+        };
+        lock.lock(LockName::SpareSync)?;
+        Ok(stopped)
     }
 
     /// Syncs a segment, and records a failure in `HEAD`. Linux marks the pages clean even after a
@@ -283,6 +323,7 @@ pub struct SyncsStopped<'a> {
 
 impl Drop for SyncsStopped<'_> {
     fn drop(&mut self) {
+        self.lock.unlock(LockName::SpareSync);
         self.lock.unlock(LockName::Sync);
         self.head.notify_synced();
     }

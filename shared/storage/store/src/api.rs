@@ -127,6 +127,21 @@ impl Store {
         durability: Durability,
         appended: &mut dyn FnMut(&[Version], TruncationCount),
     ) -> Result<Vec<Version>, StoreError> {
+        self.commit_with_busy_handler(commits, durability, &|| false, appended)
+    }
+
+    /// Like [`Store::commit`], which waits some seconds for the log's append lock, but also waits
+    /// as long as `busy_handler` returns true.
+    ///
+    /// # Errors
+    /// As for [`Store::commit`].
+    pub fn commit_with_busy_handler(
+        self: &Arc<Self>,
+        commits: &[Commit<'_>],
+        durability: Durability,
+        busy_handler: maniac_log::BusyHandler<'_>,
+        appended: &mut dyn FnMut(&[Version], TruncationCount),
+    ) -> Result<Vec<Version>, StoreError> {
         let size = |commit: &Commit<'_>| commit.transaction.page_size() as u32;
         if let Some(other) = commits
             .iter()
@@ -136,6 +151,10 @@ impl Store {
                 store: size(&commits[0]),
                 asked: size(other),
             });
+        }
+        if commits.iter().any(|commit| commit.payload.fast_forward) {
+            // Only the newest checkpoint knows whether it has kept the source's version.
+            self.epochs().switch_if_outdated()?;
         }
         let bulk = match commits {
             [commit] if !commit.payload.fast_forward => commit.transaction.checkpoint()?,
@@ -155,8 +174,11 @@ impl Store {
                 .map(|n| Version(first.0 + n))
                 .collect::<SmallVec<[_; 1]>>()
         };
-        let outcome =
-            Appender::new(self).append(durability, requests, &mut |first, truncations| {
+        let outcome = Appender::new(self).append(
+            durability,
+            requests,
+            busy_handler,
+            &mut |first, truncations| {
                 appended(&versions(first), truncations);
                 // An early release helps only if this commit waits for an fsync or for other nodes.
                 // The next writer cannot build on a fast-forward before it is visible.
@@ -174,7 +196,8 @@ impl Store {
                             .release_early(commit.transaction.base(), prepare);
                     }
                 }
-            });
+            },
+        );
         commits
             .iter()
             .for_each(|commit| commit.lock.finish_commit());

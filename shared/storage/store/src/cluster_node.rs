@@ -97,6 +97,37 @@ impl<'a> ClusterNode<'a> {
             .map_or(Ok(()), |cluster| cluster.check_contact(self.store))
     }
 
+    /// Returns true if the store is standalone, or if its node runs and has applied a version that
+    /// a leader with a quorum confirmed a few seconds ago at most. It sends no request.
+    pub fn is_current(&self) -> bool {
+        !self.log.is_replica() || self.log.head().is_current()
+    }
+
+    /// Waits until the node [is current](ClusterNode::is_current). This works in a process that
+    /// cannot reach the node, but the error has no reason.
+    ///
+    /// # Errors
+    /// `Cluster` after the timeout.
+    pub fn check_current(&self, timeout: Duration) -> Result<(), StoreError> {
+        if self.store.wait_until(Some(timeout), || self.is_current())? {
+            return Ok(());
+        }
+        Err(StoreError::Cluster {
+            reason: format!(
+                "{} may be behind its cluster, because its node does not run or has not caught up with a leader: \
+                 see `maniac status`",
+                self.log.path().display()
+            ),
+        })
+    }
+
+    /// Returns true if the store's node runs, or if a service is expected to start it.
+    pub fn is_expected(&self) -> bool {
+        self.store
+            .cluster()
+            .is_some_and(|cluster| cluster.is_node_expected(self.store))
+    }
+
     /// Checks that the head is known to include all acknowledged commits.
     ///
     /// # Errors

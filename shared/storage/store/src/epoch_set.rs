@@ -1,9 +1,9 @@
 //! Keeps the current epoch up to date, and finds the epoch for a version or a time.
 
 use std::num::NonZeroUsize;
-use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, Weak};
 
 use lru::LruCache;
 use maniac_base::{BranchId, Version};
@@ -25,6 +25,12 @@ use crate::version_ref::{VersionRef, time_text};
 const MAX_LISTED_BRANCHES: usize = 50;
 const CACHED_EPOCHS: NonZeroUsize = NonZeroUsize::new(8).expect("not zero");
 
+/// A cache of snapshots. A snapshot keeps the files of its checkpoint open, even deleted ones.
+pub trait SnapshotHolder: Send + Sync {
+    /// Drops the cached snapshots that predate the newest checkpoint. Any thread may call it.
+    fn release_outdated(&self);
+}
+
 /// The in-memory view of a log: the current epoch, and a cache of earlier ones.
 ///
 /// The current epoch is only replaced by one that has read at least as far, so a process never goes
@@ -41,6 +47,7 @@ pub(crate) struct EpochSet {
     poll_interval: u64,
     /// The version at the last such check.
     last_polled: AtomicU64,
+    holders: Mutex<Vec<Weak<dyn SnapshotHolder>>>,
 }
 
 impl EpochSet {
@@ -53,6 +60,7 @@ impl EpochSet {
             archive: Archive::default(),
             poll_interval,
             last_polled: AtomicU64::new(0),
+            holders: Mutex::default(),
         })
     }
 
@@ -175,13 +183,33 @@ impl EpochSet {
             if is_repacked {
                 self.clear_past();
             }
-            self.evict_pruned();
+            self.release_outdated();
         }
         Ok(())
     }
 
-    /// Evicts the cached epochs whose log has been pruned, because their open files occupy the disk.
-    /// An epoch that a snapshot holds stays, since evicting it would close nothing.
+    pub fn register_holder(&self, holder: Weak<dyn SnapshotHolder>) {
+        let mut holders = self.holders.lock();
+        holders.retain(|other| other.strong_count() > 0);
+        holders.push(holder);
+    }
+
+    /// Closes the files that only caches of earlier epochs keep open.
+    pub fn release_outdated(&self) {
+        let holders: Vec<_> = self
+            .holders
+            .lock()
+            .iter()
+            .filter_map(Weak::upgrade)
+            .collect();
+        for holder in holders {
+            holder.release_outdated();
+        }
+        self.evict_pruned();
+    }
+
+    /// Evicts the cached epochs whose log has been pruned, because their open files occupy the
+    /// disk. An epoch that a snapshot holds stays, since evicting it would close nothing.
     fn evict_pruned(&self) {
         let mut past = self.past.lock();
         // After a failure, the next checkpoint tries again.

@@ -111,7 +111,7 @@ pub enum StoreError {
     /// The checkpoint that holds the pages of a bulk transaction is missing or unreadable.
     #[error(
         "the pages of version {version} of {path} are in checkpoint {checkpoint}, which is missing or corrupt. Run \
-         maniac verify, and restore its files from a backup"
+         maniac fsck, and restore its files from a backup"
     )]
     MissingCheckpoint {
         path: PathBuf,
@@ -147,8 +147,21 @@ pub enum StoreError {
         reason: String,
     },
     /// Another connection writes to this branch; try again when it is done.
-    #[error("another connection is writing to branch \"{branch}\"")]
-    Busy { branch: String },
+    #[error("another connection is writing to branch \"{branch}\"{}", holder.as_ref().map_or(String::new(), |holder| format!(": {holder}")))]
+    Busy {
+        branch: String,
+        holder: Option<String>,
+    },
+    /// No leader with a quorum has recently confirmed the node's state, so a read might be old.
+    #[error(
+        "{path} may be behind its cluster, so only PRAGMA maniac_read = 'local' can read it: {reason}"
+    )]
+    NotCurrent {
+        path: PathBuf,
+        reason: String,
+        /// True if the node cannot catch up until a person starts or replaces it.
+        is_final: bool,
+    },
     /// The cluster cannot grant a write lease; retry when it has a leader.
     #[error(
         "nothing was committed, since the cluster granted no write lock ({reason}): try again later, or wait with \
@@ -285,7 +298,7 @@ impl StoreError {
             | StoreError::PageSize { .. }
             | StoreError::BadTarget { .. }
             | StoreError::BadNode { .. } => Kind::Input,
-            StoreError::Unconfirmed { .. } => Kind::Unavailable,
+            StoreError::Unconfirmed { .. } | StoreError::NotCurrent { .. } => Kind::Unavailable,
             StoreError::BadBackup { .. } | StoreError::MissingCheckpoint { .. } => Kind::Corrupt,
             StoreError::Busy { .. }
             | StoreError::NoLeader { .. }

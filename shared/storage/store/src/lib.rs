@@ -47,6 +47,7 @@ mod lock;
 mod manifests;
 mod open;
 mod open_state;
+mod outdated_files;
 mod permissions;
 mod rebuild;
 mod refs;
@@ -79,6 +80,7 @@ pub use checkpoint::rebase::Rebaser;
 pub use cluster_node::{BaseState, ClusterNode, Stages};
 pub use commit::appender::Appender;
 pub use commit::encode::{Commit, Payload};
+pub use commit::holders::{LockHolder, NodeName};
 pub use commit::id::{CommitId, PendingCommit};
 pub use commit::lease_wait::LeaseAttempt;
 pub use commit::transaction::{Transaction, VerifiedPages};
@@ -86,6 +88,7 @@ pub use commit::write_lock::{WRITERS_PER_ROUND, WriteLock};
 pub use commit::write_queue::QueueTicket;
 pub use corruption_marker::CorruptionMarker;
 pub use entries::{Entries, Entry, Unreadable};
+pub use epoch_set::SnapshotHolder;
 pub use error::StoreError;
 pub use followed_file::FollowedFile;
 pub use fsck::{Fsck, FsckIssue, fsck};
@@ -97,7 +100,8 @@ pub use lock::{Task, TaskLock};
 pub use maniac_chunk::{Compression, Method};
 pub use maniac_crypto::{GivenKey, KeyChoice, MasterKey, set_process_key};
 pub use maniac_log::{
-    Durability, EntryKind, FORMAT, HeadFingerprint, Header, LogError, StoreId, TruncationCount,
+    BusyHandler, Durability, EntryKind, FORMAT, HeadFingerprint, Header, LogError, StoreId,
+    TruncationCount,
 };
 pub use open::OpenOptions;
 pub use permissions::Permissions;

@@ -18,6 +18,7 @@ use crate::idle;
 use crate::key_rotation::KeyRotation;
 use crate::limits::Limits;
 use crate::open_state::OpenState;
+use crate::outdated_files;
 use crate::replication::install::{finish_interrupted_install, publish_checkpoint};
 use crate::replication::partial::{ORIGIN, PartialDiskOpener, disk_at};
 use crate::scheduler::ReencryptionScheduler;
@@ -42,7 +43,8 @@ pub struct OpenOptions {
     /// fails with `PartlyDownloaded`.
     pub partial_disk: Option<PartialDiskOpener>,
     /// Keep the store's files and indexes for two seconds after it is dropped, so that opening it
-    /// again is cheap. This is ignored for read-only, partly downloaded and clustered stores.
+    /// again is cheap, unless it is read-only, partly downloaded or clustered. While it is open but
+    /// unused, close the files that other processes delete.
     pub stays_idle: bool,
 }
 
@@ -98,6 +100,9 @@ impl Store {
         };
         if options.stays_idle && store.is_writable() && Os.stat(&path.join(ORIGIN)).is_err() {
             store.stay_idle_in(identity);
+        }
+        if options.stays_idle {
+            outdated_files::watch(&store);
         }
         open.insert(identity, Arc::downgrade(&store));
         Ok(store)
@@ -180,14 +185,20 @@ impl Store {
         Store::open_with(self.path(), options, &key_choice(self.log()))
     }
 
-    /// If this was an empty store that has joined a cluster since, opens the store that replaced it.
+    /// If this was an empty store that has joined a cluster since, opens the store that replaced
+    /// it.
     ///
     /// # Errors
     /// As for [`Store::open_with`].
     pub fn replacement(&self) -> Result<Option<Arc<Store>>, StoreError> {
-        (self.last_written() == Version(0) && self.is_replica() && !self.is_in_place())
+        self.is_empty_and_replaced()
             .then(|| self.reopen())
             .transpose()
+    }
+
+    /// Returns true if this was an empty store that has joined a cluster since.
+    pub fn is_empty_and_replaced(&self) -> bool {
+        self.last_written() == Version(0) && self.is_replica() && !self.is_in_place()
     }
 
     pub(crate) fn from_log(log: Arc<Log>, options: OpenOptions) -> Result<Arc<Store>, StoreError> {
@@ -251,6 +262,9 @@ fn open_directory(
     path: &Path,
     options: OpenOptions,
 ) -> Result<(u64, u64), StoreError> {
+    if options.create {
+        remove_placeholder(&**disk, path)?;
+    }
     let stat = match disk.stat(path) {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound && options.create => {
             disk.create_directory_for(path, process_access())
@@ -267,6 +281,10 @@ fn open_directory(
                 path: path.to_owned(),
             })
         }
+        Ok(stat) if stat.length == 0 => Err(not_a_store(
+            path,
+            "it is an empty file, and a store is a directory. Delete the file, and open the path with mode=rwc",
+        )),
         Ok(_) => Err(not_a_store(
             path,
             "it is a file, and a store is a directory",
@@ -275,6 +293,30 @@ fn open_directory(
             path: path.to_owned(),
         }),
         Err(error) => Err(StoreError::io(path, "look at")(error)),
+    }
+}
+
+/// Removes an empty file that a framework has created in the place of a new store.
+///
+/// A plain SQLite connection that has the file open would lose its commits. So the name must be
+/// that of a store, and no journal may show that such a connection is writing.
+fn remove_placeholder(disk: &dyn Disk, path: &Path) -> Result<(), StoreError> {
+    let is_empty_file = || {
+        disk.stat(path)
+            .is_ok_and(|stat| !stat.is_directory && stat.length == 0)
+    };
+    let is_placeholder = path
+        .extension()
+        .is_some_and(|extension| extension == "maniac")
+        && is_empty_file()
+        && disk.stat(&path.with_extension("maniac-journal")).is_err();
+    if !is_placeholder {
+        return Ok(());
+    }
+    match disk.remove(path) {
+        Err(error) if is_empty_file() => Err(StoreError::io(path, "remove the empty file")(error)),
+        // Another opener may have been first. Its directory cannot be removed by this call.
+        _ => Ok(()),
     }
 }
 

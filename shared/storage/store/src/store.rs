@@ -2,7 +2,7 @@
 
 use std::any::Any;
 use std::path::Path;
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use maniac_base::{BranchId, StoreId, Version};
@@ -10,10 +10,11 @@ use maniac_disk::Disk;
 use maniac_log::{Durability, EntryCopy, Log, LogError, TruncationCount};
 
 use crate::commit::clock::CommitClock;
+use crate::commit::holders::{LockHolder, live_holders};
 use crate::commit::pending::PendingCommits;
 use crate::compression_scheduler::CompressionScheduler;
 use crate::corruption_marker::CorruptionMarker;
-use crate::epoch_set::EpochSet;
+use crate::epoch_set::{EpochSet, SnapshotHolder};
 use crate::error::StoreError;
 use crate::idle::{self, DirectoryId};
 use crate::limits::Limits;
@@ -89,6 +90,25 @@ pub trait Cluster: Any + Send + Sync {
     /// # Errors
     /// Fails if the cluster does not confirm that in time.
     fn read_within(&self, store: &Arc<Store>, age: Duration) -> Result<(), StoreError>;
+
+    /// Waits until a node [is current](crate::ClusterNode::is_current), at most for the time that
+    /// an election may take. A read replica has its own bound, and does not wait.
+    ///
+    /// # Errors
+    /// `NotCurrent` with the reason, or `Cluster` if the store was deleted or replaced.
+    fn wait_until_current(&self, _: &Arc<Store>) -> Result<(), StoreError> {
+        Ok(())
+    }
+
+    /// Returns true if the node runs, or if a service is expected to start it.
+    fn is_node_expected(&self, _: &Store) -> bool {
+        false
+    }
+
+    /// Returns the process on another node that holds the write lock of a branch, if it is known.
+    fn lease_holder(&self, _: &Store, _: BranchId) -> Option<LockHolder> {
+        None
+    }
 
     /// Checks, without waiting, that a read replica is in contact with its cluster.
     ///
@@ -381,6 +401,20 @@ impl Store {
     /// `Log` if an entry cannot be read or is corrupt.
     pub fn refresh(&self) -> Result<Version, StoreError> {
         self.state.epochs.refresh()
+    }
+
+    /// Returns the processes on this machine that hold write locks, ordered by branch. If more than
+    /// 32 branches are locked, some are missing.
+    ///
+    /// # Errors
+    /// `Log` if the lock file cannot be queried.
+    pub fn lock_holders(&self) -> Result<Vec<LockHolder>, StoreError> {
+        live_holders(&self.state.log)
+    }
+
+    /// Registers a cache of snapshots, which is asked to release them after each checkpoint.
+    pub fn register_snapshot_holder(&self, holder: Weak<dyn SnapshotHolder>) {
+        self.state.epochs.register_holder(holder);
     }
 
     /// Returns how much history the store keeps.

@@ -19,7 +19,7 @@ use super::Raft;
 use super::commit_error::{CommitError, NO_LEADER, NO_QUORUM, REFUSED, not_a_member};
 use super::election_hold::{ElectionHold, LARGE_ENTRY};
 use super::peer::{Peers, is_unanswered, unavailable};
-use super::proto::{Empty, HeadResponse, MemberState};
+use super::proto::{Empty, HeadResponse, MemberState, WriteLockState};
 use super::reachability::Reachability;
 use crate::health::Health;
 use crate::leader::proposals::Proposals;
@@ -275,6 +275,24 @@ impl Proposer {
         .await
     }
 
+    /// Returns the leader's committed version, confirmed by a quorum, for the node's own regular
+    /// check.
+    pub async fn confirmed_head(&self) -> Result<Version, Status> {
+        let (leader, address) = self
+            .leader()
+            .ok_or_else(|| Status::unavailable(NO_LEADER))?;
+        self.check_member()?;
+        let head = if leader == self.id {
+            self.head(true).await?
+        } else {
+            // The leader stops batching after `Head`, because it assumes that a client is waiting.
+            let peer = self.peers.at(leader, &address)?;
+            self.while_leads(leader, &address, peer.leader_head(true, REQUEST_TIMEOUT))
+                .await?
+        };
+        Ok(Version(head.version))
+    }
+
     /// Returns the committed version if this node is the leader. Unless `confirmed`, it relies on
     /// the leader lease. A confirmed read also waits for entries that were acknowledged early.
     pub async fn head(&self, confirmed: bool) -> Result<HeadResponse, Status> {
@@ -356,7 +374,7 @@ impl Proposer {
             MemberState {
                 problem: report.as_ref().map_or_else(
                     || self.reachability.probe_error(*id),
-                    |report| report.problem(),
+                    |report| report.problem(&self.store),
                 ),
                 certificate_expiry: report.and_then(|report| report.certificate_expiry),
                 id: *id,
@@ -371,9 +389,32 @@ impl Proposer {
                 },
                 silent_ms: silence.map(|silence| silence.as_millis() as u64),
                 is_unreachable: self.reachability.is_unreachable(*id),
+                name: None,
+                write_locks: Vec::new(),
             }
         };
         membership.nodes().map(state).collect()
+    }
+
+    /// Like `nodes`, with the write locks that this node holds, and those that the others held at
+    /// the last probe.
+    pub fn nodes_with_locks(&self) -> Vec<MemberState> {
+        let mut nodes = self.nodes();
+        for node in &mut nodes {
+            if !node.is_here {
+                node.write_locks = self.reachability.write_locks_of(node.id);
+                continue;
+            }
+            // The locks are only a hint for the operator, and must not make a probe fail.
+            for holder in self.store.lock_holders().unwrap_or_default() {
+                node.write_locks.push(WriteLockState {
+                    branch: holder.branch.0,
+                    process: holder.process,
+                    held_ms: holder.held_for.as_millis() as u64,
+                });
+            }
+        }
+        nodes
     }
 
     /// Checks that every node has, or will receive, a version of a branch. A node that started from

@@ -289,7 +289,7 @@ pub struct Candidate {
     pub key_id: ::core::option::Option<::prost::alloc::string::String>,
 }
 /// A member of the cluster, as the responding node sees it.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct MemberState {
     /// The node id.
@@ -324,6 +324,26 @@ pub struct MemberState {
     /// When the certificate of the responding node expires, in seconds since the Unix epoch.
     #[prost(uint64, optional, tag = "10")]
     pub certificate_expiry: ::core::option::Option<u64>,
+    /// The member's name in the setting `members`. Nodes do not send it; each looks it up itself.
+    #[prost(string, optional, tag = "11")]
+    pub name: ::core::option::Option<::prost::alloc::string::String>,
+    /// The write locks of the member's processes. For another member than the responding one, they
+    /// are those of its last answer to a probe.
+    #[prost(message, repeated, tag = "12")]
+    pub write_locks: ::prost::alloc::vec::Vec<WriteLockState>,
+}
+/// A process that holds the write lock of a branch.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct WriteLockState {
+    #[prost(uint32, tag = "1")]
+    pub branch: u32,
+    /// The process id.
+    #[prost(uint32, tag = "2")]
+    pub process: u32,
+    /// The time for which the process had held the lock when its node reported it.
+    #[prost(uint64, tag = "3")]
+    pub held_ms: u64,
 }
 /// The members of the cluster, ordered by id.
 #[derive(Clone, PartialEq, ::prost::Message)]

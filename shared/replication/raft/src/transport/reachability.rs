@@ -12,7 +12,7 @@ use futures_util::future::join_all;
 use parking_lot::Mutex;
 
 use super::peer::Peers;
-use super::proto::MemberState;
+use super::proto::{MemberState, WriteLockState};
 use super::{KEEPALIVE_INTERVAL, PEER_TIMEOUT};
 
 /// The members as each node that has answered sees them, by that node's id.
@@ -33,6 +33,8 @@ pub struct Reachability {
     rounds_isolated: AtomicU64,
     /// The slowest answer in each of the last two rounds.
     round_trips: Mutex<[Duration; 2]>,
+    /// The write locks of each node that has answered.
+    write_locks: Mutex<BTreeMap<u64, Vec<WriteLockState>>>,
 }
 
 impl Reachability {
@@ -50,6 +52,14 @@ impl Reachability {
             .lock()
             .into_iter()
             .min()
+            .unwrap_or_default()
+    }
+
+    pub fn write_locks_of(&self, node: u64) -> Vec<WriteLockState> {
+        self.write_locks
+            .lock()
+            .get(&node)
+            .cloned()
             .unwrap_or_default()
     }
 
@@ -134,6 +144,10 @@ impl Reachability {
                 }
             }
             *self.unreachable.lock() = unreachable;
+            let own_rows = views.values().flatten().filter(|node| node.is_here);
+            *self.write_locks.lock() = own_rows
+                .map(|node| (node.id, node.write_locks.clone()))
+                .collect();
             let [_, previous] = *self.round_trips.lock();
             *self.round_trips.lock() = [previous, slowest];
             let misses_this = |id: &u64| {

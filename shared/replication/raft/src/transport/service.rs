@@ -328,7 +328,7 @@ impl node_server::Node for Handler {
 
     async fn nodes(self: Arc<Self>, _: Request<Empty>) -> Reply<MemberStates> {
         Ok(Response::new(MemberStates {
-            nodes: self.proposer.nodes(),
+            nodes: self.proposer.nodes_with_locks(),
         }))
     }
 

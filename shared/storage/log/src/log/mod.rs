@@ -12,7 +12,7 @@ use maniac_base::{StoreId, Version};
 use maniac_crypto::DataKeys;
 use maniac_disk::{Disk, File, Open};
 
-use crate::appender::Appender;
+use crate::appender::{Appender, BusyHandler};
 use crate::cipher::EntryCipher;
 use crate::claims::Claims;
 use crate::compress::SegmentCompressor;
@@ -244,6 +244,12 @@ impl Log {
         there.is_ok_and(|there| open.is_ok_and(|open| open.identity == there.identity))
     }
 
+    /// Closes the segment to which this process has last written, which may have been deleted
+    /// since. The next append opens the active one.
+    pub fn release_segment(&self) {
+        self.syncer.release_segment();
+    }
+
     /// Returns true if the log belongs to a cluster. This costs one atomic load.
     pub fn is_replica(&self) -> bool {
         self.head.is_replica()
@@ -279,14 +285,27 @@ impl Log {
     ///
     /// # Errors
     /// `ReadOnly` or `Forked` if this process may not write; `Io` if a file operation fails.
-    /// `Replica` if the log belongs to a cluster, or the error of `propose`. Nothing is appended
-    /// then.
+    /// `Replica` if the log belongs to a cluster, `AppendLockBusy` if another process holds the
+    /// lock for some seconds, or the error of `propose`. Nothing is appended then.
     pub fn append<'a, E: From<LogError>>(
         &self,
         durability: Durability,
         propose: impl FnOnce() -> Result<Proposal<'a>, E>,
     ) -> Result<AppendedRange, E> {
-        self.appender.with_lock(|tail| {
+        self.append_with_busy_handler(durability, &|| false, propose)
+    }
+
+    /// Like [`Log::append`], but also waits for the lock as long as `busy_handler` returns true.
+    ///
+    /// # Errors
+    /// As for [`Log::append`].
+    pub fn append_with_busy_handler<'a, E: From<LogError>>(
+        &self,
+        durability: Durability,
+        busy_handler: BusyHandler<'_>,
+        propose: impl FnOnce() -> Result<Proposal<'a>, E>,
+    ) -> Result<AppendedRange, E> {
+        self.appender.with_lock_or_busy(busy_handler, |tail| {
             if self.head.is_replica() {
                 return Err(LogError::Replica {
                     path: self.path().to_owned(),
@@ -348,7 +367,7 @@ impl Log {
     }
 
     /// Works like [`Log::with_appends_blocked`], but returns `None` if the log is read-only, if
-    /// another thread of this process is appending, or if `when` returns false.
+    /// another thread or process keeps the lock, or if `when` returns false.
     ///
     /// # Errors
     /// `Forked`, `Io`, or the error of either closure.

@@ -18,7 +18,7 @@ use crate::key::{self, Keys};
 use crate::lock::{LockFile, LockName};
 use crate::log::Log;
 use crate::recover::open_head;
-use crate::replica_state::{ReplicaState, joining_path};
+use crate::replica_state::{ReplicaState, fenced_path, joining_path};
 use crate::segment::{self, Segment};
 use crate::sync::Syncer;
 use crate::tail::Tail;
@@ -117,10 +117,11 @@ impl Log {
         }
         let head = open_head(&disk, &path, first.store, lock.as_ref(), &claims, data_keys)?;
         let is_joining = || head.written() == Version(0) && disk.stat(&joining_path(&path)).is_ok();
+        let is_fenced = || disk.stat(&fenced_path(&path)).is_ok();
         // A process may have been killed between writing `RAFT` and updating `HEAD`.
         if lock.is_some()
             && !head.is_replica()
-            && (ReplicaState::is_at(&*disk, &path) || is_joining())
+            && (ReplicaState::is_at(&*disk, &path) || is_joining() || is_fenced())
         {
             head.set_replica();
         }

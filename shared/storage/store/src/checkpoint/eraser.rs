@@ -96,7 +96,9 @@ impl<'a> Eraser<'a> {
     pub fn plan(&self) -> Result<ErasurePlan, StoreError> {
         let (head, first) = (self.epochs.refresh()?, self.first);
         if self.log.is_replica() {
-            return self.refuse("it is a node of a cluster. Call maniac_retain(0), and then maniac_gc() on each node");
+            return self.refuse("it is a node of a cluster, and each node has that history. Stop the applications, make a backup with \
+                 maniac_backup, erase the backup, and found the cluster again with it as the seed. The steps are in \
+                 docs/guides/cluster.md, under \"Change the key, or erase history\"",);
         } else if first > head {
             return self.refuse(format!("the newest version is {head}"));
         }

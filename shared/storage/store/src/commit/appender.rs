@@ -5,7 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use maniac_base::{BranchId, Version};
-use maniac_log::{Durability, EntryKind, LockName, Log, LogError, Proposal, TruncationCount};
+use maniac_log::{
+    BusyHandler, Durability, EntryKind, LockName, Log, LogError, Proposal, TruncationCount,
+};
 
 use crate::checkpoint::checkpointer::Checkpointer;
 use crate::cluster_node::ClusterNode;
@@ -46,12 +48,15 @@ impl<'a> Appender<'a> {
         &self,
         durability: Durability,
         requests: Vec<AppendRequest<'_>>,
+        busy_handler: BusyHandler<'_>,
         appended: &mut dyn FnMut(Version, TruncationCount),
     ) -> Result<Appended, StoreError> {
         if self.log.is_replica() {
             return ClusterAppender::new(self.store).append(durability, requests, appended);
         }
-        let written = self.log.append(durability, || self.propose(requests));
+        let written = self
+            .log
+            .append_with_busy_handler(durability, busy_handler, || self.propose(requests));
         let written =
             written.inspect_err(|error| Checkpointer::new(self.store).schedule_after(error))?;
         let first = written.start.version.next();
@@ -261,7 +266,7 @@ impl<'a> Appender<'a> {
                 draft,
             };
             let version = self
-                .append(Durability::Full, vec![request], &mut |_, _| ())?
+                .append(Durability::Full, vec![request], &|| false, &mut |_, _| ())?
                 .first;
             if !may_lose.get() || ClusterNode::new(self.store).took_effect(version)? {
                 return Ok(version);

@@ -5,6 +5,7 @@ pub mod bulk;
 pub mod clock;
 pub mod cluster_appender;
 pub mod encode;
+pub mod holders;
 pub mod id;
 pub mod lease_wait;
 pub mod pending;

@@ -8,6 +8,7 @@ use maniac_base::BranchId;
 use maniac_log::{LockFile, LogError};
 
 use crate::commit::appender::Appender;
+use crate::commit::holders::{HolderRecord, LockHolder, recorded_holders};
 use crate::commit::id::PendingCommit;
 use crate::commit::lease_wait::{LeaseAttempt, LeaseWait};
 use crate::commit::write_queue::{QueueTicket, Refusals, has_waiters};
@@ -40,6 +41,9 @@ pub struct WriteLock {
     /// The cluster-wide lease.
     lease: Cell<Option<Lease>>,
     lease_wait: LeaseWait,
+    /// The id of this process, which would cost a system call at each acquisition.
+    process: u32,
+    record: Cell<Option<HolderRecord>>,
 }
 
 impl WriteLock {
@@ -66,6 +70,8 @@ impl WriteLock {
             refusals: None,
             lease: Cell::default(),
             lease_wait: LeaseWait::default(),
+            process: std::process::id(),
+            record: Cell::default(),
         })
     }
 
@@ -78,7 +84,8 @@ impl WriteLock {
             return Ok(());
         }
         let (branch, _) = self.store.epochs().branch_name_and_head(self.branch)?;
-        Err(StoreError::Busy { branch })
+        let holder = self.holder().map(|holder| holder.to_string());
+        Err(StoreError::Busy { branch, holder })
     }
 
     /// Takes the lock, or returns false if another connection holds it or is ahead in the queue.
@@ -94,6 +101,10 @@ impl WriteLock {
             self.held.set(true);
             self.is_in_transaction = true;
             self.refusals = self.ticket.acquired();
+            // On a node, the lock may only be held to wait for the lease.
+            if !self.store.is_replica() {
+                self.record_holder();
+            }
         }
         if !self.held.get() {
             self.ticket.refused();
@@ -116,7 +127,33 @@ impl WriteLock {
         let request = |timeout, waited| cluster.lease(&self.store, self.branch, timeout, waited);
         self.lease
             .set(self.lease_wait.attempt(attempt, now, request)?);
-        Ok(self.lease.get_mut().is_some())
+        let has_lease = self.lease.get_mut().is_some();
+        if has_lease {
+            self.record_holder();
+        }
+        Ok(has_lease)
+    }
+
+    /// Returns the process that has kept this handle from the lock, if it is known. That of another
+    /// node is known only after a second or two.
+    pub fn holder(&self) -> Option<LockHolder> {
+        let mut local = recorded_holders(self.store.log()).into_iter();
+        if let Some(holder) = local.find(|holder| holder.branch == self.branch) {
+            return Some(holder);
+        }
+        let cluster = self.store.cluster().filter(|_| self.store.is_replica())?;
+        cluster.lease_holder(&self.store, self.branch)
+    }
+
+    fn record_holder(&self) {
+        let record = HolderRecord::write(self.store.log(), self.branch, self.process);
+        self.record.set(Some(record));
+    }
+
+    fn erase_holder(&self) {
+        if let Some(record) = self.record.take() {
+            record.erase(self.store.log());
+        }
     }
 
     /// Releases the lock and wakes the next writer. A forked child leaves the file lock alone,
@@ -124,6 +161,7 @@ impl WriteLock {
     pub fn release(&mut self) {
         self.handover_snapshot.set(None);
         if self.held.take() && self.store.check_process().is_ok() {
+            self.erase_holder();
             self.lease.set(None);
             self.file.unlock(writer(self.branch));
             self.ticket.released();
@@ -167,6 +205,7 @@ impl WriteLock {
             self.handover_snapshot.set(Some(snapshot));
             self.pending.set(!is_node);
             self.held.set(false);
+            self.erase_holder();
             self.lease.set(None);
             self.file.unlock(writer(self.branch));
 
@@ -194,6 +233,14 @@ impl WriteLock {
     pub(crate) fn finish_commit(&self) {
         if self.pending.take() {
             self.file.unlock(pending(self.branch));
+        }
+    }
+}
+
+impl Drop for WriteLock {
+    fn drop(&mut self) {
+        if self.store.check_process().is_ok() {
+            self.erase_holder();
         }
     }
 }

@@ -53,6 +53,20 @@ impl<'a> ReplicationTarget<'a> {
         }
     }
 
+    /// Waits through an election until the node [is current](crate::ClusterNode::is_current).
+    /// Returns at once if this process has no connection to a cluster.
+    ///
+    /// # Errors
+    /// The errors of [`Cluster::wait_until_current`](crate::Cluster::wait_until_current).
+    pub fn wait_until_current(&self) -> Result<(), StoreError> {
+        match self.store.cluster() {
+            Some(cluster) if !self.store.cluster_node().is_current() => {
+                cluster.wait_until_current(self.store)
+            }
+            _ => Ok(()),
+        }
+    }
+
     /// Drops cached history and looks for a newer checkpoint, after files may have been repaired.
     ///
     /// # Errors

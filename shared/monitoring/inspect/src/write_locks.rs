@@ -1,0 +1,47 @@
+//! `maniac_write_locks`: a row per open write transaction.
+
+use std::sync::Arc;
+
+use maniac_history::relations::{Field, Relation, Rows, Type};
+use maniac_store::{Store, StoreError};
+
+/// The declaration of `maniac_write_locks`.
+pub const WRITE_LOCKS: Relation = Relation {
+    name: "maniac_write_locks",
+    description: "Lists the processes that hold the write lock of a branch, on any node.",
+    columns: &[
+        ("branch", Type::Text),
+        ("node", Type::Integer),
+        ("node_name", Type::Text),
+        ("process_id", Type::Integer),
+        ("held_ms", Type::Integer),
+    ],
+};
+
+/// Returns the rows of `maniac_write_locks`. Outside a cluster, they have no node.
+///
+/// # Errors
+/// `Cluster` if the process that runs the node does not respond in time, and `Log` if a file cannot
+/// be read.
+pub fn write_locks(store: &Arc<Store>) -> Result<Rows, StoreError> {
+    let holders = maniac_cluster::lock_holders(store)?;
+    let branches = if holders.is_empty() {
+        Vec::new()
+    } else {
+        store.refs().all_branches()?
+    };
+    let rows = holders.into_iter().map(move |holder| {
+        // This node may not have received a new branch yet.
+        let branch = branches.iter().find(|branch| branch.id == holder.branch);
+        let node = holder.node.as_ref();
+        Ok(vec![
+            branch.map_or(Field::Null, |branch| Field::Text(branch.name.clone())),
+            node.map_or(Field::Null, |node| Field::Integer(node.id as i64)),
+            node.and_then(|node| node.name.clone())
+                .map_or(Field::Null, Field::Text),
+            Field::Integer(holder.process.into()),
+            Field::Integer(holder.held_for.as_millis() as i64),
+        ])
+    });
+    Ok(Box::new(rows))
+}

@@ -1,0 +1,187 @@
+//! Decides when a transaction on a cluster's node must wait until the node has caught up.
+//!
+//! SQLite takes a shared lock for three purposes, which need different answers from a node that may
+//! be behind. See docs/design/cluster.md#reads.
+//!
+//! ```text
+//!   a statement that reads     waits, and then fails
+//!   a statement that writes    waits once, and then is busy; its retries do not wait again
+//!   the load of the schema     waits once, and then continues: the statement may start the node
+//! ```
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use maniac_store::{Store, StoreError};
+
+/// A statement that runs again after a longer time than this is not a busy handler's retry.
+const MAX_RETRY_GAP: Duration = Duration::from_secs(1);
+
+/// How old the state may be that a transaction reads on a node. A standalone store ignores it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum ReadLevel {
+    /// Whatever the node has.
+    #[default]
+    Local,
+    /// The node must be current, which it confirms in the background.
+    Bounded,
+    /// The transaction sees everything that was committed this long ago. Zero is linearizable.
+    Within(Duration),
+}
+
+impl ReadLevel {
+    /// Waits until the store's node satisfies this level.
+    ///
+    /// # Errors
+    /// `NotCurrent` if that takes too long, and `Cluster` if the store was deleted or replaced.
+    pub fn catch_up(self, store: &Arc<Store>) -> Result<(), StoreError> {
+        match self {
+            ReadLevel::Local => Ok(()),
+            ReadLevel::Bounded => store.replication_target().wait_until_current(),
+            ReadLevel::Within(age) => store.replication_target().read_within(age),
+        }
+    }
+}
+
+/// The purpose for which the host asks for a lock.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LockPurpose {
+    /// No statement is running. The host loads the schema in order to compile one.
+    Schema,
+    /// A statement that only reads.
+    Read,
+    /// A statement that writes, identified by a hash of its text.
+    Write(u64),
+}
+
+/// The last failed attempt of a statement that writes.
+struct Refusal {
+    statement: u64,
+    at: Duration,
+    /// The reason why the node could not catch up, or `None` if the write lock was refused.
+    not_current: Option<String>,
+}
+
+/// A connection's read level, and what its earlier waits have found.
+#[derive(Default)]
+pub(crate) struct Freshness {
+    pub level: ReadLevel,
+    refusal: Option<Refusal>,
+    /// True if the transaction must still catch up, once it has the write lock.
+    is_deferred: bool,
+    /// True if the last wait has failed.
+    has_failed: bool,
+}
+
+impl Freshness {
+    /// Waits until the node satisfies the read level.
+    pub fn catch_up(&mut self, store: &Arc<Store>) -> Result<(), StoreError> {
+        let outcome = self.level.catch_up(store);
+        self.has_failed = outcome.is_err();
+        self.is_deferred = false;
+        outcome
+    }
+
+    /// Catches up before a transaction takes its snapshot, as far as its purpose needs that.
+    /// `is_woken` is true if the busy handler has just slept in the write queue.
+    pub fn before_snapshot(
+        &mut self,
+        store: &Arc<Store>,
+        purpose: &dyn Fn() -> LockPurpose,
+        is_woken: bool,
+    ) -> Result<(), StoreError> {
+        let is_satisfied = match self.level {
+            ReadLevel::Local => true,
+            ReadLevel::Bounded => store.cluster_node().is_current(),
+            ReadLevel::Within(_) => !store.is_replica(),
+        };
+        if is_satisfied {
+            self.has_failed = false;
+            self.is_deferred = false;
+            return Ok(());
+        }
+        match purpose() {
+            LockPurpose::Schema if self.level == ReadLevel::Bounded => {
+                if !self.has_failed && store.cluster_node().is_expected() {
+                    // The statement reports the failure, if it reads the database.
+                    drop(self.catch_up(store));
+                }
+                Ok(())
+            }
+            LockPurpose::Schema | LockPurpose::Read => self.catch_up(store),
+            LockPurpose::Write(statement) => self.before_write(store, statement, is_woken),
+        }
+    }
+
+    fn before_write(
+        &mut self,
+        store: &Arc<Store>,
+        statement: u64,
+        is_woken: bool,
+    ) -> Result<(), StoreError> {
+        let is_retry = |refusal: &Refusal| {
+            refusal.statement == statement && now(store) < refusal.at + MAX_RETRY_GAP
+        };
+        let reason = match self.refusal.take().filter(is_retry) {
+            Some(Refusal {
+                not_current: None, ..
+            }) => {
+                // A round trip here would outlast the writer's turn. If the queue has not woken it,
+                // the application may have started the statement again, so it catches up later.
+                self.is_deferred |= !is_woken;
+                return Ok(());
+            }
+            Some(Refusal {
+                not_current: Some(reason),
+                ..
+            }) if !store.cluster_node().is_current() => reason,
+            _ => match self.catch_up(store) {
+                Err(StoreError::NotCurrent {
+                    reason,
+                    is_final: false,
+                    ..
+                }) => reason,
+                outcome => return outcome,
+            },
+        };
+        self.refusal = Some(Refusal {
+            statement,
+            at: now(store),
+            not_current: Some(reason.clone()),
+        });
+        Err(StoreError::NoLeader { reason })
+    }
+
+    /// Records that a statement did not get the write lock, so that its retry is recognized.
+    pub fn record_refusal(&mut self, store: &Store, purpose: &dyn Fn() -> LockPurpose) {
+        if store.is_replica()
+            && let LockPurpose::Write(statement) = purpose()
+        {
+            self.refusal = Some(Refusal {
+                statement,
+                at: now(store),
+                not_current: None,
+            });
+        }
+    }
+
+    /// Completes a deferred catch-up under the write lock. Returns true if there was one.
+    pub fn after_write_lock(&mut self, store: &Arc<Store>) -> Result<bool, StoreError> {
+        self.refusal = None;
+        if !self.is_deferred {
+            return Ok(false);
+        }
+        match self.catch_up(store) {
+            Err(StoreError::NotCurrent {
+                reason,
+                is_final: false,
+                ..
+            }) => Err(StoreError::NoLeader { reason }),
+            outcome => outcome.map(|()| true),
+        }
+    }
+}
+
+fn now(store: &Store) -> Duration {
+    Duration::from_nanos(store.disk().monotonic_ns())
+}

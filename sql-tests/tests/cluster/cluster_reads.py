@@ -1,0 +1,282 @@
+"""What applications get from a node that is behind, replaced, or blocked by another one.
+
+Arguments: the SQLite extension, and the name of a case.
+"""
+
+import contextlib
+import os
+import pathlib
+import random
+import shutil
+import signal
+import sqlite3
+import subprocess
+import threading
+import time
+
+from example_cluster import NAMES, Cluster, await_problem, commit, open_node, problem, query, store
+from following import MANIAC, connect, duckdb, fails, maniac, maniac_json, run_case, value
+from polling import eventually
+from wide_network import Network
+
+#: The bound of a default read at the default election timeout, in seconds.
+BOUND = 4
+COUNTER = "SELECT n FROM counter"
+
+
+def found(**options):
+    cluster = Cluster(**options)
+    maniac("sql", store("a"), "--create", "CREATE TABLE counter(n); INSERT INTO counter VALUES (0)")
+    return cluster.start().await_health()
+
+
+def last_error(db):
+    return value(db, "SELECT maniac_last_error()")
+
+
+def restarted_node():
+    """A node never answers with the state at which it stopped, however soon it is back."""
+    cluster = found()
+    pooled = open_node("c")
+    for n in range(1, 4):
+        assert value(pooled, COUNTER) == n - 1
+        cluster.stop("c")
+        commit("a", f"UPDATE counter SET n = {n}")
+        commit("a", f"CREATE TABLE IF NOT EXISTS t{n}(x)")
+        query("a", f"SELECT maniac_branch_create('b{n}')")
+        cluster.start("c")
+        # The first use differs: a read, a statement on a new table, and the open of a new branch.
+        first_uses = [
+            (COUNTER, ""),
+            (f"SELECT n FROM counter LEFT JOIN t{n}", ""),
+            (COUNTER, f"&branch=b{n}"),
+        ]
+        assert query("c", *first_uses[n - 1]) == [(n,)]
+
+
+def without_a_quorum():
+    cluster = found()
+    [(version,)] = query("c", "SELECT maniac_head()")
+    db = open_node("c")
+    mirror = duckdb(f"CALL maniac_attach('{store('c')}')")
+    cluster.kill("a")
+    cluster.kill("b")
+    await_problem("c", "has not caught up")
+
+    fails(lambda: db.execute(COUNTER), "disk I/O error")
+    assert "may be behind" in last_error(db) and "maniac_read = 'local'" in last_error(db)
+    db.execute("PRAGMA busy_timeout = 300")
+    fails(lambda: db.execute("UPDATE counter SET n = 1"), "locked")
+    assert mirror("SELECT state, last_error LIKE '%may be behind%' FROM maniac_status()") == [
+        "Error,true"
+    ]
+
+    db.execute("PRAGMA maniac_read = 'local'")
+    assert value(db, COUNTER) == 0
+    assert query("c", COUNTER, f"&at={version}") == [(0,)]
+    assert len(maniac_json("cluster", "status", store("c"))) == 3
+    maniac("fsck", store("c"))
+    exported = subprocess.run(
+        [MANIAC, "export", store("c"), "copy.db"], capture_output=True, text=True, check=True
+    )
+    assert "may lack commits" in exported.stderr and value(connect("copy.db"), COUNTER) == 0
+    cluster.stop("c")
+    maniac("cluster", "recover", store("c"), "recovered.maniac")
+
+    # A writer with a long busy timeout waits through the outage.
+    db.executescript("PRAGMA maniac_read = 'bounded'; PRAGMA busy_timeout = 120000")
+    threading.Timer(7, cluster.start, ["ac"]).start()
+    db.execute("UPDATE counter SET n = 1")
+    assert mirror("CALL maniac_wait('shop'); FROM shop.counter")[-1].endswith("1")
+
+
+def reads_are_bounded():
+    """Under restarts, wipes and pauses, no default read lacks a commit that is older than the bound."""
+    seed = int(os.environ.get("MANIAC_SEED", 1))
+    cluster, dice = found(), random.Random(seed)
+    commits, reads, is_done = [], [], threading.Event()
+
+    def write():
+        while not is_done.wait(0.05):
+            with contextlib.suppress(sqlite3.Error):
+                [(n,)] = query(healthy[0], "UPDATE counter SET n = n + 1 RETURNING n")
+                commits.append((time.monotonic(), n))
+
+    def read(name):
+        db = None
+        while not is_done.wait(0.02):
+            began = time.monotonic()
+            try:
+                db = db or open_node(name)
+                reads.append((name, began, value(db, COUNTER)))
+            except sqlite3.Error:
+                db = None
+
+    healthy = NAMES
+    threads = [threading.Thread(target=write, daemon=True)]
+    threads += [threading.Thread(target=read, args=[name], daemon=True) for name in NAMES]
+    for thread in threads:
+        thread.start()
+    for fault in dice.sample(["stop", "kill", "wipe", "pause"], 4):
+        name = dice.choice(NAMES)
+        healthy = NAMES.replace(name, "")
+        if fault == "pause":
+            cluster.processes[name].send_signal(signal.SIGSTOP)
+        else:
+            getattr(cluster, fault)(name)
+        time.sleep(BOUND + 3)
+        if fault == "pause":
+            cluster.processes[name].send_signal(signal.SIGCONT)
+        else:
+            cluster.start(name)
+        cluster.await_health()
+    is_done.set()
+
+    assert len(commits) > 50 and {name for name, _, _ in reads} == set(NAMES)
+    for name, began, n in reads:
+        required = max((n for at, n in commits if at < began - BOUND), default=0)
+        assert n >= required, (
+            f"seed {seed}: {name} has read {n}, but {required} is older than the bound"
+        )
+
+
+def linearizable_writers():
+    """With 20 ms between the nodes and a steady writer on the leader, a follower gets its turns."""
+    network = Network()
+    network.round_trip.value = 0.02
+    cluster = found(network=network, election_timeout="3 seconds")
+    leader = cluster.leader()
+    is_done = threading.Event()
+
+    def write_steadily():
+        db = open_node(leader)
+        while not is_done.is_set():
+            db.execute("UPDATE counter SET n = n + 1")
+
+    threading.Thread(target=write_steadily, daemon=True).start()
+    db = open_node(NAMES.replace(leader, "")[0], "&maniac_read=linearizable")
+    for _ in range(10):
+        db.execute("INSERT INTO counter VALUES (0)")
+
+    # Some drivers poll in their own language instead of using SQLite's busy handler.
+    db.execute("PRAGMA busy_timeout = 0")
+    for _ in range(5):
+        eventually(
+            lambda: db.execute("INSERT INTO counter VALUES (0)"),
+            60,
+            0.001,
+            sqlite3.OperationalError,
+        )
+    is_done.set()
+
+    # A transaction that has read an older state still cannot write.
+    db.executescript("PRAGMA busy_timeout = 30000; BEGIN; SELECT * FROM counter")
+    commit(leader, "DELETE FROM counter")
+    fails(lambda: db.execute("INSERT INTO counter VALUES (0)"), "locked")
+    assert "no longer the head" in last_error(db) or "another connection" in last_error(db)
+
+
+def holder_on_another_node():
+    cluster = found(election_timeout="3 seconds")
+    for holder, blocked in "bc", "ab", "ca":
+        console, db = open_node(holder), open_node(blocked)
+        console.execute("BEGIN IMMEDIATE")
+        db.execute("PRAGMA busy_timeout = 100")
+        expected = f"process {os.getpid()} on node {holder} ("
+
+        def is_told(db=db, expected=expected):
+            fails(lambda: db.execute("UPDATE counter SET n = 1"), "locked")
+            return expected in last_error(db)
+
+        eventually(is_told)
+        eventually(
+            lambda blocked=blocked, expected=expected: expected in maniac("status", store(blocked))
+        )
+        assert "maniac_write_lock_held_seconds{" in cluster.get(holder, "/metrics")[1]
+        console.execute("ROLLBACK")
+        eventually(lambda blocked=blocked: query(blocked, "SELECT * FROM maniac_write_locks") == [])
+
+
+def members_by_name():
+    cluster = found(election_timeout="3 seconds")
+    follower = NAMES.replace(cluster.leader(), "")[0]
+    maniac("cluster", "transfer-leader", store("a"), follower)
+    assert cluster.leader() == follower
+    assert "its members are: " in maniac("cluster", "remove", store("a"), "d", code=1)
+    removed = NAMES.replace(follower, "")[0]
+    maniac("cluster", "remove", store(follower), removed)
+    names = query(follower, "SELECT name FROM maniac_cluster ORDER BY 1")
+    assert "".join(name for (name,) in names) == NAMES.replace(removed, "")
+
+
+def replaced_store():
+    cluster = found()
+    pooled = open_node("c")
+    assert value(pooled, COUNTER) == 0
+    cluster.wipe("c")
+    cluster.start("c").await_health()
+    for level in "bounded", "local":
+        pooled.execute(f"PRAGMA maniac_read = '{level}'")
+        fails(lambda: pooled.execute(COUNTER), "disk I/O error")
+        assert "open the store again" in last_error(pooled)
+
+
+def store_from_outside():
+    """An application has created the store before its service, and the operator follows the advice."""
+    cluster = found()
+    cluster.wipe("c")
+    app = connect(f"{store('c')}?vfs=maniac")
+    app.executescript("CREATE TABLE counter(n); INSERT INTO counter VALUES (7)")
+    cluster.start("c")
+    await_problem("c", "data from outside")
+    assert "maniac cluster recover" in problem("c")
+
+    def assert_refused(db):
+        db.execute("PRAGMA maniac_read = 'local'")
+        fails(lambda: db.execute("INSERT INTO counter VALUES (8)"))
+        assert "data from outside" in last_error(db)
+
+    assert_refused(app)
+    cluster.stop("c")
+    assert_refused(app)
+    app.close()
+    # A reboot makes `HEAD` invalid.
+    os.remove(f"{store('c')}/HEAD")
+    with contextlib.closing(open_node("c")) as db:
+        assert_refused(db)
+
+    os.rename(store("c"), "outside.maniac")
+    cluster.start("c").await_health()
+    assert query("c", COUNTER) == [(0,)]
+    maniac("cluster", "recover", "outside.maniac", "rescued.maniac")
+    assert maniac_json("sql", "rescued.maniac", f"UPDATE counter SET n = n + 1; {COUNTER}") == [
+        {"n": 8}
+    ]
+
+
+def advice_to_erase():
+    cluster = found()
+    secret = "forget-me@example.com"
+    commit("a", f"INSERT INTO counter VALUES ('{secret}')")
+    for name in NAMES:
+        query(name, "SELECT maniac_checkpoint()", "&maniac_read=linearizable")
+    commit("a", f"DELETE FROM counter WHERE n = '{secret}'")
+
+    def holders():
+        files = [path for path in pathlib.Path().rglob("*") if path.is_file()]
+        return {path.parts[0] for path in files if secret.encode() in path.read_bytes()}
+
+    assert holders() == set(NAMES)
+    assert "Change the key, or erase history" in maniac("erase", store("a"), "--yes", code=1)
+    maniac("sql", store("a"), "SELECT maniac_backup('next')")
+    cluster.stop()
+    maniac("sql", "next", "VACUUM")
+    maniac("erase", "next", "--yes")
+    for name in NAMES:
+        shutil.rmtree(store(name))
+    os.rename("next", store("a"))
+    cluster.start().await_health()
+    assert query("c", COUNTER) == [(0,)] and holders() == set()
+
+
+run_case(globals())
