@@ -1,6 +1,7 @@
 //! Raft clusters.
 
 mod all_features;
+mod cluster_deploys;
 mod cluster_faults;
 mod cluster_mirrors;
 mod cluster_mistakes;

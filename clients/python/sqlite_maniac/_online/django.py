@@ -13,6 +13,8 @@ from django.db.backends.base.schema import BaseDatabaseSchemaEditor
 from django.db.migrations.executor import MigrationExecutor
 from django.db.migrations.recorder import MigrationRecorder
 
+from sqlite_maniac.django._migrations import excluding_other_commands
+
 from .connection import StepConnection, replacing
 from .engine import Engine
 from .step import Step
@@ -78,6 +80,9 @@ def _step(executor: Any, migration: Any, is_backwards: bool, report: Any) -> Ite
     editor = type("SchemaEditor", (_SchemaEditor, connection.SchemaEditorClass), {"step": step})
     with contextlib.ExitStack() as stack:
         stack.enter_context(connection.wrap_database_errors)
+        # The engine's own lock covers only this machine.
+        if db.execute("SELECT 1 FROM maniac_cluster").fetchall():
+            stack.enter_context(excluding_other_commands(connection))
         stack.enter_context(
             engine.exclusively(lambda: _is_applied(executor, migration) == is_backwards)
         )

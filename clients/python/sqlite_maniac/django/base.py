@@ -17,6 +17,7 @@ from django.db.backends.base.creation import BaseDatabaseCreation
 from django.db.backends.sqlite3 import base, client, creation
 
 import sqlite_maniac
+from sqlite_maniac.django._requests import RequestReads
 from sqlite_maniac.django._time_zones import transitions
 
 _STORE_OPTIONS = ("branch", "at", "keyfile", "mode", "maniac_read")
@@ -106,6 +107,9 @@ class DatabaseWrapper(base.DatabaseWrapper):
     display_name = "SQLite with Maniac"
     client_class = DatabaseClient
     creation_class = DatabaseCreation
+    is_maniac = True
+    #: Set unless the settings choose the read level.
+    _request_reads: RequestReads | None = None
 
     def get_connection_params(self) -> dict[str, Any]:
         parameters = super().get_connection_params()
@@ -131,5 +135,20 @@ class DatabaseWrapper(base.DatabaseWrapper):
             connection = super().get_new_connection(conn_params)
         if self.settings_dict["OPTIONS"].get("analytics"):
             connection.create_function("_maniac_transitions", 1, transitions)
+        has_default_level = "maniac_read" not in self.settings_dict["OPTIONS"]
+        is_local = "://" not in os.fspath(self.settings_dict["NAME"])
+        self._request_reads = RequestReads(connection) if has_default_level and is_local else None
         options = map(self.settings_dict["OPTIONS"].get, ["analytics", "at", "keyfile"])
         return sqlite_maniac._with_mirror(connection, self.settings_dict["NAME"], *options)
+
+    def create_cursor(self, name: str | None = None) -> Any:
+        if self._request_reads:
+            self._request_reads.prepare()
+        return super().create_cursor(name)
+
+    def prepare_database(self) -> None:
+        """`migrate` calls this first. The migration modules cannot be imported with the backend."""
+        from sqlite_maniac.django._migrations import install
+
+        install()
+        super().prepare_database()
