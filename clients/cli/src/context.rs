@@ -64,6 +64,15 @@ pub fn utf8(path: &Path) -> Result<&str> {
     })
 }
 
+/// Returns true for an empty file with the name of a store, which a new store may replace.
+pub fn is_placeholder(path: &Path) -> bool {
+    let is_empty_file = fs::metadata(path).is_ok_and(|file| file.is_file() && file.len() == 0);
+    is_empty_file
+        && path
+            .extension()
+            .is_some_and(|extension| extension == "maniac")
+}
+
 /// Reads a key file. A missing one is not `NotFound`, which a restore reserves for an empty bucket.
 pub fn read_key(path: &Path) -> Result<Vec<u8>> {
     let reason = match fs::read(path) {
@@ -108,6 +117,12 @@ impl Context {
         let shown = path.display();
         match store_of(path)? {
             Some(store) => Ok(self.database(&store)),
+            None if is_placeholder(path) => {
+                let message = format!(
+                    "{shown} is an empty file: make it a store with `maniac sql --create` or `maniac import`"
+                );
+                Err(Failure::new(Kind::NotFound, message))
+            }
             None if path.is_file() => {
                 let message = format!(
                     "{shown} has no store beside it: create one with `maniac follow {shown}`"

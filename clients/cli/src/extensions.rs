@@ -7,6 +7,7 @@ use std::sync::OnceLock;
 use maniac_base::Kind;
 use sqlite_maniac::rusqlite::{self, Connection, LoadExtensionGuard, Statement, ffi};
 
+use crate::context::Session;
 use crate::failure::{Failure, Result};
 
 #[allow(unsafe_code)]
@@ -68,7 +69,8 @@ pub struct IndexGuard {
 }
 
 impl IndexGuard {
-    pub fn check(&mut self, db: &Connection, statement: &Statement<'_>) -> Result {
+    pub fn check(&mut self, session: &Session, statement: &Statement<'_>) -> Result {
+        let db = session.connection();
         let sql = statement.expanded_sql().unwrap_or_default();
         let starts_with = |word: &str| first_word(&sql).eq_ignore_ascii_case(word);
         self.is_clear &= !starts_with("attach");
@@ -83,7 +85,7 @@ impl IndexGuard {
             {
                 return Ok(());
             }
-            indexes => indexes?,
+            indexes => indexes.map_err(|error| session.explain(error))?,
         };
         self.is_clear = indexes.is_empty();
         if self.is_clear {

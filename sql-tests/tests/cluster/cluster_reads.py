@@ -80,7 +80,9 @@ def without_a_quorum():
         [MANIAC, "export", store("c"), "copy.db"], capture_output=True, text=True, check=True
     )
     assert "may lack commits" in exported.stderr and value(connect("copy.db"), COUNTER) == 0
+    assert "may be behind" in maniac("sql", store("c"), COUNTER, code=1)
     cluster.stop("c")
+    assert "maniac cluster recover" in maniac("backup", store("c"), "backup.maniac", code=1)
     maniac("cluster", "recover", store("c"), "recovered.maniac")
 
     # A writer with a long busy timeout waits through the outage.

@@ -86,6 +86,9 @@ def suspended_in_an_append():
             fails(lambda statements=statements: list(map(db.execute, statements)), "locked")
             assert "nothing was committed" in last_error(db) and not db.in_transaction
         assert not patient.done()
+        # A reader that closes the store must not wait for the lock to write a checkpoint.
+        assert maniac_json("sql", STORE, "SELECT count(*) AS n FROM t") == [{"n": 0}]
+        assert str(writer) in maniac("status", STORE)
 
         os.kill(writer, signal.SIGCONT)
         patient.result()
@@ -212,6 +215,14 @@ def empty_files():
         for opener in openers:
             opener.join()
         assert maniac_json("sql", name, "SELECT count(*) AS n FROM t") == [{"n": 4}]
+
+    pathlib.Path("created.maniac").touch()
+    assert "maniac sql --create" in maniac("sql", "created.maniac", "SELECT 1", code=4)
+    maniac("sql", "created.maniac", "--create", "CREATE TABLE t(x)")
+    maniac("export", "created.maniac", "created.db")
+    pathlib.Path("imported.maniac").touch()
+    maniac("import", "created.db", "imported.maniac")
+    assert maniac_json("sql", "imported.maniac", "SELECT count(*) AS n FROM t") == [{"n": 0}]
 
     # A plain connection may be using these: one has an ordinary name, and one has a journal.
     plain = sqlite3.connect("busy.maniac", isolation_level=None)

@@ -131,8 +131,17 @@ pub fn export(call: &Call<'_>) -> VfsResult<i64> {
 pub fn backup(call: &Call<'_>) -> VfsResult<i64> {
     let path: String = call.get(0)?;
     check_has_not_written(call)?;
-    Ok(call
-        .store()?
+    let store = call.store()?;
+    // A stopped node has not received the later commits, so its backup would silently lack them.
+    let read_level = call.with_database(|database| Ok(database.connection.read_level()))?;
+    if read_level.catch_up(&store).is_err() {
+        return Err(maniac_store::StoreError::Unconfirmed {
+            path: store.path().to_owned(),
+            version: store.head(),
+        }
+        .into());
+    }
+    Ok(store
         .backup()
         .create(Path::new(&path), &mut call.progress("backed up"))?
         .0 as i64)

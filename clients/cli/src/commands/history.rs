@@ -6,7 +6,7 @@ use sqlite_maniac::rusqlite::fallible_iterator::FallibleIterator;
 use sqlite_maniac::rusqlite::{Batch, Statement};
 
 use crate::args::{Branch, Selection, Sql, Tag};
-use crate::context::{Context, Session, source_name};
+use crate::context::{Context, Session, is_placeholder, source_name};
 use crate::extensions::{self, IndexGuard};
 use crate::failure::{Failure, Result};
 
@@ -14,12 +14,13 @@ pub fn sql(context: &Context, args: Sql) -> Result {
     let script = args
         .sql
         .map_or_else(|| std::io::read_to_string(std::io::stdin()), Ok)?;
-    let session =
-        match args.create && !args.store.exists() && !source_name(&args.store)?.kind.is_remote() {
-            true => Session::new(context.database(&args.store).create()?),
-            false => context.open(&args.store, &args.selection)?,
-        }
-        .with_schema()?;
+    let is_absent = !args.store.exists() && !source_name(&args.store)?.kind.is_remote();
+    let session = if args.create && (is_absent || is_placeholder(&args.store)) {
+        Session::new(context.database(&args.store).create()?)
+    } else {
+        context.open(&args.store, &args.selection)?
+    };
+    let session = session.with_schema()?;
     // The bundled SQLite enforces foreign keys by default. Scripts for `sqlite3` do not expect that
     // dropping a table deletes the rows of other tables.
     session
@@ -29,7 +30,7 @@ pub fn sql(context: &Context, args: Sql) -> Result {
     let mut indexes = IndexGuard::default();
     let mut statements = Batch::new(session.connection(), &script);
     while let Some(statement) = statements.next().map_err(|error| session.explain(error))? {
-        indexes.check(session.connection(), &statement)?;
+        indexes.check(&session, &statement)?;
         session.run(context.output, routed(&session, statement)?)?;
     }
     match session.connection().is_autocommit() {

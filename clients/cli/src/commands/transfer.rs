@@ -6,16 +6,19 @@ use serde_json::{Value, json};
 use sqlite_maniac::default_store;
 
 use crate::args::{Backup, Export, Histories, Import, Selection};
-use crate::context::{Context, Session, is_url, utf8};
+use crate::context::{Context, Session, is_placeholder, is_url, utf8};
 use crate::context::{committed_version, options_text};
 use crate::failure::{Failure, Result};
 use crate::monitoring::is_node;
 
 pub fn import(context: &Context, args: &Import) -> Result {
     let is_new = !args.store.exists() && args.branch.is_none();
-    let session = match is_new {
-        true => context.create_for(&args.file, &args.store)?,
-        false => context.write(&args.store, args.branch.as_deref())?,
+    let session = if is_placeholder(&args.store) {
+        Session::new(context.database(&args.store).create()?)
+    } else if is_new {
+        context.create_for(&args.file, &args.store)?
+    } else {
+        context.write(&args.store, args.branch.as_deref())?
     };
     let version = session.value("SELECT maniac_import(?)", [utf8(&args.file)?]);
     if is_new && version.is_err() {
@@ -62,7 +65,7 @@ pub fn backup(context: &Context, args: &Backup) -> Result {
             .create_for(&args.store, &beside)?
             .follow(&args.store)?;
     }
-    let session = context.open_as_it_is(&args.store, &Selection::default())?;
+    let session = context.open(&args.store, &Selection::default())?;
     let version = match is_url(&args.destination) {
         true => upload(&session, args)?,
         false => session.value("SELECT maniac_backup(?)", [&args.destination])?,

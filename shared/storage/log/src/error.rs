@@ -69,7 +69,7 @@ pub enum LogError {
     /// Another process has held the append lock for too long. Nothing was written.
     #[error(
         "nothing was committed, because another process keeps appending to {path}, or is suspended in a commit: resume or \
-         end that process, or wait longer with PRAGMA busy_timeout"
+         end that process, which `maniac status` names, or wait longer with PRAGMA busy_timeout"
     )]
     AppendLockBusy {
         /// The affected store.

@@ -96,8 +96,11 @@ impl<'a> Backup<'a> {
                 "is not a node of a cluster: copy it with maniac_backup",
             ));
         }
-        let running =
-            || refused("is running as a node: call maniac_cluster_stop() in its process first");
+        let running = || {
+            refused(
+                "is running as a node: stop its service, or call maniac_cluster_stop() in its process",
+            )
+        };
         let _node = ClusterNode::new(self.store)
             .try_lock()?
             .ok_or_else(running)?;

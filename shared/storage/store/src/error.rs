@@ -218,7 +218,8 @@ pub enum StoreError {
     /// The node cannot confirm that it shows all acknowledged commits.
     #[error(
         "{path} is a node of a cluster, and cannot confirm that version {version} is the newest commit. Start the \
-         node and a majority of the cluster. If the cluster is lost, or this is a copy, use maniac_cluster_recover(path)"
+         node and a majority of the cluster. If the cluster is lost, or this is a copy, stop the node and run \
+         `maniac cluster recover`, or maniac_cluster_recover(path)"
     )]
     Unconfirmed { path: PathBuf, version: Version },
     /// The outcome of a cluster commit is unknown: the transaction may still take effect.

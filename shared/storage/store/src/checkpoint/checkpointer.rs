@@ -253,13 +253,22 @@ impl<'a> Checkpointer<'a> {
         while others() > 0 && disk.monotonic_ns() < timeout {
             disk.sleep(Duration::from_millis(1));
         }
-        if others() == 0 && is_due() {
+        if others() == 0 && is_due() && self.can_append() {
             self.run_automatic();
             // Otherwise the checkpoint lock may be busy, and a compression would wait for it.
             if !is_due() {
                 self.compress_if_followed(CLOSING_COMPRESSION_TIME);
             }
         }
+    }
+
+    /// Returns false if another process keeps the append lock. It may be suspended in a commit,
+    /// and a checkpoint would then wait for it without a limit.
+    fn can_append(&self) -> bool {
+        let attempt = self
+            .log
+            .try_with_append_lock(|_| Ok::<_, StoreError>(true), || Ok(()));
+        !matches!(attempt, Ok(None))
     }
 
     /// Compresses the closed segments of a followed file's store, because no command lives long
