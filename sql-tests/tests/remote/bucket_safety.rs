@@ -333,12 +333,12 @@ fn verify_repairs_missing_and_corrupt_objects() {
 fn closing_a_moved_store_reports_what_was_not_uploaded() {
     let bucket = Bucket::new("moved");
     let mut writer = bucket.open("shop", "");
+    let connect = bucket.connect().replace("20ms", "1h");
     writer.text(&format!(
-        "CREATE TABLE t(x); {}; SELECT maniac_wait_remote()",
-        bucket.connect()
+        "CREATE TABLE t(x); {connect}; SELECT maniac_wait_remote()"
     ));
-    std::fs::rename(bucket.home().join("shop"), bucket.home().join("moved")).unwrap();
     writer.text("INSERT INTO t VALUES (1)");
+    std::fs::rename(bucket.home().join("shop"), bucket.home().join("moved")).unwrap();
     let error = writer.exit().unwrap_err().to_string();
     assert!(
         error.contains("was moved or deleted while it was open"),

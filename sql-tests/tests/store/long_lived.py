@@ -147,7 +147,7 @@ def deleted_store():
     shutil.rmtree(STORE)
     maniac("sql", STORE, "--create", "CREATE TABLE t(x)")
     for db, sql in (reader, "SELECT x FROM t"), (open_writer, "COMMIT"), (writer, "DELETE FROM t"):
-        fails(lambda db=db, sql=sql: db.execute(sql), "disk I/O error")
+        fails(lambda db=db, sql=sql: db.execute(sql), "unable to open")
         assert "open the store again" in last_error(db)
     assert value(past, "SELECT x FROM t") == "old"
     assert value(open_store(), "SELECT count(*) FROM t") == 0

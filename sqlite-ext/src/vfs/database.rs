@@ -420,7 +420,7 @@ impl Database {
         if !self.store().is_in_place() {
             let path = self.store().path().display();
             let message = format!("{path} was deleted, moved or replaced: open the store again");
-            return Err(VfsError::new(Kind::Unavailable, message));
+            return Err(VfsError::new(Kind::NotFound, message));
         }
         self.last_location_check = now;
         Ok(())
