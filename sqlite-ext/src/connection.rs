@@ -131,6 +131,13 @@ impl Vfs for StoreVfs {
         })?)
     }
 
+    fn set_restored(&self, db: &Connection, restored: Option<Version>) -> Result<(), HostError> {
+        Ok(with_session(db, |session| {
+            session.database.connection.set_restored(restored);
+            Ok(())
+        })?)
+    }
+
     fn execute(&self, db: &Connection, sql: &str) -> Result<(), HostError> {
         Ok(with_vfs_message(id_of(db), || db.execute_batch(sql))?)
     }

@@ -27,6 +27,12 @@ pub trait Vfs: Sync {
     /// Fails if the connection has no store.
     fn set_merged(&self, db: &Connection, merged: Option<(BranchId, Version)>) -> Result<()>;
 
+    /// Sets the version from which the connection's commits record that they restore rows.
+    ///
+    /// # Errors
+    /// Fails if the connection has no store.
+    fn set_restored(&self, db: &Connection, restored: Option<Version>) -> Result<()>;
+
     /// Runs a statement that begins or commits a transaction. The connection needs no store.
     ///
     /// # Errors

@@ -63,6 +63,17 @@ impl<'c> Atomic<'c> {
         vfs.set_merged(db, None).and(committed)
     }
 
+    /// Commits, and records that the transaction is an undo which restores rows of `earlier`.
+    ///
+    /// # Errors
+    /// Fails as [`Atomic::commit`] does.
+    pub fn commit_undo(self, earlier: &Snapshot) -> Result<()> {
+        let Atomic { db, vfs, .. } = self;
+        vfs.set_restored(db, Some(earlier.version()))?;
+        let committed = self.commit();
+        vfs.set_restored(db, None).and(committed)
+    }
+
     /// Commits the transaction, or releases the savepoint.
     ///
     /// # Errors

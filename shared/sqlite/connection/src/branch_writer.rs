@@ -84,8 +84,8 @@ impl BranchWriter {
         self.append(&transaction, &[FIRST], &payload, Durability::Full)
     }
 
-    /// Gives the branch the content of `source`, which must not be empty, by copying the pages that
-    /// differ. Makes no version if there are none.
+    /// Gives the branch the content of `source`, an earlier version of it that must not be empty,
+    /// by copying the pages that differ. Makes no version if there are none.
     ///
     /// # Errors
     /// Fails as [`Store::commit`] does, or if a page cannot be read.
@@ -98,7 +98,12 @@ impl BranchWriter {
             transaction.write(no, &source.page(no)?)?;
         }
         transaction.truncate(source.page_count());
-        self.commit(transaction, Durability::Full)
+        let payload = Payload {
+            derived: true,
+            restored: Some(source.version()),
+            ..Payload::default()
+        };
+        self.commit_with(transaction, &payload, Durability::Full)
     }
 
     /// Commits a transaction on [`BranchWriter::head`], whose pages must be a whole database.
@@ -107,20 +112,25 @@ impl BranchWriter {
     /// Fails as [`Store::commit`] does.
     pub fn commit(
         self,
+        transaction: Transaction,
+        durability: Durability,
+    ) -> Result<Version, ConnectionError> {
+        let payload = Payload {
+            derived: true,
+            ..Payload::default()
+        };
+        self.commit_with(transaction, &payload, durability)
+    }
+
+    fn commit_with(
+        self,
         mut transaction: Transaction,
+        payload: &Payload,
         durability: Durability,
     ) -> Result<Version, ConnectionError> {
         transaction.write(FIRST, &self.first_page(&transaction)?)?;
         let changed = transaction.changed()?;
-        self.append(
-            &transaction,
-            &changed,
-            &Payload {
-                derived: true,
-                ..Payload::default()
-            },
-            durability,
-        )
+        self.append(&transaction, &changed, payload, durability)
     }
 
     /// Returns page 1 of `content` with the branch's counters and the label.

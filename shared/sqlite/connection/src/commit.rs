@@ -181,6 +181,7 @@ impl Database {
             self.capture
                 .decode(transaction, &changed, &mut self.hints, self.process.warn)?;
         captured.payload.merged = self.merged;
+        captured.payload.restored = self.restored;
         Ok(Some((changed, captured)))
     }
 }

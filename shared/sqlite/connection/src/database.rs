@@ -41,6 +41,8 @@ pub struct Database {
     pub(crate) durability: Durability,
     /// The source branch and version, if the next commit is a merge.
     pub(crate) merged: Option<(BranchId, Version)>,
+    /// The version from which the next commit restores rows, if it is an undo.
+    pub(crate) restored: Option<Version>,
     journalled: Journalled,
     /// True if the host's page cache may be stale.
     reread: bool,
@@ -79,6 +81,7 @@ impl Database {
             committer,
             durability: Durability::Full,
             merged: None,
+            restored: None,
             hints: PageHints::default(),
             journalled: Journalled::default(),
             reread: false,
@@ -124,6 +127,11 @@ impl Database {
     /// Records the source branch and version of a merge in the next commit.
     pub fn set_merged(&mut self, merged: Option<(BranchId, Version)>) {
         self.merged = merged;
+    }
+
+    /// Records in the next commit that it is an undo, which restores rows of an earlier version.
+    pub fn set_restored(&mut self, restored: Option<Version>) {
+        self.restored = restored;
     }
 
     /// Returns the current lock level.

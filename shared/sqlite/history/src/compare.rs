@@ -28,6 +28,8 @@ pub fn spanning_entry(
         time_ms,
         kind: EntryKind::Transaction,
         is_resync: false,
+        restored: None,
+        is_merge: false,
         fast_forward: false,
         bytes: 0,
         pages,

@@ -28,6 +28,10 @@ pub struct Entry {
     pub kind: EntryKind,
     /// See [`TransactionNote::is_resync`].
     pub is_resync: bool,
+    /// See [`TransactionNote::restored`].
+    pub restored: Option<Version>,
+    /// True if the transaction merges another branch.
+    pub is_merge: bool,
     /// See [`Header::fast_forward`]. More pages than `pages` then differ from the base.
     pub fast_forward: bool,
     /// Its size in the log, in bytes.
@@ -322,16 +326,20 @@ impl Entries {
         let mut changeset = entry.changeset().map_err(corrupt)?.into_owned();
         let references =
             (header.derived && !changeset.is_empty()).then(|| std::mem::take(&mut changeset));
+        let note = if header.kind == Some(EntryKind::Transaction) && header.note_len > 0 {
+            TransactionNote::decode(&entry.note().map_err(corrupt)?).unwrap_or_default()
+        } else {
+            TransactionNote::default()
+        };
         let read = Entry {
             version: header.version,
             branch: header.branch,
             base: header.base,
             time_ms: header.time_ms,
             kind: header.kind.expect("entries that count are of known kinds"),
-            is_resync: header.kind == Some(EntryKind::Transaction)
-                && header.note_len > 0
-                && TransactionNote::decode(&entry.note().map_err(corrupt)?)
-                    .is_some_and(|note| note.is_resync),
+            is_resync: note.is_resync,
+            restored: note.restored,
+            is_merge: note.merged.is_some(),
             fast_forward: header.fast_forward,
             bytes: header.length,
             pages: entry.frames().map(|frame| frame.page).collect(),

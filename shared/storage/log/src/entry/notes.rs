@@ -2,6 +2,9 @@
 
 use maniac_base::{BranchId, Version};
 
+/// The first byte of a note that has [`TransactionNote::restored`].
+const RESTORED: u8 = 2;
+
 /// The note of a `Transaction` entry. Absent fields take no space.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct TransactionNote {
@@ -10,6 +13,9 @@ pub struct TransactionNote {
     /// True if the transaction is the net effect of commits to a followed file that were not read
     /// one by one. It is stored as the byte 1, and excludes `merged` and `identity`.
     pub is_resync: bool,
+    /// The earlier version (u64) of the same branch from which an undo or a reset takes the rows
+    /// that it writes. It is stored after the byte 2, and excludes `merged` and `is_resync`.
+    pub restored: Option<Version>,
     /// The version (u64) of the checkpoint that holds the pages of a bulk transaction. It excludes
     /// `identity`.
     pub checkpoint: Option<Version>,
@@ -29,6 +35,10 @@ impl TransactionNote {
             out.extend(version.0.to_le_bytes());
         }
         out.extend(self.is_resync.then_some(1));
+        if let Some(version) = self.restored {
+            out.push(RESTORED);
+            out.extend(version.0.to_le_bytes());
+        }
         out.extend(
             self.checkpoint
                 .into_iter()
@@ -40,6 +50,14 @@ impl TransactionNote {
 
     /// Decodes a note. Returns `None` if it is malformed.
     pub fn decode(note: &[u8]) -> Option<TransactionNote> {
+        // Only these notes and those of a resync have an odd length.
+        if note.len() % 2 == 1 && note[0] == RESTORED {
+            let (version, rest) = note[1..].split_first_chunk()?;
+            return Some(TransactionNote {
+                restored: Some(Version(u64::from_le_bytes(*version))),
+                ..TransactionNote::decode(rest)?
+            });
+        }
         let (merged, identity) = match note.len() {
             0 | 12 => (note, None),
             1 if note == [1] => {
@@ -130,5 +148,23 @@ impl TagNote {
             version: Version(u64::from_le_bytes(*version)),
             name,
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_restored_version_is_read_back_beside_the_other_fields() {
+        for (checkpoint, identity) in [(None, None), (Some(Version(9)), None), (None, Some(7))] {
+            let note = TransactionNote {
+                restored: Some(Version(2)),
+                checkpoint,
+                identity,
+                ..TransactionNote::default()
+            };
+            assert_eq!(TransactionNote::decode(&note.encode()), Some(note));
+        }
     }
 }

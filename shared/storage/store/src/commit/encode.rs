@@ -37,6 +37,8 @@ pub struct Payload {
     pub fast_forward: bool,
     /// See [`TransactionNote::is_resync`].
     pub is_resync: bool,
+    /// See [`TransactionNote::restored`].
+    pub restored: Option<Version>,
 }
 
 /// A transaction that is ready to commit.
@@ -97,12 +99,7 @@ impl<'a> EncodedTransaction<'a> {
     }
 
     fn draft(&self) -> Draft<'_> {
-        let (
-            base,
-            &Payload {
-                merged, is_resync, ..
-            },
-        ) = (self.transaction.base(), self.payload);
+        let base = self.transaction.base();
         Draft {
             kind: EntryKind::Transaction,
             term: Term(0),
@@ -118,8 +115,9 @@ impl<'a> EncodedTransaction<'a> {
             fast_forward: self.payload.fast_forward || self.checkpoint.is_some(),
             note: Cow::Owned(
                 TransactionNote {
-                    merged,
-                    is_resync,
+                    merged: self.payload.merged,
+                    is_resync: self.payload.is_resync,
+                    restored: self.payload.restored,
                     checkpoint: self.checkpoint,
                     identity: None,
                 }

@@ -120,6 +120,30 @@ impl Index {
         self.merge_bases(point, &[ancestor]) == [self.owner(ancestor)]
     }
 
+    /// Returns the newest version of `main` that `point` includes, by forks or by merges.
+    pub fn newest_of_main(&self, point: Point) -> Version {
+        let newest_first = |point| {
+            let (branch, version) = self.owner(point);
+            (version, branch)
+        };
+        let mut pending = BinaryHeap::from([newest_first(point)]);
+        let mut visited = BTreeSet::new();
+        while let Some((version, branch)) = pending.pop() {
+            if branch == BranchId::MAIN {
+                return version;
+            }
+            // The first visit of a branch has its newest version, which includes the older ones.
+            if visited.insert(branch) {
+                let state = &self.branches[branch];
+                pending.extend(state.fork_point().map(newest_first));
+                for &(_, source, at) in state.merges_up_to(version) {
+                    pending.push(newest_first((source, at)));
+                }
+            }
+        }
+        Version(0)
+    }
+
     /// Returns true if `point` includes `other`, or both versions that `other` has merged.
     pub fn is_up_to_date(&self, point: Point, other: Point) -> bool {
         let (branch, version) = self.owner(other);

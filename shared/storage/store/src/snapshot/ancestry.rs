@@ -118,6 +118,12 @@ impl Snapshot {
             .includes(self.point(), other.point())
     }
 
+    /// Returns the newest version of `main` that this snapshot includes, by forks or by merges.
+    pub fn newest_of_main(&self) -> Version {
+        let epoch = self.store.epochs().current();
+        epoch.index.read().newest_of_main(self.point())
+    }
+
     fn point(&self) -> (BranchId, Version) {
         (self.branch, self.version)
     }
