@@ -171,6 +171,7 @@ SUITES = {
     "capture_kills": sql("followed_files::an_interrupted_first", "MANIAC_STRIDE=1"),
     "source_events": sql("source_events::events_", "MANIAC_STRIDE=1"),
     "fast_forwards": sql("merge_options::random_", SCALE=4),
+    "row_identity": sql("production_merges::random_", SCALE=4),
     "migrations": sql("migrations::random_", SCALE=3),
     "wagtail": sql("orms::wagtail_", "", ["tools/setup.sh wagtail"]),
     "undo": sql("undo::random_", max_scale=8, CASES=50),

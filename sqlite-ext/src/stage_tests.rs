@@ -137,7 +137,7 @@ fn match_takes_from_an_upgrade_only_what_one_side_has_edited() {
     case(add, "DELETE FROM t WHERE id = 2", derive, T, &[("abort", "1,a,11,a11")]);
     case(add, name, derive, T, &[("abort", "!different results"), ("theirs", "1,x,11,x10 2,b,20,b20")]);
     case(add, "DELETE FROM t WHERE id = 1", convert, T, &[("abort", "!different results"), ("theirs", "2,b,2000")]);
-    case(add, "", "ALTER TABLE t ADD d; UPDATE t SET d = random()", "SELECT qty FROM t", &[("abort", "!t.d=theirs"), ("t.d=theirs", "11 20")]);
+    case(add, "", "ALTER TABLE t ADD d; UPDATE t SET d = random()", "SELECT qty FROM t", &[("abort", "!t.d=ours"), ("t.d=ours", "11 20")]);
 }
 
 #[test]
@@ -221,6 +221,158 @@ fn check_unites_rows_only_by_a_rule() {
         (&sale("c", "bolt"), "INSERT INTO c VALUES ('saw', 3)", OWNERS, &[
             ("abort", "!refer to no row"), ("ours", "nut,b saw,c"), ("theirs", "nut,b"),
         ]),
+    ]);
+}
+
+#[test]
+#[rustfmt::skip]
+fn identity_follows_a_row_that_returns() {
+    let edit = "UPDATE t SET name = 'B' WHERE id = 2; INSERT INTO c VALUES ('saw', 2)";
+    let add = "UPDATE t SET qty = 21 WHERE name = 'b'";
+    let undo = "SELECT maniac_revert(maniac_head())";
+    let other_branch = "SELECT maniac_branch_create('other'); UPDATE t SET qty = 11 WHERE id = 1";
+    let result = "SELECT t.*, item FROM t JOIN c ON c.t = t.id ORDER BY item";
+    let same_row: &[_] = &[("abort", "2,B,21,nut 2,B,21,saw"), ("renumber", "2,B,21,nut 2,B,21,saw")];
+    check(false, other_branch, &[
+        (edit, &format!("DELETE FROM t WHERE id = 2; {undo}; {add}"), result, same_row),
+        (edit, &format!("SELECT maniac_tag('old'); UPDATE t SET qty = 0; DELETE FROM t; SELECT maniac_reset('old'); {add}"), result, same_row),
+        (edit, &format!("SELECT maniac_tag('old'); DELETE FROM t WHERE id = 2; {}; SELECT maniac_reset('old'); {add}", sale("c", "bolt")), result, same_row),
+        (edit, &format!("DELETE FROM t WHERE id = 2; SELECT maniac_reset('other'); {add}"), result, same_row),
+        // The undo restores the row under the id 3, and the merge gives it the id of main again.
+        (edit, &format!("DELETE FROM t WHERE id = 2; {}; SELECT maniac_revert(maniac_head() - 2, 'renumber'); {add}", sale("c", "bolt")),
+            result, &[("abort", "4,c,1,bolt 2,B,21,nut 2,B,21,saw")]),
+        (edit, &format!("DELETE FROM t WHERE id = 2; {}", sale("c", "bolt")), result, &[("abort", "!reused its id")]),
+    ]);
+
+    // The base has the second row of `p`, which a reset replaces by the first one.
+    let reused = "CREATE TABLE p(id INTEGER PRIMARY KEY, v, w); INSERT INTO p(v) VALUES ('first'); SELECT maniac_tag('old');
+        DELETE FROM p; INSERT INTO p(v) VALUES ('second')";
+    check(false, reused, &[
+        ("SELECT maniac_reset('old')", "UPDATE p SET w = 'of second'", "SELECT * FROM p", &[("abort", "!reused its id")]),
+    ]);
+    let deleted = "CREATE TABLE p(id INTEGER PRIMARY KEY, v); INSERT INTO p(v) VALUES ('a'); SELECT maniac_tag('old'); DELETE FROM p";
+    let (reset, insert) = ("SELECT maniac_reset('old')", "INSERT INTO p(v) VALUES ('a')");
+    check(false, deleted, &[
+        (reset, reset, "SELECT * FROM p", &[("abort", "1,a"), ("renumber", "1,a")]),
+        (insert, insert, "SELECT * FROM p", &[("abort", "1,a"), ("renumber", "1,a 2,a")]),
+    ]);
+}
+
+#[test]
+#[rustfmt::skip]
+fn identity_needs_a_declaration_once_the_log_is_pruned() {
+    let pruned = "UPDATE t SET qty = 0 WHERE id = 2; SELECT maniac_retain(0); SELECT maniac_gc(); SELECT maniac_gc()";
+    check(false, "", &[(pruned, "INSERT INTO c VALUES ('saw', 2)", OWNERS, &[
+        ("ours", "!t=ids not reused"), ("theirs", "!t=ids not reused"),
+        ("t=ids not reused", "nut,b saw,b"), ("t=identified by (name)", "nut,b saw,b"),
+    ])]);
+}
+
+#[test]
+#[rustfmt::skip]
+fn rows_follow_each_rule() {
+    let setup = "CREATE TABLE n(id PRIMARY KEY, v, at); INSERT INTO n VALUES (1, 10, 0); CREATE TABLE note(t_id)";
+    let value = "SELECT v FROM n";
+    check(false, setup, &[
+        ("UPDATE n SET v = 12, at = 2", "UPDATE n SET v = 15, at = 1", value, &[
+            ("abort", "!Both"), ("n.v=sum, n.at=max", "17"), ("n.v=max, n.at=max", "15"), ("n.v=min, n.at=min", "12"),
+            ("n=newest by at", "12"), ("n=ours", "12"), ("n=theirs", "15"),
+        ]),
+        ("SELECT maniac_merge_rule('n', 'local')", "UPDATE n SET v = 15", value, &[("abort", "10")]),
+        (&sale("c", "bolt"), &format!("{}; INSERT INTO note VALUES (3)", sale("d", "saw")), "SELECT id, name FROM note JOIN t ON id = t_id", &[
+            ("abort", "!note.t_id=references t"), ("t=renumber, note.t_id=references t", "4,d"),
+        ]),
+        // The united row keeps the id of main, whichever values win.
+        ("INSERT INTO t VALUES (3, 'c', 1)", "INSERT INTO t VALUES (4, 'c', 2); INSERT INTO c VALUES ('saw', 4)",
+            "SELECT t.* FROM t JOIN c ON c.t = t.id WHERE item = 'saw'", &[
+            ("t=identified by (name)", "!unites two rows whose values differ"), ("t=identified by (name), t.qty=max", "3,c,2"),
+            ("t=identified by (name), ours", "3,c,1"), ("t=identified by (name), theirs", "3,c,2"),
+        ]),
+        (&sale("c", "bolt"), &format!("{}; ALTER TABLE t RENAME TO u", sale("d", "saw")), "SELECT item, id FROM c JOIN u ON c.t = id ORDER BY 1", &[
+            ("abort", "!u=renumber"), ("u=renumber", "bolt,3 nut,2 saw,4"), ("t=renumber", "!there is no table t"),
+        ]),
+    ]);
+}
+
+#[test]
+#[rustfmt::skip]
+fn check_reports_each_kind_of_conflict() {
+    let setup = "CREATE TABLE total(n); INSERT INTO total VALUES (0); CREATE VIRTUAL TABLE s USING fts5(v, content = '');
+        CREATE TABLE e(id PRIMARY KEY, v); INSERT INTO e VALUES (1, 1);
+        CREATE TRIGGER count AFTER UPDATE ON e BEGIN UPDATE total SET n = n + new.v - old.v; END";
+    check(false, setup, &[
+        ("UPDATE t SET qty = 1", "DELETE FROM t WHERE id = 1", T, &[("abort", "!kind: Both")]),
+        ("UPDATE t SET name = 'x' WHERE id = 1", "UPDATE t SET name = 'x' WHERE id = 2", T, &[("abort", "!kind: Constraint")]),
+        ("INSERT INTO c VALUES ('saw', 1)", "DELETE FROM t WHERE id = 1", T, &[
+            ("abort", "!kind: ForeignKey"), ("abort", r#"!new: None, current: Some("{\"item\":\"saw\""#),
+        ]),
+        ("CREATE INDEX i ON t(qty)", "CREATE INDEX i ON t(name)", T, &[("abort", "!kind: Schema")]),
+        ("CREATE INDEX i ON t(qty)", "CREATE TABLE i(x)", T, &[("ours", "!kind: Broken")]),
+        ("INSERT INTO s(rowid, v) VALUES (1, 'a')", "INSERT INTO s(rowid, v) VALUES (2, 'b')", T, &[("ours", "!kind: VirtualTable")]),
+        ("UPDATE e SET v = 2", "UPDATE e SET v = 2", T, &[("total.n=sum", "!kind: Counter")]),
+    ]);
+}
+
+#[test]
+#[rustfmt::skip]
+fn schema_changes_are_omitted_only_without_their_rows() {
+    let (write, drop) = ("UPDATE t SET qty = 0", "ALTER TABLE t DROP qty");
+    let refusal = "!would omit one side's schema change";
+    check(false, "", &[
+        (write, drop, T, &[("abort", "!migrate main first"), ("ours", "1,a,0 2,b,0"), ("theirs", "1,a 2,b")]),
+        (write, &format!("{drop}; DELETE FROM c"), T, &[("ours", refusal), ("theirs", "1,a 2,b")]),
+        (write, &format!("{drop}; PRAGMA user_version = 1"), T, &[("ours", refusal)]),
+        (&format!("{drop}; DELETE FROM c"), write, T, &[("abort", "!migrate b first"), ("theirs", refusal), ("ours", "1,a 2,b")]),
+        (write, "CREATE UNIQUE INDEX i ON t(qty); DELETE FROM c", T, &[("abort", "!migrate main first"), ("ours", refusal)]),
+        ("ALTER TABLE t ADD d INT", "ALTER TABLE t ADD d TEXT; DELETE FROM c", T, &[("abort", "!migrate both branches first"), ("ours", refusal)]),
+    ]);
+    check(true, "", &[
+        ("BEGIN; ALTER TABLE t ADD d; DELETE FROM c; COMMIT", "UPDATE t SET d = 1", T, &[("ours", refusal), ("theirs", "1,a,10 2,b,20")]),
+    ]);
+}
+
+#[test]
+#[rustfmt::skip]
+fn advice_renumbers_no_id_of_a_polymorphic_reference() {
+    let setup = "CREATE TABLE tagged(tag PRIMARY KEY, content_type_id, object_id); INSERT INTO tagged VALUES ('old', 1, 2)";
+    let tags = "SELECT tag, name FROM tagged JOIN t ON id = object_id ORDER BY 1";
+    let withheld = "!which tagged.object_id may hold beside the ids of other tables";
+    let rules = "t=renumber, tagged.object_id=references t";
+    let tag = |name| format!("INSERT INTO t VALUES (3, '{name}', 0); INSERT INTO tagged VALUES ('of {name}', 1, 3)");
+    check(false, setup, &[
+        (&tag("c"), &tag("d"), tags, &[("abort", withheld), (rules, "of c,c of d,d old,b")]),
+        (&tag("c"), &sale("d", "saw"), tags, &[("abort", r#"!["t=renumber"]"#)]),
+    ]);
+    check(true, setup, &[
+        ("DELETE FROM tagged; DELETE FROM t WHERE id = 2", &sale("c", "saw"), tags, &[("abort", withheld), ("ours", withheld), (rules, "old,b")]),
+    ]);
+}
+
+/// The application moves its last row into the gap that a deletion leaves.
+#[test]
+#[rustfmt::skip]
+fn check_never_undoes_half_of_a_replaced_row() {
+    let close_gap = "DELETE FROM c; DELETE FROM t WHERE id = 1; BEGIN; DELETE FROM t; INSERT INTO t VALUES (1, 'b', 20); COMMIT";
+    check(true, "", &[
+        (close_gap, "INSERT INTO t VALUES (NULL, 'a', 10)", T, &[("renumber, t=identified by (name), ours", "!to another row")]),
+    ]);
+}
+
+#[test]
+#[rustfmt::skip]
+fn match_suspects_a_migration_that_has_found_no_rows_or_inserts_its_own() {
+    let setup = "CREATE TABLE alembic_version(version_num); INSERT INTO alembic_version VALUES (1); CREATE TABLE e(id INTEGER PRIMARY KEY, v)";
+    let migrate = |steps: &str| format!("BEGIN; {steps}; UPDATE alembic_version SET version_num = 2; COMMIT");
+    let (insert, query) = ("INSERT INTO e(v) VALUES ('main')", "SELECT * FROM e");
+    // Some tools record a migration in a transaction of its own.
+    let seed = "INSERT INTO e(v) VALUES ('seed'); UPDATE alembic_version SET version_num = 2";
+    let seeded_later = format!("{insert}; {seed}");
+    check(false, setup, &[
+        (insert, &migrate("UPDATE e SET v = upper(v)"), query, &[("abort", "!migrate main first")]),
+        (insert, &migrate("ALTER TABLE e ADD w; UPDATE e SET w = v"), query, &[("abort", "!migrate main first")]),
+        (insert, &migrate("ALTER TABLE t ADD w"), query, &[("abort", "1,main")]),
+        (&seeded_later, seed, query, &[("renumber", "!equal rows under different ids")]),
+        (&seeded_later, &format!("{seed}; DELETE FROM e"), query, &[("renumber", "1,main 2,seed")]),
     ]);
 }
 

@@ -84,7 +84,7 @@ const MERGES: &[(&str, &str, &str, &str)] = &[
         "INSERT INTO t(a) VALUES ('x')",
         "INSERT INTO t(a) VALUES ('y')",
         "renumber",
-        "1,a 2,b 3,y 4,x",
+        "1,a 2,b 3,x 4,y",
     ),
     (
         "UPDATE t SET a = 'x'",
@@ -175,7 +175,9 @@ fn pulls_give_the_results_of_merges_and_record_what_they_resolve() {
                 &options(&format!("{words}, merge schemas")),
             );
         }
-        assert_eq!(outcome(&db, pulled), *expected, "{ours}; {theirs}");
+        // A merge keeps the ids of `main`, and a pull those of the origin.
+        let expected = expected.replace("3,x 4,y", "3,y 4,x");
+        assert_eq!(outcome(&db, pulled), expected, "{ours}; {theirs}");
         assert_eq!(
             db.prepare("SELECT * FROM maniac_resolved_conflicts")
                 .is_ok(),

@@ -84,7 +84,7 @@ pub enum Command {
     #[command(after_help = examples(&["tag app.db before-upgrade", "tag shop.maniac v1 41"]))]
     Tag(Tag),
     /// Merge one branch into another
-    #[command(after_help = examples(&["merge shop.maniac dev", "merge shop.maniac dev --on-conflict theirs", "merge app.db fix --apply"]))]
+    #[command(after_help = examples(&["merge shop.maniac dev --dry-run", "merge shop.maniac dev", "merge shop.maniac dev --rule orders=renumber", "merge app.db fix --apply"]))]
     Merge(Merge),
     /// Undo transactions and keep the later ones. A followed file changes only with --apply
     #[command(after_help = examples(&["revert app.db 42", "revert app.db 40..42 --table orders --apply", "revert shop.maniac 42 --dry-run"]))]
@@ -322,7 +322,8 @@ pub struct Log {
 #[derive(clap::Args)]
 pub struct Diff {
     pub store: PathBuf,
-    /// A branch, a version, or a range A..B
+    /// A branch, a version, a range A..B, or A...B for the changes of B since it forked from A or
+    /// last merged with it
     pub from: String,
     /// A branch or a version [default: the head of the branch]
     pub to: Option<String>,
@@ -427,7 +428,7 @@ pub struct Merge {
 /// The options of `merge` and `revert`.
 #[derive(clap::Args)]
 pub struct Undo {
-    /// Only report what would happen
+    /// Only print the changes that would be made
     #[arg(long)]
     pub dry_run: bool,
     /// Change the followed file, in one transaction. Its application may be running
@@ -441,8 +442,8 @@ pub struct Undo {
     /// Print the statements instead of running them
     #[arg(long, conflicts_with = "apply")]
     pub sql: bool,
-    /// Keep both rows that have one id. The new id goes to the restored row, to the row that is
-    /// merged into a followed file, or else to the row of the receiving branch
+    /// Keep both rows that have one id. The new id goes to the restored row, or to the row that
+    /// does not come from main
     #[arg(long)]
     pub renumber: bool,
     #[command(flatten)]

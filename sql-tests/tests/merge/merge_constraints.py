@@ -170,7 +170,7 @@ CHOICES = [
     (
         family("REFERENCES p ON DELETE CASCADE"),
         f"{DELETE}; CREATE VIEW v AS SELECT 1",
-        f"{ADOPT}; CREATE VIEW v AS SELECT 2",
+        f"{ADOPT}; CREATE VIEW w AS SELECT 2",
         "0,zero||",
     ),
     (

@@ -353,7 +353,8 @@ def reused_ids_without_log():
         call(pusher, "push")
         fails(lambda puller=puller: call(puller, "pull"), "may have deleted row 3")
         assert rows(puller, "SELECT key FROM maniac_conflicts") == [('{"id":3}',)]
-        assert call(puller, "pull", "ours, dry run")["conflicts"] == 1
+        fails(lambda puller=puller: call(puller, "pull", "ours"), "t=ids not reused")
+        assert call(puller, "pull", "t=ids not reused, dry run")["conflicts"] == 0
         puller.execute("UPDATE t SET id = 4 WHERE id = 3")
         call(puller, "pull", "theirs")
         assert rows(puller, "SELECT text, done FROM t ORDER BY 1") == [

@@ -146,7 +146,7 @@ def random_fast_forwards():
                 else:
                     source = rng.choice(sorted(expected.keys() - {branch}))
                 other = open_store(name, source)
-                call(other, "merge", branch, "theirs")
+                call(other, "merge", branch, "theirs, t=ids not reused")
                 other.execute(
                     f"REPLACE INTO t SELECT i, randomblob(2000) FROM {numbers(rng.randrange(300, 600))} WHERE i % 5 != {step % 5}"
                 )

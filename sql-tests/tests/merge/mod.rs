@@ -6,6 +6,7 @@ mod many_branches;
 mod merge_graphs;
 mod merge_options;
 mod migrations;
+mod production_merges;
 mod renamed_columns;
 mod schema_merges;
 mod undo;

@@ -163,8 +163,8 @@ def computed_by_the_application():
     assert rows(db, "SELECT rowid, text FROM s") == [
         (1, "A FIG"),
         (2, "A LATE"),
-        (3, "A PEAR"),
-        (4, "A APPLE"),
+        (3, "A APPLE"),
+        (4, "A PEAR"),
     ]
     db = diverge(
         "both",
@@ -211,10 +211,7 @@ def unusual_triggers():
         "s", "INSERT INTO s(rowid, text) VALUES (new.id * 2, new.body)", remove + " * 2"
     )
     db = diverge("unknown", create + doubled, add.format(1, "apple"), add.format(1, "pear"))
-    fails(lambda: call(db, "merge", "dev", "theirs, renumber"), "conflict")
-    assert "unknown which documents" in value(
-        db, "SELECT reason FROM maniac_conflicts WHERE kind = 'virtual table'"
-    )
+    fails(lambda: call(db, "merge", "dev", "theirs, renumber"), "unknown which documents")
 
     db, calls = (
         diverge(

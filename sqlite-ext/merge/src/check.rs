@@ -15,6 +15,7 @@ use crate::apply::virtual_tables;
 use crate::conflict::OURS;
 use crate::conflict::{Conflict, Kind, Policy, Resolution};
 use crate::error::Result;
+use crate::identity::ledger::{self, undo_event};
 use crate::identity::relocation::relocate;
 use crate::matching::Matching;
 use crate::outcome::{Applied, Merged};
@@ -35,7 +36,7 @@ pub fn planned(plan: &MergePlan, policy: Policy) -> Applied {
         resolution,
         ..conflict.clone()
     });
-    Applied {
+    let mut applied = Applied {
         rows: 0,
         conflicts: conflicts.chain(plan.refusals.iter().cloned()).collect(),
         rolled_back: unresolved
@@ -44,6 +45,24 @@ pub fn planned(plan: &MergePlan, policy: Policy) -> Applied {
         renumbered: plan.renumbered.clone(),
         unchecked: Vec::new(),
         renumbered_source: Vec::new(),
+    };
+    refuse_omitted_changes(plan, &mut applied);
+    applied
+}
+
+/// Refuses a merge whose policy leaves out a side's schema change, but takes rows of that side.
+/// Those rows may depend on the change, or record that the migration has run.
+fn refuse_omitted_changes(plan: &MergePlan, applied: &mut Applied) {
+    for conflict in &mut applied.conflicts {
+        if let Some(side) = conflict.omits_change_of.take()
+            && plan.has_rows_of[side]
+        {
+            conflict.resolution = Resolution::Aborted;
+            if let Some(reason) = &mut conflict.reason {
+                *reason += "; the policy would omit one side's schema change, but keep its rows";
+            }
+            applied.rolled_back = true;
+        }
     }
 }
 
@@ -84,9 +103,7 @@ impl Check<'_> {
             return trial.keep().map(|()| (merged, source_changed));
         }
         drop(trial);
-        if self.sides.options.scope.is_none() {
-            merged.viable_policies = Some(self.viable_policies(applied)?);
-        }
+        self.sides.add_remedies(&mut applied.conflicts)?;
         Ok((merged, false))
     }
 
@@ -108,16 +125,10 @@ impl Check<'_> {
             if !applied.rolled_back && plan.source_changed {
                 let trial = Savepoint::begin(db)?;
                 self.atomic.hide_temp_triggers()?;
-                if let Some(Matching {
-                    sides, alignment, ..
-                }) = &self.sides.matching
-                {
-                    relocate(
-                        db,
-                        &sides[OURS].snapshot,
-                        &alignment.sides[OURS],
-                        &plan.rules,
-                    )?;
+                if let Some(matching) = &self.sides.matching {
+                    let stored = &matching.sides[OURS].snapshot;
+                    let rules = matching.identities.rules_in(stored)?;
+                    relocate(db, stored, &matching.alignment.sides[OURS], &rules)?;
                 }
                 if let Some(table) =
                     execute_plan(db, &plan, policy, guard, [ours, theirs], applied)?
@@ -125,7 +136,12 @@ impl Check<'_> {
                     theirs_first.insert(table);
                     continue;
                 }
+                refuse_omitted_changes(&plan, applied);
+                let mixed_rows = self.sides.mixed_rows(&applied.conflicts)?;
+                applied.rolled_back |= !mixed_rows.is_empty();
+                applied.conflicts.extend(mixed_rows);
                 if !applied.rolled_back {
+                    self.record_restored_ids()?;
                     let counters = plan
                         .counted
                         .conflicts(&applied.conflicts, &plan.rules, policy);
@@ -133,15 +149,15 @@ impl Check<'_> {
                     applied.conflicts.extend(counters);
                     applied.renumbered_source = self.sides.reused.new_ids.rows().collect();
                 }
-                applied
-                    .conflicts
-                    .extend(plan.superseded.into_iter().filter(|_| !applied.rolled_back));
+                if !applied.rolled_back {
+                    applied.conflicts.append(&mut plan.superseded);
+                }
                 if let Some(Matching { alignment, .. }) = &self.sides.matching
                     && !applied.rolled_back
                     && !matches!(self.sides.source, Incoming::Base)
                 {
                     [applied.renumbered, applied.renumbered_source] =
-                        alignment.record(db, [ours, theirs], &plan.renumbered, &plan.renamed)?;
+                        alignment.record(db, [ours, theirs], &plan)?;
                 }
                 trial.keep()?;
             }
@@ -149,9 +165,34 @@ impl Check<'_> {
         }
     }
 
+    /// Records the rows that an undo restores under other ids, so that merges can follow them.
+    fn record_restored_ids(&self) -> Result<()> {
+        let Sides {
+            ours,
+            options,
+            restored_ids,
+            reused,
+            ..
+        } = &self.sides;
+        let moves = restored_ids.then(&reused.new_ids);
+        // A followed file belongs to its application, and a single branch has nothing to merge.
+        let is_of_file = options
+            .scope
+            .as_ref()
+            .is_some_and(|scope| scope.checks_each_version);
+        if moves.is_empty() || is_of_file || ours.store().refs().all_branches()?.len() == 1 {
+            return Ok(());
+        }
+        let event = undo_event(ours.store(), ours.branch(), ours.version());
+        for row in moves.rows() {
+            ledger::record(self.db, &(event.clone(), row.table, row.old), Some(row.new))?;
+        }
+        Ok(())
+    }
+
     /// Tries both policies after a refusal, and returns those that succeed. The conflicts that only
     /// a trial reaches are added to `refused`, so that no policy resolves an unlisted conflict.
-    fn viable_policies(&mut self, refused: &mut Applied) -> Result<Vec<&'static str>> {
+    pub fn viable_policies(&mut self, refused: &mut Applied) -> Result<Vec<&'static str>> {
         let identity = |conflict: &Conflict| {
             (
                 conflict.kind.name(),

@@ -35,6 +35,32 @@ pub fn likely_references(schema: &Schema) -> Vec<(&Table, usize, &Table)> {
     found
 }
 
+/// Returns the table and the index among its stored columns of each column that is named like a
+/// polymorphic reference, which holds the ids of several tables. Another column then names the
+/// table: Django has `object_id` with `content_type_id`, and Rails `owner_id` with `owner_type`.
+pub fn polymorphic_references(schema: &Schema) -> Vec<(&Table, usize)> {
+    let mut references = Vec::new();
+    for table in schema
+        .tables
+        .iter()
+        .filter(|table| is_application_table(table))
+    {
+        for (field, (_, column)) in table.changeset_columns().enumerate() {
+            let name = column.name.to_ascii_lowercase();
+            let Some(stem) = name.strip_suffix("_id").or(name.strip_suffix("_pk")) else {
+                continue;
+            };
+            let has_column = |name: &str| table.position(name).is_some();
+            if has_column(&format!("{stem}_type"))
+                || (stem == "object" && has_column("content_type_id"))
+            {
+                references.push((&**table, field));
+            }
+        }
+    }
+    references
+}
+
 /// Tables by their lower-case names, and by the possible singulars of those.
 struct Parents<'s>(HashMap<String, &'s Table>);
 

@@ -1,5 +1,7 @@
 //! Describes the conflicts that `maniac_conflicts` lists.
 
+use std::collections::BTreeMap;
+
 use maniac_base::Value;
 use maniac_changeset::Op;
 use maniac_history::{JsonObject, TableRow};
@@ -17,6 +19,24 @@ pub enum Policy {
 }
 
 impl Policy {
+    /// Returns the index of the side that loses a conflict.
+    pub(crate) fn loser(self) -> Option<usize> {
+        match self {
+            Policy::Abort => None,
+            Policy::Theirs => Some(OURS),
+            Policy::Ours => Some(THEIRS),
+        }
+    }
+
+    /// Returns the equivalent policy after the two sides have been exchanged.
+    pub(crate) fn reversed(self) -> Policy {
+        match self {
+            Policy::Abort => Policy::Abort,
+            Policy::Theirs => Policy::Ours,
+            Policy::Ours => Policy::Theirs,
+        }
+    }
+
     /// Returns the outcome of a conflict that the policy can resolve.
     pub(crate) fn resolution(self) -> Resolution {
         match self {
@@ -92,6 +112,10 @@ pub struct Conflict {
     pub reason: Option<String>,
     /// Merge rules that would resolve the conflict, each as `target=rule`. They are only advice.
     pub rules: Vec<String>,
+    /// The branch to migrate first, and how, if the conflict comes from different schemas.
+    pub remedy: Option<String>,
+    /// The index of the side whose schema change the policy leaves out.
+    pub omits_change_of: Option<usize>,
 }
 
 impl Conflict {
@@ -109,6 +133,8 @@ impl Conflict {
             resolution,
             reason,
             rules: Vec::new(),
+            remedy: None,
+            omits_change_of: None,
         }
     }
 
@@ -164,6 +190,15 @@ impl Conflict {
                 .iter()
                 .fold(reason, |text, (old, new)| text.replace(old, new))
         });
+    }
+
+    /// Returns the row's id, if its key is one integer.
+    pub(crate) fn id(&self) -> Option<i64> {
+        let key: BTreeMap<String, i64> = serde_json::from_str(&self.key).ok()?;
+        let [id] = Vec::from_iter(key.into_values())[..] else {
+            return None;
+        };
+        Some(id)
     }
 
     pub(crate) fn is_unresolved(&self) -> bool {
@@ -233,6 +268,9 @@ pub fn object_key(kind: &str, name: &str) -> String {
     key.add("name", &Value::text(name));
     key.finish()
 }
+
+/// The name of the table in which a pull records the conflicts that it has resolved.
+pub const RESOLVED_CONFLICTS_TABLE: &str = "maniac_resolved_conflicts";
 
 /// The index of our side in a pair.
 pub const OURS: usize = 0;

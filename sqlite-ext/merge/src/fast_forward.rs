@@ -32,33 +32,8 @@ pub fn fast_forward(
     theirs: &Snapshot,
     options: &Options,
 ) -> Result<Option<Merged>> {
-    let base = &bases.newest;
-    let has_one_base = bases.others.is_empty() && bases.pruned.is_empty();
-    if !has_one_base
-        || !options.renames.is_empty()
-        || is_small(base, theirs)?
-        || !is_unchanged(base, ours)?
-    {
-        return Ok(None);
-    }
-    // A row merge keeps the rows of local tables, and reports the rules that do not fit.
-    let [here, there] = [Rules::read(ours)?, Rules::read(theirs)?];
-    if here
-        .iter()
-        .chain(there.iter())
-        .any(|(.., rule)| *rule == Rule::Local)
-        || there.mismatches(&*schema_of(theirs)?).count() > 0
-    {
-        return Ok(None);
-    }
-    // The source may have renumbered our rows, and only a row merge records or prevents that.
-    if Ledger::open(&[base])?.count()? != Ledger::open(&[theirs])?.count()? {
-        return Ok(None);
-    }
-    // A row merge lists the rows that violate a foreign key.
-    if db.db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY)?
-        && Violations::count(&to_snapshot(theirs)?)? > 0
-    {
+    let checks_keys = db.db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY)?;
+    if !can_fast_forward(bases, [ours, theirs], options, checks_keys)? {
         return Ok(None);
     }
     if !options.is_dry_run {
@@ -69,11 +44,44 @@ pub fn fast_forward(
         writer.fast_forward(theirs)?;
     }
     Ok(Some(Merged {
-        ancestor: base.version(),
+        ancestor: bases.newest.version(),
         source: theirs.version(),
         is_fast_forward: true,
         ..Merged::default()
     }))
+}
+
+/// Returns true if taking the source's pages has the result of a merge by rows, and saves time.
+pub fn can_fast_forward(
+    bases: &MergeBases,
+    [ours, theirs]: [&Snapshot; 2],
+    options: &Options,
+    checks_keys: bool,
+) -> Result<bool> {
+    let base = &bases.newest;
+    let has_one_base = bases.others.is_empty() && bases.pruned.is_empty();
+    if !has_one_base
+        || !options.renames.is_empty()
+        || is_small(base, theirs)?
+        || !is_unchanged(base, ours)?
+    {
+        return Ok(false);
+    }
+    // A row merge keeps the rows of local tables, and reports the rules that do not fit.
+    let our_rules = Rules::read(ours)?;
+    let their_rules = Rules::read(theirs)?;
+    let mut rules = our_rules.iter().chain(their_rules.iter());
+    if rules.any(|(.., rule)| *rule == Rule::Local)
+        || their_rules.mismatches(&*schema_of(theirs)?).count() > 0
+    {
+        return Ok(false);
+    }
+    // The source may have renumbered our rows, and only a row merge records or prevents that.
+    if Ledger::open(&[base])?.count()? != Ledger::open(&[theirs])?.count()? {
+        return Ok(false);
+    }
+    // A row merge lists the rows that violate a foreign key.
+    Ok(!checks_keys || Violations::count(&to_snapshot(theirs)?)? == 0)
 }
 
 fn is_small(from: &Snapshot, to: &Snapshot) -> Result<bool> {

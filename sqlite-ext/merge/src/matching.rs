@@ -8,17 +8,21 @@ use std::rc::Rc;
 
 use maniac_store::{MergeBases, Snapshot};
 
+use crate::conflict::THEIRS;
 use crate::conflict::{Conflict, Kind, Policy};
-use crate::conflict::{OURS, THEIRS};
 use crate::constraints::Constraints;
-use crate::error::Result;
+use crate::error::{MergeError, Result};
 use crate::identity::alignment::{Aligner, Alignment};
+use crate::identity::history::{branches_reset_to, is_origin, merged_versions, restored_versions};
 use crate::identity::ids::{NewIds, tables_with_ids};
-use crate::identity::ledger::Ledger;
+use crate::identity::ledger::{self, Ledger};
 use crate::identity::relocation::relocated;
+use crate::identity::returns::unpushed_sources;
+use crate::identity::same_rows::Uniter;
 use crate::identity::trace::Node;
 use crate::identity::{pruned, reuse};
-use crate::planner::{MergePlan, Renumbered};
+use crate::names::Names;
+use crate::planner::{MergePlan, Renumbered, SameRows};
 use crate::rules::Rules;
 use crate::schema_cache::schema_of;
 use crate::virtual_base::Base;
@@ -31,29 +35,36 @@ pub struct Identities {
     pub rules: Rules,
     /// The lower-case names of the tables whose ids may have changed, or may change now.
     pub tables: BTreeSet<String>,
-    /// True if an earlier merge has changed ids.
+    /// True if an earlier merge or undo has changed ids.
     has_changed_ids: bool,
+    names: Names,
+    is_pull: bool,
 }
 
 impl Identities {
-    /// A pull needs no earlier merges, because they leave pushed ids as they are.
     pub fn read(
         [base, ours, theirs]: [&Snapshot; 3],
         constraints: Option<&Constraints>,
         rules: Rules,
+        names: Names,
         is_pull: bool,
     ) -> Result<Identities> {
-        let (ledger, mut tables, mut has_changed_ids) =
-            (Ledger::open(&[ours, theirs])?, BTreeSet::new(), false);
-        for table in [schema_of(base)?, schema_of(ours)?, schema_of(theirs)?]
-            .iter()
-            .flat_map(|schema| tables_with_ids(schema))
-        {
-            let has_changed = !is_pull && ledger.has_merges(ours.store(), &table.name)?;
-            has_changed_ids |= has_changed;
-            if has_changed || constraints.is_some_and(|constraints| constraints.assigns_ids(table))
-            {
-                tables.insert(table.name.to_ascii_lowercase());
+        // A reset may have removed records of the base from a side.
+        let ledger = Ledger::open(&[base, ours, theirs])?;
+        let mut tables = BTreeSet::new();
+        let mut has_changed_ids = false;
+        for snapshot in [base, ours, theirs] {
+            for table in tables_with_ids(&*schema_of(snapshot)?) {
+                let has_changed = if is_pull {
+                    // A reset on any clone may have given a renumbered row its earlier id again.
+                    ledger.has_moves_of_any_clone(&table.name)?
+                } else {
+                    ledger.has_moves(ours.store(), &table.name)?
+                };
+                has_changed_ids |= has_changed && !is_pull;
+                if has_changed || constraints.is_some_and(|known| known.assigns_ids(table)) {
+                    tables.insert(table.name.to_ascii_lowercase());
+                }
             }
         }
         Ok(Identities {
@@ -61,16 +72,29 @@ impl Identities {
             rules,
             tables,
             has_changed_ids,
+            names,
+            is_pull,
         })
+    }
+
+    /// Returns the rules with the names that a version has.
+    pub fn rules_in(&self, snapshot: &Snapshot) -> Result<Rules> {
+        Ok(self.rules.named_as_in(&*schema_of(snapshot)?, &self.names))
+    }
+
+    /// Returns a draft in which rows have moved, with the references that the rules declare.
+    fn relocated(&self, snapshot: &Snapshot, ids: &NewIds) -> Result<Snapshot> {
+        relocated(snapshot, ids, &self.rules_in(snapshot)?)
     }
 }
 
 /// The versions of a merge as they are stored, and how their rows must move.
 pub struct Matching {
-    identities: Rc<Identities>,
+    pub identities: Rc<Identities>,
     base: Base,
     pub sides: [Node; 2],
     pub alignment: Alignment,
+    pub same_rows: SameRows,
     disputes: Option<Disputes>,
 }
 
@@ -93,45 +117,85 @@ impl Matching {
         lookup_ids
             .rows()
             .for_each(|row| alignment.sides[1 - keeper].insert(&row.table, row.old, row.new));
-        let [ours, theirs] = [OURS, THEIRS].map(|side| {
-            relocated(
-                &sides[side].snapshot,
-                &alignment.sides[side],
-                &identities.rules,
-            )
-        });
-        let (aligned, mut disputes) = (
-            relocated(&base.node.snapshot, &alignment.base, &identities.rules)?,
-            None,
-        );
+        let mut aligned_base = identities.relocated(&base.node.snapshot, &alignment.base)?;
+        let mut disputes = None;
         if let Some(rival) = &base.rival {
             let ids = alignment.base.clone().with_displaced(&rival.snapshot)?;
-            disputes = Disputes::between(
-                &aligned,
-                &relocated(&rival.snapshot, &ids, &identities.rules)?,
-            )?;
+            disputes =
+                Disputes::between(&aligned_base, &identities.relocated(&rival.snapshot, &ids)?)?;
         }
-        let (identities, base, sides) = (identities.clone(), base.clone(), sides.map(Node::clone));
-        Ok((
-            Matching {
-                identities,
-                base,
-                sides,
-                alignment,
-                disputes,
-            },
-            [aligned, ours?, theirs?],
-        ))
+
+        // A reset to another branch removes records of changed ids that other branches still need.
+        if ledger::exists(&aligned_base)? && may_have_lost_records(&base.node, sides)? {
+            aligned_base =
+                ledger::without_records(&aligned_base, sides.map(|side| &side.snapshot))?;
+        }
+
+        let mover = 1 - keeper;
+        let mut uniter = Uniter {
+            base: &aligned_base,
+            keeper: &sides[keeper].snapshot,
+            mover: identities.relocated(&sides[mover].snapshot, &alignment.sides[mover])?,
+            moves: alignment.sides[mover].clone(),
+            rules: &identities.rules_in(&sides[mover].snapshot)?,
+            renumbered: &identities.tables,
+            same_rows: SameRows::default(),
+            restored: Vec::new(),
+        };
+        if !identities.tables.is_empty()
+            && may_both_have_restored(&base.node, sides[keeper], sides[mover])?
+        {
+            uniter.unite_restored(&identities.ledger, &sides[mover].snapshot)?;
+        }
+        // In a pull, the policy chooses one of two identical rows, and the other's children follow.
+        if !identities.is_pull {
+            uniter.unite_identified()?;
+        }
+        alignment.sides[mover] = uniter.moves;
+        alignment.restored[keeper] = uniter.restored;
+        let mut aligned = sides.map(|side| side.snapshot.clone());
+        aligned[mover] = uniter.mover;
+
+        let matching = Matching {
+            identities: identities.clone(),
+            base: base.clone(),
+            sides: sides.map(Node::clone),
+            alignment,
+            same_rows: uniter.same_rows,
+            disputes,
+        };
+        let [ours, theirs] = aligned;
+        Ok((matching, [aligned_base, ours, theirs]))
     }
 
     /// Moves further rows of their side, which `theirs` shows after the earlier moves.
     pub fn renumber_theirs(&mut self, theirs: &Snapshot, rows: &[Renumbered]) -> Result<Snapshot> {
-        self.alignment.sides[THEIRS] = self.alignment.sides[THEIRS].clone().with(rows);
-        relocated(
-            theirs,
-            &NewIds::default().with(rows),
-            &self.identities.rules,
-        )
+        let moves = NewIds::default().with(rows);
+        self.alignment.sides[THEIRS] = self.alignment.sides[THEIRS].then(&moves);
+        self.identities
+            .relocated(theirs, &moves)
+            .map_err(|error| match error {
+                // A draft lacks the functions and collations that the application's connection has.
+                MergeError::Host(error) if error.kind == maniac_base::Kind::Input => {
+                    MergeError::Host(error.context(
+                        "merge this branch into the source first, and then merge back".to_owned(),
+                    ))
+                }
+                other => other,
+            })
+    }
+
+    /// Returns the base to plan from, and the conflicts about the rows on which its parts disagree.
+    pub fn settled_base(
+        &self,
+        bases: &MergeBases,
+        sides: [&Snapshot; 2],
+        policy: Policy,
+    ) -> Result<(Snapshot, Vec<Conflict>)> {
+        match &self.disputes {
+            Some(disputes) => disputes.settle(&bases.newest, &self.base.collisions, sides, policy),
+            None => Ok((bases.newest.clone(), Vec::new())),
+        }
     }
 
     /// Plans the merge with `plan_from`, and adds the conflicts that only the history shows.
@@ -142,11 +206,11 @@ impl Matching {
         policy: Policy,
         plan_from: &dyn Fn(&MergeBases) -> Result<MergePlan>,
     ) -> Result<MergePlan> {
-        let (mut bases, mut conflicts) = (bases.clone(), Vec::new());
-        if let Some(disputes) = &self.disputes {
-            (bases.newest, conflicts) =
-                disputes.settle(&bases.newest, &self.base.collisions, sides, policy)?;
-        }
+        let (newest, mut conflicts) = self.settled_base(bases, sides, policy)?;
+        let mut bases = MergeBases {
+            newest,
+            ..bases.clone()
+        };
         if !bases.others.is_empty() && self.identities.has_changed_ids {
             let reason = "the merge bases cannot be merged, so renumbered rows may be confused (either policy merges \
                           from the newest base; check the result with maniac_diff)";
@@ -217,4 +281,43 @@ impl Matching {
             sides: Rc::new([(ours, our_ids.with(renumbered)), (theirs, their_ids)]),
         }
     }
+}
+
+/// Returns true if a side has been reset to another branch, and may lack records of the base.
+fn may_have_lost_records(base: &Node, sides: [&Node; 2]) -> Result<bool> {
+    for side in sides {
+        if !ledger::exists(&side.snapshot)? {
+            return Ok(true);
+        }
+        for part in base.stored_parts() {
+            if !branches_reset_to(part, &side.snapshot)?.is_empty() {
+                return Ok(true);
+            }
+        }
+    }
+    Ok(false)
+}
+
+/// Returns false if the history shows that one side has got no deleted row back since the base.
+/// That spares most merges the search for the origins of their new rows.
+fn may_both_have_restored(base: &Node, keeper: &Node, mover: &Node) -> Result<bool> {
+    // A virtual side is no version of the history, so nothing can be traced to it.
+    if !keeper.sides.is_empty() || !mover.sides.is_empty() {
+        return Ok(false);
+    }
+    if is_origin(&keeper.snapshot, keeper.snapshot.branch()) {
+        return Ok(!unpushed_sources(&mover.snapshot, &keeper.snapshot)?.is_empty());
+    }
+    for side in [&mover.snapshot, &keeper.snapshot] {
+        let mut has_sources = false;
+        for part in base.stored_parts() {
+            has_sources = has_sources
+                || !merged_versions(part, side)?.is_empty()
+                || !restored_versions(part, side)?.is_empty();
+        }
+        if !has_sources {
+            return Ok(false);
+        }
+    }
+    Ok(true)
 }

@@ -4,10 +4,11 @@
 
 use std::rc::Rc;
 
+use maniac_history::relations::{self, Rows};
 use maniac_sqlite_format::{TableKind, quote_identifier};
 use maniac_sqlite_host::private_connection::to_snapshot;
 use maniac_sqlite_host::{Atomic, Branch, Cause, Vfs, edit_draft};
-use maniac_store::Snapshot;
+use maniac_store::{MergeBases, Snapshot};
 use rusqlite::Connection;
 use rusqlite::config::DbConfig;
 
@@ -17,7 +18,7 @@ use crate::clones::review::keep_for_review;
 use crate::conflict::OURS;
 use crate::conflict::{Conflict, Policy};
 use crate::error::Result;
-use crate::fast_forward::fast_forward;
+use crate::fast_forward::{can_fast_forward, fast_forward};
 use crate::identity::trace::Node;
 use crate::matching::Identities;
 use crate::options::Options;
@@ -31,19 +32,54 @@ use crate::virtual_base::Base;
 /// # Errors
 /// `BadRename`, `AmbiguousRename`, `UnmatchedRows` or `Host`. [`Merged::outcome`] reports conflicts.
 pub fn merge(db: &Connection, branch: &Branch, source: &str, options: &Options) -> Result<Merged> {
-    let (source, ours) = (Incoming::Branch(source), branch.vfs.snapshot(db)?);
+    let source = Incoming::Branch(source);
+    let ours = branch.vfs.snapshot(db)?;
     let (bases, theirs) = source.resolve(&ours)?;
-    // A source without new commits merges even if a schema is unreadable.
-    if bases.is_up_to_date && bases.newest.version() == theirs.version() {
-        return Ok(Merged {
-            ancestor: theirs.version(),
-            source: theirs.version(),
-            ..Merged::default()
-        });
+    if let Some(merged) = up_to_date(&bases, &theirs) {
+        return Ok(merged);
     }
     maniac_connection::check_is_plain(&theirs)?;
-    fast_forward(db, branch, &bases, &ours, &theirs, options)?
-        .map_or_else(|| merge_rows(db, branch, source, options), Ok)
+    if let Some(merged) = fast_forward(db, branch, &bases, &ours, &theirs, options)? {
+        return Ok(merged);
+    }
+    merge_rows(db, branch, source, options)
+}
+
+/// Makes the merge of the branch named `source` on a private draft, without any lock. Also returns
+/// the changes that it has made there, with the columns of `maniac_diff`. `checks_keys` is true if
+/// the real merge would run on a connection that enforces foreign keys.
+///
+/// # Errors
+/// Fails as [`merge`] does. [`Merged::outcome`] reports conflicts.
+pub fn merge_diff(
+    branch: &Branch,
+    source: &str,
+    options: &Options,
+    checks_keys: bool,
+) -> Result<(Merged, Rows)> {
+    let source = Incoming::Branch(source);
+    let ours = branch.head()?;
+    let (bases, theirs) = source.resolve(&ours)?;
+    if let Some(merged) = up_to_date(&bases, &theirs) {
+        return Ok((merged, Box::new(std::iter::empty())));
+    }
+    maniac_connection::check_is_plain(&theirs)?;
+    let (merged, result) = if can_fast_forward(&bases, [&ours, &theirs], options, checks_keys)? {
+        (Merged::default(), theirs)
+    } else {
+        preview(branch.vfs, &ours, source, options, checks_keys)?
+    };
+    Ok((merged, relations::diff(&ours, &result, None)?))
+}
+
+/// Returns the result for a source without new commits. It merges even if a schema is unreadable.
+fn up_to_date(bases: &MergeBases, theirs: &Snapshot) -> Option<Merged> {
+    let has_nothing_new = bases.is_up_to_date && bases.newest.version() == theirs.version();
+    has_nothing_new.then(|| Merged {
+        ancestor: theirs.version(),
+        source: theirs.version(),
+        ..Merged::default()
+    })
 }
 
 /// Merges changes row by row.
@@ -53,33 +89,52 @@ pub fn merge_rows(
     source: Incoming<'_>,
     options: &Options,
 ) -> Result<Merged> {
+    let checks_keys = db.db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY)?;
     if options.is_dry_run {
         let ours = branch.head()?;
-        if is_self_contained(&ours)? && is_self_contained(&source.resolve(&ours)?.1)? {
-            let checks_keys = db.db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY)?;
+        if can_use_draft(db, [&ours, &source.resolve(&ours)?.1])? {
             return Ok(preview(branch.vfs, &ours, source, options, checks_keys)?.0);
         }
     }
+
     let guard = &SettingsGuard::new(db)?;
     // Take the write lock first, so that no commit falls between the comparison and the merge.
     let atomic = Atomic::begin(db, branch.vfs, true)?;
     let ours = &branch.vfs.snapshot(db)?;
+    let sides = sides(db, branch.vfs, ours, source, options)?;
     let mut check = Check {
         db,
         guard,
         atomic,
-        sides: sides(db, branch.vfs, ours, source, options)?,
+        sides,
     };
-    let (merged, has_changes) = check.run(options.policy)?;
+    let (mut merged, has_changes) = check.run(options.policy)?;
+    let Check { atomic, sides, .. } = check;
+
     if has_changes && !options.is_dry_run {
         if matches!(source, Incoming::Origin) {
             keep_for_review(db, ours, &merged.applied.conflicts)?;
         }
         match source {
-            Incoming::Revert { .. } => check.atomic.commit()?,
-            _ => check.atomic.commit_merge(&check.sides.theirs)?,
+            Incoming::Revert { before, .. } => atomic.commit_undo(before)?,
+            _ => atomic.commit_merge(&sides.theirs)?,
         }
         tracing::info!(rows = merged.applied.rows, "merge committed");
+    } else if merged.applied.rolled_back && !merged.is_undo {
+        // The application must not wait for the search, so release its write lock first.
+        drop(atomic);
+        if can_use_draft(db, [ours, &sides.theirs])? {
+            on_draft(
+                branch.vfs,
+                ours,
+                checks_keys,
+                |_| Ok(sides),
+                |check| {
+                    merged.viable_policies = Some(check.viable_policies(&mut merged.applied)?);
+                    Ok(())
+                },
+            )?;
+        }
     }
     Ok(merged)
 }
@@ -93,37 +148,64 @@ pub fn preview(
     checks_keys: bool,
 ) -> Result<(Merged, Snapshot)> {
     let mut merged = Merged::default();
-    let draft = edit_draft(ours, |db| {
-        db.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY, checks_keys)?;
-        let (guard, sides) = (
-            &SettingsGuard::new(db)?,
-            sides(db, vfs, ours, source, options)?,
-        );
-        let mut check = Check {
-            db,
-            guard,
-            atomic: Atomic::begin(db, vfs, true)?,
-            sides,
-        };
+    let read_sides = |db: &Connection| sides(db, vfs, ours, source, options);
+    let draft = on_draft(vfs, ours, checks_keys, read_sides, |check| {
         (merged, _) = check.run(options.policy)?;
-        Result::Ok(check.atomic.commit()?)
+        if merged.applied.rolled_back && !merged.is_undo {
+            merged.viable_policies = Some(check.viable_policies(&mut merged.applied)?);
+        }
+        Ok(())
     })?;
     Ok((merged, draft))
 }
 
-/// Returns false if a table needs a function, collation or module that a draft's connection lacks.
-fn is_self_contained(snapshot: &Snapshot) -> Result<bool> {
-    let db = to_snapshot(snapshot)?;
-    let _guard = SettingsGuard::new(&db)?;
-    Ok(schema_of(snapshot)?.tables.iter().all(|table| {
-        let error = db
-            .prepare(&format!(
-                "INSERT INTO {} DEFAULT VALUES",
+/// Passes `run` a merge into a private draft of `ours`, and returns that draft.
+fn on_draft<'m>(
+    vfs: &dyn Vfs,
+    ours: &Snapshot,
+    checks_keys: bool,
+    read_sides: impl FnOnce(&Connection) -> Result<Sides<'m>>,
+    run: impl FnOnce(&mut Check<'_>) -> Result<()>,
+) -> Result<Snapshot> {
+    edit_draft(ours, |db| {
+        db.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY, checks_keys)?;
+        let guard = &SettingsGuard::new(db)?;
+        let sides = read_sides(db)?;
+        let atomic = Atomic::begin(db, vfs, true)?;
+        let mut check = Check {
+            db,
+            guard,
+            atomic,
+            sides,
+        };
+        run(&mut check)?;
+        Ok(check.atomic.commit()?)
+    })
+}
+
+/// Returns false if a table needs a function, collation or module that a draft's connection lacks,
+/// and that `db` may have.
+fn can_use_draft(db: &Connection, sides: [&Snapshot; 2]) -> Result<bool> {
+    let _guard = SettingsGuard::new(db)?;
+    for snapshot in sides {
+        let draft = to_snapshot(snapshot)?;
+        let _draft_guard = SettingsGuard::new(&draft)?;
+        for table in &schema_of(snapshot)?.tables {
+            let insert = format!(
+                "INSERT INTO main.{} DEFAULT VALUES",
                 quote_identifier(&table.name)
-            ))
-            .err();
-        error.is_none_or(|error| table.kind != TableKind::Ordinary && Cause::of(error).is_none())
-    }))
+            );
+            let Err(error) = draft.prepare(&insert) else {
+                continue;
+            };
+            let is_lacking = table.kind == TableKind::Ordinary || Cause::of(&error).is_some();
+            let own_error = db.prepare(&insert).err();
+            if is_lacking && own_error.is_none_or(|own| own.to_string() != error.to_string()) {
+                return Ok(false);
+            }
+        }
+    }
+    Ok(true)
 }
 
 fn sides<'m>(

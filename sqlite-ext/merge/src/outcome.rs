@@ -59,7 +59,7 @@ pub struct Merged {
     /// The changed rows and the conflicts.
     pub applied: Applied,
     /// If the merge was rolled back, the values of `on_conflict` with which it would succeed.
-    /// An undo tries none.
+    /// None are tried for an undo, or if the schema needs what only the caller's connection has.
     pub viable_policies: Option<Vec<&'static str>>,
     /// The version of the newest merge base.
     pub ancestor: Version,
@@ -67,6 +67,8 @@ pub struct Merged {
     pub source: Version,
     /// True if the branch has taken the source's pages, so that no rows were counted.
     pub is_fast_forward: bool,
+    /// True for an undo, and for a merge into a followed file.
+    pub is_undo: bool,
 }
 
 impl Merged {
@@ -75,15 +77,23 @@ impl Merged {
     /// # Errors
     /// `Conflicts` if the merge was rolled back.
     pub fn outcome(&self) -> Result<Option<u64>> {
-        let mut advice = match &self.viable_policies {
-            Some(policies) => advice(&self.applied.conflicts, policies),
-            None => "give rules or a policy in on_conflict, or select a table or a key".to_owned(),
+        let mut advice = if self.is_undo {
+            let remedy = self
+                .applied
+                .conflicts
+                .iter()
+                .find_map(|conflict| conflict.remedy.as_deref());
+            remedy
+                .unwrap_or("give rules or a policy in on_conflict, or select a table or a key")
+                .to_owned()
+        } else {
+            advice(&self.applied.conflicts, self.viable_policies.as_deref())
         };
         let mut of_rows = self
             .applied
             .conflicts
             .iter()
-            .filter(|conflict| conflict.kind == Kind::Both || self.viable_policies.is_none());
+            .filter(|conflict| conflict.kind == Kind::Both || self.is_undo);
         advice
             .extend(of_rows.find_map(|conflict| Some(format!("; {}", conflict.reason.as_ref()?))));
         let is_unique = |conflict: &Conflict| {
@@ -106,45 +116,60 @@ impl Merged {
     }
 }
 
-/// Returns advice for the error message. It suggests only policies that were tried successfully.
-fn advice(conflicts: &[Conflict], viable_policies: &[&str]) -> String {
+/// Returns advice for the error message. It promises only policies that were tried successfully.
+fn advice(conflicts: &[Conflict], viable_policies: Option<&[&str]>) -> String {
     let reason = |kind: Kind| {
-        let of_kind = conflicts.iter().find(|conflict| conflict.kind == kind)?;
-        Some(of_kind.reason.as_deref().unwrap_or_default())
+        let mut of_kind = conflicts.iter().filter(|conflict| conflict.kind == kind);
+        of_kind.find_map(|conflict| conflict.reason.as_deref())
     };
-    if let Some(reason) = reason(Kind::VirtualTable).filter(|_| viable_policies.is_empty()) {
-        return reason.to_owned();
-    }
-    let mut constraints = conflicts
+    let remedy = conflicts
         .iter()
-        .filter(|conflict| conflict.kind == Kind::Constraint);
-    if let Some(reason) = constraints
-        .find_map(|conflict| conflict.reason.as_deref())
-        .filter(|_| viable_policies.is_empty())
-    {
-        return reason.to_owned();
-    }
-    if reason(Kind::ForeignKey).is_some() && viable_policies.is_empty() {
-        return "first fix, on one branch, the rows whose parent row would be deleted or replaced"
-            .into();
-    }
-    let which = if conflicts.len() == 1 { "it" } else { "them" };
-    let named: Vec<String> = viable_policies
-        .iter()
-        .map(|way| format!("'{way}'"))
-        .collect();
-    let resolves = match &named[..] {
-        [] => "change the schema of one branch first".to_owned(),
-        [one] => {
-            format!("on_conflict {one} resolves {which}, or change the schema of one branch first")
+        .find_map(|conflict| conflict.remedy.as_deref());
+    if viable_policies.is_none_or(<[_]>::is_empty) {
+        match (
+            reason(Kind::VirtualTable).or(reason(Kind::Constraint)),
+            remedy,
+        ) {
+            (Some(reason), Some(remedy)) => return format!("{reason}; {remedy}"),
+            (Some(reason), None) => return reason.to_owned(),
+            (None, _) => {}
         }
-        _ => format!("on_conflict {} resolves {which}", named.join(" or ")),
+    }
+    let has_orphans = conflicts
+        .iter()
+        .any(|conflict| conflict.kind == Kind::ForeignKey);
+
+    let which = if conflicts.len() == 1 { "it" } else { "them" };
+    let choices = match (viable_policies, remedy) {
+        (Some([]) | None, Some(remedy)) => remedy.to_owned(),
+        (None, None) => format!("on_conflict 'ours' or 'theirs' may resolve {which}"),
+        (Some([]), None) if has_orphans => {
+            return "first fix, on one branch, the rows whose parent row would be deleted or replaced".into();
+        }
+        (Some([]), None) if conflicts.iter().all(|conflict| conflict.kind == Kind::Both) => {
+            format!("no policy resolves {which}")
+        }
+        (Some([]), None) => "change the schema of one branch first".to_owned(),
+        (Some([policy]), None) => {
+            format!(
+                "on_conflict '{policy}' resolves {which}, or change the schema of one branch first"
+            )
+        }
+        (Some(policies), None) => {
+            format!("on_conflict '{}' resolves {which}", policies.join("' or '"))
+        }
+        (Some(policies), Some(remedy)) => {
+            format!(
+                "{remedy}; or on_conflict '{}' resolves {which} with a loss",
+                policies.join("' or '")
+            )
+        }
     };
     match reason(Kind::Broken)
         .or(reason(Kind::Schema))
         .or(reason(Kind::Counter))
     {
-        Some(reason) => format!("{reason}; {resolves}"),
-        None => resolves,
+        Some(reason) => format!("{reason}; {choices}"),
+        None => choices,
     }
 }

@@ -8,6 +8,7 @@ use maniac_store::{RESERVED_PREFIX, Snapshot, StoreError, VersionRef};
 use rusqlite::Connection;
 
 use crate::error::{MergeError, Result};
+use crate::identity::ledger::Ledger;
 
 /// Resets the branch that `db` has open, and returns its new version. A reset to another branch
 /// shares that branch's pages, and is recorded as a merge of it.
@@ -23,7 +24,14 @@ pub fn reset(db: &Connection, branch: &Branch, to: &Point) -> Result<Version> {
     let writer = branch.lock(db, &|| !branch.vfs.is_interrupted(db))?;
     let head = writer.head();
     if target.branch() == branch.id {
-        return Ok(writer.restore(&target)?);
+        let later_records = Ledger::open(&[head])?;
+        let has_new_records = later_records.count()? != Ledger::open(&[&target])?.count()?;
+        let content = if has_new_records && branch.store.refs().all_branches()?.len() > 1 {
+            later_records.added_to(&target)?
+        } else {
+            target
+        };
+        return Ok(writer.restore(&content)?);
     }
     check_is_plain(&target)?;
     if head.includes(&target) && has_same_pages(head, &target)? {

@@ -15,6 +15,7 @@ use rusqlite::Connection;
 
 use crate::conflict::Policy;
 use crate::error::{MergeError, Result};
+use crate::names::Names;
 use crate::schema_cache::schema_of;
 
 /// The name of the table that holds the rules.
@@ -33,8 +34,10 @@ pub enum Rule {
     NewestBy(String),
     /// The rows stay in their clone.
     Local,
-    /// Our row gets a new id if both sides have inserted a row under one id.
+    /// If both sides have inserted a row under one id, one of the two rows gets a new id.
     Renumber,
+    /// The application never gives the id of a deleted row to another row.
+    IdsNotReused,
     /// The column holds ids of this table, although the schema has no such foreign key.
     References(String),
     /// The value of this side wins.
@@ -56,6 +59,9 @@ impl Rule {
             [word] if word.is("min") => Ok(Rule::Min),
             [word] if word.is("local") => Ok(Rule::Local),
             [word] if word.is("renumber") => Ok(Rule::Renumber),
+            [ids, not, reused] if ids.is("ids") && not.is("not") && reused.is("reused") => {
+                Ok(Rule::IdsNotReused)
+            }
             [word, table] if word.is("references") && table.can_be_name() => {
                 Ok(Rule::References(table.unquoted()))
             }
@@ -95,7 +101,7 @@ impl Rule {
             }
             _ => Err(format!(
                 "'{text}' is none of 'sum', 'max', 'min', 'ours', 'theirs', 'newest by COLUMN', 'default LITERAL', \
-                 'references TABLE', 'identified by (COLUMNS)', 'indexed by INDEX', 'local' and 'renumber'"
+                 'references TABLE', 'identified by (COLUMNS)', 'indexed by INDEX', 'local', 'renumber' and 'ids not reused'"
             )),
         }
     }
@@ -122,9 +128,10 @@ impl Rule {
             (Rule::Sum | Rule::Max | Rule::Min | Rule::References(_) | Rule::Default(_), None) => {
                 Err(format!("'{self}' needs a column, as table.column"))
             }
-            (Rule::Local | Rule::Renumber | Rule::IdentifiedBy(_), Some(_)) => {
-                Err(format!("'{self}' is a rule for a whole table"))
-            }
+            (
+                Rule::Local | Rule::Renumber | Rule::IdsNotReused | Rule::IdentifiedBy(_),
+                Some(_),
+            ) => Err(format!("'{self}' is a rule for a whole table")),
             (Rule::Sum, Some(found)) if found.affinity == Affinity::Text => {
                 Err(format!("{column} holds text"))
             }
@@ -143,6 +150,7 @@ impl Rule {
     pub fn kind(&self) -> String {
         String::from(match self {
             Rule::Local => "rows",
+            Rule::IdsNotReused => "reuse",
             Rule::Renumber | Rule::References(_) => "ids",
             Rule::Sum | Rule::Max | Rule::Min | Rule::NewestBy(_) | Rule::Prefer(_) => VALUES,
             Rule::IdentifiedBy(_) => IDENTITY,
@@ -200,6 +208,7 @@ impl fmt::Display for Rule {
             }
             Rule::Default(value) => write!(out, "default {value}"),
             Rule::Renumber => out.write_str("renumber"),
+            Rule::IdsNotReused => out.write_str("ids not reused"),
             Rule::NewestBy(column) => write!(out, "newest by {}", spelled(column)),
             Rule::References(table) => write!(out, "references {}", spelled(table)),
         }
@@ -353,6 +362,35 @@ impl Rules {
     /// Returns true if the table has the rule 'renumber'.
     pub fn renumbers(&self, table: &str) -> bool {
         self.get(table, "", &Rule::Renumber.kind()).is_some()
+    }
+
+    /// Returns true if the column has the rule 'references'.
+    pub fn is_reference(&self, table: &str, column: &str) -> bool {
+        let rule = self.get(table, column, &Rule::Renumber.kind());
+        matches!(rule, Some(Rule::References(_)))
+    }
+
+    /// Returns false if the table has the rule 'ids not reused'.
+    pub fn may_reuse_ids(&self, table: &str) -> bool {
+        self.get(table, "", &Rule::IdsNotReused.kind()).is_none()
+    }
+
+    /// Returns the rules with the names that their tables and columns have in `schema`.
+    pub fn named_as_in(&self, schema: &Schema, names: &Names) -> Rules {
+        let mut renamed = BTreeMap::new();
+        for ((table, column, kind), rule) in &self.0 {
+            let column_name = |column: &String| names.column_in(schema, table, column);
+            let rule = match rule {
+                Rule::References(parent) => Rule::References(names.table_in(schema, parent)),
+                Rule::IdentifiedBy(columns) => {
+                    Rule::IdentifiedBy(columns.iter().map(column_name).collect())
+                }
+                other => other.clone(),
+            };
+            let table = names.table_in(schema, table).to_ascii_lowercase();
+            renamed.insert((table, column_name(column), kind.clone()), rule);
+        }
+        Rules(renamed)
     }
 
     /// Returns true if the table has the rule 'local'.

@@ -1,11 +1,12 @@
 //! Prepares the three versions that a merge or an undo compares, and plans from them.
 
-use std::collections::HashSet;
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::rc::Rc;
 use std::sync::Arc;
 
 use maniac_base::BranchId;
 use maniac_sqlite_format::Table;
+use maniac_sqlite_host::private_connection::to_snapshot;
 use maniac_store::{MergeBases, Snapshot};
 use rusqlite::Connection;
 
@@ -15,14 +16,19 @@ use crate::conflict::{OURS, THEIRS};
 use crate::constraints;
 use crate::constraints::Constraints;
 use crate::error::Result;
+use crate::identity::ids::NewIds;
 use crate::identity::relocation::relocated;
 use crate::identity::trace::Node;
 use crate::matching::{Identities, Matching};
+use crate::names::Names;
 use crate::options::{Options, Renumbers};
 use crate::outcome::Merged;
-use crate::planner::{MergeOptions, MergePlan, merge_plan};
+use crate::planner::{MergeOptions, MergePlan, Renumbered, SameRows, merge_plan, renumbered_rows};
+use crate::polymorphic;
+use crate::remedy;
 use crate::rules::Rules;
 use crate::schema_cache::schema_of;
+use crate::undo::moved_rows;
 use crate::undo::reused_ids::ReusedIds;
 use crate::upgrade::{UpgradeOptions, UpgradeOutcome};
 use crate::virtual_base::{self, Base};
@@ -89,6 +95,12 @@ pub struct Sides<'m> {
     pub reused: ReusedIds,
     /// The plan of an undo under its own policy.
     pub prepared: Option<MergePlan>,
+    /// The ids that an undo's rows have now, where they had others in the restored version.
+    pub restored_ids: NewIds,
+    /// The rows that an undo would restore, and that are back already.
+    returned: Vec<Renumbered>,
+    /// The index of the side whose rows keep their ids.
+    keeper: usize,
 }
 
 impl<'m> Sides<'m> {
@@ -98,19 +110,20 @@ impl<'m> Sides<'m> {
         ours: Snapshot,
         options: &Options,
     ) -> Sides<'m> {
-        let ((constraints, matching, upgrade, reused, prepared), options) =
-            (Default::default(), options.clone());
         Sides {
             source,
             bases,
             ours,
             theirs,
-            options,
-            constraints,
-            matching,
-            upgrade,
-            reused,
-            prepared,
+            options: options.clone(),
+            constraints: None,
+            matching: None,
+            upgrade: UpgradeOutcome::default(),
+            reused: ReusedIds::default(),
+            prepared: None,
+            restored_ids: NewIds::default(),
+            returned: Vec::new(),
+            keeper: THEIRS,
         }
     }
 
@@ -123,13 +136,26 @@ impl<'m> Sides<'m> {
         merge: MergeBasesWith<'_>,
     ) -> Result<Sides<'m>> {
         let mut sides = Sides::new(source, source.resolve(ours)?, ours.clone(), options);
-        sides.read_constraints(db)?;
-        sides.match_rows(merge).map(|()| sides)
+        sides.constraints = sides.read_constraints(db, ours)?;
+        if matches!(source, Incoming::Branch(_)) && sides.has_ids_of_main() {
+            sides.keeper = OURS;
+        }
+        sides.match_rows(merge)?;
+        Ok(sides)
     }
 
     /// Returns the inputs of an undo with its plan. Its rows get new ids if a rule asks for that.
     pub fn of_undo(source: Incoming<'m>, ours: &Snapshot, options: &Options) -> Result<Sides<'m>> {
         let mut sides = Sides::new(source, source.resolve(ours)?, ours.clone(), options);
+        if let Incoming::Revert { before, after } = source {
+            let rules = sides.rules(options.policy)?;
+            (sides.theirs, sides.restored_ids) = moved_rows::with_later_ids(before, after, &rules)?;
+            let scope = sides.options.scope.get_or_insert_default();
+            scope.reassigned_ids = moved_rows::reassigned_ids(after, ours)?;
+            if !options.is_forced {
+                sides.returned = moved_rows::returned_rows([before, after, ours])?;
+            }
+        }
         let mut plan = sides.plan(options.policy, &HashSet::new())?;
         if !plan.reused_ids.is_empty() {
             sides.reused = ReusedIds::resolve(
@@ -166,14 +192,21 @@ impl<'m> Sides<'m> {
             matching: Some(matching),
             ..Sides::new(Incoming::Base, (bases, theirs), ours, options)
         };
-        sides.read_constraints(db)?;
-        let mut renumbered = sides.constraints.take().unwrap_or_default().renumbered;
+        let declared = sides.read_constraints(db, &sides.ours)?;
+        let mut renumbered = declared.unwrap_or_default().renumbered;
         renumbered.extend(identities.tables.iter().cloned());
         sides.constraints = Some(Constraints {
             renumbered,
             ..constraints::read(db, &sides.ours, &identities.rules)?
         });
         Ok(sides)
+    }
+
+    /// Returns true if our side is `main`, or includes a newer version of `main` than theirs. Every
+    /// row of `main` that either side has then has its id on our side.
+    fn has_ids_of_main(&self) -> bool {
+        self.ours.branch() == BranchId::MAIN
+            || self.ours.newest_of_main() > self.theirs.newest_of_main()
     }
 
     /// Reduces the bases to one in the schema version of both sides, and gives each row one id.
@@ -186,6 +219,7 @@ impl<'m> Sides<'m> {
             snapshots,
             self.constraints.as_ref(),
             self.rules(self.options.policy)?,
+            self.names()?,
             is_pull,
         )?);
         let base = virtual_base::build(&self.bases, &|base, nodes, policy| {
@@ -198,11 +232,7 @@ impl<'m> Sides<'m> {
             [&base.node.snapshot, &self.ours, &self.theirs],
             self.options.policy,
         );
-        let keeper = if self.ours.branch() == BranchId::MAIN && !is_pull {
-            OURS
-        } else {
-            THEIRS
-        };
+        let keeper = self.keeper;
         let upgrade = UpgradeOptions {
             policy,
             rules: &identities.rules,
@@ -228,51 +258,100 @@ impl<'m> Sides<'m> {
             self.options.renames.clear();
             self.bases.newest = relocated(upgraded, &matching.alignment.base, &identities.rules)?;
         }
-        let has_origin = self
-            .ours
-            .store()
-            .refs()
-            .branch(maniac_sync::TRACKING_BRANCH)
-            .is_ok();
-        if keeper == OURS && has_origin && self.constraints.is_some() {
-            // Pushed ids never change, so their rows get the new ids, as in the opposite merge.
-            std::mem::swap(&mut self.ours, &mut self.theirs);
-            let opposite = self.plan(self.options.policy, &HashSet::new());
-            std::mem::swap(&mut self.ours, &mut self.theirs);
-            self.theirs = matching.renumber_theirs(&self.theirs, &opposite?.renumbered)?;
+        if keeper == OURS && self.constraints.is_some() {
+            let renumbered = self.renumbered_in_opposite_merge(&matching)?;
+            self.theirs = matching.renumber_theirs(&self.theirs, &renumbered)?;
         }
         self.matching = Some(matching);
         Ok(())
     }
 
-    /// Enables renumbering for the tables that the rules or the options name.
-    fn read_constraints(&mut self, db: &Connection) -> Result<()> {
-        let (rules, is_pull) = (
-            self.rules(self.options.policy)?,
-            matches!(self.source, Incoming::Origin),
-        );
+    /// Returns their rows that collide with ours, each with a new id. The planner renumbers the
+    /// receiving side, so this plans the merge of our side into theirs.
+    fn renumbered_in_opposite_merge(&self, matching: &Matching) -> Result<Vec<Renumbered>> {
+        let constraints = self.read_constraints(&to_snapshot(&self.theirs)?, &self.theirs)?;
+        let options = MergeOptions {
+            policy: self.options.policy.reversed(),
+            renames: &self.options.renames,
+            theirs_first: &HashSet::new(),
+            has_their_order: false,
+            renumber: constraints.as_ref(),
+            same_rows: &matching.same_rows,
+            rules: &self.rules(self.options.policy)?,
+            may_repeat: self.options.may_repeat,
+            is_upgraded: self.upgrade.base.is_some(),
+            scope: None,
+        };
+        let base = matching
+            .settled_base(&self.bases, [&self.ours, &self.theirs], self.options.policy)?
+            .0;
+        renumbered_rows([&base, &self.theirs, &self.ours], options)
+    }
+
+    /// Returns the constraints of one side, if the rules or the options renumber any of its tables.
+    /// `db` has the content of `side`.
+    fn read_constraints(&self, db: &Connection, side: &Snapshot) -> Result<Option<Constraints>> {
+        let schema = schema_of(side)?;
+        let rules = self
+            .rules(self.options.policy)?
+            .named_as_in(&schema, &self.names()?);
+        let is_pull = matches!(self.source, Incoming::Origin);
         let is_renumbered = |table: &&Arc<Table>| match self.options.renumbers {
             _ if rules.is_local(&table.name) || is_bookkeeping(table) => false,
             // Nothing refers to a row without a key, and two devices may well record equal events.
-            Renumbers::Declared => rules.renumbers(&table.name) || is_pull && table.key.is_empty(),
+            Renumbers::Declared => {
+                rules.renumbers(&table.name) || (is_pull && table.key.is_empty())
+            }
             Renumbers::All => true,
             Renumbers::Nothing => false,
         };
-        let schema = schema_of(&self.ours)?;
-        let tables = HashSet::from_iter(
-            schema
-                .tables
-                .iter()
-                .filter(is_renumbered)
-                .map(|table| table.name.to_ascii_lowercase()),
-        );
-        if !tables.is_empty() {
-            self.constraints = Some(Constraints {
-                renumbered: tables,
-                ..constraints::read(db, &self.ours, &rules)?
-            });
+        let tables = schema.tables.iter().filter(is_renumbered);
+        let renumbered = HashSet::from_iter(tables.map(|table| table.name.to_ascii_lowercase()));
+        if renumbered.is_empty() {
+            return Ok(None);
         }
-        Ok(())
+        Ok(Some(Constraints {
+            renumbered,
+            ..constraints::read(db, side, &rules)?
+        }))
+    }
+
+    fn names(&self) -> Result<Names> {
+        let sides = [schema_of(&self.ours)?, schema_of(&self.theirs)?];
+        Ok(Names::read(
+            &*schema_of(&self.bases.newest)?,
+            [&sides[OURS], &sides[THEIRS]],
+        ))
+    }
+
+    /// Returns a refusal for each row whose conflict a policy has resolved although the undo
+    /// replaces it by another row. A policy decides column by column, and would mix the two.
+    pub fn mixed_rows(&self, resolved: &[Conflict]) -> Result<Vec<Conflict>> {
+        let Incoming::Revert { before, after } = self.source else {
+            return Ok(Vec::new());
+        };
+        let mut ids = BTreeMap::<_, BTreeSet<_>>::new();
+        if self.options.is_forced {
+            return Ok(Vec::new());
+        }
+        for conflict in resolved {
+            ids.entry(conflict.table.clone())
+                .or_default()
+                .extend(conflict.id());
+        }
+        moved_rows::replaced_rows([before, after], &ids, &self.restored_ids)
+    }
+
+    /// Says which branch to migrate first, in the conflicts that come from different schemas.
+    pub fn add_remedies(&self, conflicts: &mut [Conflict]) -> Result<()> {
+        match self.source {
+            Incoming::Branch(source) => remedy::add(
+                [&self.bases.newest, &self.ours, &self.theirs],
+                source,
+                conflicts,
+            ),
+            Incoming::Origin | Incoming::Base | Incoming::Revert { .. } => Ok(()),
+        }
     }
 
     /// Returns the result of a merge that has changed nothing yet.
@@ -284,6 +363,7 @@ impl<'m> Sides<'m> {
         Merged {
             ancestor,
             source: self.theirs.version(),
+            is_undo: self.options.scope.is_some(),
             ..Merged::default()
         }
     }
@@ -298,12 +378,17 @@ impl<'m> Sides<'m> {
     }
 
     pub fn plan(&self, policy: Policy, theirs_first: &HashSet<String>) -> Result<MergePlan> {
+        let no_rows = SameRows::default();
         let options = MergeOptions {
             policy,
             renames: &self.options.renames,
             theirs_first,
             has_their_order: matches!(self.source, Incoming::Origin),
             renumber: self.constraints.as_ref(),
+            same_rows: self
+                .matching
+                .as_ref()
+                .map_or(&no_rows, |matching| &matching.same_rows),
             rules: &self.rules(policy)?,
             may_repeat: self.options.may_repeat,
             is_upgraded: self.upgrade.base.is_some(),
@@ -317,6 +402,42 @@ impl<'m> Sides<'m> {
             None => plan_from(&self.bases)?,
         };
         self.reused.add_to(&mut plan);
+        let mover = if self.keeper == THEIRS && self.matching.is_some() {
+            &self.ours
+        } else {
+            &self.theirs
+        };
+        let withheld = polymorphic::withhold_renumbering(&mut plan, &self.bases.newest, mover)?;
+        let checks_references = self
+            .options
+            .scope
+            .as_ref()
+            .is_some_and(|scope| !scope.ignores_foreign_keys);
+        if checks_references && policy == Policy::Ours {
+            // This policy would omit the restored row, and give its references to the later one.
+            plan.refusals.extend(withheld);
+        }
+        match self.source {
+            Incoming::Revert { before, after } => {
+                let updated = &plan.shared_updates[THEIRS];
+                let replaced =
+                    moved_rows::replaced_rows([before, after], updated, &self.restored_ids)?;
+                plan.refusals.extend(replaced);
+                moved_rows::prevent_duplicates(&self.returned, &mut plan)?;
+            }
+            // No application uses a virtual base, so its rows need not fit its schema changes.
+            Incoming::Base => plan.has_rows_of = [false; 2],
+            Incoming::Branch(_) | Incoming::Origin => {}
+        }
+        if self.keeper == OURS
+            && let Some(Renumbered { table, old, .. }) = plan.renumbered.first()
+        {
+            let reason = format!(
+                "row {old} of this branch would get another id (merge this branch into the source first)"
+            );
+            plan.refusals
+                .push(Conflict::broken("table", table, &reason));
+        }
         if self
             .matching
             .iter()

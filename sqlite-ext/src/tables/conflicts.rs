@@ -20,6 +20,7 @@ const RELATION: Relation = Relation {
         ("resolution", Type::Text),
         ("reason", Type::Text),
         ("rules", Type::Text),
+        ("remedy", Type::Text),
     ],
 };
 
@@ -38,6 +39,7 @@ fn conflicts(session: &mut Session, _: &Arguments) -> VfsResult<Rows> {
             Field::text(conflict.resolution.name()),
             conflict.reason.into(),
             Field::Text(serde_json::json!(conflict.rules).to_string()),
+            conflict.remedy.into(),
         ])
     });
     Ok(Box::new(rows))

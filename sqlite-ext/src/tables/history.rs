@@ -178,10 +178,24 @@ fn compared(session: &mut Session, arguments: &Arguments) -> VfsResult<[Snapshot
         let message = "from_version is required: give a branch, version, time or tag";
         return Err(VfsError::input(message));
     };
-    Ok([
-        snapshot(session, Some(from))?,
-        snapshot(session, arguments.point("to_version")?)?,
-    ])
+    let to = arguments.point("to_version")?;
+    // As in Git, A...B compares B with the merge base of both, which may be on any branch.
+    if let Point::Text(text) = &from
+        && let Some((one, other)) = text.split_once("...")
+        && session.database.store().refs().branch(text).is_err()
+    {
+        if to.is_some() {
+            return Err(VfsError::input(format!(
+                "{text} names both points, so to_version must be omitted"
+            )));
+        }
+        let [one, other] =
+            [one, other].map(|name| (!name.is_empty()).then(|| Point::Text(name.to_owned())));
+        let one = snapshot(session, one)?;
+        let other = snapshot(session, other)?;
+        return Ok([one.merge_bases(&other)?.newest, other]);
+    }
+    Ok([snapshot(session, Some(from))?, snapshot(session, to)?])
 }
 
 fn diff_sql(session: &mut Session, arguments: &Arguments) -> VfsResult<Rows> {

@@ -35,6 +35,7 @@ const TABLES: &[TableFunction] = &[
     history::ROW_HISTORY,
     origin::ORIGIN,
     origin::SYNC_CHECK,
+    preview::MERGE_DIFF,
     preview::UNDO_DIFF,
     preview::UNDO_SQL,
     route_log::ROUTE_LOG,

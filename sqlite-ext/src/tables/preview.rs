@@ -1,13 +1,34 @@
-//! `maniac_undo_diff` and `maniac_undo_sql`: what `maniac_undo` would do.
+//! `maniac_merge_diff`, `maniac_undo_diff` and `maniac_undo_sql`: what a merge or an undo would do.
 
 use maniac_history::relations::{DIFF, Relation, Rows, Type};
-use maniac_merge::Undo;
+use maniac_merge::{Merged, Options, Undo};
 use maniac_sqlite_host::Branch;
 
 use super::table_function::{Arguments, TableFunction};
 use crate::connection::StoreVfs;
 use crate::errors::{VfsError, VfsResult};
 use crate::session::Session;
+
+pub const MERGE_DIFF: TableFunction = TableFunction {
+    arguments: &[
+        ("source", "TEXT"),
+        ("on_conflict", "TEXT"),
+        ("renames", "TEXT"),
+        ("foreign_keys", "INTEGER"),
+    ],
+    required: 1,
+    is_innocuous: false,
+    ..TableFunction::new(
+        Relation {
+            name: "maniac_merge_diff",
+            description: "Lists the changes that maniac_merge would make. It enforces foreign keys unless foreign_keys is 0.",
+            ..DIFF
+        },
+        |session, arguments| {
+            merge_diff(session, arguments).map_err(VfsError::with_extension_advice)
+        },
+    )
+};
 
 pub const UNDO_DIFF: TableFunction = TableFunction {
     arguments: &[("request", "TEXT")],
@@ -35,28 +56,41 @@ pub const UNDO_SQL: TableFunction = TableFunction {
     ..UNDO_DIFF
 };
 
-fn preview(
-    Session {
-        database,
-        conflicts,
-        ..
-    }: &mut Session,
-    arguments: &Arguments,
-    is_script: bool,
-) -> VfsResult<Rows> {
-    conflicts.clear();
-    let branch = Branch {
-        vfs: &StoreVfs,
-        store: database.store().clone(),
-        id: database.branch(),
-    };
+fn merge_diff(session: &mut Session, arguments: &Arguments) -> VfsResult<Rows> {
+    session.conflicts.clear();
+    let source = arguments.text("source")?.unwrap_or_default();
+    let options = Options::parse(arguments.text("on_conflict")?.as_deref())?
+        .with_renames(arguments.text("renames")?.as_deref())?;
+    let checks_keys = arguments.integer("foreign_keys")? != Some(0);
+    let (merged, rows) =
+        maniac_merge::merge_diff(&branch_of(session), &source, &options, checks_keys)?;
+    report(session, merged, rows)
+}
+
+fn preview(session: &mut Session, arguments: &Arguments, is_script: bool) -> VfsResult<Rows> {
+    session.conflicts.clear();
+    let branch = branch_of(session);
     let undo = Undo::parse(&branch, &arguments.text("request")?.unwrap_or_default())?;
     let (merged, rows) = if is_script {
-        undo.script(&branch.head()?)
+        undo.script(&branch.head()?)?
     } else {
-        undo.preview(&branch)
-    }?;
+        undo.preview(&branch)?
+    };
+    report(session, merged, rows)
+}
+
+fn branch_of(session: &Session) -> Branch {
+    Branch {
+        vfs: &StoreVfs,
+        store: session.database.store().clone(),
+        id: session.database.branch(),
+    }
+}
+
+/// Makes `maniac_conflicts` list the conflicts, and returns the rows if the merge succeeds.
+fn report(session: &mut Session, merged: Merged, rows: Rows) -> VfsResult<Rows> {
     let outcome = merged.outcome();
-    *conflicts = merged.applied.conflicts;
-    Ok(outcome.map(|_| rows)?)
+    session.conflicts = merged.applied.conflicts;
+    outcome?;
+    Ok(rows)
 }

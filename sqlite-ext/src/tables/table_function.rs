@@ -347,6 +347,14 @@ impl Arguments {
         }
     }
 
+    pub fn integer(&self, name: &str) -> VfsResult<Option<i64>> {
+        match self.named(name) {
+            Value::Null => Ok(None),
+            Value::Integer(number) => Ok(Some(*number)),
+            other => Err(wrong_type(name, "an integer", other)),
+        }
+    }
+
     pub fn text(&self, name: &str) -> VfsResult<Option<String>> {
         match self.named(name) {
             Value::Null => Ok(None),

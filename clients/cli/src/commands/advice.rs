@@ -1,5 +1,9 @@
 //! Finds options that resolve the conflicts of a refused command, by trying them in previews.
+//!
+//! People run the command that we suggest. For a merge it therefore only declares rules, and a
+//! policy is left to the user. For an undo it may keep the later values, and lists what that omits.
 
+use std::collections::BTreeSet;
 use std::io::{Write, stdout};
 
 use crate::args::Policy;
@@ -11,7 +15,7 @@ use crate::output::terminal::{Style, Terminal, width_of};
 const MAX_PREVIEWS: usize = 8;
 
 /// The first word of each advised rule, and what it assumes.
-const MEANINGS: [(&str, &str); 7] = [
+const MEANINGS: [(&str, &str); 8] = [
     (
         "renumber",
         "keeps both rows of one id. Only declared references follow the new id.",
@@ -37,118 +41,191 @@ const MEANINGS: [(&str, &str); 7] = [
         "treats two rows with this key as one, with the children of both.",
     ),
     (
+        "ours",
+        "keeps this side's values, which suits times and random values.",
+    ),
+    (
         "theirs",
         "keeps the other side's values, which suits times and random values.",
     ),
 ];
 
-/// Prints the running command with the options under which `preview` succeeds, or else the
-/// conflicts that remain. `session` has the conflicts of the last call of `preview`.
-pub fn print(
-    session: &Session,
-    given: &Policy,
-    is_undo: bool,
-    preview: &dyn Fn(&Policy) -> Result,
-) -> Result {
-    let (mut policy, mut working, mut remaining) = (given.clone(), None, Conflicts(Vec::new()));
-    for _ in 0..MAX_PREVIEWS {
-        let (works, conflicts) = (preview(&policy).is_ok(), Conflicts::read(session)?);
-        let mut rules = Vec::from_iter(
-            conflicts
-                .rules()
-                .filter(|rule| !policy.rules.contains(rule)),
-        );
-        rules.sort();
-        rules.dedup();
-        match works {
-            true => working = Some(policy.clone()),
-            false if policy != *given && policy.on_conflict != "theirs" => remaining = conflicts,
-            false => {}
-        }
-        // An undo overwrites later values only if the user thinks of that.
-        policy.on_conflict = match policy.on_conflict.as_str() {
-            _ if !rules.is_empty() => {
-                policy.rules.append(&mut rules);
-                continue;
+/// Runs the command without a change. The session then has its conflicts.
+type Preview<'p> = &'p dyn Fn(&Policy) -> Result;
+
+/// The last preview of a search for rules.
+struct Attempt {
+    policy: Policy,
+    conflicts: Conflicts,
+    succeeds: bool,
+}
+
+impl Attempt {
+    fn run(session: &Session, policy: Policy, preview: Preview<'_>) -> Result<Attempt> {
+        let succeeds = preview(&policy).is_ok();
+        let conflicts = Conflicts::read(session)?;
+        Ok(Attempt {
+            policy,
+            conflicts,
+            succeeds,
+        })
+    }
+
+    /// Adds the rules that the conflicts suggest, until they suggest no more, or need a migration.
+    fn with_rules(session: &Session, policy: Policy, preview: Preview<'_>) -> Result<Attempt> {
+        let mut attempt = Attempt::run(session, policy, preview)?;
+        for _ in 1..MAX_PREVIEWS {
+            let mut rules = BTreeSet::from_iter(attempt.conflicts.rules());
+            rules.retain(|rule| !attempt.policy.rules.contains(rule));
+            if rules.is_empty() || attempt.conflicts.remedy().is_some() {
+                break;
             }
-            _ if working.is_some() || given.on_conflict != "abort" => break,
-            "abort" => "ours".into(),
-            "ours" if !is_undo => "theirs".into(),
-            _ => break,
-        };
+            let mut policy = attempt.policy.clone();
+            policy.rules.extend(rules);
+            let next = Attempt::run(session, policy, preview)?;
+            if attempt.succeeds && !next.succeeds {
+                break;
+            }
+            attempt = next;
+        }
+        Ok(attempt)
     }
-    if let Some(working) = working {
-        return print_command(given, &working, is_undo);
+
+    /// Returns these rules with another value of `--on-conflict`.
+    fn policy_with(&self, on_conflict: &str) -> Policy {
+        Policy {
+            on_conflict: on_conflict.into(),
+            rules: self.policy.rules.clone(),
+        }
     }
+}
+
+/// Prints the running merge or pull with the rules under which it succeeds, or else the choices.
+pub fn print_for_merge(session: &Session, given: &Policy, preview: Preview<'_>) -> Result {
+    let attempt = Attempt::with_rules(session, given.clone(), preview)?;
+    if attempt.succeeds {
+        return print_command(given, &attempt);
+    }
+    if let Some(remedy) = attempt.conflicts.remedy() {
+        return print_paragraph(&format!(
+            "A merge cannot run a migration on the other branch's rows, so {remedy}."
+        ));
+    }
+
+    let mut terminal = Terminal::new();
+    terminal.line(0, [])?;
+    terminal.paragraph(
+        0,
+        Style::Plain,
+        "No rule resolves all conflicts without a loss. The choices are:",
+    )?;
+    terminal.paragraph(
+        4,
+        Style::Plain,
+        "- Make the conflicting rows agree on one side, and try again.",
+    )?;
+    let rules = added_rules(given, &attempt.policy).map(|(option, _)| option + " ");
+    let rules = String::from_iter(rules);
+    for on_conflict in ["ours", "theirs"] {
+        let choice = Attempt::run(session, attempt.policy_with(on_conflict), preview)?;
+        if choice.succeeds {
+            let our_losses = choice.conflicts.count("replaced");
+            let their_losses = choice.conflicts.count("omitted");
+            let text = format!(
+                "- Add {rules}--on-conflict {on_conflict}, which discards {our_losses} of our changes and \
+                 {their_losses} of theirs. --dry-run lists them."
+            );
+            terminal.paragraph(4, Style::Plain, &text)?;
+        }
+    }
+    terminal.flush()
+}
+
+/// Prints the running undo with the options under which it succeeds, or else the conflicts that
+/// remain.
+pub fn print_for_undo(session: &Session, given: &Policy, preview: Preview<'_>) -> Result {
+    let mut attempt = Attempt::with_rules(session, given.clone(), preview)?;
+    // An undo overwrites later values only if the user thinks of that, so 'theirs' is not tried.
+    if !attempt.succeeds && given.on_conflict == "abort" {
+        attempt = Attempt::with_rules(session, attempt.policy_with("ours"), preview)?;
+    }
+    if attempt.succeeds {
+        return print_command(given, &attempt);
+    }
+
+    let overwriting = attempt.policy_with("theirs");
+    let mut remaining = attempt.conflicts;
     remaining.0.retain(|conflict| {
-        conflict["resolution"] == "aborted" && conflict["table_name"] == "sqlite_schema"
-            || conflict["kind"] != "both changed"
+        let is_of_whole_undo =
+            conflict["resolution"] == "aborted" && conflict["table_name"] == "sqlite_schema";
+        is_of_whole_undo || conflict["kind"] != "both changed"
     });
     remaining.print(
         Some("No options were found that resolve the conflicts. These would remain:"),
         false,
     )?;
-    policy.on_conflict = "theirs".into();
-    if is_undo && preview(&policy).is_ok() {
-        let mut terminal = Terminal::new();
-        terminal.paragraph(
-            0,
-            Style::Plain,
-            "Only --on-conflict theirs succeeds. It overwrites the later changes, so read its preview first.",
-        )?;
-        terminal.flush()?;
+    let choice = Attempt::run(session, overwriting, preview)?;
+    if choice.succeeds {
+        let rules = added_rules(given, &choice.policy).map(|(option, _)| option + " ");
+        print_paragraph(&format!(
+            "{}--on-conflict theirs succeeds, but discards {} later changes. Read its preview first.",
+            String::from_iter(rules),
+            choice.conflicts.count("replaced")
+        ))?;
     }
     Ok(())
 }
 
-fn print_command(given: &Policy, working: &Policy, is_undo: bool) -> Result {
-    let mut added = Vec::from_iter(working.rules[given.rules.len()..].iter().map(
-        |(target, rule)| {
-            let meaning = MEANINGS
-                .iter()
-                .find(|(word, _)| rule.starts_with(word))
-                .map_or("", |(_, meaning)| meaning);
-            (
-                format!("--rule {}", quote(&format!("{target}={rule}"))),
-                meaning,
-            )
-        },
-    ));
-    let meaning = match (is_undo, working.on_conflict.as_str()) {
-        (true, _) => {
-            "keeps the later values, and undoes the rest. A counter needs --rule TABLE.COLUMN=sum."
-        }
-        (_, "ours") => {
-            "keeps our values and loses theirs; `theirs` does the opposite. --dry-run lists the losses."
-        }
-        _ => "takes their values, and loses ours. --dry-run lists the losses.",
-    };
-    added.extend(
-        (working.on_conflict != given.on_conflict)
-            .then(|| (format!("--on-conflict {}", working.on_conflict), meaning)),
-    );
+fn print_paragraph(text: &str) -> Result {
     let mut terminal = Terminal::new();
     terminal.line(0, [])?;
-    added.sort_by_key(|(option, meaning)| (!option.starts_with("--rule"), *meaning));
+    terminal.paragraph(0, Style::Plain, text)?;
+    terminal.flush()
+}
+
+/// Returns the option and the meaning of each rule that `found` has beyond the given ones.
+fn added_rules(given: &Policy, found: &Policy) -> impl Iterator<Item = (String, &'static str)> {
+    found.rules[given.rules.len()..]
+        .iter()
+        .map(|(target, rule)| {
+            let option = format!("--rule {}", quote(&format!("{target}={rule}")));
+            let meaning = MEANINGS.iter().find(|(word, _)| rule.starts_with(word));
+            (option, meaning.map_or("", |(_, meaning)| meaning))
+        })
+}
+
+/// Prints what the added options mean and lose, and then the running command with them.
+fn print_command(given: &Policy, working: &Attempt) -> Result {
+    let mut added = Vec::from_iter(added_rules(given, &working.policy));
+    added.sort_by_key(|(_, meaning)| *meaning);
+    if working.policy.on_conflict != given.on_conflict {
+        added.push((
+            format!("--on-conflict {}", working.policy.on_conflict),
+            "keeps the later values, and undoes the rest. A counter needs --rule TABLE.COLUMN=sum.",
+        ));
+    }
+
+    let mut terminal = Terminal::new();
+    terminal.line(0, [])?;
     for group in added.chunk_by(|one, next| one.1 == next.1) {
         let options = Vec::from_iter(group.iter().map(|(option, _)| &**option)).join(" ");
         terminal.paragraph(4, Style::Plain, &format!("{options} {}", group[0].1))?;
     }
+    terminal.flush()?;
+    working
+        .conflicts
+        .print_losses("These options would lose the following values:")?;
     terminal.paragraph(0, Style::Plain, "If that is right, run:")?;
     terminal.flush()?;
-    let (mut line, arguments) = (
-        "  maniac".to_owned(),
-        std::env::args_os()
-            .skip(1)
-            .map(|word| quote(&word.to_string_lossy())),
-    );
+
+    let arguments = std::env::args_os()
+        .skip(1)
+        .map(|word| quote(&word.to_string_lossy()));
+    let mut line = "  maniac".to_owned();
     for word in arguments.chain(added.into_iter().map(|(option, _)| option)) {
         if width_of(&line) + width_of(&word) + 3 > terminal.width {
-            writeln!(
-                stdout(),
-                "{} \\",
-                std::mem::replace(&mut line, "   ".into())
-            )?;
+            writeln!(stdout(), "{line} \\")?;
+            line = "   ".into();
         }
         line = format!("{line} {word}");
     }

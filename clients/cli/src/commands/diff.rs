@@ -21,6 +21,8 @@ pub fn diff(context: &Context, args: &Diff) -> Result {
     )?;
     let range = match &args.to {
         Some(to) => (&*args.from, &**to),
+        // `maniac_diff` itself resolves A...B.
+        None if args.from.contains("...") => (&*args.from, ""),
         None => args.from.split_once("..").unwrap_or((&args.from, "")),
     };
     print(context, &session, range, &args.options)
@@ -60,20 +62,26 @@ fn print(
     (from, to): (&str, &str),
     options: &DiffOptions,
 ) -> Result {
-    const SCRIPT: &str = "SELECT sql FROM maniac_diff_sql(?, ifnull(?, maniac_branch()), ?)";
+    const SCRIPT: &str = "SELECT sql FROM maniac_diff_sql(?, ?, ?)";
     // A shadow table that is asked for by name is printed like any other.
     const ROWS: &str = "SELECT table_name, op, key, old, new, iif(?3 IS NULL, shadow_of, NULL) \
-                        FROM maniac_diff(?1, ifnull(?2, maniac_branch()), ?3, ?4)";
+                        FROM maniac_diff(?1, ?2, ?3, ?4)";
     // A number is a version, even if a branch has that name.
     let point = |text: &str| {
         text.parse()
             .map_or_else(|_| Value::Text(text.to_owned()), Value::Integer)
     };
-    let (from, to, RowFilter { table, key }) = (
-        point(from),
-        (!to.is_empty()).then(|| point(to)),
-        &options.rows,
-    );
+    let to = if !to.is_empty() {
+        Some(point(to))
+    } else if from.contains("...") {
+        None
+    } else {
+        Some(Value::Text(text(
+            &session.value("SELECT maniac_branch()", [])?,
+        )))
+    };
+    let from = point(from);
+    let RowFilter { table, key } = &options.rows;
     if options.stat {
         diff_view::print_stat(context.output, session, ROWS, (from, to, table, key))
     } else if options.sql {

@@ -63,20 +63,41 @@ pub fn merge(context: &Context, args: &Merge) -> Result {
             .connection()
             .pragma_update(None, "foreign_keys", false)?;
     }
-    run(
-        context,
-        session,
-        done,
-        &args.policy,
-        flags.dry_run,
-        &|policy, is_dry_run| {
-            let options = policy.with(&[(flags.renumber, "renumber"), (is_dry_run, "dry run")]);
-            session.json(
-                "SELECT maniac_merge(?, ?, ?)",
-                [&args.source, &options, &flags.renames.to_json().to_string()],
-            )
-        },
-    )
+    let renames = flags.renames.to_json().to_string();
+    let merge = |policy: &Policy, is_dry_run| {
+        let options = policy.with(&[(flags.renumber, "renumber"), (is_dry_run, "dry run")]);
+        session.json(
+            "SELECT maniac_merge(?, ?, ?)",
+            [&args.source, &options, &renames],
+        )
+    };
+    if flags.dry_run {
+        let options = args.policy.with(&[(flags.renumber, "renumber")]);
+        let arguments = (&args.source, options, &renames, !flags.ignore_foreign_keys);
+        let changes = "SELECT * FROM maniac_merge_diff(?, ?, ?, ?)";
+        if let Err(failure) = diff_view::print(context.output, session, changes, arguments) {
+            return refuse_merge(context, session, failure, &args.policy, &merge);
+        }
+        // As JSON, the changes are the whole output, as those of an undo are.
+        if context.output.json {
+            return print_resolved(context, session);
+        }
+    }
+    run(context, session, done, &args.policy, flags.dry_run, &merge)
+}
+
+/// Fails, after printing the conflicts of a merge or a pull, and the ways to resolve them.
+fn refuse_merge<T>(
+    context: &Context,
+    session: &Session,
+    failure: Failure,
+    policy: &Policy,
+    merge: &dyn Fn(&Policy, bool) -> Result<Value>,
+) -> Result<T> {
+    let preview = |policy: &Policy| merge(policy, true).map(drop);
+    refuse(context, session, failure, &|| {
+        advice::print_for_merge(session, policy, &preview)
+    })
 }
 
 /// Runs a merge of branches or a pull, and prints its summary or its conflicts. The second argument
@@ -89,13 +110,8 @@ pub fn run(
     is_dry_run: bool,
     merge: &dyn Fn(&Policy, bool) -> Result<Value>,
 ) -> Result {
-    let summary = merge(policy, is_dry_run).or_else(|failure| {
-        refuse(context, session, failure, &|| {
-            advice::print(session, policy, false, &|policy| {
-                merge(policy, true).map(drop)
-            })
-        })
-    })?;
+    let summary = merge(policy, is_dry_run)
+        .or_else(|failure| refuse_merge(context, session, failure, policy, merge))?;
     let done = format!(
         "{}{done}",
         if is_dry_run {
@@ -242,12 +258,11 @@ impl UndoCommand<'_> {
                 .map(drop)
         };
         refuse(self.context, client, failure, &|| {
-            advice::print(
-                self.session,
-                policy,
-                !self.request["revert"].is_null(),
-                &preview,
-            )
+            if self.request["revert"].is_null() {
+                advice::print_for_merge(self.session, policy, &preview)
+            } else {
+                advice::print_for_undo(self.session, policy, &preview)
+            }
         })
     }
 }

@@ -38,16 +38,38 @@ impl Conflicts {
         })
     }
 
+    /// Returns the advice to migrate a branch first, if a conflict comes from different schemas.
+    pub fn remedy(&self) -> Option<&str> {
+        self.0
+            .iter()
+            .find_map(|conflict| conflict["remedy"].as_str())
+    }
+
+    /// Returns the number of conflicts that have this resolution.
+    pub fn count(&self, resolution: &str) -> usize {
+        self.0
+            .iter()
+            .filter(|conflict| conflict["resolution"] == resolution)
+            .count()
+    }
+
     pub fn print(&self, heading: Option<&str>, are_resolved: bool) -> Result {
-        let (mut terminal, mut last, max) = (
-            Terminal::new(),
-            None,
-            if are_resolved {
-                usize::MAX
-            } else {
-                MAX_UNRESOLVED
-            },
-        );
+        let max = if are_resolved {
+            usize::MAX
+        } else {
+            MAX_UNRESOLVED
+        };
+        self.print_first(max, heading, are_resolved)
+    }
+
+    /// Prints the first of the conflicts that a preview has resolved.
+    pub fn print_losses(&self, heading: &str) -> Result {
+        self.print_first(MAX_UNRESOLVED, Some(heading), true)
+    }
+
+    fn print_first(&self, max: usize, heading: Option<&str>, are_resolved: bool) -> Result {
+        let mut terminal = Terminal::new();
+        let mut last = None;
         if let Some(heading) = heading.filter(|_| !self.0.is_empty()) {
             terminal.line(0, [])?;
             terminal.paragraph(0, Style::Plain, heading)?;
@@ -142,7 +164,7 @@ pub fn list_conflicts<T>(
     } else if context.output.json {
         session.print(
             context.output,
-            "SELECT table_name, kind, key, old, new, current, reason, rules FROM maniac_conflicts",
+            "SELECT table_name, kind, key, old, new, current, reason, rules, remedy FROM maniac_conflicts",
             [],
         )?;
     } else {

@@ -34,8 +34,13 @@ pub fn misplaced_rows(
         .collect();
     let winning = references(winner, &plan.collisions)?;
     let losing = references(loser, &plan.collisions)?.into_iter();
+    // An id that SQLite has chosen on each side names two different parents. Their children are
+    // then different rows too, even if they have one key and equal values.
+    let is_one_row = |row: &(String, String, usize)| {
+        winning.contains(row) && !plan.collisions[row.2].is_automatic_id
+    };
     let misplaced =
-        losing.filter(|row| !winning.contains(row) && !conflicting.contains(&(&row.0, &row.1)));
+        losing.filter(|row| !is_one_row(row) && !conflicting.contains(&(&row.0, &row.1)));
     let conflicts = misplaced.map(|(table, key, collision)| {
         let parent = (loser.table)(&plan.collisions[collision]);
         let reason = format!("both branches inserted the key that it refers to into \"{parent}\"; give that row another key on one branch");

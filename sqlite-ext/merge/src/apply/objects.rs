@@ -11,7 +11,7 @@ use maniac_sqlite_host::{Cause, is_refusal};
 use rusqlite::Connection;
 
 use super::compile_check::{CompileError, CompileErrors, Scratch, compile_errors, create_index};
-use crate::conflict::{Conflict, Policy};
+use crate::conflict::{Conflict, OURS, Policy, THEIRS};
 use crate::error::Result;
 use crate::planner::{MergePlan, ObjectKey, SchemaObject, in_main};
 
@@ -78,10 +78,11 @@ impl<'m> Objects<'m> {
             let mut changed = false;
             for (object, (name, why)) in &problems {
                 if self.fall_back(object)? {
-                    resolved.push(self.with_texts(
-                        object,
-                        Conflict::of_object(&object.0, name, why, self.policy),
-                    ));
+                    let conflict = Conflict {
+                        omits_change_of: Some(self.side_without_its_definition(object)),
+                        ..Conflict::of_object(&object.0, name, why, self.policy)
+                    };
+                    resolved.push(self.with_texts(object, conflict));
                     changed = true;
                 }
             }
@@ -91,6 +92,16 @@ impl<'m> Objects<'m> {
                 }
                 return Ok(resolved);
             }
+        }
+    }
+
+    /// Returns the side whose definition of an object has given way to the other side's.
+    fn side_without_its_definition(&self, object: &ObjectKey) -> usize {
+        let chosen = self.wanted.get(object).copied();
+        if chosen == find(&self.plan.ours, object) {
+            THEIRS
+        } else {
+            OURS
         }
     }
 

@@ -106,7 +106,7 @@ pub fn execute_plan(
     let mut rejected = Rejected::default();
     let passes = [
         (&changes, &plan.appended, policy),
-        (&replayed, &plan.appended_replayed, reversed(policy)),
+        (&replayed, &plan.appended_replayed, policy.reversed()),
     ];
     for ((changes, appended, policy), rowids) in passes.into_iter().zip(&plan.rowids) {
         let mut engine = Engine::new(db, "main", policy);
@@ -220,13 +220,4 @@ fn increment(db: &Connection, plan: &MergePlan, applied: &mut Applied) -> Result
         applied.rolled_back = true;
         Ok(())
     })
-}
-
-/// Returns the equivalent policy for replaying our own changes.
-fn reversed(policy: Policy) -> Policy {
-    match policy {
-        Policy::Abort => Policy::Abort,
-        Policy::Theirs => Policy::Ours,
-        Policy::Ours => Policy::Theirs,
-    }
 }

@@ -14,13 +14,15 @@ use maniac_sqlite_format::quote_identifier;
 use maniac_store::Snapshot;
 use rusqlite::Connection;
 
-use super::ids::{NewIds, RowsById, changed_ids, tables_with_ids};
+use super::ids::{Ids, NewIds, RowsById, changed_ids, tables_with_ids};
 use super::ledger::{self, Ledger, RecordKey, keep_event, merge_event};
 use super::pruned::doubtful_ids;
-use super::trace::{Ids, Node, Tracer, is_origin};
+
+use super::history::is_origin;
+use super::trace::{Node, Tracer};
 use crate::conflict::{OURS, THEIRS};
 use crate::error::{MergeError, Result};
-use crate::planner::{Renumbered, changes};
+use crate::planner::{MergePlan, Renumbered, changes};
 use crate::schema_cache::schema_of;
 use crate::spool::Spool;
 
@@ -35,6 +37,9 @@ pub struct Alignment {
     /// The rows that the origin has deleted from tables with AUTOINCREMENT. If the pull keeps one,
     /// other clones must learn that it is no new row.
     deleted: Vec<(String, Vec<i64>)>,
+    /// The keeper's rows that both sides have restored, by the keeper's index. They are recorded
+    /// as staying, so that a later merge does not take a row whose values have lost for replaced.
+    pub restored: [Vec<(String, i64)>; 2],
     /// The ids that a clone may have reused. Its push starts from a later base, and would miss them.
     doubtful: BTreeSet<RecordKey>,
 }
@@ -104,7 +109,7 @@ impl Aligner<'_> {
                     .iter()
                     .flat_map(|side| [(&old.name, side), (&new.name, side)])
                 {
-                    let ids = Tracer::new(self.ledger, name, true).changed_ids(self.base, side)?;
+                    let ids = Tracer::new(self.ledger, name).changed_ids(self.base, side)?;
                     if ids
                         .into_iter()
                         .try_fold(false, |found, id| Result::Ok(found || rows.has(id)?))?
@@ -129,7 +134,7 @@ impl Aligner<'_> {
         };
         let (rows, tracer, mut suspects) = (
             [ours, theirs],
-            Tracer::new(self.ledger, table, true),
+            Tracer::new(self.ledger, table),
             BTreeSet::new(),
         );
         for side in [OURS, THEIRS] {
@@ -145,11 +150,15 @@ impl Aligner<'_> {
                         .extend((!rows[1 - side].has(id)?).then(|| (table.to_owned(), id)));
                 }
             }
-            suspects.extend(
-                updated
-                    .into_iter()
-                    .chain(tracer.changed_ids(self.base, self.sides[side])?),
-            );
+            suspects.extend(updated);
+            suspects.extend(tracer.changed_ids(self.base, self.sides[side])?);
+
+            // A row that an undo or a reset has moved to another id looks deleted.
+            let deleted = changed_ids(&changes[side], table, Op::Delete)?;
+            if !deleted.is_empty() {
+                let moved_ids = self.ledger.moved_ids(table)?;
+                suspects.extend(deleted.into_iter().filter(|id| moved_ids.contains(id)));
+            }
         }
         let source = &rows[THEIRS].snapshot;
         if is_origin(source, source.branch()) && base.counter()?.is_some() {
@@ -235,27 +244,30 @@ fn distinct(table: &str, [base, side]: [&RowsById; 2], old: &Ids, mut new: Ids) 
 }
 
 impl Alignment {
-    /// Records the changed ids of a merge whose result `db` has. `renumbered` are the planner's
-    /// rows, and `renamed` its tables. Returns the rows of each side that exist under a new id.
+    /// Records the changed ids of a merge whose result `db` has. Returns the rows of each side that
+    /// exist under a new id.
     pub fn record(
         &self,
         db: &Connection,
         [ours, theirs]: [&Snapshot; 2],
-        renumbered: &[Renumbered],
-        renamed: &[(String, String)],
+        plan: &MergePlan,
     ) -> Result<[Vec<Renumbered>; 2]> {
-        let lookup = |table: &String| {
-            let table = renamed
+        let lookup = |side: usize, table: &String| {
+            let renamed = [&plan.renamed, &plan.renamed_source][side];
+            let merged_name = renamed
                 .iter()
                 .find(|(old, _)| old == table)
                 .map_or(table, |(_, new)| new);
             db.prepare(&format!(
                 "SELECT 1 FROM main.{} WHERE _rowid_ = ?",
-                quote_identifier(table)
+                quote_identifier(merged_name)
             ))
         };
         for (table, ids) in &self.deleted {
-            let (mut lookup, event) = (lookup(table)?, keep_event(ours.store(), theirs.version()));
+            let (mut lookup, event) = (
+                lookup(OURS, table)?,
+                keep_event(ours.store(), theirs.version()),
+            );
             for &id in ids
                 .iter()
                 .filter(|id| !self.base.of(table).contains_key(id))
@@ -270,7 +282,7 @@ impl Alignment {
             .try_for_each(|key| ledger::record(db, key, None))?;
         let mut moved = [Vec::new(), Vec::new()];
         for (side, ids) in [
-            self.sides[OURS].clone().with(renumbered),
+            self.sides[OURS].clone().with(&plan.renumbered),
             self.sides[THEIRS].clone(),
         ]
         .iter()
@@ -280,8 +292,13 @@ impl Alignment {
             for (table, id) in &self.freed[side] {
                 ledger::record(db, &(event.clone(), table.clone(), *id), None)?;
             }
+            for (table, id) in &self.restored[side] {
+                ledger::record(db, &(event.clone(), table.clone(), *id), Some(*id))?;
+            }
             for row in ids.rows() {
-                let new = lookup(&row.table)?.exists([row.new])?.then_some(row.new);
+                let new = lookup(side, &row.table)?
+                    .exists([row.new])?
+                    .then_some(row.new);
                 ledger::record(db, &(event.clone(), row.table.clone(), row.old), new)?;
                 moved[side].extend(new.map(|_| row));
             }

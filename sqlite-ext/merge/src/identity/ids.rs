@@ -1,8 +1,9 @@
 //! Maps integer ids, and looks rows up by them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use maniac_base::checksum;
 use maniac_changeset::Op;
 use maniac_history::settings::Settings;
 use maniac_sqlite_format::{Database, Schema, Table, TableKind, full_payload};
@@ -12,6 +13,9 @@ use crate::error::Result;
 use crate::planner::{Renumbered, integer_key};
 use crate::schema_cache::schema_of;
 use crate::spool::Spool;
+
+/// The current id of each followed row, or `None` if it is gone.
+pub type Ids = Vec<Option<i64>>;
 
 /// New ids by old ones, for each table. All rows move at once, so two can exchange their ids.
 #[derive(Clone, Default)]
@@ -53,6 +57,22 @@ impl NewIds {
         rows.iter()
             .for_each(|row| self.insert(&row.table, row.old, row.new));
         self
+    }
+
+    /// Returns the effect of these moves, followed by `later` ones.
+    pub fn then(&self, later: &NewIds) -> NewIds {
+        let mut combined = NewIds::default();
+        for row in self.rows() {
+            let last = later.of(&row.table).get(&row.new).unwrap_or(&row.new);
+            combined.insert(&row.table, row.old, *last);
+        }
+        for (table, ids) in later.tables() {
+            let moved_before = BTreeSet::from_iter(self.of(table).values());
+            for (old, new) in ids.iter().filter(|(old, _)| !moved_before.contains(old)) {
+                combined.insert(table, *old, *new);
+            }
+        }
+        combined
     }
 
     /// Adds unused ids for the rows of a snapshot that are in the way of the moving ones.
@@ -134,6 +154,11 @@ impl RowsById {
             return Ok(None);
         };
         Ok(Some(full_payload(&database, &page.cell(index)?)?.to_vec()))
+    }
+
+    /// Returns the checksum of a row's record.
+    pub fn checksum(&self, id: i64) -> Result<Option<u64>> {
+        Ok(self.record(id)?.map(|record| checksum(&record)))
     }
 
     /// Clears the ids that have no row.

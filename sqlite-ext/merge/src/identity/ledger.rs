@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use maniac_base::{BranchId, Version};
+use maniac_sqlite_host::edit_draft;
 use maniac_sqlite_host::private_connection::to_snapshot;
 use maniac_store::{Snapshot, Store};
 use rusqlite::Connection;
@@ -16,10 +17,12 @@ use crate::schema_cache::schema_of;
 const TABLE: &str = "maniac_changed_ids";
 const COLUMNS: &str = "event TEXT, table_name TEXT, old_id INTEGER, new_id INTEGER";
 
-/// The prefixes of the events of [`push_event`], [`keep_event`] and [`pruned_event`].
+/// The prefixes of the events of [`push_event`], [`keep_event`], [`pruned_event`] and
+/// [`return_event`].
 pub const PUSH: &str = "push/";
 pub const KEEP: &str = "keep/";
 pub const PRUNED: &str = "pruned/";
+pub const RETURN: &str = "return/";
 
 /// Versions are those of one store, but the records also reach its clones.
 fn name_of(store: &Store) -> String {
@@ -36,9 +39,25 @@ pub fn merge_event(store: &Store, branch: BranchId, source: Version, side: usize
     )
 }
 
+/// Names the undo that a branch commits on top of the version `head`.
+pub fn undo_event(store: &Store, branch: BranchId, head: Version) -> String {
+    format!("undo/{}/{}/{head}", name_of(store), branch.0)
+}
+
 /// Names the push that creates the origin's commit with this number.
 pub fn push_event(store: &Store, commit: u64) -> String {
     format!("{PUSH}{}/{commit}", name_of(store))
+}
+
+/// Names the push that brings back a row, whose record had this checksum when the origin lost it.
+pub fn return_event(store: &Store, commit: u64, checksum: u64) -> String {
+    format!("{RETURN}{}/{commit}/{checksum:016x}", name_of(store))
+}
+
+/// Returns the checksum in the name of a [`return_event`], or `None` for any other event.
+pub fn returned_checksum(event: &str) -> Option<u64> {
+    let (_, digits) = event.strip_prefix(RETURN)?.rsplit_once('/')?;
+    u64::from_str_radix(digits, 16).ok()
 }
 
 /// Names the pull that keeps rows although this version of the origin has deleted them.
@@ -74,6 +93,24 @@ pub fn remove(db: &Connection, (event, table, old): &RecordKey) -> Result<()> {
     Ok(())
 }
 
+/// Returns true if a snapshot has the table.
+pub fn exists(snapshot: &Snapshot) -> Result<bool> {
+    Ok(schema_of(snapshot)?.table(TABLE).is_some())
+}
+
+/// Returns a draft of a merge base without its records, so that the merge keeps those of both
+/// sides. The base loses the table too if a side lacks it.
+pub fn without_records(base: &Snapshot, sides: [&Snapshot; 2]) -> Result<Snapshot> {
+    let command = if exists(sides[0])? && exists(sides[1])? {
+        "DELETE FROM"
+    } else {
+        "DROP TABLE"
+    };
+    edit_draft(base, |db| {
+        Ok(db.execute_batch(&format!("{command} main.{TABLE}"))?)
+    })
+}
+
 /// The records of some snapshots.
 pub struct Ledger(Vec<Connection>);
 
@@ -103,14 +140,86 @@ impl Ledger {
         self.0.iter().map(count).sum()
     }
 
-    /// Returns true if a merge in this store has changed an id of the table.
-    pub fn has_merges(&self, store: &Store, table: &str) -> Result<bool> {
+    /// Returns true if a merge or an undo in this store has changed an id of the table.
+    pub fn has_moves(&self, store: &Store, table: &str) -> Result<bool> {
         let sql = format!(
             "SELECT 1 FROM {TABLE} WHERE table_name = ?1 AND event BETWEEN ?2 AND ?2 || '~'"
         );
-        let prefix = format!("merge/{}/", name_of(store));
-        self.0.iter().try_fold(false, |found, db| {
-            Ok(found || db.prepare(&sql)?.exists([table, &prefix])?)
+        for db in &self.0 {
+            for operation in ["merge", "undo"] {
+                let prefix = format!("{operation}/{}/", name_of(store));
+                if db.prepare(&sql)?.exists([table, &prefix])? {
+                    return Ok(true);
+                }
+            }
+        }
+        Ok(false)
+    }
+
+    /// Returns true if any record gives a row of the table another id.
+    pub fn has_moves_of_any_clone(&self, table: &str) -> Result<bool> {
+        let sql = format!("SELECT 1 FROM {TABLE} WHERE table_name = ? AND new_id <> old_id");
+        for db in &self.0 {
+            if db.prepare(&sql)?.exists([table])? {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    /// Returns the old and the new id of each recorded move in the table.
+    fn moves(&self, table: &str) -> Result<Vec<[i64; 2]>> {
+        let sql =
+            format!("SELECT old_id, new_id FROM {TABLE} WHERE table_name = ? AND new_id NOT NULL");
+        let mut moves = Vec::new();
+        for db in &self.0 {
+            let mut query = db.prepare(&sql)?;
+            for old_and_new in query.query_map([table], |row| Ok([row.get(0)?, row.get(1)?]))? {
+                moves.push(old_and_new?);
+            }
+        }
+        Ok(moves)
+    }
+
+    /// Returns every id of the table that a row has left or has moved to.
+    pub fn moved_ids(&self, table: &str) -> Result<BTreeSet<i64>> {
+        Ok(self.moves(table)?.into_iter().flatten().collect())
+    }
+
+    /// Returns `ids`, and all others that their rows may have had. A reset can reverse a move.
+    pub fn related_ids(&self, table: &str, ids: &BTreeSet<i64>) -> Result<BTreeSet<i64>> {
+        let mut neighbours = BTreeMap::<i64, Vec<i64>>::new();
+        for [old, new] in self.moves(table)? {
+            neighbours.entry(old).or_default().push(new);
+            neighbours.entry(new).or_default().push(old);
+        }
+        let mut related = ids.clone();
+        let mut pending = Vec::from_iter(ids.iter().copied());
+        while let Some(id) = pending.pop() {
+            for other in neighbours.remove(&id).unwrap_or_default() {
+                related.insert(other);
+                pending.push(other);
+            }
+        }
+        Ok(related)
+    }
+
+    /// Returns a draft of `earlier` that also has these records. An undo or a reset must keep them,
+    /// because other branches and clones still have the ids that they describe.
+    pub fn added_to(&self, earlier: &Snapshot) -> Result<Snapshot> {
+        if self.count()? == 0 {
+            return Ok(earlier.clone());
+        }
+        edit_draft(earlier, |target| {
+            for db in &self.0 {
+                let mut query = db.prepare(&format!("SELECT * FROM {TABLE}"))?;
+                let mut rows = query.query([])?;
+                while let Some(row) = rows.next()? {
+                    let key = (row.get(0)?, row.get(1)?, row.get(2)?);
+                    record(target, &key, row.get(3)?)?;
+                }
+            }
+            Ok(())
         })
     }
 

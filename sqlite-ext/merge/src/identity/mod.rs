@@ -2,9 +2,11 @@
 //!
 //! ```text
 //!   ledger: the ids that merges have changed ─┐
-//!   the log: deleted rows ────────────────────┴─ trace: a base row's id on each side
+//!   the log: deletions, undos and resets ─────┴─ trace: a base row's id on each side
 //!
 //!   alignment: one id for each row ── relocation: SQL that moves rows and their references
+//!   same_rows: one id for two inserts that are one row
+//!   returns: the deleted rows that a push brings back
 //!   reuse: conflicts in the tables whose ids must not change
 //!   pruned: conflicts where the log no longer shows whether an id was reused
 //! ```
@@ -12,9 +14,13 @@
 //! See docs/design/merges.md#row-identity.
 
 pub mod alignment;
+mod fate;
+pub mod history;
 pub mod ids;
 pub mod ledger;
 pub mod pruned;
 pub mod relocation;
+pub mod returns;
 pub mod reuse;
+pub mod same_rows;
 pub mod trace;

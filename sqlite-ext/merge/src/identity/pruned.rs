@@ -12,14 +12,17 @@ use maniac_sqlite_host::private_connection::to_snapshot;
 use maniac_store::{Parents, Snapshot, StoreError};
 use rusqlite::{Connection, OptionalExtension};
 
-use super::ids::{changed_ids, tables_with_ids};
+use serde_json::Map;
+
+use super::history::restored_versions;
+use super::ids::{RowsById, changed_ids, tables_with_ids};
 use super::ledger::{Ledger, PRUNED, RecordKey, pruned_event};
 use super::trace::Node;
 use crate::bookkeeping::is_bookkeeping;
 use crate::conflict::{Conflict, Kind};
 use crate::error::Result;
 use crate::planner::{MergePlan, changes};
-use crate::rules::Rules;
+use crate::rules::{Rule, Rules};
 use crate::schema_cache::schema_of;
 
 /// Returns true if the log lacks a transaction between two stored versions.
@@ -43,14 +46,21 @@ fn has_gap(base: &Snapshot, side: &Snapshot) -> bool {
         })
 }
 
+/// Returns true if the history lacks a transaction since the base, or a version that one of them
+/// has restored.
+fn is_history_incomplete(base: &Node, side: &Snapshot) -> Result<bool> {
+    for part in base.stored_parts() {
+        if has_gap(part, side) || restored_versions(part, side)?.iter().any(Option::is_none) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
 /// Returns a record for each table with the lowest id that `side` may have reused unnoticed.
 pub fn doubtful_ids(base: &Node, side: &Snapshot) -> Result<BTreeSet<RecordKey>> {
     let mut found = BTreeSet::new();
-    if !base
-        .all()
-        .iter()
-        .any(|base| base.sides.is_empty() && has_gap(&base.snapshot, side))
-    {
+    if !is_history_incomplete(base, side)? {
         return Ok(found);
     }
     let (base, rules) = (&base.snapshot, Rules::read(side)?);
@@ -98,7 +108,7 @@ pub fn add_conflicts(
     aligned: [&Snapshot; 2],
     plan: &mut MergePlan,
 ) -> Result<()> {
-    for (n, (side, updates)) in sides.iter().zip(&plan.shared_updates).enumerate() {
+    for (n, (side, updates)) in sides.iter().zip(&plan.shared_updates.clone()).enumerate() {
         if updates.is_empty() || !side.sides.is_empty() {
             continue;
         }
@@ -114,60 +124,81 @@ pub fn add_conflicts(
                 .filter(|(_, of, _)| of == table)
                 .map(|(.., id)| *id)
                 .min();
-            if let Some(lowest) = lowest {
-                list(table, ids.range(lowest..), aligned, n, &mut plan.conflicts)?;
+            if let Some(lowest) = lowest
+                && plan.rules.may_reuse_ids(table)
+            {
+                list(table, ids.range(lowest..), aligned, n, plan)?;
             }
         }
     }
     Ok(())
 }
 
+/// Refuses the merge for each of these ids that both sides have with different values. A policy
+/// cannot decide, because it would either mix two rows or tear one apart.
 fn list<'i>(
     table: &str,
     ids: impl Iterator<Item = &'i i64>,
     sides: [&Snapshot; 2],
     side: usize,
-    conflicts: &mut Vec<Conflict>,
+    plan: &mut MergePlan,
 ) -> Result<()> {
-    let schemas = [schema_of(sides[0])?, schema_of(sides[1])?];
-    let column = schemas[side]
-        .table(table)
-        .and_then(|table| Some(&table.columns[table.rowid_alias?].name));
-    let (Some(column), dbs) = (column, [to_snapshot(sides[0])?, to_snapshot(sides[1])?]) else {
+    let (Some(ours), Some(_)) = (
+        RowsById::open(sides[0], table)?,
+        RowsById::open(sides[1], table)?,
+    ) else {
         return Ok(());
     };
-    let listed = BTreeSet::from_iter(
-        conflicts
-            .iter()
-            .filter(|row| row.table == table)
-            .map(|row| row.key.clone()),
-    );
+    let Some(id_column) = ours.table.rowid_alias.map(|n| &ours.table.columns[n].name) else {
+        return Ok(());
+    };
+    let dbs = [to_snapshot(sides[0])?, to_snapshot(sides[1])?];
     for &id in ids {
-        let mut key = JsonObject::default();
-        key.add(column, &Value::Integer(id));
-        let read = |n: usize| {
-            let has_table = tables_with_ids(&schemas[n]).any(|other| other.name == table);
-            if has_table {
-                row_json(&dbs[n], table, id)
-            } else {
-                Ok(None)
-            }
+        // The planner lists an update against a deletion, which mixes no values.
+        let (Some(current), Some(new)) =
+            (row_json(&dbs[0], table, id)?, row_json(&dbs[1], table, id)?)
+        else {
+            continue;
         };
-        let (key, current, new) = (key.finish(), read(0)?, read(1)?);
-        if current != new && !listed.contains(&key) {
-            let reason = format!(
-                "{} may have deleted row {id} of \"{table}\" and reused its id, which the pruned log no longer shows \
-                 (either policy merges the two as one row; if they are not, first give this side's row another id)",
-                ["this side", "the other side"][side]
-            );
-            conflicts.push(Conflict {
-                current,
-                new,
-                ..Conflict::new(Kind::Both, table, key, Some(reason))
-            });
+        let mut key = JsonObject::default();
+        key.add(id_column, &Value::Integer(id));
+        let key = key.finish();
+        let is_this_row = |row: &Conflict| row.table == table && row.key == key;
+        let identity = plan.rules.identity(table);
+        let is_identified =
+            identity.is_some_and(|columns| has_equal_values(columns, [&current, &new]));
+        if current == new || is_identified || plan.refusals.iter().any(is_this_row) {
+            continue;
         }
+
+        plan.conflicts.retain(|row| !is_this_row(row));
+        let reason = format!(
+            "{} may have deleted row {id} of \"{table}\" and reused its id, which the pruned log no longer shows \
+             (if the two are one row, give the rule {table}={}; if not, first give this side's row another id)",
+            ["this side", "the other side"][side],
+            Rule::IdsNotReused
+        );
+        plan.refusals.push(Conflict {
+            current: Some(current),
+            new: Some(new),
+            ..Conflict::new(Kind::Both, table, key, Some(reason))
+        });
     }
     Ok(())
+}
+
+/// Returns true if two rows, as JSON, have equal values that are not NULL in these columns.
+fn has_equal_values(columns: &[String], rows: [&str; 2]) -> bool {
+    let rows = rows.map(|row| serde_json::from_str::<Map<_, _>>(row).unwrap_or_default());
+    columns.iter().all(|column| {
+        let [ours, theirs] = rows.each_ref().map(|row| {
+            let field = row
+                .iter()
+                .find(|(name, _)| name.eq_ignore_ascii_case(column));
+            field.map(|(_, value)| value)
+        });
+        ours == theirs && ours.is_some_and(|value| !value.is_null())
+    })
 }
 
 fn row_json(db: &Connection, table: &str, id: i64) -> Result<Option<String>> {

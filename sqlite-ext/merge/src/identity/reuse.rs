@@ -10,10 +10,12 @@ use maniac_sqlite_host::{Atomic, Branch, ForeignKey, edit_draft};
 use maniac_store::Snapshot;
 use maniac_sync::Tracking;
 
+use super::history::read_log;
 use super::ids::{RowsById, changed_ids, tables_with_ids};
-use super::ledger::{self, Ledger, PRUNED, PUSH, push_event};
+use super::ledger::{self, Ledger, PRUNED, PUSH, RETURN, push_event};
 use super::pruned::doubtful_ids;
-use super::trace::{Node, Tracer, read_log};
+use super::returns::{Push, unpushed_sources};
+use super::trace::{Node, Tracer};
 use crate::apply::guard::SettingsGuard;
 use crate::conflict::{Conflict, Kind};
 use crate::error::Result;
@@ -32,11 +34,7 @@ pub fn replaced(
     if updated.is_empty() || RowsById::open(&base.snapshot, table)?.is_none() {
         return Ok(Vec::new());
     }
-    let tracer = Tracer::new(
-        ledger,
-        table,
-        ledger.has_merges(base.snapshot.store(), table)?,
-    );
+    let tracer = Tracer::new(ledger, table);
     let found = tracer.follow(base, side, updated.iter().copied().map(Some).collect())?;
     Ok(updated
         .iter()
@@ -133,66 +131,82 @@ pub fn explain(conflicts: &mut [Conflict], rows: &BTreeSet<(String, i64)>) {
     }
 }
 
-/// Records the ids that `head` has reused since the last push, and returns true if that took a
-/// commit. Other clones could not detect them, because they see only the net effect of a push.
+/// Records the ids that `head` has reused since the last push, and the rows that it has brought
+/// back. Other clones could not detect them, because they see only the net effect of a push.
+/// Returns true if that took a commit.
 pub fn record_reused_ids(main: &Branch, tracking: &Tracking, head: &Snapshot) -> Result<bool> {
-    if tracking.commits() == 0 {
+    let schema = schema_of(head)?;
+    if tracking.commits() == 0 || tables_with_ids(&schema).next().is_none() {
         return Ok(false);
     }
-    let (base, schema) = (
-        head.merge_bases(&tracking.snapshot)?.newest,
-        schema_of(head)?,
-    );
+    let base = head.merge_bases(&tracking.snapshot)?.newest;
     let doubtful = doubtful_ids(&Node::stored(&base), head)?;
-    if tables_with_ids(&schema).next().is_none()
-        || doubtful.is_empty() && !may_have_deleted(&base, head)?
-    {
+    if doubtful.is_empty() && !may_have_deleted(&base, head)? {
         return Ok(false);
     }
-    let (ledger, pushed, (changes, _)) = (
-        Ledger::open(&[head])?,
-        Ledger::open(&[&base])?,
-        changes(&base, head)?,
-    );
-    let (event, nodes) = (
-        push_event(&main.store, tracking.commits() + 1),
-        [&base, head].map(Node::stored),
-    );
-    let (mut needed, mut recorded) = (BTreeSet::new(), BTreeSet::new());
+
+    let ledger = Ledger::open(&[head])?;
+    let pushed = Ledger::open(&[&base])?;
+    let (changes, _) = changes(&base, head)?;
+    let push = Push {
+        head,
+        origin: &tracking.snapshot,
+        commit: tracking.commits() + 1,
+        ledger: &ledger,
+        sources: &unpushed_sources(head, &tracking.snapshot)?,
+    };
+    let event = push_event(&main.store, push.commit);
+    let nodes = [&base, head].map(Node::stored);
     let rules = Rules::read(head)?;
-    for table in tables_with_ids(&schema)
-        .map(|table| &table.name)
-        .filter(|table| !rules.is_local(table))
-    {
-        let ids = replaced(
-            &ledger,
-            nodes.each_ref(),
-            table,
-            &changed_ids(&changes, table, Op::Update)?,
-        )?;
-        needed.extend(ids.into_iter().map(|id| (event.clone(), table.clone(), id)));
-        needed.extend(doubtful.iter().filter(|(_, of, _)| of == table).cloned());
-        recorded.extend(&ledger.since(&pushed, PRUNED, table)? & &doubtful);
+
+    let mut needed = BTreeMap::new();
+    let mut recorded = BTreeMap::new();
+    for table in tables_with_ids(&schema).map(|table| &table.name) {
+        if rules.is_local(table) {
+            continue;
+        }
+        let updated = changed_ids(&changes, table, Op::Update)?;
+        let reused = replaced(&ledger, nodes.each_ref(), table, &updated)?;
+        let mut new_rows = BTreeSet::from_iter(changed_ids(&changes, table, Op::Insert)?);
+        new_rows.extend(&reused);
+        for id in reused {
+            needed.insert((event.clone(), table.clone(), id), None);
+        }
+        for (key, id) in push.returned_rows(table, &new_rows)? {
+            needed.insert(key, Some(id));
+        }
+        for key in doubtful.iter().filter(|(_, of, _)| of == table) {
+            needed.insert(key.clone(), None);
+        }
+
+        let mut unpushed = &ledger.since(&pushed, PRUNED, table)? & &doubtful;
         // The records of a push that has failed may be wrong after a pull.
-        recorded.extend(ledger.since(&pushed, PUSH, table)?);
+        unpushed.extend(ledger.since(&pushed, PUSH, table)?);
+        recorded.extend(unpushed.into_iter().map(|key| (key, None)));
+        for key in ledger.since(&pushed, RETURN, table)? {
+            let new_id = ledger.of_event(&key.0, table)?[&key.2];
+            recorded.insert(key, new_id);
+        }
     }
-    if needed != recorded {
-        let db = &to_branch(&main.store, main.id)?;
-        // The connection that has started a sync may be closing while it holds the write lock.
-        db.busy_timeout(Duration::from_secs(1))?;
-        let atomic = Atomic::begin(db, main.vfs, true)?;
-        recorded
-            .iter()
-            .try_for_each(|key| ledger::remove(db, key))?;
-        needed
-            .iter()
-            .try_for_each(|key| ledger::record(db, key, None))?;
-        atomic.commit()?;
+    if needed == recorded {
+        return Ok(false);
     }
-    Ok(needed != recorded)
+
+    let db = &to_branch(&main.store, main.id)?;
+    // The connection that has started a sync may be closing while it holds the write lock.
+    db.busy_timeout(Duration::from_secs(1))?;
+    let atomic = Atomic::begin(db, main.vfs, true)?;
+    for key in recorded.keys() {
+        ledger::remove(db, key)?;
+    }
+    for (key, new_id) in &needed {
+        ledger::record(db, key, *new_id)?;
+    }
+    atomic.commit()?;
+    Ok(true)
 }
 
-/// Returns false if the log shows that a comparison would find no reused id.
+/// Returns false if the log shows that a comparison would find no reused id and no returned row.
 fn may_have_deleted(base: &Snapshot, head: &Snapshot) -> Result<bool> {
     let (merge, mut found) = (head.merge_of(base), false);
     read_log(
@@ -201,7 +215,10 @@ fn may_have_deleted(base: &Snapshot, head: &Snapshot) -> Result<bool> {
         (head.version(), head.branch()),
         &mut |entry| {
             found |= !entry.fast_forward
-                && (entry.derived || entry.references.is_some() || Some(entry.version) == merge);
+                && (entry.derived
+                    || entry.restored.is_some()
+                    || entry.references.is_some()
+                    || Some(entry.version) == merge);
             each(&entry.changeset, |_, change| {
                 found |= change.op == Op::Delete
             })

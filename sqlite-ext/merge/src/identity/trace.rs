@@ -1,28 +1,33 @@
 //! Follows rows from a merge base to a descendant, through all commits and merges between them.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::rc::Rc;
 
-use maniac_base::{BranchId, Version, checksum};
+use maniac_base::{Version, checksum};
 use maniac_changeset::Op;
-use maniac_store::{Entry, Parents, Snapshot, StoreError};
+use maniac_store::{Entry, Parents, Snapshot};
 
-use super::ids::{NewIds, RowsById};
-use super::ledger::{KEEP, Ledger, PUSH, merge_event};
+use super::fate::{Fate, add_deletions, by_last_id, combine, ids_of};
+use super::history::{
+    MergeKind, Point, is_origin, merge_kind, read_log, sources_of_rows, stored_bases,
+};
+use super::ids::{Ids, NewIds, RowsById};
+use super::ledger::{
+    KEEP, Ledger, PUSH, RETURN, RecordKey, merge_event, returned_checksum, undo_event,
+};
+use crate::conflict::{OURS, THEIRS};
 use crate::constraints::has_unique_key;
 use crate::error::Result;
 use crate::planner::integer_key;
 use crate::schema_cache::schema_of;
 use crate::spool::each;
 
-/// The most merges whose other side is searched for the origin of a row.
+/// The most versions outside the direct paths in which a tracer looks for its rows.
 const MAX_DETOURS: usize = 256;
-
-/// The current id of each followed row, or `None` if it is gone.
-pub type Ids = Vec<Option<i64>>;
-
-type Point = (Version, BranchId);
+/// The most merges, undos and resets through which a row is traced back beyond a common ancestor.
+/// Each unmerged row of a branch would otherwise be traced through all merges since its insert.
+const MAX_DEPTH: usize = 3;
 
 /// A stored version, or the result of a virtual merge.
 #[derive(Clone)]
@@ -40,6 +45,12 @@ impl Node {
         }
     }
 
+    /// Returns the stored versions that this node is, or was merged from.
+    pub fn stored_parts(&self) -> Vec<&Snapshot> {
+        let stored = self.all().into_iter().filter(|node| node.sides.is_empty());
+        stored.map(|node| &node.snapshot).collect()
+    }
+
     /// Returns this node, and all that it was merged from.
     pub fn all(&self) -> Vec<&Node> {
         self.sides
@@ -54,16 +65,23 @@ impl Node {
 pub struct Tracer<'t> {
     ledger: &'t Ledger,
     table: &'t str,
-    /// Zero for a table that is renumbered, because its merges record the rows that they replace.
-    detours: Cell<usize>,
+
+    /// The results of [`Tracer::fates_elsewhere`], which would otherwise repeat each other's work.
+    detours: RefCell<HashMap<Detour, Option<Vec<Fate>>>>,
+    /// The number of nested searches for the origins of rows that are running.
+    depth: Cell<usize>,
 }
 
-/// Returns true for the branch that has the commits of the origin.
-pub fn is_origin(any: &Snapshot, branch: BranchId) -> bool {
-    any.store()
-        .refs()
-        .branch(maniac_sync::TRACKING_BRANCH)
-        .is_ok_and(|origin| origin.id == branch)
+/// The version that has some rows, the version in which they are sought, and their ids.
+type Detour = (Version, Version, Ids);
+
+/// The start of a trace between two stored versions.
+struct Start<'s> {
+    base: &'s Snapshot,
+    /// The ids of the followed rows in `base`.
+    ids: &'s Ids,
+    /// The records of the trace's last version, which a later reset may have removed.
+    ledger: Ledger,
 }
 
 /// A row exists if any path has kept it, as when a policy has undone its deletion.
@@ -111,37 +129,13 @@ fn overwritten(
     Ok(found)
 }
 
-/// Passes `visit` the transactions of a branch after one version up to another. Stops without an
-/// error where the log is pruned, or the branch dropped.
-pub fn read_log(
-    any: &Snapshot,
-    after: Version,
-    (until, branch): Point,
-    visit: &mut dyn FnMut(Entry) -> Result<()>,
-) -> Result<()> {
-    let entries = match any.store().entries(branch, after) {
-        Err(StoreError::HistoryPruned { .. } | StoreError::BranchDropped { .. }) => return Ok(()),
-        entries => entries?,
-    };
-    let mut entries = entries
-        .local()
-        .up_to(until)
-        .transactions()
-        .take_while(|entry| {
-            !matches!(
-                entry,
-                Err(StoreError::HistoryPruned { .. } | StoreError::BranchDropped { .. })
-            )
-        });
-    entries.try_for_each(|entry| visit(entry?))
-}
-
 impl<'t> Tracer<'t> {
-    pub fn new(ledger: &'t Ledger, table: &'t str, is_renumbered: bool) -> Tracer<'t> {
+    pub fn new(ledger: &'t Ledger, table: &'t str) -> Tracer<'t> {
         Tracer {
             ledger,
             table,
-            detours: Cell::new(if is_renumbered { 0 } else { MAX_DETOURS }),
+            detours: RefCell::default(),
+            depth: Cell::new(0),
         }
     }
 
@@ -214,7 +208,7 @@ impl<'t> Tracer<'t> {
         } else {
             fill(
                 &mut found,
-                self.follow_stored(&base.snapshot, &side.snapshot, ids)?,
+                ids_of(&self.fates(&base.snapshot, &side.snapshot, ids)?),
             );
         }
         RowsById::open(&side.snapshot, self.table)?
@@ -222,26 +216,118 @@ impl<'t> Tracer<'t> {
         Ok(found)
     }
 
-    fn follow_stored(&self, base: &Snapshot, side: &Snapshot, ids: Ids) -> Result<Ids> {
-        let (graph, mut states) = (side.paths_from(base), BTreeMap::<Point, Ids>::new());
+    /// Returns the ids that rows of `base` have in `other`, which need not be its descendant.
+    /// Returns `None` if a common ancestor is pruned, or after too many such searches.
+    pub fn correspond(&self, base: &Snapshot, other: &Snapshot, ids: &Ids) -> Result<Option<Ids>> {
+        let fates = self.fates_elsewhere(base, other, ids)?;
+        Ok(fates.as_deref().map(ids_of))
+    }
+
+    /// Works like [`Tracer::correspond`], but also returns what is known of the missing rows.
+    fn fates_elsewhere(
+        &self,
+        base: &Snapshot,
+        other: &Snapshot,
+        ids: &Ids,
+    ) -> Result<Option<Vec<Fate>>> {
+        let mut fates = vec![Fate::Gone; ids.len()];
+        let mut ids = ids.clone();
+        let Some(rows) = RowsById::open(base, self.table)? else {
+            return Ok(Some(fates));
+        };
+        rows.retain_present(&mut ids)?;
+        if ids.iter().all(Option::is_none) {
+            return Ok(Some(fates));
+        }
+
+        let detour = (base.version(), other.version(), ids.clone());
+        if let Some(known) = self.detours.borrow().get(&detour) {
+            return Ok(known.clone());
+        }
+        if self.detours.borrow().len() >= MAX_DETOURS {
+            return Ok(None);
+        }
+        self.detours.borrow_mut().insert(detour.clone(), None);
+        let Some(bases) = stored_bases(base, other)? else {
+            return Ok(None);
+        };
+        // These are the rows that no common ancestor has.
+        let mut newer_ids = ids.clone();
+        for common in &bases {
+            let common_ids = self.trace_back(common, base, &ids)?;
+            for (newer_id, common_id) in newer_ids.iter_mut().zip(&common_ids) {
+                newer_id.take_if(|_| common_id.is_some());
+            }
+            if common_ids.iter().any(Option::is_some) {
+                combine(&mut fates, self.fates(common, other, common_ids)?);
+            }
+        }
+
+        // Such a row is new, or has returned from a version before its deletion.
+        if newer_ids.iter().any(Option::is_some) && self.depth.get() < MAX_DEPTH {
+            self.depth.update(|depth| depth + 1);
+            for source in sources_of_rows(&bases, base, other)? {
+                let source_ids = self.trace_back(&source, base, &newer_ids)?;
+                if let Some(found) = self.fates_elsewhere(&source, other, &source_ids)? {
+                    combine(&mut fates, found);
+                }
+            }
+            self.depth.update(|depth| depth - 1);
+        }
+        self.detours
+            .borrow_mut()
+            .insert(detour, Some(fates.clone()));
+        Ok(Some(fates))
+    }
+
+    /// Returns the ids that rows of `later` had in its ancestor `earlier`.
+    fn trace_back(&self, earlier: &Snapshot, later: &Snapshot, ids: &Ids) -> Result<Ids> {
+        if earlier.version() == later.version() {
+            return Ok(ids.clone());
+        }
+        let later_ids = ids.iter().flatten().copied().collect();
+        let candidates = Ledger::open(&[earlier, later])?.related_ids(self.table, &later_ids)?;
+        let candidates = Vec::from_iter(candidates.into_iter().map(Some));
+        let later_ids = self.follow(
+            &Node::stored(earlier),
+            &Node::stored(later),
+            candidates.clone(),
+        )?;
+
+        let earlier_ids: HashMap<_, _> = later_ids.into_iter().zip(candidates).collect();
+        let earlier_id = |id: &Option<i64>| id.and(*earlier_ids.get(id)?);
+        Ok(ids.iter().map(earlier_id).collect())
+    }
+
+    /// Returns what has become of rows of `base` in its stored descendant `side`.
+    pub fn fates(&self, base: &Snapshot, side: &Snapshot, ids: Ids) -> Result<Vec<Fate>> {
+        let start = Start {
+            base,
+            ids: &ids,
+            ledger: Ledger::open(&[side])?,
+        };
+        let graph = side.paths_from(base);
         let last_uses: HashMap<_, _> = graph
             .iter()
             .flat_map(|(at, parents)| parents.nodes().iter().map(move |parent| (parent, at)))
             .collect();
+
+        let mut states = BTreeMap::<Point, Vec<Fate>>::new();
         for (&at, parents) in &graph {
-            let mut ids = match *parents {
-                Parents::None => ids.clone(),
+            let fates = match *parents {
+                Parents::None => ids.iter().copied().map(Fate::of).collect(),
                 Parents::Commits(from) => {
-                    self.through_commits(side, from, at, states[&from].clone())?
+                    self.through_commits(&start, from, at, states[&from].clone())?
                 }
-                Parents::Merge(both) => self.through_merge(side, both, at, &states)?,
+                Parents::Merge(both) => self.through_merge(&start, both, at, &states)?,
             };
-            self.rows_at(side, at)?
-                .map_or(Ok(()), |rows| rows.retain_present(&mut ids))?;
             states.retain(|point, _| last_uses.get(point) > Some(&&at));
-            states.insert(at, ids);
+            states.insert(at, fates);
         }
-        Ok(states.pop_last().map(|(_, ids)| ids).unwrap_or_default())
+        Ok(states
+            .pop_last()
+            .map(|(_, fates)| fates)
+            .unwrap_or_default())
     }
 
     fn rows_at(&self, any: &Snapshot, (version, branch): Point) -> Result<Option<RowsById>> {
@@ -249,60 +335,207 @@ impl<'t> Tracer<'t> {
             .map_or(Ok(None), |snapshot| RowsById::open(&snapshot, self.table))
     }
 
-    /// Clears the rows that commits have deleted. A row that comes back with the same values, as by
-    /// a revert, is the same row. So is one that another clone has kept against its deletion.
-    fn through_commits(&self, any: &Snapshot, from: Point, to: Point, mut ids: Ids) -> Result<Ids> {
-        let (wanted, mut deleted) = (
-            BTreeSet::from_iter(ids.iter().flatten().copied()),
-            HashMap::new(),
-        );
+    /// Follows rows through commits that are no merges.
+    fn through_commits(
+        &self,
+        start: &Start<'_>,
+        from: Point,
+        to: Point,
+        mut fates: Vec<Fate>,
+    ) -> Result<Vec<Fate>> {
+        let any = start.base;
+        let mut indexes = by_last_id(&fates);
+        let mut wanted = BTreeSet::from_iter(indexes.keys().copied());
         let mut reused = BTreeSet::new();
+        let mut pushed = self.pushed_records(any, from, to)?;
         read_log(any, from.0, to, &mut |entry| {
-            let mut kept = None;
-            let mut note = |op, id: i64| {
-                let version = if op == Op::Delete {
-                    entry.base
-                } else {
-                    entry.version
-                };
-                let record = self
-                    .rows_at(any, (version, to.1))?
-                    .map_or(Ok(None), |rows| rows.record(id))?;
-                match record.map(|record| checksum(&record)) {
-                    sum if op == Op::Delete => drop(deleted.entry(id).or_insert(sum)),
-                    sum if sum.is_some() && deleted.get(&id) == Some(&sum) => {
-                        deleted.remove(&id);
-                    }
-                    _ if is_origin(any, to.1)
-                        && !reused.contains(&id)
-                        && deleted.contains_key(&id) =>
-                    {
-                        let ids = kept.take().map_or_else(|| self.kept_by(any, &entry), Ok)?;
-                        if kept.insert(ids).contains(&id) {
-                            deleted.remove(&id);
+            let has_moved = if let Some(version) = entry.restored {
+                self.through_restore(start, &entry, version, &mut fates)?;
+                true
+            } else {
+                let changes = self.inserts_and_deletes(any, &entry, &wanted)?;
+                self.through_changes(any, &entry, &changes, &indexes, &mut fates, &mut reused)?;
+                self.through_pushed_records(any, &entry, &mut pushed, &mut fates)?
+            };
+            if has_moved {
+                indexes = by_last_id(&fates);
+                wanted = indexes.keys().copied().collect();
+            }
+            Ok(())
+        })?;
+
+        // A pruned part of the log may have deleted or replaced further rows.
+        let replaced = pushed.iter().filter(|(event, ..)| event.starts_with(PUSH));
+        let replaced = BTreeSet::from_iter(replaced.map(|(.., id)| *id));
+        let last_rows = self.rows_at(any, to)?;
+        for fate in &mut fates {
+            if let Fate::At(id) = *fate {
+                let is_present = last_rows.as_ref().map_or(Ok(true), |rows| rows.has(id))?;
+                if !is_present || replaced.contains(&id) {
+                    *fate = Fate::Gone;
+                }
+            }
+        }
+        Ok(fates)
+    }
+
+    /// Follows rows through the inserts and deletes of an ordinary commit. A row that comes back
+    /// with the values that it had, as by the undo of a followed file or of another clone, is the
+    /// same row. So is one that another clone has kept against its deletion, unless its id is
+    /// among the `reused` ones.
+    fn through_changes(
+        &self,
+        any: &Snapshot,
+        entry: &Entry,
+        changes: &[(Op, i64)],
+        indexes: &BTreeMap<i64, Vec<usize>>,
+        fates: &mut [Fate],
+        reused: &mut BTreeSet<i64>,
+    ) -> Result<()> {
+        if changes.is_empty() {
+            return Ok(());
+        }
+        let before = self.rows_at(any, (entry.base, entry.branch))?;
+        let after = self.rows_at(any, (entry.version, entry.branch))?;
+        let kept = if is_origin(any, entry.branch) {
+            self.kept_by(any, entry)?
+        } else {
+            BTreeSet::new()
+        };
+        for &(op, id) in changes {
+            for &index in &indexes[&id] {
+                match (op, fates[index]) {
+                    (Op::Delete, Fate::At(_)) => fates[index] = Fate::deleted(before.as_ref(), id)?,
+                    (Op::Insert, deleted @ Fate::Deleted { .. }) => {
+                        let has_same_values = Fate::deleted(after.as_ref(), id)? == deleted;
+                        if has_same_values || (kept.contains(&id) && !reused.contains(&id)) {
+                            fates[index] = Fate::At(id);
                         } else {
                             reused.insert(id);
                         }
                     }
                     _ => {}
                 }
-                Ok(())
-            };
-            self.inserts_and_deletes(any, &entry, &wanted)?
-                .into_iter()
-                .try_for_each(|(op, id)| note(op, id))
-        })?;
-        if is_origin(any, to.1)
-            && let (Some(older), Some(newer)) =
-                (any.ancestor((from.1, from.0))?, any.ancestor((to.1, to.0))?)
-        {
-            let reused =
-                Ledger::open(&[&newer])?.since(&Ledger::open(&[&older])?, PUSH, self.table)?;
-            deleted.extend(reused.into_iter().map(|(.., id)| (id, None)));
+            }
         }
-        ids.iter_mut()
-            .for_each(|slot| *slot = slot.filter(|id| !deleted.contains_key(id)));
-        Ok(ids)
+        Ok(())
+    }
+
+    /// Follows rows through an undo or a reset. Each row that it writes is the one that had that id
+    /// in the version `restored`, whatever the id has meant in between.
+    fn through_restore(
+        &self,
+        start: &Start<'_>,
+        entry: &Entry,
+        restored: Version,
+        fates: &mut [Fate],
+    ) -> Result<()> {
+        let any = start.base;
+        let before = self.rows_at(any, (entry.base, entry.branch))?;
+        let Some(after) = self.rows_at(any, (entry.version, entry.branch))? else {
+            return Ok(());
+        };
+        let is_written = |id: i64| {
+            let written = Fate::deleted(Some(&after), id)?;
+            Result::Ok(written != Fate::Gone && written != Fate::deleted(before.as_ref(), id)?)
+        };
+        let event = undo_event(any.store(), entry.branch, entry.base);
+        let moves = Ledger::open(&[&after.snapshot])?.of_event(&event, self.table)?;
+        let new_ids = BTreeSet::from_iter(moves.values().flatten());
+
+        let source = self.rows_at(any, (restored, entry.branch))?;
+        let source_ids = match &source {
+            Some(source) => self.correspond(start.base, &source.snapshot, start.ids)?,
+            None => None,
+        };
+        for (index, fate) in fates.iter_mut().enumerate() {
+            let source_id = match (&source_ids, *fate) {
+                (Some(ids), _) => ids[index],
+                // The version is pruned. `pruned` reports the rows for which this may be wrong.
+                (None, Fate::At(id) | Fate::Deleted { id, .. }) => Some(id),
+                (None, Fate::Gone) => None,
+            };
+            let target_id = source_id.and_then(|id| moves.get(&id).copied().unwrap_or(Some(id)));
+            if let Some(id) = target_id
+                && is_written(id)?
+            {
+                *fate = Fate::At(id);
+            } else if let Fate::At(id) = *fate {
+                let source_has_id = source.as_ref().map_or(Ok(false), |rows| rows.has(id))?;
+                let is_target =
+                    new_ids.contains(&id) || (source_has_id && !moves.contains_key(&id));
+                if !after.has(id)? || (is_target && is_written(id)?) {
+                    *fate = Fate::deleted(before.as_ref(), id)?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the records of replaced and of returned rows that clones have pushed between two
+    /// commits of the origin. A push has only the net changes, which show neither.
+    fn pushed_records(
+        &self,
+        any: &Snapshot,
+        from: Point,
+        to: Point,
+    ) -> Result<BTreeSet<RecordKey>> {
+        if !is_origin(any, to.1) {
+            return Ok(BTreeSet::new());
+        }
+        let older = any.ancestor((from.1, from.0))?;
+        let newer = any.ancestor((to.1, to.0))?;
+        let Some((older, newer)) = older.zip(newer) else {
+            return Ok(BTreeSet::new());
+        };
+        let older = Ledger::open(&[&older])?;
+        let newer = Ledger::open(&[&newer])?;
+        Ok(&newer.since(&older, PUSH, self.table)? | &newer.since(&older, RETURN, self.table)?)
+    }
+
+    /// Applies and removes those `pending` records that a commit of the origin has. Returns true if
+    /// there were any.
+    fn through_pushed_records(
+        &self,
+        any: &Snapshot,
+        entry: &Entry,
+        pending: &mut BTreeSet<RecordKey>,
+        fates: &mut [Fate],
+    ) -> Result<bool> {
+        if pending.is_empty() {
+            return Ok(false);
+        }
+        let Some(commit) = any.ancestor((entry.branch, entry.version))? else {
+            return Ok(false);
+        };
+        let ledger = Ledger::open(&[&commit])?;
+        let mut replaced = BTreeSet::new();
+        let mut returned = HashMap::new();
+        for event in BTreeSet::from_iter(pending.iter().map(|(event, ..)| event.clone())) {
+            for (id, new_id) in ledger.of_event(&event, self.table)? {
+                if !pending.remove(&(event.clone(), self.table.to_owned(), id)) {
+                    continue;
+                }
+                if let Some((checksum, new_id)) = returned_checksum(&event).zip(new_id) {
+                    returned.insert(Fate::Deleted { id, checksum }, new_id);
+                } else {
+                    replaced.insert(id);
+                }
+            }
+        }
+
+        let before = self.rows_at(any, (entry.base, entry.branch))?;
+        for fate in fates {
+            if let Fate::At(id) = *fate
+                && replaced.contains(&id)
+            {
+                *fate = Fate::deleted(before.as_ref(), id)?;
+            }
+            if let Some(id) = returned.get(fate) {
+                *fate = Fate::At(*id);
+            }
+        }
+        Ok(!replaced.is_empty() || !returned.is_empty())
     }
 
     /// Returns the deleted rows that a commit of the origin has brought back.
@@ -399,96 +632,119 @@ impl<'t> Tracer<'t> {
         Ok(found)
     }
 
+    /// Follows rows through a merge, of whose parents one or both are in `states`.
     fn through_merge(
         &self,
-        any: &Snapshot,
+        start: &Start<'_>,
         parents: [Point; 2],
         at: Point,
-        states: &BTreeMap<Point, Ids>,
-    ) -> Result<Ids> {
-        let mut found: Option<Ids> = None;
-        for side in [1, 0] {
-            let Some(before) = states.get(&parents[side]) else {
-                continue;
-            };
-            let event = merge_event(any.store(), at.1, parents[1].0, side);
-            let mut ids = moved(before, &self.ledger.of_event(&event, self.table)?);
-            if self.detours.get() > 0 {
-                self.clear_replaced(
-                    any,
-                    [parents[side], parents[1 - side], at],
-                    states,
-                    &mut ids,
-                )?;
-            }
-            match &mut found {
-                None => found = Some(ids),
-                Some(found) if *found != ids && may_restore(any, at)? => fill(found, ids),
-                Some(_) => {}
-            }
+        states: &BTreeMap<Point, Vec<Fate>>,
+    ) -> Result<Vec<Fate>> {
+        let any = start.base;
+        let known = parents.map(|parent| states.get(&parent));
+        let parent_fates = |side: usize| match known[side] {
+            Some(fates) => Ok(Some(fates.clone())),
+            None => match any.ancestor((parents[side].1, parents[side].0))? {
+                Some(parent) => self.fates_elsewhere(start.base, &parent, start.ids),
+                None => Ok(None),
+            },
+        };
+        let parent_ids = |side: usize| Ok(parent_fates(side)?.as_deref().map(ids_of));
+        let merged = self.rows_at(any, at)?;
+        let kind = merge_kind(any, at)?;
+        let mut moves = [BTreeMap::new(), BTreeMap::new()];
+        for side in [OURS, THEIRS] {
+            let event = merge_event(any.store(), at.1, parents[THEIRS].0, side);
+            moves[side].extend(self.ledger.of_event(&event, self.table)?);
+            moves[side].extend(start.ledger.of_event(&event, self.table)?);
         }
-        Ok(found.unwrap_or_default())
+        let through = |side: usize| {
+            let Some(before) = parent_ids(side)? else {
+                return Ok(None);
+            };
+            // A reset to a version that was merged before must not repeat the moves of that merge.
+            if side == THEIRS && kind == Some(MergeKind::FastForward) {
+                return Ok(Some(before));
+            }
+            let mut ids = moved(&before, &moves[side]);
+            // A merge that has renumbered the table has also recorded the rows that it replaced.
+            if moves.iter().all(BTreeMap::is_empty) {
+                let points = [parents[side], parents[1 - side], at];
+                self.clear_replaced(any, points, &|| parent_ids(1 - side), &mut ids)?;
+            }
+            if let Some(rows) = &merged {
+                rows.retain_present(&mut ids)?;
+            }
+            Result::Ok(Some(ids))
+        };
+
+        let first = if known[THEIRS].is_some() {
+            THEIRS
+        } else {
+            OURS
+        };
+        let mut ids = through(first)?.unwrap_or_default();
+        let has_lost_rows = |ids: &Ids| {
+            let mut pairs = start.ids.iter().zip(ids);
+            pairs.any(|(followed, now)| followed.is_some() && now.is_none())
+        };
+        match kind {
+            // A fast-forward keeps none of our rows.
+            Some(MergeKind::FastForward) if first == OURS => ids = through(THEIRS)?.unwrap_or(ids),
+            Some(MergeKind::ByRows) if has_lost_rows(&ids) => {
+                fill(&mut ids, through(1 - first)?.unwrap_or_default());
+            }
+            _ => {}
+        }
+        if !has_lost_rows(&ids) {
+            return Ok(ids.into_iter().map(Fate::of).collect());
+        }
+        // Other clones know a deleted row as the origin last had it, so that parent comes first.
+        let preferred = if is_origin(any, parents[THEIRS].1) {
+            THEIRS
+        } else {
+            OURS
+        };
+        let mut fates = Vec::from_iter(ids.iter().copied().map(Fate::of));
+        for side in [preferred, 1 - preferred] {
+            if known[side].is_none() && !is_origin(any, parents[side].1) {
+                continue;
+            }
+            let earlier = parent_fates(side)?.unwrap_or_default();
+            let before = self.rows_at(any, parents[side])?;
+            add_deletions(&mut fates, &earlier, [before.as_ref(), merged.as_ref()])?;
+        }
+        Ok(fates)
     }
 
     /// Clears the rows of one parent whose ids a merge has given to other rows of the other parent.
+    /// `points` are that parent, the other one and the merge.
     fn clear_replaced(
         &self,
         any: &Snapshot,
         points: [Point; 3],
-        states: &BTreeMap<Point, Ids>,
+        other_ids: &dyn Fn() -> Result<Option<Ids>>,
         ids: &mut Ids,
     ) -> Result<()> {
         let [own, other, merged] = points.map(|point| self.rows_at(any, point));
         let (Some(own), Some(other), Some(merged)) = (own?, other?, merged?) else {
             return Ok(());
         };
-        let mut taken = vec![None; ids.len()];
-        for (slot, id) in taken
-            .iter_mut()
-            .zip(&*ids)
-            .filter_map(|(slot, id)| Some((slot, (*id)?)))
-        {
+        let mut taken = Vec::new();
+        for (index, id) in ids.iter().enumerate() {
+            let Some(id) = *id else { continue };
             let record = merged.record(id)?;
-            *slot =
-                (record.is_some() && record != own.record(id)? && record == other.record(id)?)
-                    .then_some(id);
-        }
-        let kept = match states.get(&points[1]) {
-            _ if taken.iter().all(Option::is_none) => return Ok(()),
-            Some(kept) => kept.clone(),
-            None => {
-                let bases = match own.snapshot.merge_bases(&other.snapshot) {
-                    Err(StoreError::HistoryPruned { .. }) => return Ok(()),
-                    Ok(bases) if !bases.pruned.is_empty() => return Ok(()),
-                    bases => bases?,
-                };
-                self.detours.set(self.detours.get() - 1);
-                let mut kept = vec![None; ids.len()];
-                for base in bases.others.iter().chain([&bases.newest]) {
-                    let follow = |ids, side: &Snapshot| {
-                        self.follow(&Node::stored(base), &Node::stored(side), ids)
-                    };
-                    fill(
-                        &mut kept,
-                        follow(follow(taken.clone(), &other.snapshot)?, &own.snapshot)?,
-                    );
-                }
-                kept
+            if record.is_some() && record != own.record(id)? && record == other.record(id)? {
+                taken.push(index);
             }
-        };
-        (0..ids.len())
-            .filter(|&n| taken[n].is_some())
-            .for_each(|n| ids[n] = kept[n]);
+        }
+        if !taken.is_empty()
+            && let Some(other_ids) = other_ids()?
+        {
+            for index in taken {
+                ids[index] = other_ids[index];
+            }
+        }
         Ok(())
     }
-}
-
-/// Returns true if the log shows that a merge was no fast-forward, which keeps none of our rows.
-fn may_restore(any: &Snapshot, merge: Point) -> Result<bool> {
-    let mut compares_rows = false;
-    read_log(any, Version(merge.0.0 - 1), merge, &mut |entry| {
-        compares_rows = !entry.fast_forward;
-        Ok(())
-    })?;
-    Ok(compares_rows)
 }

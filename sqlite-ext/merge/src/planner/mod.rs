@@ -26,6 +26,7 @@ mod plan;
 mod relocation;
 mod rowids;
 mod rows;
+mod same_rows;
 mod schema;
 mod stages;
 mod undo;
@@ -47,6 +48,7 @@ pub use self::rows::renumbering::new_id;
 use self::rows::ruled_tables::{self, LocalTables};
 pub use self::rows::values::winner;
 use self::rows::{renumbering, shared_updates};
+pub use self::same_rows::{SameRows, Sameness};
 pub use self::schema::statements::in_main;
 use self::stages::{Decided, Matched};
 use self::undo::later_writes::LaterWrites;
@@ -54,7 +56,6 @@ use self::undo::overlap::{self, Overlap};
 use self::undo::scope;
 pub use self::undo::scope::Scope;
 use crate::conflict::Policy;
-use crate::constraints::has_unique_key;
 use crate::counters::Counters;
 use crate::error::MergeError;
 use crate::schema_cache::schema_of;
@@ -91,8 +92,28 @@ pub fn merge_plan(
     })
 }
 
+/// Returns our rows that a merge from one ancestor would give new ids.
+///
+/// # Errors
+/// Fails as [`merge_plan`] does.
+pub fn renumbered_rows(
+    snapshots: [&Snapshot; 3],
+    options: MergeOptions<'_>,
+) -> Result<Vec<Renumbered>, MergeError> {
+    Ok(plan_stages(snapshots, options)?.renumbered)
+}
+
 /// Plans a merge or a pull from one ancestor.
 fn plan_merge(
+    snapshots @ [_, ours, _]: [&Snapshot; 3],
+    options: MergeOptions<'_>,
+) -> Result<MergePlan, MergeError> {
+    let mut plan = plan_stages(snapshots, options)?;
+    ruled_tables::check_rules(&mut plan, ours, options.policy)?;
+    Ok(plan)
+}
+
+fn plan_stages(
     snapshots @ [_, ours, theirs]: [&Snapshot; 3],
     options: MergeOptions<'_>,
 ) -> Result<MergePlan, MergeError> {
@@ -134,13 +155,13 @@ fn plan_merge(
     plan.counted = Counters::find([base, here, there], [&edited.here, &edited.there]);
 
     decided.merge_rows(&Omitted::default(), options, &mut plan)?;
-    renumbering::explain_collisions(&decided.lineages, options.renumber, &mut plan.conflicts);
+    renumbering::explain_collisions(&decided.lineages, options.renumber, &mut plan);
     plan.conflicts.extend(shared_updates::exchanged_ids(
         snapshots,
         &plan.shared_updates,
     )?);
     decided.find_undeclared_indexes(policy, &mut plan);
-    ruled_tables::check_rules(&mut plan, ours, policy)?;
+
     Ok(plan)
 }
 
@@ -171,22 +192,20 @@ fn plan_undo(
     let mut matched = Matched::new(diff, options.renames)?;
     let diff = &mut matched.diff;
     diff.also_changed = diff.theirs.tables();
-    if !scope.is_forced
-        && diff
-            .also_changed
-            .iter()
-            .any(|table| has_unique_key(&diff.schemas.base, table))
-    {
+    if !scope.is_forced {
         let sides = [
             (&diff.ours, ours, &*diff.schemas.ours),
             (&diff.theirs, theirs, &*diff.schemas.theirs),
         ];
-        plan.refusals =
-            shared_updates::exchanged_ids(snapshots, &shared_updates::find(rules, sides)?)?;
-        plan.refusals
+        plan.shared_updates = shared_updates::find(rules, sides)?;
+        plan.refusals = shared_updates::exchanged_ids(snapshots, &plan.shared_updates)?;
+        for reason in plan
+            .refusals
             .iter_mut()
             .flat_map(|conflict| &mut conflict.reason)
-            .for_each(|reason| *reason += ". To match rows by their ids, add --force or 'force'");
+        {
+            *reason += ". To match rows by their ids, add --force or 'force'";
+        }
     }
     plan.increments = scope::take_increments(diff, rules)?;
     if let Some(later) = &LaterWrites::read(diff, &plan.increments, scope, rules)? {

@@ -3,6 +3,7 @@
 use std::collections::HashSet;
 
 use super::matching::renames::Rename;
+use super::same_rows::SameRows;
 use super::undo::scope::Scope;
 use crate::conflict::Policy;
 use crate::constraints::Constraints;
@@ -22,6 +23,8 @@ pub struct MergeOptions<'o> {
     pub has_their_order: bool,
     /// Our constraints, if rows that collide under an automatic id are to be renumbered.
     pub renumber: Option<&'o Constraints>,
+    /// The ids under which both sides have inserted one and the same row.
+    pub same_rows: &'o SameRows,
     /// The declared rules, with those of the call.
     pub rules: &'o Rules,
     /// True if their changes may include ours, as after a restore, so that a sum could count twice.

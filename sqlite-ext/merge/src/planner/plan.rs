@@ -33,6 +33,10 @@ pub struct MergePlan {
     pub statements: Vec<Statement>,
     /// The old and the new name of each table that the merge renames.
     pub renamed: Vec<(String, String)>,
+    /// The name on their side and the merged name of each table that only our side has renamed.
+    pub renamed_source: Vec<(String, String)>,
+    /// For our side and for theirs, true if the result has rows that this side has changed.
+    pub has_rows_of: [bool; 2],
     /// The indexes, views and triggers that must exist after the merge.
     pub objects: Vec<SchemaObject>,
     /// The unique indexes that only our side has. A violation counts as a conflict with the index,
@@ -174,6 +178,8 @@ pub struct KeyCollision {
     pub their_table: String,
     /// The values of the key, in the order of the primary key's columns.
     pub key: Vec<Value<'static>>,
+    /// True if the key is an INTEGER PRIMARY KEY.
+    pub is_automatic_id: bool,
 }
 
 impl MergePlan {

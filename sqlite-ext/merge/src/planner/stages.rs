@@ -26,8 +26,9 @@ use super::schema::required_columns::incomplete_rows;
 use super::schema::statements as schema;
 use super::schema::tables::{self, Decision, Edited, edited};
 use super::schema::written_columns::WrittenColumns;
-use crate::conflict::{Conflict, Policy};
+use crate::conflict::{Conflict, OURS, Policy, THEIRS};
 use crate::error::{MergeError, Result};
+use crate::rules::Rules;
 use crate::schema_cache::schema_of;
 use crate::spool::Spool;
 use crate::trigger::Trigger;
@@ -97,6 +98,7 @@ impl<'s> Decided<'s> {
             here: &edited(&diff.ours, &schemas.ours) | &local.filled,
             there: &edited(&diff.theirs, &schemas.theirs) | &diff.also_changed,
             is_undo: plan.is_undo,
+            has_equal_migrations: options.is_upgraded && !options.has_their_order,
         };
         // Our new rows get the rule 'default' only if they are inserted again.
         let is_theirs_first = |MergedTable {
@@ -143,14 +145,39 @@ impl<'s> Decided<'s> {
             ..
         } = &decided;
         if diff.has_schema_changes
-            || decisions.iter().any(|decision| decision.drop)
+            || decisions
+                .iter()
+                .any(|decision| decision.drop || decision.make)
             || !plan.schema_conflicts.is_empty()
             || !plan.our_unique_indexes.is_empty()
         {
             schema::plan(&diff.schemas, lineages, decisions, policy, plan);
         }
         decided.find_unknown_triggers(policy, plan);
+        plan.has_rows_of = [OURS, THEIRS].map(|side| decided.has_rows_of(side, rules));
         Ok(decided)
+    }
+
+    /// Returns true if the result has rows that a side has changed. `user_version` counts as a
+    /// row, because applications record their migrations in it.
+    fn has_rows_of(&self, side: usize, rules: &Rules) -> bool {
+        let settings = &self.diff.settings;
+        if [&settings.ours, &settings.theirs][side].header != settings.base.header {
+            return true;
+        }
+        let edited = [&self.edited.here, &self.edited.there][side];
+        self.lineages
+            .iter()
+            .zip(&self.decisions)
+            .any(|(lineage, decision)| {
+                let Some(SideTable { table, .. }) = lineage.side(side) else {
+                    return false;
+                };
+                let name = table.name.to_ascii_lowercase();
+                let is_shared = !name.starts_with("maniac_") && !rules.is_local(&name);
+                let is_merged = decision.merged.is_some() && decision.rows.includes(side);
+                is_shared && is_merged && edited.contains(&name)
+            })
     }
 
     /// Adds a conflict for each trigger that cannot be parsed, and names a table that they changed.
@@ -303,6 +330,7 @@ impl<'s> Decided<'s> {
             whole,
             replaced,
             renumber,
+            same_rows: options.same_rows,
             is_revert,
             rules,
             may_repeat,
@@ -318,6 +346,12 @@ impl<'s> Decided<'s> {
                 .filter(|ours| decision.overwrites(&ours.table));
             plan.overwritten
                 .extend(overwritten.map(|ours| ours.table.name.clone()));
+            if let (Some(theirs), Some(merged)) = (&lineage.theirs, &decision.merged)
+                && theirs.table.name != merged.table.name
+            {
+                plan.renamed_source
+                    .push((theirs.table.name.clone(), merged.table.name.clone()));
+            }
         }
         plan.resolves_constraints = has_equal_constraints(schemas, lineages, plan);
         plan.refusals.extend(incomplete_rows(decisions, plan)?);
@@ -375,6 +409,7 @@ impl<'s> Decided<'s> {
             let (schema, base_to_ours, base_to_theirs) = (&schemas.ours, &here, &there);
             renumbering = renumbering::Inputs {
                 constraints,
+                same_rows: options.same_rows,
                 lineages,
                 schema,
                 snapshots,

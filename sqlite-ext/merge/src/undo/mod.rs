@@ -2,6 +2,7 @@
 //! See docs/design/merges.md#undo.
 
 pub mod file;
+pub mod moved_rows;
 pub mod request;
 pub mod reused_ids;
 mod script;

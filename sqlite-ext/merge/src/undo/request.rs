@@ -1,8 +1,7 @@
 //! The request for an undo, and the snapshots that it names.
 
 use maniac_base::{BranchId, PageSource, Version};
-use maniac_history::relations::{Field, Rows};
-use maniac_history::{TableRow, difference_rows};
+use maniac_history::relations::{self, Rows};
 use maniac_sqlite_host::Branch;
 use maniac_store::{Snapshot, VersionRef};
 use rusqlite::Connection;
@@ -126,25 +125,7 @@ impl Undo {
             &self.options,
             self.checks_foreign_keys,
         )?;
-        let rows = difference_rows(&ours, &draft, None)?.map(|row| {
-            let TableRow {
-                table,
-                op,
-                key,
-                old,
-                new,
-                shadow_of,
-            } = row?;
-            Ok(vec![
-                Field::Text(table),
-                Field::text(op.name()),
-                Field::Text(key),
-                old.into(),
-                new.into(),
-                shadow_of.into(),
-            ])
-        });
-        Ok((merged, Box::new(rows)))
+        Ok((merged, relations::diff(&ours, &draft, None)?))
     }
 
     pub(super) fn enforce_foreign_keys<'c>(&self, db: &'c Connection) -> Result<Settings<'c>> {

@@ -12,7 +12,7 @@ use maniac_sqlite_host::encoded;
 use super::comparison::{Comparison, Upgrades, Versions};
 use super::edits::{Edit, Edits};
 use super::row::{Cell, Row};
-use crate::conflict::{Conflict, Kind};
+use crate::conflict::{Conflict, Kind, Policy};
 use crate::conflict::{OURS, THEIRS};
 use crate::error::Result;
 use crate::planner::{count_rows, winner};
@@ -58,6 +58,8 @@ pub struct Attribution<'u> {
     table: &'u Comparison<'u>,
     /// The side that loses a conflict.
     loser: usize,
+    /// The side whose generated values the conflicts suggest keeping.
+    advised: Policy,
     /// The columns that differ in a row which no side has edited, and so have other inputs. Each
     /// has the number of such rows.
     independent: HashMap<usize, u64>,
@@ -67,7 +69,11 @@ pub struct Attribution<'u> {
 }
 
 impl<'u> Attribution<'u> {
-    pub fn new(table: &'u Comparison<'u>, loser: usize) -> Result<Attribution<'u>> {
+    pub fn new(
+        table: &'u Comparison<'u>,
+        loser: usize,
+        advised: Policy,
+    ) -> Result<Attribution<'u>> {
         let mut independent = HashMap::new();
         table.each_key(&mut |_, versions| {
             if let Versions {
@@ -94,6 +100,7 @@ impl<'u> Attribution<'u> {
         Ok(Attribution {
             table,
             loser,
+            advised,
             independent,
             unedited_rows: rows.saturating_sub(edited),
             conflicts: Vec::new(),
@@ -244,9 +251,14 @@ impl<'u> Attribution<'u> {
         let generated = unknown.iter().filter(|n| {
             self.independent.get(n) >= Some(&self.unedited_rows) && layout.parents[**n].is_none()
         });
-        let advice = Vec::from_iter(
-            generated.map(|n| format!("{}.{}=theirs", layout.table, layout.columns[*n])),
-        );
+        let advice = Vec::from_iter(generated.map(|n| {
+            format!(
+                "{}.{}={}",
+                layout.table,
+                layout.columns[*n],
+                Rule::Prefer(self.advised)
+            )
+        }));
         if let Some(conflict) = self.report(heads, &unknown, UNATTRIBUTED) {
             conflict.rules = advice;
         }

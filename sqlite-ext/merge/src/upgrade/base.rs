@@ -25,11 +25,13 @@ use crate::schema_version::is_optional;
 use crate::virtual_tables::triggers::feeds;
 
 /// Returns the upgraded base, and the conflicts about the rows that it may have wrong.
+/// `advised` is the side whose generated values, such as times, the conflicts suggest keeping.
 pub fn upgraded_base(
     base: &Snapshot,
     sides: [Side; 2],
     rules: &Rules,
     policy: Policy,
+    advised: Policy,
 ) -> Result<(Snapshot, Vec<Conflict>)> {
     let (old_schema, schema) = (&*schema_of(base)?, &*schema_of(&sides[OURS].snapshot)?);
     let (upgrades, old) = (&Upgrades::new(sides, schema, rules)?, &to_snapshot(base)?);
@@ -55,6 +57,7 @@ pub fn upgraded_base(
             old,
             old_schema,
             loser,
+            advised,
             conflicts: &mut conflicts,
         };
         builder.write_rows()?;
@@ -70,6 +73,7 @@ struct Builder<'b> {
     old: &'b Connection,
     old_schema: &'b Schema,
     loser: usize,
+    advised: Policy,
     conflicts: &'b mut Vec<Conflict>,
 }
 
@@ -170,7 +174,7 @@ impl Builder<'_> {
     }
 
     fn derive(&mut self, table: &Comparison<'_>, is_recomputed: bool) -> Result<()> {
-        let (db, mut attribution) = (self.db, Attribution::new(table, self.loser)?);
+        let (db, mut attribution) = (self.db, Attribution::new(table, self.loser, self.advised)?);
         // Unique values may move between rows.
         table.each_key(&mut |key, _| table.layout.delete(db, key))?;
         table.each_key(&mut |key, versions| {

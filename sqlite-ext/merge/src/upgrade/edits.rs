@@ -14,7 +14,7 @@ use super::row::{Cell, Layout, Row, RowId, Values};
 use super::timeline::{Period, Phase, Timeline};
 use crate::error::Result;
 use crate::planner::descent;
-use crate::planner::{Rename, changes};
+use crate::planner::{Rename, changes, integer_key};
 use crate::rules::Rules;
 use crate::schema_cache::schema_of;
 use crate::spool::Spool;
@@ -75,6 +75,8 @@ pub struct Side {
     pub is_mixed: bool,
     /// The tables in which an upgrade has changed rows.
     pub written: HashSet<String>,
+    /// The ids of the rows that were inserted by edits which may be steps of an upgrade, by table.
+    pub inserted: HashMap<String, Vec<i64>>,
     /// The tables that an upgrade has created.
     pub created: HashSet<String>,
     /// The tables without a key in which an upgrade may have changed rowids.
@@ -110,6 +112,7 @@ impl Side {
             referenced,
             is_mixed,
             written,
+            inserted: HashMap::new(),
             created,
             shifted,
             computed,
@@ -121,6 +124,14 @@ impl Side {
             match phase {
                 Phase::Upgrade => side.add_upgrade(&pairs, &schema, &rows)?,
                 Phase::Edits | Phase::Mixed => side.add_edits([from, to], &rows)?,
+            }
+            if *phase == Phase::Mixed {
+                rows.for_each(&mut |header, change| {
+                    if change.op == Op::Insert {
+                        let ids = side.inserted.entry(header.name.to_owned()).or_default();
+                        ids.extend(integer_key(&header, &change));
+                    }
+                })?;
             }
         }
         Ok(side)

@@ -17,7 +17,10 @@ mod comparison;
 mod edits;
 mod lookups;
 mod row;
+mod seeds;
 mod timeline;
+
+use std::collections::BTreeSet;
 
 use maniac_base::Version;
 use maniac_store::Snapshot;
@@ -118,7 +121,8 @@ impl UpgradeOutcome {
         {
             if version.stamp != old.stamp
                 && has_changes(base, other, other_version)?
-                && has_migrated_rows(base, migrated, version)?
+                && (has_migrated_rows(base, migrated, version)?
+                    || may_have_found_no_rows([base, other], [&old, version])?)
             {
                 reasons.push("a migration has not seen the rows written on the other branch, and a policy leaves them as they are");
                 break;
@@ -152,12 +156,21 @@ impl UpgradeOutcome {
         let mut sides = [side(ours, false)?, side(theirs, is_pull)?];
         let (lookup_ids, mut conflicts) =
             lookups::align([&sides[keeper], &sides[1 - keeper]], rules, policy)?;
+        if !is_pull {
+            conflicts.extend(seeds::duplicates(&sides, policy)?);
+        }
         let Side { snapshot, head, .. } = &mut sides[1 - keeper];
         (*snapshot, *head) = (
             relocated(snapshot, &lookup_ids, rules)?,
             relocated(head, &lookup_ids, rules)?,
         );
-        let (draft, of_rows) = base::upgraded_base(base, sides, rules, policy)?;
+        // Other clones have the origin's values already, and a merge must keep those of its target.
+        let lossless_choice = if is_pull {
+            Policy::Theirs
+        } else {
+            Policy::Ours
+        };
+        let (draft, of_rows) = base::upgraded_base(base, sides, rules, policy, lossless_choice)?;
         conflicts.extend(of_rows);
         Ok(UpgradeOutcome {
             base: Some(draft),
@@ -184,6 +197,50 @@ fn has_migrated_rows(base: &Snapshot, head: &Snapshot, version: &SchemaVersion) 
     upgrades.try_fold(false, |found, period| {
         Ok(found || has_changes(&period.from, &period.to, version)?)
     })
+}
+
+/// Returns true if a recorded migration may be one of rows, although it has changed none on its
+/// branch. It has then either left the schema as it is, or altered a table that was empty, and in
+/// which the `other` branch has rows.
+fn may_have_found_no_rows(
+    [base, other]: [&Snapshot; 2],
+    [old, new]: [&SchemaVersion; 2],
+) -> Result<bool> {
+    if old.stamp.migrations == new.stamp.migrations {
+        return Ok(false);
+    }
+    let definitions = |version: &SchemaVersion| {
+        let rows = version
+            .schema
+            .rows
+            .iter()
+            .filter(|row| version.is_data(&row.table_name));
+        BTreeSet::from_iter(rows.filter_map(|row| row.sql.clone()))
+    };
+    if definitions(old) == definitions(new) {
+        return Ok(true);
+    }
+
+    let other_schema = schema_of(other)?;
+    for table in old
+        .schema
+        .tables
+        .iter()
+        .filter(|table| table.is_tracked() && old.is_data(&table.name))
+    {
+        let is_altered = new
+            .schema
+            .table(&table.name)
+            .is_some_and(|later| later.sql != table.sql);
+        if is_altered
+            && let Some(filled) = other_schema.table(&table.name)
+            && count_rows(base, table, 1)? == 0
+            && count_rows(other, filled, 1)? > 0
+        {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 /// Returns the unpushed states of `main` before and after each upgrade, the latter with true. The

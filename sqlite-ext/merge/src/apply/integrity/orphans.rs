@@ -29,9 +29,14 @@ impl<'m> Resolver<'m> {
     pub fn list_orphans(&mut self, orphans: &[Orphan<'m>]) -> Result<()> {
         for orphan in orphans {
             let is_tolerated = orphan.key.is_rule && self.is_orphan_on(Side::Theirs, orphan)?;
-            if !is_tolerated && !self.is_orphan_on(Side::Ours, orphan)? {
-                self.conflicts.push(conflict(orphan));
+            if is_tolerated || self.is_orphan_on(Side::Ours, orphan)? {
+                continue;
             }
+            let mut listed = conflict(orphan);
+            if self.has_reference(Side::Ours, orphan.key, &orphan.row)? {
+                listed.current = listed.new.take();
+            }
+            self.conflicts.push(listed);
         }
         Ok(())
     }
@@ -358,7 +363,11 @@ impl<'m> Resolver<'m> {
             "its parent row in \"{}\" {event}, so the row {outcome}",
             orphan.key.parent
         );
-        self.report(Kind::ForeignKey, side, Some(&orphan.row), kept, reason)
+        // A cascade that one side has caused can reach a row that only the other side has.
+        let is_of_other_side = self.version(side, &orphan.row)?.is_none()
+            && self.version(side.other(), &orphan.row)?.is_some();
+        let loser = if is_of_other_side { side.other() } else { side };
+        self.report(Kind::ForeignKey, loser, Some(&orphan.row), kept, reason)
     }
 }
 

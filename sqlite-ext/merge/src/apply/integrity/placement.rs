@@ -8,7 +8,7 @@ use maniac_changeset::{Op, Target};
 use maniac_sqlite_host::encoded;
 use rusqlite::Result;
 
-use super::model::Reference;
+use super::model::{Reference, UniqueKey};
 use super::resolver::{Replacement, Resolver, Side};
 use super::row::{Row, RowKey, Values};
 use super::suspects::Orphan;
@@ -182,7 +182,7 @@ impl<'m> Resolver<'m> {
                 .merged
                 .duplicates(wanted)?
                 .first()
-                .and_then(|other| likely_identity(wanted, other));
+                .and_then(|other| likely_identity(wanted, other, self.plan.is_undo));
             if let Some((conflict, rule)) = self.conflicts.last_mut().zip(advice) {
                 conflict.rules.push(format!("{}={rule}", conflict.table));
             }
@@ -321,22 +321,28 @@ impl<'m> Resolver<'m> {
     }
 }
 
-/// Returns advice for two rows that differ only in their primary keys, and have one unique name.
-fn likely_identity(one: &Row<'_>, other: &Row<'_>) -> Option<Rule> {
-    let (table, keys) = (&one.relation.table, &one.relation.unique_keys);
-    let key = keys.iter().find(|key| {
-        !key.identifies
-            && key
-                .columns
-                .iter()
-                .any(|n| one.values[*n].as_str().is_some())
-    })?;
+/// Returns advice for two rows that have one unique name.
+///
+/// In a merge, they must be equal apart from their primary keys, because two branches can give one
+/// order number to different orders. After a deletion, a row with the same name is usually the
+/// deleted one that was created again, with another time.
+fn likely_identity(one: &Row<'_>, other: &Row<'_>, is_undo: bool) -> Option<Rule> {
+    let table = &one.relation.table;
+    let is_shared_name = |key: &&UniqueKey| {
+        let has_text = key
+            .columns
+            .iter()
+            .any(|n| one.values[*n].as_str().is_some());
+        !key.identifies && has_text && one.pick(&key.columns) == other.pick(&key.columns)
+    };
+    let key = one.relation.unique_keys.iter().find(is_shared_name)?;
+    let differences = one.differences(other);
+    if !is_undo && differences.iter().any(|n| table.key_position(*n) == 0) {
+        return None;
+    }
     let names = key
         .columns
         .iter()
         .map(|n| table.columns[*n].name.to_ascii_lowercase());
-    one.differences(other)
-        .iter()
-        .all(|n| table.key_position(*n) != 0)
-        .then(|| Rule::IdentifiedBy(names.collect()))
+    Some(Rule::IdentifiedBy(names.collect()))
 }

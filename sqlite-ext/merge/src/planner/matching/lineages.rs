@@ -34,6 +34,11 @@ impl Lineage {
         self.theirs.as_ref()
     }
 
+    /// Returns the table on our side for index 0, and on their side for 1.
+    pub fn side(&self, side: usize) -> Option<&SideTable> {
+        [self.ours(), self.theirs()][side]
+    }
+
     /// Returns the ancestor's name for the table, or else the new table's, so that both directions
     /// of a merge report the same name.
     pub fn name(&self) -> &str {

@@ -21,9 +21,10 @@ use self::moves::{AppliedTo, Moves, Part};
 use self::shape::{ChangeWriter, Shape, Step, bytes, take};
 use self::values::{Context, MergedValues, ValueRules};
 use super::diff::Schemas;
-use super::key::normalized_key;
+use super::key::{integer_key, normalized_key};
 use super::matching::lineages::Lineage;
 use super::plan::{KeyCollision, MergePlan};
+use super::same_rows::{SameRows, Sameness};
 use super::schema::tables::{Decision, RowsFrom, is_virtual};
 use crate::conflict::{Conflict, Kind, Resolution};
 use crate::constraints::Constraints;
@@ -45,6 +46,7 @@ pub struct Sides<'m> {
     pub replaced: &'m Replacements,
     /// Present if rows that collide under an id are both kept.
     pub renumber: Option<&'m Constraints>,
+    pub same_rows: &'m SameRows,
     pub is_revert: bool,
     pub rules: &'m Rules,
     pub may_repeat: bool,
@@ -65,6 +67,7 @@ fn overlaid<'c>(below: &[Field<'c>], above: &[Field<'c>]) -> Vec<Field<'c>> {
 }
 
 fn collision(
+    lineage: &Lineage,
     ours: &TableHeader<'_>,
     (theirs, insert): &(TableHeader<'_>, Change<'_>),
 ) -> KeyCollision {
@@ -83,6 +86,7 @@ fn collision(
         our_table: ours.name.to_owned(),
         their_table: theirs.name.to_owned(),
         key,
+        is_automatic_id: lineage.tables().any(|table| table.rowid_alias.is_some()),
     }
 }
 
@@ -482,6 +486,42 @@ impl<'m> Rows<'m> {
         self.both(part, &shape.swapped(), ours, theirs, replayed);
     }
 
+    /// Merges our and their values of one row that both sides have inserted. Its key is no
+    /// collision, so the children of both stay with it.
+    fn merge_same_row(
+        &self,
+        (part, shape): (Part, &Shape),
+        theirs: &[(TableHeader<'_>, Change<'_>)],
+        [current, new]: [&[Field<'_>]; 2],
+        sameness: Sameness,
+        output: &mut MergedRows,
+    ) {
+        let listed = output.conflicts.len();
+        match (sameness, self.values.get(&part)) {
+            (Sameness::Identified, Some(rules)) => {
+                let merged = rules.merge(shape, None, current, new);
+                self.write_merged((part, shape), theirs, current, &merged, output);
+            }
+            // Rules cannot merge a restored row, because a sum would count its old value twice.
+            _ if current != new => {
+                let (op, record) = output.conflicting.write_difference(shape, current, new);
+                let ours = self.our_values(part, shape, op, &record);
+                output
+                    .conflicts
+                    .push(Conflict::of_change(Kind::Both, self.describe(theirs), ours));
+            }
+            _ => {}
+        }
+        let reason = match sameness {
+            Sameness::Identified => "the rule 'identified by' unites two rows whose values differ",
+            Sameness::Restored => "both sides have restored the row, and its values differ",
+        };
+        for conflict in &mut output.conflicts[listed..] {
+            conflict.op = Some(Op::Update);
+            conflict.reason.get_or_insert_with(|| reason.into());
+        }
+    }
+
     /// Merges a row that both sides changed.
     fn both(
         &self,
@@ -518,16 +558,27 @@ impl<'m> Rows<'m> {
         let here = match (their_old, their_new, our_old, our_new) {
             (Some(_), None, Some(_), None) => return,
             (None, Some(new), None, Some(here)) => {
+                let (header, insert) = &theirs[0];
+                let id = integer_key(header, insert);
+                if let Some(sameness) = id.and_then(|id| self.sides.same_rows.get(header.name, id))
+                {
+                    return self.merge_same_row(
+                        (part, shape),
+                        theirs,
+                        [&here, &new],
+                        sameness,
+                        output,
+                    );
+                }
                 if let Some(merged) = self
                     .values
                     .get(&part)
                     .and_then(|rules| rules.merge_inserts(shape, &here, &new))
                 {
                     output.collisions.extend(
-                        merged
-                            .conflicting
-                            .first()
-                            .map(|_| collision(&ours[0].0, &theirs[0])),
+                        merged.conflicting.first().map(|_| {
+                            collision(&self.sides.lineages[part.0], &ours[0].0, &theirs[0])
+                        }),
                     );
                     return self.write_merged((part, shape), theirs, &here, &merged, output);
                 }
@@ -540,9 +591,10 @@ impl<'m> Rows<'m> {
                 if shape.by_rowid && !output.same_row(part, shape, self.sides.replaced, &new) {
                     return output.appended.whole(shape, Op::Insert, &new);
                 }
-                output
-                    .collisions
-                    .extend((!shape.by_rowid).then(|| collision(&ours[0].0, &theirs[0])));
+                output.collisions.extend(
+                    (!shape.by_rowid)
+                        .then(|| collision(&self.sides.lineages[part.0], &ours[0].0, &theirs[0])),
+                );
                 Some(output.conflicting.write_difference(shape, &here, &new))
             }
             (Some(their_old), Some(their_new), Some(our_old), Some(our_new)) => {

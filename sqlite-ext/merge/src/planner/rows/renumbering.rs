@@ -11,6 +11,7 @@ use maniac_history::HistoryError;
 use maniac_sqlite_format::{Database, Schema, Table, quote_literal};
 use maniac_store::Snapshot;
 
+use crate::column_names::likely_references;
 use crate::conflict::{Conflict, Kind};
 use crate::constraints::{Constraints, id_column};
 use crate::error::Result;
@@ -19,6 +20,7 @@ use crate::planner::diff::settings;
 use crate::planner::key::integer_key;
 use crate::planner::matching::lineages::{Lineage, SideTable};
 use crate::planner::plan::{MergePlan, Renumbered};
+use crate::planner::same_rows::SameRows;
 use crate::rules::{Rule, Rules};
 use crate::spool::{Spool, each};
 use crate::virtual_tables::content::{Content, virtual_tables};
@@ -186,6 +188,7 @@ pub fn new_id(ids: &Ids, value: &Value<'_>) -> Option<Value<'static>> {
 
 pub struct Inputs<'i> {
     pub constraints: &'i Constraints,
+    pub same_rows: &'i SameRows,
     pub lineages: &'i [Lineage],
     /// Our schema.
     pub schema: &'i Schema,
@@ -226,9 +229,10 @@ impl Inputs<'_> {
             } in &mut tables
             {
                 rows.retain(|(old, (header, ours), theirs)| {
-                    let is_same = plan.rules.identity(&table.name).is_some()
+                    let is_identical = plan.rules.identity(&table.name).is_some()
                         && ours == theirs
                         && renumbering.record(header, *ours).is_none();
+                    let is_same = is_identical || self.same_rows.get(&table.name, *old).is_some();
                     let Some(new) = last_id.checked_add(1).filter(|_| !is_same) else {
                         return true;
                     };
@@ -386,34 +390,59 @@ impl Inputs<'_> {
 pub fn explain_collisions(
     lineages: &[Lineage],
     constraints: Option<&Constraints>,
-    conflicts: &mut [Conflict],
+    plan: &mut MergePlan,
 ) {
-    for lineage in lineages
-        .iter()
-        .filter(|lineage| !constraints.is_some_and(|known| known.renumbers(lineage)))
-    {
-        let Some(SideTable { table, .. }) =
-            lineage.theirs.as_ref().filter(|_| !lineage.is_virtual())
-        else {
+    for lineage in lineages {
+        let Some(SideTable { table, .. }) = &lineage.theirs else {
             continue;
         };
-        let collides = |row: &&mut Conflict| {
+        let is_renumbered = constraints.is_some_and(|known| known.renumbers(lineage));
+        let collides = |row: &Conflict| {
             row.kind == Kind::Both && row.op == Some(Op::Insert) && row.table == table.name
         };
-        for conflict in conflicts
-            .iter_mut()
-            .filter(collides)
-            .filter(|_| table.rowid_alias.is_some())
-        {
-            conflict.rules = vec![format!("{}={}", table.name, Rule::Renumber)];
-            conflict.reason = Some(format!(
-                "both sides inserted a row into \"{}\" under one id (to keep both, give one another id; or, if only \
-                 foreign keys hold these ids, run SELECT maniac_merge_rule({}, 'renumber'))",
-                table.name,
-                quote_literal(&table.name)
-            ));
+        let has_ids = table.rowid_alias.is_some() && !lineage.is_virtual();
+        if is_renumbered || !has_ids || !plan.conflicts.iter().any(collides) {
+            continue;
+        }
+
+        // A rule has the name that its table has after the merge.
+        let renamed = plan
+            .renamed_source
+            .iter()
+            .find(|(old, _)| *old == table.name);
+        let name = renamed.map_or(&table.name, |(_, merged)| merged);
+        let mut rules = vec![format!("{name}={}", Rule::Renumber)];
+        rules.extend(undeclared_references(&plan.tables, &plan.rules, name));
+        let reason = format!(
+            "both sides inserted a row into \"{name}\" under one id (to keep both, give one another id; or, if only \
+             foreign keys hold these ids, run SELECT maniac_merge_rule({}, 'renumber'))",
+            quote_literal(name)
+        );
+        for conflict in plan.conflicts.iter_mut().filter(|row| collides(row)) {
+            conflict.rules = rules.clone();
+            conflict.reason = Some(reason.clone());
         }
     }
+}
+
+/// Returns a rule 'references' for each column without a foreign key that is named like a reference
+/// to `parent`. If such a column kept an old id, its row would belong to another parent.
+fn undeclared_references(schema: &Schema, rules: &Rules, parent: &str) -> Vec<String> {
+    let mut advice = Vec::new();
+    for (table, field, referenced) in likely_references(schema) {
+        let is_declared = table.refers_to(parent)
+            || rules
+                .references(schema)
+                .any(|key| key.child == table.name && key.parent.eq_ignore_ascii_case(parent));
+        if referenced.name == parent
+            && !is_declared
+            && let Some((_, column)) = table.changeset_columns().nth(field)
+        {
+            let rule = Rule::References(parent.to_owned());
+            advice.push(format!("{}.{}={rule}", table.name, column.name));
+        }
+    }
+    advice
 }
 
 fn inserted_id(header: &TableHeader<'_>, change: &Change<'_>) -> Option<i64> {

@@ -159,6 +159,14 @@ impl ReusedKeys {
         }
     }
 
+    /// Records that an id means another row in `version`, unless the log has shown that already.
+    pub fn reassign(&mut self, table: &str, id: i64, version: Version) {
+        let mut key = Vec::new();
+        push_value(&mut key, &Value::Integer(id));
+        let (_, reused) = self.deleted.entry((table.to_owned(), key)).or_default();
+        reused.get_or_insert(version);
+    }
+
     /// Returns the version since which the key belongs to another row.
     pub fn reused_by(&self, row: &RowId) -> Option<Version> {
         self.deleted.get(row)?.1

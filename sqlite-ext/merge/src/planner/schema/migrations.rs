@@ -55,7 +55,7 @@ impl Ancestor<'_> {
                 .filter(|name| self.renamed_to(other) != Some(name))
             {
                 return Ok(Some(format!(
-                    "renamed to \"{name}\" and its name reused {missed} (merge with a policy, then move these rows)"
+                    "renamed to \"{name}\" and its name reused {missed} (a policy leaves these rows under the old name)"
                 )));
             }
             if !has_rows {
@@ -72,7 +72,7 @@ impl Ancestor<'_> {
             let mut backfilled = self.backfilled(migrated, false)?.into_iter().filter(is_own);
             if let Some(column) = backfilled.find(|column| !is_also_added(column)) {
                 return Ok(Some(format!(
-                    "column \"{column}\" backfilled {missed} (merge with a policy, then repeat the backfill)"
+                    "column \"{column}\" backfilled {missed} (a policy leaves the column unfilled in these rows)"
                 )));
             }
             if let Some((one, two)) = self

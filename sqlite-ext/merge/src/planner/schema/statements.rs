@@ -113,6 +113,7 @@ pub fn plan(
                 old: text(before),
                 current: text(here),
                 new: text(there),
+                omits_change_of: policy.loser(),
                 ..conflict
             });
             if policy == Policy::Theirs {

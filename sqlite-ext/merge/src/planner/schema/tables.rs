@@ -15,7 +15,7 @@ use maniac_sqlite_format::{Encoding, Schema, Table, TableKind, same_statement};
 use super::columns::{self, MergedTable};
 use super::written_columns::WrittenColumns;
 use crate::bookkeeping::is_bookkeeping;
-use crate::conflict::{Conflict, Policy};
+use crate::conflict::{Conflict, OURS, Policy, RESOLVED_CONFLICTS_TABLE, THEIRS};
 use crate::planner::matching::lineages::{Lineage, SideTable};
 use crate::spool::Spool;
 
@@ -38,6 +38,15 @@ impl RowsFrom {
     /// Returns true if all of their rows must be read.
     pub fn is_whole(self) -> bool {
         matches!(self, RowsFrom::Theirs | RowsFrom::TheirsAndOurs)
+    }
+
+    /// Returns true if the table gets the changes of our side, for index 0, or of theirs, for 1.
+    pub fn includes(self, side: usize) -> bool {
+        match self {
+            RowsFrom::Both | RowsFrom::TheirsAndOurs => true,
+            RowsFrom::Ours => side == OURS,
+            RowsFrom::Changes | RowsFrom::Theirs => side == THEIRS,
+        }
     }
 }
 
@@ -136,6 +145,8 @@ pub struct Edited {
     pub columns_here: WrittenColumns,
     pub columns_there: WrittenColumns,
     pub is_undo: bool,
+    /// True in a merge of branches that have applied the same migrations.
+    pub has_equal_migrations: bool,
 }
 
 /// Returns the tables with changed rows, including virtual tables whose shadow tables changed.
@@ -194,12 +205,18 @@ pub fn decide(
         let decided = match (here, there) {
             (_, false) => Ok(Decision::ours(lineage)),
             (false, true) => Ok(taken_over(lineage)),
+            // A reset may have dropped a log of Maniac's own, to which the other side has added.
+            (true, true) if is_own_log(lineage) && theirs.is_none() => Ok(Decision::ours(lineage)),
+            (true, true) if is_own_log(lineage) && ours.is_none() => {
+                Ok(Decision::theirs(lineage, RowsFrom::Theirs))
+            }
             // `upgrade` reports a conflict if the two lists of migrations differ.
             (true, true)
                 if !edited.is_undo && lineage.tables().all(|table| is_bookkeeping(table)) =>
             {
                 Ok(match policy {
                     Policy::Ours => Decision::ours(lineage),
+                    Policy::Abort if edited.has_equal_migrations => Decision::ours(lineage),
                     Policy::Abort | Policy::Theirs => Decision::theirs(lineage, RowsFrom::Theirs),
                 })
             }
@@ -209,7 +226,10 @@ pub fn decide(
         decisions.push(decided.unwrap_or_else(|reason| {
             // A shadow table needs no report if the conflict of its virtual table covers it.
             if !lineage.owner().is_some_and(|owner| owners.contains(&owner)) || same_rows(lineage) {
-                conflicts.push(conflict(lineage, reason, policy));
+                conflicts.push(Conflict {
+                    omits_change_of: policy.loser().filter(|side| is_redefined(lineage, *side)),
+                    ..conflict(lineage, reason, policy)
+                });
             }
             resolve(lineage, policy)
         }));
@@ -234,6 +254,23 @@ pub fn decide(
     }
     shadows(lineages, &mut decisions);
     decisions
+}
+
+/// Returns true for the tables in which Maniac records changed ids and resolved conflicts.
+fn is_own_log(lineage: &Lineage) -> bool {
+    ["maniac_changed_ids", RESOLVED_CONFLICTS_TABLE].contains(&lineage.name())
+}
+
+/// Returns true if a side has created, dropped or altered the table, and the other one has not done
+/// the same.
+fn is_redefined(lineage: &Lineage, side: usize) -> bool {
+    let definition = |side| lineage.side(side).map(|present| &*present.table);
+    let is_equal = |one: Option<&Table>, other: Option<&Table>| match (one, other) {
+        (Some(one), Some(other)) => same_statement(&one.sql, &other.sql),
+        (one, other) => one.is_none() && other.is_none(),
+    };
+    !is_equal(definition(side), lineage.base.as_deref())
+        && !is_equal(definition(side), definition(1 - side))
 }
 
 /// Fails if one side wrote to a column that the other side dropped.

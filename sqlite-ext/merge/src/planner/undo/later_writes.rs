@@ -3,18 +3,17 @@
 //! A three-way merge accepts a value that both sides have changed alike. An undo must not: if a
 //! mistake lowers a count from 5 to 4, and a later insert raises it to 5, the right count is 6.
 
-use std::collections::{BTreeMap, HashMap, HashSet};
-use std::sync::Arc;
+use std::collections::HashMap;
 
 use maniac_base::{Value, Version};
-use maniac_changeset::{Change, Op, TableHeader, Target};
+use maniac_changeset::{Op, Target};
 use maniac_diff::match_tables;
 use maniac_history::{columns, difference_in_pieces, row, sql_literal};
-use maniac_sqlite_format::{Schema, Table, TableKind};
+use maniac_sqlite_format::Schema;
 use maniac_store::{Snapshot, StoreError};
 
+use super::repetition::Repetition;
 use super::scope::{Scope, difference};
-use crate::constraints::has_unique_key;
 use crate::error::Result;
 use crate::key_filter::KeyFilter;
 use crate::planner::diff::Diff;
@@ -49,14 +48,9 @@ pub struct LaterWrites {
     records_writes: bool,
     /// True if the undo changes counters, and a second run must be noticed.
     records_amounts: bool,
-    /// The schema of the undo's changes.
-    schema: Arc<Schema>,
-    /// The tables in which no constraint keeps a second run from restoring the rows again.
-    repeatable: HashSet<String>,
-    /// The fingerprints of their restored rows, each with true if one copy suggests an earlier undo.
-    restored: HashMap<u64, bool>,
-    /// The fingerprints that each version has inserted.
-    copies: BTreeMap<Version, HashSet<u64>>,
+
+    /// `None` if the undo is forced.
+    repetition: Option<Repetition>,
 }
 
 impl LaterWrites {
@@ -78,46 +72,24 @@ impl LaterWrites {
         if base.version() == ours.version() {
             return Ok(None);
         }
-        let is_repeatable = |table: &&Arc<Table>| {
-            table.kind == TableKind::Ordinary
-                && !scope.is_forced
-                && (table.key.is_empty() || table.rowid_alias.is_some() && scope.has_new_ids)
-                && !has_unique_key(&schemas.theirs, &table.name)
-        };
         let mut writes = LaterWrites {
-            repeatable: schemas
-                .theirs
-                .tables
-                .iter()
-                .filter(is_repeatable)
-                .map(|table| table.name.clone())
-                .collect(),
+            repetition: None,
             wanted: KeyFilter::with_capacity(2 * changes.rows() + increments.rows()),
             rows: HashMap::new(),
             reused: ReusedKeys::new(theirs, &schemas.theirs, rules)?,
             aliases: HashMap::new(),
             records_writes: false,
             records_amounts: increments.rows() > 0 && !scope.is_forced,
-            schema: schemas.theirs.clone(),
-            restored: HashMap::new(),
-            copies: BTreeMap::new(),
         };
         if !scope.ignores_foreign_keys {
             writes.reused.guess_references(&schemas.theirs);
         }
+        if !scope.is_forced {
+            writes.repetition = Repetition::read(diff, &writes.reused, scope.has_new_ids)?;
+        }
         for spool in [changes, increments] {
             spool.for_each(&mut |header, change| {
                 writes.wanted.insert(&(header.name, change.key(&header)));
-                if let Some(row) = writes.fingerprint(&schemas.theirs, &header, &change) {
-                    // Children and rows without a key are often equal by chance.
-                    let has_key = schemas
-                        .theirs
-                        .table(header.name)
-                        .is_some_and(|table| !table.key.is_empty());
-                    writes
-                        .restored
-                        .insert(row, has_key && !writes.reused.has_references(header.name));
-                }
                 for parent in writes.reused.parents(&header, &change) {
                     writes.wanted.insert(&parent);
                 }
@@ -140,6 +112,9 @@ impl LaterWrites {
         if !is_logged || !scope.checks_each_version {
             writes.records_writes = true;
             writes.add_all(net, &schemas.ours, ours.version())?;
+        }
+        for (table, id) in &scope.reassigned_ids {
+            writes.reused.reassign(table, *id, ours.version());
         }
         Ok(Some(writes))
     }
@@ -194,12 +169,8 @@ impl LaterWrites {
 
     fn add(&mut self, changeset: &[u8], schema: &Schema, version: Version) -> Result<()> {
         each(changeset, |header, change| {
-            if !self.restored.is_empty()
-                && let Some(row) = self
-                    .fingerprint(schema, &header, &change)
-                    .filter(|row| self.restored.contains_key(row))
-            {
-                self.copies.entry(version).or_default().insert(row);
+            if let Some(repetition) = &mut self.repetition {
+                repetition.add(&self.reused, schema, &header, &change, version);
             }
             let key = change.key(&header);
             // A table that is rebuilt in several transactions gets its old name by a rename.
@@ -246,31 +217,9 @@ impl LaterWrites {
         })
     }
 
-    fn fingerprint(
-        &self,
-        schema: &Schema,
-        header: &TableHeader<'_>,
-        change: &Change<'_>,
-    ) -> Option<u64> {
-        let table = self.schema.table(
-            self.repeatable
-                .get(header.name)
-                .filter(|_| change.op == Op::Insert)?,
-        )?;
-        Some(
-            self.reused
-                .fingerprint(table, &columns(schema, header), change),
-        )
-    }
-
     /// Returns a version that seems to have restored the same rows, apart from their ids.
     pub fn earlier_undo(&self) -> Option<Version> {
-        self.copies
-            .iter()
-            .find(|(_, rows)| {
-                2 * rows.len() > self.restored.len() || rows.iter().any(|row| self.restored[row])
-            })
-            .map(|(version, _)| *version)
+        self.repetition.as_ref()?.earlier_undo()
     }
 }
 

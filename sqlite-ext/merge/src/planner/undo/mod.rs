@@ -2,4 +2,5 @@
 
 pub mod later_writes;
 pub mod overlap;
+mod repetition;
 pub mod scope;

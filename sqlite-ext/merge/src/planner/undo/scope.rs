@@ -32,6 +32,8 @@ pub struct Scope {
     pub is_forced: bool,
     /// True if the plan may run much later, so that it should rebuild indexes and not copy them.
     pub is_script: bool,
+    /// The table and the id of each row that a later merge, undo or reset has moved or replaced.
+    pub reassigned_ids: Vec<(String, i64)>,
 }
 
 impl Scope {

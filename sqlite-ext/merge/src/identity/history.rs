@@ -1,0 +1,158 @@
+//! Reads the commits, merges, undos and resets between two versions.
+
+use std::collections::BTreeSet;
+
+use maniac_base::{BranchId, Version};
+use maniac_store::{Entry, Parents, Snapshot, StoreError};
+
+use crate::error::Result;
+
+/// A version with its branch, in the order of commits.
+pub type Point = (Version, BranchId);
+
+/// Returns true for the branch that has the commits of the origin.
+pub fn is_origin(any: &Snapshot, branch: BranchId) -> bool {
+    any.store()
+        .refs()
+        .branch(maniac_sync::TRACKING_BRANCH)
+        .is_ok_and(|origin| origin.id == branch)
+}
+
+/// Passes `visit` the transactions of a branch after one version up to another. Stops without an
+/// error where the log is pruned, or the branch dropped.
+pub fn read_log(
+    any: &Snapshot,
+    after: Version,
+    (until, branch): Point,
+    visit: &mut dyn FnMut(Entry) -> Result<()>,
+) -> Result<()> {
+    let entries = match any.store().entries(branch, after) {
+        Err(StoreError::HistoryPruned { .. } | StoreError::BranchDropped { .. }) => return Ok(()),
+        entries => entries?,
+    };
+    let mut entries = entries
+        .local()
+        .up_to(until)
+        .transactions()
+        .take_while(|entry| {
+            !matches!(
+                entry,
+                Err(StoreError::HistoryPruned { .. } | StoreError::BranchDropped { .. })
+            )
+        });
+    entries.try_for_each(|entry| visit(entry?))
+}
+
+/// The way in which a merge has taken its source.
+#[derive(PartialEq)]
+pub enum MergeKind {
+    FastForward,
+    ByRows,
+}
+
+/// Returns `None` if the merge is no longer in the log.
+pub fn merge_kind(any: &Snapshot, merge: Point) -> Result<Option<MergeKind>> {
+    let mut kind = None;
+    read_log(any, Version(merge.0.0 - 1), merge, &mut |entry| {
+        kind = Some(if entry.fast_forward {
+            MergeKind::FastForward
+        } else {
+            MergeKind::ByRows
+        });
+        Ok(())
+    })?;
+    Ok(kind)
+}
+
+/// Returns the merge bases of two versions, or `None` if one is no longer stored.
+pub fn stored_bases(one: &Snapshot, other: &Snapshot) -> Result<Option<Vec<Snapshot>>> {
+    match one.merge_bases(other) {
+        Err(StoreError::HistoryPruned { .. }) => Ok(None),
+        Ok(bases) if !bases.pruned.is_empty() => Ok(None),
+        Ok(bases) => Ok(Some(
+            bases.others.into_iter().chain([bases.newest]).collect(),
+        )),
+        Err(error) => Err(error.into()),
+    }
+}
+
+/// Returns the versions whose rows undos and resets have brought back between `base` and `side`.
+/// A version that is no longer stored is `None`.
+pub fn restored_versions(base: &Snapshot, side: &Snapshot) -> Result<Vec<Option<Snapshot>>> {
+    let mut points = branches_reset_to(base, side)?;
+    for (at, parents) in side.paths_from(base) {
+        if let Parents::Commits((after, _)) = parents {
+            read_log(side, after, at, &mut |entry| {
+                points.extend(entry.restored.map(|version| (version, entry.branch)));
+                Ok(())
+            })?;
+        }
+    }
+    let snapshot = |(version, branch)| Ok(side.ancestor((branch, version))?);
+    points.into_iter().map(snapshot).collect()
+}
+
+/// Returns the versions without `base` to which a branch was reset between `base` and `side`.
+pub fn branches_reset_to(base: &Snapshot, side: &Snapshot) -> Result<BTreeSet<Point>> {
+    let graph = side.paths_from(base);
+    let mut points = BTreeSet::new();
+    for (&at, parents) in &graph {
+        if let Parents::Merge([_, source]) = *parents
+            && !graph.contains_key(&source)
+            && merge_kind(side, at)? == Some(MergeKind::FastForward)
+        {
+            points.insert(source);
+        }
+    }
+    Ok(points)
+}
+
+/// Returns the stored versions that lack `base`, and that were merged between `base` and `side`.
+/// A row that the base has deleted can return from them, if a policy keeps it.
+pub fn merged_versions(base: &Snapshot, side: &Snapshot) -> Result<Vec<Snapshot>> {
+    let graph = side.paths_from(base);
+    let mut versions = Vec::new();
+    for parent in graph.values().flat_map(Parents::nodes) {
+        if !graph.contains_key(parent) {
+            versions.extend(side.ancestor((parent.1, parent.0))?);
+        }
+    }
+    Ok(versions)
+}
+
+/// Returns the stored versions from which `side` may have got rows back that none of `bases` has.
+/// Those are its merge bases with `other`.
+pub fn sources_of_rows(
+    bases: &[Snapshot],
+    side: &Snapshot,
+    other: &Snapshot,
+) -> Result<Vec<Snapshot>> {
+    let mut sources = Vec::new();
+    for base in bases {
+        sources.extend(merged_versions(base, side)?);
+        sources.extend(restored_versions(base, side)?.into_iter().flatten());
+    }
+
+    // The branch may also have had undos and resets before it merged a base.
+    let shared = if side.branch() == BranchId::MAIN {
+        other.newest_of_main()
+    } else {
+        side.fork_point(other)
+    };
+    if !is_origin(side, side.branch()) {
+        read_log(
+            side,
+            shared,
+            (side.version(), side.branch()),
+            &mut |entry| {
+                if let Some(version) = entry.restored {
+                    sources.extend(side.ancestor((entry.branch, version))?);
+                }
+                Ok(())
+            },
+        )?;
+    }
+    sources.sort_by_key(Snapshot::version);
+    sources.dedup_by_key(|source| source.version());
+    Ok(sources)
+}

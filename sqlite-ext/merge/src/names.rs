@@ -1,0 +1,88 @@
+//! Knows the names that a table and its columns have in the base and on the two sides of a merge.
+//!
+//! A rule has the names of the merged schema, but rows move in a side that may have older ones.
+
+use std::sync::Arc;
+
+use maniac_diff::match_tables;
+use maniac_sqlite_format::{Schema, Table};
+
+/// A table as one version has it.
+struct Definition {
+    table: Arc<Table>,
+    /// The base's index of each column.
+    origins: Vec<Option<usize>>,
+}
+
+/// For each table of the base, its definitions there and on the sides that still have it.
+pub struct Names(Vec<Vec<Definition>>);
+
+impl Names {
+    pub fn read(base: &Schema, sides: [&Schema; 2]) -> Names {
+        let mut tables = Vec::from_iter(base.tables.iter().map(|table| {
+            vec![Definition {
+                table: table.clone(),
+                origins: (0..table.columns.len()).map(Some).collect(),
+            }]
+        }));
+        for pair in sides.into_iter().flat_map(|side| match_tables(base, side)) {
+            if let (Some(old), Some(table)) = (pair.old, pair.new)
+                && let Some(index) = base.tables.iter().position(|known| known.name == old.name)
+            {
+                tables[index].push(Definition {
+                    table,
+                    origins: pair.columns,
+                });
+            }
+        }
+        Names(tables)
+    }
+
+    fn definitions(&self, table: &str) -> &[Definition] {
+        let has_name = |definition: &Definition| definition.table.name.eq_ignore_ascii_case(table);
+        self.0
+            .iter()
+            .find(|definitions| definitions.iter().any(has_name))
+            .map_or(&[], Vec::as_slice)
+    }
+
+    /// Returns the name of a table in `schema`, or the given name if that lacks the table.
+    pub fn table_in(&self, schema: &Schema, table: &str) -> String {
+        if schema.table(table).is_some() {
+            return table.to_owned();
+        }
+        let mut names = self
+            .definitions(table)
+            .iter()
+            .map(|known| &*known.table.name);
+        names
+            .find(|name| schema.table(name).is_some())
+            .unwrap_or(table)
+            .to_owned()
+    }
+
+    /// Returns the lower-case name of a column in `schema`, or the given one if that lacks it.
+    pub fn column_in(&self, schema: &Schema, table: &str, column: &str) -> String {
+        let renamed = self.renamed_column(schema, table, column);
+        renamed.unwrap_or(column).to_ascii_lowercase()
+    }
+
+    fn renamed_column(&self, schema: &Schema, table: &str, column: &str) -> Option<&str> {
+        let target = schema.table(&self.table_in(schema, table))?;
+        if target.position(column).is_some() {
+            return None;
+        }
+        let definitions = self.definitions(table);
+        let origin = definitions
+            .iter()
+            .find_map(|known| known.origins[known.table.position(column)?])?;
+        definitions.iter().find_map(|known| {
+            let index = known
+                .origins
+                .iter()
+                .position(|other| *other == Some(origin))?;
+            let name = &known.table.columns[index].name;
+            target.position(name).map(|_| name.as_str())
+        })
+    }
+}

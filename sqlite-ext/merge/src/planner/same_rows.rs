@@ -1,0 +1,33 @@
+//! Lists the ids under which both sides have inserted what is known to be one row.
+
+use std::collections::HashMap;
+
+/// The reason why two inserts are one row.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Sameness {
+    /// The rule 'identified by' says so.
+    Identified,
+    /// Both sides have restored the same deleted row.
+    Restored,
+}
+
+/// Such rows, by the lower-case name of their table and their id.
+#[derive(Clone, Default)]
+pub struct SameRows(HashMap<(String, i64), Sameness>);
+
+impl SameRows {
+    pub fn insert(&mut self, table: &str, id: i64, sameness: Sameness) {
+        self.0.insert((table.to_ascii_lowercase(), id), sameness);
+    }
+
+    pub fn get(&self, table: &str, id: i64) -> Option<Sameness> {
+        if self.0.is_empty() {
+            return None;
+        }
+        self.0.get(&(table.to_ascii_lowercase(), id)).copied()
+    }
+
+    pub fn len(&self) -> usize {
+        self.0.len()
+    }
+}
