@@ -219,7 +219,7 @@ def replaced_store():
     cluster.start("c").await_health()
     for level in "bounded", "local":
         pooled.execute(f"PRAGMA maniac_read = '{level}'")
-        fails(lambda: pooled.execute(COUNTER), "disk I/O error")
+        fails(lambda: pooled.execute(COUNTER), "unable to open")
         assert "open the store again" in last_error(pooled)
 
 

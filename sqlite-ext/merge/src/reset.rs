@@ -24,13 +24,11 @@ pub fn reset(db: &Connection, branch: &Branch, to: &Point) -> Result<Version> {
     let writer = branch.lock(db, &|| !branch.vfs.is_interrupted(db))?;
     let head = writer.head();
     if target.branch() == branch.id {
-        let later_records = Ledger::open(&[head])?;
-        let has_new_records = later_records.count()? != Ledger::open(&[&target])?.count()?;
-        let content = if has_new_records && branch.store.refs().all_branches()?.len() > 1 {
-            later_records.added_to(&target)?
-        } else {
-            target
-        };
+        // A reset must also recover a branch with an unreadable schema, and then only copies pages.
+        let content = with_later_records(&target, head).unwrap_or_else(|error| {
+            tracing::warn!(kind = ?error.kind(), "the reset cannot keep the records of changed ids");
+            target.clone()
+        });
         return Ok(writer.restore(&content)?);
     }
     check_is_plain(&target)?;
@@ -38,6 +36,18 @@ pub fn reset(db: &Connection, branch: &Branch, to: &Point) -> Result<Version> {
         return Ok(head.version());
     }
     Ok(writer.fast_forward(&target)?)
+}
+
+/// Returns `target` with the records of changed ids that `head` has, if other branches need them.
+fn with_later_records(target: &Snapshot, head: &Snapshot) -> Result<Snapshot> {
+    if head.store().refs().all_branches()?.len() == 1 {
+        return Ok(target.clone());
+    }
+    let later_records = Ledger::open(&[head])?;
+    if later_records.count()? == Ledger::open(&[target])?.count()? {
+        return Ok(target.clone());
+    }
+    later_records.added_to(target)
 }
 
 fn resolve(branch: &Branch, to: &Point) -> Result<Snapshot> {
